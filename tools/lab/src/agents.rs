@@ -1,6 +1,5 @@
-//! The agents: their lives and their ends. They are the built
-//! `watchfire` program, and nothing of it is linked here but the table's
-//! reader.
+//! Starts, stops and queries the agent processes. They run the built `watchfire` program, so the
+//! lab observes them from outside.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
@@ -13,53 +12,53 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::clock::{self, Us};
-use crate::faults::fakes;
-use crate::homes::{Homes, metrics_address, origin_name};
+use crate::agent_dirs::{AgentDirs, metrics_address, origin_name};
+use crate::clock::{self, Micros};
+use crate::faults::faketime;
 use crate::net::{self, Namespaces};
 use crate::scenario::PopSpec;
 use crate::shell;
 
-/// Where a scenario has its agents listen for scrapes, on any address.
+/// The port on which agents serve metrics in scenarios that set `metrics.listen` to `0.0.0.0:9946`.
 const METRICS_PORT: u16 = 9946;
 
-/// All agents of a run. Those past the POP's own are spare names for twins.
+/// All agents of a run. The indices beyond `pop.agents` are spare agents for the `twin` step.
 pub(crate) struct Agents {
     program: PathBuf,
-    /// Another build, for scenarios that change it.
+    /// The second agent binary (`--other`), for scenarios that mix two builds.
     other: Option<PathBuf>,
     dir: PathBuf,
     net: Namespaces,
-    /// Their files.
-    pub(crate) homes: Homes,
+    /// The agents' directories and files.
+    pub(crate) dirs: AgentDirs,
     agents: Vec<Agent>,
 }
 
-/// One agent.
+/// The launch settings and the process of one agent.
 struct Agent {
-    /// It starts by the other build.
-    by_other: bool,
-    /// A wrong clock, in `faketime`'s words.
+    /// Whether the agent starts with the `--other` build.
+    uses_other_build: bool,
+    /// The offset of the agent's wall clock, in `faketime` syntax.
     clock: Option<String>,
     child: Option<Child>,
-    /// Whether its end was asked for.
-    ending: bool,
+    /// Whether the lab has stopped or killed the agent, so that its exit is expected.
+    exit_expected: bool,
 }
 
-/// An agent that ended though nobody asked for it.
+/// An unexpected exit of an agent.
 #[derive(Clone, Debug)]
 pub(crate) struct Exit {
-    /// Which one.
+    /// The index of the agent.
     pub(crate) agent: usize,
-    /// How.
+    /// The exit status, formatted as text.
     pub(crate) how: String,
-    /// The last lines of its text.
-    pub(crate) said: String,
+    /// The last five lines of the agent's log.
+    pub(crate) last_log_lines: String,
 }
 
 impl Agents {
-    /// Writes the files of all agents; starts none. `spare` more are prepared
-    /// for twins.
+    /// Writes the files for the agents of `pop` and for `spare` additional agents. Does not start
+    /// any agent.
     pub(crate) fn prepare(
         (program, other): (&Path, Option<&Path>),
         dir: &Path,
@@ -68,52 +67,53 @@ impl Agents {
         spare: usize,
     ) -> Result<Self> {
         let agent = || Agent {
-            by_other: false,
+            uses_other_build: false,
             clock: None,
             child: None,
-            ending: false,
+            exit_expected: false,
         };
         Ok(Self {
             program: program.to_owned(),
             other: other.map(Path::to_owned),
             dir: dir.to_owned(),
             net: net.clone(),
-            homes: Homes::prepare(program, dir, pop, spare)?,
+            dirs: AgentDirs::prepare(program, dir, pop, spare)?,
             agents: (0..pop.agents + spare).map(|_| agent()).collect(),
         })
     }
 
-    /// Has an agent start by the other build, or by the judged one, from now on.
-    pub(crate) fn start_by(&mut self, index: usize, other: bool) -> Result<()> {
+    /// Selects the build for future starts of the agent `index`: the `--other` build if `other` is
+    /// set, and otherwise the build under test.
+    pub(crate) fn select_build(&mut self, index: usize, other: bool) -> Result<()> {
         if other && self.other.is_none() {
             bail!("this scenario changes the agents' program: name the other build with --other");
         }
-        self.agents[index].by_other = other;
+        self.agents[index].uses_other_build = other;
         // The released build rejects `[reports]`.
-        self.homes.set_accepts_reports(index, !other)
+        self.dirs.set_accepts_reports(index, !other)
     }
 
     /// Returns whether an agent uses the build that `--other` names.
-    pub(crate) fn uses_other(&self, index: usize) -> bool {
-        self.agents[index].by_other
+    pub(crate) fn uses_other_build(&self, index: usize) -> bool {
+        self.agents[index].uses_other_build
     }
 
     /// Returns the metrics page of an agent in a POP that has proxies.
-    pub(crate) fn scrape(&self, index: usize) -> Result<String> {
-        let namespace = format!("--net=/run/netns/{}", self.net.agent(index));
+    pub(crate) fn scrape_metrics(&self, index: usize) -> Result<String> {
+        let namespace = format!("--net=/run/netns/{}", self.net.agent_namespace(index));
         let url = format!("http://{}/metrics", metrics_address(index));
         shell::run(&["nsenter", &namespace, "curl", "-fsS", "-m", "5", &url])
     }
 
-    /// Gives an agent a wrong clock from its next start on.
-    pub(crate) fn set_clock(&mut self, index: usize, offset: &str) {
+    /// Shifts the wall clock of the agent `index` by `offset`, starting with its next start.
+    pub(crate) fn set_clock_offset(&mut self, index: usize, offset: &str) {
         self.agents[index].clock = Some(offset.to_owned());
     }
 
-    /// Probes of all agents that began more than 5 ms late, if the scenario has them
-    /// listen for scrapes at [`METRICS_PORT`].
-    pub(crate) fn late_probes(&self) -> Option<u64> {
-        let hub = format!("--net=/run/netns/{}", self.net.hub());
+    /// Returns the number of probes that started more than 5 ms late, summed over the running
+    /// agents. Returns `None` unless all of them serve metrics on [`METRICS_PORT`].
+    pub(crate) fn count_late_probes(&self) -> Option<u64> {
+        let hub = format!("--net=/run/netns/{}", self.net.hub_namespace());
         let late = |agent: usize| {
             let page = format!(
                 "http://{}:{METRICS_PORT}/metrics",
@@ -121,7 +121,8 @@ impl Agents {
             );
             let page = shell::run(&["nsenter", &hub, "curl", "-sS", "-m", "5", &page]).ok()?;
             let value = |name: &str| {
-                // Behind the name there are braces, even where nothing is between them.
+                // The name is matched as a prefix, because braces follow it even if there are no
+                // labels.
                 let line = page.lines().find(|line| line.starts_with(name));
                 line?.rsplit(' ').next()?.parse::<f64>().ok()
             };
@@ -129,75 +130,77 @@ impl Agents {
             let in_time = value(&format!("{name}_bucket{{le=\"0.005\"}}"))?;
             Some((value(&format!("{name}_count"))? - in_time) as u64)
         };
-        self.running().into_iter().map(late).sum()
+        self.running_indices().into_iter().map(late).sum()
     }
 
-    /// How many there are, spare ones included.
+    /// Returns the number of agents, including the spare ones.
     pub(crate) const fn len(&self) -> usize {
         self.agents.len()
     }
 
-    /// Starts an agent that does not run.
+    /// Starts the agent `index`. Fails if it is already running.
     pub(crate) fn start(&mut self, index: usize) -> Result<()> {
-        let namespace = self.net.agent(index);
+        let namespace = self.net.agent_namespace(index);
         let other = self.other.as_ref();
         let agent = &mut self.agents[index];
-        let program = other.filter(|_| agent.by_other).unwrap_or(&self.program);
+        let program = other
+            .filter(|_| agent.uses_other_build)
+            .unwrap_or(&self.program);
         if agent.child.is_some() {
-            bail!("{} runs already", self.homes.name(index));
+            bail!("{} runs already", self.dirs.node_name(index));
         }
         let log = File::options()
             .create(true)
             .append(true)
-            .open(self.homes.log(index))?;
-        let mut command = net::inside(&namespace);
+            .open(self.dirs.log_path(index))?;
+        let mut command = net::command_in_namespace(&namespace);
         if let Some(offset) = &agent.clock {
-            command.args(fakes::environment(offset)?);
+            command.args(faketime::faketime_command_prefix(offset)?);
         }
         let child = command
             .arg(program)
             .arg("run")
             .arg("--config")
-            .arg(self.homes.config(index))
+            .arg(self.dirs.config_path(index))
             .env("RUST_LOG", "info")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log)
             .process_group(0)
             .spawn()
-            .with_context(|| format!("cannot start {}", self.homes.name(index)))?;
+            .with_context(|| format!("cannot start {}", self.dirs.node_name(index)))?;
         if agent.clock.is_some() {
-            fakes::note(&self.dir, child.id())?;
+            faketime::record_skewed_process(&self.dir, child.id())?;
         }
         agent.child = Some(child);
-        agent.ending = false;
+        agent.exit_expected = false;
         Ok(())
     }
 
-    /// Process id of an agent that runs.
+    /// Returns the process id of the agent `index`, or `None` if it is not running.
     pub(crate) fn pid(&self, index: usize) -> Option<u32> {
         Some(self.agents[index].child.as_ref()?.id())
     }
 
-    /// Agents that run, as far as is known.
-    pub(crate) fn running(&self) -> Vec<usize> {
+    /// Returns the indices of the agents that have been started and have not been seen to exit.
+    pub(crate) fn running_indices(&self) -> Vec<usize> {
         (0..self.agents.len())
             .filter(|&index| self.agents[index].child.is_some())
             .collect()
     }
 
-    /// Sends an agent a signal.
-    pub(crate) fn signal(&self, index: usize, signal: Signal) -> Result<()> {
+    /// Sends `signal` to the agent `index`. Fails if it is not running.
+    pub(crate) fn send_signal(&self, index: usize, signal: Signal) -> Result<()> {
         match self.pid(index) {
             Some(pid) => Ok(kill(Pid::from_raw(pid.cast_signed()), signal)?),
-            None => bail!("{} does not run", self.homes.name(index)),
+            None => bail!("{} does not run", self.dirs.node_name(index)),
         }
     }
 
-    /// Kills an agent: no goodbye, no cleaning up.
-    pub(crate) fn kill(&mut self, index: usize) -> Result<Us> {
+    /// Kills the agent `index` with SIGKILL, which simulates a crash. Returns the time of the kill.
+    pub(crate) fn kill(&mut self, index: usize) -> Result<Micros> {
         let agent = &mut self.agents[index];
-        agent.ending = true;
+        agent.exit_expected = true;
         let Some(mut child) = agent.child.take() else {
             return Ok(clock::now());
         };
@@ -207,11 +210,12 @@ impl Agents {
         Ok(at)
     }
 
-    /// Asks an agent to leave, and waits until it has.
-    pub(crate) fn leave(&mut self, index: usize, within: Duration) -> Result<()> {
-        self.agents[index].ending = true;
-        self.signal(index, Signal::SIGTERM)?;
-        let until = clock::now() + clock::us(within);
+    /// Sends SIGTERM to the agent `index`, and waits for it to exit. Kills it if it is still
+    /// running after `within`.
+    pub(crate) fn stop_gracefully(&mut self, index: usize, within: Duration) -> Result<()> {
+        self.agents[index].exit_expected = true;
+        self.send_signal(index, Signal::SIGTERM)?;
+        let until = clock::now() + clock::to_micros(within);
         while clock::now() < until {
             let child = self.agents[index].child.as_mut();
             if child.is_none_or(|child| child.try_wait().is_ok_and(|end| end.is_some())) {
@@ -223,8 +227,8 @@ impl Agents {
         self.kill(index).map(|_| ())
     }
 
-    /// Agents that ended since the last look though nobody asked for it.
-    pub(crate) fn exits(&mut self) -> Vec<Exit> {
+    /// Reaps the agents that have exited since the previous call, and returns the unexpected exits.
+    pub(crate) fn take_unexpected_exits(&mut self) -> Vec<Exit> {
         let mut exits = Vec::new();
         for (index, agent) in self.agents.iter_mut().enumerate() {
             let Some(child) = agent.child.as_mut() else {
@@ -234,45 +238,47 @@ impl Agents {
                 continue;
             };
             agent.child = None;
-            if !agent.ending {
-                let text = fs::read_to_string(self.homes.log(index)).unwrap_or_default();
+            if !agent.exit_expected {
+                let text = fs::read_to_string(self.dirs.log_path(index)).unwrap_or_default();
                 let lines: Vec<&str> = text.lines().collect();
                 exits.push(Exit {
                     agent: index,
                     how: status.to_string(),
-                    said: lines[lines.len().saturating_sub(5)..].join("\n"),
+                    last_log_lines: lines[lines.len().saturating_sub(5)..].join("\n"),
                 });
             }
         }
         exits
     }
 
-    /// Asks an agent by its own command line.
-    pub(crate) fn ask(&self, index: usize, verb: &str) -> Result<Value> {
-        let path = self.homes.socket(index);
+    /// Runs `watchfire {subcommand} --json` against the agent `index`, and returns the parsed
+    /// output.
+    pub(crate) fn query_json(&self, index: usize, subcommand: &str) -> Result<Value> {
+        let path = self.dirs.admin_socket_path(index);
         let output = Command::new(&self.program)
-            .args([verb, "--json", "--socket"])
+            .args([subcommand, "--json", "--socket"])
             .arg(&path)
             .output()?;
         if !output.status.success() {
             bail!(
                 "{} refused: {}",
-                self.homes.name(index),
+                self.dirs.node_name(index),
                 String::from_utf8_lossy(&output.stderr)
             );
         }
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    /// Takes an origin out on an agent, as an operator does.
-    pub(crate) fn take_out(
+    /// Runs `watchfire origin down` for `origin` against the agent `index`. The override expires
+    /// after `length`, if it is given.
+    pub(crate) fn override_origin_down(
         &self,
         index: usize,
         origin: usize,
         length: Option<Duration>,
     ) -> Result<()> {
         let program = self.program.display().to_string();
-        let socket = self.homes.socket(index);
+        let socket = self.dirs.admin_socket_path(index);
         let (socket, origin) = (socket.display().to_string(), origin_name(origin));
         let mut words = vec![&*program, "origin", "down", &*origin, "--socket", &*socket];
         let length = length.map(|length| format!("{}s", length.as_secs()));
@@ -282,12 +288,12 @@ impl Agents {
         shell::run(&words).map(drop)
     }
 
-    /// Kills all that run.
+    /// Kills all running agents, and waits for them to exit.
     pub(crate) fn kill_all(&mut self) {
         for agent in &mut self.agents {
-            agent.ending = true;
+            agent.exit_expected = true;
             if let Some(child) = &mut agent.child {
-                // One that is gone already is as dead.
+                // An error means that the process has already exited.
                 let _ = child.kill();
             }
         }

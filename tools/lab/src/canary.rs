@@ -1,9 +1,8 @@
-//! The canary: says when the machine itself stood still.
+//! Detects stalls of the whole machine.
 //!
-//! One thread per processor with a real-time priority sleeps a little, again
-//! and again. Nothing on this machine can hold it up but the machine: a virtual
-//! processor that was taken away, or somebody with a higher priority. What was
-//! measured then is nobody's figure, and is left out.
+//! One real-time thread per CPU sleeps briefly in a loop. Only the hypervisor or a thread with a
+//! higher priority can delay such a thread, so a late wakeup indicates a stall. Measurements that
+//! overlap a stall do not describe the agents, and are discarded.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,60 +13,60 @@ use std::time::Duration;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::{Pid, gettid};
 
-use crate::analysis::span::Stretch;
-use crate::clock::{self, Us};
+use crate::analysis::span::TimeSpan;
+use crate::clock::{self, Micros};
 use crate::shell;
 
-/// How long the canary sleeps.
-const NAP: Duration = Duration::from_millis(20);
+/// The time for which a canary thread sleeps in each iteration.
+const SLEEP_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Lateness beyond which the machine stood still.
-const LATE: Us = 200_000;
+/// A wakeup that is later than this many microseconds counts as a stall.
+const STALL_THRESHOLD: Micros = 200_000;
 
-/// Priority of the canary among real-time threads.
+/// The real-time priority of the canary threads.
 const PRIORITY: &str = "50";
 
-/// How often stolen time is looked at.
-const STEAL_EVERY: Us = 1_000_000;
+/// The interval at which the hypervisor's steal time is read, in microseconds.
+const STEAL_POLL_INTERVAL: Micros = 1_000_000;
 
-/// Share of all processors' time that may be stolen.
+/// The fraction of all CPU time that the hypervisor may steal before the period counts as a stall.
 const STEAL_SHARE: f64 = 0.2;
 
-/// A run's canary.
+/// The threads that detect machine stalls during a run. They stop when this value is dropped.
 pub(crate) struct Canary {
-    voids: Arc<Mutex<Vec<Stretch>>>,
+    stalls: Arc<Mutex<Vec<TimeSpan>>>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Canary {
-    /// Starts it.
+    /// Starts one canary thread per CPU.
     pub(crate) fn start() -> Self {
-        let voids = Arc::new(Mutex::new(Vec::new()));
+        let stalls = Arc::new(Mutex::new(Vec::new()));
         let stop = Arc::new(AtomicBool::new(false));
         let processors = thread::available_parallelism().map_or(1, usize::from);
         let threads = (0..processors)
             .map(|processor| {
-                let (voids, stop) = (voids.clone(), stop.clone());
-                thread::spawn(move || sing(processor, processors, &voids, &stop))
+                let (stalls, stop) = (stalls.clone(), stop.clone());
+                thread::spawn(move || detect_stalls(processor, processors, &stalls, &stop))
             })
             .collect();
         Self {
-            voids,
+            stalls,
             stop,
             threads,
         }
     }
 
-    /// When the machine stood still, so far.
-    pub(crate) fn voids(&self) -> Vec<Stretch> {
-        let voids = self.voids.lock().expect("the canary does not panic");
-        Stretch::merged(&voids)
+    /// Returns the stalls that have been detected so far, sorted and merged.
+    pub(crate) fn stalls(&self) -> Vec<TimeSpan> {
+        let stalls = self.stalls.lock().expect("the canary does not panic");
+        TimeSpan::merge_overlapping(&stalls)
     }
 
-    /// Whether it did in a span.
-    pub(crate) fn stood_still(&self, span: Stretch) -> bool {
-        self.voids().iter().any(|void| void.meets(span))
+    /// Returns whether a stall overlaps `span`.
+    pub(crate) fn stalled_during(&self, span: TimeSpan) -> bool {
+        self.stalls().iter().any(|stall| stall.overlaps(span))
     }
 }
 
@@ -75,58 +74,63 @@ impl Drop for Canary {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // It has nothing to tell.
+            // The thread returns no result.
             let _ = thread.join();
         }
     }
 }
 
-/// Gives the calling thread a real-time priority, as far as the system lets it.
-pub(crate) fn hurry(priority: &str) {
+/// Gives the calling thread the `SCHED_FIFO` priority `priority`, if the system permits it.
+pub(crate) fn set_realtime_priority(priority: &str) {
     let thread = gettid().to_string();
-    // Without the right to it the thread is an ordinary one, and the canary
-    // voids more than it must.
+    // Without permission, the thread keeps its normal priority. The canary then reports more stalls
+    // than really occurred.
     let _ = shell::run(&["chrt", "-f", "-p", priority, &thread]);
 }
 
-fn sing(processor: usize, processors: usize, voids: &Mutex<Vec<Stretch>>, stop: &AtomicBool) {
+fn detect_stalls(
+    processor: usize,
+    processors: usize,
+    stalls: &Mutex<Vec<TimeSpan>>,
+    stop: &AtomicBool,
+) {
     let mut set = CpuSet::new();
     if set.set(processor).is_ok() {
-        // On any processor it is a canary still.
+        // If pinning fails, the thread still detects stalls on whichever CPU it runs.
         let _ = sched_setaffinity(Pid::from_raw(0), &set);
     }
-    hurry(PRIORITY);
-    let mut steal = (clock::now(), stolen_ticks());
+    set_realtime_priority(PRIORITY);
+    let mut steal = (clock::now(), read_steal_ticks());
     while !stop.load(Ordering::Relaxed) {
-        let due = clock::now() + clock::us(NAP);
-        thread::sleep(NAP);
+        let due = clock::now() + clock::to_micros(SLEEP_INTERVAL);
+        thread::sleep(SLEEP_INTERVAL);
         let now = clock::now();
-        let void = |from, to| {
-            let mut voids = voids.lock().expect("the canary does not panic");
-            voids.push(Stretch { from, to });
+        let stall = |from, to| {
+            let mut stalls = stalls.lock().expect("the canary does not panic");
+            stalls.push(TimeSpan { from, to });
         };
-        if now > due + LATE {
-            void(due, now);
+        if now > due + STALL_THRESHOLD {
+            stall(due, now);
         }
-        if processor == 0 && now >= steal.0 + STEAL_EVERY {
-            let ticks = stolen_ticks();
+        if processor == 0 && now >= steal.0 + STEAL_POLL_INTERVAL {
+            let ticks = read_steal_ticks();
             // A tick is 10 ms of one processor.
             let stolen = ticks.saturating_sub(steal.1) as f64 * 10_000.0;
             if stolen > STEAL_SHARE * (now - steal.0) as f64 * processors as f64 {
-                void(steal.0, now);
+                stall(steal.0, now);
             }
             steal = (now, ticks);
         }
     }
 }
 
-/// Time that the hypervisor took away since boot, all processors, ticks.
-fn stolen_ticks() -> u64 {
+/// Returns the steal time of all CPUs since boot, in clock ticks.
+fn read_steal_ticks() -> u64 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
-    steal_of(&text).unwrap_or(0)
+    parse_steal_ticks(&text).unwrap_or(0)
 }
 
-fn steal_of(stat: &str) -> Option<u64> {
+fn parse_steal_ticks(stat: &str) -> Option<u64> {
     let line = stat.lines().next()?.strip_prefix("cpu ")?;
     line.split_whitespace().nth(7)?.parse().ok()
 }
@@ -136,8 +140,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stolen_time_is_the_eighth_figure() {
-        assert_eq!(steal_of("cpu  1 2 3 4 5 6 7 30 9 10\ncpu0 1\n"), Some(30));
-        assert_eq!(steal_of("intr 5"), None);
+    fn steal_time_is_the_eighth_field_of_proc_stat() {
+        assert_eq!(
+            parse_steal_ticks("cpu  1 2 3 4 5 6 7 30 9 10\ncpu0 1\n"),
+            Some(30)
+        );
+        assert_eq!(parse_steal_ticks("intr 5"), None);
     }
 }

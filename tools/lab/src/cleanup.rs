@@ -1,9 +1,8 @@
-//! Cleaning up, whatever happened.
+//! Removes the resources of a run, even if the lab is killed.
 //!
-//! Every process of a run dies with the lab (`PR_SET_PDEATHSIG`). Namespaces,
-//! cgroups, mounts and files do not, so a second process, the reaper, waits for
-//! the end of the lab on a pipe and then removes what is left. It is in a
-//! process group of its own: an interrupt from the keyboard does not reach it.
+//! Every process of a run exits with the lab (`PR_SET_PDEATHSIG`), but namespaces, cgroups, mounts
+//! and files remain. A second process, the reaper, therefore waits on a pipe for the lab to exit
+//! and then removes them. The reaper has its own process group, so Ctrl-C does not reach it.
 
 use std::fs;
 use std::io::Read as _;
@@ -15,20 +14,22 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-use crate::faults::fakes;
-use crate::places::{CGROUPS, ROOM, lab_of};
+use crate::faults::faketime;
+use crate::run_paths::{CPU_CGROUP_DIR, RUNS_DIR, lab_pid_of_run};
 use crate::{net, shell};
 
-/// How long processes may take to be gone once they were killed.
-const DYING: Duration = Duration::from_millis(200);
+/// The time that the reaper allows killed processes to exit before it cleans up.
+const EXIT_GRACE: Duration = Duration::from_millis(200);
 
-/// The process that cleans up after this one. Dropping it lets it begin.
+/// The child process that cleans up after a run. Dropping this value triggers the cleanup and waits
+/// for it.
 pub(crate) struct Reaper(Child);
 
 impl Reaper {
-    /// Starts it for the run of this name.
+    /// Starts the reaper process for the run `id`.
     pub(crate) fn start(id: &str) -> Result<Self> {
-        // Not by its path: another build may lie there by now.
+        // `/proc/self/exe` is used because a rebuild may have replaced the file at the original
+        // path.
         let child = Command::new("/proc/self/exe")
             .args(["reap", id])
             .stdin(Stdio::piped())
@@ -42,33 +43,33 @@ impl Reaper {
 impl Drop for Reaper {
     fn drop(&mut self) {
         drop(self.0.stdin.take());
-        // It says itself what it could not do.
+        // The reaper prints its own errors.
         let _ = self.0.wait();
     }
 }
 
-/// What the reaper does: waits for the end of its standard input, which is the
-/// end of the lab, and removes everything of the run.
-pub(crate) fn reap(id: &str) {
+/// Runs the reaper: waits until the lab closes the reaper's standard input, and then removes the
+/// resources of the run `id`.
+pub(crate) fn clean_up_after_lab_exits(id: &str) {
     let mut nothing = Vec::new();
-    // An error is an end as well.
+    // A read error is treated like the end of the input.
     let _ = std::io::stdin().read_to_end(&mut nothing);
-    thread::sleep(DYING);
-    remove(id);
+    thread::sleep(EXIT_GRACE);
+    remove_run(id);
 }
 
-/// Removes everything of a run.
-pub(crate) fn remove(id: &str) {
+/// Removes the cgroups, namespaces, mounts and files of the run `id`.
+pub(crate) fn remove_run(id: &str) {
     remove_cgroups(id);
     net::Namespaces::remove(id);
-    let dir = Path::new(ROOM).join(id);
+    let dir = Path::new(RUNS_DIR).join(id);
     for mount in mounts_under(&dir) {
         let mount = mount.display().to_string();
         if let Err(error) = shell::run(&["umount", "-l", &mount]) {
             eprintln!("cannot unmount {mount}: {error:#}");
         }
     }
-    fakes::remove(&dir);
+    faketime::remove_shm_files(&dir);
     if dir.exists()
         && let Err(error) = fs::remove_dir_all(&dir)
     {
@@ -76,15 +77,18 @@ pub(crate) fn remove(id: &str) {
     }
 }
 
-/// Runs of labs that are no more, as far as anything of them is left.
-pub(crate) fn left_over() -> Vec<String> {
-    let files = fs::read_dir(ROOM).into_iter().flatten().flatten();
+/// Returns the ids of the runs that still have files or namespaces although their lab process has
+/// exited.
+pub(crate) fn find_leftover_runs() -> Vec<String> {
+    let files = fs::read_dir(RUNS_DIR).into_iter().flatten().flatten();
     let files = files.filter_map(|entry| entry.file_name().into_string().ok());
-    let spaces = net::all_names().into_iter();
+    let spaces = net::list_lab_namespaces().into_iter();
     let mut ids: Vec<String> = files
         .chain(spaces)
         .filter_map(|name| Some(name.split('-').next()?.to_owned()))
-        .filter(|id| lab_of(id).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists()))
+        .filter(|id| {
+            lab_pid_of_run(id).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
+        })
         .collect();
     ids.sort();
     ids.dedup();
@@ -92,10 +96,11 @@ pub(crate) fn left_over() -> Vec<String> {
 }
 
 fn remove_cgroups(id: &str) {
-    let top = Path::new(CGROUPS).join(id);
+    let top = Path::new(CPU_CGROUP_DIR).join(id);
     let inner = fs::read_dir(&top).into_iter().flatten().flatten();
     for group in inner.filter(|entry| entry.path().is_dir()) {
-        // A group whose processes are not gone yet stays; `clean` finds it.
+        // A cgroup that still contains processes cannot be removed, and is left for `watchfire-lab
+        // clean`.
         let _ = fs::remove_dir(group.path());
     }
     let _ = fs::remove_dir(top);

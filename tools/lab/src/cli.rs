@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line interface of `watchfire-lab`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,11 +32,11 @@ use crate::soak;
 )]
 struct Cli {
     #[command(subcommand)]
-    verb: LabVerb,
+    verb: LabSubcommand,
 }
 
 #[derive(Subcommand)]
-enum LabVerb {
+enum LabSubcommand {
     /// Run scenarios and compare the measurements with their bounds
     Run(RunOptions),
     /// List the bundled scenarios
@@ -121,27 +121,27 @@ struct Common {
     keep: bool,
 }
 
-/// Reads the command line and does what it says.
+/// Parses the command line, runs the subcommand, and returns the exit status.
 pub(crate) fn main() -> ExitCode {
     let done = match Cli::parse().verb {
-        LabVerb::Run(options) => run(&options),
-        LabVerb::Ci(common) => ci(&common),
-        LabVerb::Soak {
+        LabSubcommand::Run(options) => run_named_scenarios(&options),
+        LabSubcommand::Ci(common) => run_ci_scenarios(&common),
+        LabSubcommand::Soak {
             hours,
             agents,
             checks,
             common,
-        } => soak(hours, agents, checks, &common),
-        LabVerb::List { json } => list(json).map(|()| true),
-        LabVerb::Clean { json } => {
-            clean(json);
+        } => run_soak_test(hours, agents, checks, &common),
+        LabSubcommand::List { json } => list_scenarios(json).map(|()| true),
+        LabSubcommand::Clean { json } => {
+            remove_leftovers(json);
             Ok(true)
         }
-        LabVerb::Reap { id } => {
-            cleanup::reap(&id);
+        LabSubcommand::Reap { id } => {
+            cleanup::clean_up_after_lab_exits(&id);
             Ok(true)
         }
-        LabVerb::Delay { microseconds } => {
+        LabSubcommand::Delay { microseconds } => {
             delay::run(Duration::from_micros(microseconds)).map(|()| true)
         }
     };
@@ -155,50 +155,53 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-fn run(options: &RunOptions) -> Result<bool> {
+fn run_named_scenarios(options: &RunOptions) -> Result<bool> {
     let mut scenarios = Vec::new();
     for name in &options.scenarios {
         let mut scenario = Scenario::load(name)?;
         scenario.pop.agents = options.agents.unwrap_or(scenario.pop.agents);
         scenario.pop.checks = options.checks.unwrap_or(scenario.pop.checks);
         scenario.pop.layout = options.layout.unwrap_or(scenario.pop.layout);
-        scenario.check()?;
+        scenario.validate()?;
         scenarios.push(scenario);
     }
-    play(&scenarios, options.runs, &options.common)
+    run_scenarios(&scenarios, options.runs, &options.common)
 }
 
-fn ci(common: &Common) -> Result<bool> {
-    let mut scenarios = Scenario::all()?;
+fn run_ci_scenarios(common: &Common) -> Result<bool> {
+    let mut scenarios = Scenario::load_bundled()?;
     scenarios.retain(|scenario| scenario.ci);
-    play(&scenarios, 1, common)
+    run_scenarios(&scenarios, 1, common)
 }
 
-fn soak(hours: f64, agents: usize, checks: usize, common: &Common) -> Result<bool> {
+fn run_soak_test(hours: f64, agents: usize, checks: usize, common: &Common) -> Result<bool> {
     let length = Duration::try_from_secs_f64(hours * 3_600.0)
         .context("invalid value for --hours: use a non-negative number, such as 0.5")?;
-    let scenario = soak::scenario(agents, checks)?;
-    play_by(&[scenario], 1, common, |scenario, options, seed| {
-        runner::with_lab(scenario, options, seed, |lab| soak::play(lab, length))
+    let scenario = soak::build_scenario(agents, checks)?;
+    run_and_report(&[scenario], 1, common, |scenario, options, seed| {
+        runner::with_lab(scenario, options, seed, |lab| {
+            soak::run_soak_test(lab, length)
+        })
     })
 }
 
-fn play(scenarios: &[Scenario], runs: u64, common: &Common) -> Result<bool> {
-    play_by(scenarios, runs, common, runner::play)
+fn run_scenarios(scenarios: &[Scenario], runs: u64, common: &Common) -> Result<bool> {
+    run_and_report(scenarios, runs, common, runner::run_scenario)
 }
 
-/// Plays scenarios in a way of its own, and reports.
-fn play_by(
+/// Runs each scenario `runs` times by calling `run_scenario`, and prints and writes the reports.
+/// Returns whether all scenarios passed.
+fn run_and_report(
     scenarios: &[Scenario],
     runs: u64,
     common: &Common,
-    by: impl Fn(&Scenario, &Options<'_>, u64) -> Run,
+    run_scenario: impl Fn(&Scenario, &Options<'_>, u64) -> Run,
 ) -> Result<bool> {
     if !geteuid().is_root() {
         bail!("the lab needs root privileges to create network namespaces: run it with sudo");
     }
-    let program = program(common.watchfire.as_deref())?;
-    let machine = Machine::here(&program);
+    let program = find_agent_binary(common.watchfire.as_deref())?;
+    let machine = Machine::describe_host(&program);
     let mut reports = Vec::new();
     for scenario in scenarios {
         let scenario = &scenario.with_defaults_of(&program)?;
@@ -220,10 +223,10 @@ fn play_by(
                 nginx_module: common.nginx_module.as_deref(),
                 keep: text.as_deref(),
             };
-            played.push(by(scenario, &options, seed));
+            played.push(run_scenario(scenario, &options, seed));
         }
-        let report = LabReport::of(scenario, &machine, played);
-        for line in report.lines() {
+        let report = LabReport::new(scenario, &machine, played);
+        for line in report.summary_lines() {
             println!("{line}");
         }
         if let Some(dir) = &common.out {
@@ -235,17 +238,18 @@ fn play_by(
         fs::write(file, serde_json::to_string_pretty(&reports)?)
             .with_context(|| format!("cannot write {}", file.display()))?;
     }
-    // Last, where it is seen in a long log and kept in one that is cut.
+    // The failures are printed last, so that they are easy to find and survive in a truncated log.
     let passed = reports.iter().filter(|report| report.passed).count();
     println!("{passed} of {} scenarios passed", reports.len());
-    for failure in reports.iter().flat_map(LabReport::failures) {
+    for failure in reports.iter().flat_map(LabReport::failure_lines) {
         println!("FAILED {failure}");
     }
     Ok(passed == reports.len())
 }
 
-/// The agents' program: the one named, or the one that was built beside this.
-fn program(named: Option<&Path>) -> Result<PathBuf> {
+/// Returns the absolute path of the agent binary: `named` if it is given, and otherwise `watchfire`
+/// in the directory of this program.
+fn find_agent_binary(named: Option<&Path>) -> Result<PathBuf> {
     let path = match named {
         Some(path) => path.to_owned(),
         None => std::env::current_exe()?.with_file_name("watchfire"),
@@ -260,8 +264,8 @@ fn program(named: Option<&Path>) -> Result<PathBuf> {
     Ok(path)
 }
 
-fn list(json: bool) -> Result<()> {
-    let all = Scenario::all()?;
+fn list_scenarios(json: bool) -> Result<()> {
+    let all = Scenario::load_bundled()?;
     if json {
         let rows: Vec<_> = all
             .iter()
@@ -291,10 +295,10 @@ fn list(json: bool) -> Result<()> {
     Ok(())
 }
 
-fn clean(json: bool) {
-    let left = cleanup::left_over();
+fn remove_leftovers(json: bool) {
+    let left = cleanup::find_leftover_runs();
     for id in &left {
-        cleanup::remove(id);
+        cleanup::remove_run(id);
     }
     if json {
         println!("{}", serde_json::json!({ "removed": left }));

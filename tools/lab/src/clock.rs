@@ -1,26 +1,26 @@
-//! One clock for everything that is compared: microseconds since 1970, since
-//! that is what the origins' log and the agents' text carry.
+//! The common clock of all measurements. It counts microseconds since the Unix epoch, because the
+//! origins' access log and the agents' logs contain wall-clock times.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A point in time, microseconds since 1970.
-pub(crate) type Us = u64;
+/// A duration in microseconds, or a point in time in microseconds since the Unix epoch.
+pub(crate) type Micros = u64;
 
-/// One second.
-pub(crate) const SECOND: Us = 1_000_000;
+/// One second, in microseconds.
+pub(crate) const SECOND: Micros = 1_000_000;
 
-/// Now.
-pub(crate) fn now() -> Us {
+/// Returns the current wall-clock time.
+pub(crate) fn now() -> Micros {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_micros() as Us)
+    since.map_or(0, |since| since.as_micros() as Micros)
 }
 
-/// A length of time in microseconds.
-pub(crate) const fn us(length: Duration) -> Us {
-    length.as_micros() as Us
+/// Converts `length` to microseconds.
+pub(crate) const fn to_micros(length: Duration) -> Micros {
+    length.as_micros() as Micros
 }
 
-/// A length of time in seconds, for people and bounds.
-pub(crate) fn seconds(length: Us) -> f64 {
+/// Converts `length` from microseconds to seconds.
+pub(crate) fn seconds(length: Micros) -> f64 {
     length as f64 / SECOND as f64
 }

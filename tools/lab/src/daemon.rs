@@ -1,8 +1,8 @@
 //! The servers that agents depend on: nginx, unbound and the delay line.
 //!
-//! They run at a real-time priority, so that they respond however busy the agents are. The lab
-//! evaluates the agents, and a server that starves on their processors would be the lab's fault.
-//! Without permission for that priority, they run at the lowest nice value.
+//! These servers run at a real-time priority, so that they respond however busy the agents are.
+//! Otherwise, a server that is starved of CPU time would distort the measurements of the agents.
+//! Without permission for that priority, the servers run at the lowest nice value.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -32,7 +32,7 @@ impl LabDaemon {
         stderr: &Path,
         is_ready: impl Fn() -> bool,
     ) -> Result<Self> {
-        let mut launcher = net::inside(namespace);
+        let mut launcher = net::command_in_namespace(namespace);
         if shell::run(&["chrt", "-f", PRIORITY, "true"]).is_ok() {
             launcher.args(["chrt", "-f", PRIORITY]);
         } else {
@@ -48,7 +48,12 @@ impl LabDaemon {
         stderr: &Path,
         is_ready: impl Fn() -> bool,
     ) -> Result<Self> {
-        Self::launch(net::inside(namespace), command, stderr, is_ready)
+        Self::launch(
+            net::command_in_namespace(namespace),
+            command,
+            stderr,
+            is_ready,
+        )
     }
 
     fn launch(
@@ -65,14 +70,14 @@ impl LabDaemon {
             .stderr(fs::File::create(stderr)?)
             .process_group(0)
             .spawn()
-            .with_context(|| shell::missing("nsenter"))?;
+            .with_context(|| shell::missing_program_message("nsenter"))?;
         let mut daemon = Self(child);
-        let deadline = clock::now() + clock::us(START_TIMEOUT);
+        let deadline = clock::now() + clock::to_micros(START_TIMEOUT);
         while !is_ready() {
             if let Some(status) = daemon.0.try_wait()? {
                 // chrt, nice and setpriv exit with 127 if the program is not installed.
                 if status.code() == Some(127) {
-                    bail!(shell::missing(program));
+                    bail!(shell::missing_program_message(program));
                 }
                 let output = fs::read_to_string(stderr).unwrap_or_default();
                 bail!("{program} exited at startup ({status}): {}", output.trim());

@@ -1,6 +1,5 @@
-//! What is written down while a scenario runs: the origins' log, which is the
-//! record of who probed what when, and the agents' own text, a side record of
-//! who saw whom join, suspected, dead.
+//! Follows the log files while a scenario runs. The origins' access log records which agent probed
+//! which origin, and when. The agents' logs are a secondary source that records membership events.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,94 +13,95 @@ use std::time::Duration;
 
 use crate::analysis::lines::{self, LogLine, MemberEvent};
 use crate::analysis::probes::LoggedProbe;
-use crate::clock::{self, SECOND, Us};
+use crate::clock::{self, Micros, SECOND};
 
-/// How often the files are read on.
-const EVERY: Duration = Duration::from_millis(100);
+/// The pause between two reads of the log files.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How far an agent's clock may be off before its own times are not taken.
-const CLOCK_TRUST: Us = 5 * SECOND;
+/// The maximum difference between a membership event's timestamp and the lab's clock. Beyond it,
+/// the agent's clock is assumed to be wrong, and the lab's time is used instead.
+const CLOCK_SKEW_MAX: Micros = 5 * SECOND;
 
-/// Everything written down so far.
+/// The data that has been parsed from the access log and the agents' logs so far.
 #[derive(Debug, Default)]
-pub(crate) struct Logged {
-    /// Probes in the order in which they were answered.
+pub(crate) struct ParsedLogs {
+    /// All probes, in the order in which nginx responded to them.
     pub(crate) probes: Vec<LoggedProbe>,
-    /// Per origin, who probes it at last.
+    /// The most recent prober of each origin, or `None` if the origin has not been probed.
     pub(crate) last: Vec<Option<LastProber>>,
-    /// Which origins' definitions are the changed ones on all agents; nothing where
-    /// agents differ.
+    /// The origins for which all agents have the changed check definition (see the `configure`
+    /// step), or `None` if the agents' definitions differ.
     pub(crate) changed: Option<Range<usize>>,
-    /// Members' changes as agents told them.
-    pub(crate) told: Vec<MemberLine>,
-    /// Per agent, what it thinks of the others.
+    /// The membership events that the agents have logged.
+    pub(crate) member_events: Vec<MemberLine>,
+    /// Each agent's view of the other members.
     pub(crate) views: Vec<AgentView>,
-    /// Lines of agents that tell of a changed verdict to Down.
-    pub(crate) downs_told: u64,
+    /// The number of transitions to Down that the agents have logged.
+    pub(crate) downs_logged: u64,
 }
 
-/// Who probes an origin at last.
+/// The agent that probed an origin most recently.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastProber {
-    /// Which agent.
-    pub(crate) who: u16,
-    /// Since when nobody else has.
-    pub(crate) since: Us,
-    /// Its last probe.
-    pub(crate) last: Us,
-    /// By which definition.
+    /// The index of the agent.
+    pub(crate) agent: u16,
+    /// The time since which only this agent has probed the origin, with the same check definition.
+    pub(crate) since: Micros,
+    /// The time of the agent's most recent probe of the origin.
+    pub(crate) last: Micros,
+    /// Whether the probe used the changed check definition (see the `configure` step).
     pub(crate) changed: bool,
 }
 
-/// One agent's word on another.
+/// A membership event that one agent logged about another.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberLine {
-    /// When.
-    pub(crate) at: Us,
-    /// Who says so.
+    /// The time of the event.
+    pub(crate) at: Micros,
+    /// The index of the agent that logged the event.
     pub(crate) by: usize,
-    /// Of whom.
+    /// The index of the agent whose state changed.
     pub(crate) of: usize,
-    /// What.
+    /// The kind of state change.
     pub(crate) what: MemberEvent,
 }
 
-/// What an agent thinks of the others, by its text.
+/// An agent's view of the other members, reconstructed from its log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AgentView {
-    /// Since when each is a member.
-    pub(crate) member: Vec<Option<Us>>,
-    /// Who is suspected.
+    /// The time at which each other agent joined this view, or `None` if it is not a member.
+    pub(crate) member: Vec<Option<Micros>>,
+    /// The members that the agent currently suspects.
     pub(crate) suspects: BTreeSet<usize>,
-    /// When that last changed.
-    pub(crate) changed: Us,
-    /// When it last read its configuration again.
-    pub(crate) reloaded: Us,
-    /// Lines from before its last start do not count.
-    pub(crate) from: Us,
+    /// The time of the most recent membership event in this view.
+    pub(crate) changed: Micros,
+    /// The time at which the agent last reloaded its configuration.
+    pub(crate) reloaded: Micros,
+    /// The time of the agent's last start. Earlier membership events are ignored.
+    pub(crate) from: Micros,
 }
 
-/// The thread that reads the files, and what it has read.
+/// A thread that follows the log files, and the data that it has parsed.
 pub(crate) struct LogReader {
-    record: Arc<Mutex<Logged>>,
+    record: Arc<Mutex<ParsedLogs>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl LogReader {
-    /// Begins to read these files, whether they are there yet or not.
+    /// Starts following nginx's `access_log` and the agents' `logs`. The files need not exist yet.
     pub(crate) fn start(access_log: PathBuf, logs: Vec<PathBuf>, origins: usize) -> Self {
         let agents = logs.len();
-        let record = Arc::new(Mutex::new(Logged {
+        let record = Arc::new(Mutex::new(ParsedLogs {
             last: vec![None; origins],
             changed: Some(0..0),
-            views: vec![AgentView::of(agents, 0); agents],
-            ..Logged::default()
+            views: vec![AgentView::new(agents, 0); agents],
+            ..ParsedLogs::default()
         }));
         let stop = Arc::new(AtomicBool::new(false));
         let thread = {
             let (record, stop) = (record.clone(), stop.clone());
-            thread::spawn(move || follow(access_log, logs, &record, &stop))
+            thread::spawn(move || follow_logs(access_log, logs, &record, &stop))
         };
         Self {
             record,
@@ -110,16 +110,16 @@ impl LogReader {
         }
     }
 
-    /// What was read so far.
-    pub(crate) fn record(&self) -> MutexGuard<'_, Logged> {
+    /// Locks and returns the data that has been parsed so far.
+    pub(crate) fn lock_parsed_logs(&self) -> MutexGuard<'_, ParsedLogs> {
         self.record.lock().expect("the reader does not panic")
     }
 
-    /// Forgets what an agent thought: it starts anew.
-    pub(crate) fn forget(&self, agent: usize, at: Us) {
-        let mut record = self.record();
+    /// Clears the membership view of `agent`, which restarts at the time `at`.
+    pub(crate) fn reset_view(&self, agent: usize, at: Micros) {
+        let mut record = self.lock_parsed_logs();
         let agents = record.views.len();
-        record.views[agent] = AgentView::of(agents, at);
+        record.views[agent] = AgentView::new(agents, at);
     }
 }
 
@@ -127,14 +127,14 @@ impl Drop for LogReader {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // It has nothing to tell.
+            // The thread returns no result.
             let _ = thread.join();
         }
     }
 }
 
 impl AgentView {
-    fn of(agents: usize, from: Us) -> Self {
+    fn new(agents: usize, from: Micros) -> Self {
         Self {
             member: vec![None; agents],
             from,
@@ -143,24 +143,24 @@ impl AgentView {
     }
 }
 
-impl Logged {
-    /// Forgets what is older.
-    pub(crate) fn forget_before(&mut self, at: Us) {
+impl ParsedLogs {
+    /// Discards the probes and membership events that precede `at`.
+    pub(crate) fn discard_before(&mut self, at: Micros) {
         self.probes.retain(|probe| probe.at >= at);
-        self.told.retain(|told| told.at >= at);
+        self.member_events.retain(|event| event.at >= at);
     }
 
-    fn probe(&mut self, probe: LoggedProbe) {
+    fn record_probe(&mut self, probe: LoggedProbe) {
         if let Some(last) = self.last.get_mut(probe.origin as usize) {
             *last = Some(match *last {
-                Some(before) if (before.who, before.changed) == (probe.who, probe.changed) => {
+                Some(before) if (before.agent, before.changed) == (probe.agent, probe.changed) => {
                     LastProber {
                         last: probe.at,
                         ..before
                     }
                 }
                 _ => LastProber {
-                    who: probe.who,
+                    agent: probe.agent,
                     since: probe.at,
                     last: probe.at,
                     changed: probe.changed,
@@ -170,76 +170,85 @@ impl Logged {
         self.probes.push(probe);
     }
 
-    fn told(&mut self, told: MemberLine) {
+    fn record_member_event(&mut self, event: MemberLine) {
         let Some(view) = self
             .views
-            .get_mut(told.by)
-            .filter(|view| told.at >= view.from)
+            .get_mut(event.by)
+            .filter(|view| event.at >= view.from)
         else {
             return;
         };
-        if told.of >= view.member.len() {
+        if event.of >= view.member.len() {
             return;
         }
-        match told.what {
-            MemberEvent::Joined => view.member[told.of] = Some(told.at),
-            MemberEvent::Died | MemberEvent::Left => view.member[told.of] = None,
+        match event.what {
+            MemberEvent::Joined => view.member[event.of] = Some(event.at),
+            MemberEvent::Died | MemberEvent::Left => view.member[event.of] = None,
             MemberEvent::Suspected | MemberEvent::Refuted => {}
         }
-        if told.what == MemberEvent::Suspected {
-            view.suspects.insert(told.of);
+        if event.what == MemberEvent::Suspected {
+            view.suspects.insert(event.of);
         } else {
-            view.suspects.remove(&told.of);
+            view.suspects.remove(&event.of);
         }
-        view.changed = view.changed.max(told.at);
-        self.told.push(told);
+        view.changed = view.changed.max(event.at);
+        self.member_events.push(event);
     }
 }
 
-/// Reads on in all files until told to stop.
-fn follow(access_log: PathBuf, logs: Vec<PathBuf>, record: &Mutex<Logged>, stop: &AtomicBool) {
-    let mut access = Tail::of(access_log);
-    let mut texts: Vec<Tail> = logs.into_iter().map(Tail::of).collect();
+/// Parses new lines of all log files into `record` until `stop` is set.
+fn follow_logs(
+    access_log: PathBuf,
+    logs: Vec<PathBuf>,
+    record: &Mutex<ParsedLogs>,
+    stop: &AtomicBool,
+) {
+    let mut access = Tail::new(access_log);
+    let mut texts: Vec<Tail> = logs.into_iter().map(Tail::new).collect();
     loop {
-        // One more look after the end was asked for.
+        // The files are read once more after `stop` is set, so that no line is missed.
         let last = stop.load(Ordering::Relaxed);
         read_probes(&mut access, record);
         for (agent, text) in texts.iter_mut().enumerate() {
-            read_text(agent, text, record);
+            read_agent_log(agent, text, record);
         }
         if last {
             return;
         }
-        thread::sleep(EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn read_probes(access: &mut Tail, record: &Mutex<Logged>) {
-    let probes: Vec<LoggedProbe> = access.lines().lines().filter_map(lines::probe).collect();
+fn read_probes(access: &mut Tail, record: &Mutex<ParsedLogs>) {
+    let probes: Vec<LoggedProbe> = access
+        .read_new_lines()
+        .lines()
+        .filter_map(lines::parse_probe_line)
+        .collect();
     if !probes.is_empty() {
-        let mut record = record.lock().expect("no holder panics");
+        let mut record = record.lock().expect("mutex is not poisoned");
         for probe in probes {
-            record.probe(probe);
+            record.record_probe(probe);
         }
     }
 }
 
-fn read_text(agent: usize, text: &mut Tail, record: &Mutex<Logged>) {
-    let read = text.lines();
+fn read_agent_log(agent: usize, text: &mut Tail, record: &Mutex<ParsedLogs>) {
+    let read = text.read_new_lines();
     if read.is_empty() {
         return;
     }
     let now = clock::now();
-    let mut record = record.lock().expect("no holder panics");
+    let mut record = record.lock().expect("mutex is not poisoned");
     for line in read.lines() {
-        match lines::agent(line) {
+        match lines::parse_agent_line(line) {
             Some(LogLine::Member { at, of, what }) => {
-                let at = if at.abs_diff(now) > CLOCK_TRUST {
+                let at = if at.abs_diff(now) > CLOCK_SKEW_MAX {
                     now
                 } else {
                     at
                 };
-                record.told(MemberLine {
+                record.record_member_event(MemberLine {
                     at,
                     by: agent,
                     of,
@@ -247,22 +256,22 @@ fn read_text(agent: usize, text: &mut Tail, record: &Mutex<Logged>) {
                 });
             }
             Some(LogLine::Reloaded { at }) => record.views[agent].reloaded = at,
-            Some(LogLine::Down) => record.downs_told += 1,
+            Some(LogLine::Down) => record.downs_logged += 1,
             None => {}
         }
     }
 }
 
-/// A file that grows.
+/// Reads the lines that are appended to a file, like `tail -f`.
 struct Tail {
     path: PathBuf,
     file: Option<File>,
-    /// The beginning of a line whose end is not written yet.
+    /// The start of a line whose newline has not been written yet.
     rest: Vec<u8>,
 }
 
 impl Tail {
-    const fn of(path: PathBuf) -> Self {
+    const fn new(path: PathBuf) -> Self {
         Self {
             path,
             file: None,
@@ -270,8 +279,8 @@ impl Tail {
         }
     }
 
-    /// Whole lines that were added since the last look.
-    fn lines(&mut self) -> String {
+    /// Returns the complete lines that were appended since the previous call.
+    fn read_new_lines(&mut self) -> String {
         if self.file.is_none() {
             self.file = File::open(&self.path).ok();
         }

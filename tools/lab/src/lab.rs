@@ -1,5 +1,4 @@
-//! One run: everything that lives while a scenario is played, and the words
-//! that its steps have in common.
+//! The state of one run of a scenario, and the operations that all steps share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,42 +12,43 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::agents::{Agents, Exit};
 use crate::analysis::probes::AccessLog;
-use crate::analysis::span::Stretch;
+use crate::analysis::span::TimeSpan;
 use crate::analysis::stats;
 use crate::canary::Canary;
-use crate::clock::{self, SECOND, Us};
+use crate::clock::{self, Micros, SECOND};
 use crate::distance::DistantPath;
 use crate::faults::Faults;
 use crate::journal::LogReader;
 use crate::names::resolver::PopResolver;
 use crate::net::Namespaces;
-use crate::observe::{TableWatcher, Truth};
+use crate::observe::{OriginState, TableWatcher};
 use crate::origins::OriginServer;
 use crate::packets::Packets;
-use crate::places::ROOM;
 use crate::proxies::Proxies;
+use crate::run_paths::RUNS_DIR;
 use crate::sampler::{Pids, Sampler};
-use crate::scenario::Scenario;
+use crate::scenario::{PopSpec, Scenario};
 use crate::shell;
-use crate::words::Pick;
+use crate::values::Selection;
 
-/// How often a step that waits looks.
-const LOOK: Duration = Duration::from_millis(20);
+/// The interval at which a waiting step evaluates its condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long the origins' log may lag behind: nginx's flush and the reader's
-/// pause.
-pub(crate) const LAG: Us = 400_000;
+/// The maximum delay until a probe appears in the parsed access log. It covers nginx's flush
+/// interval and the log reader's poll interval.
+pub(crate) const LOG_LAG: Micros = 400_000;
 
-/// Names for twins.
-const SPARE: usize = 1;
+/// The number of spare agents, whose addresses the `twin` and `flood` steps use.
+const SPARE_AGENTS: usize = 1;
 
-/// One run of one scenario.
+/// The processes, observers and metrics of one run of a scenario.
 pub(crate) struct Lab {
     pub(crate) scenario: Scenario,
     pub(crate) dir: PathBuf,
     pub(crate) net: Namespaces,
-    // In the order in which they must end: what asks before what is asked.
-    /// Packets and CPU, second by second.
+    // The following fields are dropped in declaration order, so that clients stop before the
+    // servers that they use.
+    /// The thread that samples traffic and CPU time every second.
     pub(crate) sampler: Sampler,
     pub(crate) faults: Faults,
     proxies: Option<Proxies>,
@@ -60,44 +60,45 @@ pub(crate) struct Lab {
     pub(crate) journal: LogReader,
     pub(crate) canary: Canary,
     pub(crate) packets: Packets,
-    /// Dead agents of whom not even the kernel says so.
+    /// The killed agents whose packets are dropped, so that not even the kernel responds for them.
     pub(crate) silenced: BTreeSet<usize>,
     pids: Pids,
     rng: ChaCha8Rng,
     pub(crate) metrics: BTreeMap<String, f64>,
     /// The values at the last `counters` step, by agent and name.
     pub(crate) counters: BTreeMap<(usize, String), f64>,
-    pub(crate) timeline: Vec<(Us, String)>,
+    pub(crate) timeline: Vec<(Micros, String)>,
     pub(crate) exits: Vec<Exit>,
     /// When the run began.
-    pub(crate) begun: Us,
+    pub(crate) begun: Micros,
     /// When the last completed step started.
-    pub(crate) previous_step_at: Us,
-    /// When the last step that did something ended.
-    pub(crate) acted: Us,
-    /// Since when what was last waited for was so.
-    pub(crate) reached: Us,
-    /// What was waited for in vain: the steps after it would measure another
-    /// POP than they mean.
+    pub(crate) previous_step_at: Micros,
+    /// The time at which the last action ended. Steps that only wait or measure are not actions.
+    pub(crate) last_action_at: Micros,
+    /// The time since which the condition of the last `wait` step has held.
+    pub(crate) condition_met_at: Micros,
+    /// The error of a `wait` step that timed out. It ends the run, because later steps would
+    /// measure a POP in an unintended state.
     pub(crate) missed: Option<String>,
-    /// Origins that an operator took out, without an end.
-    pub(crate) taken_out: Vec<usize>,
-    /// Parts of what was to be measured in which the machine stood still.
+    /// The origins that are marked down by an override without an expiry.
+    pub(crate) overridden_down: Vec<usize>,
+    /// The number of measurements that were discarded because the machine stalled.
     pub(crate) voided: u64,
-    /// Steps whose figures have a stall of the machine in them, or are missing for one.
+    /// The names of the steps whose metrics are distorted or missing because the machine stalled.
     pub(crate) stalled: BTreeSet<String>,
 }
 
-/// Whether a step that waits is done.
+/// The result of evaluating the condition that a step waits for.
 pub(crate) enum Wait<T> {
-    /// Not yet.
-    On,
-    /// Yes, with this result.
+    /// The condition does not hold yet.
+    Pending,
+    /// The condition holds, and the wait returns this value.
     Done(T),
 }
 
 impl Lab {
-    /// Makes namespaces, files, origins and all that watches; starts no agent.
+    /// Creates the namespaces and files, and starts the origins and the observers. Does not start
+    /// any agent.
     pub(crate) fn set_up(
         scenario: &Scenario,
         programs: (&Path, Option<&Path>),
@@ -106,10 +107,10 @@ impl Lab {
         seed: u64,
     ) -> Result<Self> {
         let pop = &scenario.pop;
-        let dir = Path::new(ROOM).join(id);
+        let dir = Path::new(RUNS_DIR).join(id);
         fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
-        let all = pop.agents + SPARE;
-        let mut net = Namespaces::make(id, pop.layout, all)?;
+        let all = pop.agents + SPARE_AGENTS;
+        let mut net = Namespaces::create(id, pop.layout, all)?;
         let mut resolver = None;
         if let Some(names) = &pop.names {
             net.add_ipv6(all)?;
@@ -119,37 +120,32 @@ impl Lab {
         let distance = distance.transpose()?;
         let packets = Packets::start(&net, all)?;
         let origins = OriginServer::start(&net, &dir, pop)?;
-        let mut agents = Agents::prepare(programs, &dir, &net, pop, SPARE)?;
+        let mut agents = Agents::prepare(programs, &dir, &net, pop, SPARE_AGENTS)?;
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         for (pick, offset) in &pop.clocks {
-            for agent in draw(&mut rng, pick, pop.agents) {
-                agents.set_clock(agent, offset);
+            for agent in select_indices(&mut rng, pick, pop.agents) {
+                agents.set_clock_offset(agent, offset);
             }
         }
         let faults = Faults::new(id, &dir);
         for agent in 0..all {
-            fs::create_dir_all(agents.homes.table_dir(agent))?;
+            fs::create_dir_all(agents.dirs.table_dir(agent))?;
         }
         if let Some((pick, bytes)) = &pop.small_tmpfs {
-            for agent in draw(&mut rng, pick, pop.agents) {
-                mount_small(&agents.homes.table_dir(agent), *bytes)?;
+            for agent in select_indices(&mut rng, pick, pop.agents) {
+                mount_small_tmpfs(&agents.dirs.table_dir(agent), *bytes)?;
             }
         }
-        let tables = (0..all).map(|agent| agents.homes.table(agent)).collect();
-        let logs = (0..all).map(|agent| agents.homes.log(agent)).collect();
+        let tables = (0..all)
+            .map(|agent| agents.dirs.table_path(agent))
+            .collect();
+        let logs = (0..all).map(|agent| agents.dirs.log_path(agent)).collect();
         let pids: Pids = Arc::new(Mutex::new(vec![None; all]));
-        let observer = TableWatcher::start(tables, pop.checks);
-        let configured = pop.configured.unwrap_or(pop.checks);
-        let absent = Truth {
-            configured: false,
-            good: true,
-            settled: false,
-        };
-        observer.board().set_truth(configured..pop.checks, absent);
+        let observer = start_observer(tables, pop);
         Ok(Self {
-            proxies: Proxies::start(&net, &agents.homes, pop, nginx_module, seed)?,
+            proxies: Proxies::start(&net, &agents.dirs, pop, nginx_module, seed)?,
             sampler: Sampler::start(packets.clone(), pids.clone()),
-            journal: LogReader::start(origins.log(), logs, pop.checks),
+            journal: LogReader::start(origins.access_log_path(), logs, pop.checks),
             observer,
             canary: Canary::start(),
             scenario: scenario.clone(),
@@ -170,10 +166,10 @@ impl Lab {
             exits: Vec::new(),
             begun: clock::now(),
             previous_step_at: clock::now(),
-            acted: clock::now(),
-            reached: 0,
+            last_action_at: clock::now(),
+            condition_met_at: 0,
             missed: None,
-            taken_out: Vec::new(),
+            overridden_down: Vec::new(),
             voided: 0,
             stalled: BTreeSet::new(),
         })
@@ -184,134 +180,139 @@ impl Lab {
         self.proxies.as_ref().context("this step needs pop.proxies")
     }
 
-    /// Says what happens, for whoever watches and for the report.
+    /// Prints `text` as a progress message, and adds it to the report's timeline.
     pub(crate) fn log(&mut self, text: impl Into<String>) {
         let (now, text) = (clock::now(), text.into());
         eprintln!("  {:7.2} s  {text}", clock::seconds(now - self.begun));
         self.timeline.push((now, text));
     }
 
-    /// Notes a metric of a step.
-    pub(crate) fn metric(&mut self, step: &str, what: &str, value: f64) {
+    /// Records `value` as the metric `{step}.{what}`.
+    pub(crate) fn record_metric(&mut self, step: &str, what: &str, value: f64) {
         self.metrics.insert(format!("{step}.{what}"), value);
     }
 
-    /// Notes the percentiles of a sample, if there is any.
-    pub(crate) fn sample(&mut self, step: &str, what: &str, sample: &[f64]) {
-        for (figure, value) in stats::summary(sample) {
-            self.metric(step, &format!("{what}.{figure}"), value);
+    /// Records the p50, p99, maximum and mean of `sample` under `{step}.{what}`. Records nothing
+    /// for an empty sample.
+    pub(crate) fn record_sample(&mut self, step: &str, what: &str, sample: &[f64]) {
+        for (figure, value) in stats::summary_statistics(sample) {
+            self.record_metric(step, &format!("{what}.{figure}"), value);
         }
     }
 
-    /// The agents that are meant.
-    pub(crate) fn pick_agents(&mut self, pick: &Pick) -> Vec<usize> {
-        draw(&mut self.rng, pick, self.scenario.pop.agents)
+    /// Returns the indices of the agents that `pick` selects.
+    pub(crate) fn pick_agents(&mut self, pick: &Selection) -> Vec<usize> {
+        select_indices(&mut self.rng, pick, self.scenario.pop.agents)
     }
 
-    /// The origins that are meant.
-    pub(crate) fn pick_origins(&mut self, pick: &Pick) -> Vec<usize> {
-        draw(&mut self.rng, pick, self.scenario.pop.checks)
+    /// Returns the indices of the origins that `pick` selects.
+    pub(crate) fn pick_origins(&mut self, pick: &Selection) -> Vec<usize> {
+        select_indices(&mut self.rng, pick, self.scenario.pop.checks)
     }
 
-    /// A number below a bound, from the run's seed.
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
+    /// Returns a random number below `bound` from the run's seeded generator, or 0 if `bound` is 0.
+    pub(crate) fn random_below(&mut self, bound: usize) -> usize {
         self.rng.random_range(0..bound.max(1))
     }
 
-    /// Tells all that watch which agents run now.
-    pub(crate) fn agents_changed(&mut self) {
-        let running = self.agents.running();
+    /// Passes the current set of running agents to the sampler and the table observer, and records
+    /// the time as the end of an action.
+    pub(crate) fn sync_running_agents(&mut self) {
+        let running = self.agents.running_indices();
         {
-            let mut pids = self.pids.lock().expect("no holder panics");
+            let mut pids = self.pids.lock().expect("mutex is not poisoned");
             for (agent, pid) in pids.iter_mut().enumerate() {
                 *pid = self.agents.pid(agent);
             }
         }
-        self.observer.board().set_running(&running);
-        self.acted = clock::now();
+        self.observer.lock_observations().set_running(&running);
+        self.last_action_at = clock::now();
     }
 
-    /// Starts an agent, and lets its old words count no more.
+    /// Starts `agent`, and discards the membership view of its previous process.
     pub(crate) fn start_agent(&mut self, agent: usize) -> Result<()> {
-        // It takes the kernel a tenth of a second: 168 would not start at once.
+        // An nftables update takes about 0.1 s. Running one for every agent would prevent 168
+        // agents from starting at once.
         if self.silenced.remove(&agent) {
-            self.packets.unsilence(agent)?;
+            self.packets.unblackhole_agent(agent)?;
         }
-        self.journal.forget(agent, clock::now());
+        self.journal.reset_view(agent, clock::now());
         self.agents.start(agent)
     }
 
-    /// Looks again and again until something is so, or time is up (nothing).
-    pub(crate) fn wait<T>(
+    /// Calls `poll` repeatedly until it returns [`Wait::Done`]. Returns `None` if the timeout
+    /// `within` expires first.
+    pub(crate) fn wait_until<T>(
         &mut self,
         within: Duration,
-        mut look: impl FnMut(&mut Self) -> Result<Wait<T>>,
+        mut poll: impl FnMut(&mut Self) -> Result<Wait<T>>,
     ) -> Result<Option<T>> {
-        let until = clock::now() + clock::us(within);
-        let mut told = clock::now();
+        let until = clock::now() + clock::to_micros(within);
+        let mut last_progress_at = clock::now();
         loop {
-            if let Wait::Done(result) = look(self)? {
+            if let Wait::Done(result) = poll(self)? {
                 return Ok(Some(result));
             }
-            self.note_exits();
+            self.record_unexpected_exits();
             let now = clock::now();
             if now > until {
                 return Ok(None);
             }
-            if now > told + 10 * SECOND {
-                told = now;
-                let state = self.state();
+            if now > last_progress_at + 10 * SECOND {
+                last_progress_at = now;
+                let state = self.describe_pop();
                 self.log(format!("... {state}"));
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Lets time pass.
-    pub(crate) fn pass(&mut self, length: Duration) -> Result<()> {
-        self.wait(length, |_| Ok(Wait::<()>::On)).map(|_| ())
+    /// Sleeps for `length`, while still recording agents that exit unexpectedly.
+    pub(crate) fn sleep(&mut self, length: Duration) -> Result<()> {
+        self.wait_until(length, |_| Ok(Wait::<()>::Pending))
+            .map(|_| ())
     }
 
-    /// Notes agents that ended by themselves.
-    pub(crate) fn note_exits(&mut self) {
-        let exits = self.agents.exits();
+    /// Logs and records the agents that have exited unexpectedly.
+    pub(crate) fn record_unexpected_exits(&mut self) {
+        let exits = self.agents.take_unexpected_exits();
         if exits.is_empty() {
             return;
         }
         for exit in &exits {
             self.log(format!(
                 "n{} ended by itself ({}): {}",
-                exit.agent, exit.how, exit.said
+                exit.agent, exit.how, exit.last_log_lines
             ));
         }
         self.exits.extend(exits);
-        let acted = self.acted;
-        self.agents_changed();
-        self.acted = acted;
+        let last_action_at = self.last_action_at;
+        self.sync_running_agents();
+        self.last_action_at = last_action_at;
     }
 
-    /// One line on how the POP is.
-    pub(crate) fn state(&self) -> String {
-        let running = self.agents.running();
-        let record = self.journal.record();
+    /// Returns a one-line summary of the POP's membership, probe rate and verdicts.
+    pub(crate) fn describe_pop(&self) -> String {
+        let running = self.agents.running_indices();
+        let record = self.journal.lock_parsed_logs();
         let views = running.iter().map(|&agent| &record.views[agent]);
         let suspects: usize = views.clone().map(|view| view.suspects.len()).sum();
         let least = views
             .map(|view| view.member.iter().flatten().count() + 1)
             .min()
             .unwrap_or(0);
-        let second = Stretch {
-            from: clock::now() - LAG - SECOND,
-            to: clock::now() - LAG,
+        let second = TimeSpan {
+            from: clock::now() - LOG_LAG - SECOND,
+            to: clock::now() - LOG_LAG,
         };
         let recent = record
             .probes
             .iter()
             .rev()
             .take_while(|probe| probe.at >= second.from);
-        let probes = recent.filter(|probe| second.holds(probe.at)).count();
+        let probes = recent.filter(|probe| second.contains(probe.at)).count();
         drop(record);
-        let board = self.observer.board();
+        let board = self.observer.lock_observations();
         let (up, down) = running.iter().fold((0, 0), |(up, down), &agent| {
             (up + board.tally[agent][0], down + board.tally[agent][1])
         });
@@ -323,40 +324,58 @@ impl Lab {
         )
     }
 
-    /// The origins' log so far.
+    /// Returns the probes that the origins have logged so far, indexed by origin.
     pub(crate) fn access_log(&self) -> AccessLog {
-        AccessLog::new(self.scenario.pop.checks, &self.journal.record().probes)
+        AccessLog::new(
+            self.scenario.pop.checks,
+            &self.journal.lock_parsed_logs().probes,
+        )
     }
 
-    /// Waits until everything up to now is in the origins' log.
-    pub(crate) fn let_the_log_catch_up(&mut self) -> Result<()> {
-        self.pass(Duration::from_micros(LAG))
+    /// Waits until all probes up to the current time have been read from the access log.
+    pub(crate) fn wait_for_access_log(&mut self) -> Result<()> {
+        self.sleep(Duration::from_micros(LOG_LAG))
     }
 
-    /// Whether the machine stood still in a span; counted if it did.
-    pub(crate) fn voids(&mut self, span: Stretch) -> bool {
-        let met = self.canary.stood_still(span);
+    /// Returns whether the machine stalled during `span`. If so, counts one discarded measurement.
+    pub(crate) fn discard_if_stalled(&mut self, span: TimeSpan) -> bool {
+        let met = self.canary.stalled_during(span);
         self.voided += u64::from(met);
         met
     }
 
-    /// Notes that a step's figures say more of the machine than of the agents.
-    pub(crate) fn note_stall(&mut self, step: &str) {
+    /// Records that a machine stall has invalidated the metrics of `step`.
+    pub(crate) fn mark_step_stalled(&mut self, step: &str) {
         self.stalled.insert(step.to_owned());
     }
 
-    /// From one probe to the next.
-    pub(crate) fn interval(&self) -> Us {
-        clock::us(self.scenario.pop.interval.0)
+    /// Returns the interval of the checks, in microseconds.
+    pub(crate) fn check_interval(&self) -> Micros {
+        clock::to_micros(self.scenario.pop.interval.0)
     }
 }
 
-/// The indices that are meant, of so many.
-fn draw(rng: &mut ChaCha8Rng, pick: &Pick, many: usize) -> Vec<usize> {
-    pick.of(many, |bound| rng.random_range(0..bound.max(1)))
+/// Returns the indices in `0..total` that `pick` selects, using `rng` for random selections.
+fn select_indices(rng: &mut ChaCha8Rng, pick: &Selection, total: usize) -> Vec<usize> {
+    pick.select_indices(total, |bound| rng.random_range(0..bound.max(1)))
 }
 
-fn mount_small(dir: &Path, bytes: u64) -> Result<()> {
+/// Starts observing `tables`. Origins beyond `pop.configured` are not expected in any table.
+fn start_observer(tables: Vec<PathBuf>, pop: &PopSpec) -> TableWatcher {
+    let observer = TableWatcher::start(tables, pop.checks);
+    let configured = pop.configured.unwrap_or(pop.checks);
+    let absent = OriginState {
+        configured: false,
+        good: true,
+        settled: false,
+    };
+    observer
+        .lock_observations()
+        .set_origin_state(configured..pop.checks, absent);
+    observer
+}
+
+fn mount_small_tmpfs(dir: &Path, bytes: u64) -> Result<()> {
     let size = format!("size={bytes}");
     let dir = dir.display().to_string();
     shell::run(&["mount", "-t", "tmpfs", "-o", &size, "wflab", &dir]).map(|_| ())

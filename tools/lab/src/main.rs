@@ -1,22 +1,23 @@
-//! The lab: real POPs in network namespaces, judged from outside.
+//! The lab runs a POP of real agents in network namespaces and measures it from outside.
 //!
-//! It runs the built `watchfire` program, up to 168 of them, each at an address
-//! of its own, against one nginx that is all origins. What it judges by are the
-//! origins' log (who probed what when), the tables (what proxies are told),
-//! nftables' counters and /proc; the agents' own text is a side record.
+//! The lab starts up to 168 instances of the built `watchfire` program, each with its own address.
+//! One nginx process serves all origins. Measurements come from nginx's access log (which agent
+//! probed which origin, and when), the verdict tables, nftables counters and /proc. The agents' own
+//! logs are only a secondary source.
 //!
-//! | module | idea |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `scenario` | what is played, and the bounds |
-//! | `runner`, `lab`, `steps` | playing it |
-//! | `net`, `packets`, `agents`, `origins`, `names`, `distance`, `proxies` | the world |
-//! | `observe`, `journal`, `sampler`, `canary`, `procs` | what is written down |
-//! | `analysis` | what follows from it, as pure functions |
-//! | `faults` | what is done on purpose |
-//! | `report` | what is told |
-//! | `cleanup` | what is left behind: nothing |
+//! | `scenario`, `action`, `values` | the scenario files: POP, steps and bounds |
+//! | `runner`, `lab`, `steps` | running a scenario |
+//! | `net`, `packets`, `agents`, `origins`, `names`, `distance`, `proxies` | the test environment |
+//! | `observe`, `journal`, `sampler`, `canary`, `procs` | recording measurements |
+//! | `analysis` | pure functions that derive metrics from the recordings |
+//! | `faults` | fault injection |
+//! | `report` | the JSON and Markdown reports |
+//! | `cleanup` | removing the namespaces, cgroups, mounts and files of a run |
 
-mod act;
+mod action;
+mod agent_dirs;
 mod agents;
 mod analysis;
 mod canary;
@@ -26,7 +27,6 @@ mod clock;
 mod daemon;
 mod distance;
 mod faults;
-mod homes;
 mod journal;
 mod lab;
 mod names;
@@ -35,10 +35,10 @@ mod observe;
 mod origins;
 mod packaged;
 mod packets;
-mod places;
 mod procs;
 mod proxies;
 mod report;
+mod run_paths;
 mod runner;
 mod sampler;
 mod scenario;
@@ -46,7 +46,7 @@ mod serf;
 mod shell;
 mod soak;
 mod steps;
-mod words;
+mod values;
 
 use std::process::ExitCode;
 

@@ -1,12 +1,15 @@
-//! The namespaces: agents, origins and the hub between them.
+//! Creates the network namespaces of the agents and the origins, and the links between them.
 //!
-//! In layout "apart" each agent has a namespace with one wire to a hub that
-//! routes. It is no bridge on purpose: a bridge floods every ARP request to all
-//! ports, and the kernel's table of neighbours (1,024 entries) is one for all
-//! namespaces, which 168 agents that know each other would overflow. In layout
-//! "shared" all agents live in one namespace and talk over its loopback, each
-//! from an address of its own. The origins have a namespace of their own in
-//! both, behind a router that only probes pass: the POP's uplink.
+//! In the layout "apart", each agent has a namespace with one veth link to a hub namespace. The hub
+//! routes instead of bridging, because a bridge floods every ARP request to all ports. The kernel's
+//! neighbour table (1,024 entries) is shared by all namespaces, and 168 agents that resolve each
+//! other's addresses would overflow it.
+//!
+//! In the layout "shared", all agents run in the hub namespace and communicate over its loopback
+//! interface, each from its own address.
+//!
+//! In both layouts, the origins have their own namespace behind a router, which represents the
+//! POP's uplink. Gossip does not pass through that router.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,10 +18,10 @@ use std::process::Command;
 use anyhow::Result;
 use serde::Deserialize;
 
-use crate::act::UplinkState;
+use crate::action::UplinkState;
 use crate::shell;
 
-/// What the names of all namespaces of all labs begin with.
+/// The prefix of the names of all namespaces that the lab creates.
 pub(crate) const PREFIX: &str = "wflab";
 
 /// The port that agents gossip on.
@@ -27,46 +30,47 @@ pub(crate) const GOSSIP_PORT: u16 = 7946;
 /// The port that origins listen on.
 pub(crate) const ORIGIN_PORT: u16 = 8080;
 
-/// The port that origins serve client traffic on, which distinguishes tries from probes.
+/// The port on which origins serve client traffic. A separate port distinguishes proxied requests
+/// from probes.
 pub(crate) const ORIGIN_TRAFFIC_PORT: u16 = 8081;
 
 /// The port that origins serve HTTPS on.
 pub(crate) const ORIGIN_TLS_PORT: u16 = 8443;
 
-/// The agents' addresses.
+/// The network that contains the agents' addresses.
 pub(crate) const AGENT_NET: &str = "10.77.0.0/16";
 
-/// The origins' addresses.
+/// The network that contains the origins' addresses.
 pub(crate) const ORIGIN_NET: &str = "10.80.0.0/16";
 
-/// The IPv6 counterparts of [`AGENT_NET`] and [`ORIGIN_NET`]; see [`ipv6_of`].
+/// The IPv6 counterparts of [`AGENT_NET`] and [`ORIGIN_NET`]; see [`to_lab_ipv6`].
 const AGENT_NET_V6: &str = "fd00:4d::/32";
 pub(crate) const ORIGIN_NET_V6: &str = "fd00:50::/32";
 
-/// The gateway that every agent's namespace has, and its hardware address.
+/// The IP address and the MAC address of the default gateway in each agent's namespace.
 const GATEWAY: &str = "169.254.1.1";
 const GATEWAY_MAC: &str = "02:00:00:00:00:01";
 
-/// The wire between hub and router, and that between router and origins.
+/// The addresses of the two links that connect the router to the hub and to the origins.
 const HUB_TO_ROUTER: &str = "10.79.0.1";
 const ROUTER_TO_HUB: &str = "10.79.0.2";
 const ROUTER_TO_ORIGINS: &str = "10.79.0.5";
 const ORIGINS_TO_ROUTER: &str = "10.79.0.6";
 
-/// Most checks that a scenario may have: the addresses of the origins.
-pub(crate) const CHECKS: usize = 60_000;
+/// The maximum number of checks in a scenario, which the origins' address range limits.
+pub(crate) const CHECKS_MAX: usize = 60_000;
 
-/// Agents per last byte: 1 to 250.
+/// The number of agents in each /24. The last octet ranges from 1 to 250.
 const PER_BLOCK: usize = 250;
 
-/// The networks that origins are dealt out to, one after the other. A thousand
-/// have four in each.
+/// The number of /24 networks to which the origins are assigned in rotation. With 1,000 origins,
+/// each network has four.
 const NETWORKS: usize = 250;
 
-/// Origins in one of them, at most.
-const PER_NETWORK: usize = CHECKS / NETWORKS;
+/// The maximum number of origins in one /24 network.
+const PER_NETWORK: usize = CHECKS_MAX / NETWORKS;
 
-/// How the namespaces lie.
+/// The arrangement of the agents in network namespaces.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, serde::Serialize, clap::ValueEnum,
 )]
@@ -79,7 +83,7 @@ pub(crate) enum Layout {
     Apart,
 }
 
-/// The namespaces of one run.
+/// The network namespaces of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Namespaces {
     id: String,
@@ -87,7 +91,7 @@ pub(crate) struct Namespaces {
     ipv6: bool,
 }
 
-/// The address of an agent.
+/// Returns the IPv4 address of the agent with the index `agent`.
 pub(crate) fn agent_address(agent: usize) -> Ipv4Addr {
     Ipv4Addr::new(
         10,
@@ -97,7 +101,7 @@ pub(crate) fn agent_address(agent: usize) -> Ipv4Addr {
     )
 }
 
-/// The address of an origin.
+/// Returns the IPv4 address of the origin with the index `origin`.
 pub(crate) fn origin_address(origin: usize) -> Ipv4Addr {
     Ipv4Addr::new(
         10,
@@ -107,20 +111,21 @@ pub(crate) fn origin_address(origin: usize) -> Ipv4Addr {
     )
 }
 
-/// The address of a reference: in a network of its own, past those of the origins.
+/// Returns the reference address with the index `reference`. Each one is in its own /24, after the
+/// networks of the origins.
 pub(crate) fn reference_address(reference: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 80, (NETWORKS + reference) as u8, 1)
 }
 
 /// Returns the IPv6 counterpart of an agent's or an origin's address: `10.B.C.D` becomes
 /// `fd00:B:C::D`, so that each /24 corresponds to a /48.
-pub(crate) fn ipv6_of(address: Ipv4Addr) -> Ipv6Addr {
+pub(crate) fn to_lab_ipv6(address: Ipv4Addr) -> Ipv6Addr {
     let [_, b, c, d] = address.octets().map(u16::from);
     Ipv6Addr::new(0xfd00, b, c, 0, 0, 0, 0, d)
 }
 
-/// Reverses [`ipv6_of`]. Returns an IPv4 address unchanged.
-pub(crate) fn ipv4_of(address: IpAddr) -> Option<Ipv4Addr> {
+/// Reverses [`to_lab_ipv6`]. Returns an IPv4 address unchanged.
+pub(crate) fn to_lab_ipv4(address: IpAddr) -> Option<Ipv4Addr> {
     let segments = match address {
         IpAddr::V4(address) => return Some(address),
         IpAddr::V6(address) => address.segments(),
@@ -132,8 +137,8 @@ pub(crate) fn ipv4_of(address: IpAddr) -> Option<Ipv4Addr> {
     Some(Ipv4Addr::new(10, b?, c?, d?))
 }
 
-/// Which agent has this address.
-pub(crate) fn agent_of(address: Ipv4Addr) -> Option<usize> {
+/// Returns the index of the agent that has `address`, or `None` if it is not an agent's address.
+pub(crate) fn agent_index_of(address: Ipv4Addr) -> Option<usize> {
     let [10, 77, block, place] = address.octets() else {
         return None;
     };
@@ -141,8 +146,8 @@ pub(crate) fn agent_of(address: Ipv4Addr) -> Option<usize> {
     (place < PER_BLOCK).then(|| usize::from(block) * PER_BLOCK + place)
 }
 
-/// Which origin has this address.
-pub(crate) fn origin_of(address: Ipv4Addr) -> Option<usize> {
+/// Returns the index of the origin that has `address`, or `None` if it is not an origin's address.
+pub(crate) fn origin_index_of(address: Ipv4Addr) -> Option<usize> {
     let [10, 80, network, place] = address.octets() else {
         return None;
     };
@@ -151,29 +156,33 @@ pub(crate) fn origin_of(address: Ipv4Addr) -> Option<usize> {
 }
 
 impl Namespaces {
-    /// Makes the namespaces for so many agents. `id` names the run.
+    /// Creates the namespaces of the run `id`, with addresses for `agents` agents.
     ///
     /// # Errors
-    /// Not root, or the kernel refuses.
-    pub(crate) fn make(id: &str, layout: Layout, agents: usize) -> Result<Self> {
+    /// Fails without root privileges, or if the kernel rejects the configuration.
+    pub(crate) fn create(id: &str, layout: Layout, agents: usize) -> Result<Self> {
         let net = Self {
             id: id.to_owned(),
             layout,
             ipv6: false,
         };
-        net.make_core()?;
+        net.create_hub_router_and_origins()?;
         match layout {
-            Layout::Shared => net.add_addresses(agents)?,
-            Layout::Apart => (0..agents).try_for_each(|agent| net.add_agent(agent))?,
+            Layout::Shared => net.add_loopback_addresses(agents)?,
+            Layout::Apart => (0..agents).try_for_each(|agent| net.add_agent_namespace(agent))?,
         }
         Ok(net)
     }
 
     /// Adds IPv6 between the first `agents` agents and the origins, in layout "shared".
     pub(crate) fn add_ipv6(&mut self, agents: usize) -> Result<()> {
-        let (hub, router, origins) = (self.hub(), self.router(), self.origins());
-        sysctl(&router, "net.ipv6.conf.all.forwarding=1")?;
-        sysctl(&origins, "net.ipv6.ip_nonlocal_bind=1")?;
+        let (hub, router, origins) = (
+            self.hub_namespace(),
+            self.router_namespace(),
+            self.origins_namespace(),
+        );
+        apply_sysctl(&router, "net.ipv6.conf.all.forwarding=1")?;
+        apply_sysctl(&origins, "net.ipv6.ip_nonlocal_bind=1")?;
         // On both links the router is fe80::1 and its neighbour is fe80::2. Duplicate address
         // detection would leave the addresses unusable for a second.
         let via_router = |network: &str| {
@@ -182,18 +191,18 @@ impl Namespaces {
             )
         };
         let mut lines = via_router(ORIGIN_NET_V6);
-        for address in (0..agents).map(agent_address).map(ipv6_of) {
+        for address in (0..agents).map(agent_address).map(to_lab_ipv6) {
             let _ = writeln!(lines, "addr add {address}/128 dev lo nodad");
         }
-        batch(&hub, &lines)?;
+        run_ip_batch(&hub, &lines)?;
         for (link, network) in [("hub", AGENT_NET_V6), ("org", ORIGIN_NET_V6)] {
             let lines = format!(
                 "addr add fe80::1/64 dev {link} nodad\nroute add {network} via fe80::2 dev {link}\n"
             );
-            batch(&router, &lines)?;
+            run_ip_batch(&router, &lines)?;
         }
         let local = format!("route add local {ORIGIN_NET_V6} dev lo\n");
-        batch(&origins, &(via_router(AGENT_NET_V6) + &local))?;
+        run_ip_batch(&origins, &(via_router(AGENT_NET_V6) + &local))?;
         self.ipv6 = true;
         Ok(())
     }
@@ -203,41 +212,45 @@ impl Namespaces {
         self.ipv6
     }
 
-    /// The namespace whose packets are counted and lost: the agents' own in
-    /// layout "shared", the hub in layout "apart".
-    pub(crate) fn hub(&self) -> String {
+    /// Returns the name of the hub namespace, in which gossip packets are counted and dropped. In
+    /// the layout "shared", the agents also run there.
+    pub(crate) fn hub_namespace(&self) -> String {
         format!("{}-hub", self.id)
     }
 
-    /// The namespace of the router between agents and origins.
-    pub(crate) fn router(&self) -> String {
+    /// Returns the name of the namespace of the router between the agents and the origins.
+    pub(crate) fn router_namespace(&self) -> String {
         format!("{}-rtr", self.id)
     }
 
-    /// The origins' namespace.
-    pub(crate) fn origins(&self) -> String {
+    /// Returns the name of the origins' namespace.
+    pub(crate) fn origins_namespace(&self) -> String {
         format!("{}-org", self.id)
     }
 
-    /// The namespace of an agent.
-    pub(crate) fn agent(&self, agent: usize) -> String {
+    /// Returns the name of the namespace in which `agent` runs.
+    pub(crate) fn agent_namespace(&self, agent: usize) -> String {
         match self.layout {
-            Layout::Shared => self.hub(),
+            Layout::Shared => self.hub_namespace(),
             Layout::Apart => format!("{}-a{agent}", self.id),
         }
     }
 
-    /// How the namespaces lie.
+    /// Returns whether the agents share a namespace or each have their own.
     pub(crate) const fn layout(&self) -> Layout {
         self.layout
     }
 
-    fn make_core(&self) -> Result<()> {
-        let (hub, router, origins) = (self.hub(), self.router(), self.origins());
+    fn create_hub_router_and_origins(&self) -> Result<()> {
+        let (hub, router, origins) = (
+            self.hub_namespace(),
+            self.router_namespace(),
+            self.origins_namespace(),
+        );
         for name in [&hub, &router, &origins] {
             shell::run(&["ip", "netns", "add", name])?;
         }
-        batch(
+        run_ip_batch(
             &hub,
             &format!(
                 "link set lo up\n\
@@ -247,7 +260,7 @@ impl Namespaces {
                  route add {ORIGIN_NET} via {ROUTER_TO_HUB}\n"
             ),
         )?;
-        batch(
+        run_ip_batch(
             &router,
             &format!(
                 "link set lo up\n\
@@ -260,7 +273,7 @@ impl Namespaces {
                  route add {ORIGIN_NET} via {ORIGINS_TO_ROUTER}\n"
             ),
         )?;
-        batch(
+        run_ip_batch(
             &origins,
             &format!(
                 "link set lo up\n\
@@ -270,32 +283,33 @@ impl Namespaces {
                  route add local {ORIGIN_NET} dev lo\n"
             ),
         )?;
-        // A queue of connections that a mass event fills is the lab's fault,
-        // not an origin's. The router tells everybody what it cannot reach.
+        // The backlogs are large, because an overflow during a burst of probes would look like an
+        // origin failure. ICMP rate limiting is off, so that the router sends an error for every
+        // unroutable packet.
         let settings = "net.ipv4.ip_forward=1 net.core.somaxconn=16384 \
                         net.ipv4.tcp_max_syn_backlog=16384 net.ipv4.tcp_tw_reuse=1 \
                         net.ipv4.icmp_ratelimit=0";
         for name in [&hub, &router, &origins] {
-            sysctl(name, settings)?;
+            apply_sysctl(name, settings)?;
         }
         Ok(())
     }
 
-    fn add_addresses(&self, agents: usize) -> Result<()> {
+    fn add_loopback_addresses(&self, agents: usize) -> Result<()> {
         let lines = (0..agents).fold(String::new(), |mut lines, agent| {
             let _ = writeln!(lines, "addr add {}/32 dev lo", agent_address(agent));
             lines
         });
-        batch(&self.hub(), &lines)
+        run_ip_batch(&self.hub_namespace(), &lines)
     }
 
-    fn add_agent(&self, agent: usize) -> Result<()> {
-        let name = self.agent(agent);
+    fn add_agent_namespace(&self, agent: usize) -> Result<()> {
+        let name = self.agent_namespace(agent);
         let address = agent_address(agent);
         let mac = format!("02:00:00:01:{:02x}:{:02x}", agent >> 8, agent & 0xff);
         shell::run(&["ip", "netns", "add", &name])?;
-        batch(
-            &self.hub(),
+        run_ip_batch(
+            &self.hub_namespace(),
             &format!(
                 "link add a{agent} address {GATEWAY_MAC} type veth \
                  peer name eth0 netns {name} address {mac}\n\
@@ -304,7 +318,7 @@ impl Namespaces {
                  neigh add {address} lladdr {mac} dev a{agent} nud permanent\n"
             ),
         )?;
-        batch(
+        run_ip_batch(
             &name,
             &format!(
                 "link set lo up\n\
@@ -317,20 +331,20 @@ impl Namespaces {
         )
     }
 
-    /// What the router does from now on with packets to and from the origins.
+    /// Sets how the router treats packets to and from the origins.
     ///
     /// # Errors
-    /// It cannot be set.
-    pub(crate) fn uplink(&self, how: UplinkState) -> Result<()> {
-        let router = self.router();
+    /// Fails if `sysctl`, `ip` or `nft` fails.
+    pub(crate) fn set_uplink_state(&self, how: UplinkState) -> Result<()> {
+        let router = self.router_namespace();
         let forwards = u8::from(how != UplinkState::Dead);
-        sysctl(&router, &format!("net.ipv4.ip_forward={forwards}"))?;
+        apply_sysctl(&router, &format!("net.ipv4.ip_forward={forwards}"))?;
         let route = if how == UplinkState::Unreachable {
             format!("route replace unreachable {ORIGIN_NET}\n")
         } else {
             format!("route replace {ORIGIN_NET} via {ORIGINS_TO_ROUTER}\n")
         };
-        batch(&router, &route)?;
+        run_ip_batch(&router, &route)?;
         let loss = match how {
             UplinkState::Lossy => "numgen random mod 100 < 30 drop",
             UplinkState::Alive | UplinkState::Dead | UplinkState::Unreachable => "",
@@ -341,21 +355,21 @@ impl Namespaces {
              table ip uplink {{\n\
              chain forward {{ type filter hook forward priority 0; {loss}\n}}\n}}\n"
         );
-        nft(&router, &rules)
+        apply_nft_rules(&router, &rules)
     }
 
-    /// Removes the namespaces of a run, whatever is left of them.
+    /// Removes all remaining namespaces of the run `id`.
     pub(crate) fn remove(id: &str) {
-        for name in names(id) {
-            // What is gone already needs no removing.
+        for name in namespaces_of_run(id) {
+            // The namespace may have been removed already.
             let _ = shell::run(&["ip", "netns", "del", &name]);
         }
     }
 }
 
-/// The namespaces of a run that are there.
-fn names(id: &str) -> Vec<String> {
-    all_names()
+/// Returns the names of the existing namespaces of the run `id`.
+fn namespaces_of_run(id: &str) -> Vec<String> {
+    list_lab_namespaces()
         .into_iter()
         .filter(|name| {
             name.strip_prefix(id)
@@ -364,8 +378,8 @@ fn names(id: &str) -> Vec<String> {
         .collect()
 }
 
-/// The namespaces of all labs.
-pub(crate) fn all_names() -> Vec<String> {
+/// Returns the names of the existing namespaces of all lab runs on this machine.
+pub(crate) fn list_lab_namespaces() -> Vec<String> {
     let Ok(entries) = std::fs::read_dir("/run/netns") else {
         return Vec::new();
     };
@@ -375,9 +389,12 @@ pub(crate) fn all_names() -> Vec<String> {
         .collect()
 }
 
-/// A command that runs in a namespace, and dies with the thread that starts it.
-/// (`ip netns exec` would mount a /sys for each; 168 of those are felt.)
-pub(crate) fn inside(namespace: &str) -> Command {
+/// Returns a command prefix that runs a program in `namespace`. The program is killed when the
+/// spawning thread exits.
+///
+/// `ip netns exec` is not used because it mounts /sys for each process, which is noticeably slow
+/// with 168 agents.
+pub(crate) fn command_in_namespace(namespace: &str) -> Command {
     let mut command = Command::new("nsenter");
     command
         .arg(format!("--net=/run/netns/{namespace}"))
@@ -385,22 +402,22 @@ pub(crate) fn inside(namespace: &str) -> Command {
     command
 }
 
-/// Runs `ip` commands in a namespace.
-pub(crate) fn batch(namespace: &str, lines: &str) -> Result<()> {
-    shell::feed(&["ip", "-n", namespace, "-batch", "-"], lines).map(|_| ())
+/// Runs `lines` as a batch of `ip` commands in `namespace`.
+pub(crate) fn run_ip_batch(namespace: &str, lines: &str) -> Result<()> {
+    shell::run_with_input(&["ip", "-n", namespace, "-batch", "-"], lines).map(|_| ())
 }
 
 /// Applies `settings`, a space-separated list of `KEY=VALUE`, in `namespace`.
-pub(crate) fn sysctl(namespace: &str, settings: &str) -> Result<()> {
+pub(crate) fn apply_sysctl(namespace: &str, settings: &str) -> Result<()> {
     let mut command = vec!["ip", "netns", "exec", namespace, "sysctl", "-qw"];
     command.extend(settings.split_whitespace());
     shell::run(&command).map(drop)
 }
 
 /// Applies the nftables `rules` in `namespace`.
-pub(crate) fn nft(namespace: &str, rules: &str) -> Result<()> {
+pub(crate) fn apply_nft_rules(namespace: &str, rules: &str) -> Result<()> {
     let net = format!("--net=/run/netns/{namespace}");
-    shell::feed(&["nsenter", &net, "nft", "-f", "-"], rules).map(drop)
+    shell::run_with_input(&["nsenter", &net, "nft", "-f", "-"], rules).map(drop)
 }
 
 #[cfg(test)]
@@ -410,13 +427,13 @@ mod tests {
     #[test]
     fn addresses_name_one_agent_or_origin() {
         for index in [0, 1, 249, 250, 5_000, 59_999] {
-            assert_eq!(origin_of(origin_address(index)), Some(index));
+            assert_eq!(origin_index_of(origin_address(index)), Some(index));
         }
         for index in [0, 167, 250, 999] {
-            assert_eq!(agent_of(agent_address(index)), Some(index));
+            assert_eq!(agent_index_of(agent_address(index)), Some(index));
         }
-        assert_eq!(agent_of(origin_address(3)), None);
-        assert_eq!(origin_of(Ipv4Addr::new(10, 80, 0, 0)), None);
-        assert_eq!(origin_of(reference_address(0)), None);
+        assert_eq!(agent_index_of(origin_address(3)), None);
+        assert_eq!(origin_index_of(Ipv4Addr::new(10, 80, 0, 0)), None);
+        assert_eq!(origin_index_of(reference_address(0)), None);
     }
 }

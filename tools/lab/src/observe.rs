@@ -1,10 +1,11 @@
-//! The observer: reads all tables of the POP as proxies do, through the C library, every millisecond
-//! while something is waited for.
+//! The table observer, which reads the verdict tables of all agents through the C library, as
+//! proxies do. It polls every millisecond while a step waits for a change.
 //!
-//! It shares the processors with what it watches and goes before it, so no look is long. A
-//! table whose count of writes stands still is not looked into, and only origins that are waited
-//! for are looked up at once. All others are swept one table at a time: all 168 at once take a
-//! sixth of a second, in which agents are late and no change is seen.
+//! The observer shares the CPUs with the agents and has a higher priority, so each poll must be
+//! short. A poll skips tables whose write counter has not changed, and looks up only the origins
+//! that a step waits for. All other origins are checked by a sweep, which is a full scan of one
+//! table at a time. Scanning 168 tables at once would take a sixth of a second, during which agents
+//! would be delayed and no change would be observed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,114 +18,119 @@ use watchfire_table::answer::BUSY;
 use watchfire_table::{TableVerdict, monotonic_ns};
 use watchfire_table_caller::CTable;
 
+use crate::agent_dirs::origin_name;
 use crate::canary;
-use crate::clock::{self, Us};
-use crate::homes::origin_name;
+use crate::clock::{self, Micros};
 use crate::procs;
 
-/// The observer's priority among real-time threads.
+/// The real-time priority of the observer thread.
 const PRIORITY: &str = "10";
 
-/// Pause between two looks while something is waited for.
-const PAUSE: Duration = Duration::from_millis(1);
+/// The pause between two polls while a step waits for a change.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Pause while nothing is.
-const IDLE: Duration = Duration::from_millis(10);
+/// The pause between two polls while no step waits for a change.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Lookups that a look for what is waited for may take. Of more origins only the last table is
-/// found, see [`Awaited::first`].
-const LOOKUPS: usize = 20_000;
+/// The maximum number of lookups (awaited origins times tables) per poll. Above this limit, the
+/// observer records only when the last table changed, and [`AwaitedChange::first`] stays `None`.
+const LOOKUPS_MAX: usize = 20_000;
 
-/// Pause between two looks for so many.
-const PAUSE_FOR_MANY: Duration = Duration::from_millis(20);
+/// The pause between two polls while the awaited changes exceed [`LOOKUPS_MAX`].
+const BULK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How many times longer than the sweep of a table the pause until the next one is.
-const REST: Us = 30;
+/// The pause after a full scan of a table, as a multiple of the time that the scan took.
+const SCAN_PAUSE_FACTOR: Micros = 30;
 
-/// From one sweep of a table to its next, at least.
-const SWEEP: Us = 250_000;
+/// The minimum time between two routine scans of the same table, in microseconds.
+const SCAN_INTERVAL_MIN: Micros = 250_000;
 
-/// How often a table that is not there yet is looked for.
-const OPEN: Us = 50_000;
+/// The interval between attempts to open tables that do not exist yet, in microseconds.
+const OPEN_RETRY_INTERVAL: Micros = 50_000;
 
-/// What the tables show, and what is waited for.
+/// The expected and observed verdicts of all tables, and the changes that a step waits for.
 #[derive(Debug, Default)]
-pub(crate) struct Board {
-    /// What each origin does.
-    pub(crate) truth: Vec<Truth>,
-    /// Tables that are not looked into: their agents do not run.
+pub(crate) struct Observations {
+    /// The actual state of each origin, against which the tables are compared.
+    pub(crate) truth: Vec<OriginState>,
+    /// For each table, whether it is ignored because its agent is not running.
     pub(crate) skip: Vec<bool>,
-    /// Changes that are waited for, in the order in which they were asked for.
-    pub(crate) awaited: Vec<Awaited>,
-    /// Origins that answer and are Down in a table, with the first such moment
-    /// and table.
-    pub(crate) false_downs: BTreeMap<u32, (Us, usize)>,
-    /// Origins whose verdict a table had and lost, though nothing changed.
-    pub(crate) lost: BTreeMap<u32, (Us, usize)>,
-    /// Per table, origins that it shows otherwise than they are, as of its last
-    /// sweep; nothing if origins or agents have changed since.
+    /// The verdict changes that a step waits for, in the order in which the step listed the
+    /// origins.
+    pub(crate) awaited: Vec<AwaitedChange>,
+    /// The healthy origins that a table showed as Down, each with the time and the table of the
+    /// first occurrence.
+    pub(crate) false_downs: BTreeMap<u32, (Micros, usize)>,
+    /// The origins whose verdict disappeared from a table without cause, each with the time and the
+    /// table of the first occurrence.
+    pub(crate) lost: BTreeMap<u32, (Micros, usize)>,
+    /// For each table, the number of incorrect verdicts at its last full scan. An entry is `None`
+    /// if the origins' states or the running agents have changed since that scan.
     pub(crate) wrong: Vec<Option<u32>>,
-    /// Per table, origins by verdict: up, down, anything else.
+    /// For each table, the number of origins that are Up, Down and neither.
     pub(crate) tally: Vec<[u32; 3]>,
-    /// Something new is waited for, which tables may show without being written.
-    again: bool,
+    /// Whether the next poll must also read unmodified tables, because they may already show a
+    /// newly awaited verdict.
+    read_unmodified: bool,
 }
 
-/// What an origin does, and so what a table may say of it.
+/// The actual state of an origin, which determines the verdict that tables should show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Truth {
-    /// Whether it is configured at all.
+pub(crate) struct OriginState {
+    /// Whether the origin is in the agents' origins files.
     pub(crate) configured: bool,
-    /// Whether it answers.
+    /// Whether tables should show the origin as Up.
     pub(crate) good: bool,
-    /// Whether it has done so for long enough that all tables must show it.
+    /// Whether the state has lasted long enough that all tables must show it.
     pub(crate) settled: bool,
 }
 
-/// A change of one origin, and when tables showed it.
+/// An expected verdict change of one origin, and the times at which the tables showed it.
 #[derive(Clone, Debug)]
-pub(crate) struct Awaited {
-    /// Which origin.
+pub(crate) struct AwaitedChange {
+    /// The index of the origin.
     pub(crate) origin: u32,
-    /// What the tables are to show.
+    /// The verdict that the tables must show.
     pub(crate) to: TableVerdict,
-    /// When the first one did, unless many origins are waited for.
-    pub(crate) first: Option<Us>,
-    /// When all had.
-    pub(crate) last: Option<Us>,
-    /// Tables that were not seen to.
+    /// The time at which the first table showed the verdict. It is not recorded if the awaited
+    /// changes exceed [`LOOKUPS_MAX`].
+    pub(crate) first: Option<Micros>,
+    /// The time at which the last table showed the verdict.
+    pub(crate) last: Option<Micros>,
+    /// The tables that have not shown the verdict yet.
     missing: Vec<usize>,
 }
 
-/// The thread that looks, and what it saw.
+/// The observer thread and its observations. The thread stops when this value is dropped.
 pub(crate) struct TableWatcher {
-    board: Arc<Mutex<Board>>,
+    board: Arc<Mutex<Observations>>,
     stop: Arc<AtomicBool>,
     cpu_ns: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl TableWatcher {
-    /// Begins to look at these tables, whether they are there yet or not.
+    /// Starts observing the tables at `paths`, which need not exist yet. `origins` is the number of
+    /// origins.
     pub(crate) fn start(paths: Vec<PathBuf>, origins: usize) -> Self {
-        let unsettled = Truth {
+        let unsettled = OriginState {
             configured: true,
             good: true,
             settled: true,
         };
         let tables = paths.len();
-        let board = Arc::new(Mutex::new(Board {
+        let board = Arc::new(Mutex::new(Observations {
             truth: vec![unsettled; origins],
             skip: vec![true; tables],
             wrong: vec![None; tables],
             tally: vec![[0; 3]; tables],
-            ..Board::default()
+            ..Observations::default()
         }));
         let stop = Arc::new(AtomicBool::new(false));
         let cpu_ns = Arc::new(AtomicU64::new(0));
         let thread = {
             let (board, stop, cpu_ns) = (board.clone(), stop.clone(), cpu_ns.clone());
-            thread::spawn(move || look(paths, origins, &board, &stop, &cpu_ns))
+            thread::spawn(move || observe_tables(paths, origins, &board, &stop, &cpu_ns))
         };
         Self {
             board,
@@ -134,12 +140,12 @@ impl TableWatcher {
         }
     }
 
-    /// What was seen so far.
-    pub(crate) fn board(&self) -> MutexGuard<'_, Board> {
+    /// Locks and returns the observations so far.
+    pub(crate) fn lock_observations(&self) -> MutexGuard<'_, Observations> {
         self.board.lock().expect("the observer does not panic")
     }
 
-    /// CPU that looking took so far, nanoseconds.
+    /// Returns the CPU time that the observer thread has used, in nanoseconds.
     pub(crate) fn cpu_ns(&self) -> u64 {
         self.cpu_ns.load(Ordering::Relaxed)
     }
@@ -149,20 +155,20 @@ impl Drop for TableWatcher {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // It has nothing to tell that the board does not say.
+            // The thread returns no result.
             let _ = thread.join();
         }
     }
 }
 
-impl Board {
-    /// Waits for these origins to be shown like this by every table that is
-    /// looked into. What was waited for before is forgotten.
-    pub(crate) fn await_change(&mut self, origins: &[usize], to: TableVerdict) {
+impl Observations {
+    /// Starts tracking when the table of each running agent shows the verdict `to` for `origins`.
+    /// Replaces any changes that were tracked before.
+    pub(crate) fn track_change(&mut self, origins: &[usize], to: TableVerdict) {
         let tables: Vec<usize> = (0..self.skip.len()).filter(|&t| !self.skip[t]).collect();
         self.awaited = origins
             .iter()
-            .map(|&origin| Awaited {
+            .map(|&origin| AwaitedChange {
                 origin: origin as u32,
                 to,
                 first: None,
@@ -170,18 +176,22 @@ impl Board {
                 missing: tables.clone(),
             })
             .collect();
-        self.again = true;
+        self.read_unmodified = true;
     }
 
-    /// Whether every table has shown everything that is waited for.
-    pub(crate) fn all_shown(&self) -> bool {
+    /// Returns whether every table has shown every awaited verdict.
+    pub(crate) fn are_all_changes_visible(&self) -> bool {
         self.awaited
             .iter()
             .all(|awaited| awaited.missing.is_empty())
     }
 
-    /// Says what origins do from now on.
-    pub(crate) fn set_truth(&mut self, origins: impl IntoIterator<Item = usize>, truth: Truth) {
+    /// Sets the actual state of `origins`, and invalidates the results of earlier table scans.
+    pub(crate) fn set_origin_state(
+        &mut self,
+        origins: impl IntoIterator<Item = usize>,
+        truth: OriginState,
+    ) {
         for origin in origins {
             self.truth[origin] = truth;
         }
@@ -191,14 +201,14 @@ impl Board {
     /// Records that exactly the origins in `configured` are configured. An origin that stays
     /// configured keeps its expected verdict, so a false Down during a reload is still detected.
     pub(crate) fn set_configured(&mut self, configured: std::ops::Range<usize>) {
-        for (origin, truth) in self.truth.iter_mut().enumerate() {
-            truth.settled &= truth.configured && configured.contains(&origin);
-            truth.configured = configured.contains(&origin);
+        for (origin, state) in self.truth.iter_mut().enumerate() {
+            state.settled &= state.configured && configured.contains(&origin);
+            state.configured = configured.contains(&origin);
         }
         self.wrong.fill(None);
     }
 
-    /// Says which agents run, and so which tables count.
+    /// Restricts the observation to the tables of the `running` agents.
     pub(crate) fn set_running(&mut self, running: &[usize]) {
         for (table, skip) in self.skip.iter_mut().enumerate() {
             *skip = !running.contains(&table);
@@ -206,9 +216,9 @@ impl Board {
         self.wrong.fill(None);
     }
 
-    /// Whether every table that counts was looked into and shows what every
-    /// origin does.
-    pub(crate) fn all_right(&self) -> bool {
+    /// Returns whether the table of every running agent has been scanned and shows the correct
+    /// verdict for every origin.
+    pub(crate) fn are_all_tables_correct(&self) -> bool {
         let counted = self
             .wrong
             .iter()
@@ -217,29 +227,32 @@ impl Board {
         counted.into_iter().all(|(wrong, _)| *wrong == Some(0))
     }
 
-    /// The one change that is waited for has just begun to show: a sweep would hold it up.
-    fn is_spreading(&self, now: Us) -> bool {
-        matches!(self.awaited[..], [Awaited { first: Some(first), last: None, .. }] if now < first + SWEEP)
+    /// Returns whether a single awaited change has recently reached some tables, but not all. A
+    /// full table scan at this time would delay its propagation.
+    fn is_change_propagating(&self, now: Micros) -> bool {
+        matches!(self.awaited[..], [AwaitedChange { first: Some(first), last: None, .. }] if now < first + SCAN_INTERVAL_MIN)
     }
 
-    fn awaits_many(&self) -> bool {
-        self.awaited.len() * self.skip.len() > LOOKUPS
+    fn exceeds_lookup_limit(&self) -> bool {
+        self.awaited.len() * self.skip.len() > LOOKUPS_MAX
     }
 
-    /// Looks for what is waited for.
-    fn note(&mut self, tables: &[Option<Table>], names: &Names) {
-        let (many, now_ns) = (self.awaits_many(), monotonic_ns());
-        let again = std::mem::take(&mut self.again);
+    /// Looks up the awaited origins in `tables`, and records when the first and the last table show
+    /// each change.
+    fn poll_awaited_changes(&mut self, tables: &[Option<Table>], names: &Names) {
+        let (many, now_ns) = (self.exceeds_lookup_limit(), monotonic_ns());
+        let read_unmodified = std::mem::take(&mut self.read_unmodified);
         for awaited in self.awaited.iter_mut().filter(|it| it.last.is_none()) {
             let (origin, to) = (awaited.origin as usize, Some(awaited.to));
             let shows = |table: usize| {
                 let open = tables[table].as_ref();
-                let open = open.filter(|open| open.written || again || many);
-                open.is_some_and(|open| names.look_up(&open.reader, origin, now_ns) == to)
+                let open = open.filter(|open| open.written || read_unmodified || many);
+                open.is_some_and(|open| names.lookup_verdict(&open.reader, origin, now_ns) == to)
             };
             let before = awaited.missing.len();
             if many {
-                // As long as one table lacks it the others do not matter.
+                // Only the last table's time is needed, so the lookups stop at the first table that
+                // lacks the verdict.
                 while awaited.missing.pop_if(|table| shows(*table)).is_some() {}
             } else {
                 awaited.missing.retain(|&table| !shows(table));
@@ -252,30 +265,31 @@ impl Board {
         }
     }
 
-    /// Sweeps the table that has waited longest for it, if one does.
-    fn sweep_one(&mut self, tables: &mut [Option<Table>], names: &Names) {
+    /// Scans the table whose last scan is the oldest among those that are due, if there is one.
+    fn scan_next_due_table(&mut self, tables: &mut [Option<Table>], names: &Names) {
         let now = clock::now();
         let open = tables.iter_mut().enumerate();
         let due = open
             .filter_map(|(table, open)| Some((table, open.as_mut()?)))
             .filter(|(table, _)| !self.skip[*table])
             .filter(|(table, open)| {
-                self.wrong[*table].is_none() || open.dirty && now > open.swept + SWEEP
+                self.wrong[*table].is_none() || open.dirty && now > open.swept + SCAN_INTERVAL_MIN
             });
         if let Some((table, open)) = due.min_by_key(|(_, open)| open.swept) {
             (open.dirty, open.swept) = (false, now);
-            self.sweep(table, open, names);
+            self.scan_table(table, open, names);
         }
     }
 
-    /// Looks everything up in one table.
-    fn sweep(&mut self, table: usize, open: &mut Table, names: &Names) {
+    /// Looks up every origin in one table, and records incorrect verdicts, false Downs and lost
+    /// verdicts.
+    fn scan_table(&mut self, table: usize, open: &mut Table, names: &Names) {
         let (now, now_ns) = (clock::now(), monotonic_ns());
         let mut wrong = 0;
         let mut tally = [0; 3];
         for (origin, before) in open.shown.iter_mut().enumerate() {
             let truth = self.truth[origin];
-            let shown = names.look_up(&open.reader, origin, now_ns);
+            let shown = names.lookup_verdict(&open.reader, origin, now_ns);
             let place = match shown {
                 Some(TableVerdict::Up) => 0,
                 Some(TableVerdict::Down) => 1,
@@ -301,16 +315,17 @@ impl Board {
     }
 }
 
-/// The origins' names.
+/// The names of the origins in the tables, by origin index.
 struct Names(Vec<String>);
 
 impl Names {
-    fn of(origins: usize) -> Self {
+    fn new(origins: usize) -> Self {
         Self((0..origins).map(origin_name).collect())
     }
 
-    /// What a table says of an origin; nothing if it is not in it.
-    fn look_up(&self, reader: &CTable, origin: usize, now_ns: u64) -> Option<TableVerdict> {
+    /// Returns the verdict of `origin` in the table `reader`, or `None` if the table has no entry
+    /// for it.
+    fn lookup_verdict(&self, reader: &CTable, origin: usize, now_ns: u64) -> Option<TableVerdict> {
         let name = &self.0[origin];
         loop {
             match reader.lookup(name, now_ns).verdict {
@@ -321,62 +336,62 @@ impl Names {
     }
 }
 
-/// One table that is open.
+/// An open verdict table and the state of its observation.
 struct Table {
     reader: CTable,
     writes: u64,
-    /// Written since the last look.
+    /// Whether the agent has written to the table since the previous poll.
     written: bool,
-    /// Written since the last sweep.
+    /// Whether the agent has written to the table since the last full scan.
     dirty: bool,
-    /// When that was.
-    swept: Us,
-    /// What it showed at the last sweep, as places in a tally.
+    /// The time of the last full scan.
+    swept: Micros,
+    /// Each origin's verdict at the last full scan: 0 for Up, 1 for Down and 2 for neither.
     shown: Vec<usize>,
 }
 
-fn look(
+fn observe_tables(
     paths: Vec<PathBuf>,
     origins: usize,
-    board: &Mutex<Board>,
+    board: &Mutex<Observations>,
     stop: &AtomicBool,
     cpu_ns: &AtomicU64,
 ) {
-    canary::hurry(PRIORITY);
-    let names = Names::of(origins);
+    canary::set_realtime_priority(PRIORITY);
+    let names = Names::new(origins);
     let mut tables: Vec<Option<Table>> = paths.iter().map(|_| None).collect();
     let mut opened = 0;
     let mut next_sweep = 0;
     while !stop.load(Ordering::Relaxed) {
         let now = clock::now();
-        if now > opened + OPEN {
+        if now > opened + OPEN_RETRY_INTERVAL {
             opened = now;
-            open_new(&paths, &mut tables, origins);
-            cpu_ns.store(procs::own_thread_ns(), Ordering::Relaxed);
+            open_new_tables(&paths, &mut tables, origins);
+            cpu_ns.store(procs::current_thread_cpu_ns(), Ordering::Relaxed);
         }
         for open in tables.iter_mut().flatten() {
             let writes = open.reader.writes();
             open.written = std::mem::replace(&mut open.writes, writes) != writes;
             open.dirty |= open.written;
         }
-        let mut held = board.lock().expect("no holder panics");
-        held.note(&tables, &names);
+        let mut held = board.lock().expect("mutex is not poisoned");
+        held.poll_awaited_changes(&tables, &names);
         let begun = clock::now();
-        if begun >= next_sweep && !held.is_spreading(begun) {
-            held.sweep_one(&mut tables, &names);
-            next_sweep = begun + clock::now().saturating_sub(begun) * REST;
+        if begun >= next_sweep && !held.is_change_propagating(begun) {
+            held.scan_next_due_table(&mut tables, &names);
+            next_sweep = begun + clock::now().saturating_sub(begun) * SCAN_PAUSE_FACTOR;
         }
-        let pause = match (held.all_shown(), held.awaits_many()) {
-            (true, _) => IDLE,
-            (false, true) => PAUSE_FOR_MANY,
-            (false, false) => PAUSE,
+        let pause = match (held.are_all_changes_visible(), held.exceeds_lookup_limit()) {
+            (true, _) => IDLE_POLL_INTERVAL,
+            (false, true) => BULK_POLL_INTERVAL,
+            (false, false) => POLL_INTERVAL,
         };
         drop(held);
         thread::sleep(pause);
     }
 }
 
-fn open_new(paths: &[PathBuf], tables: &mut [Option<Table>], origins: usize) {
+fn open_new_tables(paths: &[PathBuf], tables: &mut [Option<Table>], origins: usize) {
     for (path, table) in paths.iter().zip(tables) {
         if table.is_none()
             && let Ok(reader) = CTable::open(path)
@@ -398,13 +413,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_waited_for_counts_running_tables_only() {
-        let mut board = Board {
+    fn awaited_changes_cover_only_running_agents() {
+        let mut board = Observations {
             skip: vec![false, true, false],
-            ..Board::default()
+            ..Observations::default()
         };
-        board.await_change(&[4, 5], TableVerdict::Down);
+        board.track_change(&[4, 5], TableVerdict::Down);
         assert_eq!(board.awaited[1].missing, [0, 2]);
-        assert!(!board.all_shown());
+        assert!(!board.are_all_changes_visible());
     }
 }

@@ -1,5 +1,5 @@
-//! The origins: one nginx that listens on every address of a network, and
-//! whose access log says who probed what when.
+//! The origin server: one nginx that listens on the addresses of all origins. Its access log
+//! records which agent probed which origin, and when.
 
 use std::fs;
 use std::net::IpAddr;
@@ -7,40 +7,42 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-use crate::act::OriginFailure;
-use crate::clock::{self, Us};
+use crate::action::OriginFailure;
+use crate::clock::{self, Micros};
 use crate::daemon::LabDaemon;
 use crate::names::certificate::OriginCertificate;
 use crate::names::zone::NamedOrigins;
 use crate::net::{self, Namespaces, ORIGIN_PORT, ORIGIN_TLS_PORT, ORIGIN_TRAFFIC_PORT};
 use crate::scenario::PopSpec;
 
-/// One nginx and what it makes fail.
+/// The nginx process that serves all origins, and the failures that are injected into them.
 pub(crate) struct OriginServer {
     dir: PathBuf,
     namespace: String,
     daemon: LabDaemon,
     names: Option<NamedOrigins>,
-    /// How each origin fails now.
+    /// The current failure mode of each origin, or `None` if the origin is healthy.
     failing: Vec<Option<OriginFailure>>,
-    /// How many sets of bad origins were made so far.
+    /// The number of the current `set-N` directory, which lists the origins that respond with 503.
     sets: usize,
 }
 
 impl OriginServer {
-    /// Starts nginx, all origins good.
+    /// Starts nginx with all origins healthy.
     ///
     /// # Errors
-    /// nginx is missing or does not start.
+    /// Fails if nginx is not installed or does not start.
     pub(crate) fn start(net: &Namespaces, dir: &Path, pop: &PopSpec) -> Result<Self> {
         let certificate = pop.names.as_ref().map(|_| OriginCertificate::in_dir(dir));
-        certificate.iter().try_for_each(OriginCertificate::issue)?;
+        certificate
+            .iter()
+            .try_for_each(OriginCertificate::issue_certificates)?;
         let dir = dir.join("origins-nginx");
         fs::create_dir_all(dir.join("set-0"))?;
         std::os::unix::fs::symlink("set-0", dir.join("bad"))?;
         let conf = dir.join("nginx.conf");
-        fs::write(&conf, configuration(&dir, certificate.as_ref()))?;
-        let namespace = net.origins();
+        fs::write(&conf, nginx_config(&dir, certificate.as_ref()))?;
+        let namespace = net.origins_namespace();
         let rules = "table inet origins {\n\
                      set silent4 { type ipv4_addr; }\nset refuse4 { type ipv4_addr; }\n\
                      set silent6 { type ipv6_addr; }\nset refuse6 { type ipv6_addr; }\n\
@@ -48,7 +50,7 @@ impl OriginServer {
                      ip daddr @silent4 drop\nip6 daddr @silent6 drop\n\
                      ip daddr @refuse4 meta l4proto tcp reject with tcp reset\n\
                      ip6 daddr @refuse6 meta l4proto tcp reject with tcp reset\n}\n}\n";
-        net::nft(&namespace, rules)?;
+        net::apply_nft_rules(&namespace, rules)?;
         let command = ["nginx", "-c", &conf.to_string_lossy()];
         // nginx writes its pid file once it listens.
         let daemon = LabDaemon::start(&namespace, &command, &dir.join("stderr"), || {
@@ -64,47 +66,49 @@ impl OriginServer {
         })
     }
 
-    /// The access log.
-    pub(crate) fn log(&self) -> PathBuf {
+    /// Returns the path of nginx's access log.
+    pub(crate) fn access_log_path(&self) -> PathBuf {
         self.dir.join("access.log")
     }
 
-    /// nginx's process.
+    /// Returns nginx's process id.
     pub(crate) fn pid(&self) -> u32 {
         self.daemon.pid()
     }
 
-    /// Makes origins fail, all at one moment, which is returned.
-    pub(crate) fn fail(&mut self, origins: &[usize], how: OriginFailure) -> Result<Us> {
+    /// Makes `origins` fail simultaneously in the mode `how`. Returns the time of the change.
+    pub(crate) fn fail_origins(&mut self, origins: &[usize], how: OriginFailure) -> Result<Micros> {
         for &origin in origins {
             self.failing[origin] = Some(how);
         }
-        self.apply()
+        self.apply_failures()
     }
 
-    /// Makes origins good again, all at one moment, which is returned.
-    pub(crate) fn heal(&mut self, origins: &[usize]) -> Result<Us> {
+    /// Makes `origins` recover simultaneously. Returns the time of the change.
+    pub(crate) fn heal_origins(&mut self, origins: &[usize]) -> Result<Micros> {
         for &origin in origins {
             self.failing[origin] = None;
         }
-        self.apply()
+        self.apply_failures()
     }
 
-    /// Origins that fail now.
-    pub(crate) fn failing(&self) -> Vec<usize> {
+    /// Returns the indices of the origins that are currently failing.
+    pub(crate) fn failing_origins(&self) -> Vec<usize> {
         (0..self.failing.len())
             .filter(|&origin| self.failing[origin].is_some())
             .collect()
     }
 
-    /// Origins that answer an error lie as files in a folder, which is swapped
-    /// whole; the others are in sets of nftables, which are as well.
-    fn apply(&mut self) -> Result<Us> {
+    /// Applies `self.failing` to nginx and nftables, and returns the time of the change.
+    ///
+    /// Each origin that responds with 503 has a marker file in a directory, and the other failing
+    /// origins are in nftables sets. The directory and the sets are each replaced atomically.
+    fn apply_failures(&mut self) -> Result<Micros> {
         self.sets += 1;
         let name = format!("set-{}", self.sets);
         let set = self.dir.join(&name);
         fs::create_dir_all(&set)?;
-        for address in self.addresses(OriginFailure::Status) {
+        for address in self.failing_addresses(OriginFailure::Status) {
             fs::write(set.join(address.to_string()), "")?;
         }
         let link = self.dir.join("bad.new");
@@ -117,22 +121,24 @@ impl OriginServer {
             ("refuse6", OriginFailure::Refuse, true),
         ] {
             rules += &format!("flush set inet origins {set}\n");
-            let family = self.addresses(how).filter(|it| it.is_ipv6() == ipv6);
+            let family = self
+                .failing_addresses(how)
+                .filter(|it| it.is_ipv6() == ipv6);
             let list: Vec<String> = family.map(|it| it.to_string()).collect();
             if !list.is_empty() {
                 rules += &format!("add element inet origins {set} {{ {} }}\n", list.join(", "));
             }
         }
-        net::nft(&self.namespace, &rules)?;
+        net::apply_nft_rules(&self.namespace, &rules)?;
         let at = clock::now();
         fs::rename(&link, self.dir.join("bad"))?;
         let old = self.dir.join(format!("set-{}", self.sets - 1));
-        // Files of a set that counts no more cost memory only.
+        // If the removal fails, the obsolete files only waste memory.
         let _ = fs::remove_dir_all(old);
         Ok(at)
     }
 
-    fn addresses(&self, how: OriginFailure) -> impl Iterator<Item = IpAddr> {
+    fn failing_addresses(&self, how: OriginFailure) -> impl Iterator<Item = IpAddr> {
         let failing = self.failing.iter().enumerate();
         failing
             .filter(move |(_, failure)| **failure == Some(how))
@@ -143,9 +149,9 @@ impl OriginServer {
     }
 }
 
-/// One process (`master_process off`), so that it dies with the lab.
-/// With a `certificate`, nginx also serves IPv6 and HTTPS.
-fn configuration(dir: &Path, certificate: Option<&OriginCertificate>) -> String {
+/// Returns nginx's configuration. nginx runs as a single process (`master_process off`), so that it
+/// exits with the lab. With a `certificate`, nginx also serves IPv6 and HTTPS.
+fn nginx_config(dir: &Path, certificate: Option<&OriginCertificate>) -> String {
     let named = certificate.map_or_else(String::new, |certificate| {
         format!(
             "listen [::]:{ORIGIN_PORT} backlog=16384;\n\

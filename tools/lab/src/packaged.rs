@@ -8,17 +8,17 @@ use toml::{Table, Value};
 use crate::shell;
 
 /// Returns the example configuration of `program`.
-pub(crate) fn example(program: &Path) -> Result<Table> {
+pub(crate) fn load_example_config(program: &Path) -> Result<Table> {
     let text = shell::run(&[&program.to_string_lossy(), "config", "example"])?;
     text.parse()
         .context("failed to parse the output of `watchfire config example`")
 }
 
-/// Sets every key of `overlay` in `base`. Tables that both have are merged.
-pub(crate) fn merge(base: &mut Table, overlay: Table) {
+/// Sets every key of `overlay` in `base`. A TOML table that exists in both is merged recursively.
+pub(crate) fn merge_tables(base: &mut Table, overlay: Table) {
     for (key, value) in overlay {
         match (base.get_mut(&key), value) {
-            (Some(Value::Table(inner)), Value::Table(more)) => merge(inner, more),
+            (Some(Value::Table(inner)), Value::Table(more)) => merge_tables(inner, more),
             (_, value) => {
                 base.insert(key, value);
             }
@@ -34,7 +34,7 @@ mod tests {
     fn an_overlay_replaces_its_keys_and_keeps_the_others() {
         let table = |text: &str| text.parse::<Table>().unwrap();
         let mut base = table("node = { name = 'a', capacity = 100 }\ndefaults.fall = 3");
-        merge(&mut base, table("node.name = 'b'\nprobe.threads = 2"));
+        merge_tables(&mut base, table("node.name = 'b'\nprobe.threads = 2"));
         let merged = "node = { name = 'b', capacity = 100 }\ndefaults.fall = 3\nprobe.threads = 2";
         assert_eq!(base, table(merged));
     }

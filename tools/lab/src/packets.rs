@@ -1,8 +1,8 @@
-//! Packets: counted per agent, and lost on purpose, by nftables.
+//! Counts each agent's gossip packets and injects packet loss, using nftables.
 //!
-//! The rules see gossip between agents only. In layout "shared" they hang on
-//! the input hook, since a packet that is dropped on the way out is an error to
-//! its sender, which no real network gives.
+//! The rules match only traffic between agents. In the layout "shared", they use the input hook,
+//! because a drop in the output hook would return an error to the sender, which loss in a real
+//! network does not.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,42 +10,42 @@ use std::fmt::Write as _;
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-use crate::act::Way;
+use crate::action::CutDirection;
 use crate::net::{self, AGENT_NET, Layout, Namespaces};
 use crate::shell;
 
-/// The device that a relay sits behind: what goes into it was sent, what comes
-/// out of it arrives.
+/// The name of the relay's TUN device. A packet counts as sent when it enters the device, and as
+/// received when it leaves the device.
 pub(crate) const RELAY: &str = "relay";
 
-/// The nftables table.
+/// The family and name of the nftables table that holds the rules.
 const TABLE: &str = "inet lab";
 
-/// What one agent sent and received so far.
+/// The cumulative gossip traffic of one agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Traffic {
-    /// Gossip datagrams sent.
+    /// The gossip datagrams that the agent sent.
     pub(crate) udp_out: Count,
-    /// Gossip datagrams that arrived.
+    /// The gossip datagrams that the agent received.
     pub(crate) udp_in: Count,
-    /// Bulk segments sent.
+    /// The TCP segments of bulk transfers that the agent sent.
     pub(crate) tcp_out: Count,
-    /// Bulk segments that arrived.
+    /// The TCP segments of bulk transfers that the agent received.
     pub(crate) tcp_in: Count,
 }
 
-/// Packets and their bytes, IP headers included.
+/// A packet counter and a byte counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Count {
-    /// Packets.
+    /// The number of packets.
     pub(crate) packets: u64,
-    /// Bytes.
+    /// The total size of the packets in bytes, including IP headers.
     pub(crate) bytes: u64,
 }
 
 impl Count {
-    /// What was added since.
-    pub(crate) const fn since(self, earlier: Self) -> Self {
+    /// Returns the increase of both counters since `earlier`.
+    pub(crate) const fn increase_since(self, earlier: Self) -> Self {
         Self {
             packets: self.packets.saturating_sub(earlier.packets),
             bytes: self.bytes.saturating_sub(earlier.bytes),
@@ -54,18 +54,18 @@ impl Count {
 }
 
 impl Traffic {
-    /// What was added since.
-    pub(crate) const fn since(self, earlier: Self) -> Self {
+    /// Returns the increase of all counters since `earlier`.
+    pub(crate) const fn increase_since(self, earlier: Self) -> Self {
         Self {
-            udp_out: self.udp_out.since(earlier.udp_out),
-            udp_in: self.udp_in.since(earlier.udp_in),
-            tcp_out: self.tcp_out.since(earlier.tcp_out),
-            tcp_in: self.tcp_in.since(earlier.tcp_in),
+            udp_out: self.udp_out.increase_since(earlier.udp_out),
+            udp_in: self.udp_in.increase_since(earlier.udp_in),
+            tcp_out: self.tcp_out.increase_since(earlier.tcp_out),
+            tcp_in: self.tcp_in.increase_since(earlier.tcp_in),
         }
     }
 }
 
-/// The rules of one run.
+/// The nftables rules that count and drop the gossip packets of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Packets {
     namespace: String,
@@ -73,44 +73,45 @@ pub(crate) struct Packets {
 }
 
 impl Packets {
-    /// Sets the rules.
+    /// Installs the rules for `agents` agents in the hub namespace of `net`.
     ///
     /// # Errors
-    /// nftables is missing or refuses.
+    /// Fails if `nft` is not installed or rejects the rules.
     pub(crate) fn start(net: &Namespaces, agents: usize) -> Result<Self> {
         let packets = Self {
-            namespace: net.hub(),
+            namespace: net.hub_namespace(),
             agents,
         };
-        packets.apply(&rules(net.layout(), agents))?;
+        packets.apply_rules(&table_definition(net.layout(), agents))?;
         Ok(packets)
     }
 
-    /// What every agent sent and received so far.
-    pub(crate) fn read(&self) -> Result<Vec<Traffic>> {
+    /// Returns the cumulative traffic counters, indexed by agent.
+    pub(crate) fn read_traffic(&self) -> Result<Vec<Traffic>> {
         let net = format!("--net=/run/netns/{}", self.namespace);
         let text = shell::run(&["nsenter", &net, "nft", "-j", "list", "table", "inet", "lab"])?;
-        parse(&text, self.agents)
+        parse_counters(&text, self.agents)
     }
 
-    /// Drops everything from and to an agent: its machine is dead, and nobody
-    /// answers in its stead that the port is closed.
-    pub(crate) fn silence(&self, agent: usize) -> Result<()> {
+    /// Drops all gossip packets from and to `agent`. This simulates a dead machine, whose kernel
+    /// does not send "port unreachable" errors either.
+    pub(crate) fn blackhole_agent(&self, agent: usize) -> Result<()> {
         let address = net::agent_address(agent);
-        self.apply(&format!("add element {TABLE} dead {{ {address} }}\n"))
+        self.apply_rules(&format!("add element {TABLE} dead {{ {address} }}\n"))
     }
 
-    /// Lets an agent be heard again.
-    pub(crate) fn unsilence(&self, agent: usize) -> Result<()> {
+    /// Stops dropping the gossip packets from and to `agent`.
+    pub(crate) fn unblackhole_agent(&self, agent: usize) -> Result<()> {
         let address = net::agent_address(agent);
-        // Adding first: what is not in a set cannot be deleted.
-        self.apply(&format!(
+        // The address is added first, because nftables fails to delete an element that is not in
+        // the set.
+        self.apply_rules(&format!(
             "add element {TABLE} dead {{ {address} }}\ndelete element {TABLE} dead {{ {address} }}\n"
         ))
     }
 
-    /// Drops so many of a hundred gossip packets; 0 drops none.
-    pub(crate) fn lose(&self, percent: f64) -> Result<()> {
+    /// Drops `percent` percent of the gossip packets at random. A value of 0 disables the loss.
+    pub(crate) fn set_loss_percent(&self, percent: f64) -> Result<()> {
         let per_thousand = (percent * 10.0).round() as u32;
         let mut text = format!("flush chain {TABLE} loss\n");
         if per_thousand > 0 {
@@ -119,11 +120,12 @@ impl Packets {
                 "add rule {TABLE} loss numgen random mod 1000 < {per_thousand} drop"
             );
         }
-        self.apply(&text)
+        self.apply_rules(&text)
     }
 
-    /// Cuts agents off from all others.
-    pub(crate) fn cut(&self, agents: &[usize], way: Way) -> Result<()> {
+    /// Partitions `agents` from all other agents, replacing any earlier partition. An empty list
+    /// removes the partition.
+    pub(crate) fn set_partition(&self, agents: &[usize], way: CutDirection) -> Result<()> {
         let mut text = format!("flush chain {TABLE} cut\nflush set {TABLE} side\n");
         let list: Vec<String> = agents
             .iter()
@@ -131,29 +133,29 @@ impl Packets {
             .collect();
         if !list.is_empty() {
             let _ = writeln!(text, "add element {TABLE} side {{ {} }}", list.join(", "));
-            if way != Way::In {
+            if way != CutDirection::In {
                 let _ = writeln!(
                     text,
                     "add rule {TABLE} cut ip saddr @side ip daddr != @side drop"
                 );
             }
-            if way != Way::Out {
+            if way != CutDirection::Out {
                 let _ = writeln!(
                     text,
                     "add rule {TABLE} cut ip saddr != @side ip daddr @side drop"
                 );
             }
         }
-        self.apply(&text)
+        self.apply_rules(&text)
     }
 
-    fn apply(&self, rules: &str) -> Result<()> {
-        net::nft(&self.namespace, rules)
+    fn apply_rules(&self, rules: &str) -> Result<()> {
+        net::apply_nft_rules(&self.namespace, rules)
     }
 }
 
-/// The whole table.
-fn rules(layout: Layout, agents: usize) -> String {
+/// Returns the definition of the nftables table, with counters for `agents` agents.
+fn table_definition(layout: Layout, agents: usize) -> String {
     let addresses: Vec<String> = (0..agents)
         .map(|agent| net::agent_address(agent).to_string())
         .collect();
@@ -201,8 +203,8 @@ fn rules(layout: Layout, agents: usize) -> String {
     text
 }
 
-/// Reads what `nft -j list table` says of the counted sets.
-fn parse(text: &str, agents: usize) -> Result<Vec<Traffic>> {
+/// Extracts each agent's traffic counters from the output of `nft -j list table`.
+fn parse_counters(text: &str, agents: usize) -> Result<Vec<Traffic>> {
     let answer: Value = serde_json::from_str(text).context("nft's answer is no JSON")?;
     let objects = answer["nftables"]
         .as_array()
@@ -220,7 +222,7 @@ fn parse(text: &str, agents: usize) -> Result<Vec<Traffic>> {
             let Some(agent) = element["val"]
                 .as_str()
                 .and_then(|text| text.parse().ok())
-                .and_then(net::agent_of)
+                .and_then(net::agent_index_of)
                 .filter(|&agent| agent < agents)
             else {
                 continue;
@@ -253,7 +255,7 @@ mod tests {
             {"elem": {"val": "10.77.0.2", "counter": {"packets": 6, "bytes": 228}}},
             {"elem": {"val": "10.1.1.1", "counter": {"packets": 1, "bytes": 1}}}]}},
             {"set": {"name": "dead"}}]}"#;
-        let read = parse(text, 3).unwrap();
+        let read = parse_counters(text, 3).unwrap();
         assert_eq!(
             read[1].udp_out,
             Count {
@@ -265,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_no_table_is_an_error() {
-        assert!(parse("{}", 1).is_err());
+    fn nft_output_without_objects_is_an_error() {
+        assert!(parse_counters("{}", 1).is_err());
     }
 }

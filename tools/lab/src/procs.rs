@@ -1,4 +1,5 @@
-//! What processes cost: CPU by thread, memory, descriptors, from /proc.
+//! Reads the resource usage of processes from /proc: CPU time by thread, memory and file
+//! descriptors.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,63 +8,66 @@ use std::time::Duration;
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 
-/// What one process used and holds.
+/// The resource usage of one process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProcessUsage {
-    /// CPU since its start by kind of thread, nanoseconds.
+    /// The CPU time since the process started, in nanoseconds, by thread role (such as "gossip").
     pub(crate) cpu_ns: BTreeMap<String, u64>,
-    /// Resident memory, bytes.
+    /// The resident set size, in bytes.
     pub(crate) rss_bytes: u64,
-    /// Of it anonymous: what a leak would be in.
+    /// The anonymous part of the resident set, in bytes. A memory leak would appear here.
     pub(crate) heap_bytes: u64,
-    /// Open descriptors.
+    /// The number of open file descriptors.
     pub(crate) files: usize,
-    /// Threads.
+    /// The number of threads.
     pub(crate) threads: usize,
 }
 
 impl ProcessUsage {
-    /// Looks at a process; nothing if it is gone.
-    pub(crate) fn of(pid: u32) -> Option<Self> {
+    /// Reads the usage of the process `pid`. Returns `None` if the process has exited.
+    pub(crate) fn read_from_proc(pid: u32) -> Option<Self> {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let cpu_ns = cpu(pid)?;
-        let threads = kilobytes(&status, "Threads:")? as usize;
+        let cpu_ns = cpu_ns_by_thread_role(pid)?;
+        let threads = parse_status_field(&status, "Threads:")? as usize;
         let files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
         Some(Self {
             cpu_ns,
-            rss_bytes: kilobytes(&status, "VmRSS:")? * 1024,
-            heap_bytes: kilobytes(&status, "RssAnon:")? * 1024,
+            rss_bytes: parse_status_field(&status, "VmRSS:")? * 1024,
+            heap_bytes: parse_status_field(&status, "RssAnon:")? * 1024,
             files,
             threads,
         })
     }
 
-    /// CPU of all threads since its start, nanoseconds.
+    /// Returns the CPU time of all threads since the process started, in nanoseconds.
     pub(crate) fn cpu_total_ns(&self) -> u64 {
         self.cpu_ns.values().sum()
     }
 }
 
-/// CPU by kind of thread, nanoseconds.
-fn cpu(pid: u32) -> Option<BTreeMap<String, u64>> {
+/// Returns the CPU time of the process `pid` by thread role, in nanoseconds.
+fn cpu_ns_by_thread_role(pid: u32) -> Option<BTreeMap<String, u64>> {
     let mut by_kind = BTreeMap::new();
     for task in fs::read_dir(format!("/proc/{pid}/task")).ok()? {
         let Ok(path) = task.map(|task| task.path()) else {
             continue;
         };
-        // A thread that ends meanwhile takes its time with it.
+        // A thread that exits during the scan is skipped, so its CPU time is not counted.
         let Ok(name) = fs::read_to_string(path.join("comm")) else {
             continue;
         };
         let Ok(ran) = fs::read_to_string(path.join("schedstat")) else {
             continue;
         };
-        *by_kind.entry(kind(name.trim()).to_owned()).or_insert(0) += ran_ns(&ran);
+        *by_kind
+            .entry(thread_role(name.trim()).to_owned())
+            .or_insert(0) += parse_schedstat_cpu_ns(&ran);
     }
     Some(by_kind)
 }
 
-/// CPU of a whole process so far, nanoseconds: cheaper than [`ProcessUsage::of`].
+/// Returns the total CPU time of the process `pid`, in nanoseconds. This is cheaper than
+/// [`ProcessUsage::read_from_proc`].
 pub(crate) fn cpu_ns(pid: u32) -> Option<u64> {
     let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed())).ok()?;
     u64::try_from(Duration::from(clock.now().ok()?).as_nanos()).ok()
@@ -78,19 +82,19 @@ pub(crate) fn has_io_uring(pid: u32) -> bool {
         .any(|target| target.as_os_str() == "anon_inode:[io_uring]")
 }
 
-/// CPU of the calling thread so far, nanoseconds.
-pub(crate) fn own_thread_ns() -> u64 {
+/// Returns the CPU time of the calling thread, in nanoseconds.
+pub(crate) fn current_thread_cpu_ns() -> u64 {
     let ran = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    ran_ns(&ran)
+    parse_schedstat_cpu_ns(&ran)
 }
 
-/// CPU of this process so far, nanoseconds.
-pub(crate) fn own_ns() -> u64 {
+/// Returns the CPU time of the lab's own process, in nanoseconds.
+pub(crate) fn current_process_cpu_ns() -> u64 {
     cpu_ns(std::process::id()).unwrap_or(0)
 }
 
-/// What a thread is for, by its name.
-fn kind(name: &str) -> &str {
+/// Returns the role of the agent thread called `name`: "gossip", "probe", "log" or "control".
+fn thread_role(name: &str) -> &str {
     match name {
         "gossip" => "gossip",
         _ if name.starts_with("probe-") => "probe",
@@ -99,12 +103,12 @@ fn kind(name: &str) -> &str {
     }
 }
 
-fn ran_ns(schedstat: &str) -> u64 {
+fn parse_schedstat_cpu_ns(schedstat: &str) -> u64 {
     let first = schedstat.split_whitespace().next();
     first.and_then(|word| word.parse().ok()).unwrap_or(0)
 }
 
-fn kilobytes(status: &str, key: &str) -> Option<u64> {
+fn parse_status_field(status: &str, key: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(key))?;
     line.split_whitespace().next()?.parse().ok()
 }
@@ -115,18 +119,18 @@ mod tests {
 
     #[test]
     fn proc_files_are_read() {
-        assert_eq!(ran_ns("123456 77 3\n"), 123_456);
+        assert_eq!(parse_schedstat_cpu_ns("123456 77 3\n"), 123_456);
         assert_eq!(
-            kilobytes("Name:\tx\nVmRSS:\t  2048 kB\n", "VmRSS:"),
+            parse_status_field("Name:\tx\nVmRSS:\t  2048 kB\n", "VmRSS:"),
             Some(2048)
         );
-        assert_eq!(kind("probe-0"), "probe");
-        assert_eq!(kind("watchfire"), "control");
+        assert_eq!(thread_role("probe-0"), "probe");
+        assert_eq!(thread_role("watchfire"), "control");
     }
 
     #[test]
-    fn this_process_can_be_looked_at() {
-        let own = ProcessUsage::of(std::process::id()).unwrap();
+    fn usage_of_the_current_process_is_readable() {
+        let own = ProcessUsage::read_from_proc(std::process::id()).unwrap();
         assert!(own.rss_bytes > 0 && own.files > 0 && own.threads > 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Plays scenarios and judges them.
+//! Runs scenarios, and compares their metrics with the bounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,111 +8,111 @@ use anyhow::{Result, bail};
 use serde::Serialize;
 
 use crate::analysis::lines::MemberEvent;
-use crate::analysis::span::Stretch;
-use crate::analysis::stats::{self, figure};
+use crate::analysis::span::TimeSpan;
+use crate::analysis::stats::{self, format_metric};
 use crate::cleanup::{self, Reaper};
-use crate::clock::{self, Us};
+use crate::clock::{self, Micros};
 use crate::lab::Lab;
-use crate::places::run_id;
 use crate::report::series::Timelines;
+use crate::run_paths::run_id;
 use crate::sampler;
 use crate::scenario::Scenario;
 use crate::steps;
-use crate::words::Bound;
+use crate::values::Bound;
 
-/// How often a void run is played again.
-const REPEATS: usize = 4;
+/// The maximum number of times that a run is repeated because machine stalls invalidated it.
+const REPEATS_MAX: usize = 4;
 
-/// One run, judged.
+/// The result of one run of a scenario.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Run {
-    /// What its picks were drawn from.
+    /// The seed of the run's random choices.
     pub(crate) seed: u64,
-    /// Whether every bound held.
+    /// Whether the run completed and met every bound.
     pub(crate) passed: bool,
-    /// Why it ended early, if it did.
+    /// The error that ended the run early, if any.
     pub(crate) error: Option<String>,
-    /// Whether it missed bounds, but only in steps in which the machine stood still.
+    /// Whether the run missed bounds, but only in steps during which the machine stalled.
     pub(crate) void: bool,
-    /// Void runs that were played before this one.
+    /// The number of earlier attempts that were discarded because the machine stalled.
     pub(crate) replays: usize,
-    /// Every bound and what was measured.
-    pub(crate) verdicts: Vec<Judgement>,
-    /// Everything that was measured.
+    /// The result of comparing each bound with its metric.
+    pub(crate) verdicts: Vec<BoundResult>,
+    /// All metrics of the run, by name.
     pub(crate) metrics: BTreeMap<String, f64>,
-    /// What happened when, seconds from the beginning.
+    /// The progress messages, each with its time in seconds since the start of the run.
     pub(crate) timeline: Vec<(f64, String)>,
-    /// When the machine stood still.
-    pub(crate) voids: Vec<Stretch>,
-    /// Agents that ended by themselves: which, how, last words.
+    /// The periods during which the machine stalled.
+    pub(crate) voids: Vec<TimeSpan>,
+    /// The unexpected exits of agents: the agent's index, its exit status and its last log lines.
     pub(crate) exits: Vec<(usize, String, String)>,
-    /// For the plots.
+    /// The time series for the plots.
     #[serde(skip)]
     pub(crate) series: Timelines,
 }
 
 impl Run {
-    /// The bounds that it missed, in words.
-    pub(crate) fn missed(&self) -> impl Iterator<Item = String> {
+    /// Returns a description of each bound that the run missed.
+    pub(crate) fn describe_missed_bounds(&self) -> impl Iterator<Item = String> {
         let missed = self.verdicts.iter().filter(|verdict| !verdict.holds);
         missed.map(|it| {
             format!(
                 "{} is {}, must be {}",
                 it.metric,
-                figure(it.value),
+                format_metric(it.value),
                 it.bound
             )
         })
     }
 }
 
-/// One bound and what was measured.
+/// The result of comparing one metric with its bound.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Judgement {
-    /// The metric.
+pub(crate) struct BoundResult {
+    /// The name of the metric.
     pub(crate) metric: String,
-    /// What it must be.
+    /// The bound, formatted as text.
     pub(crate) bound: String,
-    /// What it is.
+    /// The measured value, or `None` if the run did not produce the metric.
     pub(crate) value: Option<f64>,
-    /// Whether that is within.
+    /// Whether the value is within the bound.
     pub(crate) holds: bool,
 }
 
-/// What a run is played with.
+/// The binaries and the log destination of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Options<'a> {
-    /// The agents' program.
+    /// The agent binary under test.
     pub(crate) program: &'a Path,
-    /// Another build of it, for scenarios that change it.
+    /// The second agent binary, for scenarios that mix two builds.
     pub(crate) other: Option<&'a Path>,
     /// The nginx module, for scenarios that run nginx beside the agents.
     pub(crate) nginx_module: Option<&'a Path>,
-    /// Where the agents' text is kept, if it is.
+    /// The directory in which the logs are saved, or `None` to discard them.
     pub(crate) keep: Option<&'a Path>,
 }
 
-/// Plays a scenario; again while the run is void.
-pub(crate) fn play(scenario: &Scenario, options: &Options<'_>, seed: u64) -> Run {
-    let mut run = once(scenario, options, seed);
-    while run.void && run.replays < REPEATS {
-        for missed in run.missed() {
+/// Runs `scenario`, and repeats it up to [`REPEATS_MAX`] times if machine stalls invalidate the result.
+pub(crate) fn run_scenario(scenario: &Scenario, options: &Options<'_>, seed: u64) -> Run {
+    let mut run = run_once(scenario, options, seed);
+    while run.void && run.replays < REPEATS_MAX {
+        for missed in run.describe_missed_bounds() {
             eprintln!("  void: {missed}");
         }
         eprintln!("  the machine stood still: playing it again");
         run = Run {
             replays: run.replays + 1,
-            ..once(scenario, options, seed)
+            ..run_once(scenario, options, seed)
         };
     }
     run
 }
 
-fn once(scenario: &Scenario, options: &Options<'_>, seed: u64) -> Run {
-    with_lab(scenario, options, seed, |lab| steps_of(lab, scenario))
+fn run_once(scenario: &Scenario, options: &Options<'_>, seed: u64) -> Run {
+    with_lab(scenario, options, seed, |lab| run_steps(lab, scenario))
 }
 
-/// Sets a lab up, does something in it, judges it and cleans up.
+/// Sets up a lab for `scenario`, calls `act` on it, evaluates the bounds, and cleans up.
 pub(crate) fn with_lab(
     scenario: &Scenario,
     options: &Options<'_>,
@@ -126,12 +126,12 @@ pub(crate) fn with_lab(
         let programs = (options.program, options.other);
         let mut lab = Lab::set_up(scenario, programs, options.nginx_module, &id, seed)?;
         let failed = act(&mut lab).err();
-        let run = judge(&mut lab, scenario, seed, failed.map(|e| format!("{e:#}")));
+        let run = evaluate_run(&mut lab, scenario, seed, failed.map(|e| format!("{e:#}")));
         if let Some(dir) = options.keep {
-            keep(&lab, dir);
+            save_logs(&lab, dir);
         }
         drop(lab);
-        cleanup::remove(&id);
+        cleanup::remove_run(&id);
         drop(reaper);
         Ok(run)
     });
@@ -150,25 +150,25 @@ pub(crate) fn with_lab(
     })
 }
 
-fn steps_of(lab: &mut Lab, scenario: &Scenario) -> Result<()> {
+fn run_steps(lab: &mut Lab, scenario: &Scenario) -> Result<()> {
     for step in &scenario.steps {
-        steps::play(lab, step)?;
+        steps::run_step(lab, step)?;
         if let Some(missed) = lab.missed.take() {
             bail!("{missed}; the steps after it were not played");
         }
     }
-    // The last second, for the log and the last sweep.
-    lab.pass(Duration::from_millis(700))
+    // Waits for the last log lines and a final scan of the tables.
+    lab.sleep(Duration::from_millis(700))
 }
 
-fn judge(lab: &mut Lab, scenario: &Scenario, seed: u64, error: Option<String>) -> Run {
-    whole_run(lab);
-    let verdicts = verdicts(&scenario.expect, &lab.metrics);
+fn evaluate_run(lab: &mut Lab, scenario: &Scenario, seed: u64, error: Option<String>) -> Run {
+    record_run_metrics(lab);
+    let verdicts = evaluate_bounds(&scenario.expect, &lab.metrics);
     let begun = lab.begun;
     Run {
         seed,
         passed: error.is_none() && verdicts.iter().all(|verdict| verdict.holds),
-        void: error.is_none() && is_void(&verdicts, &lab.stalled),
+        void: error.is_none() && are_misses_due_to_stalls(&verdicts, &lab.stalled),
         error,
         replays: 0,
         verdicts,
@@ -178,33 +178,36 @@ fn judge(lab: &mut Lab, scenario: &Scenario, seed: u64, error: Option<String>) -
             .iter()
             .map(|(at, text)| (clock::seconds(at - begun), text.clone()))
             .collect(),
-        voids: lab.canary.voids(),
+        voids: lab.canary.stalls(),
         exits: lab
             .exits
             .iter()
-            .map(|exit| (exit.agent, exit.how.clone(), exit.said.clone()))
+            .map(|exit| (exit.agent, exit.how.clone(), exit.last_log_lines.clone()))
             .collect(),
-        series: Timelines::of(lab),
+        series: Timelines::from_lab(lab),
     }
 }
 
-/// Holds what was measured against the bounds.
-fn verdicts(expect: &BTreeMap<String, Bound>, metrics: &BTreeMap<String, f64>) -> Vec<Judgement> {
+/// Compares `metrics` with each bound in `expect`.
+fn evaluate_bounds(
+    expect: &BTreeMap<String, Bound>,
+    metrics: &BTreeMap<String, f64>,
+) -> Vec<BoundResult> {
     let verdict = |(metric, bound): (&String, &Bound)| {
         let value = metrics.get(metric).copied();
-        Judgement {
+        BoundResult {
             metric: metric.clone(),
             bound: bound.to_string(),
             value,
-            holds: bound.holds(value),
+            holds: bound.contains(value),
         }
     };
     expect.iter().map(verdict).collect()
 }
 
-/// Whether stalls may be to blame for every bound that was missed. They never are for the run's
-/// own: a false Down while the machine stands still is a false Down.
-fn is_void(verdicts: &[Judgement], stalled: &BTreeSet<String>) -> bool {
+/// Returns whether at least one bound was missed, and all missed bounds belong to `stalled` steps.
+/// A stall never excuses a `run.*` bound, so a false Down during a stall still fails the run.
+fn are_misses_due_to_stalls(verdicts: &[BoundResult], stalled: &BTreeSet<String>) -> bool {
     let mut missed = verdicts.iter().filter(|it| !it.holds).peekable();
     missed.peek().is_some()
         && missed.all(|it| {
@@ -213,31 +216,31 @@ fn is_void(verdicts: &[Judgement], stalled: &BTreeSet<String>) -> bool {
         })
 }
 
-/// Metrics of the run as a whole.
-fn whole_run(lab: &mut Lab) {
+/// Records the metrics that cover the whole run, such as `run.false_downs`.
+fn record_run_metrics(lab: &mut Lab) {
     let end = clock::now();
     let length = clock::seconds(end - lab.begun);
     let (false_downs, lost) = {
-        let board = lab.observer.board();
+        let board = lab.observer.lock_observations();
         (board.false_downs.len(), board.lost.len())
     };
-    lab.metric("run", "false_downs", false_downs as f64);
-    lab.metric("run", "verdicts_lost", lost as f64);
-    lab.metric("run", "exits", lab.exits.len() as f64);
-    lab.metric("run", "seconds", length);
-    lab.metric("run", "voided", lab.voided as f64);
+    lab.record_metric("run", "false_downs", false_downs as f64);
+    lab.record_metric("run", "verdicts_lost", lost as f64);
+    lab.record_metric("run", "exits", lab.exits.len() as f64);
+    lab.record_metric("run", "seconds", length);
+    lab.record_metric("run", "voided", lab.voided as f64);
     let pop = &lab.scenario.pop;
     for (what, length) in [("interval_s", pop.interval), ("timeout_s", pop.timeout)] {
-        lab.metric("run", what, length.0.as_secs_f64());
+        lab.record_metric("run", what, length.0.as_secs_f64());
     }
     let path = lab.distance.as_ref().map(|path| path.meter.metrics());
     for (what, value) in path.unwrap_or_default() {
-        lab.metric("distance", &what, value);
+        lab.record_metric("distance", &what, value);
     }
-    let still: Us = lab.canary.voids().iter().map(|void| void.length()).sum();
-    lab.metric("run", "still_s", clock::seconds(still));
-    let seconds = sampler::seconds(&lab.sampler.samples());
-    let worst = |of: fn(&sampler::Second) -> &Vec<f64>| {
+    let still: Micros = lab.canary.stalls().iter().map(|void| void.length()).sum();
+    lab.record_metric("run", "still_s", clock::seconds(still));
+    let seconds = sampler::rates_per_second(&lab.sampler.samples());
+    let worst = |of: fn(&sampler::UsageRates) -> &Vec<f64>| {
         let all: Vec<f64> = seconds
             .iter()
             .flat_map(|second| of(second).clone())
@@ -249,28 +252,34 @@ fn whole_run(lab: &mut Lab) {
         worst(|second| &second.bytes),
         worst(|second| &second.bulk),
     );
-    lab.metric("run", "packets_worst_s", packets);
-    lab.metric("run", "bytes_worst_s", bytes);
-    lab.metric("run", "bulk_worst_s", bulk);
+    lab.record_metric("run", "packets_worst_s", packets);
+    lab.record_metric("run", "bytes_worst_s", bytes);
+    lab.record_metric("run", "bulk_worst_s", bulk);
     let observer = lab.observer.cpu_ns() as f64 / 1e9 / length * 100.0;
-    lab.metric("run", "observer_percent", observer);
-    let told = {
-        let record = lab.journal.record();
-        let count = |word| record.told.iter().filter(|told| told.what == word).count() as f64;
+    lab.record_metric("run", "observer_percent", observer);
+    let log_counts = {
+        let record = lab.journal.lock_parsed_logs();
+        let count = |word| {
+            record
+                .member_events
+                .iter()
+                .filter(|log_counts| log_counts.what == word)
+                .count() as f64
+        };
         [
             ("suspicions_told", count(MemberEvent::Suspected)),
             ("deaths_told", count(MemberEvent::Died)),
-            ("downs_told", record.downs_told as f64),
+            ("downs_told", record.downs_logged as f64),
             ("probes", record.probes.len() as f64),
         ]
     };
-    for (what, value) in told {
-        lab.metric("run", what, value);
+    for (what, value) in log_counts {
+        lab.record_metric("run", what, value);
     }
 }
 
-/// Copies the logs of the agents, the origins and the resolver to where they outlive the run.
-fn keep(lab: &Lab, dir: &Path) {
+/// Copies the logs of the agents, the origins and the resolver into `dir`, which outlives the run.
+fn save_logs(lab: &Lab, dir: &Path) {
     let copy = |from: &Path, to: String| {
         if let Err(error) = std::fs::copy(from, dir.join(&to)) {
             eprintln!("  cannot keep {to}: {error}");
@@ -281,13 +290,13 @@ fn keep(lab: &Lab, dir: &Path) {
         return;
     }
     for agent in 0..lab.agents.len() {
-        if lab.agents.homes.log(agent).exists() {
-            copy(&lab.agents.homes.log(agent), format!("n{agent}.log"));
+        if lab.agents.dirs.log_path(agent).exists() {
+            copy(&lab.agents.dirs.log_path(agent), format!("n{agent}.log"));
         }
     }
-    copy(&lab.origins.log(), "access.log".to_owned());
+    copy(&lab.origins.access_log_path(), "access.log".to_owned());
     if let Some(resolver) = &lab.resolver {
-        copy(resolver.log(), "queries.log".to_owned());
+        copy(resolver.log_path(), "queries.log".to_owned());
     }
 }
 
@@ -295,7 +304,7 @@ fn keep(lab: &Lab, dir: &Path) {
 mod tests {
     use super::*;
 
-    fn scenario(expect: &str) -> Scenario {
+    fn build_scenario(expect: &str) -> Scenario {
         let text = format!(
             "about = \"x\"\nstep = []\n[pop]\nagents = 1\nchecks = 1\ninterval = \"1s\"\n\
              [expect]\n{expect}\n"
@@ -305,10 +314,10 @@ mod tests {
 
     #[test]
     fn an_expectation_can_fail() {
-        let expect = scenario("\"steady.ratio\" = \"0.995..1.005\"").expect;
+        let expect = build_scenario("\"steady.ratio\" = \"0.995..1.005\"").expect;
         let held = |value: f64| {
             let metrics = BTreeMap::from([("steady.ratio".to_owned(), value)]);
-            verdicts(&expect, &metrics)[0].holds
+            evaluate_bounds(&expect, &metrics)[0].holds
         };
         assert!(held(1.0));
         assert!(!held(1.006));
@@ -316,25 +325,28 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_excuses_the_step_that_it_met_and_nothing_else() {
+    fn a_stall_excuses_only_the_step_that_it_overlaps() {
         let bounds = "\"calm.s\" = 0\n\"calm-after.s\" = 0\n\"run.false_downs\" = 0";
-        let expect = scenario(bounds).expect;
+        let expect = build_scenario(bounds).expect;
         let void = |missed: &[&str]| {
             let value = |metric: &String| f64::from(missed.contains(&metric.as_str()));
             let metrics = expect.keys().map(|it| (it.clone(), value(it))).collect();
             let stalled = BTreeSet::from(["calm".to_owned()]);
-            is_void(&verdicts(&expect, &metrics), &stalled)
+            are_misses_due_to_stalls(&evaluate_bounds(&expect, &metrics), &stalled)
         };
         assert!(void(&["calm.s"]));
-        assert!(!void(&[]), "what holds in spite of a stall holds");
+        assert!(
+            !void(&[]),
+            "a run that meets all bounds is valid despite a stall"
+        );
         assert!(!void(&["calm-after.s"]));
         assert!(!void(&["calm.s", "run.false_downs"]));
     }
 
     #[test]
-    fn an_expectation_of_what_was_not_measured_fails() {
-        let expect = scenario("\"steady.ratio\" = \"0..\"").expect;
-        let judged = verdicts(&expect, &BTreeMap::new());
+    fn a_bound_on_a_missing_metric_fails() {
+        let expect = build_scenario("\"steady.ratio\" = \"0..\"").expect;
+        let judged = evaluate_bounds(&expect, &BTreeMap::new());
         assert!(!judged[0].holds);
     }
 }

@@ -1,5 +1,5 @@
-//! Once a second: packets and CPU of every agent, for the worst second and for
-//! the plots.
+//! Samples the gossip traffic and CPU time of every agent once per second, for peak values and
+//! plots.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
@@ -8,30 +8,31 @@ use std::time::Duration;
 
 use nix::unistd::{Pid, gettid};
 
-use crate::clock::{self, Us};
+use crate::clock::{self, Micros};
 use crate::packets::{Packets, Traffic};
 use crate::{procs, shell};
 
-/// How often.
-const EVERY: Duration = Duration::from_secs(1);
+/// The pause between two samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One look at all agents.
+/// A snapshot of the cumulative traffic and CPU counters of all agents.
 #[derive(Clone, Debug)]
 pub(crate) struct UsageSample {
-    /// When.
-    pub(crate) at: Us,
-    /// What each sent and received so far.
+    /// The time at which the sample was taken.
+    pub(crate) at: Micros,
+    /// The cumulative gossip traffic, indexed by agent.
     pub(crate) traffic: Vec<Traffic>,
-    /// CPU of each so far, nanoseconds; nothing of those that do not run.
+    /// The cumulative CPU time of each agent in nanoseconds, or `None` if the agent is not running.
     pub(crate) cpu_ns: Vec<Option<u64>>,
-    /// Their processes: who was started anew begins at zero.
+    /// The process id of each agent. A changed id means that the agent restarted, which resets its
+    /// CPU time.
     pub(crate) pids: Vec<Option<u32>>,
 }
 
-/// Shared with the run: which process each agent is now.
+/// The current process id of each agent, shared between the run and the sampler thread.
 pub(crate) type Pids = Arc<Mutex<Vec<Option<u32>>>>;
 
-/// The thread that samples.
+/// A thread that takes a [`UsageSample`] every second until this value is dropped.
 pub(crate) struct Sampler {
     samples: Arc<Mutex<Vec<UsageSample>>>,
     stop: Arc<AtomicBool>,
@@ -40,19 +41,21 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    /// Starts it.
+    /// Starts the sampler thread, which reads the counters in `packets` and the CPU time of `pids`.
     pub(crate) fn start(packets: Packets, pids: Pids) -> Self {
         let samples = Arc::new(Mutex::new(Vec::new()));
         let stop = Arc::new(AtomicBool::new(false));
-        let (tell_id, id) = mpsc::channel();
+        let (id_sender, id) = mpsc::channel();
         let thread = {
             let (samples, stop) = (samples.clone(), stop.clone());
             thread::spawn(move || {
-                tell_id.send(gettid()).expect("it is waited for");
+                id_sender
+                    .send(gettid())
+                    .expect("the spawning thread waits for the thread id");
                 while !stop.load(Ordering::Relaxed) {
-                    thread::park_timeout(EVERY);
-                    if let Some(sample) = sample(&packets, &pids) {
-                        samples.lock().expect("no holder panics").push(sample);
+                    thread::park_timeout(SAMPLE_INTERVAL);
+                    if let Some(sample) = take_sample(&packets, &pids) {
+                        samples.lock().expect("mutex is not poisoned").push(sample);
                     }
                 }
             })
@@ -61,21 +64,24 @@ impl Sampler {
             samples,
             stop,
             thread: Some(thread),
-            thread_id: id.recv().expect("it is told first of all"),
+            thread_id: id.recv().expect("the thread sends its id first"),
         }
     }
 
-    /// From now on it takes only time that nobody else wants, or its share again. A sample of 168
-    /// agents keeps a processor busy for as long as a verdict needs to reach them all.
-    pub(crate) fn give_way(&self, gives_way: bool) {
-        let policy = if gives_way { "--idle" } else { "--other" };
-        // Where that is not allowed, changes are measured slower than they are.
+    /// Moves the sampler thread to `SCHED_IDLE` if `is_idle` is set, and back to `SCHED_OTHER`
+    /// otherwise.
+    ///
+    /// Sampling 168 agents occupies a CPU for as long as a verdict takes to reach them all, so at
+    /// normal priority the sampler would distort that measurement.
+    pub(crate) fn set_idle_priority(&self, is_idle: bool) {
+        let policy = if is_idle { "--idle" } else { "--other" };
+        // If the policy cannot be changed, the measured propagation times are too high.
         let _ = shell::run(&["chrt", policy, "-p", "0", &self.thread_id.to_string()]);
     }
 
-    /// All samples so far.
+    /// Returns a copy of all samples taken so far.
     pub(crate) fn samples(&self) -> Vec<UsageSample> {
-        self.samples.lock().expect("no holder panics").clone()
+        self.samples.lock().expect("mutex is not poisoned").clone()
     }
 }
 
@@ -84,17 +90,17 @@ impl Drop for Sampler {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             thread.thread().unpark();
-            // It has nothing to tell.
+            // The thread returns no result.
             let _ = thread.join();
         }
     }
 }
 
-fn sample(packets: &Packets, pids: &Pids) -> Option<UsageSample> {
-    // One that cannot be taken is one that is missing in a plot.
-    let traffic = packets.read().ok()?;
+fn take_sample(packets: &Packets, pids: &Pids) -> Option<UsageSample> {
+    // If the counters cannot be read, the sample is skipped and the plots lack one point.
+    let traffic = packets.read_traffic().ok()?;
     let at = clock::now();
-    let pids = pids.lock().expect("no holder panics").clone();
+    let pids = pids.lock().expect("mutex is not poisoned").clone();
     let cpu_ns = pids.iter().map(|pid| pid.and_then(procs::cpu_ns)).collect();
     Some(UsageSample {
         at,
@@ -104,30 +110,32 @@ fn sample(packets: &Packets, pids: &Pids) -> Option<UsageSample> {
     })
 }
 
-/// What happened between two samples, per second.
+/// The per-second rates between two consecutive samples.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Second {
-    /// When it ended.
-    pub(crate) at: Us,
-    /// Datagrams sent per agent.
+pub(crate) struct UsageRates {
+    /// The time of the later sample.
+    pub(crate) at: Micros,
+    /// The gossip datagrams that each agent sent per second.
     pub(crate) packets: Vec<f64>,
-    /// Datagram bytes sent per agent.
+    /// The bytes of gossip datagrams that each agent sent per second.
     pub(crate) bytes: Vec<f64>,
-    /// Bulk bytes sent per agent.
+    /// The bytes of bulk (TCP) transfers that each agent sent per second.
     pub(crate) bulk: Vec<f64>,
-    /// Percent of a core per agent that ran at both.
+    /// The CPU use, in percent of a core, of each agent whose process appears in both samples.
     pub(crate) cpu: Vec<f64>,
 }
 
-/// The differences of a series.
-pub(crate) fn seconds(samples: &[UsageSample]) -> Vec<Second> {
+/// Returns the rates between each pair of consecutive `samples`.
+pub(crate) fn rates_per_second(samples: &[UsageSample]) -> Vec<UsageRates> {
     let pairs = samples.windows(2);
-    pairs.map(|pair| difference(&pair[0], &pair[1])).collect()
+    pairs
+        .map(|pair| rates_between(&pair[0], &pair[1]))
+        .collect()
 }
 
-/// The most datagrams a second that any agent sent over ten samples in a row
-/// (over all of them, if there are fewer).
-pub(crate) fn worst_ten(seconds: &[Second]) -> f64 {
+/// Returns the highest mean datagram rate of any agent over ten consecutive entries of `seconds`.
+/// If there are fewer than ten entries, the mean covers all of them.
+pub(crate) fn peak_ten_second_packet_rate(seconds: &[UsageRates]) -> f64 {
     let agents = seconds
         .iter()
         .map(|second| second.packets.len())
@@ -142,7 +150,7 @@ pub(crate) fn worst_ten(seconds: &[Second]) -> f64 {
     means.fold(0.0, f64::max)
 }
 
-fn difference(from: &UsageSample, to: &UsageSample) -> Second {
+fn rates_between(from: &UsageSample, to: &UsageSample) -> UsageRates {
     let length = clock::seconds(to.at.saturating_sub(from.at)).max(0.001);
     let rate = |of: fn(&Traffic) -> u64| -> Vec<f64> {
         let pairs = from.traffic.iter().zip(&to.traffic);
@@ -158,7 +166,7 @@ fn difference(from: &UsageSample, to: &UsageSample) -> Second {
             Some(used as f64 / 1e9 / length * 100.0)
         })
         .collect();
-    Second {
+    UsageRates {
         at: to.at,
         packets: rate(|traffic| traffic.udp_out.packets),
         bytes: rate(|traffic| traffic.udp_out.bytes),
@@ -172,7 +180,7 @@ mod tests {
     use super::*;
     use crate::packets::Count;
 
-    fn sample_of(at_s: u64, packets: u64, cpu_ns: u64, pid: u32) -> UsageSample {
+    fn make_sample(at_s: u64, packets: u64, cpu_ns: u64, pid: u32) -> UsageSample {
         let udp_out = Count {
             packets,
             bytes: packets * 100,
@@ -189,27 +197,28 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_differences_by_time() {
-        let series = seconds(&[sample_of(1, 10, 0, 5), sample_of(3, 30, 200_000_000, 5)]);
+    fn rates_are_counter_increases_per_second() {
+        let series =
+            rates_per_second(&[make_sample(1, 10, 0, 5), make_sample(3, 30, 200_000_000, 5)]);
         assert_eq!(series[0].packets, [10.0]);
         assert_eq!(series[0].cpu, [10.0]);
     }
 
     #[test]
-    fn the_worst_ten_seconds_are_a_mean() {
-        let burst: Vec<Second> = (0..12)
-            .map(|at| Second {
+    fn the_peak_ten_second_rate_is_a_mean() {
+        let burst: Vec<UsageRates> = (0..12)
+            .map(|at| UsageRates {
                 packets: vec![if at == 5 { 100.0 } else { 10.0 }],
-                ..Second::default()
+                ..UsageRates::default()
             })
             .collect();
-        assert_eq!(worst_ten(&burst), 19.0);
-        assert_eq!(worst_ten(&[]), 0.0);
+        assert_eq!(peak_ten_second_packet_rate(&burst), 19.0);
+        assert_eq!(peak_ten_second_packet_rate(&[]), 0.0);
     }
 
     #[test]
-    fn a_process_that_was_started_anew_has_no_rate() {
-        let series = seconds(&[sample_of(1, 10, 900, 5), sample_of(2, 30, 5, 6)]);
+    fn a_restarted_process_has_no_cpu_rate() {
+        let series = rates_per_second(&[make_sample(1, 10, 900, 5), make_sample(2, 30, 5, 6)]);
         assert!(series[0].cpu.is_empty());
     }
 }

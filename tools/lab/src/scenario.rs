@@ -1,4 +1,5 @@
-//! Scenario files: a POP, steps, and the bounds that decide.
+//! Parses and validates scenario files, which define a POP, a sequence of steps, and bounds on the
+//! resulting metrics.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,23 +9,24 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
-use crate::act::{Act, OriginFailure, Whence};
+use crate::action::{Action, FloodSource, OriginFailure};
 use crate::distance::DistanceSpec;
 use crate::names::zone::NamedOrigins;
-use crate::net::{CHECKS, Layout};
+use crate::net::{CHECKS_MAX, Layout};
 use crate::packaged;
-use crate::words::{Bound, Length, Pick};
+use crate::values::{Bound, Length, Selection};
 
-/// Most agents that a scenario may have: the addresses of one POP.
-pub(crate) const AGENTS: usize = 1_000;
+/// The maximum number of agents in a scenario.
+pub(crate) const AGENTS_MAX: usize = 1_000;
 
-/// Most references.
-const REFERENCES: usize = 5;
+/// The maximum number of reference addresses in a scenario.
+const REFERENCES_MAX: usize = 5;
 
 /// Maximum rate of client requests, per second and origin.
 const REQUESTS_PER_ORIGIN_MAX: f64 = 1_000.0;
 
-/// The keys of `[pop]` that the packaged configuration decides if `packaged` is set.
+/// The keys of `[pop]` that conflict with `packaged`, because the packaged configuration provides
+/// their values.
 const PACKAGED_KEYS: [&str; 7] = [
     "interval",
     "timeout",
@@ -35,34 +37,34 @@ const PACKAGED_KEYS: [&str; 7] = [
     "table_capacity",
 ];
 
-/// One scenario.
+/// The content of a scenario file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Scenario {
-    /// Its name: that of its file.
+    /// The name of the scenario, which is its file name without the extension.
     #[serde(skip)]
     pub(crate) name: String,
-    /// What it shows, in a sentence.
+    /// A one-sentence description of the behaviour that the scenario tests.
     pub(crate) about: String,
-    /// Whether `ci` plays it.
+    /// Whether `watchfire-lab ci` runs the scenario.
     #[serde(default)]
     pub(crate) ci: bool,
-    /// The agents and the checks.
+    /// The agents, checks and network of the POP under test.
     pub(crate) pop: PopSpec,
-    /// What is done, in order.
+    /// The steps, in the order in which they run.
     #[serde(rename = "step")]
     pub(crate) steps: Vec<ScenarioStep>,
-    /// What must hold at the end, by metric.
+    /// The bounds that the metrics must meet at the end of a run, by metric name.
     pub(crate) expect: BTreeMap<String, Bound>,
 }
 
-/// The agents and the checks.
+/// The `[pop]` table of a scenario, which defines the agents, the checks and the network.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PopSpec {
-    /// How many agents.
+    /// The number of agents.
     pub(crate) agents: usize,
-    /// How many checks, each of an origin of its own.
+    /// The number of checks. Each check has its own origin.
     pub(crate) checks: usize,
     /// Whether the agents use the packaged configuration, including its timing.
     #[serde(default)]
@@ -73,46 +75,47 @@ pub(crate) struct PopSpec {
     pub(crate) distance: Option<DistanceSpec>,
     /// The proxy that runs on each server.
     pub(crate) proxies: Option<ProxyKind>,
-    /// From one probe to the next. It is required unless `packaged` is set.
+    /// The interval of all checks. It is required unless `packaged` is set.
     #[serde(default)]
     pub(crate) interval: Length,
-    /// Longest probe.
+    /// The timeout of each probe.
     #[serde(default = "default_timeout")]
     pub(crate) timeout: Length,
-    /// Interval while outcomes contradict the verdict.
+    /// The interval that a check uses while its probe outcomes contradict its verdict.
     #[serde(default = "default_fast_interval")]
     pub(crate) fast_interval: Length,
-    /// Failures in a row that make Down.
+    /// The number of consecutive failed probes that mark an origin Down.
     #[serde(default = "default_fall")]
     pub(crate) fall: u8,
-    /// Passes in a row that make Up.
+    /// The number of consecutive passed probes that mark an origin Up.
     #[serde(default = "default_rise")]
     pub(crate) rise: u8,
-    /// How the namespaces lie.
+    /// The layout of the network namespaces.
     #[serde(default)]
     pub(crate) layout: Layout,
-    /// How many agents are named in everybody's `join`.
+    /// The number of agents in each agent's `gossip.join` list.
     #[serde(default = "default_seeds")]
     pub(crate) seeds: usize,
-    /// Checks that are in the files at the start, if not all.
+    /// The number of checks that the origins files contain at the start. The default is all checks.
     pub(crate) configured: Option<usize>,
-    /// Addresses beside the origins' that say whether the POP reaches the world.
+    /// The number of reference addresses, which the POP probes to test its own uplink.
     #[serde(default)]
     pub(crate) references: usize,
-    /// Names that a table is made for, if not as many as there are checks.
+    /// The initial capacity of each table, in names. The default is enough for all checks.
     pub(crate) table_capacity: Option<usize>,
-    /// Agents read changed files by themselves, as they do by default, and wait for no `reload`.
+    /// Whether agents reload changed files automatically, without a `reload` step.
     #[serde(default)]
     pub(crate) watch: bool,
-    /// More of the agents' configuration, as it stands in their files.
+    /// Additional TOML that is merged last into each agent's configuration.
     #[serde(default)]
     pub(crate) agent_toml: String,
-    /// Tables of these agents lie on a tmpfs of their own of this size, bytes.
+    /// The agents whose tables are each on a private tmpfs, and the size of that tmpfs in bytes.
     #[serde(default)]
-    pub(crate) small_tmpfs: Option<(Pick, u64)>,
-    /// These agents' clocks are wrong by so much (`faketime`'s words: "+2h").
+    pub(crate) small_tmpfs: Option<(Selection, u64)>,
+    /// Pairs of a selection of agents and the offset of their wall clocks, in `faketime` syntax
+    /// such as "+2h".
     #[serde(default)]
-    pub(crate) clocks: Vec<(Pick, String)>,
+    pub(crate) clocks: Vec<(Selection, String)>,
 }
 
 /// The proxy that runs on each server of the POP.
@@ -160,26 +163,26 @@ impl PopSpec {
     }
 
     /// Rejects `act` if it needs proxies that the POP lacks, or if its traffic is invalid.
-    fn validate_traffic(&self, act: &Act) -> Result<()> {
+    fn validate_traffic(&self, act: &Action) -> Result<()> {
         match act {
-            Act::Traffic { .. }
-            | Act::Trials(_)
-            | Act::Provoke { .. }
-            | Act::Capture { .. }
-            | Act::Counters
+            Action::Traffic { .. }
+            | Action::Trials(_)
+            | Action::Provoke { .. }
+            | Action::Capture { .. }
+            | Action::Counters
                 if self.proxies.is_none() =>
             {
                 bail!("the steps for client traffic need proxies: set pop.proxies");
             }
-            Act::Traffic { per_origin }
+            Action::Traffic { per_origin }
                 if !(0.0..=REQUESTS_PER_ORIGIN_MAX).contains(per_origin) =>
             {
                 bail!("per_origin is {per_origin}: use 0 to {REQUESTS_PER_ORIGIN_MAX}");
             }
-            Act::Trials(it) if it.how.is_empty() || it.how.contains(&OriginFailure::Silent) => {
+            Action::Trials(it) if it.how.is_empty() || it.how.contains(&OriginFailure::Silent) => {
                 bail!("`how` of the step `trials` is invalid: list \"refuse\", \"status\" or both");
             }
-            Act::Provoke { origin, .. } if *origin >= self.checks => {
+            Action::Provoke { origin, .. } if *origin >= self.checks => {
                 bail!("origin {origin} does not exist: use an index below pop.checks");
             }
             _ => Ok(()),
@@ -207,18 +210,18 @@ const fn default_seeds() -> usize {
     3
 }
 
-/// One step. Its metrics are called by its name, or by its kind.
+/// One step of a scenario.
 #[derive(Clone, Debug)]
 pub(crate) struct ScenarioStep {
-    /// What its metrics are called by.
+    /// The prefix of the step's metrics. The default is the value of the `do` key.
     pub(crate) name: Option<String>,
-    /// What is done.
-    pub(crate) act: Act,
+    /// The action that the step performs.
+    pub(crate) act: Action,
 }
 
 impl<'de> Deserialize<'de> for ScenarioStep {
-    /// The name is taken out by hand: a flattened enum would let keys pass that
-    /// no step has.
+    /// Removes `name` from the table before it deserializes the action, because `#[serde(flatten)]`
+    /// would accept unknown keys.
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let mut table = toml::Table::deserialize(from)?;
         let name = match table.remove("name") {
@@ -226,29 +229,32 @@ impl<'de> Deserialize<'de> for ScenarioStep {
             Some(toml::Value::String(name)) => Some(name),
             Some(_) => return Err(serde::de::Error::custom("a step's name is a text")),
         };
-        let act = Act::deserialize(table).map_err(serde::de::Error::custom)?;
+        let act = Action::deserialize(table).map_err(serde::de::Error::custom)?;
         Ok(Self { name, act })
     }
 }
 
 impl Scenario {
-    /// Reads a scenario by its file, or by the name of one that comes with the
-    /// lab.
+    /// Loads the bundled scenario called `name_or_path`, or else the file at that path.
     ///
     /// # Errors
-    /// There is none, or it makes no sense.
-    pub(crate) fn load(what: &str) -> Result<Self> {
-        let own = folder().join(format!("{what}.toml"));
-        let path = if own.is_file() { own } else { what.into() };
+    /// Fails if the file cannot be read or the scenario is invalid.
+    pub(crate) fn load(name_or_path: &str) -> Result<Self> {
+        let own = bundled_scenarios_dir().join(format!("{name_or_path}.toml"));
+        let path = if own.is_file() {
+            own
+        } else {
+            name_or_path.into()
+        };
         let text = fs::read_to_string(&path).with_context(|| {
-            format!("cannot read the scenario {what}: `watchfire-lab list` names those there are")
+            format!("cannot read the scenario {name_or_path}: `watchfire-lab list` names those there are")
         })?;
         Self::parse(&text, &path).with_context(|| format!("in {}", path.display()))
     }
 
-    /// Every scenario that comes with the lab.
-    pub(crate) fn all() -> Result<Vec<Self>> {
-        let dir = folder();
+    /// Loads all bundled scenarios, sorted by name.
+    pub(crate) fn load_bundled() -> Result<Vec<Self>> {
+        let dir = bundled_scenarios_dir();
         let mut names: Vec<String> = fs::read_dir(&dir)
             .with_context(|| format!("cannot list {}", dir.display()))?
             .filter_map(|entry| {
@@ -272,59 +278,64 @@ impl Scenario {
         {
             bail!("pop.{key} conflicts with pop.packaged: remove one of them");
         }
-        scenario.check()?;
+        scenario.validate()?;
         Ok(scenario)
     }
 
-    /// Returns the scenario as it is played with `program`. If `pop.packaged` is set, the timing
-    /// is taken from the program's example configuration.
+    /// Returns a copy of the scenario for a run with `program`. If `pop.packaged` is set, the
+    /// timing is taken from the program's example configuration.
     pub(crate) fn with_defaults_of(&self, program: &Path) -> Result<Self> {
         let mut scenario = self.clone();
         if self.pop.packaged {
-            let timing = scenario.pop.adopt_timing(packaged::example(program)?);
+            let timing = scenario
+                .pop
+                .adopt_timing(packaged::load_example_config(program)?);
             timing.context("failed to read [defaults] from `watchfire config example`")?;
         }
         Ok(scenario)
     }
 
-    /// Refuses what cannot be played.
-    pub(crate) fn check(&self) -> Result<()> {
+    /// Rejects a scenario that exceeds the lab's limits or whose steps conflict with its POP.
+    pub(crate) fn validate(&self) -> Result<()> {
         let pop = &self.pop;
-        if pop.agents == 0 || pop.agents > AGENTS {
-            bail!("pop.agents is {}: 1 to {AGENTS} can be played", pop.agents);
-        }
-        if pop.checks > CHECKS {
+        if pop.agents == 0 || pop.agents > AGENTS_MAX {
             bail!(
-                "pop.checks is {}: at most {CHECKS} can be played",
+                "pop.agents is {}: 1 to {AGENTS_MAX} can be played",
+                pop.agents
+            );
+        }
+        if pop.checks > CHECKS_MAX {
+            bail!(
+                "pop.checks is {}: at most {CHECKS_MAX} can be played",
                 pop.checks
             );
         }
-        if pop.references > REFERENCES {
+        if pop.references > REFERENCES_MAX {
             bail!(
-                "pop.references is {}: at most {REFERENCES} have networks of their own",
+                "pop.references is {}: at most {REFERENCES_MAX} have networks of their own",
                 pop.references
             );
         }
         pop.validate_origins()?;
         for step in &self.steps {
             pop.validate_traffic(&step.act)?;
-            if matches!(step.act, Act::Queries { .. }) && pop.names.is_none() {
+            if matches!(step.act, Action::Queries { .. }) && pop.names.is_none() {
                 bail!("the step `queries` needs a resolver: add [pop.names]");
             }
-            if let Act::Queries { ttls: ttls @ 0..2 } = step.act {
+            if let Action::Queries { ttls: ttls @ 0..2 } = step.act {
                 bail!("ttls is {ttls}, which is too short for an average: use at least 2");
             }
-            if matches!(step.act, Act::Uplink { .. }) && pop.names.is_some() {
+            if matches!(step.act, Action::Uplink { .. }) && pop.names.is_some() {
                 bail!("the step `uplink` affects IPv4 only: remove it or [pop.names]");
             }
-            if matches!(step.act, Act::Relay { .. }) && pop.layout == Layout::Shared {
+            if matches!(step.act, Action::Relay { .. }) && pop.layout == Layout::Shared {
                 bail!("a relay needs pop.layout = \"apart\": loopback has no wire to sit on");
             }
-            if let Act::Flood { kind, from, .. } = step.act {
-                if kind.is_seen() && pop.layout == Layout::Shared {
+            if let Action::Flood { kind, from, .. } = step.act {
+                if kind.is_replay() && pop.layout == Layout::Shared {
                     bail!("replays are taken off the wire: pop.layout = \"apart\"");
                 }
-                if from == Whence::Home && !kind.is_seen() {
+                if from == FloodSource::Home && !kind.is_replay() {
                     bail!("{kind:?} was sent by nobody and has no home");
                 }
             }
@@ -333,8 +344,8 @@ impl Scenario {
     }
 }
 
-/// Where the scenarios lie that come with the lab.
-fn folder() -> PathBuf {
+/// Returns the directory of the bundled scenarios.
+fn bundled_scenarios_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios")
 }
 
@@ -343,12 +354,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_scenario_that_comes_with_the_lab_can_be_read() {
-        let all = Scenario::all().unwrap();
+    fn every_bundled_scenario_parses() {
+        let all = Scenario::load_bundled().unwrap();
         assert!(all.len() >= 20, "{} scenarios", all.len());
     }
 
-    fn with_pop(keys: &str, steps: &str) -> Result<Scenario> {
+    fn parse_scenario_with(keys: &str, steps: &str) -> Result<Scenario> {
         let text = format!(
             "about = 'x'\nstep = [{steps}]\n[pop]\nagents = 1\nchecks = 1\n{keys}\n[expect]\n"
         );
@@ -357,7 +368,7 @@ mod tests {
 
     #[test]
     fn packaged_timing_comes_from_the_example() {
-        let mut pop = with_pop("packaged = true", "").unwrap().pop;
+        let mut pop = parse_scenario_with("packaged = true", "").unwrap().pop;
         let example =
             "[defaults]\nkind = 'http'\ninterval = '3s'\ntimeout = '7s'\nrise = 4\nfall = 5";
         pop.adopt_timing(example.parse().unwrap()).unwrap();
@@ -369,7 +380,7 @@ mod tests {
     fn contradictory_or_invalid_origins_are_refused() {
         let names = |keys: &str| format!("packaged = true\nnames = {{ {keys} }}");
         let valid = names("forms = ['a'], ttl = '5s'");
-        assert!(with_pop(&valid, "{ do = 'queries', ttls = 2 }").is_ok());
+        assert!(parse_scenario_with(&valid, "{ do = 'queries', ttls = 2 }").is_ok());
         let proxies = "packaged = true\nproxies = 'nginx'";
         let lossy = "packaged = true\ndistance = { round_trip = '1s', loss_percent = 101 }";
         for (keys, steps, cause) in [
@@ -403,7 +414,7 @@ mod tests {
                 "does not exist",
             ),
         ] {
-            let error = with_pop(keys, steps).unwrap_err().to_string();
+            let error = parse_scenario_with(keys, steps).unwrap_err().to_string();
             assert!(error.contains(cause), "{keys}: {error}");
         }
     }

@@ -1,12 +1,11 @@
-//! Programs of the system that the lab uses: run, with an error that says what
-//! was run and what it answered.
+//! Runs external programs. An error includes the command line and the program's standard error.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
 
-/// Packages that the lab's programs come from, for the error of a missing one.
+/// Maps each external program to its Debian package, for the error about a missing program.
 const PACKAGES: &[(&str, &str)] = &[
     ("nft", "nftables"),
     ("ip", "iproute2"),
@@ -23,37 +22,41 @@ const PACKAGES: &[(&str, &str)] = &[
     ("chrt", "util-linux"),
 ];
 
-/// Runs a program to its end; what it prints is the answer.
+/// Runs the command line `argv` to completion, and returns its standard output.
 ///
 /// # Errors
-/// It cannot be started, or it fails.
-pub(crate) fn run(words: &[&str]) -> Result<String> {
-    feed(words, "")
+/// Fails if the program cannot be started or exits unsuccessfully.
+pub(crate) fn run(argv: &[&str]) -> Result<String> {
+    run_with_input(argv, "")
 }
 
-/// The same, with a text on its standard input.
-pub(crate) fn feed(words: &[&str], input: &str) -> Result<String> {
-    let said = words.join(" ");
-    let mut child = Command::new(words[0])
-        .args(&words[1..])
+/// Runs the command line `argv` with `input` on its standard input, and returns its standard
+/// output.
+pub(crate) fn run_with_input(argv: &[&str], input: &str) -> Result<String> {
+    let command_line = argv.join(" ");
+    let mut child = Command::new(argv[0])
+        .args(&argv[1..])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .with_context(|| missing(words[0]))?;
+        .with_context(|| missing_program_message(argv[0]))?;
     let stdin = child.stdin.take();
     let input = input.to_owned();
-    // A thread of its own: a program that answers before it has read all would
-    // wait for us while we wait for it.
+    // A separate thread writes the input. Otherwise, a program that fills its output pipe before it
+    // has read all input would deadlock with this thread.
     let writer = std::thread::spawn(move || {
         stdin.map_or(Ok(()), |mut stdin| stdin.write_all(input.as_bytes()))
     });
-    let output = child.wait_with_output().with_context(|| said.clone())?;
-    // A program that does not read its input to the end says so by failing.
+    let output = child
+        .wait_with_output()
+        .with_context(|| command_line.clone())?;
+    // A write error is ignored, because a program that stops reading early reports its failure in
+    // its exit status.
     let _ = writer.join();
     if !output.status.success() {
         bail!(
-            "`{said}` failed ({}): {}",
+            "`{command_line}` failed ({}): {}",
             output.status,
             String::from_utf8_lossy(&output.stderr).trim()
         );
@@ -61,8 +64,9 @@ pub(crate) fn feed(words: &[&str], input: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// What to do about a program that is not there.
-pub(crate) fn missing(program: &str) -> String {
+/// Returns the error message for a `program` that cannot be started. The message names the package
+/// to install, if it is known.
+pub(crate) fn missing_program_message(program: &str) -> String {
     match PACKAGES.iter().find(|(name, _)| *name == program) {
         Some((_, package)) => format!("cannot start `{program}`: install the package {package}"),
         None => format!("cannot start `{program}`"),

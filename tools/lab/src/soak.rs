@@ -1,45 +1,47 @@
-//! Faults for hours, drawn from a seed: after each one the POP must become calm
-//! again, and what an agent holds must be as much as before.
+//! The soak test, which injects seeded random faults for hours. After each fault, the POP must
+//! converge again, and the agents' resource usage must not grow.
 //!
-//! The first agents are never killed: they are the witnesses, whose memory and
-//! descriptors would show a leak.
+//! The first agents, called witnesses, are never killed, so a leak accumulates in their memory and
+//! file descriptors.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use watchfire_table::{Reader, monotonic_ns};
 
-use crate::act::{Act, Flip, OriginFailure, Until, Way};
+use crate::action::{Action, CutDirection, Flip, OriginFailure, Until};
 use crate::analysis::stats;
-use crate::clock::{self, SECOND, Us};
+use crate::clock::{self, Micros, SECOND};
 use crate::lab::Lab;
 use crate::procs::ProcessUsage;
 use crate::scenario::{Scenario, ScenarioStep};
 use crate::steps;
-use crate::words::{Length, Pick};
+use crate::values::{Length, Selection};
 
-/// Agents that are never killed.
+/// The number of witnesses, which are the agents that are never killed and are checked for leaks.
 const WITNESSES: usize = 3;
 
-/// How long the POP may take to be calm after a fault.
-const CALM: Length = Length(Duration::from_secs(60));
+/// The time that the POP may take to converge after a fault.
+const CONVERGENCE_TIMEOUT: Length = Length(Duration::from_secs(60));
 
-/// What was written down is kept for so long; the figures of older rounds are
-/// in the metrics.
-const MEMORY: Us = 180 * SECOND;
+/// The time for which parsed log lines are retained. The results of older rounds remain in the
+/// metrics.
+const LOG_RETENTION: Micros = 180 * SECOND;
 
-/// Rounds before the first figure that later ones are compared with: until then
-/// buffers grow to their size.
+/// The number of initial rounds that are excluded from the growth ratios, because buffers are still
+/// growing to their working size.
 const WARM_UP: usize = 5;
 
-/// A soak of this length is worth the minutes that it takes to fill history first.
-const LONG: Duration = Duration::from_secs(1_800);
+/// The minimum length of a soak that first fills the agents' transition history, which takes
+/// minutes.
+const FILL_HISTORY_FROM: Duration = Duration::from_secs(1_800);
 
-/// Transitions that an agent keeps, in all and of one origin.
-const HISTORY: (usize, usize) = (32_768, 64);
+/// The capacity of an agent's transition history: in total, and per origin.
+const HISTORY_CAPACITY: (usize, usize) = (32_768, 64);
 
-/// A scenario without steps: they are drawn. Its bounds are the soak's.
-pub(crate) fn scenario(agents: usize, checks: usize) -> Result<Scenario> {
+/// Returns the scenario that holds the soak's POP and bounds. It has no steps, because the faults
+/// are chosen at random.
+pub(crate) fn build_scenario(agents: usize, checks: usize) -> Result<Scenario> {
     let text = format!(
         "about = \"Random faults from a seed: calm after each, memory and descriptors flat\"\n\
          step = []\n\
@@ -51,53 +53,55 @@ pub(crate) fn scenario(agents: usize, checks: usize) -> Result<Scenario> {
     Scenario::parse(&text, "soak.toml".as_ref())
 }
 
-/// Plays faults for so long.
-pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
+/// Injects random faults for `length`, and records the witnesses' resource usage after each one.
+pub(crate) fn run_soak_test(lab: &mut Lab, length: Duration) -> Result<()> {
     let (mut heap, mut files, mut names) = (Vec::new(), Vec::new(), Vec::new());
     let mut slots = Vec::new();
     let (mut rounds, mut not_calm) = (0, 0);
-    steps::play(
+    steps::run_step(
         lab,
-        &step(
+        &named_step(
             "start",
-            Act::Start {
-                agents: Pick::All,
+            Action::Start {
+                agents: Selection::All,
                 apart: None,
             },
         ),
     )?;
-    calm(lab)?;
-    if length >= LONG {
+    wait_for_convergence(lab)?;
+    if length >= FILL_HISTORY_FROM {
         fill_history(lab)?;
     }
-    let end = clock::now() + clock::us(length);
+    let end = clock::now() + clock::to_micros(length);
     while clock::now() < end {
         rounds += 1;
-        let fault = draw(lab);
+        let fault = random_fault_actions(lab);
         lab.log(format!("round {rounds}"));
         for act in fault {
-            steps::play(lab, &step("fault", act))?;
+            steps::run_step(lab, &named_step("fault", act))?;
         }
-        not_calm += u64::from(!calm(lab)?);
+        not_calm += u64::from(!wait_for_convergence(lab)?);
         let usage: Vec<ProcessUsage> = (0..WITNESSES)
-            .filter_map(|witness| ProcessUsage::of(lab.agents.pid(witness)?))
+            .filter_map(|witness| ProcessUsage::read_from_proc(lab.agents.pid(witness)?))
             .collect();
         let largest = |of: fn(&ProcessUsage) -> f64| usage.iter().map(of).fold(0.0, f64::max);
-        names.push(table_names(lab));
+        names.push(max_used_table_entries(lab));
         heap.push(largest(|usage| usage.heap_bytes as f64 / 1e6));
         files.push(largest(|usage| usage.files as f64));
-        slots.push(slots_held(lab)?);
+        slots.push(query_slot_count(lab)?);
         let [heap_mb, open, held] = [&heap, &files, &slots].map(|all| all[all.len() - 1]);
         lab.log(format!(
             "witnesses hold {heap_mb:.1} MB, {open} files, {held} slots"
         ));
-        lab.sample("soak", "slots", &slots);
-        lab.journal.record().forget_before(clock::now() - MEMORY);
-        lab.metric("soak", "rounds", rounds as f64);
-        lab.metric("soak", "not_calm", not_calm as f64);
-        lab.sample("soak", "heap_mb", &heap);
-        lab.sample("soak", "files", &files);
-        lab.sample("soak", "table_names", &names);
+        lab.record_sample("soak", "slots", &slots);
+        lab.journal
+            .lock_parsed_logs()
+            .discard_before(clock::now() - LOG_RETENTION);
+        lab.record_metric("soak", "rounds", rounds as f64);
+        lab.record_metric("soak", "not_calm", not_calm as f64);
+        lab.record_sample("soak", "heap_mb", &heap);
+        lab.record_sample("soak", "files", &files);
+        lab.record_sample("soak", "table_names", &names);
         let growing = [
             ("heap_growth", &heap),
             ("files_growth", &files),
@@ -105,49 +109,52 @@ pub(crate) fn play(lab: &mut Lab, length: Duration) -> Result<()> {
             ("slots_growth", &slots),
         ];
         for (what, sample) in growing {
-            if let Some(growth) = growth(sample) {
-                lab.metric("soak", what, growth);
+            if let Some(growth) = growth_ratio(sample) {
+                lab.record_metric("soak", what, growth);
             }
         }
     }
     Ok(())
 }
 
-/// By the faults alone history grows for hours, and would hide a leak as long.
+/// Makes all origins fail and recover until the agents' transition history is full. Otherwise, the
+/// history would grow for hours and hide a memory leak.
 fn fill_history(lab: &mut Lab) -> Result<()> {
-    let (in_all, of_one) = HISTORY;
+    let (in_all, of_one) = HISTORY_CAPACITY;
     let of_each = in_all.div_ceil(lab.scenario.pop.checks.max(1)).min(of_one);
     lab.log(format!(
         "all origins turn {of_each} times, so that history is full"
     ));
     let flip = Flip {
         how: OriginFailure::Status,
-        origins: Pick::All,
-        within: CALM,
+        origins: Selection::All,
+        within: CONVERGENCE_TIMEOUT,
         times: of_each.div_ceil(2),
         and_back: true,
     };
-    steps::play(lab, &step("history", Act::Flip(flip)))
+    steps::run_step(lab, &named_step("history", Action::Flip(flip)))
 }
 
-/// Slots that the first witness holds; after calm the others hold the same.
-fn slots_held(lab: &Lab) -> Result<f64> {
-    let status = lab.agents.ask(0, "status")?;
+/// Returns the number of replication slots that the first witness stores. In a converged POP, all
+/// members store the same slots.
+fn query_slot_count(lab: &Lab) -> Result<f64> {
+    let status = lab.agents.query_json(0, "status")?;
     Ok(status["slots"].as_f64().unwrap_or(f64::NAN))
 }
 
-/// Most names that a witness's table has room taken for, removed ones included.
-fn table_names(lab: &Lab) -> f64 {
+/// Returns the highest number of used entries in any witness's table, including entries of removed
+/// names.
+fn max_used_table_entries(lab: &Lab) -> f64 {
     let used = (0..WITNESSES).filter_map(|witness| {
-        let reader = Reader::open(&lab.agents.homes.table(witness)).ok()?;
+        let reader = Reader::open(&lab.agents.dirs.table_path(witness)).ok()?;
         Some(reader.stat(monotonic_ns())?.used as f64)
     });
     used.fold(0.0, f64::max)
 }
 
-/// The last third's median against that of the first third after the warm-up;
-/// nothing before there are three of each.
-fn growth(sample: &[f64]) -> Option<f64> {
+/// Returns the median of the last third of `sample` divided by the median of the first third,
+/// ignoring the warm-up rounds. Returns `None` until each third has three values.
+fn growth_ratio(sample: &[f64]) -> Option<f64> {
     let settled = sample.get(WARM_UP..).filter(|settled| settled.len() >= 9)?;
     let third = settled.len() / 3;
     let first = stats::percentile(&settled[..third], 0.5)?;
@@ -155,127 +162,136 @@ fn growth(sample: &[f64]) -> Option<f64> {
     Some(last / first)
 }
 
-/// Waits for calm; says whether it came.
-fn calm(lab: &mut Lab) -> Result<bool> {
+/// Waits for the POP to converge, and returns whether it did before the timeout.
+fn wait_for_convergence(lab: &mut Lab) -> Result<bool> {
     lab.metrics.remove("calm.s");
     let until = Until::Calm;
-    steps::play(
+    steps::run_step(
         lab,
-        &step(
+        &named_step(
             "calm",
-            Act::Wait {
+            Action::Wait {
                 until,
-                within: CALM,
+                within: CONVERGENCE_TIMEOUT,
             },
         ),
     )?;
     Ok(lab.metrics.contains_key("calm.s"))
 }
 
-fn step(name: &str, act: Act) -> ScenarioStep {
+fn named_step(name: &str, act: Action) -> ScenarioStep {
     ScenarioStep {
         name: Some(name.to_owned()),
         act,
     }
 }
 
-/// One fault and what ends it.
-fn draw(lab: &mut Lab) -> Vec<Act> {
+/// Returns the actions that inject one random fault and then end it.
+fn random_fault_actions(lab: &mut Lab) -> Vec<Action> {
     let agents = lab.scenario.pop.agents;
     let checks = lab.scenario.pop.checks;
-    let mortal = |lab: &mut Lab| {
-        let agent = WITNESSES + lab.below(agents.saturating_sub(WITNESSES));
-        Pick::Range(agent, agent)
+    let random_victim = |lab: &mut Lab| {
+        let agent = WITNESSES + lab.random_below(agents.saturating_sub(WITNESSES));
+        Selection::Range(agent, agent)
     };
-    let start = Act::Start {
-        agents: Pick::All,
+    let start = Action::Start {
+        agents: Selection::All,
         apart: None,
     };
-    let sleep = |length| Act::Sleep { length };
-    match lab.below(10) {
+    let sleep = |length| Action::Sleep { length };
+    match lab.random_below(10) {
         0 => {
-            let (agents, length) = (mortal(lab), seconds(lab, 8));
-            vec![Act::Fell { agents }, sleep(length), start]
+            let (agents, length) = (random_victim(lab), random_duration(lab, 8));
+            vec![Action::Fell { agents }, sleep(length), start]
         }
         1 => {
-            let some = Pick::Range(WITNESSES, WITNESSES + agents / 3);
-            let length = seconds(lab, 8);
-            vec![Act::Fell { agents: some }, sleep(length), start]
+            let some = Selection::Range(WITNESSES, WITNESSES + agents / 3);
+            let length = random_duration(lab, 8);
+            vec![Action::Fell { agents: some }, sleep(length), start]
         }
         2 => vec![
-            Act::Leave {
-                agents: mortal(lab),
+            Action::Leave {
+                agents: random_victim(lab),
             },
             start,
         ],
         3 => {
-            let (agents, length) = (mortal(lab), seconds(lab, 15));
-            vec![Act::Freeze { agents, length }]
+            let (agents, length) = (random_victim(lab), random_duration(lab, 15));
+            vec![Action::Freeze { agents, length }]
         }
         4 => {
-            let (percent, length) = (1.0 + lab.below(20) as f64, seconds(lab, 15));
+            let (percent, length) = (1.0 + lab.random_below(20) as f64, random_duration(lab, 15));
             vec![
-                Act::Loss { percent },
+                Action::Loss { percent },
                 sleep(length),
-                Act::Loss { percent: 0.0 },
+                Action::Loss { percent: 0.0 },
             ]
         }
         5 => {
-            let way = [Way::Both, Way::In, Way::Out][lab.below(3)];
-            let agents = if lab.below(2) == 0 {
-                Pick::Half
+            let way =
+                [CutDirection::Both, CutDirection::In, CutDirection::Out][lab.random_below(3)];
+            let agents = if lab.random_below(2) == 0 {
+                Selection::Half
             } else {
-                mortal(lab)
+                random_victim(lab)
             };
-            let length = seconds(lab, 12);
-            vec![Act::Cut { agents, way }, sleep(length), Act::Mend]
+            let length = random_duration(lab, 12);
+            vec![Action::Cut { agents, way }, sleep(length), Action::Mend]
         }
-        6 => vec![Act::Flip(flip(lab))],
+        6 => vec![Action::Flip(random_origin_failures(lab))],
         7 => {
-            let changed = lab.below(2) == 0;
-            let agents = Pick::All;
-            let configure = Act::Configure {
+            let changed = lab.random_below(2) == 0;
+            let agents = Selection::All;
+            let configure = Action::Configure {
                 agents,
                 first: 0,
                 checks,
                 changed,
             };
-            vec![configure, Act::Reload { agents: Pick::All }]
+            vec![
+                configure,
+                Action::Reload {
+                    agents: Selection::All,
+                },
+            ]
         }
         8 => {
-            let (agents, length) = (mortal(lab), seconds(lab, 10));
-            let limit = |percent| Act::Throttle {
+            let (agents, length) = (random_victim(lab), random_duration(lab, 10));
+            let limit = |percent| Action::Throttle {
                 agents: agents.clone(),
                 percent,
             };
             vec![limit(1.0), sleep(length), limit(100.0)]
         }
-        _ => vec![busy(lab)],
+        _ => vec![random_busy_action(lab)],
     }
 }
 
-/// Up to a quarter of the origins fail in some way, and recover.
-fn seconds(lab: &mut Lab, most: usize) -> Length {
-    Length(Duration::from_millis(500 + lab.below(most * 1_000) as u64))
+/// Returns a random duration of at least 0.5 s and less than `most` + 0.5 s.
+fn random_duration(lab: &mut Lab, most: usize) -> Length {
+    Length(Duration::from_millis(
+        500 + lab.random_below(most * 1_000) as u64,
+    ))
 }
 
-fn busy(lab: &mut Lab) -> Act {
-    Act::Busy {
-        loops: 2 + lab.below(20),
-        length: seconds(lab, 8),
+fn random_busy_action(lab: &mut Lab) -> Action {
+    Action::Busy {
+        loops: 2 + lab.random_below(20),
+        length: random_duration(lab, 8),
         flip: None,
     }
 }
 
-fn flip(lab: &mut Lab) -> Flip {
+/// Returns a step in which up to a quarter of the origins fail in a random mode and then recover.
+fn random_origin_failures(lab: &mut Lab) -> Flip {
     let checks = lab.scenario.pop.checks;
     Flip {
         how: [
             OriginFailure::Status,
             OriginFailure::Silent,
             OriginFailure::Refuse,
-        ][lab.below(3)],
-        origins: Pick::Random(1 + lab.below(checks / 4)),
+        ][lab.random_below(3)],
+        origins: Selection::Random(1 + lab.random_below(checks / 4)),
         within: Length(Duration::from_secs(60)),
         times: 1,
         and_back: true,
@@ -289,14 +305,14 @@ mod tests {
     #[test]
     fn growth_compares_thirds_after_the_warm_up() {
         let mut sample = vec![1.0; WARM_UP];
-        assert_eq!(growth(&sample), None);
+        assert_eq!(growth_ratio(&sample), None);
         sample.extend([10.0; 6]);
         sample.extend([20.0; 3]);
-        assert_eq!(growth(&sample), Some(2.0));
+        assert_eq!(growth_ratio(&sample), Some(2.0));
     }
 
     #[test]
-    fn the_soaks_own_scenario_can_be_read() {
-        assert_eq!(scenario(16, 1_000).unwrap().pop.agents, 16);
+    fn the_soak_scenario_parses() {
+        assert_eq!(build_scenario(16, 1_000).unwrap().pop.agents, 16);
     }
 }

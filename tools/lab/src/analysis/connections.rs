@@ -1,7 +1,7 @@
 //! Statistics of the captured connections to the origins.
 
-use super::span::Stretch;
-use crate::clock::Us;
+use super::span::TimeSpan;
+use crate::clock::Micros;
 
 /// The meaning of a captured packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,14 +12,14 @@ pub(crate) enum PacketKind {
     FailedProbe,
     /// A proxy opens a connection for a client's request.
     Try,
-    /// An origin refuses a try, or responds to it with 503.
+    /// An origin refuses a proxy's connection for a client's request, or responds to it with 503.
     FailedTry,
 }
 
 /// A packet between a server of the POP and an origin.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Packet {
-    pub(crate) at: Us,
+    pub(crate) at: Micros,
     pub(crate) kind: PacketKind,
     /// The index of the agent, and of the proxy beside it.
     pub(crate) server: usize,
@@ -27,18 +27,21 @@ pub(crate) struct Packet {
 }
 
 /// Returns the `packets` of one `kind`.
-pub(crate) fn of_kind(packets: &[Packet], kind: PacketKind) -> impl Iterator<Item = &Packet> {
+pub(crate) fn filter_by_kind(
+    packets: &[Packet],
+    kind: PacketKind,
+) -> impl Iterator<Item = &Packet> {
     packets.iter().filter(move |it| it.kind == kind)
 }
 
 /// Returns the largest number of the sorted `times` in any period of the length `window`.
-pub(crate) fn peak(times: &[Us], window: Us) -> usize {
+pub(crate) fn max_count_in_window(times: &[Micros], window: Micros) -> usize {
     let counts = times.iter().enumerate().map(|(first, &from)| {
-        let period = Stretch {
+        let period = TimeSpan {
             from,
             to: from + window,
         };
-        times[first..].partition_point(|&at| period.holds(at))
+        times[first..].partition_point(|&at| period.contains(at))
     });
     counts.max().unwrap_or(0)
 }
@@ -49,8 +52,8 @@ mod tests {
 
     #[test]
     fn the_peak_uses_a_sliding_window() {
-        assert_eq!(peak(&[0, 8, 9, 11, 17, 18], 10), 4);
-        assert_eq!(peak(&[0, 10, 20], 10), 1);
-        assert_eq!(peak(&[], 10), 0);
+        assert_eq!(max_count_in_window(&[0, 8, 9, 11, 17, 18], 10), 4);
+        assert_eq!(max_count_in_window(&[0, 10, 20], 10), 1);
+        assert_eq!(max_count_in_window(&[], 10), 0);
     }
 }

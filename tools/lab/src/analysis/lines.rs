@@ -1,57 +1,58 @@
-//! Lines of the origins' log and of the agents' text, taken apart.
+//! Parses lines of the origins' access log and of the agents' logs.
 
 use std::net::IpAddr;
 
 use super::probes::LoggedProbe;
-use crate::clock::{SECOND, Us};
+use crate::clock::{Micros, SECOND};
 use crate::net;
 
-/// What changed definitions ask for.
+/// The request path of checks that a `configure` step wrote with `changed = true`.
 pub(crate) const CHANGED_PATH: &str = "/other";
 
-/// What a line of an agent's text says, if it is of interest.
+/// A line of an agent's log that the lab evaluates.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LogLine {
-    /// Something became of a member.
+    /// The agent logged a change of another member's state.
     Member {
-        at: Us,
+        at: Micros,
         of: usize,
         what: MemberEvent,
     },
-    /// It has read its configuration again.
-    Reloaded { at: Us },
-    /// The agent decided that an origin is Down.
+    /// The agent reloaded its configuration.
+    Reloaded { at: Micros },
+    /// The agent logged that an origin's verdict changed to Down.
     Down,
 }
 
-/// What an agent may say of a member.
+/// A change of a member's state that an agent can log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberEvent {
-    /// It is a member now.
+    /// The member joined the POP.
     Joined,
-    /// It does not answer.
+    /// The member is suspected because it does not answer pings.
     Suspected,
-    /// It does after all.
+    /// The member refuted a suspicion.
     Refuted,
-    /// It is dead.
+    /// The member was declared dead.
     Died,
-    /// It left.
+    /// The member left the POP gracefully.
     Left,
 }
 
-/// A line of the origins' log: seconds, prober, origin, status, path, scheme.
-pub(crate) fn probe(line: &str) -> Option<LoggedProbe> {
+/// Parses a line of the access log, whose fields are the time, the agent's address, the origin's
+/// address, the status, the path and the scheme.
+pub(crate) fn parse_probe_line(line: &str) -> Option<LoggedProbe> {
     let mut words = line.split(' ');
-    let at = seconds(words.next()?)?;
-    let who = net::agent_of(net::ipv4_of(words.next()?.parse().ok()?)?)?;
+    let at = parse_epoch_seconds(words.next()?)?;
+    let agent = net::agent_index_of(net::to_lab_ipv4(words.next()?.parse().ok()?)?)?;
     let server: IpAddr = words.next()?.parse().ok()?;
-    let origin = net::origin_of(net::ipv4_of(server)?)?;
+    let origin = net::origin_index_of(net::to_lab_ipv4(server)?)?;
     let status = words.next()?.parse().ok()?;
     let changed = words.next()? == CHANGED_PATH;
     Some(LoggedProbe {
         at,
         origin: u32::try_from(origin).ok()?,
-        who: u16::try_from(who).ok()?,
+        agent: u16::try_from(agent).ok()?,
         status,
         changed,
         ipv6: server.is_ipv6(),
@@ -59,22 +60,22 @@ pub(crate) fn probe(line: &str) -> Option<LoggedProbe> {
     })
 }
 
-/// "1795655337.414" in microseconds.
-fn seconds(text: &str) -> Option<Us> {
+/// Parses a time in seconds with three decimals, such as "1795655337.414", into microseconds.
+fn parse_epoch_seconds(text: &str) -> Option<Micros> {
     let (whole, part) = text.split_once('.')?;
-    let thousandths: Us = part.parse().ok().filter(|_| part.len() == 3)?;
-    Some(whole.parse::<Us>().ok()? * SECOND + thousandths * 1_000)
+    let thousandths: Micros = part.parse().ok().filter(|_| part.len() == 3)?;
+    Some(whole.parse::<Micros>().ok()? * SECOND + thousandths * 1_000)
 }
 
-/// A line of an agent's text.
-pub(crate) fn agent(line: &str) -> Option<LogLine> {
+/// Parses a line of an agent's log. Returns `None` for lines that the lab does not evaluate.
+pub(crate) fn parse_agent_line(line: &str) -> Option<LogLine> {
     let (stamp, rest) = line.split_once("  ").or_else(|| line.split_once(' '))?;
     let (_, message) = rest.trim_start().split_once(' ')?;
     if message.starts_with("verdict changed ") && message.contains(" to=\"down\"") {
         return Some(LogLine::Down);
     }
     if message.starts_with("configuration read ") {
-        return timestamp(stamp).map(|at| LogLine::Reloaded { at });
+        return parse_timestamp(stamp).map(|at| LogLine::Reloaded { at });
     }
     let words = [
         ("member joined ", MemberEvent::Joined),
@@ -82,7 +83,7 @@ pub(crate) fn agent(line: &str) -> Option<LogLine> {
         ("member is no longer suspected ", MemberEvent::Refuted),
         ("member was declared dead ", MemberEvent::Died),
         ("member left ", MemberEvent::Left),
-        // The wording of the released agent.
+        // The released agent uses the following messages.
         ("joined ", MemberEvent::Joined),
         ("suspected ", MemberEvent::Suspected),
         ("refuted ", MemberEvent::Refuted),
@@ -90,28 +91,28 @@ pub(crate) fn agent(line: &str) -> Option<LogLine> {
         ("left ", MemberEvent::Left),
     ];
     let (_, what) = words.iter().find(|(word, _)| message.starts_with(word))?;
-    let of = quoted(message, "member=\"")?
+    let of = find_quoted_value(message, "member=\"")?
         .strip_prefix('n')?
         .parse()
         .ok()?;
     Some(LogLine::Member {
-        at: timestamp(stamp)?,
+        at: parse_timestamp(stamp)?,
         of,
         what: *what,
     })
 }
 
-fn quoted<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+fn find_quoted_value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     let from = text.find(key)? + key.len();
     let length = text[from..].find('"')?;
     Some(&text[from..from + length])
 }
 
-/// "2026-11-26T01:08:57.414373Z" in microseconds since 1970.
-fn timestamp(text: &str) -> Option<Us> {
+/// Parses an RFC 3339 timestamp into microseconds since the Unix epoch.
+fn parse_timestamp(text: &str) -> Option<Micros> {
     let time = humantime::parse_rfc3339(text).ok()?;
     let since = time.duration_since(std::time::UNIX_EPOCH).ok()?;
-    Some(since.as_micros() as Us)
+    Some(since.as_micros() as Micros)
 }
 
 #[cfg(test)]
@@ -120,13 +121,13 @@ mod tests {
 
     #[test]
     fn a_line_of_the_origins_log_is_a_probe() {
-        let read = probe("1795655337.414 10.77.0.3 10.80.1.2 200 /other").unwrap();
+        let read = parse_probe_line("1795655337.414 10.77.0.3 10.80.1.2 200 /other").unwrap();
         assert_eq!(read.at, 1_795_655_337_414_000);
-        assert_eq!((read.who, read.origin, read.status), (2, 251, 200));
+        assert_eq!((read.agent, read.origin, read.status), (2, 251, 200));
         assert!(read.changed);
         assert!(!read.ipv6 && !read.https);
-        let read = probe("1795655337.414 fd00:4d::3 fd00:50:1::2 200 / https").unwrap();
-        assert_eq!((read.who, read.origin), (2, 251));
+        let read = parse_probe_line("1795655337.414 fd00:4d::3 fd00:50:1::2 200 / https").unwrap();
+        assert_eq!((read.agent, read.origin), (2, 251));
         assert!(read.ipv6 && read.https);
         for broken in [
             "",
@@ -135,15 +136,16 @@ mod tests {
             "x 10.77.0.3 10.80.1.2 200 /",
             "1795655337.414 10.9.0.3 10.80.1.2 200 /",
         ] {
-            assert_eq!(probe(broken), None, "{broken}");
+            assert_eq!(parse_probe_line(broken), None, "{broken}");
         }
     }
 
     #[test]
-    fn an_agents_lines_are_words_on_members() {
-        let died =
-            agent("2026-11-26T01:09:01.599485Z  WARN member was declared dead member=\"n3\"")
-                .unwrap();
+    fn membership_events_are_parsed_from_agent_logs() {
+        let died = parse_agent_line(
+            "2026-11-26T01:09:01.599485Z  WARN member was declared dead member=\"n3\"",
+        )
+        .unwrap();
         let LogLine::Member { at, of, what } = died else {
             panic!("{died:?}");
         };
@@ -151,22 +153,28 @@ mod tests {
         assert_eq!(at % SECOND, 599_485);
         let refuted = "2026-11-26T01:09:01.5Z  INFO refuted a suspicion member=\"n12\"";
         assert!(matches!(
-            agent(refuted),
+            parse_agent_line(refuted),
             Some(LogLine::Member {
                 of: 12,
                 what: MemberEvent::Refuted,
                 ..
             })
         ));
-        assert_eq!(agent("2026-11-26T01:09:01.5Z  INFO left the POP"), None);
-        assert_eq!(agent("nonsense"), None);
+        assert_eq!(
+            parse_agent_line("2026-11-26T01:09:01.5Z  INFO left the POP"),
+            None
+        );
+        assert_eq!(parse_agent_line("nonsense"), None);
     }
 
     #[test]
     fn only_a_transition_to_down_counts_as_down() {
         let line = |fields| format!("2026-11-26T01:09:01.5Z  WARN verdict changed {fields}");
         let down = line(r#"origin="o1" from="up" to="down" reason="connect_refused""#);
-        assert_eq!(agent(&down), Some(LogLine::Down));
-        assert_eq!(agent(&line(r#"origin="o1" from="down" to="up""#)), None);
+        assert_eq!(parse_agent_line(&down), Some(LogLine::Down));
+        assert_eq!(
+            parse_agent_line(&line(r#"origin="o1" from="down" to="up""#)),
+            None
+        );
     }
 }

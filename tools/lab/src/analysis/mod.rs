@@ -1,4 +1,4 @@
-//! Pure functions over what was written down: no file, no clock, no process.
+//! Pure functions that derive metrics from recorded data. They use no files, clocks or processes.
 
 pub(crate) mod connections;
 pub(crate) mod lines;

@@ -1,23 +1,24 @@
-//! What the origins' log says about who probed what when.
+//! Analyses the origins' access log, which records which agent probed which origin, and when.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::span::Stretch;
-use crate::clock::{SECOND, Us};
+use super::span::TimeSpan;
+use crate::clock::{Micros, SECOND};
 
-/// One request at one origin.
+/// One probe request in the origins' access log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LoggedProbe {
-    /// When it was answered.
-    pub(crate) at: Us,
-    /// Which origin.
+    /// The time at which nginx responded.
+    pub(crate) at: Micros,
+    /// The index of the probed origin.
     pub(crate) origin: u32,
-    /// Which agent.
-    pub(crate) who: u16,
-    /// With which status.
+    /// The index of the agent that sent the probe.
+    pub(crate) agent: u16,
+    /// The HTTP status of the response.
     pub(crate) status: u16,
-    /// By the definition that `configure` gives with `changed`.
+    /// Whether the probe used the request path that a `configure` step writes with `changed =
+    /// true`.
     pub(crate) changed: bool,
     /// Whether the request arrived over IPv6.
     pub(crate) ipv6: bool,
@@ -25,23 +26,23 @@ pub(crate) struct LoggedProbe {
     pub(crate) https: bool,
 }
 
-/// The probes of a run, by origin and then by time.
+/// The probes of a run, grouped by origin and sorted by time.
 #[derive(Debug)]
 pub(crate) struct AccessLog {
     by_origin: Vec<Vec<LoggedProbe>>,
 }
 
-/// Two probes of an origin with none between them.
+/// A period during which an origin was not probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gap {
-    /// Which origin.
+    /// The index of the origin.
     pub(crate) origin: u32,
-    /// From the one to the other.
-    pub(crate) span: Stretch,
+    /// The start and end of the period.
+    pub(crate) span: TimeSpan,
 }
 
 impl AccessLog {
-    /// Sorts the probes of a span of time.
+    /// Groups `probes` by origin and sorts them by time. `origins` is the number of origins.
     pub(crate) fn new(origins: usize, probes: &[LoggedProbe]) -> Self {
         let mut by_origin = vec![Vec::new(); origins];
         for probe in probes {
@@ -55,41 +56,44 @@ impl AccessLog {
         Self { by_origin }
     }
 
-    /// Those of some origins only, counted anew from the first of them.
-    pub(crate) fn only(&self, origins: Range<usize>) -> Self {
+    /// Returns a log with only the probes of `origins`, which are renumbered from 0.
+    pub(crate) fn restrict_to_origins(&self, origins: Range<usize>) -> Self {
         let to = origins.end.min(self.by_origin.len());
         Self {
             by_origin: self.by_origin[origins.start.min(to)..to].to_vec(),
         }
     }
 
-    /// Probes in a span.
-    pub(crate) fn count(&self, span: Stretch) -> u64 {
-        let lists = self.by_origin.iter();
-        lists.map(|list| within(list, span).len() as u64).sum()
-    }
-
-    /// Origins that two agents or more probed in a span.
-    pub(crate) fn by_two(&self, span: Stretch) -> u64 {
+    /// Returns the number of probes in `span`.
+    pub(crate) fn count_probes(&self, span: TimeSpan) -> u64 {
         let lists = self.by_origin.iter();
         lists
-            .filter(|list| probers(within(list, span)).len() > 1)
+            .map(|list| probes_in_span(list, span).len() as u64)
+            .sum()
+    }
+
+    /// Returns the number of origins that at least two agents probed in `span`.
+    pub(crate) fn count_multiply_probed(&self, span: TimeSpan) -> u64 {
+        let lists = self.by_origin.iter();
+        lists
+            .filter(|list| distinct_probers(probes_in_span(list, span)).len() > 1)
             .count() as u64
     }
 
-    /// The first few of those in words: who probed each how often, and when first,
-    /// seconds from the span's beginning.
-    pub(crate) fn who_by_two(&self, span: Stretch, most: usize) -> Vec<String> {
+    /// Describes up to `most` origins that several agents probed in `span`. Each description lists
+    /// the agents, their probe counts, and the time of their first probe relative to the start of
+    /// `span`.
+    pub(crate) fn describe_multiply_probed(&self, span: TimeSpan, most: usize) -> Vec<String> {
         let lists = self.by_origin.iter().enumerate();
         let by_two = lists.filter_map(|(origin, list)| {
-            let list = within(list, span);
-            let each: Vec<String> = (probers(list).iter())
-                .map(|who| {
-                    let mut theirs = list.iter().filter(|probe| probe.who == *who);
+            let list = probes_in_span(list, span);
+            let each: Vec<String> = (distinct_probers(list).iter())
+                .map(|agent| {
+                    let mut theirs = list.iter().filter(|probe| probe.agent == *agent);
                     let first = theirs.next().map_or(span.from, |probe| probe.at);
                     let count = 1 + theirs.count();
                     let after = crate::clock::seconds(first - span.from);
-                    format!("agent {who} {count} times from {after:.1} s on")
+                    format!("agent {agent} {count} times from {after:.1} s on")
                 })
                 .collect();
             (each.len() > 1).then(|| format!("origin {origin} was probed by {}", each.join(", ")))
@@ -97,31 +101,37 @@ impl AccessLog {
         by_two.take(most).collect()
     }
 
-    /// Origins that nobody probed in a span.
-    pub(crate) fn unprobed(&self, span: Stretch) -> u64 {
+    /// Returns the number of origins that no agent probed in `span`.
+    pub(crate) fn count_unprobed(&self, span: TimeSpan) -> u64 {
         let lists = self.by_origin.iter();
-        lists.filter(|list| within(list, span).is_empty()).count() as u64
+        lists
+            .filter(|list| probes_in_span(list, span).is_empty())
+            .count() as u64
     }
 
     /// Returns the percentage of origins that received a request in `span` for which `matches`
     /// returns `true`.
-    pub(crate) fn percent_probed(&self, span: Stretch, matches: fn(&LoggedProbe) -> bool) -> f64 {
+    pub(crate) fn percent_probed(&self, span: TimeSpan, matches: fn(&LoggedProbe) -> bool) -> f64 {
         let lists = self.by_origin.iter();
-        let probed = lists.filter(|list| within(list, span).iter().any(matches));
+        let probed = lists.filter(|list| probes_in_span(list, span).iter().any(matches));
         probed.count() as f64 * 100.0 / self.by_origin.len().max(1) as f64
     }
 
-    /// Most agents that probed one origin in a span.
-    pub(crate) fn most_probers(&self, span: Stretch) -> u64 {
+    /// Returns the highest number of agents that probed the same origin in `span`.
+    pub(crate) fn max_probers_per_origin(&self, span: TimeSpan) -> u64 {
         let lists = self.by_origin.iter();
-        let counts = lists.map(|list| probers(within(list, span)).len() as u64);
+        let counts = lists.map(|list| distinct_probers(probes_in_span(list, span)).len() as u64);
         counts.max().unwrap_or(0)
     }
 
-    /// Probes of each whole second from the beginning of a span.
-    pub(crate) fn per_second(&self, span: Stretch) -> Vec<u64> {
+    /// Returns the number of probes in each whole second of `span`.
+    pub(crate) fn probes_per_second(&self, span: TimeSpan) -> Vec<u64> {
         let mut seconds = vec![0; (span.length() / SECOND) as usize];
-        for probe in self.by_origin.iter().flat_map(|list| within(list, span)) {
+        for probe in self
+            .by_origin
+            .iter()
+            .flat_map(|list| probes_in_span(list, span))
+        {
             if let Some(second) = seconds.get_mut(((probe.at - span.from) / SECOND) as usize) {
                 *second += 1;
             }
@@ -129,14 +139,15 @@ impl AccessLog {
         seconds
     }
 
-    /// For each origin that one of the victims probed last before they were
-    /// killed: from its last probe to the first by anybody else. Origins that
-    /// nobody took over by the end have a gap that lasts until then.
-    pub(crate) fn takeovers(&self, victims: &[usize], killed: Us, end: Us) -> Vec<Gap> {
+    /// Returns the takeover gap of each origin whose last prober before the time `killed` was one
+    /// of `victims`. A gap lasts from that probe until the first probe by a surviving agent, or
+    /// until `end` if there is none.
+    pub(crate) fn takeover_gaps(&self, victims: &[usize], killed: Micros, end: Micros) -> Vec<Gap> {
         let mut gaps = Vec::new();
-        let dead = |probe: &LoggedProbe| victims.contains(&usize::from(probe.who));
+        let dead = |probe: &LoggedProbe| victims.contains(&usize::from(probe.agent));
         for (origin, list) in self.by_origin.iter().enumerate() {
-            // Answers to probes under way at the kill come a little after it.
+            // Probes that were in flight at the kill are logged shortly after it, so the search for
+            // the next probe skips the victims.
             let cut = list.partition_point(|probe| probe.at < killed);
             let Some(last) = list[..cut].last().filter(|last| dead(last)) else {
                 continue;
@@ -144,7 +155,7 @@ impl AccessLog {
             let next = list[cut..].iter().find(|probe| !dead(probe));
             gaps.push(Gap {
                 origin: origin as u32,
-                span: Stretch {
+                span: TimeSpan {
                     from: last.at,
                     to: next.map_or(end, |next| next.at),
                 },
@@ -153,13 +164,13 @@ impl AccessLog {
         gaps
     }
 
-    /// The longest time that each origin went unprobed in a span, both ends of
-    /// the span included.
-    pub(crate) fn longest_gaps(&self, span: Stretch) -> Vec<Gap> {
+    /// Returns each origin's longest period without a probe in `span`, including the periods before
+    /// its first and after its last probe.
+    pub(crate) fn longest_gaps(&self, span: TimeSpan) -> Vec<Gap> {
         let mut gaps = Vec::new();
         for (origin, list) in self.by_origin.iter().enumerate() {
-            let inner = within(list, span).iter().map(|probe| probe.at);
-            let moments: Vec<Us> = std::iter::once(span.from)
+            let inner = probes_in_span(list, span).iter().map(|probe| probe.at);
+            let moments: Vec<Micros> = std::iter::once(span.from)
                 .chain(inner)
                 .chain(std::iter::once(span.to))
                 .collect();
@@ -167,24 +178,31 @@ impl AccessLog {
             if let Some(&[from, to]) = longest {
                 gaps.push(Gap {
                     origin: origin as u32,
-                    span: Stretch { from, to },
+                    span: TimeSpan { from, to },
                 });
             }
         }
         gaps
     }
 
-    /// When some one agent had been given its `count`th answer of this kind in
-    /// a row since a moment: the probe that decides.
-    pub(crate) fn deciding(&self, origin: u32, from: Us, count: u8, bad: bool) -> Option<Us> {
+    /// Returns the time of the probe that changes the verdict of `origin`. That is the first probe
+    /// since `from` with which one agent reaches `count` consecutive failures (if `bad` is set) or
+    /// successes.
+    pub(crate) fn deciding_probe_time(
+        &self,
+        origin: u32,
+        from: Micros,
+        count: u8,
+        bad: bool,
+    ) -> Option<Micros> {
         let list = &self.by_origin[origin as usize];
         let cut = list.partition_point(|probe| probe.at < from);
         let mut runs: Vec<(u16, u8)> = Vec::new();
         for probe in &list[cut..] {
-            let run = match runs.iter_mut().find(|(who, _)| *who == probe.who) {
+            let run = match runs.iter_mut().find(|(agent, _)| *agent == probe.agent) {
                 Some((_, run)) => run,
                 None => {
-                    runs.push((probe.who, 0));
+                    runs.push((probe.agent, 0));
                     &mut runs.last_mut().expect("just pushed").1
                 }
             };
@@ -200,127 +218,127 @@ impl AccessLog {
         None
     }
 
-    /// The last answer by anybody in a span.
-    pub(crate) fn last_answer(&self, origin: u32, span: Stretch) -> Option<Us> {
-        let list = within(&self.by_origin[origin as usize], span);
+    /// Returns the time of the last response that `origin` sent to any agent in `span`.
+    pub(crate) fn last_response_time(&self, origin: u32, span: TimeSpan) -> Option<Micros> {
+        let list = probes_in_span(&self.by_origin[origin as usize], span);
         Some(list.last()?.at)
     }
 }
 
-/// The part of a list that lies in a span.
-fn within(list: &[LoggedProbe], span: Stretch) -> &[LoggedProbe] {
+/// Returns the probes of the time-sorted `list` that lie in `span`.
+fn probes_in_span(list: &[LoggedProbe], span: TimeSpan) -> &[LoggedProbe] {
     let from = list.partition_point(|probe| probe.at < span.from);
     let to = list.partition_point(|probe| probe.at < span.to);
     &list[from..to.max(from)]
 }
 
-fn probers(list: &[LoggedProbe]) -> BTreeSet<u16> {
-    list.iter().map(|probe| probe.who).collect()
+fn distinct_probers(list: &[LoggedProbe]) -> BTreeSet<u16> {
+    list.iter().map(|probe| probe.agent).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const fn probe(at_s: u64, origin: u32, who: u16, status: u16) -> LoggedProbe {
+    const fn make_probe(at_s: u64, origin: u32, agent: u16, status: u16) -> LoggedProbe {
         LoggedProbe {
             changed: false,
             ipv6: false,
             https: false,
             at: at_s * SECOND,
             origin,
-            who,
+            agent,
             status,
         }
     }
 
-    const fn span(from_s: u64, to_s: u64) -> Stretch {
-        Stretch {
+    const fn make_span(from_s: u64, to_s: u64) -> TimeSpan {
+        TimeSpan {
             from: from_s * SECOND,
             to: to_s * SECOND,
         }
     }
 
-    fn log() -> AccessLog {
+    fn example_access_log() -> AccessLog {
         AccessLog::new(
             3,
             &[
-                probe(1, 0, 7, 200),
-                probe(3, 0, 7, 200),
-                probe(5, 0, 7, 200),
-                probe(2, 1, 8, 200),
-                probe(9, 1, 7, 200),
+                make_probe(1, 0, 7, 200),
+                make_probe(3, 0, 7, 200),
+                make_probe(5, 0, 7, 200),
+                make_probe(2, 1, 8, 200),
+                make_probe(9, 1, 7, 200),
             ],
         )
     }
 
     #[test]
     fn probes_are_counted_in_their_span() {
-        let log = log();
-        assert_eq!(log.count(span(1, 5)), 3);
-        assert_eq!(log.by_two(span(0, 10)), 1);
-        assert_eq!(log.by_two(span(0, 9)), 0);
-        let [told] = &log.who_by_two(span(0, 10), 3)[..] else {
-            panic!("one of them");
+        let log = example_access_log();
+        assert_eq!(log.count_probes(make_span(1, 5)), 3);
+        assert_eq!(log.count_multiply_probed(make_span(0, 10)), 1);
+        assert_eq!(log.count_multiply_probed(make_span(0, 9)), 0);
+        let [description] = &log.describe_multiply_probed(make_span(0, 10), 3)[..] else {
+            panic!("expected exactly one description");
         };
-        assert!(told.contains(" times from "), "{told}");
-        assert!(log.who_by_two(span(0, 9), 3).is_empty());
-        assert_eq!(log.unprobed(span(0, 10)), 1);
-        assert_eq!(log.most_probers(span(0, 10)), 2);
-        assert_eq!(log.per_second(span(1, 4)), [1, 1, 1]);
+        assert!(description.contains(" times from "), "{description}");
+        assert!(log.describe_multiply_probed(make_span(0, 9), 3).is_empty());
+        assert_eq!(log.count_unprobed(make_span(0, 10)), 1);
+        assert_eq!(log.max_probers_per_origin(make_span(0, 10)), 2);
+        assert_eq!(log.probes_per_second(make_span(1, 4)), [1, 1, 1]);
     }
 
     #[test]
     fn a_takeover_is_from_the_victims_last_probe_to_anothers_first() {
-        let gaps = log().takeovers(&[8], 4 * SECOND, 20 * SECOND);
+        let gaps = example_access_log().takeover_gaps(&[8], 4 * SECOND, 20 * SECOND);
         assert_eq!(
             gaps,
             [Gap {
                 origin: 1,
-                span: span(2, 9)
+                span: make_span(2, 9)
             }]
         );
-        // Nobody took origin 0 over from agent 7.
-        let gaps = log().takeovers(&[7], 6 * SECOND, 20 * SECOND);
+        // No agent took over origin 0 from agent 7.
+        let gaps = example_access_log().takeover_gaps(&[7], 6 * SECOND, 20 * SECOND);
         assert_eq!(
             gaps,
             [Gap {
                 origin: 0,
-                span: span(5, 20)
+                span: make_span(5, 20)
             }]
         );
     }
 
     #[test]
     fn the_longest_gap_counts_the_ends_of_the_span() {
-        let gaps = log().longest_gaps(span(0, 10));
-        assert_eq!(gaps[0].span, span(5, 10));
-        assert_eq!(gaps[1].span, span(2, 9));
-        assert_eq!(gaps[2].span, span(0, 10));
+        let gaps = example_access_log().longest_gaps(make_span(0, 10));
+        assert_eq!(gaps[0].span, make_span(5, 10));
+        assert_eq!(gaps[1].span, make_span(2, 9));
+        assert_eq!(gaps[2].span, make_span(0, 10));
     }
 
     #[test]
-    fn one_agents_run_of_failures_decides() {
+    fn consecutive_failures_of_one_agent_decide_the_verdict() {
         let log = AccessLog::new(
             1,
             &[
-                probe(1, 0, 1, 503),
-                probe(2, 0, 2, 503),
-                probe(3, 0, 1, 503),
-                probe(4, 0, 1, 503),
+                make_probe(1, 0, 1, 503),
+                make_probe(2, 0, 2, 503),
+                make_probe(3, 0, 1, 503),
+                make_probe(4, 0, 1, 503),
             ],
         );
-        assert_eq!(log.deciding(0, 0, 3, true), Some(4 * SECOND));
-        assert_eq!(log.deciding(0, 0, 4, true), None);
-        assert_eq!(log.deciding(0, 0, 1, false), None);
+        assert_eq!(log.deciding_probe_time(0, 0, 3, true), Some(4 * SECOND));
+        assert_eq!(log.deciding_probe_time(0, 0, 4, true), None);
+        assert_eq!(log.deciding_probe_time(0, 0, 1, false), None);
         let mended = AccessLog::new(
             1,
             &[
-                probe(1, 0, 1, 503),
-                probe(2, 0, 1, 200),
-                probe(3, 0, 1, 503),
+                make_probe(1, 0, 1, 503),
+                make_probe(2, 0, 1, 200),
+                make_probe(3, 0, 1, 503),
             ],
         );
-        assert_eq!(mended.deciding(0, 0, 2, true), None);
+        assert_eq!(mended.deciding_probe_time(0, 0, 2, true), None);
     }
 }

@@ -25,7 +25,7 @@ struct TypeTally {
 impl QueryTally {
     /// Counts `line` if it is a query, such as
     /// `[1795655337] unbound[7:0] info: 127.0.0.1 o1.origins.example. A IN`.
-    pub(crate) fn add(&mut self, line: &str) {
+    pub(crate) fn count_log_line(&mut self, line: &str) {
         let line = line.to_ascii_lowercase();
         let mut fields = line.rsplit(' ');
         let (Some("in"), Some(kind), Some(name)) = (fields.next(), fields.next(), fields.next())
@@ -43,18 +43,18 @@ impl QueryTally {
     }
 
     /// Returns the number of all queries.
-    pub(crate) fn total(&self) -> u64 {
+    pub(crate) fn total_queries(&self) -> u64 {
         self.foreign + self.by_type.values().map(|it| it.queries).sum::<u64>()
     }
 
     /// Returns the number of origins for which at least one name was queried.
-    pub(crate) fn origins(&self) -> usize {
+    pub(crate) fn queried_origin_count(&self) -> usize {
         self.origins.len()
     }
 
     /// Returns, for each record type, the mean number of queries per TTL for the names that were
     /// queried with that type. `ttls` is the length of the period in TTLs.
-    pub(crate) fn per_name_and_ttl(&self, ttls: f64) -> Vec<(&str, f64)> {
+    pub(crate) fn queries_per_name_and_ttl(&self, ttls: f64) -> Vec<(&str, f64)> {
         let mean = |tally: &TypeTally| tally.queries as f64 / tally.names.len() as f64 / ttls;
         let types = self.by_type.iter();
         types.map(|(kind, it)| (kind.as_str(), mean(it))).collect()
@@ -77,14 +77,21 @@ mod tests {
             ("o0.origins.example.corp.example. AAAA", 1),
         ] {
             for _ in 0..times {
-                tally.add(&format!("[1] unbound[7:0] info: 127.0.0.1 {query} IN"));
+                tally.count_log_line(&format!("[1] unbound[7:0] info: 127.0.0.1 {query} IN"));
             }
         }
-        tally.add("[1] unbound[7:0] info: start of service (unbound 1.17.1).");
+        tally.count_log_line("[1] unbound[7:0] info: start of service (unbound 1.17.1).");
         assert_eq!(
-            tally.per_name_and_ttl(2.0),
+            tally.queries_per_name_and_ttl(2.0),
             [("a", 2.0), ("aaaa", 10.0), ("srv", 3.0)]
         );
-        assert_eq!((tally.total(), tally.foreign, tally.origins()), (35, 1, 2));
+        assert_eq!(
+            (
+                tally.total_queries(),
+                tally.foreign,
+                tally.queried_origin_count()
+            ),
+            (35, 1, 2)
+        );
     }
 }

@@ -1,34 +1,34 @@
-//! Spans of time, and what is left of one when others are cut out.
+//! Time spans, and operations that merge and subtract them.
 
-use crate::clock::Us;
+use crate::clock::Micros;
 
-/// From here to there, the end excluded.
+/// A half-open time interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Stretch {
-    /// Its beginning.
-    pub(crate) from: Us,
-    /// Its end.
-    pub(crate) to: Us,
+pub(crate) struct TimeSpan {
+    /// The inclusive start time.
+    pub(crate) from: Micros,
+    /// The exclusive end time.
+    pub(crate) to: Micros,
 }
 
-impl Stretch {
-    /// Whether a moment lies in it.
-    pub(crate) const fn holds(self, at: Us) -> bool {
+impl TimeSpan {
+    /// Returns whether the time `at` lies in the span.
+    pub(crate) const fn contains(self, at: Micros) -> bool {
         self.from <= at && at < self.to
     }
 
-    /// How long it is.
-    pub(crate) const fn length(self) -> Us {
+    /// Returns the length of the span, in microseconds.
+    pub(crate) const fn length(self) -> Micros {
         self.to.saturating_sub(self.from)
     }
 
-    /// Whether they share any moment.
-    pub(crate) const fn meets(self, other: Self) -> bool {
+    /// Returns whether the span overlaps `other`.
+    pub(crate) const fn overlaps(self, other: Self) -> bool {
         self.from < other.to && other.from < self.to
     }
 
-    /// The same spans, in order, those that touch as one.
-    pub(crate) fn merged(spans: &[Self]) -> Vec<Self> {
+    /// Returns `spans` sorted by start time, with overlapping or adjacent spans merged.
+    pub(crate) fn merge_overlapping(spans: &[Self]) -> Vec<Self> {
         let mut sorted = spans.to_vec();
         sorted.sort_by_key(|span| span.from);
         let mut merged: Vec<Self> = Vec::new();
@@ -41,11 +41,12 @@ impl Stretch {
         merged
     }
 
-    /// What is left of it without the others, which are in order and apart.
-    pub(crate) fn without(self, others: &[Self]) -> Vec<Self> {
+    /// Returns the parts of the span that `others` do not cover. `others` must be sorted and
+    /// disjoint.
+    pub(crate) fn subtract(self, others: &[Self]) -> Vec<Self> {
         let mut left = Vec::new();
         let mut from = self.from;
-        for other in others.iter().filter(|other| self.meets(**other)) {
+        for other in others.iter().filter(|other| self.overlaps(**other)) {
             if other.from > from {
                 left.push(Self {
                     from,
@@ -60,8 +61,8 @@ impl Stretch {
         left
     }
 
-    /// The same, longer at both ends.
-    pub(crate) const fn widened(self, before: Us, after: Us) -> Self {
+    /// Returns the span extended by `before` at its start and by `after` at its end.
+    pub(crate) const fn extend_ends(self, before: Micros, after: Micros) -> Self {
         Self {
             from: self.from.saturating_sub(before),
             to: self.to.saturating_add(after),
@@ -73,21 +74,26 @@ impl Stretch {
 mod tests {
     use super::*;
 
-    const fn span(from: Us, to: Us) -> Stretch {
-        Stretch { from, to }
+    const fn make_span(from: Micros, to: Micros) -> TimeSpan {
+        TimeSpan { from, to }
     }
 
     #[test]
     fn spans_that_touch_become_one() {
-        let merged = Stretch::merged(&[span(5, 7), span(1, 3), span(3, 4), span(6, 9)]);
-        assert_eq!(merged, [span(1, 4), span(5, 9)]);
+        let merged = TimeSpan::merge_overlapping(&[
+            make_span(5, 7),
+            make_span(1, 3),
+            make_span(3, 4),
+            make_span(6, 9),
+        ]);
+        assert_eq!(merged, [make_span(1, 4), make_span(5, 9)]);
     }
 
     #[test]
-    fn what_is_cut_out_is_gone() {
-        let left = span(0, 10).without(&[span(2, 3), span(8, 12)]);
-        assert_eq!(left, [span(0, 2), span(3, 8)]);
-        assert_eq!(span(0, 10).without(&[span(0, 20)]), []);
-        assert_eq!(span(0, 10).without(&[]), [span(0, 10)]);
+    fn subtracting_spans_leaves_the_uncovered_parts() {
+        let left = make_span(0, 10).subtract(&[make_span(2, 3), make_span(8, 12)]);
+        assert_eq!(left, [make_span(0, 2), make_span(3, 8)]);
+        assert_eq!(make_span(0, 10).subtract(&[make_span(0, 20)]), []);
+        assert_eq!(make_span(0, 10).subtract(&[]), [make_span(0, 10)]);
     }
 }

@@ -1,7 +1,7 @@
 //! Percentiles of small samples.
 
-/// The value that at least this share (0 to 1) of the sample does not exceed:
-/// the nearest rank, never an interpolation. Nothing of nothing.
+/// Returns the nearest-rank percentile of `sample` for the fraction `share` (0 to 1), without
+/// interpolation. Returns `None` for an empty sample.
 pub(crate) fn percentile(sample: &[f64], share: f64) -> Option<f64> {
     let mut sorted = sample.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -9,13 +9,13 @@ pub(crate) fn percentile(sample: &[f64], share: f64) -> Option<f64> {
     sorted.get(rank.saturating_sub(1)).copied()
 }
 
-/// The mean. Nothing of nothing.
+/// Returns the arithmetic mean of `sample`, or `None` if it is empty.
 pub(crate) fn mean(sample: &[f64]) -> Option<f64> {
     (!sample.is_empty()).then(|| sample.iter().sum::<f64>() / sample.len() as f64)
 }
 
-/// The figures that are told of every sample, with the ends of their names.
-pub(crate) fn summary(sample: &[f64]) -> Vec<(&'static str, f64)> {
+/// Returns the p50, p99, maximum and mean of `sample`, each with the suffix of its metric name.
+pub(crate) fn summary_statistics(sample: &[f64]) -> Vec<(&'static str, f64)> {
     let figures = [
         ("p50", percentile(sample, 0.5)),
         ("p99", percentile(sample, 0.99)),
@@ -28,8 +28,8 @@ pub(crate) fn summary(sample: &[f64]) -> Vec<(&'static str, f64)> {
         .collect()
 }
 
-/// A figure for people.
-pub(crate) fn figure(value: Option<f64>) -> String {
+/// Formats a metric's `value` for display. `None` becomes "not measured".
+pub(crate) fn format_metric(value: Option<f64>) -> String {
     match value {
         None => "not measured".to_owned(),
         Some(value) if value.fract() == 0.0 && value.abs() < 1e12 => format!("{value}"),
@@ -53,8 +53,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_has_no_summary() {
-        assert!(summary(&[]).is_empty());
+    fn an_empty_sample_has_no_summary() {
+        assert!(summary_statistics(&[]).is_empty());
         assert_eq!(mean(&[1.0, 3.0]), Some(2.0));
     }
 }

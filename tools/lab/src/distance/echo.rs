@@ -21,13 +21,14 @@ use crate::net::{self, Namespaces};
 /// The meter's real-time priority, which keeps scheduling delay out of the measurement.
 const PRIORITY: &str = "7";
 
-/// Milliseconds between two requests. The address families take turns.
+/// The milliseconds between two echo requests. Requests alternate between the address families.
 const PERIOD_MS: u8 = 5;
 
-/// How much longer than the round trip a reply may take before its request counts as lost.
+/// The time that a reply may take beyond the configured round trip before its request counts as
+/// lost.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// One request and its outcome. Its index is its sequence number.
+/// One echo request and its outcome. Its index in the list of echoes is its sequence number.
 #[derive(Clone, Copy)]
 struct Echo {
     sent: Instant,
@@ -58,14 +59,14 @@ impl EchoMeter {
         let (near, far) = (net::agent_address(0), net::reference_address(0));
         let mut paths = vec![Endpoints::open(net, near.into(), far.into())?];
         if net.has_ipv6() {
-            let (near, far) = (net::ipv6_of(near), net::ipv6_of(far));
+            let (near, far) = (net::to_lab_ipv6(near), net::to_lab_ipv6(far));
             paths.push(Endpoints::open(net, near.into(), far.into())?);
         }
         let echoes = Arc::new(Mutex::new(Vec::new()));
         let stop = Arc::new(AtomicBool::new(false));
         let thread = {
             let (echoes, stop) = (echoes.clone(), stop.clone());
-            thread::spawn(move || exchange(&paths, &echoes, &stop))
+            thread::spawn(move || exchange_echoes(&paths, &echoes, &stop))
         };
         Ok(Self {
             echoes,
@@ -79,7 +80,7 @@ impl EchoMeter {
     pub(crate) fn metrics(&self) -> Vec<(String, f64)> {
         let echoes = self.echoes.lock().expect("the meter does not panic");
         let settled = echoes.partition_point(|echo| echo.sent.elapsed() > self.timeout);
-        summarize(&echoes[..settled])
+        summarize_echoes(&echoes[..settled])
     }
 }
 
@@ -95,7 +96,10 @@ impl Drop for EchoMeter {
 
 impl Endpoints {
     fn open(net: &Namespaces, near: IpAddr, far: IpAddr) -> Result<Self> {
-        let (client, server) = (bind_in(&net.hub(), near)?, bind_in(&net.origins(), far)?);
+        let (client, server) = (
+            bind_in_namespace(&net.hub_namespace(), near)?,
+            bind_in_namespace(&net.origins_namespace(), far)?,
+        );
         client.connect(server.local_addr()?)?;
         server.connect(client.local_addr()?)?;
         Ok(Self {
@@ -106,7 +110,7 @@ impl Endpoints {
     }
 
     /// Answers the pending requests and records the pending replies.
-    fn receive(&self, echoes: &mut [Echo]) {
+    fn process_pending_echoes(&self, echoes: &mut [Echo]) {
         let mut number = 0_usize.to_ne_bytes();
         while self.server.recv(&mut number).is_ok() {
             if let Some(echo) = echoes.get_mut(usize::from_ne_bytes(number)) {
@@ -124,7 +128,7 @@ impl Endpoints {
 }
 
 /// Binds a non-blocking socket to `address` in `namespace`.
-fn bind_in(namespace: &str, address: IpAddr) -> Result<UdpSocket> {
+fn bind_in_namespace(namespace: &str, address: IpAddr) -> Result<UdpSocket> {
     let handle = File::open(Path::new("/run/netns").join(namespace))?;
     // Only this short-lived thread enters the namespace. The socket stays there.
     let binding = thread::spawn(move || {
@@ -137,8 +141,8 @@ fn bind_in(namespace: &str, address: IpAddr) -> Result<UdpSocket> {
     Ok(socket)
 }
 
-fn exchange(paths: &[Endpoints], echoes: &Mutex<Vec<Echo>>, stop: &AtomicBool) {
-    canary::hurry(PRIORITY);
+fn exchange_echoes(paths: &[Endpoints], echoes: &Mutex<Vec<Echo>>, stop: &AtomicBool) {
+    canary::set_realtime_priority(PRIORITY);
     let sockets = paths.iter().flat_map(|path| [&path.client, &path.server]);
     let mut readable: Vec<PollFd<'_>> = sockets
         .map(|socket| PollFd::new(socket.as_fd(), PollFlags::POLLIN))
@@ -148,9 +152,9 @@ fn exchange(paths: &[Endpoints], echoes: &Mutex<Vec<Echo>>, stop: &AtomicBool) {
         let pause = next.saturating_duration_since(Instant::now());
         // An interrupted wait only starts the next iteration early.
         let _ = poll(&mut readable, PERIOD_MS.min(pause.as_millis() as u8 + 1));
-        let mut echoes = echoes.lock().expect("no holder panics");
+        let mut echoes = echoes.lock().expect("mutex is not poisoned");
         for path in paths {
-            path.receive(&mut echoes);
+            path.process_pending_echoes(&mut echoes);
         }
         let now = Instant::now();
         if now >= next {
@@ -169,7 +173,7 @@ fn exchange(paths: &[Endpoints], echoes: &Mutex<Vec<Echo>>, stop: &AtomicBool) {
 }
 
 /// Returns the loss in each direction and the round-trip time in each address family.
-fn summarize(echoes: &[Echo]) -> Vec<(String, f64)> {
+fn summarize_echoes(echoes: &[Echo]) -> Vec<(String, f64)> {
     let arrived = echoes.iter().filter(|echo| echo.arrived).count();
     let returned = echoes.iter().filter_map(|echo| echo.round_trip).count();
     let mut metrics = vec![("echoes".to_owned(), echoes.len() as f64)];
@@ -186,7 +190,7 @@ fn summarize(echoes: &[Echo]) -> Vec<(String, f64)> {
         let times: Vec<f64> = (echoes.iter().filter(|echo| echo.ipv6 == ipv6))
             .filter_map(|echo| Some(echo.round_trip?.as_secs_f64() * 1_000.0))
             .collect();
-        for (figure, value) in stats::summary(&times) {
+        for (figure, value) in stats::summary_statistics(&times) {
             metrics.push((format!("round_trip_ms.{family}.{figure}"), value));
         }
     }
@@ -207,7 +211,7 @@ mod tests {
             arrived,
             round_trip: round_trip_ms.map(Duration::from_millis),
         };
-        let metrics = BTreeMap::from_iter(summarize(&[
+        let metrics = BTreeMap::from_iter(summarize_echoes(&[
             echo(false, false, None),
             echo(false, true, None),
             echo(true, true, None),

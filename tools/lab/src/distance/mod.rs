@@ -15,7 +15,7 @@ use serde::Deserialize;
 use self::echo::EchoMeter;
 use crate::daemon::LabDaemon;
 use crate::net::{self, Namespaces};
-use crate::words::Length;
+use crate::values::Length;
 use crate::{clock, shell};
 
 /// The TUN device in the router's namespace.
@@ -48,7 +48,7 @@ impl DistanceSpec {
     }
 }
 
-/// The path, and the meter that measures it for the whole run.
+/// The delayed, lossy path to the origins, and the meter that measures it during the whole run.
 pub(crate) struct DistantPath {
     pub(crate) meter: EchoMeter,
     delay_line: LabDaemon,
@@ -57,20 +57,20 @@ pub(crate) struct DistantPath {
 impl DistantPath {
     /// Adds the delay and the loss of `spec` to the router of `net`.
     pub(crate) fn start(net: &Namespaces, dir: &Path, spec: DistanceSpec) -> Result<Self> {
-        let router = net.router();
+        let router = net.router_namespace();
         // Creating a TUN device takes an ioctl, and the lab has no unsafe code. socat creates the
         // device and replaces itself with this program, whose standard input is then the device.
         let device = format!("TUN,tun-name={DEVICE},iff-no-pi,iff-up");
         let program = format!(
             "EXEC:/proc/{}/exe delay {},nofork",
             std::process::id(),
-            clock::us(spec.round_trip.0)
+            clock::to_micros(spec.round_trip.0)
         );
         let delay_line = LabDaemon::start(
             &router,
             &["socat", &device, &program],
             &dir.join("delay.log"),
-            || net::batch(&router, &format!("link set {DEVICE} up\n")).is_ok(),
+            || net::run_ip_batch(&router, &format!("link set {DEVICE} up\n")).is_ok(),
         )?;
         divert_replies(net)?;
         drop_packets(net, spec.loss_percent)?;
@@ -88,17 +88,17 @@ impl DistantPath {
 
 /// Routes packets from the origins into the device. Packets that leave it use the main table.
 fn divert_replies(net: &Namespaces) -> Result<()> {
-    let router = net.router();
+    let router = net.router_namespace();
     let reverse_path = format!("net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.{DEVICE}.rp_filter=0");
-    net::sysctl(&router, &reverse_path)?;
-    net::batch(
+    net::apply_sysctl(&router, &reverse_path)?;
+    net::run_ip_batch(
         &router,
         &format!("link set {DEVICE} txqueuelen {DEVICE_QUEUE}\n"),
     )?;
     let routes = format!("rule add iif org lookup 100\nroute add default dev {DEVICE} table 100\n");
-    net::batch(&router, &routes)?;
+    net::run_ip_batch(&router, &routes)?;
     if net.has_ipv6() {
-        shell::feed(&["ip", "-6", "-n", &router, "-batch", "-"], &routes)?;
+        shell::run_with_input(&["ip", "-6", "-n", &router, "-batch", "-"], &routes)?;
     }
     Ok(())
 }
@@ -106,13 +106,13 @@ fn divert_replies(net: &Namespaces) -> Result<()> {
 /// Drops `percent` of the packets that enter the router from either side.
 fn drop_packets(net: &Namespaces, percent: f64) -> Result<()> {
     // With segmentation offload, one drop would lose several segments.
-    for namespace in [net.hub(), net.origins()] {
-        net::batch(&namespace, "link set uplink gso_max_segs 1\n")?;
+    for namespace in [net.hub_namespace(), net.origins_namespace()] {
+        net::run_ip_batch(&namespace, "link set uplink gso_max_segs 1\n")?;
     }
     let per_million = (percent * 10_000.0).round() as u32;
     let rules = format!(
         "table inet distance {{\nchain forward {{\ntype filter hook forward priority 0;\n\
          iifname != \"{DEVICE}\" numgen random mod 1000000 < {per_million} drop\n}}\n}}\n"
     );
-    net::nft(&net.router(), &rules)
+    net::apply_nft_rules(&net.router_namespace(), &rules)
 }

@@ -1,15 +1,15 @@
-//! Processes that do nothing but take processor time.
+//! Busy-looping processes that compete with the agents for CPU time.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result};
 
-/// Busy loops, until dropped.
+/// A set of busy-looping processes. They are killed when this value is dropped.
 pub(crate) struct Busy(Vec<Child>);
 
 impl Busy {
-    /// Starts so many.
+    /// Starts `loops` busy-looping processes.
     pub(crate) fn start(loops: usize) -> Result<Self> {
         let mut busy = Self(Vec::new());
         for _ in 0..loops {
@@ -28,7 +28,7 @@ impl Busy {
 impl Drop for Busy {
     fn drop(&mut self) {
         for child in &mut self.0 {
-            // One that is gone already is as idle.
+            // An error means that the process has already exited.
             let _ = child.kill();
         }
         for child in &mut self.0 {

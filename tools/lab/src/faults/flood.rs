@@ -1,5 +1,5 @@
-//! Datagrams that agents must not act on: random bytes, frames of a key that the
-//! POP does not have, and replays.
+//! Generates and sends datagrams that agents must ignore: random bytes, frames that are encrypted
+//! with an unknown key, and replays.
 
 use core::mem;
 use core::ops::Range;
@@ -20,50 +20,51 @@ use watchfire_wire::frame::{self, FrameBuf, HEADER_BYTES, Seal, Unsealed};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
 use watchfire_wire::message::{ArchivedBody, PROTOCOL, access};
 
-use crate::act::Flood;
+use crate::action::Flood;
 use crate::clock::{self, SECOND};
 use crate::net::{self, GOSSIP_PORT};
 use crate::packets::Count;
 
-/// Different datagrams that are sent in turn.
+/// The number of distinct datagrams that are generated for a flood and sent in rotation.
 const MESSAGES_MAX: usize = 500;
 
-/// Longest datagram of a flood, bytes.
-const LONGEST: usize = 1_400;
+/// The exclusive upper bound on the length of a generated payload, in bytes.
+const PAYLOAD_BYTES_MAX: usize = 1_400;
 
-/// Length of the headers before a datagram in an IP packet without options.
+/// The combined length of an IPv4 header without options and a UDP header, in bytes.
 const IP_UDP_BYTES: usize = 28;
 
-/// Where an IP packet says whom it goes to, and its UDP checksum.
-const IP_TO: Range<usize> = 16..20;
+/// The byte ranges of the destination address and of the UDP checksum in an IPv4 packet.
+const IP_DESTINATION: Range<usize> = 16..20;
 const UDP_CHECKSUM: Range<usize> = 26..28;
 
-/// Length of a frame's nonce, bytes.
+/// The length of a gossip frame's nonce, in bytes.
 const NONCE_BYTES: usize = 24;
 
-/// How often a batch is sent.
-const BATCH: Duration = Duration::from_millis(10);
+/// The pause between two batches of datagrams.
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A flood: what is sent, from where, to whom, how much.
+/// The source, targets, rate and duration of a flood.
 pub(crate) struct Plan<'a> {
-    /// The namespace that it comes from.
+    /// The network namespace from which the flood is sent.
     pub(crate) namespace: &'a str,
-    /// The address that it comes from; without one datagrams are whole IP packets, each
-    /// with its own.
+    /// The source address. If it is `None`, the flood consists of complete IP packets, which carry
+    /// their own source addresses.
     pub(crate) from: Option<Ipv4Addr>,
-    /// The agents it goes to.
+    /// The indices of the target agents.
     pub(crate) agents: Vec<usize>,
-    /// Datagrams a second, over all agents.
+    /// The number of datagrams per second, summed over all target agents.
     pub(crate) per_s: u64,
-    /// For how long.
+    /// The duration of the flood.
     pub(crate) length: Duration,
 }
 
-/// Datagrams of a kind. `seen` are whole IP packets that members sent.
-pub(crate) fn datagrams(kind: Flood, seen: &[Vec<u8>], seed: u64) -> Vec<Vec<u8>> {
+/// Returns the UDP payloads for a flood of the given `kind`. `seen` holds the captured IP packets
+/// that a replay uses.
+pub(crate) fn generate_datagrams(kind: Flood, seen: &[Vec<u8>], seed: u64) -> Vec<Vec<u8>> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut random = |least: usize| {
-        let mut bytes = vec![0; rng.random_range(least..LONGEST)];
+        let mut bytes = vec![0; rng.random_range(least..PAYLOAD_BYTES_MAX)];
         rng.fill_bytes(&mut bytes);
         bytes
     };
@@ -90,9 +91,9 @@ pub(crate) fn datagrams(kind: Flood, seen: &[Vec<u8>], seed: u64) -> Vec<Vec<u8>
     }
 }
 
-/// One of each kind of message among whole IP packets, the last that was seen: those
-/// that the POP's key opens.
-pub(crate) fn one_of_each(seen: &[Vec<u8>], keys: &KeyRing) -> Vec<Vec<u8>> {
+/// Returns the last packet of each message type among the captured IP packets in `seen`. Skips
+/// packets that the primary key in `keys` cannot decrypt.
+pub(crate) fn select_one_per_message_type(seen: &[Vec<u8>], keys: &KeyRing) -> Vec<Vec<u8>> {
     let (id, key) = keys.primary();
     let mut kinds = HashMap::new();
     for packet in seen {
@@ -104,14 +105,14 @@ pub(crate) fn one_of_each(seen: &[Vec<u8>], keys: &KeyRing) -> Vec<Vec<u8>> {
             continue;
         };
         if let Ok(message) = access(body) {
-            kinds.insert(kind(&message.body), packet.clone());
+            kinds.insert(message_type_name(&message.body), packet.clone());
         }
     }
     kinds.into_values().collect()
 }
 
-/// Tells the kinds of messages apart.
-fn kind(body: &ArchivedBody) -> String {
+/// Returns a string that uniquely identifies the message type of `body`.
+fn message_type_name(body: &ArchivedBody) -> String {
     match body {
         ArchivedBody::Swim(body) => format!("swim {:?}", mem::discriminant(body)),
         ArchivedBody::Replica(body) => format!("replica {:?}", mem::discriminant(body.get())),
@@ -119,33 +120,34 @@ fn kind(body: &ArchivedBody) -> String {
     }
 }
 
-/// The way that a flood takes.
-enum Way {
-    /// Datagrams from an address of the flood's own.
+/// The socket through which a flood is sent.
+enum FloodSocket {
+    /// A UDP socket that is bound to the flood's source address.
     Own(UdpSocket),
-    /// Whole packets, which say themselves where they come from.
+    /// A raw socket for complete IP packets, which carry their own source addresses.
     Raw(Socket),
 }
 
-impl Way {
+impl FloodSocket {
     fn new(from: Option<Ipv4Addr>) -> io::Result<Self> {
         match from {
             Some(from) => UdpSocket::bind((from, 0)).map(Self::Own),
-            // With this number the kernel takes the IP header as it is.
+            // Protocol 255 (`IPPROTO_RAW`) makes the kernel use the packet's own IP header.
             None => Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(255))).map(Self::Raw),
         }
     }
 
-    /// Sends a datagram; gives its length with headers.
+    /// Sends `bytes` to the gossip port of `to`. Returns the length of the packet, including
+    /// headers.
     fn send(&self, bytes: &[u8], to: Ipv4Addr) -> io::Result<usize> {
         let addr = SocketAddr::from((to, GOSSIP_PORT));
         match self {
             Self::Own(socket) => Ok(socket.send_to(bytes, addr)? + IP_UDP_BYTES),
             Self::Raw(socket) => {
                 let mut packet = bytes.to_vec();
-                packet[IP_TO].copy_from_slice(&to.octets());
-                // Over IPv4 a UDP checksum may be left out, and this one was of the
-                // address before.
+                packet[IP_DESTINATION].copy_from_slice(&to.octets());
+                // The captured checksum covers the old destination address. It is zeroed, because
+                // the UDP checksum is optional over IPv4.
                 packet[UDP_CHECKSUM].fill(0);
                 socket.send_to(&packet, &addr.into())
             }
@@ -153,45 +155,50 @@ impl Way {
     }
 }
 
-/// Sends a flood. Returns how many datagrams went out.
-pub(crate) fn send(plan: Plan<'_>, datagrams: Vec<Vec<u8>>) -> Result<thread::JoinHandle<Count>> {
+/// Starts a thread that sends `datagrams` in rotation according to `plan`. The thread returns the
+/// number of packets and bytes that it sent.
+pub(crate) fn spawn_sender(
+    plan: Plan<'_>,
+    datagrams: Vec<Vec<u8>>,
+) -> Result<thread::JoinHandle<Count>> {
     let namespace = File::open(Path::new("/run/netns").join(plan.namespace))?;
     let (from, agents) = (plan.from, plan.agents);
     let (per_s, length) = (plan.per_s, plan.length);
-    let (tell, told) = std::sync::mpsc::channel();
+    let (ready_sender, ready) = std::sync::mpsc::channel();
     let thread = thread::spawn(move || {
-        // The thread alone moves into the namespace, and ends there.
+        // Only this thread enters the namespace, and it stays there until it exits.
         let socket = setns(namespace, CloneFlags::CLONE_NEWNET)
             .map_err(std::io::Error::from)
-            .and_then(|()| Way::new(from));
+            .and_then(|()| FloodSocket::new(from));
         let socket = match socket {
             Ok(socket) => socket,
             Err(error) => {
-                // Whoever asked waits for this answer.
-                let _ = tell.send(Err(error));
+                // The send cannot fail, because the caller is waiting for this result.
+                let _ = ready_sender.send(Err(error));
                 return Count::default();
             }
         };
-        let _ = tell.send(Ok(()));
+        let _ = ready_sender.send(Ok(()));
         let begun = clock::now();
         let mut sent = Count::default();
-        while clock::now() < begun + clock::us(length) && !agents.is_empty() {
+        while clock::now() < begun + clock::to_micros(length) && !agents.is_empty() {
             let due = (clock::now() - begun) * per_s / SECOND;
             while sent.packets < due {
                 let turn = sent.packets as usize;
                 let to = net::agent_address(agents[turn % agents.len()]);
-                // Each datagram to each agent.
+                // Each datagram goes to every agent before the next datagram is used.
                 let datagram = &datagrams[turn / agents.len() % datagrams.len().max(1)];
-                // What the kernel does not take is not sent.
+                // A datagram that the kernel rejects counts as a packet of zero bytes.
                 let bytes = socket.send(datagram, to).unwrap_or(0);
                 sent.bytes += bytes as u64;
                 sent.packets += 1;
             }
-            thread::sleep(BATCH);
+            thread::sleep(BATCH_INTERVAL);
         }
         sent
     });
-    told.recv()
+    ready
+        .recv()
         .context("the flood ended at once")?
         .context("cannot send from the spare address")?;
     Ok(thread)
@@ -202,16 +209,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replay_is_what_was_seen_without_its_headers() {
+    fn a_replay_strips_the_ip_and_udp_headers() {
         let mut packet = vec![0; IP_UDP_BYTES];
         packet.extend([1, 2, 3]);
-        let made = datagrams(Flood::Replay, &[packet, vec![0; 5]], 1);
+        let made = generate_datagrams(Flood::Replay, &[packet, vec![0; 5]], 1);
         assert_eq!(made, [vec![1, 2, 3]]);
     }
 
     #[test]
-    fn frames_of_a_wrong_key_look_right() {
-        let made = datagrams(Flood::Key, &[], 1);
+    fn frames_with_a_wrong_key_are_well_formed() {
+        let made = generate_datagrams(Flood::Key, &[], 1);
         assert!(made.iter().all(|bytes| frame::peek(bytes).is_ok()));
     }
 }

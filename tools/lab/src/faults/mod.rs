@@ -1,7 +1,7 @@
-//! What is done to agents and machine on purpose, and undone at the end.
+//! Faults that the lab injects into the agents and the machine. They are undone when the run ends.
 
 mod busy;
-pub(crate) mod fakes;
+pub(crate) mod faketime;
 pub(crate) mod flood;
 pub(crate) mod relay;
 mod throttle;
@@ -13,18 +13,18 @@ pub(crate) use busy::Busy;
 use self::relay::Relay;
 use self::throttle::Throttles;
 
-/// The faults of one run.
+/// The state of the faults that one run has injected.
 pub(crate) struct Faults {
-    /// Agents that are given less of a processor.
+    /// The cgroups that limit the CPU time of throttled agents.
     pub(crate) throttles: Throttles,
-    /// The relay, if one was put on the wires.
+    /// The gossip relay, if a step has started one.
     pub(crate) relay: Option<Relay>,
-    /// A folder for what a fault needs.
+    /// The directory for the files that faults need, such as the relay's sockets.
     pub(crate) dir: PathBuf,
 }
 
 impl Faults {
-    /// None yet.
+    /// Creates the state for the run `id`, with no active fault.
     pub(crate) fn new(id: &str, dir: &Path) -> Self {
         Self {
             throttles: Throttles::new(id),

@@ -1,9 +1,8 @@
-//! A relay on the agents' wires: delays, repeats and reorders gossip datagrams,
-//! and remembers some of them for replays.
+//! A relay between the agents that delays, duplicates and reorders gossip datagrams, and captures
+//! some of them for replay floods.
 //!
-//! Datagrams are routed through a TUN device in the hub, whose other end socat
-//! turns into datagrams of a socket here. Needs no kernel module that shapes
-//! traffic, and nothing of the agents knows of it.
+//! The hub routes the datagrams into a TUN device, which socat connects to a Unix socket of this
+//! process. The relay needs no traffic-shaping kernel module and is transparent to the agents.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -21,65 +20,59 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use crate::canary;
-use crate::clock::{self, SECOND, Us};
+use crate::clock::{self, Micros, SECOND};
 use crate::net::{self, GOSSIP_PORT, Namespaces};
 use crate::packets::RELAY;
 
-/// The relay's priority among real-time threads: what it adds to a delay should
-/// not depend on what else runs.
+/// The relay's real-time priority, which keeps the added delay independent of the machine's load.
 const PRIORITY: &str = "7";
 
-/// Longest packet on the wires.
+/// The size of the receive buffer, which exceeds the links' MTU.
 const PACKET_BYTES: usize = 2_048;
 
-/// Packets that are held at once; more are lost, as in any router.
-const HELD: usize = 50_000;
+/// The maximum number of queued packets. Further packets are dropped, as in a router's full queue.
+const QUEUED_MAX: usize = 50_000;
 
-/// Packets that are remembered for replays.
-const REMEMBERED: usize = 2_000;
+/// The maximum number of packets that are stored for replay floods.
+const CAPTURED_MAX: usize = 2_000;
 
-/// Longest wait for a packet.
-const IDLE: Duration = Duration::from_millis(50);
+/// The longest time for which the relay thread blocks while it waits for a packet.
+const READ_TIMEOUT_MAX: Duration = Duration::from_millis(50);
 
-/// What the relay does to a datagram.
+/// The delay, jitter and duplication that the relay applies to datagrams.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RelayMode {
-    /// Added to every datagram's way.
+    /// The fixed delay that is added to every datagram.
     pub(crate) delay: Duration,
-    /// Up to so much more, at random: it reorders.
+    /// The maximum random delay that is added to `delay`. Jitter reorders datagrams.
     pub(crate) jitter: Duration,
-    /// So many of a hundred go out twice.
+    /// The percentage of datagrams that are sent twice.
     pub(crate) repeat_percent: f64,
 }
 
-/// A relay that runs, until dropped.
+/// A running relay. It stops when this value is dropped.
 pub(crate) struct Relay {
-    manner: Arc<Mutex<RelayMode>>,
+    mode: Arc<Mutex<RelayMode>>,
     shared: Arc<Shared>,
     socat: Child,
     thread: Option<JoinHandle<()>>,
 }
 
-/// What the thread and the run share.
+/// The state that the relay thread shares with its [`Relay`] handle.
 #[derive(Default)]
 struct Shared {
     stop: AtomicBool,
     relayed: AtomicU64,
     lost: AtomicU64,
-    memory: Mutex<Vec<Vec<u8>>>,
+    captured: Mutex<Vec<Vec<u8>>>,
 }
 
 impl Relay {
-    /// Puts the relay on all wires of layout "apart".
-    pub(crate) fn start(
-        net: &Namespaces,
-        dir: &Path,
-        manner: RelayMode,
-        seed: u64,
-    ) -> Result<Self> {
+    /// Starts the relay, and routes all gossip datagrams through it. Requires the layout "apart".
+    pub(crate) fn start(net: &Namespaces, dir: &Path, mode: RelayMode, seed: u64) -> Result<Self> {
         let (own, other) = (dir.join("relay.sock"), dir.join("tun.sock"));
         let socket = UnixDatagram::bind(&own).context("cannot bind the relay's socket")?;
-        let mut command = net::inside(&net.hub());
+        let mut command = net::command_in_namespace(&net.hub_namespace());
         let tun = format!("TUN,tun-name={RELAY},iff-no-pi,iff-up");
         let peer = format!("UNIX-SENDTO:{},bind={}", own.display(), other.display());
         command.args(["chrt", "-f", PRIORITY, "socat", "-b", "2048", &tun, &peer]);
@@ -89,21 +82,21 @@ impl Relay {
             .spawn()
             .context("cannot start socat: install the package socat")?;
         let mut relay = Self {
-            manner: Arc::new(Mutex::new(manner)),
+            mode: Arc::new(Mutex::new(mode)),
             shared: Arc::default(),
             socat,
             thread: None,
         };
-        relay.wait_for(&other)?;
-        let (manner, shared) = (relay.manner.clone(), relay.shared.clone());
+        relay.wait_for_socket(&other)?;
+        let (mode, shared) = (relay.mode.clone(), relay.shared.clone());
         relay.thread = Some(thread::spawn(move || {
-            carry(&socket, &other, &manner, &shared, seed);
+            relay_packets(&socket, &other, &mode, &shared, seed);
         }));
-        route(net)?;
+        divert_gossip_to_relay(net)?;
         Ok(relay)
     }
 
-    fn wait_for(&mut self, path: &Path) -> Result<()> {
+    fn wait_for_socket(&mut self, path: &Path) -> Result<()> {
         let until = clock::now() + 5 * SECOND;
         while !path.exists() {
             if clock::now() > until || self.socat.try_wait()?.is_some() {
@@ -114,19 +107,19 @@ impl Relay {
         Ok(())
     }
 
-    /// Changes what it does.
-    pub(crate) fn set(&self, manner: RelayMode) {
-        *self.manner.lock().expect("the relay does not panic") = manner;
+    /// Changes the delay, jitter and duplication for subsequent datagrams.
+    pub(crate) fn set_mode(&self, mode: RelayMode) {
+        *self.mode.lock().expect("the relay does not panic") = mode;
     }
 
-    /// Datagrams that were seen some time ago: whole IP packets.
-    pub(crate) fn remembered(&self) -> Vec<Vec<u8>> {
-        let memory = self.shared.memory.lock();
-        memory.expect("the relay does not panic").clone()
+    /// Returns a sample of the IP packets that have passed through the relay.
+    pub(crate) fn captured_packets(&self) -> Vec<Vec<u8>> {
+        let captured = self.shared.captured.lock();
+        captured.expect("the relay does not panic").clone()
     }
 
-    /// Datagrams carried and lost so far.
-    pub(crate) fn counts(&self) -> (u64, u64) {
+    /// Returns the numbers of datagrams that the relay has forwarded and dropped, in that order.
+    pub(crate) fn forwarded_and_dropped_counts(&self) -> (u64, u64) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (count(&self.shared.relayed), count(&self.shared.lost))
     }
@@ -136,50 +129,50 @@ impl Drop for Relay {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // It has nothing to tell.
+            // The thread returns no result.
             let _ = thread.join();
         }
-        // One that is gone already is as dead.
+        // An error means that socat has already exited.
         let _ = self.socat.kill();
         let _ = self.socat.wait();
     }
 }
 
-/// Sends gossip datagrams that come from an agent into the TUN device; what
-/// comes out of it takes the ordinary way.
-fn route(net: &Namespaces) -> Result<()> {
-    let hub = net.hub();
+/// Routes the agents' gossip datagrams into the TUN device. Packets that leave the device use the
+/// main routing table.
+fn divert_gossip_to_relay(net: &Namespaces) -> Result<()> {
+    let hub = net.hub_namespace();
     let rules = format!(
         "table inet relay {{\nchain divert {{\ntype filter hook prerouting priority -150; policy accept;\n\
          iifname != \"{RELAY}\" udp dport {GOSSIP_PORT} meta mark set 7\n}}\n}}\n"
     );
-    net::nft(&hub, &rules)?;
-    net::batch(
+    net::apply_nft_rules(&hub, &rules)?;
+    net::run_ip_batch(
         &hub,
         &format!("rule add fwmark 7 lookup 100\nroute add default dev {RELAY} table 100\n"),
     )
 }
 
-/// A packet that waits: when it is due, its number (for order), its bytes.
-type Held = Reverse<(Us, u64, Vec<u8>)>;
+/// A queued packet: its due time, a sequence number that breaks ties, and its bytes.
+type QueuedPacket = Reverse<(Micros, u64, Vec<u8>)>;
 
-fn carry(
+fn relay_packets(
     socket: &UnixDatagram,
     other: &Path,
-    manner: &Mutex<RelayMode>,
+    mode: &Mutex<RelayMode>,
     shared: &Shared,
     seed: u64,
 ) {
-    canary::hurry(PRIORITY);
+    canary::set_realtime_priority(PRIORITY);
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
-    let mut held: BinaryHeap<Held> = BinaryHeap::new();
+    let mut held: BinaryHeap<QueuedPacket> = BinaryHeap::new();
     let mut buffer = vec![0; PACKET_BYTES];
     let mut number = 0;
     while !shared.stop.load(Ordering::Relaxed) {
         let now = clock::now();
         while held.peek().is_some_and(|Reverse((due, _, _))| *due <= now) {
             if let Some(Reverse((_, _, packet))) = held.pop() {
-                // A full socket loses it, as a router's queue would.
+                // If the socket's buffer is full, the packet is dropped, as in a router's queue.
                 let sent = socket.send_to(&packet, other);
                 let counter = if sent.is_ok() {
                     &shared.relayed
@@ -189,9 +182,12 @@ fn carry(
                 counter.fetch_add(1, Ordering::Relaxed);
             }
         }
-        let pause = held.peek().map_or(IDLE, |Reverse((due, _, _))| {
-            Duration::from_micros(due.saturating_sub(clock::now()).max(50)).min(IDLE)
-        });
+        let pause = held
+            .peek()
+            .map_or(READ_TIMEOUT_MAX, |Reverse((due, _, _))| {
+                Duration::from_micros(due.saturating_sub(clock::now()).max(50))
+                    .min(READ_TIMEOUT_MAX)
+            });
         if socket.set_read_timeout(Some(pause)).is_err() {
             return;
         }
@@ -199,29 +195,30 @@ fn carry(
             continue;
         };
         let packet = &buffer[..length];
-        remember(shared, packet, &mut rng);
-        let manner = *manner.lock().expect("no holder panics");
-        let twice = rng.random_range(0.0..100.0) < manner.repeat_percent;
+        store_for_replay(shared, packet, &mut rng);
+        let mode = *mode.lock().expect("mutex is not poisoned");
+        let twice = rng.random_range(0.0..100.0) < mode.repeat_percent;
         for _ in 0..=u32::from(twice) {
-            if held.len() >= HELD {
+            if held.len() >= QUEUED_MAX {
                 shared.lost.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
-            let jitter = rng.random_range(0..=clock::us(manner.jitter));
+            let jitter = rng.random_range(0..=clock::to_micros(mode.jitter));
             number += 1;
-            let due = clock::now() + clock::us(manner.delay) + jitter;
+            let due = clock::now() + clock::to_micros(mode.delay) + jitter;
             held.push(Reverse((due, number, packet.to_vec())));
         }
     }
 }
 
-/// Keeps a sample of what went by.
-fn remember(shared: &Shared, packet: &[u8], rng: &mut ChaCha8Rng) {
-    let mut memory = shared.memory.lock().expect("no holder panics");
-    if memory.len() < REMEMBERED {
-        memory.push(packet.to_vec());
+/// Stores `packet` for replay floods. Once the store is full, one packet in 20 replaces a random
+/// entry.
+fn store_for_replay(shared: &Shared, packet: &[u8], rng: &mut ChaCha8Rng) {
+    let mut captured = shared.captured.lock().expect("mutex is not poisoned");
+    if captured.len() < CAPTURED_MAX {
+        captured.push(packet.to_vec());
     } else if rng.random_range(0..20) == 0 {
-        let place = rng.random_range(0..REMEMBERED);
-        memory[place] = packet.to_vec();
+        let place = rng.random_range(0..CAPTURED_MAX);
+        captured[place] = packet.to_vec();
     }
 }

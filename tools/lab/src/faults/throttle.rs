@@ -1,17 +1,16 @@
-//! Less of a processor for one agent: a quota of a cgroup (version 1, where the
-//! CPU controller of this kernel is).
+//! Limits the CPU time of individual agents with a quota of cgroup v1's CPU controller.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use crate::places::CGROUPS;
+use crate::run_paths::CPU_CGROUP_DIR;
 
-/// The period over which a quota is counted, microseconds.
+/// The period over which the CPU quota is enforced, in microseconds.
 const PERIOD_US: u64 = 100_000;
 
-/// The cgroups of a run.
+/// The cgroups that limit the CPU time of a run's agents.
 pub(crate) struct Throttles {
     top: PathBuf,
 }
@@ -19,13 +18,13 @@ pub(crate) struct Throttles {
 impl Throttles {
     pub(super) fn new(id: &str) -> Self {
         Self {
-            top: Path::new(CGROUPS).join(id),
+            top: Path::new(CPU_CGROUP_DIR).join(id),
         }
     }
 
-    /// Gives a process so many percent of one core; 100 or more takes the limit
-    /// away.
-    pub(crate) fn set(&self, agent: usize, pid: u32, percent: f64) -> Result<()> {
+    /// Limits the process `pid` of `agent` to `percent` percent of one core. A value of 100 or more
+    /// removes the limit.
+    pub(crate) fn set_cpu_limit(&self, agent: usize, pid: u32, percent: f64) -> Result<()> {
         let group = self.top.join(format!("a{agent}"));
         fs::create_dir_all(&group).with_context(|| {
             format!(
@@ -40,12 +39,12 @@ impl Throttles {
                 .max(1_000)
                 .to_string()
         };
-        write(&group.join("cpu.cfs_period_us"), &PERIOD_US.to_string())?;
-        write(&group.join("cpu.cfs_quota_us"), &quota)?;
-        write(&group.join("cgroup.procs"), &pid.to_string())
+        write_cgroup_file(&group.join("cpu.cfs_period_us"), &PERIOD_US.to_string())?;
+        write_cgroup_file(&group.join("cpu.cfs_quota_us"), &quota)?;
+        write_cgroup_file(&group.join("cgroup.procs"), &pid.to_string())
     }
 }
 
-fn write(path: &Path, text: &str) -> Result<()> {
+fn write_cgroup_file(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text).with_context(|| format!("cannot write {text} to {}", path.display()))
 }

@@ -28,10 +28,10 @@ impl OriginCertificate {
     }
 
     /// Creates the files, with ECDSA P-256 keys.
-    pub(crate) fn issue(&self) -> Result<()> {
+    pub(crate) fn issue_certificates(&self) -> Result<()> {
         let root_key = self.root.with_extension("key");
-        create(&self.root, &root_key, &["-subj", "/CN=Watchfire lab root"])?;
-        create(
+        create_certificate(&self.root, &root_key, &["-subj", "/CN=Watchfire lab root"])?;
+        create_certificate(
             &self.leaf,
             &self.key,
             &[
@@ -51,7 +51,7 @@ impl OriginCertificate {
 }
 
 /// Creates a key and a certificate for it. `options` are further arguments of `openssl req`.
-fn create(certificate: &Path, key: &Path, options: &[&str]) -> Result<()> {
+fn create_certificate(certificate: &Path, key: &Path, options: &[&str]) -> Result<()> {
     let (certificate, key) = (certificate.to_string_lossy(), key.to_string_lossy());
     let request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90";
     let mut command: Vec<&str> = request.split(' ').collect();

@@ -34,17 +34,17 @@ impl PopResolver {
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("zone"), names.zone_file(origins))?;
         let conf = dir.join("unbound.conf");
-        fs::write(&conf, configuration(&dir))?;
+        fs::write(&conf, unbound_config(&dir))?;
         let log = dir.join("queries.log");
         let command = ["unbound", "-d", "-c", &conf.to_string_lossy()];
-        let daemon = LabDaemon::start(&net.hub(), &command, &dir.join("stderr"), || {
+        let daemon = LabDaemon::start(&net.hub_namespace(), &command, &dir.join("stderr"), || {
             fs::read_to_string(&log).is_ok_and(|text| text.contains("start of service"))
         })?;
         Ok(Self { daemon, log })
     }
 
     /// Returns the path of the query log.
-    pub(crate) fn log(&self) -> &Path {
+    pub(crate) fn log_path(&self) -> &Path {
         &self.log
     }
 
@@ -55,7 +55,7 @@ impl PopResolver {
 }
 
 /// Returns unbound's configuration. The caches hold the largest zone that a scenario can have.
-fn configuration(dir: &Path) -> String {
+fn unbound_config(dir: &Path) -> String {
     let dir = dir.display();
     format!(
         "server:\n\

@@ -7,16 +7,16 @@ use anyhow::{Result, bail};
 use serde::Deserialize;
 
 use crate::net::{self, ORIGIN_PORT, ORIGIN_TLS_PORT};
-use crate::words::Length;
+use crate::values::Length;
 
 /// The domain that holds the names of all origins.
 pub(crate) const DOMAIN: &str = "origins.example";
 
-/// `[pop.names]`: the origins are given by name.
+/// The `[pop.names]` table of a scenario, which gives the origins DNS names instead of addresses.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NamedOrigins {
-    /// The forms that the origins take in turn.
+    /// The DNS record types that the origins use in rotation.
     forms: Vec<NameForm>,
     /// The TTL of all records and of negative answers.
     pub(crate) ttl: Length,
@@ -25,7 +25,7 @@ pub(crate) struct NamedOrigins {
     https_percent: usize,
 }
 
-/// How an origin's name leads to its address.
+/// The DNS records through which an origin's name resolves to its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum NameForm {
@@ -40,7 +40,7 @@ enum NameForm {
 }
 
 impl NamedOrigins {
-    /// Rejects values that no zone can be made from.
+    /// Rejects an empty `forms` list, an invalid `ttl` and an `https_percent` above 100.
     pub(crate) fn validate(&self) -> Result<()> {
         if self.forms.is_empty() {
             bail!("pop.names.forms is empty: list some of \"a\", \"aaaa\", \"cname\" and \"srv\"");
@@ -60,7 +60,7 @@ impl NamedOrigins {
         Ok(())
     }
 
-    fn form(&self, origin: usize) -> NameForm {
+    fn name_form(&self, origin: usize) -> NameForm {
         self.forms[origin % self.forms.len()]
     }
 
@@ -74,14 +74,14 @@ impl NamedOrigins {
     /// Returns the only IP address that the name of `origin` resolves to.
     pub(crate) fn ip_address(&self, origin: usize) -> IpAddr {
         let address = net::origin_address(origin);
-        match self.form(origin) {
-            NameForm::Aaaa => net::ipv6_of(address).into(),
+        match self.name_form(origin) {
+            NameForm::Aaaa => net::to_lab_ipv6(address).into(),
             NameForm::A | NameForm::Cname | NameForm::Srv => address.into(),
         }
     }
 
     /// Returns the port of `origin` and the SRV service name of its protocol.
-    fn service(&self, origin: usize) -> (u16, &'static str) {
+    fn port_and_srv_service(&self, origin: usize) -> (u16, &'static str) {
         if self.uses_https(origin) {
             (ORIGIN_TLS_PORT, "_https._tcp")
         } else {
@@ -91,8 +91,8 @@ impl NamedOrigins {
 
     /// Returns the `address` of `origin` in an origins file.
     pub(crate) fn configured_address(&self, origin: usize) -> String {
-        let (port, service) = self.service(origin);
-        match self.form(origin) {
+        let (port, service) = self.port_and_srv_service(origin);
+        match self.name_form(origin) {
             NameForm::Srv => format!("srv:{service}.o{origin}.{DOMAIN}"),
             NameForm::A | NameForm::Aaaa | NameForm::Cname => format!("o{origin}.{DOMAIN}:{port}"),
         }
@@ -107,8 +107,8 @@ impl NamedOrigins {
         );
         for origin in 0..origins {
             let address = self.ip_address(origin);
-            let (port, service) = self.service(origin);
-            let _ = match self.form(origin) {
+            let (port, service) = self.port_and_srv_service(origin);
+            let _ = match self.name_form(origin) {
                 NameForm::A => writeln!(text, "o{origin} A {address}"),
                 NameForm::Aaaa => writeln!(text, "o{origin} AAAA {address}"),
                 NameForm::Cname => {
@@ -135,14 +135,14 @@ pub(crate) fn origin_of_name(name: &str) -> Option<usize> {
 mod tests {
     use super::*;
 
-    fn all_forms() -> NamedOrigins {
+    fn names_with_all_forms() -> NamedOrigins {
         let text = "forms = ['a', 'aaaa', 'cname', 'srv']\nttl = '30s'\nhttps_percent = 50";
         toml::from_str(text).unwrap()
     }
 
     #[test]
     fn eight_consecutive_origins_cover_each_form_with_and_without_https() {
-        let names = all_forms();
+        let names = names_with_all_forms();
         let addresses: Vec<_> = (0..8).map(|it| names.configured_address(it)).collect();
         assert_eq!(
             addresses,
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_zone_has_each_form_and_a_ttl_for_negative_answers() {
-        let zone = all_forms().zone_file(4);
+        let zone = names_with_all_forms().zone_file(4);
         assert!(zone.contains("$TTL 30\n@ SOA ns hostmaster 1 3600 600 86400 30\n"));
         let records = "o0 A 10.80.0.1\no1 AAAA fd00:50:1::1\no2 CNAME h2\nh2 A 10.80.2.1\n\
                        _http._tcp.o3 SRV 0 0 8080 h3\nh3 A 10.80.3.1\n";

@@ -1,7 +1,8 @@
 //! Records the connections to the origins, and their failures, as the router receives them.
 //!
 //! An access log misses refused connections and all packets that a dead uplink drops. Neither
-//! agents nor proxies reuse connections to the origins, so each SYN is one probe or one try.
+//! agents nor proxies reuse connections to the origins, so each SYN is either one probe or one try
+//! (a proxy's attempt to forward a request).
 
 use std::fs::File;
 use std::io::IoSliceMut;
@@ -19,8 +20,8 @@ use nix::sys::time::TimeVal;
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
 use crate::analysis::connections::{Packet, PacketKind};
-use crate::analysis::span::Stretch;
-use crate::clock::{SECOND, Us};
+use crate::analysis::span::TimeSpan;
+use crate::clock::{Micros, SECOND};
 use crate::net::{self, Namespaces, ORIGIN_PORT, ORIGIN_TRAFFIC_PORT};
 
 /// The pause between two reads of the socket. The kernel timestamps the packets.
@@ -72,7 +73,7 @@ pub(crate) struct Capture {
 impl Capture {
     /// Starts to capture in the router's namespace.
     pub(crate) fn start(net: &Namespaces) -> Result<Self> {
-        let namespace = File::open(format!("/run/netns/{}", net.router()))?;
+        let namespace = File::open(format!("/run/netns/{}", net.router_namespace()))?;
         let socket = thread::spawn(move || open_socket(&namespace))
             .join()
             .expect("opening a socket does not panic")
@@ -84,7 +85,10 @@ impl Capture {
             thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     thread::sleep(READ_PERIOD);
-                    drain(&socket, &mut recording.lock().expect("no holder panics"));
+                    drain_socket(
+                        &socket,
+                        &mut recording.lock().expect("mutex is not poisoned"),
+                    );
                 }
             })
         };
@@ -96,13 +100,13 @@ impl Capture {
     }
 
     /// Returns the packets in `span`, oldest first.
-    pub(crate) fn packets(&self, span: Stretch) -> Result<Vec<Packet>> {
-        let recording = self.recording.lock().expect("no holder panics");
+    pub(crate) fn packets_in_span(&self, span: TimeSpan) -> Result<Vec<Packet>> {
+        let recording = self.recording.lock().expect("mutex is not poisoned");
         if recording.overflowed {
             bail!("the packet capture lost packets: run the lab on an idle machine");
         }
         let all = recording.packets.iter().copied();
-        let mut packets: Vec<Packet> = all.filter(|it| span.holds(it.at)).collect();
+        let mut packets: Vec<Packet> = all.filter(|it| span.contains(it.at)).collect();
         packets.sort_by_key(|it| it.at);
         Ok(packets)
     }
@@ -130,7 +134,7 @@ fn open_socket(namespace: &File) -> Result<Socket> {
     Ok(socket)
 }
 
-fn drain(socket: &Socket, recording: &mut Recording) {
+fn drain_socket(socket: &Socket, recording: &mut Recording) {
     let mut bytes = [0; SNAP_BYTES];
     let mut control = nix::cmsg_space!(TimeVal, u32);
     loop {
@@ -143,23 +147,23 @@ fn drain(socket: &Socket, recording: &mut Recording) {
         for item in message.cmsgs().into_iter().flatten() {
             match item {
                 ControlMessageOwned::ScmTimestamp(time) => {
-                    at = time.tv_sec() as Us * SECOND + time.tv_usec() as Us;
+                    at = time.tv_sec() as Micros * SECOND + time.tv_usec() as Micros;
                 }
                 ControlMessageOwned::RxqOvfl(lost) => recording.overflowed |= lost > 0,
                 _ => {}
             }
         }
-        recording.packets.extend(parse(at, &bytes[..length]));
+        recording.packets.extend(parse_packet(at, &bytes[..length]));
     }
 }
 
 /// Classifies an IP packet that [`FILTER`] has accepted.
-fn parse(at: Us, ip: &[u8]) -> Option<Packet> {
+fn parse_packet(at: Micros, ip: &[u8]) -> Option<Packet> {
     let address = |offset: usize| Some(Ipv4Addr::from(*ip.get(offset..)?.first_chunk::<4>()?));
     let tcp = ip.get(usize::from(ip.first()? & 0xf) * 4..)?;
     let port = |offset: usize| Some(u16::from_be_bytes(*tcp.get(offset..)?.first_chunk()?));
     let (source, destination) = (address(12)?, address(16)?);
-    let is_reply = net::origin_of(source).is_some();
+    let is_reply = net::origin_index_of(source).is_some();
     let (server, origin, port) = if is_reply {
         (destination, source, port(0)?)
     } else {
@@ -175,7 +179,7 @@ fn parse(at: Us, ip: &[u8]) -> Option<Packet> {
     Some(Packet {
         at,
         kind,
-        server: net::agent_of(server)?,
-        origin: net::origin_of(origin)?,
+        server: net::agent_index_of(server)?,
+        origin: net::origin_index_of(origin)?,
     })
 }

@@ -27,7 +27,8 @@ const TICK: Duration = Duration::from_millis(1);
 /// Maximum number of open connections. At the limit, a request counts as unsent.
 const CONNECTIONS_MAX: usize = 16_000;
 
-/// Requests per second and proxy that provoke an error if they reach the chosen origin.
+/// The additional requests per second and proxy that make the origin in [`ClientState::provoked`]
+/// respond with 503 if they reach it.
 const PROVOCATIONS_PER_SECOND: f64 = 10.0;
 
 /// The clients' traffic settings and their results so far.
@@ -35,7 +36,7 @@ const PROVOCATIONS_PER_SECOND: f64 = 10.0;
 pub(crate) struct ClientState {
     /// Ordinary requests per second, over all proxies.
     pub(crate) per_s: f64,
-    /// An origin from which additional requests provoke errors, and its pool.
+    /// The origin that additional requests make respond with 503, and the index of its pool.
     pub(crate) provoked: Option<(usize, usize)>,
     /// Requests that received the status 200.
     pub(crate) succeeded: u64,
@@ -67,19 +68,19 @@ impl Clients {
         };
         let shared = state.clone();
         let thread = Some(thread::spawn(move || {
-            generate(connections, pools, seed, &shared);
+            generate_requests(connections, pools, seed, &shared);
         }));
         Ok(Self { state, thread })
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, ClientState> {
-        self.state.lock().expect("no holder panics")
+    pub(crate) fn lock_state(&self) -> MutexGuard<'_, ClientState> {
+        self.state.lock().expect("mutex is not poisoned")
     }
 }
 
 impl Drop for Clients {
     fn drop(&mut self) {
-        self.state().stop = true;
+        self.lock_state().stop = true;
         if let Some(thread) = self.thread.take() {
             // A panic of the thread has already been printed.
             let _ = thread.join();
@@ -88,18 +89,23 @@ impl Drop for Clients {
 }
 
 /// Sends requests as a Poisson process until `state` has `stop` set.
-fn generate(mut connections: Connections, pools: usize, seed: u64, state: &Mutex<ClientState>) {
-    canary::hurry(PRIORITY);
+fn generate_requests(
+    mut connections: Connections,
+    pools: usize,
+    seed: u64,
+    state: &Mutex<ClientState>,
+) {
+    canary::set_realtime_priority(PRIORITY);
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let proxies = connections.sockets.len();
     let mut due = Instant::now();
     loop {
         thread::sleep(TICK);
-        let mut state = state.lock().expect("no holder panics");
+        let mut state = state.lock().expect("mutex is not poisoned");
         if state.stop {
             return;
         }
-        connections.receive(&mut state);
+        connections.receive_responses(&mut state);
         let provocations = PROVOCATIONS_PER_SECOND * proxies as f64;
         let rate = state.per_s + state.provoked.map_or(0.0, |_| provocations);
         let now = Instant::now();
@@ -114,7 +120,7 @@ fn generate(mut connections: Connections, pools: usize, seed: u64, state: &Mutex
                 }
                 _ => format!("/p{}", rng.random_range(0..pools)),
             };
-            let sent = connections.send(rng.random_range(0..proxies), &target);
+            let sent = connections.send_request(rng.random_range(0..proxies), &target);
             state.unsent += u64::from(sent.is_none());
         }
     }
@@ -139,7 +145,7 @@ struct Connection {
 
 impl Connections {
     /// Sends a request for `target` to `proxy`. Returns `None` on failure.
-    fn send(&mut self, proxy: usize, target: &str) -> Option<()> {
+    fn send_request(&mut self, proxy: usize, target: &str) -> Option<()> {
         let id = self.idle[proxy].pop().or_else(|| self.connect(proxy))?;
         let connection = self.open.get_mut(&id)?;
         let request = format!("HEAD {target} HTTP/1.1\r\nHost: lab\r\n\r\n");
@@ -167,7 +173,7 @@ impl Connections {
     }
 
     /// Reads the available responses, and counts the complete ones in `state`.
-    fn receive(&mut self, state: &mut ClientState) {
+    fn receive_responses(&mut self, state: &mut ClientState) {
         let mut events = [EpollEvent::empty(); 512];
         let ready = self.epoll.wait(&mut events, EpollTimeout::ZERO);
         let mut buffer = [0; 1_024];

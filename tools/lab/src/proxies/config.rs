@@ -7,11 +7,11 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use super::{POOL_SIZE, pool_count};
-use crate::homes::{Homes, origin_name};
+use crate::agent_dirs::{AgentDirs, origin_name};
 use crate::net::{self, ORIGIN_PORT, ORIGIN_TRAFFIC_PORT};
 
 /// Returns the origins in `pool`, each with the address that receives its client traffic.
-fn servers(pool: usize, origins: usize) -> impl Iterator<Item = (usize, String)> {
+fn pool_servers(pool: usize, origins: usize) -> impl Iterator<Item = (usize, String)> {
     (pool * POOL_SIZE..origins.min((pool + 1) * POOL_SIZE)).map(|origin| {
         let address = net::origin_address(origin);
         (origin, format!("{address}:{ORIGIN_TRAFFIC_PORT}"))
@@ -19,17 +19,17 @@ fn servers(pool: usize, origins: usize) -> impl Iterator<Item = (usize, String)>
 }
 
 /// Returns the configuration of an nginx that reads the table of `agent` and reports to it.
-pub(super) fn nginx(
+pub(super) fn nginx_config(
     dir: &Path,
     module: &Path,
-    homes: &Homes,
+    homes: &AgentDirs,
     agent: usize,
     origins: usize,
 ) -> String {
     let (mut upstreams, mut locations) = (String::new(), String::new());
     for pool in 0..pool_count(origins) {
         let _ = writeln!(upstreams, "upstream p{pool} {{\nwatchfire;");
-        for (origin, address) in servers(pool, origins) {
+        for (origin, address) in pool_servers(pool, origins) {
             let _ = writeln!(
                 upstreams,
                 "server {address} max_fails=0;\nwatchfire_origin {address} {};",
@@ -53,15 +53,15 @@ pub(super) fn nginx(
          {upstreams}server {{\nlisten unix:{dir}/clients.sock;\n{locations}}}\n}}\n",
         module = module.display(),
         dir = dir.display(),
-        table = homes.table(agent).display(),
-        reports = homes.report_socket(agent).display(),
+        table = homes.table_path(agent).display(),
+        reports = homes.report_socket_path(agent).display(),
         source = net::agent_address(agent),
     )
 }
 
 /// Returns the configuration of a HAProxy that checks every origin itself, from the address of
 /// `agent`.
-pub(super) fn haproxy(dir: &Path, agent: usize, origins: usize) -> String {
+pub(super) fn haproxy_config(dir: &Path, agent: usize, origins: usize) -> String {
     let mut text = format!(
         "global\nnbthread 1\nmaxconn 2048\n\
          defaults\nmode http\nbalance roundrobin\nsource {source}\n\
@@ -74,7 +74,7 @@ pub(super) fn haproxy(dir: &Path, agent: usize, origins: usize) -> String {
     );
     for pool in 0..pool_count(origins) {
         let _ = writeln!(text, "backend p{pool}");
-        for (origin, address) in servers(pool, origins) {
+        for (origin, address) in pool_servers(pool, origins) {
             let _ = writeln!(text, "server {} {address}", origin_name(origin));
         }
     }

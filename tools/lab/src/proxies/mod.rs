@@ -12,12 +12,13 @@ use anyhow::{Context as _, Result};
 use self::capture::Capture;
 pub(crate) use self::clients::ClientState;
 use self::clients::Clients;
+use crate::agent_dirs::AgentDirs;
 use crate::daemon::LabDaemon;
-use crate::homes::Homes;
 use crate::net::Namespaces;
 use crate::scenario::{PopSpec, ProxyKind};
 
-/// The number of origins in an upstream or backend. They are in different networks.
+/// The number of origins in an nginx upstream or HAProxy backend. Each origin of a pool is in a
+/// different network.
 pub(crate) const POOL_SIZE: usize = 4;
 
 /// Returns the number of pools that `origins` origins form.
@@ -36,7 +37,7 @@ impl Proxies {
     /// Starts the proxies and idle clients, if `pop` has proxies. `module` is the nginx module.
     pub(crate) fn start(
         net: &Namespaces,
-        homes: &Homes,
+        homes: &AgentDirs,
         pop: &PopSpec,
         module: Option<&Path>,
         seed: u64,
@@ -52,18 +53,18 @@ impl Proxies {
             let file = dir.join("proxy.conf").display().to_string();
             let (text, command) = match kind {
                 ProxyKind::Nginx => (
-                    config::nginx(&dir, &find_module(module)?, homes, agent, pop.checks),
+                    config::nginx_config(&dir, &find_module(module)?, homes, agent, pop.checks),
                     vec!["nginx", "-e", "stderr", "-c", &file],
                 ),
                 ProxyKind::Haproxy => (
-                    config::haproxy(&dir, agent, pop.checks),
+                    config::haproxy_config(&dir, agent, pop.checks),
                     vec!["haproxy", "-db", "-f", &file],
                 ),
             };
             fs::write(&file, text)?;
             let socket = dir.join("clients.sock");
             daemons.push(LabDaemon::start_at_normal_priority(
-                &net.agent(agent),
+                &net.agent_namespace(agent),
                 &command,
                 &dir.join("stderr"),
                 || socket.exists(),

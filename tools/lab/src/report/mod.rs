@@ -1,4 +1,4 @@
-//! Reports: JSON for programs, one Markdown page with plots for people.
+//! Writes the results of a scenario as JSON, and as a Markdown page with plots.
 
 mod plots;
 pub(crate) mod series;
@@ -11,48 +11,48 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use serde::Serialize;
 
-use crate::analysis::stats::{self, figure};
+use crate::analysis::stats::{self, format_metric};
 use crate::net::Layout;
 use crate::runner::Run;
 use crate::scenario::Scenario;
 
-/// A scenario and its runs.
+/// The results of all runs of one scenario.
 #[derive(Debug, Serialize)]
 pub(crate) struct LabReport {
-    /// Its name.
+    /// The name of the scenario.
     pub(crate) scenario: String,
-    /// What it shows.
+    /// The scenario's one-sentence description.
     pub(crate) about: String,
     /// Whether every run passed.
     pub(crate) passed: bool,
-    /// Agents, checks, seconds from one probe to the next.
+    /// The number of agents in the POP.
     pub(crate) agents: usize,
-    /// Checks.
+    /// The number of checks in the POP.
     pub(crate) checks: usize,
-    /// From one probe to the next, seconds.
+    /// The interval of the checks, in seconds.
     pub(crate) interval_s: f64,
-    /// How the namespaces lay.
+    /// The layout of the network namespaces.
     pub(crate) layout: Layout,
-    /// Where it ran.
+    /// The machine on which the scenario ran.
     pub(crate) machine: Machine,
-    /// All runs.
+    /// The result of each run.
     pub(crate) runs: Vec<Run>,
 }
 
-/// Where it ran.
+/// A description of the machine and the agent build that produced a report.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Machine {
-    /// Processors.
+    /// The number of available CPUs.
     pub(crate) processors: usize,
     /// The kernel's release.
     pub(crate) kernel: String,
-    /// What the agents' program says of itself.
+    /// The output of `watchfire --version`.
     pub(crate) program: String,
 }
 
 impl Machine {
-    /// This one.
-    pub(crate) fn here(program: &Path) -> Self {
+    /// Describes the current machine and the agent binary `program`.
+    pub(crate) fn describe_host(program: &Path) -> Self {
         let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let version = std::process::Command::new(program)
             .arg("--version")
@@ -67,8 +67,8 @@ impl Machine {
 }
 
 impl LabReport {
-    /// Of a scenario that was played.
-    pub(crate) fn of(scenario: &Scenario, machine: &Machine, runs: Vec<Run>) -> Self {
+    /// Creates the report for the completed `runs` of `scenario`.
+    pub(crate) fn new(scenario: &Scenario, machine: &Machine, runs: Vec<Run>) -> Self {
         Self {
             scenario: scenario.name.clone(),
             about: scenario.about.clone(),
@@ -82,8 +82,9 @@ impl LabReport {
         }
     }
 
-    /// What to tell at the end, line by line.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    /// Returns the summary that is printed after the scenario: its result, and each run's errors
+    /// and bounds.
+    pub(crate) fn summary_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let word = if self.passed { "passed" } else { "FAILED" };
         lines.push(format!("{}: {word}", self.scenario));
@@ -101,7 +102,7 @@ impl LabReport {
                     "  run {} {word} {:<44} {:>12}   must be {}",
                     number + 1,
                     verdict.metric,
-                    figure(verdict.value),
+                    format_metric(verdict.value),
                     verdict.bound
                 ));
             }
@@ -109,8 +110,8 @@ impl LabReport {
         lines
     }
 
-    /// Why runs failed, a line for each reason.
-    pub(crate) fn failures(&self) -> Vec<String> {
+    /// Returns one line for each error or missed bound of the runs.
+    pub(crate) fn failure_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (number, run) in (1..).zip(&self.runs) {
             let void = if run.void {
@@ -118,8 +119,8 @@ impl LabReport {
             } else {
                 ""
             };
-            // What was not played was not measured either, which is no news.
-            let missed = run.missed().filter(|_| run.error.is_none());
+            // If an error ended the run early, the bounds of the skipped steps are not listed.
+            let missed = run.describe_missed_bounds().filter(|_| run.error.is_none());
             for reason in run.error.clone().into_iter().chain(missed) {
                 lines.push(format!("{}, run {number}: {reason}{void}", self.scenario));
             }
@@ -127,17 +128,17 @@ impl LabReport {
         lines
     }
 
-    /// Writes JSON, page and plots into a folder.
+    /// Writes the JSON report, the Markdown page and the plots into `dir`.
     pub(crate) fn write(&self, dir: &Path) -> Result<()> {
         fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let json = dir.join(format!("{}.json", self.scenario));
         fs::write(json, serde_json::to_string_pretty(self)?)?;
-        let page = self.page(dir)?;
+        let page = self.render_markdown(dir)?;
         fs::write(dir.join(format!("{}.md", self.scenario)), page)?;
         Ok(())
     }
 
-    fn page(&self, dir: &Path) -> Result<String> {
+    fn render_markdown(&self, dir: &Path) -> Result<String> {
         let mut page = String::new();
         let word = if self.passed { "passed" } else { "failed" };
         let _ = write!(
@@ -154,12 +155,12 @@ impl LabReport {
             self.machine.kernel,
             self.machine.program,
         );
-        self.bounds(&mut page);
-        self.metrics(&mut page);
+        self.append_bounds_table(&mut page);
+        self.append_metrics_table(&mut page);
         for (number, run) in self.runs.iter().enumerate() {
             let prefix = format!("{}-{}", self.scenario, number + 1);
             let _ = writeln!(page, "\n## Run {} (seed {})\n", number + 1, run.seed);
-            for (file, caption) in plots::draw(&run.series, dir, &prefix)? {
+            for (file, caption) in plots::draw_plots(&run.series, dir, &prefix)? {
                 let _ = writeln!(page, "![{caption}]({file})");
             }
             let _ = writeln!(page, "\n| s | what happened |\n| ---: | --- |");
@@ -173,8 +174,8 @@ impl LabReport {
         Ok(page)
     }
 
-    fn bounds(&self, page: &mut String) {
-        let _ = writeln!(page, "| metric | must be | {} |", self.heads());
+    fn append_bounds_table(&self, page: &mut String) {
+        let _ = writeln!(page, "| metric | must be | {} |", self.run_column_headers());
         let _ = writeln!(page, "| --- | --- |{}", " ---: |".repeat(self.runs.len()));
         let Some(first) = self.runs.first() else {
             return;
@@ -185,7 +186,7 @@ impl LabReport {
                 .iter()
                 .map(|run| {
                     run.verdicts.get(index).map_or(String::new(), |verdict| {
-                        let value = figure(verdict.value);
+                        let value = format_metric(verdict.value);
                         if verdict.holds {
                             value
                         } else {
@@ -204,11 +205,11 @@ impl LabReport {
         }
     }
 
-    fn metrics(&self, page: &mut String) {
+    fn append_metrics_table(&self, page: &mut String) {
         let _ = writeln!(page, "\n| everything measured | least | median | most |");
         let _ = writeln!(page, "| --- | ---: | ---: | ---: |");
-        for (metric, values) in self.gathered() {
-            let cell = |share| figure(stats::percentile(&values, share));
+        for (metric, values) in self.values_by_metric() {
+            let cell = |share| format_metric(stats::percentile(&values, share));
             let _ = writeln!(
                 page,
                 "| {metric} | {} | {} | {} |",
@@ -219,15 +220,15 @@ impl LabReport {
         }
     }
 
-    fn heads(&self) -> String {
+    fn run_column_headers(&self) -> String {
         let heads: Vec<String> = (1..=self.runs.len())
             .map(|run| format!("run {run}"))
             .collect();
         heads.join(" | ")
     }
 
-    /// Every metric with its values over the runs.
-    fn gathered(&self) -> BTreeMap<&str, Vec<f64>> {
+    /// Returns the values of each metric across all runs.
+    fn values_by_metric(&self) -> BTreeMap<&str, Vec<f64>> {
         let mut gathered: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
         for (metric, value) in self.runs.iter().flat_map(|run| &run.metrics) {
             gathered.entry(metric).or_default().push(*value);

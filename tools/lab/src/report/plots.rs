@@ -1,4 +1,4 @@
-//! The plots: SVG, one per question.
+//! Draws the time series of a run as SVG plots.
 
 use std::path::Path;
 
@@ -7,14 +7,15 @@ use plotters::prelude::*;
 
 use super::series::{Points, Timelines};
 
-/// Size of a plot, pixels.
+/// The width and height of a plot, in pixels.
 const SIZE: (u32, u32) = (760, 260);
 
-/// A plot: its file's ending, its caption, its lines by name.
+/// The definition of a plot: the suffix of its file name, its caption, and its labelled lines.
 type Plot<'a> = (&'a str, &'static str, Vec<(&'a str, &'a Points)>);
 
-/// Draws the plots of a run into a folder. Returns their files and captions.
-pub(super) fn draw(
+/// Draws the plots of `series` into files in `dir` whose names start with `prefix`. Returns the
+/// file names and captions.
+pub(super) fn draw_plots(
     series: &Timelines,
     dir: &Path,
     prefix: &str,
@@ -46,19 +47,23 @@ pub(super) fn draw(
         (
             "told",
             "Told a second by all agents",
-            vec![("suspicions", &series.told[0]), ("deaths", &series.told[1])],
+            vec![
+                ("suspicions", &series.membership_events[0]),
+                ("deaths", &series.membership_events[1]),
+            ],
         ),
     ];
     let mut drawn = Vec::new();
     for (what, caption, lines) in plots {
         let file = format!("{prefix}-{what}.svg");
-        plot(&dir.join(&file), caption, &lines).map_err(|error| anyhow!("{file}: {error}"))?;
+        draw_line_chart(&dir.join(&file), caption, &lines)
+            .map_err(|error| anyhow!("{file}: {error}"))?;
         drawn.push((file, caption));
     }
     Ok(drawn)
 }
 
-fn plot(
+fn draw_line_chart(
     path: &Path,
     caption: &str,
     lines: &[(&str, &Points)],

@@ -1,35 +1,35 @@
-//! What is plotted of a run: one figure per second.
+//! The time series of a run, with one value per second, for the plots.
 
 use crate::analysis::lines::MemberEvent;
-use crate::analysis::span::Stretch;
+use crate::analysis::span::TimeSpan;
 use crate::analysis::stats::percentile;
 use crate::clock::{self, SECOND};
 use crate::lab::Lab;
 use crate::sampler;
 
-/// One line of a plot: seconds since the beginning, and values.
+/// The points of one line in a plot, as pairs of seconds since the start of the run and a value.
 pub(crate) type Points = Vec<(f64, f64)>;
 
-/// Everything that is plotted.
+/// All time series that are plotted for a run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Timelines {
-    /// Probes a second in the POP, and what is expected.
+    /// The probes per second that the whole POP sent.
     pub(crate) probes: Points,
-    /// Expected of one prober per check.
+    /// The probes per second that are expected if each check has exactly one prober.
     pub(crate) expected: f64,
-    /// Datagrams sent a second: the median agent's and the worst one's.
+    /// The datagrams sent per second and agent: the median and the maximum over all agents.
     pub(crate) packets: [Points; 2],
-    /// Percent of a core: the median agent's and the worst one's.
+    /// The CPU use per agent in percent of a core: the median and the maximum over all agents.
     pub(crate) cpu: [Points; 2],
-    /// Suspicions and deaths told a second, all agents.
-    pub(crate) told: [Points; 2],
+    /// The suspicions and the deaths that all agents together logged per second.
+    pub(crate) membership_events: [Points; 2],
 }
 
 impl Timelines {
-    /// Of a run that ends.
-    pub(crate) fn of(lab: &Lab) -> Self {
+    /// Computes the time series from the start of the run in `lab` until now.
+    pub(crate) fn from_lab(lab: &Lab) -> Self {
         let begun = lab.begun;
-        let span = Stretch {
+        let span = TimeSpan {
             from: begun,
             to: clock::now(),
         };
@@ -40,23 +40,23 @@ impl Timelines {
                 .map(|(second, value)| (second as f64, value as f64))
                 .collect()
         };
-        let seconds = sampler::seconds(&lab.sampler.samples());
-        let line = |of: fn(&sampler::Second) -> &Vec<f64>, share: f64| -> Points {
+        let seconds = sampler::rates_per_second(&lab.sampler.samples());
+        let line = |of: fn(&sampler::UsageRates) -> &Vec<f64>, share: f64| -> Points {
             let points = seconds
                 .iter()
                 .filter_map(|second| Some((since(second.at), percentile(of(second), share)?)));
             points.collect()
         };
-        let told = |word: MemberEvent| {
+        let events_per_second = |word: MemberEvent| {
             let mut seconds = vec![0; (span.length() / SECOND) as usize + 1];
-            for told in lab
+            for event in lab
                 .journal
-                .record()
-                .told
+                .lock_parsed_logs()
+                .member_events
                 .iter()
-                .filter(|told| told.what == word)
+                .filter(|event| event.what == word)
             {
-                let second = (told.at.saturating_sub(begun) / SECOND) as usize;
+                let second = (event.at.saturating_sub(begun) / SECOND) as usize;
                 if let Some(count) = seconds.get_mut(second) {
                     *count += 1;
                 }
@@ -69,11 +69,14 @@ impl Timelines {
             .configured
             .unwrap_or(lab.scenario.pop.checks);
         Self {
-            probes: per_second(lab.access_log().per_second(span)),
-            expected: checks as f64 / clock::seconds(lab.interval()),
+            probes: per_second(lab.access_log().probes_per_second(span)),
+            expected: checks as f64 / clock::seconds(lab.check_interval()),
             packets: [line(|s| &s.packets, 0.5), line(|s| &s.packets, 1.0)],
             cpu: [line(|s| &s.cpu, 0.5), line(|s| &s.cpu, 1.0)],
-            told: [told(MemberEvent::Suspected), told(MemberEvent::Died)],
+            membership_events: [
+                events_per_second(MemberEvent::Suspected),
+                events_per_second(MemberEvent::Died),
+            ],
         }
     }
 }

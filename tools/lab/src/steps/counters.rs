@@ -16,15 +16,15 @@ const RECORDED: [&str; 5] = [
     "report",
 ];
 
-/// The prefixes of the counters whose sum is recorded as well.
+/// The prefixes of the counter groups for which the sum over the group is also recorded.
 const SUMMED: [&str; 2] = ["frames_refused", "report_socket_dropped"];
 
 /// Records the increase of each counter since the previous `counters` step.
-pub(super) fn record(lab: &mut Lab, name: &str) -> Result<()> {
+pub(super) fn record_counter_increases(lab: &mut Lab, name: &str) -> Result<()> {
     let mut increases: BTreeMap<String, Vec<f64>> = BTreeMap::new();
-    for agent in lab.agents.running() {
-        let mut counters = parse(&lab.agents.scrape(agent)?);
-        let log = fs::read_to_string(lab.agents.homes.log(agent))?;
+    for agent in lab.agents.running_indices() {
+        let mut counters = parse_counters(&lab.agents.scrape_metrics(agent)?);
+        let log = fs::read_to_string(lab.agents.dirs.log_path(agent))?;
         let warnings = log.lines().filter(|line| is_warning(line)).count();
         counters.insert("warnings".to_owned(), warnings as f64);
         for (counter, value) in counters {
@@ -35,14 +35,14 @@ pub(super) fn record(lab: &mut Lab, name: &str) -> Result<()> {
     }
     for (counter, increases) in increases {
         let least = increases.iter().copied().fold(f64::INFINITY, f64::min);
-        lab.metric(name, &format!("{counter}.min"), least);
-        lab.metric(name, &counter, increases.iter().sum());
+        lab.record_metric(name, &format!("{counter}.min"), least);
+        lab.record_metric(name, &counter, increases.iter().sum());
     }
     Ok(())
 }
 
 /// Returns the [`RECORDED`] counters in a metrics `page`, summed over their labels.
-fn parse(page: &str) -> BTreeMap<String, f64> {
+fn parse_counters(page: &str) -> BTreeMap<String, f64> {
     let samples = page.lines().filter_map(|line| {
         let name = line.strip_prefix("watchfire_")?.split(['{', ' ']).next()?;
         let value: f64 = line.rsplit(' ').next()?.parse().ok()?;
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn counters_are_summed_by_name_and_by_group() {
-        let counters = parse(
+        let counters = parse_counters(
             "# HELP watchfire_brakes_total 7\nwatchfire_brakes_total{} 1\n\
              watchfire_frames_refused_short_total{a=\"b c\"} 2\n\
              watchfire_frames_refused_forged_total 3\nwatchfire_probes_total 9\n",

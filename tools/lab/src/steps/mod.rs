@@ -1,174 +1,184 @@
-//! What steps do. Each file is one kind of step; here is the list.
+//! Runs the steps of a scenario. This module dispatches each action to the submodule that
+//! implements it.
 
 mod counters;
-mod flips;
+mod environment;
 mod flood;
-mod lives;
+mod lifecycle;
 mod measure;
+mod origin_failures;
 mod overrides;
 mod queries;
 mod traffic;
 mod trials;
 mod wait;
-mod world;
 
 use anyhow::Result;
 
-use crate::act::Act;
-use crate::analysis::span::Stretch;
+use crate::action::Action;
+use crate::analysis::span::TimeSpan;
 use crate::clock;
 use crate::lab::Lab;
 use crate::scenario::ScenarioStep;
 use crate::serf;
 
-/// How many times as long as it is meant to a step may go on, to make up for what stalls of the
-/// machine took from it.
-const MAKE_UP: usize = 3;
+/// The factor by which a step may extend its duration or its number of attempts, to replace samples
+/// that machine stalls invalidated.
+const STALL_EXTENSION_FACTOR: usize = 3;
 
-/// Plays one step.
+/// Runs `step`, and records whether a machine stall affected it.
 ///
 /// # Errors
-/// The lab cannot do it. That agents fail is no error but a metric.
-pub(crate) fn play(lab: &mut Lab, step: &ScenarioStep) -> Result<()> {
-    let name = step.name.as_deref().unwrap_or_else(|| kind(&step.act));
-    let (from, started) = (lab.acted, clock::now());
-    perform(lab, name, &step.act)?;
+/// Fails if the lab cannot perform the action. A failure of the agents is recorded as a metric
+/// instead.
+pub(crate) fn run_step(lab: &mut Lab, step: &ScenarioStep) -> Result<()> {
+    let name = step
+        .name
+        .as_deref()
+        .unwrap_or_else(|| action_name(&step.act));
+    let (from, started) = (lab.last_action_at, clock::now());
+    perform_action(lab, name, &step.act)?;
     lab.previous_step_at = started;
     let to = clock::now();
-    if !leaves_stalls_out(&step.act) && lab.canary.stood_still(Stretch { from, to }) {
-        lab.note_stall(name);
+    if !discards_stalled_samples(&step.act) && lab.canary.stalled_during(TimeSpan { from, to }) {
+        lab.mark_step_stalled(name);
     }
     Ok(())
 }
 
-/// Whether a step measures many things, and counts only those that no stall met.
-const fn leaves_stalls_out(act: &Act) -> bool {
+/// Returns whether `act` takes several samples and itself discards those that overlap a machine
+/// stall.
+const fn discards_stalled_samples(act: &Action) -> bool {
     matches!(
         act,
-        Act::Measure { .. }
-            | Act::Crashes { .. }
-            | Act::Rolling { .. }
-            | Act::Flip(_)
-            | Act::Trials(_)
-            | Act::Override { .. }
+        Action::Measure { .. }
+            | Action::Crashes { .. }
+            | Action::Rolling { .. }
+            | Action::Flip(_)
+            | Action::Trials(_)
+            | Action::Override { .. }
     )
 }
 
-fn perform(lab: &mut Lab, name: &str, act: &Act) -> Result<()> {
+fn perform_action(lab: &mut Lab, name: &str, act: &Action) -> Result<()> {
     match act {
-        Act::Start { agents, apart } => lives::start(lab, agents, *apart),
-        Act::Wait { until, within } => wait::wait(lab, name, *until, *within),
-        Act::Sleep { length } => lab.pass(length.0),
-        Act::Measure { length } => measure::measure(lab, name, *length),
-        Act::Queries { ttls } => queries::count(lab, name, *ttls),
-        Act::Coverage {
+        Action::Start { agents, apart } => lifecycle::start_agents(lab, agents, *apart),
+        Action::Wait { until, within } => wait::wait_for_condition(lab, name, *until, *within),
+        Action::Sleep { length } => lab.sleep(length.0),
+        Action::Measure { length } => measure::measure_probes_and_usage(lab, name, *length),
+        Action::Queries { ttls } => queries::measure_dns_queries(lab, name, *ttls),
+        Action::Coverage {
             first,
             checks,
             length,
-        } => measure::coverage(lab, name, *first, *checks, *length),
-        Act::Kill {
+        } => measure::measure_coverage(lab, name, *first, *checks, *length),
+        Action::Kill {
             agents,
             within,
             silent,
-        } => lives::kill(lab, name, agents, *within, silent.unwrap_or(true)),
-        Act::Crashes { times, within } => lives::crashes(lab, name, *times, *within),
-        Act::Fell { agents } => lives::fell(lab, agents),
-        Act::Leave { agents } => lives::leave(lab, agents),
-        Act::Program { agents, other } => lives::program(lab, agents, *other),
-        Act::Rolling { pause } => lives::rolling(lab, name, *pause),
-        Act::Freeze { agents, length } => lives::freeze(lab, agents, *length),
-        Act::Twin { of } => lives::twin(lab, name, *of),
-        Act::Flip(flip) => flips::flip(lab, name, flip),
-        Act::Traffic { per_origin } => traffic::set_rate(lab, *per_origin),
-        Act::Trials(spec) => trials::run(lab, name, spec),
-        Act::Provoke { origin, length } => traffic::provoke(lab, name, *origin, *length),
-        Act::Capture { length } => traffic::capture(lab, name, *length),
-        Act::Counters => counters::record(lab, name),
-        Act::Override {
+        } => lifecycle::kill_and_measure(lab, name, agents, *within, silent.unwrap_or(true)),
+        Action::Crashes { times, within } => {
+            lifecycle::measure_repeated_crashes(lab, name, *times, *within)
+        }
+        Action::Fell { agents } => lifecycle::kill_without_waiting(lab, agents),
+        Action::Leave { agents } => lifecycle::stop_gracefully(lab, agents),
+        Action::Program { agents, other } => lifecycle::select_build(lab, agents, *other),
+        Action::Rolling { pause } => lifecycle::run_rolling_restart(lab, name, *pause),
+        Action::Freeze { agents, length } => lifecycle::pause_agents(lab, agents, *length),
+        Action::Twin { of } => lifecycle::start_duplicate_name_agent(lab, name, *of),
+        Action::Flip(flip) => origin_failures::measure_origin_failures(lab, name, flip),
+        Action::Traffic { per_origin } => traffic::set_request_rate(lab, *per_origin),
+        Action::Trials(spec) => trials::run_trials(lab, name, spec),
+        Action::Provoke { origin, length } => {
+            traffic::provoke_origin_errors(lab, name, *origin, *length)
+        }
+        Action::Capture { length } => traffic::measure_traffic(lab, name, *length),
+        Action::Counters => counters::record_counter_increases(lab, name),
+        Action::Override {
             origins,
             length,
             within,
-        } => overrides::give(lab, name, origins, *within, *length),
-        Act::Kept { within } => overrides::kept(lab, name, *within),
-        Act::Heal { within } => flips::heal(lab, name, *within),
-        Act::Loss { percent } => world::loss(lab, *percent),
-        Act::Uplink { how } => world::uplink(lab, *how),
-        Act::Cut { agents, way } => world::cut(lab, agents, *way),
-        Act::Mend => world::mend(lab),
-        Act::Busy {
+        } => overrides::measure_override_propagation(lab, name, origins, *within, *length),
+        Action::Kept { within } => overrides::verify_permanent_overrides(lab, name, *within),
+        Action::Heal { within } => origin_failures::heal_origins(lab, name, *within),
+        Action::Loss { percent } => environment::set_gossip_loss(lab, *percent),
+        Action::Uplink { how } => environment::set_uplink_state(lab, *how),
+        Action::Cut { agents, way } => environment::set_partition(lab, agents, *way),
+        Action::Mend => environment::remove_partitions(lab),
+        Action::Busy {
             loops,
             length,
             flip,
-        } => world::busy(lab, name, *loops, *length, flip.as_ref()),
-        Act::Throttle { agents, percent } => world::throttle(lab, agents, *percent),
-        Act::Configure {
+        } => environment::run_busy_loops(lab, name, *loops, *length, flip.as_ref()),
+        Action::Throttle { agents, percent } => environment::throttle_agents(lab, agents, *percent),
+        Action::Configure {
             agents,
             first,
             checks,
             changed,
-        } => world::configure(lab, agents, *first, *checks, *changed),
-        Act::Reload { agents } => world::reload(lab, agents),
-        Act::Keys { agents, ids } => world::keys(lab, agents, ids),
-        Act::Fill { agents } => world::fill(lab, agents),
-        Act::Relay {
+        } => environment::assign_origins_file(lab, agents, *first, *checks, *changed),
+        Action::Reload { agents } => environment::reload_agents(lab, agents),
+        Action::Keys { agents, ids } => environment::assign_gossip_keys(lab, agents, ids),
+        Action::Fill { agents } => environment::fill_table_tmpfs(lab, agents),
+        Action::Relay {
             delay,
             jitter,
             repeat_percent,
-        } => world::relay(lab, *delay, *jitter, *repeat_percent),
-        Act::Flood {
+        } => environment::configure_relay(lab, *delay, *jitter, *repeat_percent),
+        Action::Flood {
             kind,
             per_s,
             agents,
             length,
             from,
-        } => flood::flood(lab, name, (*kind, *from), *per_s, agents, *length),
-        Act::Serf {
+        } => flood::flood_agents(lab, name, (*kind, *from), *per_s, agents, *length),
+        Action::Serf {
             agents,
             crashes,
             tags,
             length,
-        } => serf::play(lab, name, *agents, *crashes, *tags, *length),
+        } => serf::benchmark_serf(lab, name, *agents, *crashes, *tags, *length),
     }
 }
 
-/// The name of a step's kind, as scenario files write it.
-const fn kind(act: &Act) -> &'static str {
+/// Returns the value of the `do` key that selects `act` in a scenario file.
+const fn action_name(act: &Action) -> &'static str {
     match act {
-        Act::Start { .. } => "start",
-        Act::Wait { .. } => "wait",
-        Act::Sleep { .. } => "sleep",
-        Act::Measure { .. } => "measure",
-        Act::Queries { .. } => "queries",
-        Act::Coverage { .. } => "coverage",
-        Act::Kill { .. } => "kill",
-        Act::Crashes { .. } => "crashes",
-        Act::Fell { .. } => "fell",
-        Act::Leave { .. } => "leave",
-        Act::Program { .. } => "program",
-        Act::Rolling { .. } => "rolling",
-        Act::Freeze { .. } => "freeze",
-        Act::Flip(_) => "flip",
-        Act::Traffic { .. } => "traffic",
-        Act::Trials(_) => "trials",
-        Act::Provoke { .. } => "provoke",
-        Act::Capture { .. } => "capture",
-        Act::Counters => "counters",
-        Act::Override { .. } => "override",
-        Act::Kept { .. } => "kept",
-        Act::Heal { .. } => "heal",
-        Act::Loss { .. } => "loss",
-        Act::Uplink { .. } => "uplink",
-        Act::Cut { .. } => "cut",
-        Act::Mend => "mend",
-        Act::Relay { .. } => "relay",
-        Act::Busy { .. } => "busy",
-        Act::Throttle { .. } => "throttle",
-        Act::Configure { .. } => "configure",
-        Act::Reload { .. } => "reload",
-        Act::Keys { .. } => "keys",
-        Act::Flood { .. } => "flood",
-        Act::Twin { .. } => "twin",
-        Act::Fill { .. } => "fill",
-        Act::Serf { .. } => "serf",
+        Action::Start { .. } => "start",
+        Action::Wait { .. } => "wait",
+        Action::Sleep { .. } => "sleep",
+        Action::Measure { .. } => "measure",
+        Action::Queries { .. } => "queries",
+        Action::Coverage { .. } => "coverage",
+        Action::Kill { .. } => "kill",
+        Action::Crashes { .. } => "crashes",
+        Action::Fell { .. } => "fell",
+        Action::Leave { .. } => "leave",
+        Action::Program { .. } => "program",
+        Action::Rolling { .. } => "rolling",
+        Action::Freeze { .. } => "freeze",
+        Action::Flip(_) => "flip",
+        Action::Traffic { .. } => "traffic",
+        Action::Trials(_) => "trials",
+        Action::Provoke { .. } => "provoke",
+        Action::Capture { .. } => "capture",
+        Action::Counters => "counters",
+        Action::Override { .. } => "override",
+        Action::Kept { .. } => "kept",
+        Action::Heal { .. } => "heal",
+        Action::Loss { .. } => "loss",
+        Action::Uplink { .. } => "uplink",
+        Action::Cut { .. } => "cut",
+        Action::Mend => "mend",
+        Action::Relay { .. } => "relay",
+        Action::Busy { .. } => "busy",
+        Action::Throttle { .. } => "throttle",
+        Action::Configure { .. } => "configure",
+        Action::Reload { .. } => "reload",
+        Action::Keys { .. } => "keys",
+        Action::Flood { .. } => "flood",
+        Action::Twin { .. } => "twin",
+        Action::Fill { .. } => "fill",
+        Action::Serf { .. } => "serf",
     }
 }

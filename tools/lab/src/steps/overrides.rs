@@ -1,23 +1,23 @@
-//! Operators decide, and all tables must show it: given by the command line on
-//! one agent, kept over restarts, and ended by its time.
+//! The steps that test overrides. An override that is set on one agent must reach all tables,
+//! survive restarts and expire on time.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use watchfire_table::TableVerdict;
 
-use crate::analysis::span::Stretch;
-use crate::clock::{self, Us};
+use crate::analysis::span::TimeSpan;
+use crate::clock::{self, Micros};
 use crate::lab::{Lab, Wait};
-use crate::observe::Truth;
-use crate::words::{Length, Pick};
+use crate::observe::OriginState;
+use crate::values::{Length, Selection};
 
-/// Takes origins out, one after the other, each on an agent that is drawn; with a
-/// `length`, waits until that ends them.
-pub(super) fn give(
+/// Marks the selected origins down one at a time, each through a random agent, and measures the
+/// propagation. With a `length`, also waits for the overrides to expire.
+pub(super) fn measure_override_propagation(
     lab: &mut Lab,
     name: &str,
-    pick: &Pick,
+    pick: &Selection,
     within: Length,
     length: Option<Length>,
 ) -> Result<()> {
@@ -25,72 +25,80 @@ pub(super) fn give(
     let (mut answered, mut whole, mut between) = (Vec::new(), Vec::new(), Vec::new());
     let (mut ends, mut missed) = (Vec::new(), 0);
     for &origin in &origins {
-        expect(lab, &[origin], false);
-        let running = lab.agents.running();
-        let on = running[lab.below(running.len())];
+        expect_verdicts(lab, &[origin], false);
+        let running = lab.agents.running_indices();
+        let on = running[lab.random_below(running.len())];
         let begun = clock::now();
-        lab.agents.take_out(on, origin, length.map(|it| it.0))?;
-        let told = clock::now();
-        ends.push((begun, told));
-        let shown = all_show(lab, within)?;
-        if lab.voids(span(begun)) {
-            // `voids` has counted the discarded sample.
-        } else if !shown {
+        lab.agents
+            .override_origin_down(on, origin, length.map(|it| it.0))?;
+        let command_done_at = clock::now();
+        ends.push((begun, command_done_at));
+        let shown = wait_for_all_tables(lab, within)?;
+        if lab.discard_if_stalled(span_until_now(begun)) {
+            continue;
+        }
+        if !shown {
             missed += 1;
         } else {
-            for (first, last) in shown_at(lab) {
-                answered.push(ms(told, last));
-                whole.push(ms(begun, last));
-                between.push(ms(first, last));
+            for (first, last) in first_and_last_change_times(lab) {
+                answered.push(milliseconds_between(command_done_at, last));
+                whole.push(milliseconds_between(begun, last));
+                between.push(milliseconds_between(first, last));
             }
         }
     }
     if whole.is_empty() && missed == 0 {
-        lab.note_stall(name);
+        lab.mark_step_stalled(name);
     }
     lab.log(format!(
         "{} origins taken out, {missed} missed by some table",
         origins.len()
     ));
-    lab.metric(name, "missed", f64::from(missed));
-    lab.sample(name, "from_command_ms", &whole);
-    lab.sample(name, "from_answer_ms", &answered);
-    lab.sample(name, "between_tables_ms", &between);
+    lab.record_metric(name, "missed", f64::from(missed));
+    lab.record_sample(name, "from_command_ms", &whole);
+    lab.record_sample(name, "from_answer_ms", &answered);
+    lab.record_sample(name, "between_tables_ms", &between);
     match length {
-        Some(length) => end(lab, name, &origins, &ends, length, within)?,
-        None => lab.taken_out.extend(origins),
+        Some(length) => measure_override_expiry(lab, name, &origins, &ends, length, within)?,
+        None => lab.overridden_down.extend(origins),
     }
-    lab.acted = clock::now();
+    lab.last_action_at = clock::now();
     Ok(())
 }
 
-/// Waits until what was taken out ends by its time.
-fn end(
+/// Waits for the overrides of `origins` to expire after `length`, and measures the timing error.
+/// `given` holds the start and end time of each override's command.
+fn measure_override_expiry(
     lab: &mut Lab,
     name: &str,
     origins: &[usize],
-    given: &[(Us, Us)],
+    given: &[(Micros, Micros)],
     length: Length,
     within: Length,
 ) -> Result<()> {
-    expect(lab, origins, true);
+    expect_verdicts(lab, origins, true);
     let begun = clock::now();
-    let shown = all_show(lab, Length(length.0 + within.0))?;
+    let shown = wait_for_all_tables(lab, Length(length.0 + within.0))?;
     let (mut between, mut off) = (Vec::new(), Vec::new());
-    if lab.voids(span(begun)) {
-        lab.note_stall(name);
+    if lab.discard_if_stalled(span_until_now(begun)) {
+        lab.mark_step_stalled(name);
     }
     if shown {
-        for ((first, last), &(from, to)) in shown_at(lab).into_iter().zip(given) {
-            between.push(ms(first, last));
-            // It was decided at some moment between command and answer.
-            let length = clock::us(length.0);
-            off.push(ms(to + length, last).max(ms(first, from + length)));
+        for ((first, last), &(from, to)) in first_and_last_change_times(lab).into_iter().zip(given)
+        {
+            between.push(milliseconds_between(first, last));
+            // The override was created at an unknown time between the start and the end of the
+            // command.
+            let length = clock::to_micros(length.0);
+            off.push(
+                milliseconds_between(to + length, last)
+                    .max(milliseconds_between(first, from + length)),
+            );
         }
     }
-    lab.metric(name, "ended.missed", f64::from(u8::from(!shown)));
-    lab.sample(name, "ended.between_tables_ms", &between);
-    lab.sample(name, "ended.off_ms", &off);
+    lab.record_metric(name, "ended.missed", f64::from(u8::from(!shown)));
+    lab.record_sample(name, "ended.between_tables_ms", &between);
+    lab.record_sample(name, "ended.off_ms", &off);
     let word = if shown {
         "everywhere"
     } else {
@@ -100,22 +108,22 @@ fn end(
     Ok(())
 }
 
-/// Waits until every table shows what was taken out without an end.
-pub(super) fn kept(lab: &mut Lab, name: &str, within: Length) -> Result<()> {
-    let origins = lab.taken_out.clone();
-    let acted = lab.acted;
+/// Waits until every table shows the overrides that have no expiry.
+pub(super) fn verify_permanent_overrides(lab: &mut Lab, name: &str, within: Length) -> Result<()> {
+    let origins = lab.overridden_down.clone();
+    let last_action_at = lab.last_action_at;
     lab.observer
-        .board()
-        .await_change(&origins, TableVerdict::Down);
-    let shown = all_show(lab, within)?;
+        .lock_observations()
+        .track_change(&origins, TableVerdict::Down);
+    let shown = wait_for_all_tables(lab, within)?;
     let missing = {
-        let board = lab.observer.board();
+        let board = lab.observer.lock_observations();
         board.awaited.iter().filter(|it| it.last.is_none()).count()
     };
-    lab.metric(name, "missed", missing as f64);
+    lab.record_metric(name, "missed", missing as f64);
     if shown {
-        let took = clock::seconds(clock::now().saturating_sub(acted));
-        lab.metric(name, "s", took);
+        let took = clock::seconds(clock::now().saturating_sub(last_action_at));
+        lab.record_metric(name, "s", took);
         lab.log(format!("{} are still taken out everywhere", origins.len()));
     } else {
         lab.log(format!("{missing} are no longer taken out in some table"));
@@ -123,45 +131,47 @@ pub(super) fn kept(lab: &mut Lab, name: &str, within: Length) -> Result<()> {
     Ok(())
 }
 
-/// Says what tables are to show of origins from now on, and waits for it.
-fn expect(lab: &Lab, origins: &[usize], good: bool) {
+/// Makes the observer expect `origins` to be Up if `good` is set, and Down otherwise. Does not
+/// block.
+fn expect_verdicts(lab: &Lab, origins: &[usize], good: bool) {
     let to = if good {
         TableVerdict::Up
     } else {
         TableVerdict::Down
     };
-    let truth = Truth {
+    let truth = OriginState {
         configured: true,
         good,
         settled: false,
     };
-    let mut board = lab.observer.board();
-    board.set_truth(origins.iter().copied(), truth);
-    board.await_change(origins, to);
+    let mut board = lab.observer.lock_observations();
+    board.set_origin_state(origins.iter().copied(), truth);
+    board.track_change(origins, to);
 }
 
-fn all_show(lab: &mut Lab, within: Length) -> Result<bool> {
-    let shown = lab.wait(within.0, |lab| {
-        let shown = lab.observer.board().all_shown();
-        Ok(if shown { Wait::Done(()) } else { Wait::On })
+fn wait_for_all_tables(lab: &mut Lab, within: Length) -> Result<bool> {
+    let shown = lab.wait_until(within.0, |lab| {
+        let shown = lab.observer.lock_observations().are_all_changes_visible();
+        Ok(if shown { Wait::Done(()) } else { Wait::Pending })
     })?;
     Ok(shown.is_some())
 }
 
-/// Per origin that was waited for, when the first and the last table showed it.
-fn shown_at(lab: &Lab) -> Vec<(Us, Us)> {
-    let board = lab.observer.board();
+/// Returns the times at which the first and the last table changed, for each awaited origin that
+/// has both.
+fn first_and_last_change_times(lab: &Lab) -> Vec<(Micros, Micros)> {
+    let board = lab.observer.lock_observations();
     let awaited = board.awaited.iter();
     awaited.filter_map(|it| it.first.zip(it.last)).collect()
 }
 
-fn span(from: Us) -> Stretch {
-    Stretch {
+fn span_until_now(from: Micros) -> TimeSpan {
+    TimeSpan {
         from,
         to: clock::now(),
     }
 }
 
-fn ms(from: Us, to: Us) -> f64 {
+fn milliseconds_between(from: Micros, to: Micros) -> f64 {
     Duration::from_micros(to.saturating_sub(from)).as_secs_f64() * 1_000.0
 }

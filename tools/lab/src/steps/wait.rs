@@ -1,63 +1,70 @@
-//! Waiting until the POP is as it should be, and saying since when it was.
+//! The `wait` step, which waits for a condition and records since when the condition has held.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 
-use crate::act::Until;
-use crate::analysis::span::Stretch;
-use crate::clock::{self, SECOND, Us};
-use crate::journal::Logged;
-use crate::lab::{LAG, Lab, Wait};
-use crate::words::Length;
+use crate::action::Until;
+use crate::analysis::span::TimeSpan;
+use crate::clock::{self, Micros, SECOND};
+use crate::journal::ParsedLogs;
+use crate::lab::{LOG_LAG, Lab, Wait};
+use crate::values::Length;
 
-/// The time that a POP is given to begin.
-const FIRST: Us = 10 * SECOND;
+/// The time after an action that is excluded from the peak probe rate, because a new POP must first
+/// probe every origin.
+const STARTUP_PERIOD: Micros = 10 * SECOND;
 
-pub(super) fn wait(lab: &mut Lab, name: &str, until: Until, within: Length) -> Result<()> {
-    let acted = lab.acted;
-    let since = lab.wait(within.0, |lab| {
+pub(super) fn wait_for_condition(
+    lab: &mut Lab,
+    name: &str,
+    until: Until,
+    within: Length,
+) -> Result<()> {
+    let last_action_at = lab.last_action_at;
+    let since = lab.wait_until(within.0, |lab| {
         let since = match until {
-            Until::Joined => joined(lab),
-            Until::Reloaded => reloaded(lab),
-            Until::Calm => calm(lab),
-            Until::Tables => tables(lab),
+            Until::Joined => all_joined_since(lab),
+            Until::Reloaded => all_reloaded_since(lab),
+            Until::Calm => converged_since(lab),
+            Until::Tables => tables_correct_at(lab),
         };
-        Ok(since.map_or(Wait::On, Wait::Done))
+        Ok(since.map_or(Wait::Pending, Wait::Done))
     })?;
     match since {
         Some(since) => {
-            let took = clock::seconds(since.saturating_sub(acted));
-            lab.metric(name, "s", took);
-            let later = clock::seconds(since.saturating_sub(lab.reached.max(acted)));
-            lab.metric(name, "later_s", later);
-            lab.reached = since;
+            let took = clock::seconds(since.saturating_sub(last_action_at));
+            lab.record_metric(name, "s", took);
+            let later =
+                clock::seconds(since.saturating_sub(lab.condition_met_at.max(last_action_at)));
+            lab.record_metric(name, "later_s", later);
+            lab.condition_met_at = since;
             lab.log(format!("{name}: after {took:.2} s"));
             if until == Until::Calm {
-                ask_all(lab, name);
+                record_agent_agreement(lab, name);
             }
         }
         None => {
-            let state = lab.state();
+            let state = lab.describe_pop();
             lab.log(format!("{name}: not within {within}: {state}"));
             if until == Until::Calm {
-                let unrest = unrest(lab);
+                let unrest = describe_unconverged_checks(lab);
                 lab.log(format!("{name}: of the checks {unrest}"));
             }
             lab.missed = Some(format!("{name} was not reached within {within}"));
         }
     }
-    herd(lab, name, acted)
+    record_peak_probe_rate(lab, name, last_action_at)
 }
 
-/// Asks every agent once, by its admin socket, whether it agrees: the members
-/// that it counts as alive, and the digest of what is replicated.
-fn ask_all(lab: &mut Lab, name: &str) {
-    let running = lab.agents.running();
+/// Queries every running agent through its admin socket, and records whether the agents agree on
+/// the live members and on the digest of the replicated state.
+fn record_agent_agreement(lab: &mut Lab, name: &str) {
+    let running = lab.agents.running_indices();
     let mut digests = BTreeSet::new();
     let (mut least, mut silent) = (usize::MAX, 0);
     for &agent in &running {
-        let Ok(status) = lab.agents.ask(agent, "status") else {
+        let Ok(status) = lab.agents.query_json(agent, "status") else {
             silent += 1;
             continue;
         };
@@ -66,37 +73,38 @@ fn ask_all(lab: &mut Lab, name: &str) {
         let alive = members.filter(|member| member["state"] == "alive").count();
         least = least.min(alive);
     }
-    lab.metric(name, "silent_agents", f64::from(silent));
-    lab.metric(name, "digests", digests.len() as f64);
+    lab.record_metric(name, "silent_agents", f64::from(silent));
+    lab.record_metric(name, "digests", digests.len() as f64);
     if !digests.is_empty() {
-        lab.metric(name, "missing_members", running.len() as f64 - least as f64);
+        lab.record_metric(name, "missing_members", running.len() as f64 - least as f64);
     }
 }
 
-/// The worst second of probes while it was waited for, the first ten seconds of
-/// a POP excepted, in which every origin is new to it.
-fn herd(lab: &mut Lab, name: &str, acted: Us) -> Result<()> {
-    lab.let_the_log_catch_up()?;
-    let span = Stretch {
-        from: acted + FIRST,
-        to: clock::now() - LAG,
+/// Records the peak probe rate during the wait, relative to the steady-state rate. The first ten
+/// seconds after `last_action_at` are excluded, because a new POP must first probe every origin.
+fn record_peak_probe_rate(lab: &mut Lab, name: &str, last_action_at: Micros) -> Result<()> {
+    lab.wait_for_access_log()?;
+    let span = TimeSpan {
+        from: last_action_at + STARTUP_PERIOD,
+        to: clock::now() - LOG_LAG,
     };
     let seconds = if span.to > span.from {
-        lab.access_log().per_second(span)
+        lab.access_log().probes_per_second(span)
     } else {
         Vec::new()
     };
-    let calm = lab.scenario.pop.checks as f64 / clock::seconds(lab.interval());
+    let calm = lab.scenario.pop.checks as f64 / clock::seconds(lab.check_interval());
     let worst = seconds.into_iter().max().unwrap_or(0) as f64 / calm;
-    lab.metric(name, "worst_second_after_ten", worst);
+    lab.record_metric(name, "worst_second_after_ten", worst);
     Ok(())
 }
 
-/// Since when every running agent has seen every running agent join.
-pub(super) fn joined(lab: &Lab) -> Option<Us> {
-    let running = lab.agents.running();
-    let record = lab.journal.record();
-    let mut since = lab.acted;
+/// Returns the time since which every running agent has seen every other join, or `None` if one has
+/// not yet.
+pub(super) fn all_joined_since(lab: &Lab) -> Option<Micros> {
+    let running = lab.agents.running_indices();
+    let record = lab.journal.lock_parsed_logs();
+    let mut since = lab.last_action_at;
     for &by in &running {
         let view = &record.views[by];
         for &of in running.iter().filter(|&&of| of != by) {
@@ -106,24 +114,25 @@ pub(super) fn joined(lab: &Lab) -> Option<Us> {
     Some(since)
 }
 
-/// Since when every running agent has read its configuration again.
-fn reloaded(lab: &Lab) -> Option<Us> {
-    let record = lab.journal.record();
-    let mut running = lab.agents.running().into_iter();
-    running.try_fold(lab.acted, |since, agent| {
+/// Returns the time by which every running agent had reloaded its configuration after the last
+/// action, or `None` if one has not yet.
+fn all_reloaded_since(lab: &Lab) -> Option<Micros> {
+    let record = lab.journal.lock_parsed_logs();
+    let mut running = lab.agents.running_indices().into_iter();
+    running.try_fold(lab.last_action_at, |since, agent| {
         let at = record.views[agent].reloaded;
-        (at >= lab.acted).then_some(since.max(at))
+        (at >= lab.last_action_at).then_some(since.max(at))
     })
 }
 
-/// Since when everybody has joined, nobody suspects anybody, and each check has
-/// been probed by one agent, for an interval at least.
-fn calm(lab: &Lab) -> Option<Us> {
-    let mut since = joined(lab)?;
-    let running = lab.agents.running();
-    let interval = lab.interval();
-    let configured = configured(lab);
-    let record = lab.journal.record();
+/// Returns the time at which the POP converged: all agents have joined, no member is suspected, and
+/// each check has one prober. Returns `None` until that has held for an interval.
+fn converged_since(lab: &Lab) -> Option<Micros> {
+    let mut since = all_joined_since(lab)?;
+    let running = lab.agents.running_indices();
+    let interval = lab.check_interval();
+    let configured = configured_origins(lab);
+    let record = lab.journal.lock_parsed_logs();
     for &by in &running {
         let view = &record.views[by];
         if !view.suspects.is_empty() {
@@ -131,80 +140,80 @@ fn calm(lab: &Lab) -> Option<Us> {
         }
         since = since.max(view.changed.min(clock::now()));
     }
-    let now = clock::now() - LAG;
+    let now = clock::now() - LOG_LAG;
     for origin in configured {
-        since = since.max(prober_since(lab, &record, &running, origin).ok()?);
+        since = since.max(current_prober_since(lab, &record, &running, origin).ok()?);
     }
-    // Whoever probes beside the present prober shows within an interval.
+    // A second prober of a check would appear in the log within one interval.
     (since + interval <= now).then_some(since)
 }
 
-/// The origins that agents are to know now. The board is let go before anybody asks for
-/// the journal.
-fn configured(lab: &Lab) -> Vec<usize> {
-    let board = lab.observer.board();
+/// Returns the origins that are currently in the agents' origins files. The observer's lock is
+/// released on return, before the caller locks the log reader.
+fn configured_origins(lab: &Lab) -> Vec<usize> {
+    let board = lab.observer.lock_observations();
     (0..lab.scenario.pop.checks)
         .filter(|&origin| board.truth[origin].configured)
         .collect()
 }
 
-/// Since when a check has had the prober that it has, or why it has none.
-fn prober_since(
+/// Returns the time since which `origin` has had its current prober, or the reason why it has none.
+fn current_prober_since(
     lab: &Lab,
-    record: &Logged,
+    record: &ParsedLogs,
     running: &[usize],
     origin: usize,
-) -> Result<Us, &'static str> {
+) -> Result<Micros, &'static str> {
     let last = record.last[origin].ok_or("never probed")?;
-    // An eighth of an interval and a probe's time are forgiven to the last one.
-    let interval = lab.interval();
-    let late = interval + interval / 8 + clock::us(lab.scenario.pop.timeout.0);
-    // After a reload the old definitions' calm does not count.
+    // The latest probe may be overdue by an eighth of an interval plus the probe timeout.
+    let interval = lab.check_interval();
+    let late = interval + interval / 8 + clock::to_micros(lab.scenario.pop.timeout.0);
+    // After a reload, probes that still use the old check definition do not count.
     let changed = record.changed.as_ref().map(|all| all.contains(&origin));
-    if !running.contains(&usize::from(last.who)) {
+    if !running.contains(&usize::from(last.agent)) {
         Err("last probed by an agent that has ended")
     } else if changed.is_some_and(|changed| changed != last.changed) {
         Err("still probed as it was before")
-    } else if last.last + late < clock::now() - LAG {
+    } else if last.last + late < clock::now() - LOG_LAG {
         Err("not probed for more than an interval")
     } else {
         Ok(last.since)
     }
 }
 
-/// What keeps checks from being calm: how many are in each state, and one of
-/// them.
-fn unrest(lab: &Lab) -> String {
-    let now = clock::now() - LAG;
-    let running = lab.agents.running();
-    let configured = configured(lab);
-    let record = lab.journal.record();
+/// Describes the checks that have not converged, with their number and one example for each cause.
+fn describe_unconverged_checks(lab: &Lab) -> String {
+    let now = clock::now() - LOG_LAG;
+    let running = lab.agents.running_indices();
+    let configured = configured_origins(lab);
+    let record = lab.journal.lock_parsed_logs();
     let mut states: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for origin in configured {
-        let state = match prober_since(lab, &record, &running, origin) {
+        let state = match current_prober_since(lab, &record, &running, origin) {
             Err(state) => state,
-            Ok(since) if since + lab.interval() > now => "new to their prober",
+            Ok(since) if since + lab.check_interval() > now => "new to their prober",
             Ok(_) => continue,
         };
         states.entry(state).or_insert((0, origin)).0 += 1;
     }
-    let said = states.iter().map(|(state, &(count, origin))| {
+    let descriptions = states.iter().map(|(state, &(count, origin))| {
         let by = record.last[origin].map_or_else(String::new, |last| {
             let ago = clock::seconds(now.saturating_sub(last.last));
-            format!(", by n{} {ago:.1} s ago", last.who)
+            format!(", by n{} {ago:.1} s ago", last.agent)
         });
         format!("{count} {state} (origin {origin}{by})")
     });
-    let said: Vec<String> = said.collect();
-    if said.is_empty() {
+    let descriptions: Vec<String> = descriptions.collect();
+    if descriptions.is_empty() {
         "none is in the way".to_owned()
     } else {
-        said.join(", ")
+        descriptions.join(", ")
     }
 }
 
-/// Since when all tables show what all origins do; as of the last sweep.
-fn tables(lab: &Lab) -> Option<Us> {
-    let right = lab.observer.board().all_right();
+/// Returns the current time if all tables were correct at their last full scan, and otherwise
+/// `None`.
+fn tables_correct_at(lab: &Lab) -> Option<Micros> {
+    let right = lab.observer.lock_observations().are_all_tables_correct();
     right.then(clock::now)
 }

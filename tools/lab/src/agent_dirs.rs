@@ -1,4 +1,5 @@
-//! The agents' files: configurations, origins, keys, and where their tables and texts lie.
+//! Writes the agents' configuration, origins and key files, and provides the paths of their tables,
+//! logs and sockets.
 
 use std::fs;
 use std::io::Write as _;
@@ -17,65 +18,65 @@ use crate::net::{self, GOSSIP_PORT, ORIGIN_PORT};
 use crate::scenario::PopSpec;
 use crate::{packaged, shell};
 
-/// Size of a table, names per name that is configured.
-const TABLE_ROOM: f64 = 1.25;
+/// The capacity of a table, as a multiple of the number of checks.
+const TABLE_CAPACITY_FACTOR: f64 = 1.25;
 
-/// Least size of a table, names.
-const LEAST_NAMES: usize = 1_024;
+/// The minimum capacity of a table, in names.
+const TABLE_CAPACITY_MIN: usize = 1_024;
 
-/// The folders of all agents, and what they share.
-pub(crate) struct Homes {
+/// The directories of all agents, and the origins and key files that they share.
+pub(crate) struct AgentDirs {
     program: PathBuf,
     dir: PathBuf,
     pop: PopSpec,
     /// The configuration that the lab adds its own keys to: the packaged one, or none.
     base: Table,
-    homes: Vec<Home>,
+    dirs: Vec<AgentDir>,
 }
 
-/// One agent's.
-struct Home {
-    /// What the agent is called.
+/// The directory and the settings of one agent.
+struct AgentDir {
+    /// The agent's `node.name`.
     name: String,
     dir: PathBuf,
     /// Whether the agent has a socket for failure reports.
     accepts_reports: bool,
 }
 
-impl Homes {
-    /// Writes the files of all agents, and of `spare` more.
+impl AgentDirs {
+    /// Writes the files for the agents of `pop`, and for `spare` additional agents.
     pub(crate) fn prepare(program: &Path, dir: &Path, pop: &PopSpec, spare: usize) -> Result<Self> {
-        let mut homes = Self {
+        let mut dirs = Self {
             program: program.to_owned(),
             dir: dir.to_owned(),
             pop: pop.clone(),
             base: if pop.packaged {
-                packaged::example(program)?
+                packaged::load_example_config(program)?
             } else {
                 Table::new()
             },
-            homes: Vec::new(),
+            dirs: Vec::new(),
         };
-        homes.write_keys_of(&[1])?;
-        homes.write_origins("all", 0, pop.configured.unwrap_or(pop.checks), false)?;
+        dirs.write_key_file(&[1])?;
+        dirs.write_origins("all", 0, pop.configured.unwrap_or(pop.checks), false)?;
         for index in 0..pop.agents + spare {
             let name = format!("n{index}");
             let dir = dir.join("agents").join(&name);
             fs::create_dir_all(&dir)?;
-            homes.homes.push(Home {
+            dirs.dirs.push(AgentDir {
                 name,
                 dir,
                 accepts_reports: true,
             });
-            homes.write_config(index)?;
-            homes.give_origins(index, "all")?;
-            homes.give_key(index, &[1])?;
+            dirs.write_config(index)?;
+            dirs.link_origins_file(index, "all")?;
+            dirs.link_key_file(index, &[1])?;
         }
-        Ok(homes)
+        Ok(dirs)
     }
 
     fn write_config(&self, index: usize) -> Result<()> {
-        let home = &self.homes[index];
+        let home = &self.dirs[index];
         let address = net::agent_address(index);
         let join: Vec<String> = (0..self.pop.seeds.min(self.pop.agents))
             .map(|seed| format!("\"{}:{GOSSIP_PORT}\"", net::agent_address(seed)))
@@ -89,25 +90,29 @@ impl Homes {
              [origins]\nfiles = [\"origins.toml\"]\n",
             name = home.name,
             join = join.join(", "),
-            allow = self.allow(),
-            table = self.table(index).display(),
+            allow = self.probe_allow_line(),
+            table = self.table_path(index).display(),
         );
         let mut config = self.base.clone();
-        for keys in [text, self.profile_keys(address), self.name_keys(address)] {
-            packaged::merge(&mut config, keys.parse()?);
+        for keys in [
+            text,
+            self.profile_config_toml(address),
+            self.dns_config_toml(address),
+        ] {
+            packaged::merge_tables(&mut config, keys.parse()?);
         }
         if self.pop.proxies.is_some() {
-            packaged::merge(&mut config, self.proxy_keys(index).parse()?);
+            packaged::merge_tables(&mut config, self.proxy_config_toml(index).parse()?);
         }
         let more = self.pop.agent_toml.parse();
-        packaged::merge(&mut config, more.context("pop.agent_toml is invalid TOML")?);
+        packaged::merge_tables(&mut config, more.context("pop.agent_toml is invalid TOML")?);
         let file = home.dir.join("agent.toml");
         fs::write(&file, config.to_string())
             .with_context(|| format!("cannot write {}", file.display()))
     }
 
     /// Returns the keys that depend on `pop.packaged`, for the agent at `address`.
-    fn profile_keys(&self, address: Ipv4Addr) -> String {
+    fn profile_config_toml(&self, address: Ipv4Addr) -> String {
         if self.pop.packaged {
             // Agents share a namespace, so each listens on a loopback address of its own.
             let [_, b, c, d] = address.octets();
@@ -116,21 +121,23 @@ impl Homes {
                  agent_check.listen = \"127.{b}.{c}.{d}:5777\"\n"
             );
         }
-        let roomy = (self.pop.checks as f64 * TABLE_ROOM) as usize;
+        let roomy = (self.pop.checks as f64 * TABLE_CAPACITY_FACTOR) as usize;
         format!(
             "table.capacity = {}\norigins.watch = {}\norigins.removals_max_percent = 100\n",
-            self.pop.table_capacity.unwrap_or(roomy.max(LEAST_NAMES)),
+            self.pop
+                .table_capacity
+                .unwrap_or(roomy.max(TABLE_CAPACITY_MIN)),
             self.pop.watch
         )
     }
 
     /// Returns the keys that the agent `index` needs beside a proxy.
-    fn proxy_keys(&self, index: usize) -> String {
+    fn proxy_config_toml(&self, index: usize) -> String {
         let mut keys = format!("metrics.listen = \"{}\"\n", metrics_address(index));
-        if self.homes[index].accepts_reports {
+        if self.dirs[index].accepts_reports {
             keys += &format!(
                 "reports.socket = \"{}\"\n",
-                self.report_socket(index).display()
+                self.report_socket_path(index).display()
             );
         }
         keys
@@ -138,22 +145,22 @@ impl Homes {
 
     /// Sets whether the agent `index` has a socket for failure reports from its next start on.
     pub(crate) fn set_accepts_reports(&mut self, index: usize, accepts: bool) -> Result<()> {
-        self.homes[index].accepts_reports = accepts;
+        self.dirs[index].accepts_reports = accepts;
         self.write_config(index)
     }
 
     /// Returns the path of an agent's socket for failure reports.
-    pub(crate) fn report_socket(&self, index: usize) -> PathBuf {
-        self.homes[index].dir.join("reports.sock")
+    pub(crate) fn report_socket_path(&self, index: usize) -> PathBuf {
+        self.dirs[index].dir.join("reports.sock")
     }
 
     /// Returns the directory of the proxy beside an agent.
     pub(crate) fn proxy_dir(&self, index: usize) -> PathBuf {
-        self.homes[index].dir.join("proxy")
+        self.dirs[index].dir.join("proxy")
     }
 
     /// Returns the keys that the agent at `address` needs for origins that are given by name.
-    fn name_keys(&self, address: Ipv4Addr) -> String {
+    fn dns_config_toml(&self, address: Ipv4Addr) -> String {
         if self.pop.names.is_none() {
             return String::new();
         }
@@ -161,16 +168,16 @@ impl Homes {
             "[resolver]\nnameservers = [\"{NAMESERVER}\"]\n\
              [probe]\nsource_addresses = [\"{address}\", \"{}\"]\n\
              allow = [\"{}\", \"{}\"]\ntls_roots = \"{}\"\n",
-            net::ipv6_of(address),
+            net::to_lab_ipv6(address),
             net::ORIGIN_NET,
             net::ORIGIN_NET_V6,
             OriginCertificate::in_dir(&self.dir).root.display()
         )
     }
 
-    /// Agents that probe only where they are allowed to are allowed the lab's
-    /// origins.
-    fn allow(&self) -> String {
+    /// Returns the `probe.allow` line that permits the lab's origins, or an empty string if the
+    /// agent binary does not support that key.
+    fn probe_allow_line(&self) -> String {
         let example = Command::new(&self.program)
             .args(["config", "example"])
             .output();
@@ -186,14 +193,15 @@ impl Homes {
         }
     }
 
-    /// Gives an agent another name than its own, for twins.
+    /// Changes the `node.name` of the agent `index`, so that it can duplicate another member's
+    /// name.
     pub(crate) fn rename(&mut self, index: usize, name: &str) -> Result<()> {
-        name.clone_into(&mut self.homes[index].name);
+        name.clone_into(&mut self.dirs[index].name);
         self.write_config(index)
     }
 
-    /// Writes an origins file of this name with so many checks from the first
-    /// one on. `changed` makes every definition another check.
+    /// Writes the origins file `file` with `checks` checks, starting at the index `first`. If
+    /// `changed` is set, the checks use another request path, which gives them new identities.
     pub(crate) fn write_origins(
         &self,
         file: &str,
@@ -242,15 +250,16 @@ impl Homes {
         fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Lets an agent read this origins file at its next start or reload.
-    pub(crate) fn give_origins(&self, index: usize, file: &str) -> Result<()> {
-        let link = self.homes[index].dir.join("origins.toml");
+    /// Makes the agent `index` read the origins file `file` at its next start or reload.
+    pub(crate) fn link_origins_file(&self, index: usize, file: &str) -> Result<()> {
+        let link = self.dirs[index].dir.join("origins.toml");
         let target = self.dir.join("origins").join(format!("{file}.toml"));
         replace_link(&target, &link)
     }
 
-    /// Makes the key files that hold these ids, the first of which seals.
-    fn write_keys_of(&self, ids: &[u8]) -> Result<()> {
+    /// Writes a key file that holds the keys `ids`, and generates any key that does not exist yet.
+    /// The first key encrypts outgoing gossip.
+    fn write_key_file(&self, ids: &[u8]) -> Result<()> {
         let dir = self.dir.join("keys");
         fs::create_dir_all(&dir)?;
         let mut text = String::new();
@@ -264,54 +273,54 @@ impl Homes {
             text.push_str(&fs::read_to_string(&path)?);
             text.push('\n');
         }
-        let path = dir.join(key_file(ids));
+        let path = dir.join(key_file_name(ids));
         fs::write(&path, text)?;
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         Ok(fs::set_permissions(&path, mode)?)
     }
 
-    /// Lets an agent read a key file with these ids at its next start or
-    /// reload.
-    pub(crate) fn give_key(&self, index: usize, ids: &[u8]) -> Result<()> {
-        self.write_keys_of(ids)?;
-        let link = self.homes[index].dir.join("pop.key");
-        replace_link(&self.dir.join("keys").join(key_file(ids)), &link)
+    /// Makes the agent `index` read a key file with the keys `ids` at its next start or reload.
+    pub(crate) fn link_key_file(&self, index: usize, ids: &[u8]) -> Result<()> {
+        self.write_key_file(ids)?;
+        let link = self.dirs[index].dir.join("pop.key");
+        replace_link(&self.dir.join("keys").join(key_file_name(ids)), &link)
     }
 
-    /// The key that all agents begin with.
-    pub(crate) fn first_keys(&self) -> Result<KeyRing> {
-        let text = fs::read_to_string(self.dir.join("keys").join(key_file(&[1])))?;
+    /// Returns the gossip key ring with which all agents start.
+    pub(crate) fn initial_key_ring(&self) -> Result<KeyRing> {
+        let text = fs::read_to_string(self.dir.join("keys").join(key_file_name(&[1])))?;
         KeyRing::parse(&text).context("the lab's own key file")
     }
 
-    /// Where an agent's table lies.
-    pub(crate) fn table(&self, index: usize) -> PathBuf {
-        self.homes[index].dir.join("shm").join("table")
+    /// Returns the path of the verdict table of the agent `index`.
+    pub(crate) fn table_path(&self, index: usize) -> PathBuf {
+        self.dirs[index].dir.join("shm").join("table")
     }
 
-    /// Where an agent's text goes.
-    pub(crate) fn log(&self, index: usize) -> PathBuf {
-        self.homes[index].dir.join("log")
+    /// Returns the path of the log file of the agent `index`.
+    pub(crate) fn log_path(&self, index: usize) -> PathBuf {
+        self.dirs[index].dir.join("log")
     }
 
-    /// An agent's folder for its table: what a tmpfs of its own is mounted on.
+    /// Returns the directory of the table of the agent `index`. A private tmpfs can be mounted
+    /// there.
     pub(crate) fn table_dir(&self, index: usize) -> PathBuf {
-        self.homes[index].dir.join("shm")
+        self.dirs[index].dir.join("shm")
     }
 
-    /// What an agent is called.
-    pub(crate) fn name(&self, index: usize) -> &str {
-        &self.homes[index].name
+    /// Returns the `node.name` of the agent `index`.
+    pub(crate) fn node_name(&self, index: usize) -> &str {
+        &self.dirs[index].name
     }
 
-    /// Where an agent's configuration lies.
-    pub(crate) fn config(&self, index: usize) -> PathBuf {
-        self.homes[index].dir.join("agent.toml")
+    /// Returns the path of the `agent.toml` of the agent `index`.
+    pub(crate) fn config_path(&self, index: usize) -> PathBuf {
+        self.dirs[index].dir.join("agent.toml")
     }
 
-    /// Where an agent is asked.
-    pub(crate) fn socket(&self, index: usize) -> PathBuf {
-        self.homes[index].dir.join("admin.sock")
+    /// Returns the path of the admin socket of the agent `index`.
+    pub(crate) fn admin_socket_path(&self, index: usize) -> PathBuf {
+        self.dirs[index].dir.join("admin.sock")
     }
 }
 
@@ -321,20 +330,20 @@ pub(crate) fn metrics_address(agent: usize) -> String {
     format!("127.{b}.{c}.{d}:9946")
 }
 
-/// The name of an origin in the tables.
+/// Returns the name under which the origin with the index `origin` appears in the tables.
 pub(crate) fn origin_name(origin: usize) -> String {
     format!("o{origin}")
 }
 
-fn key_file(ids: &[u8]) -> String {
+fn key_file_name(ids: &[u8]) -> String {
     let ids: Vec<String> = ids.iter().map(u8::to_string).collect();
     format!("ring-{}.key", ids.join("-"))
 }
 
-/// Makes a link that leads to the target, whatever was there.
+/// Atomically creates or replaces the symlink `link`, so that it points to `target`.
 fn replace_link(target: &Path, link: &Path) -> Result<()> {
     let new = link.with_extension("new");
-    // A link that an earlier attempt left.
+    // An earlier attempt may have left the temporary link behind.
     let _ = fs::remove_file(&new);
     std::os::unix::fs::symlink(target, &new)?;
     Ok(fs::rename(&new, link)?)

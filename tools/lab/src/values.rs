@@ -1,4 +1,4 @@
-//! The words that scenarios are written with: lengths of time, who is meant, and bounds.
+//! The value types of scenario files: durations, selections of agents or origins, and bounds.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
-/// A length of time, written like "1.5s" or "200ms".
+/// A duration that is deserialized from a string such as "1.5s" or "200ms".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Length(pub(crate) Duration);
 
@@ -24,22 +24,22 @@ impl fmt::Display for Length {
     }
 }
 
-/// Which agents, or which origins.
+/// A selection of agents or origins by index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Pick {
-    /// Every one.
+pub(crate) enum Selection {
+    /// Selects all indices.
     All,
-    /// The first half.
+    /// Selects the first half of the indices.
     Half,
-    /// Every third.
+    /// Selects every third index.
     Third,
-    /// So many, drawn from the run's seed.
+    /// Selects this number of random indices, which the run's seed determines.
     Random(usize),
-    /// From here to there, both included.
+    /// Selects an inclusive range of indices.
     Range(usize, usize),
 }
 
-impl Pick {
+impl Selection {
     fn parse(text: &str) -> Result<Self> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let number = |word: &str| {
@@ -59,17 +59,21 @@ impl Pick {
         })
     }
 
-    /// Those that are meant, of so many. `draw(n)` gives a number below n.
-    pub(crate) fn of(&self, many: usize, mut draw: impl FnMut(usize) -> usize) -> Vec<usize> {
+    /// Returns the selected indices in `0..total`. `draw(n)` must return a random number below `n`.
+    pub(crate) fn select_indices(
+        &self,
+        total: usize,
+        mut draw: impl FnMut(usize) -> usize,
+    ) -> Vec<usize> {
         match *self {
-            Self::All => (0..many).collect(),
-            Self::Half => (0..many / 2).collect(),
-            Self::Third => (0..many).filter(|index| index % 3 == 2).collect(),
-            Self::Range(from, to) => (from..many.min(to + 1)).collect(),
+            Self::All => (0..total).collect(),
+            Self::Half => (0..total / 2).collect(),
+            Self::Third => (0..total).filter(|index| index % 3 == 2).collect(),
+            Self::Range(from, to) => (from..total.min(to + 1)).collect(),
             Self::Random(count) => {
-                let mut all: Vec<usize> = (0..many).collect();
-                for place in 0..count.min(many) {
-                    let other = place + draw(many - place);
+                let mut all: Vec<usize> = (0..total).collect();
+                for place in 0..count.min(total) {
+                    let other = place + draw(total - place);
                     all.swap(place, other);
                 }
                 all.truncate(count);
@@ -79,26 +83,26 @@ impl Pick {
     }
 }
 
-impl<'de> Deserialize<'de> for Pick {
+impl<'de> Deserialize<'de> for Selection {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
         Self::parse(&text).map_err(serde::de::Error::custom)
     }
 }
 
-/// What a metric must be: a number, or "least..most", either of which may be
-/// left out.
+/// The allowed values of a metric: an exact number, or an inclusive range `MIN..MAX` in which
+/// either end is optional.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Bound {
-    /// At least this.
-    pub(crate) least: Option<f64>,
-    /// At most this.
-    pub(crate) most: Option<f64>,
+    /// The inclusive lower limit, if there is one.
+    pub(crate) min: Option<f64>,
+    /// The inclusive upper limit, if there is one.
+    pub(crate) max: Option<f64>,
 }
 
 impl Bound {
     fn parse(text: &str) -> Result<Self> {
-        let Some((least, most)) = text.split_once("..") else {
+        let Some((min, max)) = text.split_once("..") else {
             bail!(
                 "\"{text}\" is no bound: write a number, or \"0.995..1.005\", \"..3.5\", \"1..\""
             );
@@ -114,28 +118,28 @@ impl Bound {
             ))
         };
         Ok(Self {
-            least: side(least)?,
-            most: side(most)?,
+            min: side(min)?,
+            max: side(max)?,
         })
     }
 
-    /// Whether a value is within it. What was not measured is not.
-    pub(crate) fn holds(&self, value: Option<f64>) -> bool {
+    /// Returns whether `value` is within the bound. A missing or non-finite value never is.
+    pub(crate) fn contains(&self, value: Option<f64>) -> bool {
         value.is_some_and(|value| {
             value.is_finite()
-                && self.least.is_none_or(|least| value >= least)
-                && self.most.is_none_or(|most| value <= most)
+                && self.min.is_none_or(|min| value >= min)
+                && self.max.is_none_or(|max| value <= max)
         })
     }
 }
 
 impl fmt::Display for Bound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.least, self.most) {
-            (Some(least), Some(most)) if least == most => write!(f, "{least}"),
-            (Some(least), Some(most)) => write!(f, "{least} to {most}"),
-            (Some(least), None) => write!(f, "at least {least}"),
-            (None, Some(most)) => write!(f, "at most {most}"),
+        match (self.min, self.max) {
+            (Some(min), Some(max)) if min == max => write!(f, "{min}"),
+            (Some(min), Some(max)) => write!(f, "{min} to {max}"),
+            (Some(min), None) => write!(f, "at least {min}"),
+            (None, Some(max)) => write!(f, "at most {max}"),
             (None, None) => write!(f, "measured"),
         }
     }
@@ -151,8 +155,8 @@ impl<'de> Deserialize<'de> for Bound {
         }
         match Raw::deserialize(from)? {
             Raw::Number(value) => Ok(Self {
-                least: Some(value),
-                most: Some(value),
+                min: Some(value),
+                max: Some(value),
             }),
             Raw::Text(text) => Self::parse(&text).map_err(serde::de::Error::custom),
         }
@@ -166,28 +170,41 @@ mod tests {
     #[test]
     fn bounds_are_numbers_or_ranges() {
         let both = Bound::parse("0.995..1.005").unwrap();
-        assert!(both.holds(Some(1.0)) && !both.holds(Some(1.01)) && !both.holds(Some(0.9)));
-        assert!(Bound::parse("..3.5").unwrap().holds(Some(-1.0)));
-        assert!(!Bound::parse("1..").unwrap().holds(Some(0.5)));
+        assert!(
+            both.contains(Some(1.0)) && !both.contains(Some(1.01)) && !both.contains(Some(0.9))
+        );
+        assert!(Bound::parse("..3.5").unwrap().contains(Some(-1.0)));
+        assert!(!Bound::parse("1..").unwrap().contains(Some(0.5)));
         assert!(Bound::parse("three").is_err());
     }
 
     #[test]
-    fn what_was_not_measured_holds_no_bound() {
+    fn a_missing_value_meets_no_bound() {
         let any = Bound::parse("..").unwrap();
-        assert!(!any.holds(None) && !any.holds(Some(f64::NAN)));
+        assert!(!any.contains(None) && !any.contains(Some(f64::NAN)));
     }
 
     #[test]
-    fn picks_are_words() {
+    fn selections_are_parsed_into_indices() {
         let none = |_| 0;
-        assert_eq!(Pick::parse("half").unwrap().of(5, none), [0, 1]);
-        assert_eq!(Pick::parse("third").unwrap().of(7, none), [2, 5]);
-        assert_eq!(Pick::parse("2-3").unwrap().of(9, none), [2, 3]);
         assert_eq!(
-            Pick::parse("random 2").unwrap().of(3, |many| many - 1),
+            Selection::parse("half").unwrap().select_indices(5, none),
+            [0, 1]
+        );
+        assert_eq!(
+            Selection::parse("third").unwrap().select_indices(7, none),
+            [2, 5]
+        );
+        assert_eq!(
+            Selection::parse("2-3").unwrap().select_indices(9, none),
+            [2, 3]
+        );
+        assert_eq!(
+            Selection::parse("random 2")
+                .unwrap()
+                .select_indices(3, |total| total - 1),
             [2, 0]
         );
-        assert!(Pick::parse("some").is_err());
+        assert!(Selection::parse("some").is_err());
     }
 }
