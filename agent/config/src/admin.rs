@@ -1,4 +1,4 @@
-//! Where a running agent may be asked: the `[admin]` part of its file.
+//! Parses `[admin]`, which configures the listeners of the admin API.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::source::{ConfigError, Source, address};
+use super::source::{ConfigError, Source, parse_socket_address};
 
-/// The admin API over TCP.
+/// The settings of the admin API's TCP listener.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AdminTcp {
-    /// An address of the loopback: tokens travel in the clear.
+    /// The address to listen on. It must be a loopback address, because the token is not encrypted.
     pub listen: SocketAddr,
     /// The file that contains the bearer token for TCP clients.
     pub token_file: PathBuf,
@@ -54,8 +54,9 @@ pub(super) struct RawAdmin {
 }
 
 impl RawAdmin {
-    /// Where it listens on TCP, if anywhere.
-    pub(super) fn tcp(
+    /// Validates `admin.listen` and `admin.token_file`. Returns `None` if the TCP listener is
+    /// disabled.
+    pub(super) fn parse_tcp(
         &self,
         source: &Source,
         base: &Path,
@@ -63,7 +64,7 @@ impl RawAdmin {
         let Some(text) = &self.listen else {
             return Ok(None);
         };
-        let listen = address(source, text)?;
+        let listen = parse_socket_address(source, text)?;
         if !listen.ip().is_loopback() {
             return Err(source.error(
                 text.span(),

@@ -12,32 +12,32 @@ use watchfire_probe::{self as probe, Ability, CheckSpec};
 use watchfire_probe_core::policy::Policy;
 
 use super::admin::{AdminTcp, RawAdmin};
-use super::brake::{RawBrake, brake};
-use super::events::{EventsConfig, RawEvents, events};
-use super::gossip::{GossipConfig, RawGossip, gossip};
+use super::brake::{RawBrake, parse_brake_config};
+use super::events::{EventsConfig, RawEvents, parse_events_config};
+use super::gossip::{GossipConfig, RawGossip, parse_gossip_config};
 use super::node::{RawNode, check_host_name, host_name};
-use super::origins::{OriginDefaults, refusal};
-use super::probe::{RawProbe, policy, probe_options};
-use super::proxy_source::{ProxySource, RawProxySource, proxy_sources};
-use super::quota::{Quotas, RawQuotas, quotas};
-use super::remote::{RawRemote, Remote, remote};
+use super::origins::{OriginDefaults, refusal_reason};
+use super::probe::{RawProbe, parse_address_policy, parse_probe_options};
+use super::proxy_source::{ProxySource, RawProxySource, parse_proxy_sources};
+use super::quota::{Quotas, RawQuotas, parse_quotas};
+use super::remote::{RawRemote, Remote, parse_remote_config};
 use super::reports::{RawReports, ReportsConfig};
-use super::resolver::{RawResolver, ResolverConfig, resolver};
-use super::source::{ConfigError, ConfigErrors, Source, address, within};
-use super::table::{RawTable, TableConfig, table};
-use crate::metrics::{Chosen, RawMetrics, chosen};
+use super::resolver::{RawResolver, ResolverConfig, parse_resolver_config};
+use super::source::{ConfigError, ConfigErrors, Source, parse_socket_address, validate_range};
+use super::table::{RawTable, TableConfig, parse_table_config};
+use crate::metrics::{Chosen, RawMetrics, parse_origin_patterns};
 
-/// Of the origins so many percent may leave at once, unless configured. A file
-/// that was emptied by accident takes all or most; a roll-out takes some.
+/// The default of `origins.removals_max_percent`. An accidentally emptied file removes most or all
+/// origins, whereas a normal rollout removes only some.
 const REMOVALS_MAX_PERCENT: u8 = 50;
 
 /// The directory of the default `origins.files` pattern, relative to `agent.toml`.
 const ORIGINS_DIR: &str = "origins.d";
 
-/// What one agent runs on.
+/// The validated content of `agent.toml`.
 #[derive(Clone, Debug)]
 pub struct AgentConfig {
-    /// The file that this was read from.
+    /// The path from which the configuration was loaded.
     pub file: PathBuf,
     /// The node's name, unique in the POP.
     pub name: String,
@@ -46,53 +46,54 @@ pub struct AgentConfig {
     /// The errors from detecting the node name and the gossip address on this host. They prevent a
     /// start, but a client that needs only a path from the file can ignore them.
     pub host_errors: Vec<ConfigError>,
-    /// Weight in rendezvous hashing; 0 owns nothing.
+    /// The agent's weight in rendezvous hashing. An agent with capacity 0 owns no checks.
     pub capacity: u16,
-    /// Where the epoch is kept between starts.
+    /// The directory in which the agent persists data, such as its epoch, across restarts.
     pub state_dir: PathBuf,
-    /// Membership and replication.
+    /// The settings of the membership and replication protocols.
     pub gossip: GossipConfig,
-    /// The probe threads.
+    /// The settings of the probe threads.
     pub probe: probe::Options,
-    /// Which addresses may be probed.
+    /// The policy that determines which addresses the agent may probe.
     pub policy: Policy,
-    /// How names are resolved.
+    /// The DNS settings for origins that have host names.
     pub resolver: ResolverConfig,
-    /// When new Downs are held back.
+    /// The settings of the brake, which suspends new Down verdicts during a mass failure.
     pub brake: BrakeConfig,
-    /// How long to wait for a first member before probing alone.
+    /// The time that a starting agent waits for another member before it probes alone.
     pub join_patience: Duration,
-    /// The shared-memory table.
+    /// The settings of the shared-memory verdict table.
     pub table: TableConfig,
-    /// The admin socket.
+    /// The path of the Unix socket that serves the admin API.
     pub admin_socket: PathBuf,
-    /// Who may read there, beside the agent's user and root.
+    /// The group that has read-only access to the admin socket. Root and the agent's user always
+    /// have full access.
     pub admin_group: Option<String>,
-    /// Where the admin API is served over TCP, if anywhere.
+    /// The TCP listener of the admin API, if it is enabled.
     pub admin_tcp: Option<AdminTcp>,
-    /// Where metrics are served, if anywhere.
+    /// The address of the Prometheus endpoint, if it is enabled.
     pub metrics_listen: Option<SocketAddr>,
-    /// Origins that have metrics of their own though they are Up.
+    /// The origins that have per-origin metrics even while they are Up.
     pub metrics_origins: Chosen,
-    /// Where transitions go for others to know.
+    /// The file and the network destinations that receive transitions as events.
     pub events: EventsConfig,
-    /// Where HAProxy's agent checks are answered, if anywhere.
+    /// The address of the listener for HAProxy's agent checks, if it is enabled.
     pub agent_check_listen: Option<SocketAddr>,
     /// The socket for failure reports, if it is enabled.
     pub reports: Option<ReportsConfig>,
     /// Origins files or patterns, relative to [`AgentConfig::base`].
     pub origins: Vec<String>,
-    /// A control plane that is asked for more of them.
+    /// The control plane from which the agent fetches additional origins, if one is configured.
     pub remote: Option<Remote>,
     /// The running proxies whose servers are followed as origins.
     pub proxy_sources: Vec<ProxySource>,
-    /// What tenants may have.
+    /// The limits on each tenant's checks.
     pub quotas: Quotas,
-    /// Whether changed origins files are read without being told.
+    /// Whether the agent reloads changed origins files automatically.
     pub watch_origins: bool,
-    /// Of the origins so many percent may leave at once without being asked for.
+    /// The largest percentage of origins that a reload may remove without `--allow-removals`.
     pub removals_max_percent: u8,
-    /// What an origin is given where it says nothing itself.
+    /// The default values for keys that neither an origin nor its file sets.
     pub defaults: OriginDefaults,
 }
 
@@ -256,7 +257,7 @@ struct RawOrigins {
 
 impl RawOrigins {
     /// Returns the patterns of the origins files. `is_explicit` is [`Raw::is_explicit`].
-    fn patterns(&self, base: &Path, is_explicit: bool) -> Vec<String> {
+    fn file_patterns(&self, base: &Path, is_explicit: bool) -> Vec<String> {
         let is_remote_only = is_explicit && self.remote.is_some();
         match &self.files {
             Some(files) => files.clone(),
@@ -267,27 +268,29 @@ impl RawOrigins {
         }
     }
 
-    /// So many percent may leave at once.
-    fn removals(&self, source: &Source) -> Result<u8, ConfigError> {
+    /// Returns the validated `origins.removals_max_percent`, or its default.
+    fn validate_removal_limit(&self, source: &Source) -> Result<u8, ConfigError> {
         match &self.removals_max_percent {
             None => Ok(REMOVALS_MAX_PERCENT),
-            Some(share) => within(source, share, 0, 100, "removals_max_percent"),
+            Some(share) => validate_range(source, share, 0, 100, "removals_max_percent"),
         }
     }
 }
 
 impl AgentConfig {
-    /// Says why this agent, on this server as it is now, takes no part in a check.
+    /// Returns a function that gives the reason why this agent cannot probe a check, or `None` if
+    /// it can. The function applies the address policy and this host's current abilities.
     pub fn judge(&self) -> impl Fn(&CheckSpec) -> Option<Refusal> {
         let ability = Ability::new(&self.probe);
-        move |spec| refusal(&self.policy, &ability, spec)
+        move |spec| refusal_reason(&self.policy, &ability, spec)
     }
 
-    /// Reads the agent's file. The files that it names are read by others.
+    /// Loads `agent.toml` from `path`. Does not load the origins files or the gossip key file.
     ///
     /// # Errors
     ///
-    /// The file cannot be read or parsed, or values make no sense: all of those.
+    /// Fails if the file cannot be read or parsed, or has invalid values. The errors of all
+    /// sections are returned together.
     pub fn load(path: &Path) -> Result<Self, ConfigErrors> {
         Self::read(path, None)
     }
@@ -314,31 +317,32 @@ impl AgentConfig {
         let origins = raw.origins.unwrap_or_default();
         let base = path.parent().unwrap_or(Path::new("."));
         let mut errors = Errors::default();
-        errors.keep(raw.defaults.check(&source));
-        errors.keep(raw.node.check(&source));
+        errors.record(raw.defaults.reject_unknown_keys(&source));
+        errors.record(raw.node.validate_name(&source));
         let (running, mut host_errors) = (running.map(|it| &it.gossip), Vec::new());
-        let gossip = gossip(&source, base, &raw.gossip, running, &mut host_errors);
-        let gossip = errors.keep(gossip);
-        let probe = errors.keep(probe_options(&source, base, &raw.probe, &name));
-        let policy = errors.keep(policy(&source, &raw.probe, gossip.as_ref()));
-        let table = errors.keep(table(&source, base, raw.table, is_explicit));
-        let brake = errors.keep(brake(&source, &raw.brake));
-        let resolver = errors.keep(resolver(&source, base, &raw.resolver));
-        let quotas = errors.keep(quotas(&source, &raw.tenants));
-        let mut listen = |raw: Option<&Spanned<String>>| errors.keep(address(&source, raw?));
+        let gossip = parse_gossip_config(&source, base, &raw.gossip, running, &mut host_errors);
+        let gossip = errors.record(gossip);
+        let probe = errors.record(parse_probe_options(&source, base, &raw.probe, &name));
+        let policy = errors.record(parse_address_policy(&source, &raw.probe, gossip.as_ref()));
+        let table = errors.record(parse_table_config(&source, base, raw.table, is_explicit));
+        let brake = errors.record(parse_brake_config(&source, &raw.brake));
+        let resolver = errors.record(parse_resolver_config(&source, base, &raw.resolver));
+        let quotas = errors.record(parse_quotas(&source, &raw.tenants));
+        let mut listen = |raw: Option<&_>| errors.record(parse_socket_address(&source, raw?));
         let metrics_listen = listen(raw.metrics.as_ref().map(|raw| &raw.listen));
         let agent_check_listen = listen(raw.agent_check.as_ref().map(|raw| &raw.listen));
         let admin = raw.admin.unwrap_or_default();
-        let admin_tcp = errors.keep(admin.tcp(&source, base)).flatten();
-        let events = errors.keep(events(&source, base, &raw.events));
+        let admin_tcp = errors.record(admin.parse_tcp(&source, base)).flatten();
+        let events = errors.record(parse_events_config(&source, base, &raw.events));
         let metrics = raw.metrics.as_ref();
-        let metrics_origins = metrics.and_then(|raw| errors.keep(chosen(&source, &raw.origins)));
-        let removals_max_percent = errors.keep(origins.removals(&source));
+        let metrics_origins =
+            metrics.and_then(|raw| errors.record(parse_origin_patterns(&source, &raw.origins)));
+        let removals_max_percent = errors.record(origins.validate_removal_limit(&source));
         let remote = origins.remote.as_ref().and_then(|raw| {
             let roots = probe.as_ref().and_then(|(it, _)| it.tls_roots.clone());
-            errors.keep(remote(&source, base, raw, roots))
+            errors.record(parse_remote_config(&source, base, raw, roots))
         });
-        let proxy_sources = errors.keep(proxy_sources(&source, base, &origins.proxy));
+        let proxy_sources = errors.record(parse_proxy_sources(&source, base, &origins.proxy));
         let parts = gossip
             .zip(probe)
             .zip(policy.zip(table))
@@ -353,7 +357,7 @@ impl AgentConfig {
         }
         let (probe, join_patience) = probe;
         let path_or = |path: Option<PathBuf>, usual: &str| base.join(path.unwrap_or(usual.into()));
-        // The proxies read the table; what it says is what they may ask.
+        // By default, the group that may read the table may also query the admin API.
         let admin_group = admin.group.or_else(|| table.group.clone());
         Ok(Self {
             file: path.to_owned(),
@@ -376,29 +380,30 @@ impl AgentConfig {
             agent_check_listen,
             removals_max_percent: removals_max_percent.unwrap_or_default(),
             quotas: quotas.unwrap_or_default(),
-            origins: origins.patterns(base, is_explicit),
+            origins: origins.file_patterns(base, is_explicit),
             remote,
             proxy_sources: proxy_sources.unwrap_or_default(),
             watch_origins: origins.watch.unwrap_or(true),
-            defaults: raw.defaults.of_agent(source.path()),
+            defaults: raw.defaults.with_agent_file(source.path()),
             is_host_name: raw.node.name.is_none(),
             host_errors,
             name,
         })
     }
 
-    /// The folder that relative paths start from: the file's own.
+    /// Returns the directory of `agent.toml`, from which relative paths are resolved.
     pub fn base(&self) -> &Path {
         self.file.parent().unwrap_or(Path::new("."))
     }
 }
 
-/// What is wrong so far.
+/// Collects the validation errors of all sections, so that they can be reported together.
 #[derive(Default)]
 struct Errors(Vec<ConfigError>);
 
 impl Errors {
-    fn keep<T>(&mut self, read: Result<T, ConfigError>) -> Option<T> {
+    /// Returns the value of `read`, or records its error and returns `None`.
+    fn record<T>(&mut self, read: Result<T, ConfigError>) -> Option<T> {
         read.map_err(|error| self.0.push(error)).ok()
     }
 }

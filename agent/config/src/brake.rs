@@ -1,11 +1,11 @@
-//! `[brake]`: when new Downs are held back because so much fails at once.
+//! Parses `[brake]`, which configures when new Down verdicts are suspended during a mass failure.
 
 use serde::Deserialize;
 use toml::Spanned;
 use watchfire_core::ownership::BrakeConfig;
 
 use super::duration::Span;
-use super::source::{ConfigError, Source, within};
+use super::source::{ConfigError, Source, validate_range};
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,14 +47,23 @@ pub(super) struct RawBrake {
     hold_dark: Option<Spanned<Span>>,
 }
 
-/// The brake as the file wants it.
-pub(super) fn brake(source: &Source, raw: &RawBrake) -> Result<BrakeConfig, ConfigError> {
+/// Validates the `[brake]` section, and applies it to the default brake settings.
+pub(super) fn parse_brake_config(
+    source: &Source,
+    raw: &RawBrake,
+) -> Result<BrakeConfig, ConfigError> {
     let mut brake = BrakeConfig::default();
     if let Some(enabled) = raw.enabled {
         brake.enabled = enabled;
     }
     if let Some(share) = &raw.share_percent {
-        let share = within(source, share, SHARE_LEAST, SHARE_MOST, "share_percent")?;
+        let share = validate_range(
+            source,
+            share,
+            SHARE_PERCENT_MIN,
+            SHARE_PERCENT_MAX,
+            "share_percent",
+        )?;
         brake.share = share * 10;
         brake.share_to_let_go = share * 10 * 5 / 6;
         brake.share_of_few = brake.share_of_few.max(brake.share);
@@ -76,10 +85,10 @@ pub(super) fn brake(source: &Source, raw: &RawBrake) -> Result<BrakeConfig, Conf
     Ok(brake)
 }
 
-/// Below this a provider that fails would brake, above it half of an uplink
-/// would not.
-const SHARE_LEAST: u64 = 20;
-const SHARE_MOST: u64 = 95;
+/// The range of `brake.share_percent`. With a lower value, the outage of one hosting provider would
+/// engage the brake. With a higher value, a partial uplink failure would not engage it.
+const SHARE_PERCENT_MIN: u64 = 20;
+const SHARE_PERCENT_MAX: u64 = 95;
 
 #[cfg(test)]
 mod tests {
@@ -88,25 +97,25 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Result<BrakeConfig, String> {
+    fn parse_section_text(text: &str) -> Result<BrakeConfig, String> {
         let source = Source::from_text(Path::new("a.toml"), text.to_owned()).unwrap();
         let raw: RawBrake = source.parse().map_err(|error| error.to_string())?;
-        brake(&source, &raw).map_err(|error| error.to_string())
+        parse_brake_config(&source, &raw).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn what_is_left_out_is_the_default_and_mistakes_have_their_line() {
-        assert_eq!(read("").unwrap(), BrakeConfig::default());
-        let other = read("share_percent = 60\nhold = \"2h\"\n").unwrap();
+    fn omitted_keys_use_defaults_and_errors_have_their_line() {
+        assert_eq!(parse_section_text("").unwrap(), BrakeConfig::default());
+        let other = parse_section_text("share_percent = 60\nhold = \"2h\"\n").unwrap();
         assert_eq!((other.share, other.share_to_let_go), (600, 500));
         assert_eq!(other.hold_dark, Duration::from_secs(7_200));
-        assert!(!read("enabled = false\n").unwrap().enabled);
+        assert!(!parse_section_text("enabled = false\n").unwrap().enabled);
         for (text, word) in [
             ("share_percent = 5\n", "use a value from 20 to 95"),
             ("hold_dark = \"1m\"\n", "shorter than brake.hold"),
             ("share = 5\n", "unknown"),
         ] {
-            let error = read(text).unwrap_err();
+            let error = parse_section_text(text).unwrap_err();
             assert!(
                 error.contains(word) && error.contains("a.toml:1"),
                 "{error}"

@@ -1,4 +1,4 @@
-//! What a set of checks costs the POP, and how soon it tells of a fault.
+//! Estimates the probe load of a set of checks, and their worst-case time to detect a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,43 +11,46 @@ use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::policy::Network;
 
-/// Origins of one network share a fate and often a firewall.
+/// The prefix lengths that group origins into networks. Origins in one network tend to fail
+/// together, and often share a firewall.
 const NETWORK_BITS_V4: u8 = 24;
 const NETWORK_BITS_V6: u8 = 64;
 
-/// What a set of checks costs, over the whole POP.
+/// The estimated load and detection times of a set of checks, for the whole POP.
 #[derive(Debug, Serialize)]
 pub struct Cost {
-    /// Checks that are probed.
+    /// The number of checks that are probed, which excludes denied checks.
     pub checks: usize,
-    /// Probes in a second while all is well.
+    /// The probes per second while all origins are healthy.
     pub probes_per_s: f64,
-    /// Networks, /24 or /64, in which the targets lie.
+    /// The number of distinct /24 or /64 networks that contain the checks' fixed addresses.
     pub networks: usize,
-    /// Names among the targets, which are resolved at run time.
+    /// The number of distinct host names, which the agent resolves at run time.
     pub names: usize,
     /// Checks with `addresses = "each"`. The other fields count each of them as one address.
     pub per_address: usize,
-    /// Checks of one kind and timing, the slowest to tell first.
+    /// The checks grouped by kind and timing, with the slowest failure detection first.
     pub classes: Vec<CostClass>,
 }
 
-/// Checks of one kind and timing.
+/// A group of checks that have the same kind and timing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct CostClass {
-    /// From a fault, just after a good probe, to Down in every table, at worst,
-    /// without loss on our side.
+    /// The worst-case time from an origin's failure until every table shows Down, in milliseconds.
+    /// It assumes that the failure follows a passed probe immediately, and that the POP loses no
+    /// packets.
     pub fault_to_table_ms: u64,
     pub kind: &'static str,
     pub interval_ms: u64,
     pub timeout_ms: u64,
-    /// Fails that make it Down.
+    /// The number of failed probes that mark an origin Down.
     pub fails: u8,
     pub checks: usize,
 }
 
 impl Cost {
-    /// Of these origins, told within a gossip period.
+    /// Estimates the cost of `origins`, assuming that a verdict reaches all members within the
+    /// gossip `period`.
     pub fn of(origins: &Origins, period: Duration) -> Self {
         let probed = origins
             .checks
@@ -61,7 +64,7 @@ impl Cost {
             checks += 1;
             per_address += usize::from(is_template(spec));
             probes_per_s += 1.0 / spec.interval.as_secs_f64();
-            *classes.entry(class(spec, period)).or_default() += 1;
+            *classes.entry(cost_class_for(spec, period)).or_default() += 1;
             if let Some(name) = &spec.name {
                 names.insert(name.clone());
                 continue;
@@ -90,7 +93,7 @@ impl Cost {
     }
 }
 
-fn class(spec: &CheckSpec, period: Duration) -> CostClass {
+fn cost_class_for(spec: &CheckSpec, period: Duration) -> CostClass {
     let fails = match spec.rule {
         HealthRule::RiseFall { fall, .. } => fall,
         HealthRule::Window {
@@ -99,7 +102,7 @@ fn class(spec: &CheckSpec, period: Duration) -> CostClass {
     };
     let ms = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     CostClass {
-        fault_to_table_ms: ms(fault_to_table(spec, fails, period)),
+        fault_to_table_ms: ms(worst_case_detection_time(spec, fails, period)),
         kind: spec.kind_key(),
         interval_ms: ms(spec.interval),
         timeout_ms: ms(spec.timeout),
@@ -108,10 +111,12 @@ fn class(spec: &CheckSpec, period: Duration) -> CostClass {
     }
 }
 
-/// The next probe may be an interval away; each but the last fail brings
-/// another at the next free tick of the fast interval; the last one may take the whole timeout,
-/// and so may the others' second opinion; then a period to tell everybody.
-fn fault_to_table(spec: &CheckSpec, fails: u8, period: Duration) -> Duration {
+/// Returns the worst-case time from an origin's failure until every table shows Down.
+///
+/// The first probe may be a full interval away. Each failed probe except the last is followed by
+/// another at the next free tick of the fast interval. The last probe and the second opinion may
+/// each take the full timeout. The verdict then needs one gossip `period` to reach all members.
+fn worst_case_detection_time(spec: &CheckSpec, fails: u8, period: Duration) -> Duration {
     let fast = spec.fast_interval.unwrap_or(spec.interval);
     let between = timeout_period(fast, spec.timeout);
     let opinion = OwnershipConfig::default().opinion_deadline(spec.timeout, false);
@@ -127,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_told_after_the_fails_the_last_timeout_and_the_second_opinion() {
+    fn detection_time_covers_failed_probes_timeout_and_second_opinion() {
         let spec = CheckDraft {
             interval: Duration::from_secs(1),
             timeout: Duration::from_millis(500),
@@ -136,7 +141,8 @@ mod tests {
         .build()
         .unwrap();
         let period = Duration::from_millis(200);
-        let ms = |spec: &CheckSpec, fails| fault_to_table(spec, fails, period).as_millis();
+        let ms =
+            |spec: &CheckSpec, fails| worst_case_detection_time(spec, fails, period).as_millis();
         assert_eq!(ms(&spec, 3), 1_000 + 2 * 1_000 + 500 + 650 + 200);
         let fast = CheckDraft {
             fast_interval: Some(Duration::from_millis(600)),

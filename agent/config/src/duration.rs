@@ -1,4 +1,4 @@
-//! Durations as people write them: `"500ms"`, `"1s"`, `"2m"`.
+//! Parses durations with a unit, such as `"500ms"`, `"1s"` and `"2m"`.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,7 +17,8 @@ impl<'de> Deserialize<'de> for Span {
     }
 }
 
-/// Reads a duration, or says what is wrong with it.
+/// Parses `text` as a duration from 1 ms to 24 h. Returns an error message if it is malformed or
+/// out of range.
 pub(super) fn parse(text: &str) -> Result<Duration, String> {
     if text.trim_start().starts_with('-') {
         return Err(format!(
@@ -75,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_people_write() {
+    fn parses_durations_with_units() {
         assert_eq!(parse("\"500ms\"").unwrap(), Duration::from_millis(500));
         assert_eq!(parse("\"1m 30s\"").unwrap(), Duration::from_secs(90));
     }

@@ -1,4 +1,4 @@
-//! Where transitions go for others to know: the `[events]` part of the agent's file.
+//! Parses `[events]`, which configures the destinations that receive transitions as events.
 
 use std::path::{Path, PathBuf};
 
@@ -13,28 +13,29 @@ use super::source::{ConfigError, Source};
 use crate::HttpUrl;
 use crate::named_files::secret_headers;
 
-/// Where events go.
+/// The validated destinations of events.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EventsConfig {
-    /// A file that only grows.
+    /// The local file to which events are appended, if one is configured.
     pub file: Option<EventsFile>,
-    /// Those that take them over the network.
+    /// The network destinations to which events are delivered.
     pub to: Vec<Destination>,
 }
 
-/// A file of events.
+/// The settings of the local events file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EventsFile {
     pub path: PathBuf,
-    /// It turns when it has so many bytes.
+    /// The size at which the file is rotated, in bytes.
     pub max_bytes: u64,
-    /// So many older ones are kept.
+    /// The number of rotated files that are retained.
     pub keep: u32,
-    /// Everything that this agent hears of, not only what it decided.
+    /// Whether the file contains every transition that this agent learns of, and not only those
+    /// that it decided.
     pub all: bool,
 }
 
-/// Who takes events over the network.
+/// A network service that receives events.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Destination {
     /// An HTTP endpoint that receives events in POST requests.
@@ -44,20 +45,20 @@ pub enum Destination {
     Nats(NatsConfig),
 }
 
-/// Who is told by requests of HTTP.
+/// The settings of an HTTP endpoint that receives events.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WebhookConfig {
     /// The URL that events are posted to.
     pub url: HttpUrl,
-    /// What each request says beside, secrets among it.
+    /// The additional headers of each request. They may contain secrets.
     pub headers: HeaderMap,
-    /// Whom it trusts instead of the system's certificates.
+    /// A PEM file with the CA certificates to trust instead of the system's.
     pub ca_file: Option<PathBuf>,
     spool_bytes: u64,
 }
 
 impl Destination {
-    /// What it is called in metrics, the log and the state folder.
+    /// Returns the name that identifies the destination in metrics, logs and the state directory.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Webhook(_) => "webhook",
@@ -66,7 +67,8 @@ impl Destination {
         }
     }
 
-    /// Whom it trusts instead of the system's certificates.
+    /// Returns the file with the CA certificates to trust instead of the system's, if one is
+    /// configured.
     pub fn ca_file(&self) -> Option<&Path> {
         match self {
             Self::Webhook(to) => to.ca_file.as_deref(),
@@ -75,7 +77,7 @@ impl Destination {
         }
     }
 
-    /// Who the agent is there, in a file.
+    /// Returns the NATS credentials file with which the agent authenticates, if one is configured.
     pub fn credentials_file(&self) -> Option<&Path> {
         match self {
             Self::Webhook(_) => None,
@@ -84,7 +86,7 @@ impl Destination {
         }
     }
 
-    /// What waits for it takes at most so much of the disk.
+    /// Returns the maximum disk space for events that await delivery to this destination, in bytes.
     pub const fn spool_bytes(&self) -> u64 {
         match self {
             Self::Webhook(to) => to.spool_bytes,
@@ -174,12 +176,13 @@ struct RawWebhook {
     spool_mb: Option<Spanned<u32>>,
 }
 
-/// Without the feature, the section is refused whatever it contains.
+/// Without the `nats` feature, the `[events.nats]` section is parsed as any table and then
+/// rejected.
 #[cfg(not(feature = "nats"))]
 type RawNats = toml::Table;
 
-/// Where events go.
-pub(super) fn events(
+/// Validates the `[events]` section and its subsections. Relative paths are resolved from `base`.
+pub(super) fn parse_events_config(
     source: &Source,
     base: &Path,
     raw: &RawEvents,
@@ -188,22 +191,28 @@ pub(super) fn events(
         None => None,
         Some(path) => Some(EventsFile {
             path: base.join(path),
-            max_bytes: megabytes(source, &raw.max_mb, "max_mb")?,
-            keep: within(source, &raw.keep, 3, (0, 100), "keep")?,
+            max_bytes: parse_mib_as_bytes(source, &raw.max_mb, "max_mb")?,
+            keep: validate_range_or_default(source, &raw.keep, 3, (0, 100), "keep")?,
             all: raw.all,
         }),
     };
     let mut to = Vec::new();
     if let Some(raw) = &raw.webhook {
-        to.push(Destination::Webhook(webhook(source, base, raw)?));
+        to.push(Destination::Webhook(parse_webhook_config(
+            source, base, raw,
+        )?));
     }
     if let Some(raw) = &raw.nats {
-        to.push(nats(source, base, raw)?);
+        to.push(parse_nats_destination(source, base, raw)?);
     }
     Ok(EventsConfig { file, to })
 }
 
-fn webhook(source: &Source, base: &Path, raw: &RawWebhook) -> Result<WebhookConfig, ConfigError> {
+fn parse_webhook_config(
+    source: &Source,
+    base: &Path,
+    raw: &RawWebhook,
+) -> Result<WebhookConfig, ConfigError> {
     let url = HttpUrl::parse(raw.url.get_ref()).map_err(|error| {
         let what = format!("events.webhook.url is not a valid HTTP URL: {error}");
         source.error(
@@ -223,19 +232,27 @@ fn webhook(source: &Source, base: &Path, raw: &RawWebhook) -> Result<WebhookConf
         url,
         headers,
         ca_file: raw.ca_file.as_ref().map(|path| base.join(path)),
-        spool_bytes: megabytes(source, &raw.spool_mb, "spool_mb")?,
+        spool_bytes: parse_mib_as_bytes(source, &raw.spool_mb, "spool_mb")?,
     })
 }
 
 #[cfg(feature = "nats")]
-fn nats(source: &Source, base: &Path, raw: &Spanned<RawNats>) -> Result<Destination, ConfigError> {
+fn parse_nats_destination(
+    source: &Source,
+    base: &Path,
+    raw: &Spanned<RawNats>,
+) -> Result<Destination, ConfigError> {
     let raw = raw.get_ref();
-    let spool_bytes = megabytes(source, &raw.spool_mb, "spool_mb")?;
+    let spool_bytes = parse_mib_as_bytes(source, &raw.spool_mb, "spool_mb")?;
     super::nats::parse(source, base, raw, spool_bytes).map(Destination::Nats)
 }
 
 #[cfg(not(feature = "nats"))]
-fn nats(source: &Source, _: &Path, raw: &Spanned<RawNats>) -> Result<Destination, ConfigError> {
+fn parse_nats_destination(
+    source: &Source,
+    _: &Path,
+    raw: &Spanned<RawNats>,
+) -> Result<Destination, ConfigError> {
     Err(source.error(
         raw.span(),
         "[events.nats] is configured, but this watchfire binary was built without NATS support",
@@ -243,11 +260,21 @@ fn nats(source: &Source, _: &Path, raw: &Spanned<RawNats>) -> Result<Destination
     ))
 }
 
-fn megabytes(source: &Source, raw: &Option<Spanned<u32>>, key: &str) -> Result<u64, ConfigError> {
-    Ok(u64::from(within(source, raw, 64, (1, 65_536), key)?) << 20)
+fn parse_mib_as_bytes(
+    source: &Source,
+    raw: &Option<Spanned<u32>>,
+    key: &str,
+) -> Result<u64, ConfigError> {
+    Ok(u64::from(validate_range_or_default(
+        source,
+        raw,
+        64,
+        (1, 65_536),
+        key,
+    )?) << 20)
 }
 
-fn within(
+fn validate_range_or_default(
     source: &Source,
     raw: &Option<Spanned<u32>>,
     default: u32,
@@ -256,7 +283,7 @@ fn within(
 ) -> Result<u32, ConfigError> {
     match raw {
         None => Ok(default),
-        Some(value) => super::source::within(source, value, least, most, key),
+        Some(value) => super::source::validate_range(source, value, least, most, key),
     }
 }
 
@@ -270,7 +297,7 @@ mod tests {
     fn read(dir: &Path, text: &str) -> Result<EventsConfig, String> {
         let source = Source::from_text(&dir.join("a.toml"), text.to_owned()).unwrap();
         let raw: RawEvents = source.parse().map_err(|error| error.to_string())?;
-        events(&source, dir, &raw).map_err(|error| error.to_string())
+        parse_events_config(&source, dir, &raw).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `[gossip]`: how this agent and the other members talk.
+//! Parses `[gossip]`, which configures how this agent communicates with the other members.
 
 mod detect;
 mod interfaces;
@@ -17,32 +17,32 @@ pub use self::interfaces::LocalAddress;
 use self::join::Join;
 pub use self::join::JoinName;
 use super::duration::Span;
-use super::source::{ConfigError, Source, address, within};
+use super::source::{ConfigError, Source, parse_socket_address, validate_range};
 
 /// The default value of `gossip.port`.
 const DEFAULT_PORT: u16 = 7946;
 
-/// Smallest datagram budget that still carries every message, bytes.
-const DATAGRAM_BYTES_LEAST: usize = 576;
+/// The smallest `gossip.datagram_bytes` that can still carry every message, in bytes.
+const DATAGRAM_BYTES_MIN: usize = 576;
 
-/// Membership and replication.
+/// The validated settings of the membership and replication protocols.
 #[derive(Clone, Debug)]
 pub struct GossipConfig {
-    /// Address and port, UDP and TCP.
+    /// The local address on which the agent receives gossip, over UDP and TCP.
     pub bind: SocketAddr,
-    /// What the others are told; `bind` unless said otherwise.
+    /// The address that other members use to reach this agent. The default is `bind`.
     pub advertise: SocketAddr,
-    /// Members to join through; kept for ever.
+    /// The IP addresses in `gossip.join`. The agent never forgets these seed members.
     pub join: Vec<SocketAddr>,
     /// The DNS names in `gossip.join`, which the running agent resolves.
     pub join_names: Vec<JoinName>,
     /// The settings that selected the address, if the file does not specify it.
     pub detection: Option<Detection>,
-    /// The POP's keys.
+    /// The file with the POP's gossip keys, or `None` if gossip is not encrypted.
     pub key_file: Option<PathBuf>,
     /// SWIM's protocol period.
     pub period: Duration,
-    /// Datagram budget, bytes.
+    /// The maximum size of an outgoing gossip datagram, in bytes.
     pub datagram_bytes: usize,
 }
 
@@ -166,7 +166,7 @@ pub(super) struct RawGossip {
 /// configuration of the running agent, whose detected address a reload keeps.
 ///
 /// If the detection fails, the error is appended to `host_errors` and the address is a wildcard.
-pub(super) fn gossip(
+pub(super) fn parse_gossip_config(
     source: &Source,
     base: &Path,
     raw: &RawGossip,
@@ -176,7 +176,7 @@ pub(super) fn gossip(
     let bind = raw.parse_bind(source)?;
     let advertise = raw.parse_advertise(source)?;
     let port = match &raw.port {
-        Some(port) => within(source, port, 1, u16::MAX, "port")?,
+        Some(port) => validate_range(source, port, 1, u16::MAX, "port")?,
         None => bind.map_or(DEFAULT_PORT, |bind| bind.port()),
     };
     let join = Join::parse(source, &raw.join, port)?;
@@ -184,7 +184,7 @@ pub(super) fn gossip(
     let detected = detection.as_ref().and_then(|detection| {
         let running = running.filter(|running| running.detection.as_ref() == Some(detection));
         let kept = running.and_then(GossipConfig::detected_ip);
-        let detected = kept.map_or_else(|| raw.detect(source, detection), Ok);
+        let detected = kept.map_or_else(|| raw.detect_address(source, detection), Ok);
         detected.map_err(|error| host_errors.push(error)).ok()
     });
     let local = SocketAddr::new(detected.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port);
@@ -194,17 +194,17 @@ pub(super) fn gossip(
     if detected.is_some() || detection.is_none() {
         raw.check_ip_versions(source, bind, advertise, &join)?;
     }
-    raw.check_key(source, bind)?;
+    raw.validate_key_requirement(source, bind)?;
     let datagram_bytes = match &raw.datagram_bytes {
         None => DATAGRAM_BYTES,
-        Some(bytes) if (DATAGRAM_BYTES_LEAST..=DATAGRAM_READ_BYTES).contains(bytes.get_ref()) => {
+        Some(bytes) if (DATAGRAM_BYTES_MIN..=DATAGRAM_READ_BYTES).contains(bytes.get_ref()) => {
             *bytes.get_ref()
         }
         Some(bytes) => {
             return Err(source.error(
                 bytes.span(),
                 format!("datagram_bytes = {} is out of range", bytes.get_ref()),
-                format!("use a value from {DATAGRAM_BYTES_LEAST} to {DATAGRAM_READ_BYTES}"),
+                format!("use a value from {DATAGRAM_BYTES_MIN} to {DATAGRAM_READ_BYTES}"),
             ));
         }
     };
@@ -240,7 +240,7 @@ impl RawGossip {
         let Some(text) = &self.bind else {
             return Ok(None);
         };
-        let bind = member_address(source, text)?;
+        let bind = parse_member_address(source, text)?;
         if bind.port() == 0 {
             return Err(source.error(
                 text.span(),
@@ -263,7 +263,7 @@ impl RawGossip {
         let Some(text) = &self.advertise else {
             return Ok(None);
         };
-        let addr = member_address(source, text)?;
+        let addr = parse_member_address(source, text)?;
         if addr.ip().is_unspecified() || addr.port() == 0 {
             return Err(source.error(
                 text.span(),
@@ -308,7 +308,11 @@ impl RawGossip {
         }))
     }
 
-    fn detect(&self, source: &Source, detection: &Detection) -> Result<IpAddr, ConfigError> {
+    fn detect_address(
+        &self,
+        source: &Source,
+        detection: &Detection,
+    ) -> Result<IpAddr, ConfigError> {
         let addresses = LocalAddress::list().map_err(|error| {
             (
                 format!("failed to list the addresses of this host: {error}"),
@@ -352,7 +356,11 @@ impl RawGossip {
         }
     }
 
-    fn check_key(&self, source: &Source, bind: SocketAddr) -> Result<(), ConfigError> {
+    fn validate_key_requirement(
+        &self,
+        source: &Source,
+        bind: SocketAddr,
+    ) -> Result<(), ConfigError> {
         if self.key_file.is_some() || self.insecure || bind.ip().is_loopback() {
             return Ok(());
         }
@@ -371,16 +379,19 @@ impl RawGossip {
     }
 }
 
-/// Whether a socket on `bind` can send to `addr`: each to its own family, and
-/// `[::]` to both.
+/// Returns whether a socket that is bound to `bind` can send to `addr`. The IP versions must match,
+/// unless the socket is bound to `[::]`.
 fn reaches(bind: SocketAddr, addr: SocketAddr) -> bool {
     let both = bind.is_ipv6() && bind.ip().is_unspecified();
     both || addr.is_ipv4() == bind.is_ipv4()
 }
 
-/// A member's address in the one form that the POP knows: IPv4 in IPv6's form
-/// is IPv4.
-fn member_address(source: &Source, text: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
-    let addr = address(source, text)?;
+/// Parses a member's address into its canonical form, in which an IPv4-mapped IPv6 address becomes
+/// an IPv4 address.
+fn parse_member_address(
+    source: &Source,
+    text: &Spanned<String>,
+) -> Result<SocketAddr, ConfigError> {
+    let addr = parse_socket_address(source, text)?;
     Ok(SocketAddr::new(addr.ip().to_canonical(), addr.port()))
 }

@@ -147,7 +147,7 @@ impl fmt::Debug for HttpUrl {
 mod tests {
     use super::*;
 
-    fn url(text: &str) -> HttpUrl {
+    fn parse_url(text: &str) -> HttpUrl {
         HttpUrl::parse(text).unwrap()
     }
 
@@ -160,7 +160,7 @@ mod tests {
             ("a%40b:p%2F+%25:x", "a@b:p/+%:x"),
             ("a:p@ss", "a:p@ss"),
         ] {
-            let url = url(&format!("https://{userinfo}@[::1]:8443/a@b?c='d'"));
+            let url = parse_url(&format!("https://{userinfo}@[::1]:8443/a@b?c='d'"));
             let expected = format!("Basic {}", BASE64_STANDARD.encode(pair));
             assert_eq!(url.authorization().unwrap(), &expected);
             assert_eq!(url.to_string(), "https://[::1]:8443/a@b?c='d'");
@@ -168,7 +168,7 @@ mod tests {
             assert_eq!(format!("{url:?}"), "https://[::1]:8443");
             assert_eq!((url.host(), url.port()), ("::1", 8443));
         }
-        assert_eq!(url("http://host/a:b@c").authorization(), None);
+        assert_eq!(parse_url("http://host/a:b@c").authorization(), None);
     }
 
     #[test]
@@ -200,11 +200,11 @@ mod tests {
             ("https://a.test/", "http://a.test:443/", false),
             ("https://a.test/", "//www.a.test/", false),
         ] {
-            let target = url(from).join(location).unwrap();
-            let found = url(from).shares_secrets_with(&target);
+            let target = parse_url(from).join(location).unwrap();
+            let found = parse_url(from).shares_secrets_with(&target);
             assert_eq!(found, is_shared, "{from} to {location}");
             assert_eq!(target.authorization(), None);
         }
-        assert_eq!(url("http://a.test/").join("file:///x"), None);
+        assert_eq!(parse_url("http://a.test/").join("file:///x"), None);
     }
 }

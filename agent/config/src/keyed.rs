@@ -1,8 +1,8 @@
-//! The keys of one table of a file, with their places.
+//! Stores the keys of one TOML table, with their positions in the file.
 //!
-//! An origin has a handful of keys and is asked for dozens: a short list that is
-//! walked answers sooner than any tree or hash, and a POP's agents read thousands of
-//! origins each while they start together.
+//! An origin has a handful of keys, and the parser looks up dozens. A linear search of a short list
+//! is faster than a tree or a hash map at that size. The speed matters because all agents of a POP
+//! may start together, and each parses thousands of origins.
 
 use std::fmt;
 
@@ -11,24 +11,24 @@ use toml::{Spanned, Value};
 
 use crate::url_key::{self, URL};
 
-/// Keys and values in the order of the file. Its reader refuses a key that stands
-/// twice.
+/// The keys and values of a TOML table, in file order. The TOML parser rejects duplicate keys.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct KeyTable {
     entries: Vec<(Spanned<String>, Spanned<Value>)>,
     /// The keys that a valid `url` stands for, each with the position of the URL.
     implied: Vec<(&'static str, Spanned<Value>)>,
-    /// The [`bit`] of each key: most that are asked for are not there.
+    /// A Bloom filter with the [`bloom_bit`] of each key. It speeds up lookups, most of which are
+    /// for absent keys.
     bits: u64,
 }
 
-fn bit(key: &str) -> u64 {
+fn bloom_bit(key: &str) -> u64 {
     let first = key.bytes().next().map_or(0, usize::from);
     1 << ((first * 7 + key.len()) % 64)
 }
 
 impl KeyTable {
-    /// A table without keys.
+    /// Creates an empty table.
     pub(super) const fn new() -> Self {
         Self {
             entries: Vec::new(),
@@ -39,7 +39,7 @@ impl KeyTable {
 
     /// Returns the value of `key`, which is either written or implied by `url`.
     pub(super) fn get(&self, key: &str) -> Option<&Spanned<Value>> {
-        if self.bits & bit(key) == 0 {
+        if self.bits & bloom_bit(key) == 0 {
             return None;
         }
         let entry = self.entries.iter().find(|(name, _)| name.get_ref() == key);
@@ -47,18 +47,19 @@ impl KeyTable {
         entry.map(|it| &it.1).or_else(|| implied().map(|it| &it.1))
     }
 
-    /// Whether it has a key.
+    /// Returns whether `key` is written in the table or implied by its `url`.
     pub(super) fn has(&self, key: &str) -> bool {
         self.get(key).is_some()
     }
 
-    /// Adds a key that it does not have.
+    /// Appends `key`, which must not be in the table yet. A `url` also adds the keys that it
+    /// implies.
     pub(super) fn push(&mut self, key: Spanned<String>, value: Spanned<Value>) {
-        self.bits |= bit(key.get_ref());
+        self.bits |= bloom_bit(key.get_ref());
         if key.get_ref() == URL {
             // `Layers::validate_urls` reports an invalid URL.
             for (key, text) in url_key::expand(value.get_ref()).unwrap_or_default() {
-                self.bits |= bit(key);
+                self.bits |= bloom_bit(key);
                 let implied = Spanned::new(value.span(), Value::String(text));
                 self.implied.push((key, implied));
             }
@@ -66,34 +67,35 @@ impl KeyTable {
         self.entries.push((key, value));
     }
 
-    /// All keys, in the order of the file.
+    /// Iterates over the written keys, in file order.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Spanned<String>> {
         self.entries.iter().map(|(name, _)| name)
     }
 }
 
-/// The keys that somebody asked for. All are asked for once, and few are looked for.
+/// The keys that the parser has consumed. This is a plain list, because insertions are far more
+/// frequent than lookups.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Taken(Vec<&'static str>);
+pub(super) struct ConsumedKeys(Vec<&'static str>);
 
-/// About so many are, of an HTTP check.
-const ASKED_FOR: usize = 60;
+/// The approximate number of keys that the parser consumes for an HTTP check.
+const EXPECTED_KEY_COUNT: usize = 60;
 
-impl Taken {
-    /// Somebody asked for this key.
+impl ConsumedKeys {
+    /// Records that the parser has consumed `key`.
     pub(super) fn take(&mut self, key: &'static str) {
         if self.0.is_empty() {
-            self.0.reserve(ASKED_FOR);
+            self.0.reserve(EXPECTED_KEY_COUNT);
         }
         self.0.push(key);
     }
 
-    /// Whether anybody did.
+    /// Returns whether the parser has consumed `key`.
     pub(super) fn has(&self, key: &str) -> bool {
         self.0.contains(&key)
     }
 
-    /// Those that others asked for, too.
+    /// Adds the consumed keys of `other`.
     pub(super) fn extend(&mut self, other: &Self) {
         self.0.extend_from_slice(&other.0);
     }
@@ -111,7 +113,7 @@ impl<'de> Visitor<'de> for TableVisitor {
     type Value = KeyTable;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // In the words of serde's own maps.
+        // The text matches the error messages of serde's own map types.
         f.write_str("a map")
     }
 

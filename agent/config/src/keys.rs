@@ -1,9 +1,9 @@
-//! The keys of an origin's checks: their own, those of named checks that they use, the
-//! origin's, its file's defaults, and the agent's.
+//! Looks up the keys of a check in layers: the check itself, the named check that it uses, the
+//! origin, the file's defaults and the agent's defaults.
 //!
-//! Kinds and layers of checks take the keys that they know. A key of the
-//! origin's own that nobody took is refused at its place; defaults speak to
-//! many kinds, and must only be known to some.
+//! Each part of the parser consumes the keys that it knows. An unconsumed key of the origin is
+//! rejected with its line number. Defaults apply to many kinds of check, so a default only has to
+//! be valid for some kind.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -19,9 +19,10 @@ use watchfire_probe_core::kind::KINDS;
 use watchfire_probe_core::stream::tls::FILE_KEYS;
 use watchfire_probe_core::{Egress, ProxyHeader, TlsSpec};
 
-pub(super) use super::keyed::{KeyTable, Taken};
-use super::named_files::{HEADERS_FILE, file_of};
+pub(super) use super::keyed::{ConsumedKeys, KeyTable};
+use super::named_files::{HEADERS_FILE, read_referenced_value};
 use super::source::{ConfigError, Source};
+use super::toml_value::{to_key_value, total_string_bytes};
 use super::url_key::{self, URL};
 
 /// The keys that every kind of check has, beside name and address.
@@ -43,43 +44,44 @@ const COMMON: &[&str] = &[
 /// The keys that specify what is probed. `[defaults]` cannot set them.
 const TARGET: [&str; 2] = ["address", URL];
 
-/// What an origin is given where it says nothing itself: every key of an
-/// `[[origin]]` but its name and address.
+/// A `[defaults]` table, which provides values for the keys that an origin does not set. It cannot
+/// set an origin's name or address.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(transparent)]
 pub struct OriginDefaults {
     keys: KeyTable,
-    /// The agent's own file, if they stand there: relative paths start from its folder.
+    /// The path of `agent.toml`, if the defaults are defined there. Relative paths are then
+    /// resolved from its directory.
     #[serde(skip)]
     by: Option<PathBuf>,
 }
 
 impl OriginDefaults {
-    /// No key.
+    /// An empty set of defaults.
     const NONE: Self = Self {
         keys: KeyTable::new(),
         by: None,
     };
 
-    /// The same, as the agent's own file has them.
-    pub(super) fn of_agent(self, file: &Path) -> Self {
+    /// Marks the defaults as defined in the agent configuration at `file`.
+    pub(super) fn with_agent_file(self, file: &Path) -> Self {
         let by = Some(file.to_owned());
         Self { by, ..self }
     }
 
-    /// Whether somebody knows every key.
-    pub(super) fn check(&self, source: &Source) -> Result<(), ConfigError> {
+    /// Rejects any key that no kind of check accepts as a default.
+    pub(super) fn reject_unknown_keys(&self, source: &Source) -> Result<(), ConfigError> {
         for key in self.keys.keys() {
-            if !is_known(key.get_ref()) {
-                return Err(unknown(source, key.span(), key.get_ref()));
+            if !is_known_check_key(key.get_ref()) {
+                return Err(unknown_key_error(source, key.span(), key.get_ref()));
             }
         }
         Ok(())
     }
 }
 
-/// The names of all kinds, as they are written.
-pub(super) fn kind_names() -> Vec<String> {
+/// Returns the names of all check kinds in double quotes, for error messages.
+pub(super) fn quoted_kind_names() -> Vec<String> {
     KINDS
         .iter()
         .flat_map(|about| about.names)
@@ -87,7 +89,7 @@ pub(super) fn kind_names() -> Vec<String> {
         .collect()
 }
 
-/// An `[[origin]]` as it is written: its keys, and those of each `[[origin.check]]`.
+/// An unvalidated `[[origin]]` table, with its own keys and those of each `[[origin.check]]`.
 #[derive(Debug, Default)]
 pub(super) struct RawOrigin {
     pub(super) keys: KeyTable,
@@ -122,26 +124,28 @@ impl<'de> Deserialize<'de> for RawOrigin {
     }
 }
 
-/// Checks that origins of the file name instead of repeating them: `[check.NAME]`.
+/// The `[check.NAME]` tables of a file, which origins select with `use` instead of repeating their
+/// keys.
 #[derive(Debug, Default, Deserialize)]
 #[serde(transparent)]
 pub(super) struct NamedChecks(BTreeMap<Spanned<String>, KeyTable>);
 
 impl NamedChecks {
-    /// Whether somebody knows every key, also of one that nobody uses.
-    pub(super) fn check(&self, source: &Source) -> Result<(), ConfigError> {
+    /// Rejects any key that a named check cannot have, even if no origin uses the check.
+    pub(super) fn reject_unknown_keys(&self, source: &Source) -> Result<(), ConfigError> {
         let keys = self.0.values().flat_map(KeyTable::keys);
         match keys.into_iter().find(|key| {
             let key = key.get_ref().as_str();
-            !is_known(key) && !TARGET.contains(&key) || key == "tenant"
+            !is_known_check_key(key) && !TARGET.contains(&key) || key == "tenant"
         }) {
-            Some(key) => Err(unknown(source, key.span(), key.get_ref())),
+            Some(key) => Err(unknown_key_error(source, key.span(), key.get_ref())),
             None => Ok(()),
         }
     }
 
-    /// The one that a table uses, if it uses one.
-    fn used<'a>(
+    /// Returns the name and the keys of the named check that the `use` key in `by` selects, or
+    /// `None` if `by` has no such key.
+    fn resolve_use_key<'a>(
         &'a self,
         source: &Source,
         by: &KeyTable,
@@ -173,107 +177,112 @@ impl NamedChecks {
     }
 }
 
-/// The key that names a check to be used.
+/// The origin key that selects a named check.
 const USE: &str = "use";
 
-/// Keys that say something of an origin and nothing of its checks.
-const OF_ORIGIN: [&str; 4] = ["name", "tenant", "combine", USE];
+/// The keys that apply to an origin as a whole and not to its checks.
+const ORIGIN_LEVEL_KEYS: [&str; 4] = ["name", "tenant", "combine", USE];
 
-/// Whose keys they are.
+/// The level of the configuration at which a layer of keys is defined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whose {
-    /// What the origin says itself, by a check that it names or uses too. Each key must
-    /// be taken.
+enum KeyLevel {
+    /// The keys of the check itself, or of a named check that it uses. The check must consume every
+    /// one of them.
     Check,
-    /// What it says of all its checks. One of them must take it.
+    /// The keys that an origin sets for all of its checks. At least one check must consume each
+    /// key.
     Origin,
-    /// The `[defaults]` of its file.
+    /// The `[defaults]` table of the origins file.
     File,
-    /// The `[defaults]` of the agent.
+    /// The `[defaults]` table of `agent.toml`.
     Agent,
 }
 
-/// Where definitions come from beside an origin.
+/// The named checks and defaults from which an origin inherits keys.
 #[derive(Clone, Copy)]
-pub(super) struct Beside<'a> {
+pub(super) struct InheritedKeys<'a> {
     pub(super) named: &'a NamedChecks,
     pub(super) file: &'a OriginDefaults,
     pub(super) agent: &'a OriginDefaults,
-    /// Bytes that the file's checks hold so far: what is written once for many, each
-    /// of them holds.
-    pub(super) held: &'a Cell<usize>,
+    /// The total size of the values in the file's checks so far, in bytes. An inherited value
+    /// counts once for each check that uses it.
+    pub(super) expanded_bytes: &'a Cell<usize>,
 }
 
-/// The keys of one check of an origin, nearest first, and those that were taken.
+/// The layers of keys that define one check, in order of precedence, and the keys that the parser
+/// has consumed.
 pub(super) struct Layers<'a> {
     source: &'a Source,
     origin: &'a Spanned<RawOrigin>,
-    tables: Vec<(Whose, &'a KeyTable)>,
-    /// Where the agent's defaults stand, if they stand in a file.
+    tables: Vec<(KeyLevel, &'a KeyTable)>,
+    /// The path of `agent.toml`, if the agent's defaults come from a file.
     agent_file: Option<&'a Path>,
-    /// Where the check stands.
+    /// The byte range of the check's table in the origins file.
     place: Range<usize>,
-    /// What people call it: the name of what it uses.
+    /// The name of the named check that this check uses, if any.
     called: Option<&'a str>,
-    taken: Taken,
-    /// What a key is where no layer has it.
-    otherwise: fn(&str) -> Option<KeyValue>,
-    /// What is wrong with a file that a key names.
+    taken: ConsumedKeys,
+    /// Returns the fallback value for a key that no layer sets.
+    fallback: fn(&str) -> Option<KeyValue>,
+    /// The first error from reading a file that a key refers to.
     failed: Option<KeyError>,
-    held: &'a Cell<usize>,
+    expanded_bytes: &'a Cell<usize>,
 }
 
 impl<'a> Layers<'a> {
-    /// The keys of an origin's only check, or of one of its `[[origin.check]]`.
+    /// Collects the layers for `check`, which is one `[[origin.check]]` of `origin`. If `check` is
+    /// `None`, the origin's own keys define its only check.
     pub(super) fn new(
         source: &'a Source,
         origin: &'a Spanned<RawOrigin>,
         check: Option<&'a Spanned<KeyTable>>,
-        beside: Beside<'a>,
+        inherited: InheritedKeys<'a>,
     ) -> Result<Self, ConfigError> {
         let own = &origin.get_ref().keys;
         let mut tables = Vec::with_capacity(4);
         let mut called = None;
-        let whose = match check {
-            None => Whose::Check,
+        let level = match check {
+            None => KeyLevel::Check,
             Some(check) => {
-                tables.push((Whose::Check, check.get_ref()));
-                if let Some((name, used)) = beside.named.used(source, check.get_ref())? {
+                tables.push((KeyLevel::Check, check.get_ref()));
+                if let Some((name, used)) =
+                    inherited.named.resolve_use_key(source, check.get_ref())?
+                {
                     called = Some(name);
-                    tables.push((Whose::Check, used));
+                    tables.push((KeyLevel::Check, used));
                 }
-                Whose::Origin
+                KeyLevel::Origin
             }
         };
-        tables.push((whose, own));
-        if let Some((name, used)) = beside.named.used(source, own)? {
+        tables.push((level, own));
+        if let Some((name, used)) = inherited.named.resolve_use_key(source, own)? {
             called.get_or_insert(name);
-            tables.push((whose, used));
+            tables.push((level, used));
         }
         tables.extend([
-            (Whose::File, &beside.file.keys),
-            (Whose::Agent, &beside.agent.keys),
+            (KeyLevel::File, &inherited.file.keys),
+            (KeyLevel::Agent, &inherited.agent.keys),
         ]);
         Ok(Self {
             source,
             origin,
             tables,
-            agent_file: beside.agent.by.as_deref(),
+            agent_file: inherited.agent.by.as_deref(),
             place: check.map_or_else(|| origin.span(), Spanned::span),
             called,
-            taken: Taken::default(),
-            otherwise: |_| None,
+            taken: ConsumedKeys::default(),
+            fallback: |_| None,
             failed: None,
-            held: beside.held,
+            expanded_bytes: inherited.expanded_bytes,
         })
     }
 
-    /// The keys of a reference. What origins are given by default says nothing
-    /// of it.
-    pub(super) fn of_reference(
+    /// Collects the layers for a reference address, which inherits neither defaults nor named
+    /// checks.
+    pub(super) fn for_reference(
         source: &'a Source,
         reference: &'a Spanned<RawOrigin>,
-        held: &'a Cell<usize>,
+        expanded_bytes: &'a Cell<usize>,
     ) -> Result<Self, ConfigError> {
         static NONE: OriginDefaults = OriginDefaults::NONE;
         static NAMED: NamedChecks = NamedChecks(BTreeMap::new());
@@ -285,32 +294,33 @@ impl<'a> Layers<'a> {
                  for each further check",
             ));
         }
-        let beside = Beside {
+        let inherited = InheritedKeys {
             named: &NAMED,
             file: &NONE,
             agent: &NONE,
-            held,
+            expanded_bytes,
         };
-        let layers = Self::new(source, reference, None, beside)?;
+        let layers = Self::new(source, reference, None, inherited)?;
         Ok(Self {
-            otherwise: reference_default,
+            fallback: reference_default_value,
             ..layers
         })
     }
 
-    /// What people call the check, if it uses one that has a name.
-    pub(super) const fn called(&self) -> Option<&'a str> {
+    /// Returns the name of the named check that this check uses, if any.
+    pub(super) const fn named_check_name(&self) -> Option<&'a str> {
         self.called
     }
 
-    /// The error of a key that must be there and is not: most often it is there, misspelt.
-    pub(super) fn missing(&self, key: &str, hint: &str) -> ConfigError {
+    /// Returns the error for the missing required `key`. If the origin has an unknown key, reports
+    /// that key instead, because it is probably a misspelling.
+    pub(super) fn missing_key_error(&self, key: &str, hint: &str) -> ConfigError {
         let mut own = self.tables.iter();
-        let misspelt = own.find_map(|(whose, table)| match whose {
-            Whose::Check | Whose::Origin => misspelt(self.source, table),
-            Whose::File | Whose::Agent => None,
+        let misspelt = own.find_map(|(level, table)| match level {
+            KeyLevel::Check | KeyLevel::Origin => find_unknown_key_error(self.source, table),
+            KeyLevel::File | KeyLevel::Agent => None,
         });
-        misspelt.unwrap_or_else(|| self.error_here(&format!("missing field `{key}`"), hint))
+        misspelt.unwrap_or_else(|| self.check_error(&format!("missing field `{key}`"), hint))
     }
 
     /// Validates the `url` of each layer that has one.
@@ -327,72 +337,80 @@ impl<'a> Layers<'a> {
         Ok(())
     }
 
-    /// An error about the check as a whole.
-    pub(super) fn error_here(&self, what: &str, hint: &str) -> ConfigError {
+    /// Creates an error that points at the check's table and not at a single key.
+    pub(super) fn check_error(&self, what: &str, hint: &str) -> ConfigError {
         let what = format!("origin \"{}\": {what}", self.name());
         self.source.error(self.place.clone(), what, hint)
     }
 
-    /// The nearest layer that has one of these keys: the lower, the nearer.
-    pub(super) fn nearest(&self, keys: &[&str]) -> Option<usize> {
+    /// Returns the index of the first layer that sets any of `keys`. A lower index has a higher
+    /// precedence.
+    pub(super) fn first_layer_with(&self, keys: &[&str]) -> Option<usize> {
         let has = |table: &KeyTable| keys.iter().any(|key| table.has(key));
         self.tables.iter().position(|(_, table)| has(table))
     }
 
-    /// Whether the origin or its check speaks of a key itself, and no default does.
-    pub(super) fn says(&self, key: &str) -> bool {
+    /// Returns whether the origin or its check sets `key`, as opposed to a `[defaults]` table.
+    pub(super) fn is_set_by_origin(&self, key: &str) -> bool {
         let mut own = self.tables.iter();
-        own.any(|(whose, table)| matches!(whose, Whose::Check | Whose::Origin) && table.has(key))
+        own.any(|(level, table)| {
+            matches!(level, KeyLevel::Check | KeyLevel::Origin) && table.has(key)
+        })
     }
 
-    /// Whether the file says a key, of the origin or of all, and the agent's own does not.
-    pub(super) fn file_says(&self, key: &str) -> bool {
-        let written = self.written(key);
-        written.is_some_and(|(whose, _)| whose != Whose::Agent)
+    /// Returns whether the value of `key` comes from the origins file, including its defaults, and
+    /// not from `agent.toml`.
+    pub(super) fn is_set_in_file(&self, key: &str) -> bool {
+        let written = self.find_value(key);
+        written.is_some_and(|(level, _)| level != KeyLevel::Agent)
     }
 
-    /// Whether the file is root's or the agent's user's: what that says is the operator's word.
-    pub(super) fn is_operators(&self) -> bool {
-        self.source.is_operators()
+    /// Returns whether the origins file is owned by root or the agent's user.
+    pub(super) fn is_owned_by_operator(&self) -> bool {
+        self.source.is_owned_by_operator()
     }
 
-    /// Returns whether the origin is the operator's own: its file is, and it names no tenant.
+    /// Returns whether the origin belongs to the operator: its file is owned by root or the agent's
+    /// user, and does not set `tenant` for it.
     pub(super) fn is_trusted(&self) -> bool {
-        self.is_operators() && !self.file_says("tenant")
+        self.is_owned_by_operator() && !self.is_set_in_file("tenant")
     }
 
-    /// Whether a layer has a key.
+    /// Returns whether the layer with the index `layer` sets `key`.
     pub(super) fn has(&self, layer: usize, key: &str) -> bool {
         self.tables[layer].1.has(key)
     }
 
-    /// Refuses the first key of the check's own that nobody took. What the origin says of
-    /// all its checks is one check's to take: `taken` has what those before this one took,
-    /// and nothing is refused there but by the last.
-    pub(super) fn refuse_the_rest(
+    /// Rejects the first key of the check that the parser has not consumed.
+    ///
+    /// A key that the origin sets for all of its checks only has to be consumed by one of them.
+    /// `taken` accumulates the keys that the origin's checks have consumed, and the origin's keys
+    /// are verified only if `is_last` is set.
+    pub(super) fn reject_unconsumed_keys(
         &self,
         kind: &str,
-        taken: &mut Taken,
+        taken: &mut ConsumedKeys,
         is_last: bool,
     ) -> Result<(), ConfigError> {
         if let Some(error) = &self.failed {
             return Err(self.error(error));
         }
         taken.extend(&self.taken);
-        for (whose, table) in &self.tables {
-            let (taken, of_origin) = match whose {
-                Whose::Check => (&self.taken, self.origin.get_ref().checks.is_empty()),
-                Whose::Origin if is_last => (&*taken, true),
+        for (level, table) in &self.tables {
+            let (taken, of_origin) = match level {
+                KeyLevel::Check => (&self.taken, self.origin.get_ref().checks.is_empty()),
+                KeyLevel::Origin if is_last => (&*taken, true),
                 _ => continue,
             };
             for key in table.keys() {
                 let name = key.get_ref().as_str();
-                if taken.has(name) || name == USE || of_origin && OF_ORIGIN.contains(&name) {
+                if taken.has(name) || name == USE || of_origin && ORIGIN_LEVEL_KEYS.contains(&name)
+                {
                     continue;
                 }
-                let kinds = kinds_with(name);
+                let kinds = kinds_accepting_key(name);
                 if kinds.is_empty() {
-                    return Err(unknown(self.source, key.span(), name));
+                    return Err(unknown_key_error(self.source, key.span(), name));
                 }
                 return Err(self.source.error(
                     key.span(),
@@ -407,23 +425,23 @@ impl<'a> Layers<'a> {
         Ok(())
     }
 
-    /// Whether a key was asked for, by the kind or another part of the check.
-    pub(super) fn is_taken(&self, key: &str) -> bool {
+    /// Returns whether any part of the parser has consumed `key` for this check.
+    pub(super) fn is_consumed(&self, key: &str) -> bool {
         self.taken.has(key)
     }
 
-    /// An error about a key, at its place. A file that could not be read comes first:
-    /// what is said of its key follows from that.
+    /// Converts `error` to an error at the line of its key. If a referenced file could not be read,
+    /// reports that failure instead, because it is the root cause.
     pub(super) fn error(&self, error: &KeyError) -> ConfigError {
         let error = self.failed.as_ref().unwrap_or(error);
         let what = format!("origin \"{}\": {}", self.name(), error.what);
-        // The TLS name follows from the host, unless it is written.
+        // If `server_name` is not set, it is derived from `host`, so the error points at that key.
         let key = match error.key {
-            "server_name" if self.nearest(&["server_name"]).is_none() => "host",
+            "server_name" if self.first_layer_with(&["server_name"]).is_none() => "host",
             key => key,
         };
-        let (span, from) = match self.written(key) {
-            Some((Whose::Agent, _)) => (
+        let (span, from) = match self.find_value(key) {
+            Some((KeyLevel::Agent, _)) => (
                 self.name_span(),
                 " (inherited from [defaults] in agent.toml)",
             ),
@@ -434,10 +452,10 @@ impl<'a> Layers<'a> {
             .error(span, format!("{what}{from}"), error.hint.as_str())
     }
 
-    /// What is written for a key, nearest by, and whose it is.
-    fn written(&self, key: &str) -> Option<(Whose, &'a Spanned<Toml>)> {
+    /// Returns the value of `key` that has the highest precedence, and the level that sets it.
+    fn find_value(&self, key: &str) -> Option<(KeyLevel, &'a Spanned<Toml>)> {
         let mut tables = self.tables.iter();
-        tables.find_map(|&(whose, table)| Some((whose, table.get(key)?)))
+        tables.find_map(|&(level, table)| Some((level, table.get(key)?)))
     }
 
     fn name(&self) -> &str {
@@ -455,8 +473,8 @@ impl<'a> Layers<'a> {
     }
 }
 
-/// The origin's name.
-pub(super) fn name(
+/// Returns the `name` key of `origin`. Fails if it is missing or is not a string.
+pub(super) fn parse_origin_name(
     source: &Source,
     origin: &Spanned<RawOrigin>,
 ) -> Result<Spanned<String>, ConfigError> {
@@ -468,7 +486,7 @@ pub(super) fn name(
                 "set name to the name that the proxy uses to look up the origin",
             )
         };
-        return Err(misspelt(source, &origin.get_ref().keys).unwrap_or_else(missing));
+        return Err(find_unknown_key_error(source, &origin.get_ref().keys).unwrap_or_else(missing));
     };
     match value.get_ref() {
         Toml::String(name) => Ok(Spanned::new(value.span(), name.clone())),
@@ -483,16 +501,16 @@ pub(super) fn name(
 impl Keys for Layers<'_> {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         self.taken.take(key);
-        let Some((whose, written)) = self.written(key) else {
-            return (self.otherwise)(key);
+        let Some((level, written)) = self.find_value(key) else {
+            return (self.fallback)(key);
         };
-        let found = match value(written.get_ref()) {
+        let found = match to_key_value(written.get_ref()) {
             KeyValue::Text(path) if key == HEADERS_FILE || FILE_KEYS.contains(&key) => {
-                let agents = self.agent_file.filter(|_| whose == Whose::Agent);
+                let agents = self.agent_file.filter(|_| level == KeyLevel::Agent);
                 let by = agents.unwrap_or(self.source.path());
                 let path = by.parent().unwrap_or(Path::new(".")).join(path);
-                self.source.note_named(&path);
-                match file_of(key, &path, by) {
+                self.source.record_referenced_file(&path);
+                match read_referenced_value(key, &path, by) {
                     Ok(value) => value,
                     Err(error) => {
                         self.failed.get_or_insert(error);
@@ -502,27 +520,15 @@ impl Keys for Layers<'_> {
             }
             value => value,
         };
-        self.held.set(self.held.get() + bytes_of(&found));
+        self.expanded_bytes
+            .set(self.expanded_bytes.get() + total_string_bytes(&found));
         Some(found)
     }
 }
 
-/// How long the texts of a value are, in all.
-fn bytes_of(value: &KeyValue) -> usize {
-    match value {
-        KeyValue::Text(text) => text.len(),
-        KeyValue::List(list) => list.iter().map(bytes_of).sum(),
-        KeyValue::Table(table) => table
-            .iter()
-            .map(|(name, it)| name.len() + bytes_of(it))
-            .sum(),
-        KeyValue::Flag(_) | KeyValue::Number(_) | KeyValue::Other(_) => 0,
-    }
-}
-
-/// A reference says soon whether the POP reaches the world: by a connection each
-/// second, Down after two failures and Up after one pass.
-pub(super) fn reference_default(key: &str) -> Option<KeyValue> {
+/// Returns the default of `key` for a reference address. To detect an uplink failure quickly, a
+/// reference is probed over TCP every second, with `fall = 2` and `rise = 1`.
+pub(super) fn reference_default_value(key: &str) -> Option<KeyValue> {
     let text = |text: &str| Some(KeyValue::Text(text.to_owned()));
     match key {
         "kind" => text("tcp"),
@@ -534,26 +540,8 @@ pub(super) fn reference_default(key: &str) -> Option<KeyValue> {
     }
 }
 
-/// A value of TOML as checks are given it.
-pub fn value(toml: &Toml) -> KeyValue {
-    match toml {
-        Toml::String(text) => KeyValue::Text(text.clone()),
-        Toml::Boolean(flag) => KeyValue::Flag(*flag),
-        Toml::Integer(number) => KeyValue::Number(*number),
-        Toml::Array(list) => KeyValue::List(list.iter().map(value).collect()),
-        Toml::Table(table) => KeyValue::Table(
-            table
-                .iter()
-                .map(|(name, part)| (name.clone(), value(part)))
-                .collect(),
-        ),
-        Toml::Float(_) => KeyValue::Other("a float"),
-        Toml::Datetime(_) => KeyValue::Other("a date"),
-    }
-}
-
-/// The kinds that take a key, by name.
-pub(super) fn kinds_with(key: &str) -> Vec<&'static str> {
+/// Returns the names of the check kinds that accept `key`.
+pub(super) fn kinds_accepting_key(key: &str) -> Vec<&'static str> {
     let in_tls = TlsSpec::KEYS.contains(&key)
         || TlsSpec::MORE_KEYS.contains(&key)
         || key == ProxyHeader::KEY;
@@ -571,8 +559,8 @@ pub(super) fn kinds_with(key: &str) -> Vec<&'static str> {
         .collect()
 }
 
-fn is_known(key: &str) -> bool {
-    COMMON.contains(&key) || Egress::KEYS.contains(&key) || !kinds_with(key).is_empty()
+fn is_known_check_key(key: &str) -> bool {
+    COMMON.contains(&key) || Egress::KEYS.contains(&key) || !kinds_accepting_key(key).is_empty()
 }
 
 /// Returns every key that an `[[origin]]` can have, in sorted order.
@@ -581,7 +569,7 @@ pub(super) fn all_keys() -> Vec<&'static str> {
     keys.extend(
         [
             COMMON,
-            &OF_ORIGIN,
+            &ORIGIN_LEVEL_KEYS,
             Egress::KEYS,
             TlsSpec::KEYS,
             TlsSpec::MORE_KEYS,
@@ -594,15 +582,17 @@ pub(super) fn all_keys() -> Vec<&'static str> {
     keys
 }
 
-/// The first key that no origin and no check can have.
-fn misspelt(source: &Source, table: &KeyTable) -> Option<ConfigError> {
-    let is_one = |key: &str| is_known(key) || TARGET.contains(&key) || OF_ORIGIN.contains(&key);
+/// Returns an error for the first key in `table` that neither an origin nor a check can have.
+fn find_unknown_key_error(source: &Source, table: &KeyTable) -> Option<ConfigError> {
+    let is_one = |key: &str| {
+        is_known_check_key(key) || TARGET.contains(&key) || ORIGIN_LEVEL_KEYS.contains(&key)
+    };
     let mut keys = table.keys();
     let key = keys.find(|key| !is_one(key.get_ref()))?;
-    Some(unknown(source, key.span(), key.get_ref()))
+    Some(unknown_key_error(source, key.span(), key.get_ref()))
 }
 
-fn unknown(source: &Source, span: Range<usize>, key: &str) -> ConfigError {
+fn unknown_key_error(source: &Source, span: Range<usize>, key: &str) -> ConfigError {
     source.error(
         span,
         format!("unknown field `{key}`"),

@@ -50,6 +50,7 @@ mod skipped;
 mod source;
 mod stamp;
 mod table;
+mod toml_value;
 pub mod untyped;
 mod url_key;
 
@@ -59,7 +60,6 @@ pub use cost::Cost;
 pub use events::{Destination, EventsConfig, WebhookConfig};
 pub use gossip::*;
 pub use http_url::{HttpUrl, HttpUrlError};
-pub use keys::value as key_value;
 pub use metrics::Chosen;
 pub use named_files::{headers_of, secret_headers};
 #[cfg(feature = "nats")]
@@ -73,7 +73,8 @@ pub use quota::{QuotaUsage, Quotas};
 pub use remote::*;
 pub use reports::{REPORTS_SOCKET, ReportsConfig};
 pub use resolver::ResolverConfig;
-pub use skipped::{Skipped, line as skipped_line};
+pub use skipped::{Skipped, format_skipped_line as skipped_line};
 pub use source::{ConfigError, ConfigErrors, Source};
 pub use stamp::{FileStamp, Named};
 pub use table::TABLE;
+pub use toml_value::to_key_value as key_value;

@@ -1,4 +1,4 @@
-//! Which origins the metrics show: a part of the agent's file.
+//! Parses `[metrics]`, which configures the Prometheus endpoint and its per-origin metrics.
 
 use glob::Pattern;
 use serde::Deserialize;
@@ -7,12 +7,12 @@ use toml::Spanned;
 use super::source::{ConfigError, Source};
 use crate::pattern::fits;
 
-/// Which origins have metrics of their own though they are Up.
+/// The patterns of the origins that have per-origin metrics even while they are Up.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Chosen(pub Vec<Pattern>);
 
 impl Chosen {
-    /// Whether this is one.
+    /// Returns whether the origin `name` matches one of the patterns.
     pub fn has(&self, name: &str) -> bool {
         self.0.iter().any(|pattern| fits(pattern, name))
     }
@@ -39,8 +39,11 @@ pub(super) struct RawMetrics {
     pub(super) origins: Vec<Spanned<String>>,
 }
 
-/// Which origins have metrics of their own though they are Up.
-pub(super) fn chosen(source: &Source, patterns: &[Spanned<String>]) -> Result<Chosen, ConfigError> {
+/// Parses the glob `patterns` of `metrics.origins`.
+pub(super) fn parse_origin_patterns(
+    source: &Source,
+    patterns: &[Spanned<String>],
+) -> Result<Chosen, ConfigError> {
     let patterns = patterns.iter().map(|pattern| {
         Pattern::new(pattern.get_ref()).map_err(|error| {
             source.error(

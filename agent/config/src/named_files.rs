@@ -1,4 +1,5 @@
-//! Files that keys name: headers, certificates, and the secrets among them.
+//! Reads the files that configuration keys refer to, such as headers, certificates and private
+//! keys.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -8,26 +9,33 @@ use watchfire_probe_core::keys::{KeyError, KeyValue};
 use watchfire_probe_core::stream::tls::CLIENT_KEY;
 
 use super::limits::{HEADERS_FILE_BYTES, PEM_FILE_BYTES};
-use super::source::{Unread, author_of, is_operator, read_regular};
+use super::source::{ReadError, effective_file_owner, is_operator, read_regular_file};
 
-/// The key that names a file of headers.
+/// The configuration key whose value is the path of a file with HTTP headers.
 pub(super) const HEADERS_FILE: &str = "headers_file";
 
-/// What a key is that names a file: its headers, or its text.
-pub(super) fn file_of(key: &'static str, path: &Path, by: &Path) -> Result<KeyValue, KeyError> {
+/// Reads the file `path` that `key` in the configuration file `by` refers to. Returns a table for a
+/// headers file, and the text for any other file.
+pub(super) fn read_referenced_value(
+    key: &'static str,
+    path: &Path,
+    by: &Path,
+) -> Result<KeyValue, KeyError> {
     match key {
         HEADERS_FILE => {
             let text = |(name, value)| (name, KeyValue::Text(value));
-            let headers = headers_in(path, &text_of(key, path, by)?)?;
+            let headers = parse_header_lines(path, &read_referenced_text(key, path, by)?)?;
             Ok(KeyValue::Table(headers.into_iter().map(text).collect()))
         }
-        _ => text_of(key, path, by).map(KeyValue::Text),
+        _ => read_referenced_text(key, path, by).map(KeyValue::Text),
     }
 }
 
-/// Reads a file that a key of an origins file names. A secret is refused where others
-/// than its owner may use it, and where whoever wrote the origins file could not read it.
-fn text_of(key: &'static str, path: &Path, by: &Path) -> Result<String, KeyError> {
+/// Reads the file `path` that `key` in the configuration file `by` refers to.
+///
+/// A headers file or a private key is rejected if its group or other users have any access to it.
+/// If `by` belongs to a tenant, such a file is also rejected unless it has the same owner as `by`.
+fn read_referenced_text(key: &'static str, path: &Path, by: &Path) -> Result<String, KeyError> {
     let error =
         |what: String, hint: &str| KeyError::new(key, format!("{}: {what}", path.display()), hint);
     let is_secret = key == HEADERS_FILE || key == CLIENT_KEY;
@@ -41,16 +49,16 @@ fn text_of(key: &'static str, path: &Path, by: &Path) -> Result<String, KeyError
             "use a PEM file that contains only the required certificates or key",
         ),
     };
-    let (meta, bytes) = read_regular(path, most).map_err(|unread| match unread {
-        Unread::Failed(cause) if cause.kind() == std::io::ErrorKind::NotFound => {
+    let (meta, bytes) = read_regular_file(path, most).map_err(|unread| match unread {
+        ReadError::Failed(cause) if cause.kind() == std::io::ErrorKind::NotFound => {
             error(cause.to_string(), "create the file, or correct its path")
         }
-        Unread::Failed(cause) => error(
+        ReadError::Failed(cause) => error(
             cause.to_string(),
             "give the agent's user read access to the file",
         ),
-        Unread::NoFile => error("the path is not a regular file".to_owned(), holds),
-        Unread::TooLong => error(format!("the file contains more than {most} bytes"), holds),
+        ReadError::NotRegularFile => error("the path is not a regular file".to_owned(), holds),
+        ReadError::TooLong => error(format!("the file contains more than {most} bytes"), holds),
     })?;
     if is_secret && meta.permissions().mode() & 0o077 != 0 {
         return Err(error(
@@ -58,7 +66,7 @@ fn text_of(key: &'static str, path: &Path, by: &Path) -> Result<String, KeyError
             "run chmod 600 on the file, because it may contain a secret",
         ));
     }
-    let author = author_of(by);
+    let author = effective_file_owner(by);
     if is_secret && !is_operator(author) && author.as_raw() != meta.uid() {
         return Err(error(
             "the secret and the origins file are owned by different users".to_owned(),
@@ -68,25 +76,26 @@ fn text_of(key: &'static str, path: &Path, by: &Path) -> Result<String, KeyError
     String::from_utf8(bytes).map_err(|_| error("the file is not valid UTF-8".to_owned(), holds))
 }
 
-/// Reads a file of headers that the agent's own file names, one `Name: value` a line.
-/// They may be secrets: a file that others may read is refused.
+/// Reads a headers file that `agent.toml` refers to, with one `Name: value` header per line.
+/// Headers may be secrets, so the file is rejected if users other than its owner can access it.
 pub fn headers_of(path: &Path) -> Result<Vec<(String, String)>, KeyError> {
-    headers_in(path, &text_of(HEADERS_FILE, path, path)?)
+    parse_header_lines(path, &read_referenced_text(HEADERS_FILE, path, path)?)
 }
 
-/// Reads a secret that the agent's own file names. Refuses a file that others can access.
+/// Reads a secret file that `agent.toml` refers to. Rejects the file if users other than its owner
+/// can access it.
 #[cfg(feature = "nats")]
-pub(super) fn secret_of(path: &Path) -> Result<String, KeyError> {
-    text_of(CLIENT_KEY, path, path)
+pub(super) fn read_secret_file(path: &Path) -> Result<String, KeyError> {
+    read_referenced_text(CLIENT_KEY, path, path)
 }
 
-/// Reads a file of certificates that the agent's own file names.
+/// Reads a PEM certificate file that `agent.toml` refers to.
 #[cfg(feature = "nats")]
-pub(super) fn pem_of(path: &Path) -> Result<String, KeyError> {
-    text_of("cert_file", path, path)
+pub(super) fn read_pem_file(path: &Path) -> Result<String, KeyError> {
+    read_referenced_text("cert_file", path, path)
 }
 
-fn headers_in(path: &Path, text: &str) -> Result<Vec<(String, String)>, KeyError> {
+fn parse_header_lines(path: &Path, text: &str) -> Result<Vec<(String, String)>, KeyError> {
     let lines = text.lines().enumerate();
     let written = lines.filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     let header = |(index, line): (usize, &str)| {

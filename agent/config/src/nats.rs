@@ -11,7 +11,7 @@ use rustls::sign::CertifiedKey;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::named_files::{pem_of, secret_of};
+use super::named_files::{read_pem_file, read_secret_file};
 use super::source::{ConfigError, Source};
 
 /// The length of an encoded NKey seed, in characters.
@@ -37,7 +37,7 @@ pub struct NatsConfig {
     pub(super) spool_bytes: u64,
 }
 
-/// One entry of `servers`.
+/// One NATS server from `events.nats.servers`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NatsServer {
     /// The URL without its credentials.
@@ -88,7 +88,7 @@ impl NatsConfig {
         let Some(file) = &self.nkey_file else {
             return Ok(None);
         };
-        let text = secret_of(file).map_err(|error| error.what)?;
+        let text = read_secret_file(file).map_err(|error| error.what)?;
         let is_seed = |line: &&str| line.starts_with("SU") && line.len() == SEED_CHARS;
         let seed = text.lines().map(str::trim).find(is_seed);
         let seed = seed.ok_or_else(|| format!("{} contains no user seed", file.display()))?;
@@ -100,11 +100,11 @@ impl NatsIdentity {
     /// Reads the certificate chain and the key, and verifies that they belong together.
     pub fn read(&self) -> Result<CertifiedKey, String> {
         let (cert_file, key_file) = (self.cert_file.display(), self.key_file.display());
-        let chain = pem_of(&self.cert_file).map_err(|error| error.what)?;
+        let chain = read_pem_file(&self.cert_file).map_err(|error| error.what)?;
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty());
         let chain = chain.ok_or_else(|| format!("{cert_file} contains no PEM certificate"))?;
-        let key = secret_of(&self.key_file).map_err(|error| error.what)?;
+        let key = read_secret_file(&self.key_file).map_err(|error| error.what)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
         let key = key.map_err(|_| format!("{key_file} contains no unencrypted PEM private key"))?;
         CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
@@ -184,7 +184,7 @@ pub(super) struct RawNats {
     pub(super) spool_mb: Option<Spanned<u32>>,
 }
 
-/// Validates the section. Relative paths start at `base`.
+/// Validates the `[events.nats]` section. Relative paths are resolved from `base`.
 pub(super) fn parse(
     source: &Source,
     base: &Path,
@@ -275,7 +275,7 @@ fn parse_servers(
         for text in split_list(entry.get_ref()) {
             let server = parse_server(text).map_err(|cause| {
                 let number = servers.len() + 1;
-                // The text may contain a secret.
+                // The error identifies the URL by its number, because the URL may contain a secret.
                 let what = format!("URL {number} of events.nats.servers is invalid: {cause}");
                 source.error(entry.span(), what, HINT)
             })?;
@@ -329,7 +329,7 @@ mod tests {
 
     use super::*;
 
-    fn read(dir: &Path, servers: &str, more: &str) -> Result<NatsConfig, String> {
+    fn parse_section_text(dir: &Path, servers: &str, more: &str) -> Result<NatsConfig, String> {
         let text = format!("subject = \"a\"\nservers = {servers}\n{more}\n");
         let source = Source::from_text(&dir.join("a.toml"), text).unwrap();
         parse(&source, dir, &source.parse().unwrap(), 1).map_err(|error| error.to_string())
@@ -349,7 +349,7 @@ mod tests {
             (r#"["u:p@a,v:q@b"]"#, "nats a 4222 u/p; nats b 4222 v/q"),
             (r#"["a,nats://t@b"]"#, "nats a 4222 t; nats b 4222 t"),
         ] {
-            let config = read(Path::new(""), servers, "").unwrap();
+            let config = parse_section_text(Path::new(""), servers, "").unwrap();
             let describe = |NatsServer { address, login }: &NatsServer| {
                 let login = match login {
                     None => "-".to_owned(),
@@ -390,7 +390,7 @@ mod tests {
                 "no PEM",
             ),
         ] {
-            let error = read(dir.path(), servers, more).unwrap_err();
+            let error = parse_section_text(dir.path(), servers, more).unwrap_err();
             assert!(error.contains(&format!("a.toml:{line}: ")), "{error}");
             assert!(
                 error.contains(cause) && !error.contains("s3cret"),

@@ -42,9 +42,9 @@ pub(super) struct RawNode {
 
 impl RawNode {
     /// Validates `node.name`, if it is set.
-    pub(super) fn check(&self, source: &Source) -> Result<(), ConfigError> {
+    pub(super) fn validate_name(&self, source: &Source) -> Result<(), ConfigError> {
         match &self.name {
-            Some(name) if !is_valid(name.get_ref()) => Err(source.error(
+            Some(name) if !is_valid_node_name(name.get_ref()) => Err(source.error(
                 name.span(),
                 format!(
                     "node.name = \"{}\" is not a valid node name",
@@ -59,7 +59,7 @@ impl RawNode {
     }
 }
 
-fn is_valid(name: &str) -> bool {
+fn is_valid_node_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     (1..=NODE_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed)
 }
@@ -81,7 +81,7 @@ pub(super) fn check_host_name(
     joins_others: bool,
 ) -> Result<(), ConfigError> {
     let first_label = name.split('.').next().unwrap_or_default();
-    let cause = if !is_valid(name) {
+    let cause = if !is_valid_node_name(name) {
         "contains characters other than ASCII letters, digits, hyphens, underscores and dots"
     } else if joins_others && first_label.eq_ignore_ascii_case("localhost") {
         "is not unique in the POP"

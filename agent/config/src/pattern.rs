@@ -1,9 +1,9 @@
-//! Patterns of origins' names, as people write them: `shop-*`.
+//! Matches origin names against glob patterns such as `shop-*`.
 
 use glob::Pattern;
 
-/// Whether a name fits. What is written as the name itself does, whatever a pattern makes
-/// of its letters: `[::1]:80` has brackets.
+/// Returns whether `name` matches `pattern`. A pattern that equals the name always matches, even if
+/// it contains glob characters, such as the brackets in `[::1]:80`.
 pub fn fits(pattern: &Pattern, name: &str) -> bool {
     pattern.as_str() == name || pattern.matches(name)
 }
@@ -13,7 +13,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_brackets_fits_itself() {
+    fn a_name_with_brackets_matches_itself() {
         for (pattern, name, expected) in [
             ("a/[::1]:9", "a/[::1]:9", true),
             ("a/[::1]:9", "a/x:9", false),

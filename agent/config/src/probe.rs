@@ -1,4 +1,4 @@
-//! `[probe]`: how the probe threads work, and what they may probe.
+//! Parses `[probe]`, which configures the probe threads and the addresses that they may probe.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use watchfire_probe_core::policy::{Network, NetworkError, Policy};
 
 use super::duration::Span;
 use super::gossip::GossipConfig;
-use super::source::{ConfigError, Source, within};
+use super::source::{ConfigError, Source, validate_range};
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -165,15 +165,16 @@ pub(super) struct RawProbe {
     join_patience: Option<Spanned<Span>>,
 }
 
-/// The probe threads, as the file wants them, and how long to wait for a first member.
-pub(super) fn probe_options(
+/// Validates the `[probe]` section. Returns the options of the probe threads and the value of
+/// `probe.join_patience`. `name` is the node name.
+pub(super) fn parse_probe_options(
     source: &Source,
     base: &Path,
     raw: &RawProbe,
     name: &str,
 ) -> Result<(probe::Options, Duration), ConfigError> {
     let mut options = probe::Options {
-        backend: backend(source, raw)?,
+        backend: parse_backend(source, raw)?,
         pin_cores: raw.pin_cores.clone(),
         user_agent: match &raw.user_agent {
             None => user_agent(USER_AGENT, name),
@@ -184,10 +185,10 @@ pub(super) fn probe_options(
         ..probe::Options::default()
     };
     if let Some(threads) = &raw.threads {
-        options.threads = within(source, threads, 1, 64, "threads")?;
+        options.threads = validate_range(source, threads, 1, 64, "threads")?;
     }
     if let Some(max) = &raw.in_flight_max {
-        options.in_flight_max = within(source, max, 1, 19_000, "in_flight_max")?;
+        options.in_flight_max = validate_range(source, max, 1, 19_000, "in_flight_max")?;
     }
     if let Some(range) = &raw.port_range {
         let [low, high] = *range.get_ref();
@@ -202,15 +203,15 @@ pub(super) fn probe_options(
         options.port_range = Some((low, high));
     }
     if let Some(dscp) = &raw.dscp {
-        options.dscp = Some(within(source, dscp, 0, 63, "dscp")?);
+        options.dscp = Some(validate_range(source, dscp, 0, 63, "dscp")?);
     }
     options.rate_per_address = raw.per_address_per_s.or(options.rate_per_address);
     options.rate_per_prefix = raw.per_prefix_per_s.or(options.rate_per_prefix);
     if let Some(bits) = &raw.prefix_bits_v4 {
-        options.prefix_len_v4 = within(source, bits, 8, 32, "prefix_bits_v4")?;
+        options.prefix_len_v4 = validate_range(source, bits, 8, 32, "prefix_bits_v4")?;
     }
     if let Some(bits) = &raw.prefix_bits_v6 {
-        options.prefix_len_v6 = within(source, bits, 16, 128, "prefix_bits_v6")?;
+        options.prefix_len_v6 = validate_range(source, bits, 16, 128, "prefix_bits_v6")?;
     }
     options.tls_roots = raw.tls_roots.as_ref().map(|path| base.join(path));
     options.validate().map_err(|error| {
@@ -227,8 +228,8 @@ pub(super) fn probe_options(
     Ok((options, patience))
 }
 
-/// Which addresses may be probed, by this section and by who the members are.
-pub(super) fn policy(
+/// Builds the address policy from `probe.allow`, `probe.deny` and the member addresses in `gossip`.
+pub(super) fn parse_address_policy(
     source: &Source,
     raw: &RawProbe,
     gossip: Option<&GossipConfig>,
@@ -258,7 +259,7 @@ pub(super) fn policy(
     })
 }
 
-fn backend(source: &Source, raw: &RawProbe) -> Result<probe::Backend, ConfigError> {
+fn parse_backend(source: &Source, raw: &RawProbe) -> Result<probe::Backend, ConfigError> {
     let Some(name) = &raw.backend else {
         return Ok(probe::Backend::Auto);
     };

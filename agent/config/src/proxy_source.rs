@@ -16,13 +16,14 @@ use crate::limits::PROXY_SOURCES;
 use crate::named_files::HEADERS_FILE;
 use crate::origins::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
 use crate::pattern::fits;
-use crate::remote::poll_interval;
+use crate::remote::validate_poll_interval;
 use crate::source::{ConfigError, Source};
 
 /// The default interval between requests to a proxy.
-const EVERY: Duration = Duration::from_secs(1);
+const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The origin keys that the proxy provides or that need a named check.
+/// The origin keys that a pool template must not set, because the proxy provides their values or
+/// they require a named check.
 const RESERVED_KEYS: [&str; 5] = ["name", "address", "addresses", "url", "use"];
 
 /// A running proxy whose servers are origins.
@@ -195,7 +196,7 @@ struct Inherited {
     defaults: Table,
 }
 
-pub(crate) fn proxy_sources(
+pub(crate) fn parse_proxy_sources(
     source: &Source,
     base: &Path,
     raw: &[RawProxySource],
@@ -209,7 +210,7 @@ pub(crate) fn proxy_sources(
     }
     let mut proxies: Vec<ProxySource> = Vec::new();
     for raw in raw {
-        let proxy = proxy_source(source, base, raw)?;
+        let proxy = parse_proxy_source(source, base, raw)?;
         if proxies.iter().any(|other| other.socket == proxy.socket) {
             return Err(source.error(
                 raw.socket.span(),
@@ -222,7 +223,7 @@ pub(crate) fn proxy_sources(
     Ok(proxies)
 }
 
-fn proxy_source(
+fn parse_proxy_source(
     source: &Source,
     base: &Path,
     raw: &RawProxySource,
@@ -242,7 +243,7 @@ fn proxy_source(
     let defaults: OriginDefaults = toml::from_str(&defaults.to_string()).unwrap_or_default();
     let file = GeneratedFile::new(source.path(), &defaults);
     let template = |table: &Spanned<Table>| {
-        pool_template(table.get_ref().clone(), base, &file).map_err(|(what, hint)| {
+        parse_pool_template(table.get_ref().clone(), base, &file).map_err(|(what, hint)| {
             source.error(table.span(), format!("origins.proxy.pool: {what}"), hint)
         })
     };
@@ -259,7 +260,8 @@ fn proxy_source(
         kind: raw.kind,
         socket,
         socket_text: socket_text.clone(),
-        every: poll_interval(source, raw.every.as_ref(), "origins.proxy.every")?.unwrap_or(EVERY),
+        every: validate_poll_interval(source, raw.every.as_ref(), "origins.proxy.every")?
+            .unwrap_or(DEFAULT_POLL_INTERVAL),
         name_by_address: raw.name_by_address.unwrap_or(false),
         pools,
     })
@@ -280,7 +282,7 @@ fn parse_socket(text: &str, base: &Path) -> Option<ProxySocket> {
 }
 
 /// Parses one `[[origins.proxy.pool]]` table. An error consists of the cause and the remedy.
-fn pool_template(
+fn parse_pool_template(
     mut keys: Table,
     base: &Path,
     file: &GeneratedFile<'_>,
@@ -305,7 +307,7 @@ fn pool_template(
         port.filter(|port| *port != 0)
             .ok_or_else(|| error("port is invalid", "use a number from 1 to 65535"))
     });
-    if let Some(key) = reserved_key(&keys) {
+    if let Some(key) = find_reserved_key(&keys) {
         return Err(error(
             &format!("a template cannot set {key}"),
             "remove the key; the proxy provides each name and address, and match selects the pools",
@@ -328,7 +330,7 @@ fn pool_template(
 }
 
 /// Returns a reserved key that `keys` or one of their checks sets.
-fn reserved_key(keys: &Table) -> Option<&'static str> {
+fn find_reserved_key(keys: &Table) -> Option<&'static str> {
     let checks = keys.get("check").and_then(Value::as_array).into_iter();
     let mut tables = checks.flatten().filter_map(Value::as_table).chain([keys]);
     tables.find_map(|table| RESERVED_KEYS.into_iter().find(|it| table.contains_key(*it)))
@@ -361,7 +363,8 @@ mod tests {
         let text = format!("[[proxy]]\nkind = \"haproxy\"\nsocket = \"{socket}\"\n{rest}\n");
         let source = Source::from_text(Path::new("/etc/w/agent.toml"), text).unwrap();
         let file: File = source.parse().map_err(|error| error.to_string())?;
-        proxy_sources(&source, Path::new("/etc/w"), &file.proxy).map_err(|error| error.to_string())
+        parse_proxy_sources(&source, Path::new("/etc/w"), &file.proxy)
+            .map_err(|error| error.to_string())
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! What a tenant may have: `[tenants.default]` for each, `[tenants."NAME"]` for
-//! one.
+//! Parses and enforces tenant quotas. `[tenants."NAME"]` sets the quota of one tenant, and
+//! `[tenants.default]` applies to all others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use watchfire_probe_core::{CheckSpec, Tenant};
 use super::duration::Span;
 use super::limits::TENANT_QUOTAS;
 use super::origins::FileOrigin;
-use super::source::{ConfigError, Source, within};
+use super::source::{ConfigError, Source, validate_range};
 
-/// The name of the quota of whoever has none of their own.
+/// The name of the quota that applies to tenants without their own section.
 const DEFAULT: &str = "default";
 
-/// What tenants may have.
+/// The quotas of all tenants, by tenant name.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Quotas(BTreeMap<String, Quota>);
 
-/// What one tenant may have; nothing is no limit.
+/// The limits of one tenant. A field that is `None` imposes no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Quota {
     checks: Option<u64>,
@@ -37,10 +37,10 @@ struct Quota {
     body_bytes: Option<u64>,
 }
 
-/// As they are written.
+/// The unvalidated `[tenants.NAME]` sections, by tenant name.
 pub(super) type RawQuotas = BTreeMap<Spanned<String>, RawQuota>;
 
-/// As one is written.
+/// One unvalidated `[tenants.NAME]` section.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawQuota {
@@ -89,8 +89,8 @@ pub(super) struct RawQuota {
     body_bytes_max: Option<Spanned<u64>>,
 }
 
-/// Reads them.
-pub(super) fn quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, ConfigError> {
+/// Validates all `[tenants.NAME]` sections.
+pub(super) fn parse_quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, ConfigError> {
     if let Some((name, _)) = raw.iter().nth(TENANT_QUOTAS) {
         return Err(source.error(
             name.span(),
@@ -103,7 +103,7 @@ pub(super) fn quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, ConfigE
         let number = |value: &Option<Spanned<u64>>, key| {
             let value = value.as_ref();
             value
-                .map(|value| within(source, value, 1, u64::MAX, key))
+                .map(|value| validate_range(source, value, 1, u64::MAX, key))
                 .transpose()
         };
         let interval = quota.interval_min.as_ref();
@@ -137,7 +137,7 @@ pub(super) fn quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, ConfigE
                 .body_bytes_max
                 .as_ref()
                 .map(|most| {
-                    within(
+                    validate_range(
                         source,
                         most,
                         BODY_READ_BYTES,
@@ -154,7 +154,7 @@ pub(super) fn quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, ConfigE
     Ok(Quotas(all.collect::<Result<_, ConfigError>>()?))
 }
 
-/// What tenants have so far.
+/// The number of checks and the probe rate that each tenant currently uses.
 #[derive(Clone, Debug, Default)]
 pub struct QuotaUsage(BTreeMap<Arc<str>, Used>);
 
@@ -165,18 +165,18 @@ struct Used {
 }
 
 impl Quotas {
-    /// Nobody has one.
+    /// Returns whether no quota is configured.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    fn of(&self, tenant: &str) -> Quota {
+    fn quota_for(&self, tenant: &str) -> Quota {
         let own = self.0.get(tenant).or_else(|| self.0.get(DEFAULT));
         own.copied().unwrap_or_default()
     }
 
-    /// Counts one more origin. Names what is over its tenant's quota, if
-    /// something is; it is counted all the same.
+    /// Adds the origin `entry` to its tenant's `usage`. Returns a description of the first exceeded
+    /// limit, if there is one. The origin is added even then.
     pub fn count(&self, usage: &mut QuotaUsage, entry: &FileOrigin) -> Option<String> {
         let specs = entry.specs().iter();
         let over = specs.map(|spec| self.count_check(usage, &entry.tenant, spec));
@@ -187,7 +187,7 @@ impl Quotas {
     /// probe rate or its interval.
     pub fn for_triggered_probes(&self, usage: &QuotaUsage) -> BTreeMap<Tenant, TriggerQuota> {
         let quotas = usage.0.iter().map(|(tenant, used)| {
-            let (quota, mut trigger) = (self.of(tenant), TriggerQuota::default());
+            let (quota, mut trigger) = (self.quota_for(tenant), TriggerQuota::default());
             let spare = |most| (most as f64 - used.probes_per_s).max(0.0);
             trigger.spare_per_s = quota.probes_per_s.map(spare);
             trigger.interval_min = quota.interval;
@@ -197,12 +197,12 @@ impl Quotas {
         limited.collect()
     }
 
-    /// Counts one origin less.
+    /// Subtracts the origin `entry` from its tenant's `usage`.
     pub fn discount(usage: &mut QuotaUsage, entry: &FileOrigin) {
         for spec in entry.specs() {
             let used = usage.0.entry(entry.tenant.clone()).or_default();
-            used.checks = used.checks.saturating_sub(checks(spec));
-            used.probes_per_s -= probes_per_s(spec);
+            used.checks = used.checks.saturating_sub(max_check_count(spec));
+            used.probes_per_s -= max_probes_per_s(spec);
         }
     }
 
@@ -213,9 +213,9 @@ impl Quotas {
         spec: &CheckSpec,
     ) -> Option<String> {
         let used = usage.0.entry(tenant.clone()).or_default();
-        let quota = self.of(tenant);
-        used.checks += checks(spec);
-        used.probes_per_s += probes_per_s(spec);
+        let quota = self.quota_for(tenant);
+        used.checks += max_check_count(spec);
+        used.probes_per_s += max_probes_per_s(spec);
         let fastest = [spec.fast_interval, spec.down_interval]
             .into_iter()
             .flatten()
@@ -230,7 +230,7 @@ impl Quotas {
                 note()
             ));
         }
-        // Sums of many small numbers are not exact.
+        // The tolerance absorbs the rounding errors of a floating-point sum.
         let over = |most: &u64| used.probes_per_s > *most as f64 + 1e-6;
         if let Some(most) = quota.probes_per_s.filter(over) {
             return Some(format!(
@@ -262,16 +262,17 @@ impl Quotas {
 }
 
 /// Returns the number of checks that `spec` can expand to.
-fn checks(spec: &CheckSpec) -> u64 {
+fn max_check_count(spec: &CheckSpec) -> u64 {
     if is_template(spec) { ENTRIES as u64 } else { 1 }
 }
 
-/// What a check may cost.
-fn probes_per_s(spec: &CheckSpec) -> f64 {
-    // How many addresses a name has its tenant decides, at any time.
+/// Returns the highest probe rate that `spec` can cause at its regular interval, in probes per
+/// second.
+fn max_probes_per_s(spec: &CheckSpec) -> f64 {
+    // The tenant controls how many addresses a name resolves to, so the maximum is assumed.
     let addresses = match spec.addresses.several() {
         Some(_) => PROBED_ADDRESSES as f64,
-        None => checks(spec) as f64,
+        None => max_check_count(spec) as f64,
     };
     addresses / spec.interval.as_secs_f64()
 }

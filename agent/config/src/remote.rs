@@ -1,4 +1,5 @@
-//! `[origins.remote]`: a control plane that is asked for origins.
+//! Parses `[origins.remote]`, which configures the control plane from which the agent fetches
+//! origins.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,27 +10,28 @@ use watchfire_probe::{Options, StartError, Trust};
 
 use super::duration::Span;
 use super::limits::POLL_INTERVAL_MIN;
-use super::source::{ConfigError, Source, within};
+use super::source::{ConfigError, Source, validate_range};
 use crate::HttpUrl;
 
-/// From one question to the next, unless configured.
-const EVERY: Duration = Duration::from_secs(30);
+/// The default interval between requests to the control plane.
+const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What is asked, and how.
+/// The settings for fetching origins from a control plane.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Remote {
     /// The URL that serves the list of origins.
     pub url: HttpUrl,
     /// The interval between requests.
     pub every: Duration,
-    /// What is sent beside: a file of `Name: value` lines.
+    /// A file with additional request headers, one `Name: value` per line.
     pub headers_file: Option<PathBuf>,
     /// The template for the names of target groups.
     pub name: Option<NameTemplate>,
     /// The port of targets that have none.
     pub default_port: Option<u16>,
     ignore_labels: Vec<String>,
-    /// Whom checks trust.
+    /// The value of `probe.tls_roots`, which is also used to verify the control plane's
+    /// certificate.
     pub(super) tls_roots: Option<PathBuf>,
 }
 
@@ -85,8 +87,8 @@ pub(super) struct RawRemote {
     ignore_labels: Vec<String>,
 }
 
-/// What is asked, as the file wants it.
-pub(super) fn remote(
+/// Validates the `[origins.remote]` section. Relative paths are resolved from `base`.
+pub(super) fn parse_remote_config(
     source: &Source,
     base: &Path,
     raw: &RawRemote,
@@ -110,10 +112,12 @@ pub(super) fn remote(
         })
     });
     let default_port = raw.default_port.as_ref();
-    let default_port = default_port.map(|port| within(source, port, 1, u16::MAX, "default_port"));
+    let default_port =
+        default_port.map(|port| validate_range(source, port, 1, u16::MAX, "default_port"));
     Ok(Remote {
         url,
-        every: poll_interval(source, raw.every.as_ref(), "origins.remote.every")?.unwrap_or(EVERY),
+        every: validate_poll_interval(source, raw.every.as_ref(), "origins.remote.every")?
+            .unwrap_or(DEFAULT_POLL_INTERVAL),
         headers_file: raw.headers_file.as_ref().map(|file| base.join(file)),
         name: name.transpose()?,
         default_port: default_port.transpose()?,
@@ -123,7 +127,7 @@ pub(super) fn remote(
 }
 
 /// Validates `every`, the value of the polling interval `key`.
-pub(super) fn poll_interval(
+pub(super) fn validate_poll_interval(
     source: &Source,
     every: Option<&Spanned<Span>>,
     key: &str,
@@ -188,11 +192,12 @@ impl Remote {
         self.ignore_labels.iter().any(|ignored| ignored == label)
     }
 
-    /// The certificates that checks trust: the control plane's must lead to one.
+    /// Loads the root certificates for verifying the control plane. They are the same roots that
+    /// TLS checks trust.
     ///
     /// # Errors
     ///
-    /// They cannot be read.
+    /// Fails if the certificates cannot be read.
     pub fn roots(&self) -> Result<Trust, StartError> {
         Trust::read(&Options {
             tls_roots: self.tls_roots.clone(),

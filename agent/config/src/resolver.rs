@@ -1,4 +1,4 @@
-//! `[resolver]`: how the names of origins are resolved.
+//! Parses `[resolver]`, which configures DNS resolution for origins that have host names.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -123,8 +123,8 @@ pub(super) struct RawResolver {
     hosts_file: Option<Spanned<PathBuf>>,
 }
 
-/// Validates the section. Relative paths start at `base`.
-pub(super) fn resolver(
+/// Validates the `[resolver]` section. Relative paths are resolved from `base`.
+pub(super) fn parse_resolver_config(
     source: &Source,
     base: &Path,
     raw: &RawResolver,
@@ -197,13 +197,15 @@ pub(super) fn resolver(
     Ok(ResolverConfig {
         nameservers: servers.collect::<Result<_, _>>()?,
         timeout: span(&raw.timeout, "timeout", defaults.timeout, [1, 30])?,
-        cache: cache(source, raw, times)?,
-        resolv_conf: file(source, base, raw.resolv_conf.as_ref())?.unwrap_or(defaults.resolv_conf),
-        hosts_file: file(source, base, raw.hosts_file.as_ref())?.unwrap_or(defaults.hosts_file),
+        cache: parse_cache_config(source, raw, times)?,
+        resolv_conf: resolve_existing_file(source, base, raw.resolv_conf.as_ref())?
+            .unwrap_or(defaults.resolv_conf),
+        hosts_file: resolve_existing_file(source, base, raw.hosts_file.as_ref())?
+            .unwrap_or(defaults.hosts_file),
     })
 }
 
-fn cache(
+fn parse_cache_config(
     source: &Source,
     raw: &RawResolver,
     times: ResolveConfig,
@@ -239,7 +241,7 @@ fn cache(
 }
 
 /// Returns the path of a file that the section names explicitly, which must exist.
-fn file(
+fn resolve_existing_file(
     source: &Source,
     base: &Path,
     raw: Option<&Spanned<PathBuf>>,
@@ -262,18 +264,18 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Result<ResolverConfig, String> {
+    fn parse_section_text(text: &str) -> Result<ResolverConfig, String> {
         let source = Source::from_text(Path::new("agent.toml"), format!("{text}\n")).unwrap();
         let raw: RawResolver = source.parse().map_err(|error| error.to_string())?;
-        resolver(&source, Path::new("/"), &raw).map_err(|error| error.to_string())
+        parse_resolver_config(&source, Path::new("/"), &raw).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn what_is_written_counts_and_nonsense_is_refused_at_its_place() {
-        let defaults = read("").unwrap();
+    fn valid_keys_are_applied_and_invalid_ones_are_rejected() {
+        let defaults = parse_section_text("").unwrap();
         assert!(defaults.nameservers.is_empty());
         assert_eq!(defaults.cache.times.ttl_min, Duration::from_secs(5));
-        let written = read(
+        let written = parse_section_text(
             "nameservers = [\"192.0.2.53\", \"[2001:db8::53]:5353\"]\nttl_min = \"1s\"\n\
              ttl_max = \"1m\"\ntimeout = \"1s\"\nmissing_after = \"2s\"",
         );
@@ -303,7 +305,7 @@ mod tests {
             ("resolv_conf = \"etc\"", "not a regular file"),
             ("ttl_mim = \"1s\"", "ttl_mim"),
         ] {
-            let error = read(text).unwrap_err();
+            let error = parse_section_text(text).unwrap_err();
             assert!(error.contains(what), "{text}: {error}");
         }
     }

@@ -1,15 +1,16 @@
-//! What lies in a folder of origins files and is none: the patterns name it,
-//! and it is passed over, as the shell's `*` passes over hidden names.
+//! Identifies the paths that a pattern in `origins.files` matches but that are not origins files,
+//! such as hidden files and editor backups.
 //!
-//! Only what a pattern with a wildcard found is ever passed over. A file that
-//! the operator named is read, or refused with an error.
+//! Only matches of a wildcard are skipped. A file that the operator names explicitly is either read
+//! or rejected with an error.
 
 use std::fs::FileType;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-/// Endings that editors and package managers give to what they leave behind.
-const LEFTOVERS: [&str; 8] = [
+/// The file name suffixes of the backup and temporary files that editors and package managers
+/// create.
+const BACKUP_SUFFIXES: [&str; 8] = [
     "~",
     ".swp",
     ".dpkg-new",
@@ -20,10 +21,11 @@ const LEFTOVERS: [&str; 8] = [
     ".rpmorig",
 ];
 
-/// As many are named in the log line; the rest are counted.
-const NAMED: usize = 5;
+/// The maximum number of skipped paths that the log line lists. The remaining paths are only
+/// counted.
+const LOGGED_PATHS_MAX: usize = 5;
 
-/// Something that was passed over, and why.
+/// A path that a pattern matched but that was not loaded as an origins file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Skipped {
     /// The path that the pattern matched.
@@ -32,16 +34,19 @@ pub struct Skipped {
     pub why: &'static str,
 }
 
-/// Why a path that a pattern found is no origins file, if it is none. A
-/// device is not passed over: somebody meant something by it, and reading it
-/// is refused.
-pub(crate) fn why_not(path: &Path, hidden: bool, kind: Option<FileType>) -> Option<&'static str> {
+/// Returns the reason for skipping the matched `path`, or `None` if it should be read. A device is
+/// not skipped, because it cannot be an accidental leftover, so reading it reports an error.
+pub(crate) fn skip_reason(
+    path: &Path,
+    hidden: bool,
+    kind: Option<FileType>,
+) -> Option<&'static str> {
     if hidden {
         return Some("hidden file");
     }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if name.starts_with('#') && name.ends_with('#') && name.len() > 1
-        || LEFTOVERS.iter().any(|ending| name.ends_with(ending))
+        || BACKUP_SUFFIXES.iter().any(|ending| name.ends_with(ending))
     {
         return Some("backup or temporary file");
     }
@@ -53,15 +58,15 @@ pub(crate) fn why_not(path: &Path, hidden: bool, kind: Option<FileType>) -> Opti
     }
 }
 
-/// One line about all of them, if there are any.
-pub fn line(skipped: &[Skipped]) -> Option<String> {
+/// Returns a log line that lists the `skipped` paths, or `None` if there are none.
+pub fn format_skipped_line(skipped: &[Skipped]) -> Option<String> {
     if skipped.is_empty() {
         return None;
     }
-    let named = skipped.iter().take(NAMED);
+    let named = skipped.iter().take(LOGGED_PATHS_MAX);
     let named = named.map(|s| format!("{} ({})", s.path.display(), s.why));
     let mut line = named.collect::<Vec<_>>().join(", ");
-    if let Some(more @ 1..) = skipped.len().checked_sub(NAMED) {
+    if let Some(more @ 1..) = skipped.len().checked_sub(LOGGED_PATHS_MAX) {
         line.push_str(&format!(" and {more} more"));
     }
     Some(line)
@@ -72,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_tell_what_is_no_origins_file() {
+    fn hidden_and_backup_files_are_skipped() {
         for (name, hidden, passed_over) in [
             ("a.toml", false, false),
             ("a.toml", true, true),
@@ -85,7 +90,7 @@ mod tests {
             ("a.toml.rpmsave", false, true),
             ("swp", false, false),
         ] {
-            let why = why_not(Path::new(name), hidden, None);
+            let why = skip_reason(Path::new(name), hidden, None);
             assert_eq!(why.is_some(), passed_over, "{name}");
         }
     }
@@ -97,11 +102,11 @@ mod tests {
                 path: "d/x".into(),
                 why: "a FIFO",
             };
-            line(&vec![one; count])
+            format_skipped_line(&vec![one; count])
         };
         assert_eq!(many(0), None);
         assert_eq!(many(1).unwrap(), "d/x (a FIFO)");
-        assert!(!many(NAMED).unwrap().contains("more"));
-        assert!(many(NAMED + 2).unwrap().ends_with("and 2 more"));
+        assert!(!many(LOGGED_PATHS_MAX).unwrap().contains("more"));
+        assert!(many(LOGGED_PATHS_MAX + 2).unwrap().ends_with("and 2 more"));
     }
 }

@@ -1,4 +1,4 @@
-//! One configuration file as text, and errors that point into it.
+//! Reads configuration files, and creates errors that refer to their lines.
 
 use std::cell::{OnceCell, RefCell};
 use std::fmt;
@@ -16,22 +16,22 @@ use serde::de::DeserializeOwned;
 use super::limits::FILE_BYTES;
 use super::stamp::Named;
 
-/// Why a configuration was refused: where, what, and the way out. The agent's
-/// state has not changed.
+/// The reason why a configuration was rejected, with its location and a remedy. The error has not
+/// changed the agent's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    /// The file at fault.
+    /// The file that contains the error.
     pub file: PathBuf,
-    /// Its line, counted from 1, where one line is at fault.
+    /// The line of the error, counted from 1, or `None` if the error concerns the whole file.
     pub line: Option<usize>,
-    /// What is wrong.
+    /// The cause of the error.
     pub what: String,
-    /// What to do about it.
+    /// The remedy, which is displayed after `help:`.
     pub hint: String,
 }
 
 impl ConfigError {
-    /// An error of a whole file.
+    /// Creates an error that concerns all of `file` and has no line number.
     pub fn of_file(file: &Path, what: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             file: file.to_owned(),
@@ -44,32 +44,39 @@ impl ConfigError {
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", shown(&self.file.to_string_lossy()))?;
+        write!(f, "{}", escape_for_terminal(&self.file.to_string_lossy()))?;
         if let Some(line) = self.line {
             write!(f, ":{line}")?;
         }
-        write!(f, ": {}\n  help: {}", shown(&self.what), self.hint)
+        write!(
+            f,
+            ": {}\n  help: {}",
+            escape_for_terminal(&self.what),
+            self.hint
+        )
     }
 }
 
 impl std::error::Error for ConfigError {}
 
-/// A terminal would obey it, break the line there or turn it around.
-pub(super) fn is_obeyed(c: char) -> bool {
+/// Returns whether `c` is a control character, a Unicode line separator or a bidirectional
+/// formatting character. Such characters can corrupt terminal output.
+pub(super) fn is_terminal_control_char(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// One line, for terminals and logs: it may quote what somebody wrote into a file.
-fn shown(text: &str) -> String {
+/// Converts `text` to one line that is safe for terminals and logs. Error messages need this,
+/// because they may quote untrusted file content.
+fn escape_for_terminal(text: &str) -> String {
     let one = |c| match c {
         '\n' => " ".to_owned(),
-        c if is_obeyed(c) => c.escape_default().to_string(),
+        c if is_terminal_control_char(c) => c.escape_default().to_string(),
         c => c.to_string(),
     };
     text.chars().map(one).collect()
 }
 
-/// All that is wrong, one after the other.
+/// A list of configuration errors, which are displayed one after another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 
@@ -91,37 +98,37 @@ impl fmt::Display for ConfigErrors {
 
 impl std::error::Error for ConfigErrors {}
 
-/// The text of one file.
+/// The path and the text of one configuration file.
 pub struct Source {
     path: PathBuf,
     text: String,
-    /// Where each line ends, so that finding a line is no walk over the file.
+    /// The byte offset of each newline, which lets a binary search find a line number.
     line_ends: Vec<usize>,
     named: RefCell<Named>,
     is_operators: OnceCell<bool>,
 }
 
 impl Source {
-    /// Reads a file whole.
+    /// Reads the file at `path`.
     ///
     /// # Errors
     ///
-    /// Those of [`Self::read_text`], or it stops in the middle of a line: then somebody
-    /// may still be writing it.
+    /// Returns the errors of [`Self::read_text`]. Also fails if the file does not end with a
+    /// newline, because another process may still be writing it.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         Self::from_text(path, Self::read_text(path)?)
     }
 
-    /// The text of a file. Only a regular file is read, for a FIFO would keep
-    /// the reader waiting and a device may never end.
+    /// Returns the content of the file at `path`. Only a regular file is read, because a FIFO could
+    /// block and a device may never end.
     ///
     /// # Errors
     ///
     /// The file is missing, unreadable, not a regular file, too large or not UTF-8.
     pub fn read_text(path: &Path) -> Result<String, ConfigError> {
         let error = |what: String, hint: &str| ConfigError::of_file(path, what, hint);
-        let (meta, bytes) = read_regular(path, FILE_BYTES).map_err(|unread| match unread {
-            Unread::Failed(e) => {
+        let (meta, bytes) = read_regular_file(path, FILE_BYTES).map_err(|unread| match unread {
+            ReadError::Failed(e) => {
                 let hint = if e.kind() == std::io::ErrorKind::NotFound {
                     "create the file, or correct its path"
                 } else {
@@ -129,17 +136,17 @@ impl Source {
                 };
                 error(format!("failed to read the file: {e}"), hint)
             }
-            Unread::NoFile => error(
+            ReadError::NotRegularFile => error(
                 "the path is not a regular file".into(),
                 "specify a regular file; to load a directory of origins files, use a pattern \
                  such as \"origins.d/*.toml\"",
             ),
-            Unread::TooLong => error(
+            ReadError::TooLong => error(
                 format!("the file contains more than {FILE_BYTES} bytes"),
                 "split the origins across several files",
             ),
         })?;
-        let author = author_of(path);
+        let author = effective_file_owner(path);
         if !is_operator(author) && author.as_raw() != meta.uid() {
             return Err(error(
                 "the symlink and its target are owned by different users".into(),
@@ -148,7 +155,7 @@ impl Source {
             ));
         }
         String::from_utf8(bytes).map_err(|e| {
-            let line = line_at(e.as_bytes(), e.utf8_error().valid_up_to());
+            let line = line_number_at(e.as_bytes(), e.utf8_error().valid_up_to());
             ConfigError {
                 line: Some(line),
                 ..error(
@@ -159,15 +166,15 @@ impl Source {
         })
     }
 
-    /// Takes text that was read already.
+    /// Creates a source from `text`, which was already read from `path`.
     ///
     /// # Errors
     ///
-    /// The text stops in the middle of a line.
+    /// Fails if `text` is not empty and does not end with a newline.
     pub fn from_text(path: &Path, text: String) -> Result<Self, ConfigError> {
         if !text.is_empty() && !text.ends_with('\n') {
             return Err(ConfigError {
-                line: Some(line_at(text.as_bytes(), text.len())),
+                line: Some(line_number_at(text.as_bytes(), text.len())),
                 ..ConfigError::of_file(
                     path,
                     "the file ends in the middle of a line and may be incomplete",
@@ -186,17 +193,18 @@ impl Source {
         })
     }
 
-    /// Takes down that a key names this file, before it is read.
-    pub(super) fn note_named(&self, path: &Path) {
-        self.named.borrow_mut().note(path);
+    /// Records that a key refers to the file `path`. Call this before the file is read, so that a
+    /// concurrent change is detected later.
+    pub(super) fn record_referenced_file(&self, path: &Path) {
+        self.named.borrow_mut().record_file(path);
     }
 
-    /// What its keys have named, as far as they were read.
+    /// Returns the files that the keys parsed so far refer to.
     pub fn named(&self) -> Named {
         self.named.borrow().clone()
     }
 
-    /// Reads the text as TOML of this shape.
+    /// Deserializes the text as TOML into a `T`.
     ///
     /// # Errors
     ///
@@ -217,7 +225,7 @@ impl Source {
                 "correct the line; agent-toml.md and origin-keys.md in \
                  /usr/share/doc/watchfire/reference/ describe every key"
             };
-            let what = without_userinfo(&plain(&what));
+            let what = strip_url_credentials(&simplify_serde_message(&what));
             match e.span() {
                 Some(span) => self.error(span, what, hint),
                 None => ConfigError::of_file(&self.path, what, hint),
@@ -225,7 +233,7 @@ impl Source {
         })
     }
 
-    /// An error at a place in the text.
+    /// Creates an error at the line that contains the start of the byte range `span`.
     pub fn error(
         &self,
         span: Range<usize>,
@@ -238,66 +246,80 @@ impl Source {
         }
     }
 
-    /// The line of a place in the text, counted from 1.
+    /// Returns the number of the line that contains the start of the byte range `span`, counted
+    /// from 1.
     pub fn line(&self, span: Range<usize>) -> usize {
         1 + self.line_ends.partition_point(|end| *end < span.start)
     }
 
-    /// The whole text.
+    /// Returns the full content of the file.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// The file.
+    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns whether the file belongs to root or to the agent's user.
-    pub(super) fn is_operators(&self) -> bool {
-        *(self.is_operators).get_or_init(|| is_operator(author_of(&self.path)))
+    pub(super) fn is_owned_by_operator(&self) -> bool {
+        *(self.is_operators).get_or_init(|| is_operator(effective_file_owner(&self.path)))
     }
 }
 
-/// Why a file was not read.
-pub(super) enum Unread {
+/// The reason why [`read_regular_file`] failed.
+pub(super) enum ReadError {
     Failed(std::io::Error),
-    /// It is a folder, a FIFO, a device.
-    NoFile,
+    /// The path is not a regular file but, for example, a directory, a FIFO or a device.
+    NotRegularFile,
     TooLong,
 }
 
-impl From<std::io::Error> for Unread {
+impl From<std::io::Error> for ReadError {
     fn from(error: std::io::Error) -> Self {
         Self::Failed(error)
     }
 }
 
-/// What a file is and holds, at most so many bytes. Only a regular file is read, for a
-/// FIFO would keep the reader waiting and a device may never end; neither do some of the
-/// kernel's that look regular and empty.
-pub(super) fn read_regular(path: &Path, most: u64) -> Result<(Metadata, Vec<u8>), Unread> {
-    let regular = |meta: Metadata| meta.is_file().then_some(meta).ok_or(Unread::NoFile);
-    // Opening a device may do something already, so it is not opened.
+/// Returns the metadata and the content of the regular file at `path`. Fails if the content exceeds
+/// `most` bytes.
+///
+/// Other file types are rejected, because a FIFO could block and a device may never end. The limit
+/// applies to the bytes that are read, because some kernel files are endless although they appear
+/// regular and empty.
+pub(super) fn read_regular_file(path: &Path, most: u64) -> Result<(Metadata, Vec<u8>), ReadError> {
+    let regular = |meta: Metadata| {
+        meta.is_file()
+            .then_some(meta)
+            .ok_or(ReadError::NotRegularFile)
+    };
+    // The type is checked before the file is opened, because opening a device can have side
+    // effects.
     regular(std::fs::metadata(path)?)?;
     let file = std::fs::File::options()
         .read(true)
         .custom_flags((OFlag::O_NONBLOCK | OFlag::O_CLOEXEC).bits())
         .open(path)?;
-    // Another may have taken its place meanwhile.
+    // The type is checked again, because the file may have been replaced in the meantime.
     let meta = regular(file.metadata()?)?;
     let mut bytes = Vec::new();
     file.take(most + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > most {
-        return Err(Unread::TooLong);
+        return Err(ReadError::TooLong);
     }
     Ok((meta, bytes))
 }
 
-/// On whose word a file counts: whoever laid the link that leads to it, or wrote it. Of one
-/// that is gone, and of which the last good content is in force, it is whoever could remove
-/// it. Nobody has the agent read by a link what that account could not.
-pub(super) fn author_of(path: &Path) -> Uid {
+/// Returns the user whose privileges apply to the file at `path`.
+///
+/// If `path` is a symlink that is owned by neither root nor the agent's user, the result is the
+/// owner of the link. A user therefore cannot use a link to make the agent read a file that the
+/// user cannot read. Otherwise, the result is the owner of the file.
+///
+/// If the file no longer exists, its last valid content may still be active. The result is then the
+/// owner of the nearest existing parent directory, who could have removed the file.
+pub(super) fn effective_file_owner(path: &Path) -> Uid {
     let owner = |meta: Metadata| Uid::from_raw(meta.uid());
     let Ok(link) = std::fs::symlink_metadata(path).map(owner) else {
         let whole = std::path::absolute(path).unwrap_or_default();
@@ -311,14 +333,16 @@ pub(super) fn author_of(path: &Path) -> Uid {
     std::fs::metadata(path).map_or(link, owner)
 }
 
-/// Root or the agent's own user. What another account writes is a tenant's own word: it may
-/// not speak for another tenant, nor have the agent read for it what that account could not.
+/// Returns whether `account` is root or the agent's user. Any other user is an untrusted tenant,
+/// whose files may neither name another tenant nor make the agent read secrets that the user cannot
+/// read.
 pub(super) fn is_operator(account: Uid) -> bool {
     account.is_root() || account == nix::unistd::geteuid()
 }
 
-/// The parser's words for those who do not write Rust.
-fn plain(what: &str) -> String {
+/// Replaces Rust and serde terms in the parser's error message `what` with terms that operators
+/// know.
+fn simplify_serde_message(what: &str) -> String {
     let words = [
         ("a sequence", "a list"),
         ("invalid type: map", "invalid type: a table"),
@@ -339,7 +363,7 @@ fn plain(what: &str) -> String {
 }
 
 /// Removes the credentials from URLs that the parser quotes in a type error.
-fn without_userinfo(what: &str) -> String {
+fn strip_url_credentials(what: &str) -> String {
     let around = what.split_once("://").and_then(|(before, rest)| {
         let (_, after) = rest.rsplit_once('@')?;
         Some(format!("{before}://{after}"))
@@ -347,13 +371,13 @@ fn without_userinfo(what: &str) -> String {
     around.unwrap_or_else(|| what.to_owned())
 }
 
-fn line_at(text: &[u8], offset: usize) -> usize {
+fn line_number_at(text: &[u8], offset: usize) -> usize {
     let upto = &text[..offset.min(text.len())];
     1 + upto.iter().filter(|&&byte| byte == b'\n').count()
 }
 
-/// A number between these, both included.
-pub(super) fn within<T>(
+/// Returns the number in `value`, or an error about `key` if it is outside `low..=high`.
+pub(super) fn validate_range<T>(
     source: &Source,
     value: &toml::Spanned<T>,
     low: T,
@@ -374,8 +398,8 @@ where
     Ok(number)
 }
 
-/// An address with its port.
-pub(super) fn address(
+/// Parses `text` as an IP address and port.
+pub(super) fn parse_socket_address(
     source: &Source,
     text: &toml::Spanned<String>,
 ) -> Result<SocketAddr, ConfigError> {
@@ -399,13 +423,13 @@ mod tests {
         known: u8,
     }
 
-    fn source(text: &str) -> Result<Source, ConfigError> {
+    fn source_from_text(text: &str) -> Result<Source, ConfigError> {
         Source::from_text(Path::new("a.toml"), text.to_owned())
     }
 
     #[test]
     fn an_unknown_key_is_named_with_its_line() {
-        let error = source("known = 1\n\nunknwon = 2\n")
+        let error = source_from_text("known = 1\n\nunknwon = 2\n")
             .unwrap()
             .parse::<Shape>()
             .unwrap_err();
@@ -415,7 +439,13 @@ mod tests {
 
     #[test]
     fn types_are_named_in_plain_words() {
-        let what = |text: &str| source(text).unwrap().parse::<Shape>().unwrap_err().what;
+        let what = |text: &str| {
+            source_from_text(text)
+                .unwrap()
+                .parse::<Shape>()
+                .unwrap_err()
+                .what
+        };
         let error = what("known = \"x\"\n");
         assert!(error.contains("an integer from 0 to 255"), "{error}");
         let error = what("known = 300\n");
@@ -425,13 +455,16 @@ mod tests {
     #[test]
     fn a_type_error_does_not_quote_the_credentials_of_a_url() {
         let text = "known = \"nats://user:secret@a,nats://token@b\"\n";
-        let error = source(text).unwrap().parse::<Shape>().unwrap_err();
+        let error = source_from_text(text)
+            .unwrap()
+            .parse::<Shape>()
+            .unwrap_err();
         assert!(error.what.contains("\"nats://b\""), "{error}");
     }
 
     #[test]
     fn a_file_that_stops_in_a_line_is_refused() {
-        let error = source("known = 1\nkn").err().unwrap();
+        let error = source_from_text("known = 1\nkn").err().unwrap();
         assert_eq!(error.line, Some(2));
         assert!(error.to_string().contains("a.toml:2: "), "{error}");
     }
@@ -444,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_block_or_never_end_is_refused() {
+    fn fifos_devices_and_directories_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let fifo = dir.path().join("fifo");
         nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).unwrap();

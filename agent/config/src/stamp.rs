@@ -1,4 +1,4 @@
-//! What a file looks like from outside, and those that it names.
+//! Detects changes to files by comparing their metadata.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use crate::limits::WATCHED_FILES;
 
-/// What a file looked like. Another content under the same size and time shows
-/// in its change time or its inode.
+/// A snapshot of a file's metadata, for detecting changes. A new content with the same size and
+/// modification time still changes the ctime or the inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileStamp {
-    /// Nothing is there, or nothing that may be looked at.
+    /// The file does not exist, or its metadata cannot be read.
     Missing,
-    /// Device, inode, size, and the times of its content and of its inode.
+    /// The file exists and has this identity, size and timestamps.
     There {
         /// The device that contains the file.
         device: u64,
@@ -30,12 +30,12 @@ pub enum FileStamp {
 }
 
 impl FileStamp {
-    /// Looks at it now; links are followed.
+    /// Reads the current metadata of `path`, following symlinks.
     pub fn of(path: &Path) -> Self {
-        std::fs::metadata(path).map_or(Self::Missing, |meta| Self::seen(&meta))
+        std::fs::metadata(path).map_or(Self::Missing, |meta| Self::from_metadata(&meta))
     }
 
-    fn seen(meta: &Metadata) -> Self {
+    fn from_metadata(meta: &Metadata) -> Self {
         let ns = |seconds: i64, ns: i64| i128::from(seconds) * 1_000_000_000 + i128::from(ns);
         Self::There {
             device: meta.dev(),
@@ -46,8 +46,8 @@ impl FileStamp {
         }
     }
 
-    /// Whether it has looked like this for so long by the wall clock. What was
-    /// changed in the future is not old.
+    /// Returns whether the file's last change (ctime) is more than `age` before `wall`, the current
+    /// time since the Unix epoch. Returns `false` for a missing file or a ctime in the future.
     pub fn is_older_than(self, age: Duration, wall: Duration) -> bool {
         match self {
             Self::Missing => false,
@@ -59,20 +59,21 @@ impl FileStamp {
     }
 }
 
-/// What a file names by its keys, such as a secret or a certificate: how each looked before
-/// it was read.
+/// The files that a configuration file refers to, such as secrets and certificates, each with its
+/// metadata from just before it was read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Named(BTreeMap<PathBuf, FileStamp>);
 
 impl Named {
-    /// This one is about to be read.
-    pub(super) fn note(&mut self, path: &Path) {
+    /// Records the metadata of `path` before it is read, unless it is already recorded or
+    /// [`WATCHED_FILES`] is reached.
+    pub(super) fn record_file(&mut self, path: &Path) {
         if self.0.len() < WATCHED_FILES && !self.0.contains_key(path) {
             self.0.insert(path.to_owned(), FileStamp::of(path));
         }
     }
 
-    /// The same files as they look now.
+    /// Returns a new snapshot of the same files, with their current metadata.
     pub fn now(&self) -> Self {
         let paths = self.0.keys();
         Self(
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_size_and_time_with_another_content_looks_different() {
+    fn a_change_with_the_same_size_and_mtime_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("a");
         std::fs::write(&file, "one").unwrap();

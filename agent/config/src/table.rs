@@ -1,4 +1,4 @@
-//! `[table]`: what the proxies read.
+//! Parses `[table]`, which configures the shared-memory file from which proxies read verdicts.
 
 use std::path::{Path, PathBuf};
 
@@ -6,18 +6,18 @@ use nix::unistd::{Gid, Group, geteuid, getgroups};
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::source::{ConfigError, Source, within};
+use super::source::{ConfigError, Source, validate_range};
 
-/// The shared-memory table.
+/// The validated settings of the shared-memory verdict table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableConfig {
-    /// Its file, on a tmpfs.
+    /// The path of the table file, which should be on a tmpfs.
     pub path: PathBuf,
-    /// Names that it is made for; it grows by moving.
+    /// The initial capacity, in names. A full table is replaced by a larger file.
     pub capacity: usize,
-    /// Permissions of the file.
+    /// The Unix permission bits of the table file.
     pub mode: u32,
-    /// A group that may read it.
+    /// The group that owns the table file. `None` means the agent's primary group.
     pub group: Option<String>,
 }
 
@@ -69,8 +69,8 @@ impl Default for RawTable {
     }
 }
 
-/// Where the table is unless told otherwise: in a folder that is the agent's
-/// own, so that nobody else can put a file there.
+/// The default path of the table. The directory belongs to the agent, so no other user can place a
+/// file there.
 pub const TABLE: &str = "/run/watchfire/table";
 
 fn default_table() -> PathBuf {
@@ -86,7 +86,7 @@ fn readers_group() -> Option<String> {
 }
 
 /// Validates the section. Unless `is_explicit` is true, the group defaults to [`readers_group`].
-pub(super) fn table(
+pub(super) fn parse_table_config(
     source: &Source,
     base: &Path,
     raw: Option<RawTable>,
@@ -95,7 +95,7 @@ pub(super) fn table(
     let raw = raw.unwrap_or_default();
     let capacity = match &raw.capacity {
         None => 65_536,
-        Some(capacity) => within(source, capacity, 16, 4_194_304, "capacity")?,
+        Some(capacity) => validate_range(source, capacity, 16, 4_194_304, "capacity")?,
     };
     let mode =
         match &raw.mode {

@@ -1,17 +1,16 @@
-//! Keys of origins that come from elsewhere than a file: as JSON, or as a text that does
-//! not say its type.
+//! Converts origin keys from JSON or from untyped strings into TOML values.
 
 use serde_json::Value as Json;
 use toml::{Table, Value as Toml};
 
-/// Keys whose value is a whole number.
+/// The origin keys whose value is an integer.
 const NUMBERS: [&str; 6] = ["dscp", "fall", "mark", "rise", "threshold", "window"];
 
-/// Keys whose value is true or false.
+/// The origin keys whose value is a boolean.
 const FLAGS: [&str; 4] = ["half_open", "tls_resumption", "verify", "verify_name"];
 
-/// A key's value that came as text, as the key has it: labels of service discovery know
-/// nothing but texts. What cannot be that stays a text, and is refused where it is read.
+/// Converts `text` to the TOML type that `key` expects, because service discovery labels are always
+/// strings. If the conversion fails, the value stays a string, and the origin parser rejects it.
 pub fn of_text(key: &str, text: String) -> Toml {
     let typed = if NUMBERS.contains(&key) {
         text.parse().ok().map(Toml::Integer)
@@ -23,24 +22,24 @@ pub fn of_text(key: &str, text: String) -> Toml {
     typed.unwrap_or(Toml::String(text))
 }
 
-/// The keys of an origin that came as JSON. One that is `null` is left out.
+/// Converts the `keys` of an origin from JSON to a TOML table. Keys that are `null` are omitted.
 ///
 /// # Errors
 ///
-/// A value has no like in an origins file.
+/// Fails if a number is not an integer, which no origin key accepts.
 pub fn of_json(keys: serde_json::Map<String, Json>) -> Result<Table, String> {
     let mut table = Table::new();
     for (key, value) in keys {
         let value = match value {
             Json::String(text) => Some(of_text(&key, text)),
-            other => value_of(other).map_err(|what| format!("{key} {what}"))?,
+            other => json_value_to_toml(other).map_err(|what| format!("{key} {what}"))?,
         };
         table.extend(value.map(|value| (key, value)));
     }
     Ok(table)
 }
 
-fn value_of(value: Json) -> Result<Option<Toml>, String> {
+fn json_value_to_toml(value: Json) -> Result<Option<Toml>, String> {
     Ok(Some(match value {
         Json::Null => return Ok(None),
         Json::Bool(flag) => Toml::Boolean(flag),
@@ -50,13 +49,13 @@ fn value_of(value: Json) -> Result<Option<Toml>, String> {
             None => return Err(format!("is {number}, which is not an integer")),
         },
         Json::Array(list) => {
-            let members: Result<Vec<_>, _> = list.into_iter().map(value_of).collect();
+            let members: Result<Vec<_>, _> = list.into_iter().map(json_value_to_toml).collect();
             Toml::Array(members?.into_iter().flatten().collect())
         }
         Json::Object(members) => {
             let mut table = Table::new();
             for (key, value) in members {
-                table.extend(value_of(value)?.map(|value| (key, value)));
+                table.extend(json_value_to_toml(value)?.map(|value| (key, value)));
             }
             Toml::Table(table)
         }
@@ -68,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_become_what_their_key_has() {
+    fn strings_are_converted_to_the_type_of_their_key() {
         for (key, text, value) in [
             ("rise", "3", Toml::Integer(3)),
             ("rise", "three", Toml::String("three".to_owned())),

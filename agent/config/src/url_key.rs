@@ -7,7 +7,7 @@ use toml::Value;
 use watchfire_probe_core::keys::KeyError;
 use watchfire_probe_core::kind::{KIND_KEYS, usual_port};
 
-use crate::keys::{kind_names, kinds_with};
+use crate::keys::{kinds_accepting_key, quoted_kind_names};
 
 pub(crate) const URL: &str = "url";
 
@@ -22,7 +22,7 @@ pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyErro
         return Err(error("url is not a string of the form KIND://HOST", form));
     };
     let Some(&kind) = KIND_KEYS.iter().find(|it| it.eq_ignore_ascii_case(scheme)) else {
-        let hint = format!("use one of {}", kind_names().join(", "));
+        let hint = format!("use one of {}", quoted_kind_names().join(", "));
         return Err(error("the scheme of url is not a check kind", &hint));
     };
     // A client never sends the fragment.
@@ -54,7 +54,7 @@ pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyErro
     let relative = path.strip_prefix('/').unwrap_or(path);
     match PATH_KEYS
         .into_iter()
-        .find(|it| kinds_with(it).contains(&kind))
+        .find(|it| kinds_accepting_key(it).contains(&kind))
     {
         Some("path") if !path.is_empty() => keys.push(("path", format!("/{relative}"))),
         _ if relative.is_empty() => {}

@@ -86,16 +86,18 @@ impl Detection {
     }
 
     pub(super) fn select(&self, addresses: &[LocalAddress]) -> Result<IpAddr, Problem> {
-        let eligible = addresses.iter().filter(|address| self.accepts(address));
+        let eligible = addresses
+            .iter()
+            .filter(|address| self.is_candidate(address));
         let mut candidates: Vec<_> = eligible.collect();
-        prefer(&mut candidates, |it| self.advertised == Some(it.ip));
-        prefer(&mut candidates, |it| self.peers.contains(&it.ip));
-        prefer(&mut candidates, |it| {
+        retain_preferred(&mut candidates, |it| self.advertised == Some(it.ip));
+        retain_preferred(&mut candidates, |it| self.peers.contains(&it.ip));
+        retain_preferred(&mut candidates, |it| {
             self.peers.iter().any(|peer| it.network().contains(*peer))
         });
         let known = self.advertised.as_ref().or(self.peers.first());
         let wants_ipv4 = known.is_none_or(IpAddr::is_ipv4);
-        prefer(&mut candidates, |it| it.ip.is_ipv4() == wants_ipv4);
+        retain_preferred(&mut candidates, |it| it.ip.is_ipv4() == wants_ipv4);
         match without_virtual_ips(&candidates)[..] {
             [only] => Ok(only.ip),
             [] => Err(self.describe_absence(addresses)),
@@ -103,7 +105,7 @@ impl Detection {
         }
     }
 
-    fn accepts(&self, address: &LocalAddress) -> bool {
+    fn is_candidate(&self, address: &LocalAddress) -> bool {
         let is_link_local = match address.ip {
             IpAddr::V4(ip) => ip.is_link_local(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -139,7 +141,7 @@ impl Detection {
         (
             format!(
                 "failed to detect the gossip address of this host: {cause}; the host has {}",
-                list(&present)
+                format_addresses(&present)
             ),
             "set interface in [gossip] to an interface name or a CIDR network of this host; if the \
              network is still starting, try again; if the file is for another server, validate it \
@@ -150,7 +152,10 @@ impl Detection {
 }
 
 /// Keeps only the preferred candidates, if there is at least one.
-fn prefer(candidates: &mut Vec<&LocalAddress>, is_preferred: impl Fn(&LocalAddress) -> bool) {
+fn retain_preferred(
+    candidates: &mut Vec<&LocalAddress>,
+    is_preferred: impl Fn(&LocalAddress) -> bool,
+) {
     if candidates.iter().any(|it| is_preferred(it)) {
         candidates.retain(|it| is_preferred(it));
     }
@@ -212,7 +217,7 @@ fn describe_ambiguity(candidates: &[&LocalAddress]) -> Problem {
         format!(
             "failed to detect the gossip address of this host: there are {} candidates: {}",
             candidates.len(),
-            list(candidates)
+            format_addresses(candidates)
         ),
         format!(
             "select the network that the servers of the POP share, with one of these lines in \
@@ -222,7 +227,7 @@ fn describe_ambiguity(candidates: &[&LocalAddress]) -> Problem {
     )
 }
 
-fn list(addresses: &[&LocalAddress]) -> String {
+fn format_addresses(addresses: &[&LocalAddress]) -> String {
     let describe = |address: &&LocalAddress| {
         let is_up = address.flags.contains(InterfaceFlags::IFF_UP);
         let state = if is_up { "" } else { " (down)" };
@@ -243,7 +248,7 @@ mod tests {
     use super::*;
 
     /// Parses entries of the form `INTERFACE ADDRESS/BITS [down|noarp|tunnel|temporary]`.
-    fn host(entries: &str) -> Vec<LocalAddress> {
+    fn parse_host_addresses(entries: &str) -> Vec<LocalAddress> {
         let parse = |entry: &str| {
             let words: Vec<_> = entry.split_whitespace().collect();
             let (ip, bits) = words[1].split_once('/').unwrap();
@@ -275,7 +280,7 @@ mod tests {
             peers: peer.parse().into_iter().collect(),
             advertised: None,
         };
-        let selected = detection.select(&host(entries));
+        let selected = detection.select(&parse_host_addresses(entries));
         selected
             .map(|ip| ip.to_string())
             .map_err(|(what, hint)| format!("{what}\n{hint}"))
@@ -331,7 +336,7 @@ mod tests {
             let error = select(entries, "", "").unwrap_err();
             let suggested: Vec<_> = error.split('"').skip(1).step_by(2).collect();
             assert_eq!(suggested.len(), 2, "{error}");
-            for (interface, address) in suggested.iter().zip(&host(entries)[2..]) {
+            for (interface, address) in suggested.iter().zip(&parse_host_addresses(entries)[2..]) {
                 assert!(error.contains(&address.ip.to_string()), "{error}");
                 assert_eq!(select(entries, interface, ""), Ok(address.ip.to_string()));
             }

@@ -16,7 +16,7 @@ const IPV6_UNSTABLE: u32 = 0x01 | 0x08 | 0x20 | 0x40;
 pub struct LocalAddress {
     /// The name of the interface, including an alias suffix such as `:1`.
     pub interface: String,
-    /// The address.
+    /// The IP address that is assigned to the interface.
     pub ip: IpAddr,
     pub(super) prefix_bits: u8,
     pub(super) flags: InterfaceFlags,
@@ -33,10 +33,10 @@ impl LocalAddress {
     pub fn list() -> io::Result<Vec<Self>> {
         // getifaddrs(3) does not report the flags of an address.
         let table = std::fs::read_to_string("/proc/thread-self/net/if_inet6");
-        let unstable = parse_unstable(&table.unwrap_or_default());
+        let unstable = parse_unstable_addresses(&table.unwrap_or_default());
         let convert = |entry: nix::ifaddrs::InterfaceAddress| {
-            let ip = ip_of(&entry.address?)?;
-            let prefix_bits = match ip_of(&entry.netmask?)? {
+            let ip = sockaddr_to_ip(&entry.address?)?;
+            let prefix_bits = match sockaddr_to_ip(&entry.netmask?)? {
                 IpAddr::V4(mask) => mask.to_bits().count_ones(),
                 IpAddr::V6(mask) => mask.to_bits().count_ones(),
             };
@@ -66,13 +66,13 @@ impl LocalAddress {
     }
 }
 
-fn ip_of(storage: &SockaddrStorage) -> Option<IpAddr> {
+fn sockaddr_to_ip(storage: &SockaddrStorage) -> Option<IpAddr> {
     let v4 = storage.as_sockaddr_in().map(|addr| addr.ip().into());
     v4.or_else(|| storage.as_sockaddr_in6().map(|addr| addr.ip().into()))
 }
 
 /// Returns the addresses in the text of `if_inet6` that have one of the [`IPV6_UNSTABLE`] flags.
-fn parse_unstable(table: &str) -> Vec<IpAddr> {
+fn parse_unstable_addresses(table: &str) -> Vec<IpAddr> {
     let parse = |line: &str| {
         let mut fields = line.split_whitespace();
         let ip = Ipv6Addr::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
@@ -93,6 +93,6 @@ mod tests {
                      20010db8000000000000000000000003 02 40 00 c0     eth0\n\
                      20010db8000000000000000000000004 02 40 00 00     eth0\n";
         let expected: [IpAddr; 2] = ["2001:db8::2", "2001:db8::3"].map(|ip| ip.parse().unwrap());
-        assert_eq!(parse_unstable(table), expected);
+        assert_eq!(parse_unstable_addresses(table), expected);
     }
 }

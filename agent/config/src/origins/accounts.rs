@@ -1,4 +1,4 @@
-//! Whose word an origins file is, and what that account may have the agent do.
+//! Tests the privileges that an origins file has depending on its owner.
 
 use std::path::Path;
 
@@ -30,8 +30,8 @@ fn only_the_operators_own_names_are_trusted() {
     assert!(!is_trusted("", 65_534));
 }
 
-/// An account that may write an origins file has the agent read nothing that it could
-/// not read itself, and speaks for nobody else.
+/// A tenant's origins file can neither make the agent read another user's secret nor name another
+/// tenant.
 #[test]
 fn another_accounts_file_names_no_secret_of_others_and_no_tenant() {
     use std::os::unix::fs::{PermissionsExt as _, chown, lchown};
@@ -61,8 +61,8 @@ fn another_accounts_file_names_no_secret_of_others_and_no_tenant() {
     chown(&secret, Some(65_534), None).unwrap();
     assert!(read(names_it).is_ok(), "its own secret");
 
-    // What was kept of it while it said so counts on the same account's word, whatever it
-    // has put in the file's place, or nothing.
+    // The last valid content keeps the tenant's privileges, even if the tenant replaces the file
+    // with a symlink or deletes it.
     let kept = Source::from_text(&file, format!("{GOOD}{names_it}\n")).unwrap();
     let names = |secret_of: u32| {
         chown(&secret, Some(secret_of), None).unwrap();

@@ -1,5 +1,5 @@
-//! The checks of one origin: the one that its own keys define, or each
-//! `[[origin.check]]` and how they say together what the origin's verdict is.
+//! Parses the checks of one origin. Either the origin's own keys define one check, or each
+//! `[[origin.check]]` defines one and `combine` specifies how their verdicts are combined.
 
 use std::sync::Arc;
 
@@ -8,25 +8,26 @@ use watchfire_host::per_address::is_template;
 use watchfire_host::{Combine, OriginChecks, Several};
 use watchfire_probe_core::CheckSpec;
 
-use super::super::keys::{Beside, Layers, RawOrigin, Taken};
+use super::super::keys::{ConsumedKeys, InheritedKeys, Layers, RawOrigin};
 use super::super::source::{ConfigError, Source};
 use super::spec;
 use crate::limits::CHECKS_PER_ORIGIN;
 
-/// The checks of one origin.
+/// The validated checks of one origin.
 pub(super) struct ParsedChecks {
     pub(super) checks: OriginChecks,
-    /// The definition of each, in the same order.
+    /// The definition of each check, in the order of the IDs in `checks`.
     pub(super) specs: Box<[Arc<CheckSpec>]>,
-    /// At least one of them is a TLS check that relies on the built-in timeout.
+    /// Whether at least one check uses TLS and relies on the built-in timeout.
     pub(super) lacks_tls_timeout: bool,
 }
 
-/// The checks of an origin, whose own keys are `layers`.
-pub(super) fn read(
+/// Parses the checks of `origin`. `layers` holds the origin's own keys, which define the check if
+/// there is no `[[origin.check]]`.
+pub(super) fn parse_checks(
     source: &Source,
     origin: &Spanned<RawOrigin>,
-    beside: Beside<'_>,
+    inherited: InheritedKeys<'_>,
     mut layers: Layers<'_>,
 ) -> Result<ParsedChecks, ConfigError> {
     let raw = origin.get_ref();
@@ -38,7 +39,7 @@ pub(super) fn read(
                 "define each check in an [[origin.check]] table, or remove combine",
             ));
         }
-        let spec = spec::read(&mut layers, &mut Taken::default(), true)?;
+        let spec = spec::parse_check_spec(&mut layers, &mut ConsumedKeys::default(), true)?;
         return Ok(ParsedChecks {
             lacks_tls_timeout: is_tls_without_timeout(&spec, &layers),
             checks: spec.id().into(),
@@ -52,32 +53,32 @@ pub(super) fn read(
             "remove some of the [[origin.check]] tables",
         ));
     }
-    let mut taken = Taken::default();
+    let mut taken = ConsumedKeys::default();
     let mut lacks_tls_timeout = false;
     let (mut ids, mut specs, mut called) = (Vec::new(), Vec::new(), Vec::<Arc<str>>::new());
     for (place, check) in raw.checks.iter().enumerate() {
         let is_last = place + 1 == raw.checks.len();
-        let mut layers = Layers::new(source, origin, Some(check), beside)?;
-        let spec = spec::read(&mut layers, &mut taken, is_last)?;
+        let mut layers = Layers::new(source, origin, Some(check), inherited)?;
+        let spec = spec::parse_check_spec(&mut layers, &mut taken, is_last)?;
         let id = spec.id();
         if ids.contains(&id) {
-            return Err(layers.error_here(
+            return Err(layers.check_error(
                 "the same check is defined twice",
                 "remove one of the two checks, or give them different settings",
             ));
         }
         if specs
             .first()
-            .is_some_and(|first: &Arc<CheckSpec>| !expand_alike(first, &spec))
+            .is_some_and(|first: &Arc<CheckSpec>| !have_same_expansion(first, &spec))
         {
-            return Err(layers.error_here(
+            return Err(layers.check_error(
                 "addresses = \"each\" must apply to all checks of an origin, and they must use \
                  the same host name",
                 "set `addresses` on the origin and use one host name, or move this check to a \
                  separate origin",
             ));
         }
-        let name = layers.called().unwrap_or_else(|| spec.kind_key());
+        let name = layers.named_check_name().unwrap_or_else(|| spec.kind_key());
         called.push(match called.iter().any(|known| &**known == name) {
             true => format!("{name} #{}", place + 1).into(),
             false => name.into(),
@@ -86,7 +87,7 @@ pub(super) fn read(
         ids.push(id);
         specs.push(Arc::new(spec));
     }
-    let combine = combine(source, raw)?;
+    let combine = parse_combine(source, raw)?;
     let checks = match ids.as_slice() {
         [id] => OriginChecks::One(*id),
         _ => OriginChecks::Several(Arc::new(Several {
@@ -103,16 +104,16 @@ pub(super) fn read(
 }
 
 /// Returns whether `one` and `other` are both ordinary checks, or both templates of one name.
-fn expand_alike(one: &CheckSpec, other: &CheckSpec) -> bool {
+fn have_same_expansion(one: &CheckSpec, other: &CheckSpec) -> bool {
     is_template(one) == is_template(other) && (!is_template(one) || one.name == other.name)
 }
 
 fn is_tls_without_timeout(spec: &CheckSpec, layers: &Layers<'_>) -> bool {
-    spec.tls.is_some() && layers.nearest(&["timeout"]).is_none()
+    spec.tls.is_some() && layers.first_layer_with(&["timeout"]).is_none()
 }
 
-/// How many must pass: all, unless it is written.
-fn combine(source: &Source, origin: &RawOrigin) -> Result<Combine, ConfigError> {
+/// Parses the `combine` key of `origin`, which sets how many checks must pass. The default is all.
+fn parse_combine(source: &Source, origin: &RawOrigin) -> Result<Combine, ConfigError> {
     let Some(value) = origin.keys.get("combine") else {
         return Ok(Combine::All);
     };

@@ -1,4 +1,4 @@
-//! Which files the patterns of `origins.files` name.
+//! Expands the glob patterns of `origins.files` into paths.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use super::super::skipped::{self, Skipped};
 use super::super::source::ConfigError;
 
-/// The files that the patterns name now, and what they found that is no
-/// origins file. A pattern without a wildcard names its file even if that is
-/// not there, so that the error can say so.
+/// Returns the origins files that `patterns` currently match, and the matches that were skipped. A
+/// pattern without a wildcard is returned even if the file is missing, so that reading it reports
+/// the error.
 pub fn expand(
     patterns: &[String],
     base: &Path,
 ) -> Result<(Vec<PathBuf>, Vec<Skipped>), ConfigError> {
     let mut paths = Vec::new();
-    let mut passed_over = Vec::new();
+    let mut skipped_paths = Vec::new();
     for pattern in patterns {
         let full = base.join(pattern);
         if !has_wildcard(&full) {
@@ -28,7 +28,7 @@ pub fn expand(
                 "use a glob pattern such as \"origins.d/*.toml\"",
             )
         })?;
-        // A path without a folder is one in this folder.
+        // A pattern without a directory refers to the current directory.
         let dir = full.parent().filter(|dir| *dir != Path::new(""));
         if !dir.is_none_or(|dir| dir.is_dir() || has_wildcard(dir)) {
             return Err(ConfigError::of_file(
@@ -46,17 +46,19 @@ pub fn expand(
                 )
             })?;
             let kind = std::fs::metadata(&path).ok().map(|meta| meta.file_type());
-            match skipped::why_not(&path, is_hidden(&full, &path), kind) {
-                Some(why) => passed_over.push(Skipped { path, why }),
+            match skipped::skip_reason(&path, is_hidden(&full, &path), kind) {
+                Some(why) => skipped_paths.push(Skipped { path, why }),
                 None => paths.push(path),
             }
         }
     }
-    Ok((paths, passed_over))
+    Ok((paths, skipped_paths))
 }
 
-/// Whether a wildcard found a name that begins with a dot. Who writes the dot means such
-/// names. (`glob` has an option for this, and panics by it on names that are not UTF-8.)
+/// Returns whether a wildcard in `pattern` matched a component of `found` that starts with a dot.
+/// Returns `false` if a wildcard component itself starts with a dot.
+///
+/// The `glob` crate has an option for this, but it panics on names that are not UTF-8.
 fn is_hidden(pattern: &Path, found: &Path) -> bool {
     let is_dotted = |part: &OsStr| part.as_encoded_bytes().starts_with(b".");
     let is_wild = |part: &&OsStr| has_wildcard(Path::new(part));
@@ -79,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_wildcard_finds_is_hidden_by_a_dot_that_nobody_wrote() {
+    fn wildcards_skip_dotfiles_unless_the_pattern_has_the_dot() {
         for (pattern, found, hidden) in [
             ("/etc/o.d/*.toml", "/etc/o.d/a.toml", false),
             ("/etc/o.d/*.toml", "/etc/o.d/.a.toml", true),
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_no_text_keeps_nobody_from_reading_the_others() {
+    fn a_non_utf8_file_name_does_not_affect_other_files() {
         let dir = tempfile::tempdir().unwrap();
         for name in [
             &b"caf\xe9.txt"[..],

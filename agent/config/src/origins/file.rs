@@ -1,8 +1,8 @@
-//! One origins file, from its text to its origins.
+//! Parses the text of one origins file into its origins.
 //!
-//! What the parser makes of a text is thirty times as large as the text, and memory that is
-//! touched for the first time costs more than the parsing. So a long file is read in pieces, each
-//! of which uses the memory of the one before.
+//! The TOML parser's output is thirty times as large as its input, and the page faults for that
+//! memory cost more than the parsing. A long file is therefore parsed in chunks, each of which
+//! reuses the memory of the previous one.
 
 use std::cell::Cell;
 use std::collections::hash_map::Entry;
@@ -20,20 +20,20 @@ use watchfire_probe_core::keys::{self, KeyError};
 
 use super::checks;
 use super::generated::Annotations;
-use crate::keys::{Beside, Layers, NamedChecks, OriginDefaults, RawOrigin};
+use crate::keys::{InheritedKeys, Layers, NamedChecks, OriginDefaults, RawOrigin};
 use crate::limits::{ERRORS_PER_FILE, EXPANDED_BYTES};
-use crate::source::{ConfigError, Source, is_obeyed};
+use crate::source::{ConfigError, Source, is_terminal_control_char};
 
-/// Longest origin name, bytes: the table's limit.
+/// The maximum length of an origin's name in bytes, which the table imposes.
 pub(super) const ORIGIN_NAME_BYTES: usize = watchfire_table::limits::NAME_BYTES;
 
-/// A piece has so many bytes, and the rest of its last origin.
-const PIECE_BYTES: usize = 4 << 10;
+/// The minimum size of a chunk, in bytes. A chunk extends to the end of its last origin.
+const CHUNK_BYTES: usize = 4 << 10;
 
-/// Where a piece may begin.
+/// The text at which a file may be split into chunks.
 const HEADER: &str = "\n[[origin]]";
 
-/// One file's origins, in its order.
+/// The parsed origins of one origins file.
 #[derive(Debug, PartialEq)]
 pub struct FileOrigins {
     /// The path of the origins file.
@@ -57,24 +57,24 @@ impl FileOrigins {
     }
 }
 
-/// One origin of a file.
+/// One parsed origin or reference address of an origins file.
 #[derive(Debug, PartialEq)]
 pub struct FileOrigin {
     /// The name that proxies use to look up the origin.
     pub name: Arc<str>,
     pub(super) line: usize,
     pub(super) checks: OriginChecks,
-    /// The definition of each, in the same order.
+    /// The definition of each check, in the order of the IDs in `checks`.
     pub(super) specs: Box<[Arc<CheckSpec>]>,
     pub(super) is_reference: bool,
-    /// It has a TLS check that relies on the built-in timeout.
+    /// Whether the origin has a TLS check that relies on the built-in timeout.
     pub(super) lacks_tls_timeout: bool,
-    /// Who answers for it: the file, unless it says so.
+    /// The origin's tenant: the value of its `tenant` key, or else the path of its file.
     pub tenant: Arc<str>,
 }
 
 impl FileOrigin {
-    /// What is checked and how.
+    /// Returns the definitions of the origin's checks.
     pub const fn specs(&self) -> &[Arc<CheckSpec>] {
         &self.specs
     }
@@ -135,10 +135,10 @@ struct File {
     reference: Vec<Spanned<RawOrigin>>,
 }
 
-/// A piece of a file behind the first.
+/// A chunk of an origins file other than the first. It can contain only origins and references.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Piece {
+struct Chunk {
     origin: Vec<Spanned<RawOrigin>>,
     #[serde(default)]
     reference: Vec<Spanned<RawOrigin>>,
@@ -154,7 +154,7 @@ pub fn is_origins_file(source: &Source) -> bool {
     keys.peek().is_some() && keys.all(|key| ["origin", "reference", "check"].contains(&&**key))
 }
 
-/// Reads one file's text. It stands for itself: no other file is looked at.
+/// Parses one origins file, independently of all other origins files.
 ///
 /// # Errors
 ///
@@ -163,20 +163,25 @@ pub fn parse(
     source: &Source,
     agent_defaults: &OriginDefaults,
 ) -> Result<FileOrigins, Vec<ConfigError>> {
-    in_pieces(source, agent_defaults, PIECE_BYTES).map_or_else(|| whole(source, agent_defaults), Ok)
+    parse_in_chunks(source, agent_defaults, CHUNK_BYTES)
+        .map_or_else(|| parse_whole_file(source, agent_defaults), Ok)
 }
 
-fn whole(source: &Source, agent: &OriginDefaults) -> Result<FileOrigins, Vec<ConfigError>> {
+fn parse_whole_file(
+    source: &Source,
+    agent: &OriginDefaults,
+) -> Result<FileOrigins, Vec<ConfigError>> {
     let file: File = source.parse().map_err(|error| vec![error])?;
     let mut reader = OriginReader::new(source, &file, agent);
-    reader.read(&file.origin, 0, false);
-    reader.read(&file.reference, 0, true);
-    reader.end()
+    reader.read_tables(&file.origin, 0, false);
+    reader.read_tables(&file.reference, 0, true);
+    reader.finish()
 }
 
-/// Nothing if anything is wrong with a piece: it may be wrong for being one, as where it ends
-/// within a string of several lines or has defaults for the origins before it.
-fn in_pieces(source: &Source, agent: &OriginDefaults, bytes: usize) -> Option<FileOrigins> {
+/// Parses `source` in chunks of at least `bytes` bytes. Returns `None` on any error, so that the
+/// caller parses the whole file instead. The split itself can cause an error, for example inside a
+/// multi-line string, or if `[defaults]` follows the first chunk.
+fn parse_in_chunks(source: &Source, agent: &OriginDefaults, bytes: usize) -> Option<FileOrigins> {
     let text = source.text();
     let end_of = |from: usize| {
         let mut headers = text[from..].match_indices(HEADER).map(|(at, _)| at + 1);
@@ -187,34 +192,34 @@ fn in_pieces(source: &Source, agent: &OriginDefaults, bytes: usize) -> Option<Fi
     let mut at = end_of(text.find(HEADER)? + 1);
     let file: File = toml::from_str(&text[..at]).ok()?;
     let mut reader = OriginReader::new(source, &file, agent);
-    reader.read(&file.origin, 0, false);
+    reader.read_tables(&file.origin, 0, false);
     let mut references = Vec::new();
     while at < text.len() && reader.errors.is_empty() {
         let end = end_of(at);
-        let piece: Piece = toml::from_str(&text[at..end]).ok()?;
-        // A list that was written in one go may not be added to.
-        if !file.reference.is_empty() && !piece.reference.is_empty() {
+        let chunk: Chunk = toml::from_str(&text[at..end]).ok()?;
+        // TOML forbids extending an inline array, which the first chunk may have used.
+        if !file.reference.is_empty() && !chunk.reference.is_empty() {
             return None;
         }
-        reader.read(&piece.origin, at, false);
-        references.push((at, piece.reference));
+        reader.read_tables(&chunk.origin, at, false);
+        references.push((at, chunk.reference));
         at = end;
     }
-    reader.read(&file.reference, 0, true);
+    reader.read_tables(&file.reference, 0, true);
     for (at, tables) in references {
-        reader.read(&tables, at, true);
+        reader.read_tables(&tables, at, true);
     }
-    reader.end().ok()
+    reader.finish().ok()
 }
 
-/// The origins of a file so far.
+/// Accumulates the origins and errors of one file while it is parsed.
 struct OriginReader<'a> {
     source: &'a Source,
     file: &'a File,
     agent: &'a OriginDefaults,
-    /// See [`EXPANDED_BYTES`].
-    held: Cell<usize>,
-    /// The file as a tenant.
+    /// The total size of the checks' values so far, which [`EXPANDED_BYTES`] limits.
+    expanded_bytes: Cell<usize>,
+    /// The path of the file, which is the default tenant of its origins.
     own: Arc<str>,
     origins: Vec<FileOrigin>,
     by_name: HashMap<Arc<str>, usize>,
@@ -223,12 +228,15 @@ struct OriginReader<'a> {
 
 impl<'a> OriginReader<'a> {
     fn new(source: &'a Source, file: &'a File, agent: &'a OriginDefaults) -> Self {
-        let known = [file.defaults.check(source), file.check.check(source)];
+        let known = [
+            file.defaults.reject_unknown_keys(source),
+            file.check.reject_unknown_keys(source),
+        ];
         Self {
             source,
             file,
             agent,
-            held: Cell::new(0),
+            expanded_bytes: Cell::new(0),
             own: source.path().display().to_string().into(),
             origins: Vec::new(),
             by_name: HashMap::new(),
@@ -236,45 +244,45 @@ impl<'a> OriginReader<'a> {
         }
     }
 
-    /// Reads tables whose places count from this byte of the file.
-    fn read(&mut self, tables: &[Spanned<RawOrigin>], offset: usize, are_references: bool) {
+    /// Parses and adds `tables`, whose spans are relative to the byte `offset` of the file.
+    fn read_tables(&mut self, tables: &[Spanned<RawOrigin>], offset: usize, are_references: bool) {
         for table in tables {
-            if self.errors.len() >= ERRORS_PER_FILE || self.holds_too_much() {
+            if self.errors.len() >= ERRORS_PER_FILE || self.exceeds_size_limit() {
                 return;
             }
-            let origin = self.origin(table, offset, are_references);
-            match origin.and_then(|origin| self.add(origin)) {
+            let origin = self.parse_origin(table, offset, are_references);
+            match origin.and_then(|origin| self.add_origin(origin)) {
                 Ok(()) => {}
-                // What came before is too much already.
-                Err(error) if self.holds_too_much() => self.errors = vec![error],
+                // The size limit ends the parsing, and its error replaces all earlier ones.
+                Err(error) if self.exceeds_size_limit() => self.errors = vec![error],
                 Err(error) => self.errors.push(error),
             }
         }
     }
 
-    fn origin(
+    fn parse_origin(
         &self,
         table: &Spanned<RawOrigin>,
         offset: usize,
         is_reference: bool,
     ) -> Result<FileOrigin, ConfigError> {
         let source = self.source;
-        let beside = Beside {
+        let inherited = InheritedKeys {
             named: &self.file.check,
             file: &self.file.defaults,
             agent: self.agent,
-            held: &self.held,
+            expanded_bytes: &self.expanded_bytes,
         };
-        let written = crate::keys::name(source, table)?;
+        let written = crate::keys::parse_origin_name(source, table)?;
         let name = check_name(source, &written)?.into();
         let mut layers = if is_reference {
-            Layers::of_reference(source, table, &self.held)?
+            Layers::for_reference(source, table, &self.expanded_bytes)?
         } else {
-            Layers::new(source, table, None, beside)?
+            Layers::new(source, table, None, inherited)?
         };
-        let tenant = tenant(&mut layers)?;
-        let read = checks::read(source, table, beside, layers)?;
-        if self.holds_too_much() {
+        let tenant = parse_tenant(&mut layers)?;
+        let read = checks::parse_checks(source, table, inherited, layers)?;
+        if self.exceeds_size_limit() {
             return Err(source.error(
                 table.span(),
                 format!(
@@ -294,14 +302,14 @@ impl<'a> OriginReader<'a> {
             line: source.line(at..at),
             checks: read.checks,
             specs: read.specs,
-            // A reference has a default of its own.
+            // A reference address has its own default timeout.
             lacks_tls_timeout: read.lacks_tls_timeout && !is_reference,
             is_reference,
             tenant: tenant.map_or_else(|| Arc::clone(&self.own), Arc::from),
         })
     }
 
-    fn add(&mut self, origin: FileOrigin) -> Result<(), ConfigError> {
+    fn add_origin(&mut self, origin: FileOrigin) -> Result<(), ConfigError> {
         match self.by_name.entry(Arc::clone(&origin.name)) {
             Entry::Vacant(place) => {
                 place.insert(self.origins.len());
@@ -310,44 +318,52 @@ impl<'a> OriginReader<'a> {
             Entry::Occupied(place) => {
                 let (first, path) = (&self.origins[*place.get()], self.source.path());
                 if first.checks != origin.checks {
-                    return Err(twice(path, origin.line, &origin.name, path, first.line));
+                    return Err(conflicting_definition_error(
+                        path,
+                        origin.line,
+                        &origin.name,
+                        path,
+                        first.line,
+                    ));
                 }
             }
         }
         Ok(())
     }
 
-    const fn holds_too_much(&self) -> bool {
-        self.held.get() > EXPANDED_BYTES
+    const fn exceeds_size_limit(&self) -> bool {
+        self.expanded_bytes.get() > EXPANDED_BYTES
     }
 
-    fn end(self) -> Result<FileOrigins, Vec<ConfigError>> {
+    fn finish(self) -> Result<FileOrigins, Vec<ConfigError>> {
         if !self.errors.is_empty() {
             return Err(self.errors);
         }
         Ok(FileOrigins {
             path: self.source.path().to_owned(),
             origins: self.origins,
-            annotations: Annotations::of(self.source),
+            annotations: Annotations::from_source(self.source),
         })
     }
 }
 
-/// The tenant that an origin or its file names.
-fn tenant(layers: &mut Layers<'_>) -> Result<Option<String>, ConfigError> {
+/// Returns the validated `tenant` key of an origin, which may come from the defaults.
+fn parse_tenant(layers: &mut Layers<'_>) -> Result<Option<String>, ConfigError> {
     let read = keys::text(layers, "tenant").and_then(|text| match text {
-        Some(_) if layers.file_says("tenant") && !layers.is_operators() => Err(KeyError::new(
-            "tenant",
-            "tenant can be set only in a file that is owned by root or the agent's user",
-            "remove the `tenant` setting; the origins in a file that another user owns always \
+        Some(_) if layers.is_set_in_file("tenant") && !layers.is_owned_by_operator() => {
+            Err(KeyError::new(
+                "tenant",
+                "tenant can be set only in a file that is owned by root or the agent's user",
+                "remove the `tenant` setting; the origins in a file that another user owns always \
              form a separate tenant",
-        )),
+            ))
+        }
         Some(text) if text.is_empty() || text.len() > ORIGIN_NAME_BYTES => Err(KeyError::new(
             "tenant",
             format!("the tenant name must be 1 to {ORIGIN_NAME_BYTES} bytes long"),
             "correct the name, or remove the setting to use the origins file as the tenant",
         )),
-        Some(text) if text.chars().any(is_obeyed) => Err(KeyError::new(
+        Some(text) if text.chars().any(is_terminal_control_char) => Err(KeyError::new(
             "tenant",
             "the tenant name contains a control character",
             "use only printable characters",
@@ -357,7 +373,7 @@ fn tenant(layers: &mut Layers<'_>) -> Result<Option<String>, ConfigError> {
     read.map_err(|error| layers.error(&error))
 }
 
-pub(super) fn twice(
+pub(super) fn conflicting_definition_error(
     file: &Path,
     line: usize,
     name: &str,
@@ -413,7 +429,7 @@ fn check_name<'a>(source: &Source, name: &'a Spanned<String>) -> Result<&'a str,
             "set name to the name that the proxy uses to look up the origin",
         ));
     }
-    if text.chars().any(is_obeyed) {
+    if text.chars().any(is_terminal_control_char) {
         return Err(source.error(
             name.span(),
             "the origin's name contains a control character",
@@ -438,7 +454,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_give_what_the_whole_gives_or_nothing() {
+    fn chunked_parsing_matches_whole_file_parsing_or_falls_back() {
         let origin = |name: &str, more: &str| {
             format!("[[origin]]\nname = \"{name}\"\naddress = \"192.0.2.1:80\"\n{more}\n")
         };
@@ -458,8 +474,8 @@ mod tests {
         for number in 0..many.pow(4) {
             let text = (0..4).map(|place| &*blocks[number / many.pow(place) % many]);
             let source = Source::from_text(Path::new("o.toml"), text.collect()).unwrap();
-            let whole = whole(&source, &agent).ok();
-            if let Some(read) = in_pieces(&source, &agent, 1) {
+            let whole = parse_whole_file(&source, &agent).ok();
+            if let Some(read) = parse_in_chunks(&source, &agent, 1) {
                 assert_eq!(Some(read), whole, "{}", source.text());
                 pieced += 1;
             } else {

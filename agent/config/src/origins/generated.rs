@@ -16,7 +16,7 @@ use watchfire_host::per_address::SUFFIX_BYTES;
 
 use super::file::{ORIGIN_NAME_BYTES, parse};
 use crate::keys::OriginDefaults;
-use crate::source::{Source, is_obeyed};
+use crate::source::{Source, is_terminal_control_char};
 
 /// The start of the first line of a generated file.
 const HEADER: &str = "# Written by the agent";
@@ -37,11 +37,11 @@ pub(super) struct Annotations {
 
 impl Annotations {
     /// Returns the annotations of `source`. A tenant's file has none.
-    pub(super) fn of(source: &Source) -> Self {
+    pub(super) fn from_source(source: &Source) -> Self {
         let second_line = source.text().strip_prefix(HEADER);
         let second_line = second_line.and_then(|text| text.lines().nth(1));
         let json = second_line.and_then(|line| line.strip_prefix(ANNOTATIONS));
-        let json = json.filter(|_| source.is_operators());
+        let json = json.filter(|_| source.is_owned_by_operator());
         json.and_then(|json| serde_json::from_str(json).ok())
             .unwrap_or_default()
     }
@@ -79,9 +79,9 @@ impl ValidOrigin {
 pub struct InvalidOrigin {
     /// The key that caused the error, if there is one.
     pub key: Option<String>,
-    /// The cause.
+    /// The cause of the error.
     pub what: String,
-    /// The remedy.
+    /// The remedy for the error.
     pub hint: String,
 }
 
@@ -200,7 +200,7 @@ pub(super) fn validate_name(name: &str, is_per_address: bool) -> Result<(), Stri
     if name.is_empty() || name.len() > limit {
         return Err(format!("the origin's name must be 1 to {limit} bytes long"));
     }
-    if name.chars().any(is_obeyed) {
+    if name.chars().any(is_terminal_control_char) {
         return Err(format!("the name {name:?} contains a control character"));
     }
     Ok(())

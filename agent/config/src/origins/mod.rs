@@ -1,7 +1,7 @@
-//! Origins files: which origins there are and how each is checked.
+//! Parses origins files, and merges them into one set of origins and checks.
 //!
-//! A check is named by its content, so two origins with the same definition
-//! share one check. A name may stand twice only with the same definition.
+//! A check's ID is derived from its definition, so origins with identical definitions share one
+//! check. An origin name may occur twice only with the same definition.
 
 #[cfg(test)]
 mod accounts;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use derived::ShadowedName;
 pub use expand::expand;
-use file::twice;
+use file::conflicting_definition_error;
 pub use file::{FileOrigin, FileOrigins, is_origins_file, parse};
 pub use packed::PackedOrigins;
 use warnings::ConfigWarning;
@@ -39,30 +39,30 @@ pub use super::keys::OriginDefaults;
 use super::limits::ORIGINS;
 use super::source::ConfigError;
 
-/// Every origin, and where it was read.
+/// The merged origins of all origins files.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OriginSet {
-    /// By name, with the checks that watch it.
+    /// The origins by name, and their checks.
     pub origins: Origins,
-    /// Files that were read.
+    /// The paths of the files that were merged.
     pub files: Vec<PathBuf>,
-    /// Origins that are not probed by what the agent's own file says, or for
-    /// what this server lacks.
+    /// The origins that this agent does not probe, because its address policy denies them or its
+    /// host lacks a required ability.
     pub denied: Vec<Denied>,
     /// Settings that are valid but likely to give wrong verdicts.
     pub warnings: Vec<ConfigWarning>,
     /// The names of generated files that are not published, because they are in use.
     pub shadowed: Vec<ShadowedName>,
-    /// Checks of addresses that want a way of their own, or the right to ping: this server
-    /// may gain or lose it.
-    ways: Vec<CheckId>,
+    /// The fixed-address checks that have egress settings or use ICMP. This host can gain or lose
+    /// the ability to probe them at run time.
+    host_dependent: Vec<CheckId>,
 }
 
-/// An origin that is not probed, and why.
+/// An origin that this agent does not probe, with its location and the reason.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Denied {
     pub name: Arc<str>,
-    /// Which of its checks.
+    /// The check of the origin that is not probed.
     check: CheckId,
     pub file: PathBuf,
     pub line: usize,
@@ -80,22 +80,23 @@ impl fmt::Display for Denied {
     }
 }
 
-/// Origins that are named where it is said that some are not probed; of the rest
-/// the number is said.
-const DENIED_NAMED: usize = 10;
+/// The maximum number of denied origins that are logged individually. The remaining ones are only
+/// counted.
+const DENIED_LOGGED_MAX: usize = 10;
 
 impl OriginSet {
-    /// The same origins, as they are judged now, and what is to be said of the
-    /// difference; nothing if there is none.
+    /// Evaluates again whether this host can probe the checks that have egress settings or use
+    /// ICMP. `judge` returns the reason why a check cannot be probed. Returns the updated origins
+    /// and log lines about the changes, or `None` if nothing has changed.
     pub fn judged_again(
         &self,
         judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
     ) -> Option<(Origins, Vec<String>)> {
-        if self.ways.is_empty() {
+        if self.host_dependent.is_empty() {
             return None;
         }
         let mut refused = self.origins.refused.clone();
-        for id in &self.ways {
+        for id in &self.host_dependent {
             match judge(&self.origins.checks[id]) {
                 Some(refusal) => refused.insert(*id, refusal),
                 None => refused.remove(id),
@@ -104,7 +105,7 @@ impl OriginSet {
         if refused == self.origins.refused {
             return None;
         }
-        let news =
+        let changes =
             |name: &Arc<str>, id: &CheckId| match (self.origins.refused.get(id), refused.get(id)) {
                 (before, now) if before == now => None,
                 (_, Some(now)) => Some(format!("origin \"{name}\" is not probed: {}", now.because)),
@@ -112,10 +113,14 @@ impl OriginSet {
             };
         let names = self.origins.names.iter();
         let mut lines: Vec<String> = names
-            .flat_map(|(name, checks)| checks.ids().iter().filter_map(|id| news(name, id)))
+            .flat_map(|(name, checks)| checks.ids().iter().filter_map(|id| changes(name, id)))
             .collect();
-        if let Some(rest) = lines.len().checked_sub(DENIED_NAMED).filter(|&n| n > 0) {
-            lines.truncate(DENIED_NAMED);
+        if let Some(rest) = lines
+            .len()
+            .checked_sub(DENIED_LOGGED_MAX)
+            .filter(|&n| n > 0)
+        {
+            lines.truncate(DENIED_LOGGED_MAX);
             lines.push(format!(
                 "this agent's ability to probe also changed for {rest} more origins"
             ));
@@ -131,7 +136,7 @@ impl OriginSet {
     /// host name or that [`judged_again`](Self::judged_again) examines remain, but only the latter
     /// keep their origins' names. The result has no names.
     pub fn take_fixed(&mut self) -> Origins {
-        let ways: BTreeSet<_> = self.ways.iter().collect();
+        let host_dependent: BTreeSet<_> = self.host_dependent.iter().collect();
         let mut fixed = Origins {
             refused: self.origins.refused.clone(),
             checks: std::mem::take(&mut self.origins.checks),
@@ -139,7 +144,7 @@ impl OriginSet {
             ..Origins::default()
         };
         let (origins, all) = (&mut self.origins, fixed.checks.iter());
-        let variable = all.filter(|(id, spec)| spec.name.is_some() || ways.contains(id));
+        let variable = all.filter(|(id, spec)| spec.name.is_some() || host_dependent.contains(id));
         origins.checks = variable.map(|(id, spec)| (*id, Arc::clone(spec))).collect();
         let move_tenant = |id: &CheckId| {
             fixed.checks.remove(id);
@@ -147,7 +152,8 @@ impl OriginSet {
         };
         origins.tenants = origins.checks.keys().filter_map(move_tenant).collect();
         let names = std::mem::take(&mut origins.names).into_iter();
-        let names = names.filter(|(_, checks)| checks.ids().iter().any(|id| ways.contains(id)));
+        let names =
+            names.filter(|(_, checks)| checks.ids().iter().any(|id| host_dependent.contains(id)));
         origins.names = names.collect();
         self.denied = Vec::new();
         fixed
@@ -166,56 +172,58 @@ impl OriginSet {
             refused: self.origins.refused.clone(),
             references: self.origins.references.clone(),
             alternates: self.origins.alternates.clone(),
-            ..origins_of(&all)
+            ..build_origins(&all)
         };
         origins.checks.extend(self.origins.checks.clone());
         derived::add_groups(&mut origins, files);
         origins
     }
 
-    /// Says, for people, which origins are not probed and were not so before.
-    pub fn log_denied(&self, before: Option<&Self>, mut say: impl FnMut(String)) {
+    /// Calls `log` with a message for each denied origin whose denial is new or has changed since
+    /// `before`. After ten origins, one final message counts the rest.
+    pub fn log_denied(&self, before: Option<&Self>, mut log: impl FnMut(String)) {
         let known = |denied: &&Denied| {
             let before = before.and_then(|set| set.origins.refused.get(&denied.check));
             before != self.origins.refused.get(&denied.check)
         };
-        let news: Vec<_> = self.denied.iter().filter(known).collect();
-        for denied in news.iter().take(DENIED_NAMED) {
-            say(denied.to_string());
+        let changes: Vec<_> = self.denied.iter().filter(known).collect();
+        for denied in changes.iter().take(DENIED_LOGGED_MAX) {
+            log(denied.to_string());
         }
-        if let Some(rest) = news
+        if let Some(rest) = changes
             .len()
-            .checked_sub(DENIED_NAMED)
+            .checked_sub(DENIED_LOGGED_MAX)
             .filter(|&rest| rest > 0)
         {
-            say(format!("{rest} more origins are not probed by this agent"));
+            log(format!("{rest} more origins are not probed by this agent"));
         }
     }
 }
 
-/// Two files that cannot both count.
+/// A conflict that prevents origins files from being merged.
 #[derive(Debug)]
 pub struct Conflict {
-    /// The place of the later one in the list, and of the earlier one; the same
-    /// if it is no other file's doing.
+    /// The indices of the later and the earlier of the conflicting files. They are equal if only
+    /// one file is involved.
     pub files: [usize; 2],
-    /// The name that both define, if it is about one.
+    /// The origin name that causes the conflict, or `None` if the limit on origins was exceeded.
     pub name: Option<Arc<str>>,
-    /// What is said of each of them, at its place there.
+    /// The error to report for each of the two `files`, at the relevant line.
     pub errors: Box<[ConfigError; 2]>,
 }
 
-/// Puts the origins of several files together.
+/// Merges the origins of `files`. `judge` returns the reason why this agent cannot probe a check.
 ///
 /// # Errors
 ///
-/// A name is defined differently in two of them, or there are too many origins.
+/// Fails if two files define a name differently, a name is reserved for an address entry, or there
+/// are too many origins.
 pub fn merge(
     files: &[&FileOrigins],
     judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
 ) -> Result<OriginSet, Conflict> {
     let mut set = OriginSet::default();
-    let mut places = Places::with_capacity(files.iter().map(|file| file.origins.len()).sum());
+    let mut places = NameIndex::with_capacity(files.iter().map(|file| file.origins.len()).sum());
     let mut all = Vec::with_capacity(places.capacity());
     let mut entries = 0;
     let shadowed = derived::shadowed_servers(files);
@@ -233,16 +241,15 @@ pub fn merge(
                 let [here, there] = [(&file.path, entry.line), (&files[other].path, known.line)];
                 return Err(Conflict {
                     files: [index, other],
-                    errors: Box::new(
-                        [(here, there), (there, here)]
-                            .map(|(one, other)| twice(one.0, one.1, &entry.name, other.0, other.1)),
-                    ),
+                    errors: Box::new([(here, there), (there, here)].map(|(one, other)| {
+                        conflicting_definition_error(one.0, one.1, &entry.name, other.0, other.1)
+                    })),
                     name: Some(Arc::clone(&entry.name)),
                 });
             }
             entries += 1 + usize::from(entry.is_per_address()) * ENTRIES;
             if entries > ORIGINS {
-                let error = too_many_origins(file, entry, entries > all.len() + 1);
+                let error = too_many_origins_error(file, entry, entries > all.len() + 1);
                 return Err(Conflict {
                     files: [index; 2],
                     name: None,
@@ -253,31 +260,36 @@ pub fn merge(
             all.push(entry);
         }
         set.files.push(file.path.clone());
-        set.warnings.extend(warnings::builtin_tls_timeout(file));
+        set.warnings
+            .extend(warnings::builtin_tls_timeout_warning(file));
     }
     if entries > all.len()
-        && let Some(conflict) = reserved_name(&all, &places, files)
+        && let Some(conflict) = find_reserved_name_conflict(&all, &places, files)
     {
         return Err(conflict);
     }
-    set.origins = origins_of(&all);
+    set.origins = build_origins(&all);
     let places = |name: &Arc<str>| {
         let (file, entry) = places[&**name];
         (files[file].path.clone(), entry.line)
     };
     let checks = set.origins.checks.iter();
-    let has_way =
+    let depends_on_host =
         |spec: &CheckSpec| spec.egress.is_some() || spec.socket_mode() == SocketMode::Echo;
-    let ways = checks.filter(|(_, spec)| has_way(spec) && spec.name.is_none());
-    set.ways = ways.map(|(id, _)| *id).collect();
-    deny(&mut set, judge, places);
+    let host_dependent = checks.filter(|(_, spec)| depends_on_host(spec) && spec.name.is_none());
+    set.host_dependent = host_dependent.map(|(id, _)| *id).collect();
+    record_denied_origins(&mut set, judge, places);
     let shadowed = derived::add_groups(&mut set.origins, files);
     set.shadowed.extend(shadowed);
     Ok(set)
 }
 
 /// Returns the error for `entry` of `file`, which exceeds [`ORIGINS`].
-fn too_many_origins(file: &FileOrigins, entry: &FileOrigin, has_templates: bool) -> ConfigError {
+fn too_many_origins_error(
+    file: &FileOrigins,
+    entry: &FileOrigin,
+    has_templates: bool,
+) -> ConfigError {
     let note = match has_templates {
         true => format!(
             " (an origin with addresses = \"each\" counts as {})",
@@ -300,9 +312,9 @@ fn too_many_origins(file: &FileOrigins, entry: &FileOrigin, has_templates: bool)
 
 /// Returns the first origin whose name is reserved for an address entry of another origin. The
 /// names are reserved for all addresses, so that a DNS response can never cause a collision.
-fn reserved_name(
+fn find_reserved_name_conflict(
     all: &[&FileOrigin],
-    places: &Places<'_>,
+    places: &NameIndex<'_>,
     files: &[&FileOrigins],
 ) -> Option<Conflict> {
     all.iter().find_map(|entry| {
@@ -334,9 +346,11 @@ fn reserved_name(
     })
 }
 
-/// Origins of different names. Maps are built at once, which fills their nodes.
-fn origins_of(all: &[&FileOrigin]) -> Origins {
-    // Of equal keys a map keeps the last, and a check is its first origin's.
+/// Builds [`Origins`] from `all`, whose names must be distinct. Each map is collected in one step,
+/// which fills its B-tree nodes densely.
+fn build_origins(all: &[&FileOrigin]) -> Origins {
+    // A map keeps the last value of a duplicate key. The order is reversed so that a shared check
+    // belongs to its first origin.
     let checks = || {
         all.iter().rev().flat_map(|&entry| {
             let checks = entry.checks.ids().iter().zip(&entry.specs);
@@ -362,11 +376,15 @@ fn origins_of(all: &[&FileOrigin]) -> Origins {
     }
 }
 
-/// Why an agent that goes by this policy, on a server with these abilities,
-/// takes no part in a check.
-pub(crate) fn refusal(policy: &Policy, ability: &Ability, spec: &CheckSpec) -> Option<Refusal> {
+/// Returns the reason why an agent with `policy`, on a host with `ability`, cannot probe `spec`.
+/// Returns `None` if it can.
+pub(crate) fn refusal_reason(
+    policy: &Policy,
+    ability: &Ability,
+    spec: &CheckSpec,
+) -> Option<Refusal> {
     if !spec.has_address() && spec.name.is_some() {
-        // It is judged by each address that its name turns out to have.
+        // The policy is applied later, to each address that the name resolves to.
         return None;
     }
     if let Err(denial) = policy.judge(spec.target) {
@@ -382,9 +400,9 @@ pub(crate) fn refusal(policy: &Policy, ability: &Ability, spec: &CheckSpec) -> O
     })
 }
 
-/// Origins that cannot or may not be probed here are no mistake of the file:
-/// one tenant's must not keep all others' from being read.
-fn deny(
+/// Records in `set` the origins that this agent cannot or may not probe. They are not errors,
+/// because one tenant's origin must not prevent all other origins from loading.
+fn record_denied_origins(
     set: &mut OriginSet,
     judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
     place: impl Fn(&Arc<str>) -> (PathBuf, usize),
@@ -412,5 +430,5 @@ fn deny(
     }
 }
 
-/// Where each name stands: its file's place in the list, and the origin there.
-type Places<'a> = HashMap<&'a str, (usize, &'a FileOrigin)>;
+/// Maps each origin name to the index of its file and to its definition.
+type NameIndex<'a> = HashMap<&'a str, (usize, &'a FileOrigin)>;

@@ -17,7 +17,7 @@ const IS_REFERENCE: u8 = 1;
 const LACKS_TLS_TIMEOUT: u8 = 2;
 const HAS_SEVERAL_CHECKS: u8 = 4;
 
-/// The content of a [`FileOrigins`] in about a twentieth of its memory.
+/// A compressed form of a [`FileOrigins`], which needs about a twentieth of the memory.
 #[derive(Debug)]
 pub struct PackedOrigins {
     path: PathBuf,
@@ -188,20 +188,20 @@ origin = [
 reference = [{ name = "uplink", address = "192.0.2.7:80", kind = "tcp" }]
 "#;
 
-    fn file() -> FileOrigins {
+    fn parse_example_file() -> FileOrigins {
         let source = Source::from_text(Path::new("o.toml"), TEXT.to_owned()).unwrap();
         parse(&source, &OriginDefaults::default()).unwrap()
     }
 
     #[test]
     fn unpacking_returns_the_parsed_file() {
-        let packed = PackedOrigins::new(&file(), &mut CheckPacker::default());
-        assert_eq!(packed.unpack(), file());
+        let packed = PackedOrigins::new(&parse_example_file(), &mut CheckPacker::default());
+        assert_eq!(packed.unpack(), parse_example_file());
     }
 
     #[test]
     fn a_set_is_restored_from_its_files_after_its_fixed_origins_were_removed() {
-        let file = file();
+        let file = parse_example_file();
         let mut set = merge(&[&file], &|_| None).unwrap();
         let named = set.origins.names["named-1"].ids()[0];
         let resolved = set.origins.checks[&named].at(([192, 0, 2, 9], 80).into());

@@ -1,4 +1,4 @@
-//! An origin's keys as the check that they define.
+//! Converts the keys of an origin into a validated check definition.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::sync::Arc;
@@ -15,43 +15,46 @@ use watchfire_probe_core::{CheckDraft, Egress, HostName, Kind, ProxyHeader, TlsS
 use watchfire_wire::Verdict;
 
 use super::super::duration;
-use super::super::keys::{Layers, Taken, kind_names};
+use super::super::keys::{ConsumedKeys, Layers, quoted_kind_names};
 use super::super::source::ConfigError;
 
-/// The check that the keys define. `taken` has what other checks of its origin took of the
-/// keys that are for all of them; see [`Layers::refuse_the_rest`].
-pub(super) fn read(
+/// Parses the check that `layers` define. `taken` accumulates the keys that the origin's checks
+/// have consumed, and `is_last` marks its last check; see [`Layers::reject_unconsumed_keys`].
+pub(super) fn parse_check_spec(
     layers: &mut Layers<'_>,
-    taken: &mut Taken,
+    taken: &mut ConsumedKeys,
     is_last: bool,
 ) -> Result<CheckSpec, ConfigError> {
     layers.validate_urls()?;
-    if layers.nearest(&["address"]).is_none() {
+    if layers.first_layer_with(&["address"]).is_none() {
         let hint = "set address or url on the origin, or on each of its checks";
-        return Err(layers.missing("address", hint));
+        return Err(layers.missing_key_error("address", hint));
     }
-    let read = read_keys(layers);
+    let read = parse_check_draft(layers);
     let spec = read.map_err(|error| layers.error(&error))?;
-    layers.refuse_the_rest(spec.kind_key(), taken, is_last)?;
+    layers.reject_unconsumed_keys(spec.kind_key(), taken, is_last)?;
     let spec = spec.build().map_err(|error| match error {
         SpecError::Key(error) => layers.error(&error),
         other => {
-            let [key, otherwise] = keys_of(&other);
-            let key = layers.nearest(&[key]).map_or(otherwise, |_| key);
+            let [key, fallback] = keys_to_blame(&other);
+            let key = layers.first_layer_with(&[key]).map_or(fallback, |_| key);
             let hint = "correct the value in this origin, or in the [defaults] that it inherits";
             layers.error(&KeyError::new(key, other.to_string(), hint))
         }
     })?;
-    nothing_is_lost(layers, &spec).map_err(|error| layers.error(&error))?;
+    reject_ineffective_keys(layers, &spec).map_err(|error| layers.error(&error))?;
     Ok(spec)
 }
 
-/// Refuses a key that another one silences, unless that one is nearer to the origin and so
-/// may mean to: whoever wrote it would believe that it is looked at.
-fn nothing_is_lost(layers: &mut Layers<'_>, spec: &CheckSpec) -> Result<(), KeyError> {
+/// Rejects a key that another key makes ineffective, because its author would assume that it
+/// applies. The combination is allowed if the other key has a higher precedence, since that may be
+/// a deliberate override.
+fn reject_ineffective_keys(layers: &mut Layers<'_>, spec: &CheckSpec) -> Result<(), KeyError> {
     let is_silenced = |layers: &Layers<'_>, key: &'static str, by: &str| {
-        let by = layers.nearest(&[by]);
-        let layer = layers.nearest(&[key]).filter(|_| layers.is_taken(key));
+        let by = layers.first_layer_with(&[by]);
+        let layer = layers
+            .first_layer_with(&[key])
+            .filter(|_| layers.is_consumed(key));
         layer.is_some_and(|layer| by.is_none_or(|by| layer <= by))
     };
     if spec.tls.as_ref().is_some_and(|tls| !tls.verify) && is_silenced(layers, "ca_file", "verify")
@@ -63,7 +66,7 @@ fn nothing_is_lost(layers: &mut Layers<'_>, spec: &CheckSpec) -> Result<(), KeyE
         ));
     }
     if is_silenced(layers, "degraded_after", "timeout")
-        && span(layers, "degraded_after")?.is_some_and(|after| after >= spec.timeout)
+        && parse_duration_key(layers, "degraded_after")?.is_some_and(|after| after >= spec.timeout)
     {
         return Err(KeyError::new(
             "degraded_after",
@@ -77,12 +80,12 @@ fn nothing_is_lost(layers: &mut Layers<'_>, spec: &CheckSpec) -> Result<(), KeyE
     Ok(())
 }
 
-fn read_keys(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
+fn parse_check_draft(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
     let mut kind = keys::text(layers, "kind")?.unwrap_or_else(|| "http".to_owned());
     kind.make_ascii_lowercase();
-    let knows_ports = usual_port(&kind) != Some(0);
-    let Where { name, target, zone } = Where::read(layers, knows_ports)?;
-    let mut named = Named {
+    let has_ports = usual_port(&kind) != Some(0);
+    let ParsedAddress { name, target, zone } = ParsedAddress::read(layers, has_ports)?;
+    let mut named = KeysWithDefaultHost {
         host: name
             .as_ref()
             .map(|name| host_header(name, target.port(), &kind)),
@@ -92,11 +95,11 @@ fn read_keys(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
         Err(KeyError::new(
             "kind",
             format!("\"{kind}\" is not a valid check kind"),
-            format!("use one of {}", kind_names().join(", ")),
+            format!("use one of {}", quoted_kind_names().join(", ")),
         ))
     })?;
     let tls = if in_tls {
-        let mut server_name = kind.server_name().or(name.as_ref().map(domain));
+        let mut server_name = kind.server_name().or(name.as_ref().map(certificate_domain));
         if name
             .as_ref()
             .is_some_and(|name| name.as_str().ends_with('.'))
@@ -108,16 +111,16 @@ fn read_keys(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
     } else {
         None
     };
-    // A kind that sends nothing does not take the key, and says so as of any
-    // key that it does not have.
+    // A kind that sends no data does not consume `proxy_protocol`, so the key is rejected like any
+    // other inapplicable key.
     let proxy = if kind.carries_bytes(in_tls) {
         ProxyHeader::read(layers)?
     } else {
         None
     };
-    let egress = by_zone(Egress::read(layers)?, zone)?;
+    let egress = apply_zone_to_egress(Egress::read(layers)?, zone)?;
     let marks = egress.as_ref().is_some_and(|it| it.mark.is_some());
-    if marks && layers.file_says("mark") && !layers.is_operators() {
+    if marks && layers.is_set_in_file("mark") && !layers.is_owned_by_operator() {
         return Err(KeyError::new(
             "mark",
             "mark can be set only in a file that is owned by root or the agent's user",
@@ -125,8 +128,8 @@ fn read_keys(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
              firewall rules",
         ));
     }
-    let interval = span(layers, "interval")?.unwrap_or(DEFAULT_INTERVAL);
-    let addresses = addresses(layers, name.is_some())?;
+    let interval = parse_duration_key(layers, "interval")?.unwrap_or(DEFAULT_INTERVAL);
+    let addresses = parse_addresses_key(layers, name.is_some())?;
     let name = name.map(|name| name.with_trust(layers.is_trusted()));
     Ok(CheckDraft {
         target,
@@ -137,25 +140,25 @@ fn read_keys(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
         proxy,
         egress,
         interval,
-        timeout: span(layers, "timeout")?.unwrap_or(interval.min(DEFAULT_TIMEOUT)),
-        fast_interval: span(layers, "fast_interval")?,
-        down_interval: span(layers, "down_interval")?,
-        rule: rule(layers)?,
+        timeout: parse_duration_key(layers, "timeout")?.unwrap_or(interval.min(DEFAULT_TIMEOUT)),
+        fast_interval: parse_duration_key(layers, "fast_interval")?,
+        down_interval: parse_duration_key(layers, "down_interval")?,
+        rule: parse_health_rule(layers)?,
     })
 }
 
-/// Where the origin is.
-struct Where {
-    /// A name, whose address is found at run time.
+/// The parsed `address` key of a check.
+struct ParsedAddress {
+    /// The host name or SRV name, which the agent resolves at run time.
     name: Option<HostName>,
-    /// The address; that of a name is unspecified.
+    /// The IP address and port. If `name` is set, the IP address is unspecified.
     target: SocketAddr,
-    /// The interface of a link-local address, by its name.
+    /// The name of the interface in the zone of a link-local address.
     zone: Option<String>,
 }
 
-impl Where {
-    fn read(layers: &mut Layers<'_>, knows_ports: bool) -> Result<Self, KeyError> {
+impl ParsedAddress {
+    fn read(layers: &mut Layers<'_>, has_ports: bool) -> Result<Self, KeyError> {
         let mut text = keys::text(layers, "address")?.unwrap_or_default();
         if text.contains("://") {
             return Err(KeyError::new(
@@ -164,8 +167,8 @@ impl Where {
                 "rename the key to url, which sets kind, address and path together",
             ));
         }
-        if !knows_ports {
-            text = with_no_port(&text);
+        if !has_ports {
+            text = append_zero_port(&text);
         }
         let at = |target, zone| Self {
             name: None,
@@ -175,7 +178,7 @@ impl Where {
         if let Ok(target) = text.parse() {
             return Ok(at(target, None));
         }
-        if let Some((addr, zone, port)) = zoned(&text)
+        if let Some((addr, zone, port)) = split_zone(&text)
             && let Ok(target) = format!("{addr}{port}").parse::<SocketAddrV6>()
             && target.ip().is_unicast_link_local()
         {
@@ -215,9 +218,9 @@ impl Where {
     }
 }
 
-/// An address or a name of a kind that knows no ports as others have theirs: with port 0.
-/// One that has a port all the same keeps it, and is refused for it.
-fn with_no_port(text: &str) -> String {
+/// Appends port 0 to `text`, the address of a check kind that has no ports. An address that already
+/// has a port is returned unchanged, so that validation rejects it later.
+fn append_zero_port(text: &str) -> String {
     let host = text.split('%').next().unwrap_or_default();
     if host.parse::<Ipv6Addr>().is_ok() {
         format!("[{text}]:0")
@@ -228,16 +231,16 @@ fn with_no_port(text: &str) -> String {
     }
 }
 
-/// `[fe80::1%eth0]:80` as `[fe80::1`, `eth0` and `]:80`.
-fn zoned(text: &str) -> Option<(&str, &str, &str)> {
+/// Splits an address around its zone: `[fe80::1%eth0]:80` becomes `[fe80::1`, `eth0` and `]:80`.
+fn split_zone(text: &str) -> Option<(&str, &str, &str)> {
     let (addr, rest) = text.split_once('%')?;
     let (zone, port) = rest.split_at(rest.find(']')?);
     (!zone.is_empty()).then_some((addr, zone, port))
 }
 
-/// A zone that has a name is the interface that the check leaves by: by its name it is
-/// the same check on every server, whatever number its interface has there.
-fn by_zone(
+/// Sets the interface of `egress` to the named `zone`, if there is one. Using the name instead of
+/// the interface index gives the check the same ID on every server.
+fn apply_zone_to_egress(
     egress: Option<Box<Egress>>,
     zone: Option<String>,
 ) -> Result<Option<Box<Egress>>, KeyError> {
@@ -260,12 +263,12 @@ fn by_zone(
     }
 }
 
-/// Which addresses of a name are probed.
-fn addresses(layers: &mut Layers<'_>, has_name: bool) -> Result<Addresses, KeyError> {
+/// Parses the `addresses` key, which selects the addresses of a host name that are probed.
+fn parse_addresses_key(layers: &mut Layers<'_>, has_name: bool) -> Result<Addresses, KeyError> {
     let words = [("first", 0), ("all", 1), ("any", 2), ("each", 3)];
     let which = keys::word(layers, "addresses", &words)?;
     if !has_name {
-        if layers.says("addresses") {
+        if layers.is_set_by_origin("addresses") {
             return Err(KeyError::new(
                 "addresses",
                 "the `addresses` setting requires a host name, but this origin has an IP address",
@@ -283,13 +286,14 @@ fn addresses(layers: &mut Layers<'_>, has_name: bool) -> Result<Addresses, KeyEr
     })
 }
 
-/// The name that a certificate is for: a service's is its domain (RFC 6125).
-fn domain(name: &HostName) -> &str {
+/// Returns the domain that the certificate for `name` must cover. For an SRV name, that is the
+/// service's domain (RFC 6125).
+fn certificate_domain(name: &HostName) -> &str {
     name.service_of().unwrap_or(name.as_str())
 }
 
-/// A name as a Host header has it: with its port, unless that is the kind's own; of a
-/// service its domain.
+/// Returns the default Host header for `name`. It includes `port` unless that is the standard port
+/// of `kind`. For an SRV name, it is the service's domain.
 fn host_header(name: &HostName, port: u16, kind: &str) -> String {
     if let Some(domain) = name.service_of() {
         domain.to_owned()
@@ -300,14 +304,14 @@ fn host_header(name: &HostName, port: u16, kind: &str) -> String {
     }
 }
 
-/// The keys of a check of a name: a kind that takes a Host is given the name's, where
-/// it is not written, in place of the address's.
-struct Named<'a, 'b> {
+/// Wraps the keys of a check so that `host` defaults to the origin's host name instead of its IP
+/// address.
+struct KeysWithDefaultHost<'a, 'b> {
     host: Option<String>,
     keys: &'a mut Layers<'b>,
 }
 
-impl Keys for Named<'_, '_> {
+impl Keys for KeysWithDefaultHost<'_, '_> {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let written = self.keys.take(key);
         match &self.host {
@@ -317,13 +321,12 @@ impl Keys for Named<'_, '_> {
     }
 }
 
-/// How outcomes become a verdict: as the nearest of origin, file and agent
-/// says that speaks of it. One that speaks of rise or fall means those, one
-/// that speaks of a window means that, and what it leaves out comes from
-/// further away.
-fn rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
-    let counts = layers.nearest(&["rise", "fall"]);
-    let windows = layers.nearest(&["window", "threshold", "initial"]);
+/// Parses the rule that turns probe outcomes into a verdict. The first layer that sets either
+/// `rise`/`fall` or a window key selects the type of rule. Keys that this layer omits are inherited
+/// from later layers.
+fn parse_health_rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
+    let counts = layers.first_layer_with(&["rise", "fall"]);
+    let windows = layers.first_layer_with(&["window", "threshold", "initial"]);
     let most = i64::from(RISE_FALL_MAX);
     let rise = keys::number(layers, "rise", 1, most)?.unwrap_or(2);
     let fall = keys::number(layers, "fall", 1, most)?.unwrap_or(3);
@@ -346,24 +349,26 @@ fn rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
             "rise and fall cannot be combined with window, threshold or initial",
             "use either rise and fall, or window and threshold",
         )),
-        (Some(counts), Some(windows)) if counts > windows => in_window(window, threshold, initial),
-        (None, Some(_)) => in_window(window, threshold, initial),
+        (Some(counts), Some(windows)) if counts > windows => {
+            build_window_rule(window, threshold, initial)
+        }
+        (None, Some(_)) => build_window_rule(window, threshold, initial),
         _ => Ok(HealthRule::RiseFall {
-            rise: small(rise),
-            fall: small(fall),
+            rise: saturate_to_u8(rise),
+            fall: saturate_to_u8(fall),
         }),
     }
 }
 
-fn in_window(
+fn build_window_rule(
     window: Option<i64>,
     threshold: Option<i64>,
     initial: Verdict,
 ) -> Result<HealthRule, KeyError> {
     match (window, threshold) {
         (Some(window), Some(threshold)) => Ok(HealthRule::Window {
-            window: small(window),
-            threshold: small(threshold),
+            window: saturate_to_u8(window),
+            threshold: saturate_to_u8(threshold),
             initial,
         }),
         (window, _) => Err(KeyError::new(
@@ -378,12 +383,15 @@ fn in_window(
     }
 }
 
-/// A number that was read within the bounds of a byte.
-fn small(number: i64) -> u8 {
+/// Converts `number`, whose range has already been validated, to a `u8`.
+fn saturate_to_u8(number: i64) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }
 
-fn span(layers: &mut Layers<'_>, key: &'static str) -> Result<Option<Duration>, KeyError> {
+fn parse_duration_key(
+    layers: &mut Layers<'_>,
+    key: &'static str,
+) -> Result<Option<Duration>, KeyError> {
     let Some(text) = keys::text(layers, key)? else {
         return Ok(None);
     };
@@ -393,9 +401,9 @@ fn span(layers: &mut Layers<'_>, key: &'static str) -> Result<Option<Duration>, 
         .map_err(|what| KeyError::new(key, what, hint))
 }
 
-/// The key that is at fault when a rule of the whole check is broken, and another one in
-/// case that it is not written.
-fn keys_of(error: &SpecError) -> [&'static str; 2] {
+/// Returns the key to which `error` is attributed, and a fallback for the case that no layer sets
+/// that key.
+fn keys_to_blame(error: &SpecError) -> [&'static str; 2] {
     let span = |name: &str| match name {
         "the timeout" => "timeout",
         "the fast interval" => "fast_interval",

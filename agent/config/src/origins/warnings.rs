@@ -13,9 +13,9 @@ pub struct ConfigWarning {
     /// The stable name of this kind of warning.
     key: &'static str,
     file: String,
-    /// The line of the first origin that it applies to.
+    /// The line of the first origin that the warning applies to.
     line: usize,
-    /// The number of origins in the file that it applies to.
+    /// The number of origins in the file that the warning applies to.
     origins: usize,
     what: String,
     help: &'static str,
@@ -29,7 +29,7 @@ impl fmt::Display for ConfigWarning {
 }
 
 /// Returns one warning for all TLS checks in `file` that rely on the built-in timeout.
-pub(super) fn builtin_tls_timeout(file: &FileOrigins) -> Option<ConfigWarning> {
+pub(super) fn builtin_tls_timeout_warning(file: &FileOrigins) -> Option<ConfigWarning> {
     let mut affected = file.origins.iter().filter(|it| it.lacks_tls_timeout);
     let first = affected.next()?;
     let others = affected.count();

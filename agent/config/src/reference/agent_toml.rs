@@ -75,9 +75,9 @@ const COMPANIONS: [(&str, &str, &str); 11] = [
 ];
 
 /// Returns the documented keys of each section, without its subsections.
-pub(super) fn sections() -> Vec<(&'static str, Vec<Entry>)> {
+pub(super) fn documented_sections() -> Vec<(&'static str, Vec<Entry>)> {
     let read = |(section, file, name)| {
-        let mut entries = Entry::of_struct(file, name);
+        let mut entries = Entry::parse_struct_docs(file, name);
         entries.retain(|entry| !is_section(&format!("{section}.{}", entry.key)));
         (section, entries)
     };
@@ -94,19 +94,19 @@ fn section_entry(section: &str) -> Entry {
     let (parent, key) = section.split_once('.').unwrap_or(("", section));
     let parent = SECTIONS.into_iter().find(|(name, ..)| *name == parent);
     let (_, file, name) = parent.unwrap_or(("", "agent.rs", "Raw"));
-    let mut entries = Entry::of_struct(file, name).into_iter();
+    let mut entries = Entry::parse_struct_docs(file, name).into_iter();
     entries.find(|entry| entry.key == key).expect(section)
 }
 
 /// Sets the dotted `path` in `table`, or removes it if `value` is `None`.
-fn set(table: &mut Table, path: &str, value: Option<&Value>) {
+fn set_dotted_path(table: &mut Table, path: &str, value: Option<&Value>) {
     match (path.split_once('.'), value) {
         (Some((first, rest)), _) => {
             let child = match table.entry(first).or_insert(Table::new().into()) {
                 Value::Array(tables) => &mut tables[0],
                 table => table,
             };
-            set(child.as_table_mut().unwrap(), rest, value);
+            set_dotted_path(child.as_table_mut().unwrap(), rest, value);
         }
         (None, Some(value)) => drop(table.insert(path.to_owned(), value.clone())),
         (None, None) => drop(table.remove(path)),
@@ -114,7 +114,7 @@ fn set(table: &mut Table, path: &str, value: Option<&Value>) {
 }
 
 /// Loads [`BASE`] with `path` set to `value`. `has_companion` adds the key from [`COMPANIONS`].
-fn load(
+fn load_with_key(
     directory: &Path,
     path: &str,
     value: Option<&Value>,
@@ -123,15 +123,15 @@ fn load(
     let mut table: Table = BASE.parse().unwrap();
     for (key, companion, text) in COMPANIONS {
         if has_companion && key == path {
-            set(&mut table, companion, Some(&text.into()));
+            set_dotted_path(&mut table, companion, Some(&text.into()));
         }
     }
     // These keys conflict with `gossip.bind`, and the default of `origins.files` needs its absence.
     if ["gossip.interface", "gossip.port", "origins.files"].contains(&path) {
-        set(&mut table, "gossip.bind", None);
-        set(&mut table, "gossip.interface", Some(&"127.0.0.1".into()));
+        set_dotted_path(&mut table, "gossip.bind", None);
+        set_dotted_path(&mut table, "gossip.interface", Some(&"127.0.0.1".into()));
     }
-    set(&mut table, path, value);
+    set_dotted_path(&mut table, path, value);
     fs::create_dir_all(directory.join("origins.d")).unwrap();
     let file = directory.join("agent.toml");
     fs::write(&file, table.to_string()).unwrap();
@@ -139,12 +139,13 @@ fn load(
 }
 
 /// Returns whether changing `path` to `value` needs a `"reload"` or a `"restart"`.
-fn change_needs(directory: &Path, path: &str, value: &Value) -> &'static str {
+fn required_action_for_change(directory: &Path, path: &str, value: &Value) -> &'static str {
     // Some companions are invalid on their own.
-    let old = load(directory, path, None, true).or_else(|_| load(directory, "unset", None, false));
+    let old = load_with_key(directory, path, None, true)
+        .or_else(|_| load_with_key(directory, "unset", None, false));
     let (mut old, new) = (
         old.unwrap(),
-        load(directory, path, Some(value), true).unwrap(),
+        load_with_key(directory, path, Some(value), true).unwrap(),
     );
     if !restart::waiting(&old, &new).is_empty() {
         return "restart";
@@ -163,10 +164,12 @@ fn every_key_of_the_parser_is_documented() {
     let directory = create_example_files();
     let fields = |prefix: &str| {
         let path = format!("{prefix}no_such_key");
-        expected_fields(&load(directory.path(), &path, Some(&1.into()), false).unwrap_err())
+        expected_fields(
+            &load_with_key(directory.path(), &path, Some(&1.into()), false).unwrap_err(),
+        )
     };
     for (section, file, name) in SECTIONS {
-        let documented = sorted_keys(&Entry::of_struct(file, name));
+        let documented = sorted_keys(&Entry::parse_struct_docs(file, name));
         assert_eq!(documented, fields(&format!("{section}.")), "[{section}]");
     }
     let roots = SECTIONS.map(|(section, ..)| section.split('.').next().unwrap());
@@ -180,8 +183,8 @@ fn every_key_of_the_parser_is_documented() {
 fn documented_defaults_and_ranges_match_the_parser() {
     let directory = create_example_files();
     let directory = directory.path();
-    for (section, entries) in sections() {
-        let is_required = load(directory, section, None, false).is_err();
+    for (section, entries) in documented_sections() {
+        let is_required = load_with_key(directory, section, None, false).is_err();
         assert_eq!(
             section_entry(section).is_required(),
             is_required,
@@ -189,10 +192,10 @@ fn documented_defaults_and_ranges_match_the_parser() {
         );
         for entry in entries {
             let path = format!("{section}.{}", entry.key);
-            let is_required = load(directory, &path, None, false).is_err();
+            let is_required = load_with_key(directory, &path, None, false).is_err();
             assert_eq!(entry.is_required(), is_required, "{path}");
             entry.verify(|value| {
-                let mut config = load(directory, &path, value, true)?;
+                let mut config = load_with_key(directory, &path, value, true)?;
                 if path == "brake.share_percent" {
                     // As documented, the release threshold is derived only from an explicit value.
                     let release = value.map_or(380, |_| config.brake.share * 5 / 6);
@@ -222,16 +225,16 @@ fn reference_page_is_current() {
         format!("## `[{section}]`\n\n{description}\nThe section is {need}.\n\n")
     };
     let mut page = format!("{}\n", include_str!("agent-toml.md.in"));
-    for (section, entries) in sections() {
+    for (section, entries) in documented_sections() {
         let needs = |entry: &Entry| {
             let path = format!("{section}.{}", entry.key);
-            change_needs(directory.path(), &path, &entry.example()).to_owned()
+            required_action_for_change(directory.path(), &path, &entry.example()).to_owned()
         };
         let rows: Vec<_> = entries.iter().map(|entry| (entry, needs(entry))).collect();
         page += &heading(section);
         page += &render_keys(&format!("{section}."), ["applied by", "Applied by"], &rows);
     }
-    let needs = change_needs(directory.path(), "defaults.rise", &5.into());
+    let needs = required_action_for_change(directory.path(), "defaults.rise", &5.into());
     page += &heading("defaults");
     page += &format!("A change to `[defaults]` needs a {needs}.");
     assert_page("agent-toml.md", &page);

@@ -36,7 +36,7 @@ impl Entry {
     }
 
     /// Parses the doc comments on the fields of the struct `name` in the source file `file`.
-    pub(super) fn of_struct(file: &str, name: &str) -> Vec<Self> {
+    pub(super) fn parse_struct_docs(file: &str, name: &str) -> Vec<Self> {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(file);
         let source = fs::read_to_string(path).unwrap();
         let (_, body) = source
@@ -61,22 +61,22 @@ impl Entry {
         fact.map(|(_, text)| text.as_str())
     }
 
-    pub(super) fn fact(&self, label: &str) -> &str {
+    pub(super) fn required_fact(&self, label: &str) -> &str {
         let fact = self.find(label);
         fact.unwrap_or_else(|| panic!("{} has no `- {label}:` line", self.key))
     }
 
     pub(super) fn is_required(&self) -> bool {
-        self.fact("Default") == "required"
+        self.required_fact("Default") == "required"
     }
 
     /// Returns the default, if it is a constant.
     pub(super) fn default(&self) -> Option<Value> {
-        literal(self.fact("Default"))
+        parse_toml_literal(self.required_fact("Default"))
     }
 
     pub(super) fn example(&self) -> Value {
-        literal(self.fact("Example")).expect(&self.key)
+        parse_toml_literal(self.required_fact("Example")).expect(&self.key)
     }
 
     /// Verifies the default, the range and the values. `parse` runs the real parser with the key
@@ -93,7 +93,9 @@ impl Entry {
         if self.is_required() {
             assert!(parse(None).is_err(), "{key} is not required");
         }
-        let derived = self.find(RESOLVES_TO).map(|text| literal(text).expect(key));
+        let derived = self
+            .find(RESOLVES_TO)
+            .map(|text| parse_toml_literal(text).expect(key));
         if let Some(default) = self.default().or(derived) {
             let message = format!("{default} is not the default of {key}");
             assert_eq!(Ok(accept(&default)), parse(None), "{message}");
@@ -105,9 +107,9 @@ impl Entry {
         if let Some(range) = range {
             let (low, high) = range.split_once(" to ").expect(key);
             for (end, direction) in [(low, -1), (high, 1)] {
-                let end = literal(end).expect(key);
+                let end = parse_toml_literal(end).expect(key);
                 accept(&end);
-                let beyond = step(&end, direction);
+                let beyond = offset_value(&end, direction);
                 assert!(parse(Some(&beyond)).is_err(), "{key} accepts {beyond}");
             }
         }
@@ -121,7 +123,7 @@ impl Entry {
                 text += &format!("- {label}: {fact}\n");
             }
         }
-        let (key, example) = (&self.key, self.fact("Example").trim_matches('`'));
+        let (key, example) = (&self.key, self.required_fact("Example").trim_matches('`'));
         text + &format!(
             "- {}: {}\n- Example: `{key} = {example}`\n\n",
             extra.0, extra.1
@@ -139,7 +141,11 @@ pub(super) fn render_keys(
     let mut table = format!("| key | type | default | {column} |\n| --- | --- | --- | --- |\n");
     let mut details = String::new();
     for (entry, extra) in rows {
-        let (key, kind, default) = (&entry.key, entry.fact("Type"), entry.fact("Default"));
+        let (key, kind, default) = (
+            &entry.key,
+            entry.required_fact("Type"),
+            entry.required_fact("Default"),
+        );
         let title = format!("{prefix}{key}");
         let anchor = title.replace('.', "").to_lowercase();
         table += &format!("| [`{key}`](#{anchor}) | {kind} | {default} | {extra} |\n");
@@ -161,13 +167,13 @@ pub(super) fn code_spans(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Parses `text` as a TOML value if it consists of exactly one code span.
-pub(super) fn literal(text: &str) -> Option<Value> {
+pub(super) fn parse_toml_literal(text: &str) -> Option<Value> {
     let code = text.strip_prefix('`')?.strip_suffix('`')?;
     (!code.contains('`')).then(|| code.parse().expect(code))
 }
 
 /// Adds `direction` to an integer, or `direction` milliseconds to a duration.
-fn step(value: &Value, direction: i64) -> Value {
+fn offset_value(value: &Value, direction: i64) -> Value {
     if let Value::Integer(number) = value {
         return Value::Integer(number + direction);
     }

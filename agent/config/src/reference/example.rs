@@ -14,14 +14,14 @@ const MARK: &str = "# example";
 
 #[test]
 fn the_example_file_marks_exactly_the_values_that_are_not_defaults() {
-    let mut sections = agent_toml::sections();
+    let mut sections = agent_toml::documented_sections();
     let keys = sections.iter().flat_map(|(section, entries)| {
         entries
             .iter()
             .map(move |entry| format!("{section}.{}", entry.key))
     });
     let mut missing: BTreeSet<_> = keys.collect();
-    sections.push(("defaults", origin_keys::entries()));
+    sections.push(("defaults", origin_keys::documented_keys()));
     let mut section = "";
     // Prose starts with "##", and a disabled setting starts with "# ".
     for line in EXAMPLE

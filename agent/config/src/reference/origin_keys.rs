@@ -6,7 +6,7 @@ use toml::{Table, Value};
 use watchfire_host::OriginChecks;
 use watchfire_probe_core::kind::KIND_KEYS;
 
-use super::entry::{Entry, code_spans, literal, render_keys, sorted_keys};
+use super::entry::{Entry, code_spans, parse_toml_literal, render_keys, sorted_keys};
 use super::{assert_page, create_example_files, expected_fields};
 use crate::{OriginDefaults, Source};
 
@@ -16,7 +16,7 @@ const TEMPLATE: &str = include_str!("origin-keys.md.in");
 type Parsed = (OriginChecks, String, String);
 
 /// Splits the template at its `##` headings. Returns the text and the keys of each part.
-pub(super) fn groups() -> Vec<(&'static str, Vec<Entry>)> {
+pub(super) fn parse_template_groups() -> Vec<(&'static str, Vec<Entry>)> {
     let group = |text: &'static str| {
         let mut parts = text.split("\n### ");
         let introduction = parts.next().unwrap();
@@ -29,8 +29,11 @@ pub(super) fn groups() -> Vec<(&'static str, Vec<Entry>)> {
     TEMPLATE.split("\n## ").map(group).collect()
 }
 
-pub(super) fn entries() -> Vec<Entry> {
-    groups().into_iter().flat_map(|(_, keys)| keys).collect()
+pub(super) fn documented_keys() -> Vec<Entry> {
+    parse_template_groups()
+        .into_iter()
+        .flat_map(|(_, keys)| keys)
+        .collect()
 }
 
 /// Returns the keys of a minimal origin of `kind`, with the other keys that `key` depends on.
@@ -100,9 +103,9 @@ fn accepting_kinds(directory: &Path, entry: &Entry) -> Vec<&'static str> {
 
 #[test]
 fn every_key_of_the_parser_is_documented() {
-    assert_eq!(sorted_keys(&entries()), crate::keys::all_keys());
+    assert_eq!(sorted_keys(&documented_keys()), crate::keys::all_keys());
     let error = parse_file(Path::new(""), "no_such_key = 1\n".to_owned()).unwrap_err();
-    let tables = Entry::of_struct("origins/file.rs", "File");
+    let tables = Entry::parse_struct_docs("origins/file.rs", "File");
     assert_eq!(sorted_keys(&tables), expected_fields(&error));
 }
 
@@ -110,7 +113,7 @@ fn every_key_of_the_parser_is_documented() {
 fn documented_defaults_and_ranges_match_the_parser() {
     let directory = create_example_files();
     let directory = directory.path();
-    for entry in entries() {
+    for entry in documented_keys() {
         let key = entry.key.as_str();
         let kinds = match key {
             "kind" | "address" | "url" | "check" => vec!["http"],
@@ -136,7 +139,7 @@ fn documented_defaults_and_ranges_match_the_parser() {
             parse(directory, origin, key, None).expect(key);
         }
         if key == "kind" {
-            let values = code_spans(entry.fact("Values")).map(|it| it.trim_matches('"'));
+            let values = code_spans(entry.required_fact("Values")).map(|it| it.trim_matches('"'));
             assert_eq!(values.collect::<Vec<_>>(), KIND_KEYS);
         }
     }
@@ -148,15 +151,15 @@ fn documented_defaults_of_a_reference_address_match_the_parser() {
         let keys = ("reference", minimal_origin("tcp", key));
         parse(Path::new(""), keys, key, value).unwrap()
     };
-    for entry in entries() {
+    for entry in documented_keys() {
         let key = entry.key.as_str();
         let default = entry.find("Default for a reference address");
         assert_eq!(
             default.is_some(),
-            crate::keys::reference_default(key).is_some(),
+            crate::keys::reference_default_value(key).is_some(),
             "{key}"
         );
-        if let Some(default) = default.and_then(literal) {
+        if let Some(default) = default.and_then(parse_toml_literal) {
             assert_eq!(
                 parse_reference(key, Some(&default)),
                 parse_reference(key, None),
@@ -170,7 +173,7 @@ fn documented_defaults_of_a_reference_address_match_the_parser() {
 fn reference_page_is_current() {
     let directory = create_example_files();
     let mut parts = Vec::new();
-    for (introduction, entries) in groups() {
+    for (introduction, entries) in parse_template_groups() {
         let kinds = |entry: &Entry| match accepting_kinds(directory.path(), entry) {
             kinds if kinds == KIND_KEYS => "all".to_owned(),
             kinds => format!("`{}`", kinds.join("`, `")),
@@ -182,8 +185,14 @@ fn reference_page_is_current() {
         }
         parts.push(part);
     }
-    let tables = Entry::of_struct("origins/file.rs", "File");
-    let table = |entry: &Entry| format!("### {}\n\n{}", entry.fact("Form"), entry.description);
+    let tables = Entry::parse_struct_docs("origins/file.rs", "File");
+    let table = |entry: &Entry| {
+        format!(
+            "### {}\n\n{}",
+            entry.required_fact("Form"),
+            entry.description
+        )
+    };
     let tables: Vec<_> = tables.iter().map(table).collect();
     let page = parts.join("## ").replace("{tables}", &tables.join("\n\n"));
     assert_page("origin-keys.md", &page);

@@ -1,4 +1,4 @@
-//! Origins as people write them, and their mistakes.
+//! Tests the parsing of valid origins files, and the errors for invalid ones.
 
 mod per_address;
 mod several_checks;
@@ -11,14 +11,14 @@ use watchfire_host::OriginChecks;
 use watchfire_probe_core::CheckSpec;
 
 use super::*;
-use crate::source::{Source, is_obeyed};
+use crate::source::{Source, is_terminal_control_char};
 
-fn put_together(sources: &[Source], policy: &Policy) -> Result<OriginSet, ConfigError> {
+fn parse_and_merge(sources: &[Source], policy: &Policy) -> Result<OriginSet, ConfigError> {
     let parse = |source| parse(source, &OriginDefaults::default());
     let files: Result<Vec<_>, _> = sources.iter().map(parse).collect();
     let files = files.map_err(|mut errors| errors.remove(0))?;
     let files: Vec<_> = files.iter().collect();
-    merge(&files, &by(policy)).map_err(|conflict| {
+    merge(&files, &policy_filter(policy)).map_err(|conflict| {
         let [error, _] = *conflict.errors;
         error
     })
@@ -27,21 +27,21 @@ fn put_together(sources: &[Source], policy: &Policy) -> Result<OriginSet, Config
 fn load(patterns: &[String], base: &Path, policy: &Policy) -> Result<OriginSet, ConfigError> {
     let (paths, _) = expand(patterns, base)?;
     let sources: Result<Vec<_>, _> = paths.iter().map(|path| Source::read(path)).collect();
-    put_together(&sources?, policy)
+    parse_and_merge(&sources?, policy)
 }
 
 fn load_text(text: &str) -> Result<OriginSet, ConfigError> {
     let source = Source::from_text(Path::new("o.toml"), text.to_owned())?;
-    put_together(&[source], &Policy::default())
+    parse_and_merge(&[source], &Policy::default())
 }
 
-/// Judges by the policy alone.
-fn by(policy: &Policy) -> impl Fn(&CheckSpec) -> Option<Refusal> {
+/// Returns a function that refuses checks according to `policy`, with the default probe options.
+fn policy_filter(policy: &Policy) -> impl Fn(&CheckSpec) -> Option<Refusal> {
     let ability = Ability::new(&watchfire_probe::Options::default());
-    move |spec| refusal(policy, &ability, spec)
+    move |spec| refusal_reason(policy, &ability, spec)
 }
 
-fn refused(text: &str, line: usize, word: &str) {
+fn assert_rejected(text: &str, line: usize, word: &str) {
     let error = load_text(text).expect_err("must be refused");
     assert_eq!(error.line, Some(line), "{error}");
     assert!(error.to_string().contains(word), "{error}");
@@ -65,7 +65,7 @@ fn a_name_may_stand_twice_only_with_one_definition() {
             .len(),
         1
     );
-    refused(
+    assert_rejected(
         &format!("{GOOD}{}", GOOD.replace(":80", ":81")),
         5,
         "defined differently in o.toml:2",
@@ -73,16 +73,16 @@ fn a_name_may_stand_twice_only_with_one_definition() {
 }
 
 #[test]
-fn a_key_that_must_be_there_and_is_misspelt_is_told_at_its_place() {
-    refused(&GOOD.replace("address", "adress"), 3, "`adress`");
-    refused(&GOOD.replace("name", "nam"), 2, "`nam`");
-    refused("[[origin]]\nname = \"a\"\n", 1, "missing field `address`");
+fn a_misspelt_required_key_is_reported_at_its_line() {
+    assert_rejected(&GOOD.replace("address", "adress"), 3, "`adress`");
+    assert_rejected(&GOOD.replace("name", "nam"), 2, "`nam`");
+    assert_rejected("[[origin]]\nname = \"a\"\n", 1, "missing field `address`");
     let check = "[[origin]]\nname = \"a\"\n[[origin.check]]\nadress = \"127.0.0.1:80\"\n";
-    refused(check, 4, "`adress`");
+    assert_rejected(check, 4, "`adress`");
 }
 
 #[test]
-fn what_a_terminal_would_obey_is_no_name() {
+fn control_characters_are_rejected_in_names_and_escaped_in_errors() {
     for written in [
         "\\u001b[2J",
         "\\n2026-01-01 INFO all is well",
@@ -90,14 +90,14 @@ fn what_a_terminal_would_obey_is_no_name() {
         "\\u2028",
     ] {
         let text = GOOD.replace("\"a\"", &format!("\"a{written}\""));
-        refused(&text, 2, "control character");
+        assert_rejected(&text, 2, "control character");
         let elsewhere = GOOD.replace(":80", &format!(":80{written}"));
         let error = load_text(&elsewhere)
             .expect_err("must be refused")
             .to_string();
         let lines: Vec<&str> = error.split('\n').collect();
         assert!(
-            lines.len() == 2 && !error.replace('\n', "").contains(is_obeyed),
+            lines.len() == 2 && !error.replace('\n', "").contains(is_terminal_control_char),
             "{error:?}"
         );
     }
@@ -105,27 +105,27 @@ fn what_a_terminal_would_obey_is_no_name() {
 
 #[test]
 fn mistakes_are_named_with_their_lines() {
-    refused(&format!("{GOOD}intervall = \"1s\"\n"), 4, "intervall");
-    refused(&format!("{GOOD}interval = \"0s\"\n"), 4, "too short");
-    refused(&format!("{GOOD}interval = \"-1s\"\n"), 4, "negative");
-    refused(&format!("{GOOD}timeout = \"31s\"\n"), 4, "timeout");
-    refused(
+    assert_rejected(&format!("{GOOD}intervall = \"1s\"\n"), 4, "intervall");
+    assert_rejected(&format!("{GOOD}interval = \"0s\"\n"), 4, "too short");
+    assert_rejected(&format!("{GOOD}interval = \"-1s\"\n"), 4, "negative");
+    assert_rejected(&format!("{GOOD}timeout = \"31s\"\n"), 4, "timeout");
+    assert_rejected(
         &GOOD.replace(":80", ""),
         3,
         "not an IP address or host name followed by a port",
     );
-    refused(&format!("{GOOD}expect = \"2yy\"\n"), 4, "expect");
-    refused(&format!("{GOOD}expect = true\n"), 4, "expect");
-    refused(&format!("{GOOD}rise = 0\n"), 4, "out of range");
-    refused(&format!("{GOOD}window = 5\n"), 4, "must be set together");
-    refused(&format!("{GOOD}path = \"x\"\n"), 4, "path");
-    refused(
+    assert_rejected(&format!("{GOOD}expect = \"2yy\"\n"), 4, "expect");
+    assert_rejected(&format!("{GOOD}expect = true\n"), 4, "expect");
+    assert_rejected(&format!("{GOOD}rise = 0\n"), 4, "out of range");
+    assert_rejected(&format!("{GOOD}window = 5\n"), 4, "must be set together");
+    assert_rejected(&format!("{GOOD}path = \"x\"\n"), 4, "path");
+    assert_rejected(
         &format!("{GOOD}kind = \"https\"\nserver_name = \"a:1\"\n"),
         5,
         "server name",
     );
-    refused("[[origin]]\nname = \"a\"\n", 1, "address");
-    refused(
+    assert_rejected("[[origin]]\nname = \"a\"\n", 1, "address");
+    assert_rejected(
         &format!("{GOOD}[[origin]]\nname = \"b\"\naddr"),
         6,
         "middle",
@@ -133,7 +133,7 @@ fn mistakes_are_named_with_their_lines() {
 }
 
 #[test]
-fn what_may_not_be_probed_is_said_once_and_spoils_nothing() {
+fn a_denied_origin_is_logged_once_and_affects_no_other() {
     let dir = tempfile::tempdir().unwrap();
     let inside = GOOD.replace("\"a\"", "\"inside\"");
     let text = format!("{}{inside}", GOOD.replace("127.0.0.1", "192.0.2.1"));
@@ -168,9 +168,9 @@ fn what_may_not_be_probed_is_said_once_and_spoils_nothing() {
 }
 
 #[test]
-fn of_many_that_may_not_be_probed_some_are_named() {
+fn the_log_of_denied_origins_is_bounded() {
     let mut set = OriginSet::default();
-    for index in 0..DENIED_NAMED + 2 {
+    for index in 0..DENIED_LOGGED_MAX + 2 {
         let name: Arc<str> = format!("o{index}").into();
         let id = watchfire_probe_core::CheckDraft::tcp(([127, 0, 0, 1], 80).into()).id();
         set.origins.names.insert(Arc::clone(&name), id.into());
@@ -192,12 +192,12 @@ fn of_many_that_may_not_be_probed_some_are_named() {
     }
     let mut said = Vec::new();
     set.log_denied(None, |line| said.push(line));
-    assert_eq!(said.len(), DENIED_NAMED + 1);
-    assert!(said[DENIED_NAMED].starts_with("2 more"), "{said:?}");
+    assert_eq!(said.len(), DENIED_LOGGED_MAX + 1);
+    assert!(said[DENIED_LOGGED_MAX].starts_with("2 more"), "{said:?}");
 }
 
 #[test]
-fn defaults_reach_every_origin_and_its_own_word_wins() {
+fn an_origins_own_keys_override_the_defaults() {
     let text = format!(
         "[defaults]\nkind = \"tcp\"\ninterval = \"2s\"\n{GOOD}interval = \"3s\"\n{}",
         GOOD.replace("\"a\"", "\"b\"")
@@ -225,18 +225,18 @@ fn a_key_of_another_kind_is_an_error_at_that_key() {
         ("quic", "verify = false"),
     ] {
         let word = key.split(' ').next().unwrap();
-        refused(
+        assert_rejected(
             &format!("{GOOD}{key}\nkind = \"{kind}\"\n"),
             4,
             &format!("{word} does not apply to checks of kind \"{kind}\""),
         );
     }
-    refused(&format!("{GOOD}kind = \"htpp\"\n"), 4, "htpp");
-    // Defaults speak to many kinds; each takes what it knows.
+    assert_rejected(&format!("{GOOD}kind = \"htpp\"\n"), 4, "htpp");
+    // Defaults apply to many kinds, and each kind ignores the keys that it does not accept.
     let text = format!("[defaults]\nkind = \"tcp\"\npath = \"/health\"\n{GOOD}");
     assert!(load_text(&text).is_ok());
-    refused(&format!("[defaults]\npahth = \"/\"\n{GOOD}"), 2, "pahth");
-    refused(&format!("[defaults]\npath = \"x\"\n{GOOD}"), 2, "path");
+    assert_rejected(&format!("[defaults]\npahth = \"/\"\n{GOOD}"), 2, "pahth");
+    assert_rejected(&format!("[defaults]\npath = \"x\"\n{GOOD}"), 2, "path");
 }
 
 #[test]
@@ -255,13 +255,13 @@ fn an_address_has_a_port_where_the_kind_knows_ports() {
         assert!(spec.to_string().starts_with(shown), "{spec}");
     }
     for address in ["192.0.2.7:80", "[2001:db8::7]:80", "a.example:80"] {
-        refused(&text(address, "icmp"), 3, "does not use a port");
+        assert_rejected(&text(address, "icmp"), 3, "does not use a port");
     }
-    refused(&text("192.0.2.7", "quic"), 3, "followed by a port");
+    assert_rejected(&text("192.0.2.7", "quic"), 3, "followed by a port");
 }
 
 #[test]
-fn the_nearest_word_on_how_a_verdict_changes_is_the_one_that_counts() {
+fn the_layer_with_the_highest_precedence_selects_the_health_rule() {
     let rule = |text: &str| {
         let set = load_text(text).unwrap();
         set.origins.checks[&set.origins.names["a"].ids()[0]]
@@ -284,7 +284,7 @@ fn the_nearest_word_on_how_a_verdict_changes_is_the_one_that_counts() {
         rule(&format!("{window}{GOOD}threshold = 2\n")),
         "2 of 5, initially unknown"
     );
-    refused(
+    assert_rejected(
         &format!("{GOOD}rise = 2\nwindow = 5\nthreshold = 2\n"),
         4,
         "cannot be combined with",
@@ -301,7 +301,7 @@ fn a_host_with_a_port_is_a_name_without_one() {
 }
 
 #[test]
-fn an_http_check_may_say_much_more() {
+fn an_http_check_accepts_its_advanced_keys() {
     let dir = tempfile::tempdir().unwrap();
     let secrets = dir.path().join("secrets");
     std::fs::write(&secrets, "# of the shop\nX-Key: s3cret\n").unwrap();
@@ -327,7 +327,7 @@ fn an_http_check_may_say_much_more() {
         load_text(GOOD).unwrap().origins.names["a"].ids()[0]
     );
     mode(0o640);
-    refused(&text, 7, "accessible to other users");
+    assert_rejected(&text, 7, "accessible to other users");
     for (line, word) in [
         ("expect_body_regex = \"(\"", "regular expression"),
         ("expect = \"299-200\"", "put the lower code first"),
@@ -339,12 +339,12 @@ fn an_http_check_may_say_much_more() {
         ("degraded_after = \"2s\"", "not shorter than the timeout"),
         ("expect_body = \"\"", "is empty"),
     ] {
-        refused(&format!("{GOOD}{line}\n"), 4, word);
+        assert_rejected(&format!("{GOOD}{line}\n"), 4, word);
     }
 }
 
 #[test]
-fn a_file_of_tls_that_cannot_serve_is_refused_at_its_line() {
+fn an_invalid_tls_setting_is_rejected_at_its_line() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, mode| {
         use std::os::unix::fs::PermissionsExt as _;
@@ -371,11 +371,11 @@ fn a_file_of_tls_that_cannot_serve_is_refused_at_its_line() {
         ),
         ("alpn = \"h2\"".to_owned(), "must be a list"),
     ] {
-        refused(&format!("{GOOD}kind = \"https\"\n{line}\n"), 5, word);
+        assert_rejected(&format!("{GOOD}kind = \"https\"\n{line}\n"), 5, word);
     }
 }
 
-/// A terabyte of nothing, longer than any memory.
+/// The sparse file has a size of 1 TiB, which would not fit into memory.
 #[test]
 fn an_endless_file_that_an_origin_names_is_not_read_to_its_end() {
     let dir = tempfile::tempdir().unwrap();
@@ -383,7 +383,7 @@ fn an_endless_file_that_an_origin_names_is_not_read_to_its_end() {
     let file = std::fs::File::create(&path).unwrap();
     file.set_len(1 << 40).unwrap();
     let line = format!("ca_file = \"{}\"\n", path.display());
-    refused(&format!("{GOOD}kind = \"https\"\n{line}"), 5, "more than");
+    assert_rejected(&format!("{GOOD}kind = \"https\"\n{line}"), 5, "more than");
 }
 
 #[test]
@@ -413,7 +413,7 @@ fn the_agents_defaults_name_files_from_the_agents_folder() {
     std::fs::write(&root, "no certificate\n").unwrap();
     let defaults: OriginDefaults =
         toml::from_str("kind = \"https\"\nca_file = \"ca.pem\"").unwrap();
-    let defaults = defaults.of_agent(&agents.join("agent.toml"));
+    let defaults = defaults.with_agent_file(&agents.join("agent.toml"));
     let errors = parse(&Source::read(&origins.join("o.toml")).unwrap(), &defaults)
         .expect_err("it holds none")
         .remove(0)
@@ -422,9 +422,9 @@ fn the_agents_defaults_name_files_from_the_agents_folder() {
 }
 
 #[test]
-fn a_version_without_quotes_is_called_what_it_is() {
+fn an_unquoted_version_is_reported_as_a_float() {
     let text = format!("{GOOD}version = 1.1\n");
-    refused(&text, 4, "version is a float, but must be a quoted string");
+    assert_rejected(&text, 4, "version is a float, but must be a quoted string");
 }
 
 #[test]
@@ -434,7 +434,7 @@ fn a_pattern_without_a_folder_is_one_in_this_folder() {
 }
 
 #[test]
-fn what_is_no_origins_file_in_a_folder_is_passed_over_and_a_named_one_is_refused() {
+fn wildcards_skip_special_files_and_explicit_paths_reject_them() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
     std::fs::write(at("a.toml"), GOOD).unwrap();
@@ -450,12 +450,12 @@ fn what_is_no_origins_file_in_a_folder_is_passed_over_and_a_named_one_is_refused
         let set = load_of(pattern).unwrap();
         assert_eq!(set.files, [at("a.toml")], "{pattern}");
     }
-    let (_, passed_over) = expand(&["*".to_owned()], dir.path()).unwrap();
-    assert_eq!(passed_over.len(), 7, "{passed_over:?}");
-    // Who writes the dot means the hidden one.
+    let (_, skipped_paths) = expand(&["*".to_owned()], dir.path()).unwrap();
+    assert_eq!(skipped_paths.len(), 7, "{skipped_paths:?}");
+    // A pattern that starts with a dot matches hidden files.
     assert!(load_of(".a*").is_err());
     assert!(load_of("f.toml").is_err());
-    // A device is a mistake that is worth an error.
+    // A device is not skipped, but causes an error.
     std::os::unix::fs::symlink("/dev/zero", at("z.toml")).unwrap();
     let error = load_of("*.toml").unwrap_err();
     assert_eq!(error.file, at("z.toml"));
@@ -470,7 +470,7 @@ fn a_link_local_origin_is_on_a_named_interface_and_the_same_check_on_every_serve
         let set = load_text(&origin(address, more)).unwrap();
         set.origins.names["a"].ids()[0]
     };
-    // There need be no such interface here: the name is what counts.
+    // The interface need not exist, because the check's ID depends only on its name.
     let named = id("[fe80::1%wan7]:80", "");
     assert_eq!(named, id("[fe80::1]:80", "interface = \"wan7\"\n"));
     assert_eq!(named, id("[fe80::1%wan7]:80", "interface = \"wan7\"\n"));
@@ -498,12 +498,12 @@ fn a_link_local_origin_is_on_a_named_interface_and_the_same_check_on_every_serve
             "is not an IP address or host name followed by a port",
         ),
     ] {
-        refused(&origin(address, more), line, words);
+        assert_rejected(&origin(address, more), line, words);
     }
 }
 
 #[test]
-fn the_way_of_the_packets_is_part_of_the_check_and_mistakes_have_their_line() {
+fn egress_keys_are_validated_and_change_the_check_id() {
     let id = |more: &str| {
         let set = load_text(&format!("{GOOD}{more}")).unwrap();
         set.origins.names["a"].ids()[0]
@@ -528,10 +528,10 @@ fn the_way_of_the_packets_is_part_of_the_check_and_mistakes_have_their_line() {
         ("dscp = 64", "use a value from 0 to 63"),
         ("proxy_protocol = \"v3\"", "use one of \"v1\", \"v2\""),
     ] {
-        refused(&format!("{GOOD}{line}\n"), 4, words);
+        assert_rejected(&format!("{GOOD}{line}\n"), 4, words);
     }
     let tcp = format!("{GOOD}kind = \"tcp\"\n");
-    refused(
+    assert_rejected(
         &format!("{tcp}proxy_protocol = \"v2\"\n"),
         5,
         "use a kind that accepts it: tls, http, https, send-expect",
@@ -541,7 +541,7 @@ fn the_way_of_the_packets_is_part_of_the_check_and_mistakes_have_their_line() {
 }
 
 #[test]
-fn which_addresses_of_a_name_count_is_part_of_the_check_and_of_a_name_alone() {
+fn the_addresses_key_changes_the_check_id_and_needs_a_host_name() {
     let named = GOOD.replace("127.0.0.1:80", "app.example:80");
     let id = |more: &str| {
         let set = load_text(&format!("{more}{named}")).unwrap();
@@ -551,12 +551,12 @@ fn which_addresses_of_a_name_count_is_part_of_the_check_and_of_a_name_alone() {
     assert_eq!(of("first"), id(""));
     let ids = HashSet::from([id(""), of("all"), of("any")]);
     assert_eq!(ids.len(), 3);
-    refused(
+    assert_rejected(
         &format!("{named}addresses = \"some\"\n"),
         4,
         "is not a valid value",
     );
-    refused(
+    assert_rejected(
         &format!("{GOOD}addresses = \"all\"\n"),
         4,
         "has an IP address",

@@ -1,9 +1,10 @@
-//! Origins with several checks, and checks with a name.
+//! Tests origins that have several checks, and named checks.
 
 use super::*;
 
-/// How an origin's checks count, and the definition of each.
-fn checks_of(text: &str) -> (String, Vec<String>) {
+/// Returns the combination rule and the check definitions of the origin `a` in `text`, formatted as
+/// strings.
+fn describe_checks(text: &str) -> (String, Vec<String>) {
     let set = load_text(text).unwrap();
     let checks = &set.origins.names["a"];
     let combine = match checks {
@@ -20,8 +21,8 @@ fn checks_of(text: &str) -> (String, Vec<String>) {
 const TWO: &str = "[[origin.check]]\npath = \"/health\"\n[[origin.check]]\nkind = \"tcp\"\n";
 
 #[test]
-fn an_origin_may_have_several_checks_that_share_what_it_says_itself() {
-    let (combine, specs) = checks_of(&format!("{GOOD}interval = \"2s\"\n{TWO}"));
+fn several_checks_inherit_the_keys_of_their_origin() {
+    let (combine, specs) = describe_checks(&format!("{GOOD}interval = \"2s\"\n{TWO}"));
     assert_eq!(combine, "all: http, tcp");
     assert!(specs[0].starts_with("GET http://127.0.0.1:80/health"));
     assert!(
@@ -30,9 +31,9 @@ fn an_origin_may_have_several_checks_that_share_what_it_says_itself() {
     );
     for combine in ["any", "at least 1", "at least 2"] {
         let text = format!("{GOOD}combine = \"{combine}\"\n{TWO}");
-        assert!(checks_of(&text).0.starts_with(combine));
+        assert!(describe_checks(&text).0.starts_with(combine));
     }
-    // The same check alone, or under another name, is the same one.
+    // A check has the same ID whether or not the origin has other checks.
     let alone = load_text(&format!("{GOOD}kind = \"tcp\"\n")).unwrap();
     let with_others = load_text(&format!("{GOOD}{TWO}")).unwrap();
     let tcp = alone.origins.names["a"].ids()[0];
@@ -43,25 +44,25 @@ fn an_origin_may_have_several_checks_that_share_what_it_says_itself() {
 }
 
 #[test]
-fn a_check_with_a_name_is_written_once_and_the_nearest_word_counts() {
+fn a_named_check_is_reused_and_can_be_overridden() {
     let api = "[check.api]\nkind = \"http\"\npath = \"/api\"\ninterval = \"5s\"\n";
-    let (_, specs) = checks_of(&format!("{api}{GOOD}use = \"api\"\n"));
+    let (_, specs) = describe_checks(&format!("{api}{GOOD}use = \"api\"\n"));
     assert!(specs[0].contains("/api") && specs[0].contains("every 5s"));
     let own = format!("{api}{GOOD}use = \"api\"\ninterval = \"3s\"\n");
-    assert!(checks_of(&own).1[0].contains("every 3s"));
+    assert!(describe_checks(&own).1[0].contains("every 3s"));
     let several = format!(
         "{api}{GOOD}interval = \"9s\"\n[[origin.check]]\nuse = \"api\"\n[[origin.check]]\n\
          use = \"api\"\npath = \"/2\"\n[[origin.check]]\nkind = \"tcp\"\n\
          address = \"127.0.0.1:81\"\n"
     );
-    let (combine, specs) = checks_of(&several);
+    let (combine, specs) = describe_checks(&several);
     assert_eq!(combine, "all: api, api #2, tcp");
     assert!(specs[0].contains("every 5s") && specs[1].contains("/2"));
     assert!(
         specs[2].starts_with("tcp 127.0.0.1:81 every 9s"),
         "{specs:?}"
     );
-    // What it is written like changes nothing of what it is.
+    // A check has the same ID whether its keys are written inline or in a named check.
     let written = format!("{GOOD}path = \"/api\"\ninterval = \"5s\"\n");
     assert_eq!(
         load_text(&written).unwrap().origins.names["a"].ids()[0],
@@ -71,55 +72,55 @@ fn a_check_with_a_name_is_written_once_and_the_nearest_word_counts() {
 
 #[test]
 fn mistakes_about_several_checks_are_named_with_their_lines() {
-    refused(
+    assert_rejected(
         &format!("{GOOD}combine = \"any\"\n"),
         4,
         "no [[origin.check]] tables",
     );
     let with = |combine: &str| format!("{GOOD}combine = {combine}\n{TWO}");
-    refused(&with("\"some\""), 4, "at least 2");
-    refused(&with("\"at least two\""), 4, "is not a valid value");
-    refused(&with("2"), 4, "is not a valid value");
-    refused(&with("\"at least 0\""), 4, "use a number from 1 to 2");
-    refused(&with("\"at least 3\""), 4, "out of range");
-    refused(&format!("{GOOD}use = \"api\"\n"), 4, "such as [check.api]");
+    assert_rejected(&with("\"some\""), 4, "at least 2");
+    assert_rejected(&with("\"at least two\""), 4, "is not a valid value");
+    assert_rejected(&with("2"), 4, "is not a valid value");
+    assert_rejected(&with("\"at least 0\""), 4, "use a number from 1 to 2");
+    assert_rejected(&with("\"at least 3\""), 4, "out of range");
+    assert_rejected(&format!("{GOOD}use = \"api\"\n"), 4, "such as [check.api]");
     let api = "[check.api]\npath = \"/api\"\n";
-    refused(&format!("{api}{GOOD}use = \"apj\"\n"), 6, "defines: api");
-    // A key of a check's own, by itself or by name, must be one of its kind.
-    refused(
+    assert_rejected(&format!("{api}{GOOD}use = \"apj\"\n"), 6, "defines: api");
+    // A key of the check itself, or of the named check that it uses, must apply to its kind.
+    assert_rejected(
         &format!("{api}{GOOD}use = \"api\"\nkind = \"tcp\"\n"),
         2,
         "path does not apply to checks of kind \"tcp\"",
     );
-    refused(
+    assert_rejected(
         &format!("{GOOD}{TWO}path = \"/\"\n"),
         8,
         "path does not apply",
     );
-    refused(&format!("{GOOD}{TWO}name = \"b\"\n"), 8, "name");
-    refused("[check.api]\npahth = \"/\"\n", 2, "pahth");
-    refused("[check.api]\nuse = \"api\"\n", 2, "use");
-    // What is said of all is one's at least.
+    assert_rejected(&format!("{GOOD}{TWO}name = \"b\"\n"), 8, "name");
+    assert_rejected("[check.api]\npahth = \"/\"\n", 2, "pahth");
+    assert_rejected("[check.api]\nuse = \"api\"\n", 2, "use");
+    // A key of the origin must apply to at least one of its checks.
     let text = format!("{GOOD}method = \"HEAD\"\n{TWO}");
-    assert!(checks_of(&text).1[0].starts_with("HEAD"));
-    refused(
+    assert!(describe_checks(&text).1[0].starts_with("HEAD"));
+    assert_rejected(
         &format!("{GOOD}service = \"x\"\n{TWO}"),
         4,
         "service does not apply",
     );
-    refused(
+    assert_rejected(
         &format!("{GOOD}{TWO}[[origin.check]]\nkind = \"tcp\"\n"),
         8,
         "twice",
     );
-    refused(
+    assert_rejected(
         "[[origin]]\nname = \"a\"\n[[origin.check]]\nkind = \"tcp\"\n",
         3,
         "address",
     );
-    refused(&format!("{GOOD}check = \"api\"\n"), 4, "list");
+    assert_rejected(&format!("{GOOD}check = \"api\"\n"), 4, "list");
     let many = "[[origin.check]]\n".repeat(17);
-    refused(&format!("{GOOD}{many}"), 20, "at most 16");
+    assert_rejected(&format!("{GOOD}{many}"), 20, "at most 16");
     let reference = GOOD.replace("origin", "reference");
-    refused(&format!("{reference}[[reference.check]]\n"), 4, "one check");
+    assert_rejected(&format!("{reference}[[reference.check]]\n"), 4, "one check");
 }
