@@ -41,17 +41,17 @@ pub enum AskError {
     Refused(String),
 }
 
-/// Sends `verb` to the agent on `socket` and returns the JSON response.
+/// Sends `call` to the agent on `socket` and returns the JSON response.
 ///
 /// # Errors
 ///
 /// Fails if the connection fails, the request times out, or the agent rejects the request.
-pub fn ask(socket: &Path, verb: &AdminCall) -> Result<Value, AskError> {
-    let nobody = |error: io::Error| match error.kind() {
+pub fn ask(socket: &Path, call: &AdminCall) -> Result<Value, AskError> {
+    let connection_error = |error: io::Error| match error.kind() {
         io::ErrorKind::PermissionDenied => AskError::NotAllowed(socket.to_owned()),
         _ => AskError::NobodyThere(socket.to_owned(), error),
     };
-    let patience = match verb {
+    let patience = match call {
         AdminCall::Query(_) => QUERY_ANSWER,
         _ => PATIENCE,
     };
@@ -59,10 +59,10 @@ pub fn ask(socket: &Path, verb: &AdminCall) -> Result<Value, AskError> {
         .enable_all()
         .build();
     let answered = runtime
-        .map_err(nobody)?
-        .block_on(async { tokio::time::timeout(patience, talk(socket, verb)).await });
+        .map_err(connection_error)?
+        .block_on(async { tokio::time::timeout(patience, send_http_request(socket, call)).await });
     let (status, body) = match answered {
-        Ok(answered) => answered.map_err(nobody)?,
+        Ok(answered) => answered.map_err(connection_error)?,
         Err(_) => return Err(AskError::Silent(socket.to_owned(), patience.as_secs())),
     };
     let refused = body.get("error").and_then(Value::as_str);
@@ -76,8 +76,8 @@ pub fn ask(socket: &Path, verb: &AdminCall) -> Result<Value, AskError> {
     }
 }
 
-async fn talk(socket: &Path, verb: &AdminCall) -> io::Result<(StatusCode, Value)> {
-    let (method, target, body) = request(verb);
+async fn send_http_request(socket: &Path, call: &AdminCall) -> io::Result<(StatusCode, Value)> {
+    let (method, target, body) = to_http_request(call);
     let request = axum::http::Request::builder()
         .method(method)
         .uri(target)
@@ -103,8 +103,8 @@ async fn talk(socket: &Path, verb: &AdminCall) -> io::Result<(StatusCode, Value)
     Ok((status, serde_json::from_slice(&body)?))
 }
 
-/// Returns the HTTP method, target and body for `verb`.
-fn request(verb: &AdminCall) -> (Method, String, String) {
+/// Returns the HTTP method, target and body for `call`.
+fn to_http_request(call: &AdminCall) -> (Method, String, String) {
     let get = |path: &str| (Method::GET, path.to_owned(), String::new());
     let with = |method, path: &str, query: Value| {
         let pairs = query.as_object().into_iter().flatten();
@@ -121,37 +121,37 @@ fn request(verb: &AdminCall) -> (Method, String, String) {
             String::new(),
         )
     };
-    match verb {
+    match call {
         AdminCall::Status => get("/v1/status"),
         AdminCall::Origins => get("/v1/origins"),
         AdminCall::Added => get("/v1/added"),
         AdminCall::Add(origin) => (
             Method::POST,
             "/v1/added".to_owned(),
-            value(origin).to_string(),
+            to_json_value(origin).to_string(),
         ),
-        AdminCall::Remove(asked) => with(Method::DELETE, "/v1/added", value(asked)),
+        AdminCall::Remove(params) => with(Method::DELETE, "/v1/added", to_json_value(params)),
         AdminCall::Diff => get("/v1/diff"),
-        AdminCall::Screen(asked) => with(Method::GET, "/v1/screen", value(asked)),
-        AdminCall::Why(asked) => with(Method::GET, "/v1/why", value(asked)),
-        AdminCall::Events(asked) => with(Method::GET, "/v1/events", value(asked)),
-        AdminCall::Flapping(asked) => with(Method::GET, "/v1/flapping", value(asked)),
-        AdminCall::Overrides(asked) => with(Method::GET, "/v1/overrides", value(asked)),
+        AdminCall::Screen(params) => with(Method::GET, "/v1/screen", to_json_value(params)),
+        AdminCall::Why(params) => with(Method::GET, "/v1/why", to_json_value(params)),
+        AdminCall::Events(params) => with(Method::GET, "/v1/events", to_json_value(params)),
+        AdminCall::Flapping(params) => with(Method::GET, "/v1/flapping", to_json_value(params)),
+        AdminCall::Overrides(params) => with(Method::GET, "/v1/overrides", to_json_value(params)),
         AdminCall::Evictions => get("/v1/evictions"),
-        AdminCall::Query(asked) => with(Method::POST, "/v1/query", value(asked)),
-        AdminCall::Reload(asked) => with(Method::POST, "/v1/reload", value(asked)),
+        AdminCall::Query(params) => with(Method::POST, "/v1/query", to_json_value(params)),
+        AdminCall::Reload(params) => with(Method::POST, "/v1/reload", to_json_value(params)),
         AdminCall::Decide(ask) => (
             Method::POST,
             "/v1/overrides".to_owned(),
-            value(ask).to_string(),
+            to_json_value(ask).to_string(),
         ),
         AdminCall::Drain => (Method::POST, "/v1/drain".to_owned(), String::new()),
         AdminCall::Undrain => (Method::POST, "/v1/undrain".to_owned(), String::new()),
     }
 }
 
-fn value<T: Serialize>(asked: &T) -> Value {
-    serde_json::to_value(asked).expect("a request is serializable")
+fn to_json_value<T: Serialize>(params: &T) -> Value {
+    serde_json::to_value(params).expect("a request is serializable")
 }
 
 #[cfg(test)]
@@ -160,15 +160,15 @@ mod tests {
     use crate::{EventsQuery, WhyAsked};
 
     #[test]
-    fn whatever_an_origin_is_called_it_is_asked_for_by_that_name() {
-        let asked = WhyAsked {
+    fn query_parameters_are_percent_encoded() {
+        let params = WhyAsked {
             origin: "a b&at_ms=1/ä?#".to_owned(),
             at_ms: None,
         };
-        let (method, target, body) = request(&AdminCall::Why(asked));
+        let (method, target, body) = to_http_request(&AdminCall::Why(params));
         assert_eq!(target, "/v1/why?origin=a+b%26at_ms%3D1%2F%C3%A4%3F%23");
         assert_eq!((method, body.as_str()), (Method::GET, ""));
-        let (_, target, _) = request(&AdminCall::Events(EventsQuery::default()));
+        let (_, target, _) = to_http_request(&AdminCall::Events(EventsQuery::default()));
         assert_eq!(target, "/v1/events?after=0&since_ms=0");
     }
 }

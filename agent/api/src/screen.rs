@@ -110,11 +110,11 @@ impl Rows {
 pub struct RowRef<'a> {
     /// The origin's name.
     pub name: &'a str,
-    /// The verdict.
+    /// The origin's current verdict.
     pub verdict: TableVerdict,
     /// The flags of the table entry.
     pub flags: Flags,
-    /// The reason key.
+    /// The reason key for the verdict, such as `connect_refused`.
     pub reason: &'a str,
     /// The name of the member that decided the verdict; empty if there is none.
     pub owner: &'a str,
