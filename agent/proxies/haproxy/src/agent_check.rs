@@ -13,7 +13,7 @@ use watchfire_table::agentcheck::{
 use watchfire_table::{Lookup, Reader, WhenStale, monotonic_ns};
 
 use crate::limits::{AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS, LINE_PATIENCE};
-use crate::sessions::LineSessions;
+use crate::sessions::ConnectionLimiter;
 
 /// Persists the states that were sent to HAProxy, which keeps them when the agent restarts.
 pub trait SentStore: Send + 'static {
@@ -58,11 +58,12 @@ impl Responder {
 }
 
 async fn accept(listener: TcpListener, reader: Arc<Reader>, responder: Responder) {
-    let mut lines = LineSessions::new(AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS);
+    let mut connections = ConnectionLimiter::new(AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS);
     let responder = Arc::new(Mutex::new(responder));
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
-            // Out of descriptors: give others time to close theirs.
+            // The process has probably run out of file descriptors, so the retry waits for
+            // connections to close.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
@@ -70,13 +71,14 @@ async fn accept(listener: TcpListener, reader: Arc<Reader>, responder: Responder
         let task = tokio::spawn(async move {
             // After a timeout or a disconnect, HAProxy keeps the server's current state.
             let _ =
-                tokio::time::timeout(LINE_PATIENCE, converse(stream, &reader, &responder)).await;
+                tokio::time::timeout(LINE_PATIENCE, serve_connection(stream, &reader, &responder))
+                    .await;
         });
-        lines.add(peer.ip().to_canonical(), task.abort_handle());
+        connections.add(peer.ip().to_canonical(), task.abort_handle());
     }
 }
 
-async fn converse(
+async fn serve_connection(
     mut stream: TcpStream,
     reader: &Reader,
     responder: &Mutex<Responder>,

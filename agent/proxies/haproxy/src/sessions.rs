@@ -8,16 +8,16 @@ use tokio::task::AbortHandle;
 /// The open agent-check connections. At a limit, the oldest connection is closed, because HAProxy
 /// sends its request immediately and has normally received its reply.
 #[derive(Debug)]
-pub(crate) struct LineSessions {
-    most: usize,
+pub(crate) struct ConnectionLimiter {
+    total_max: usize,
     per_address: usize,
     running: VecDeque<(IpAddr, AbortHandle)>,
 }
 
-impl LineSessions {
-    pub(crate) const fn new(most: usize, per_address: usize) -> Self {
+impl ConnectionLimiter {
+    pub(crate) const fn new(total_max: usize, per_address: usize) -> Self {
         Self {
-            most,
+            total_max,
             per_address,
             running: VecDeque::new(),
         }
@@ -30,7 +30,7 @@ impl LineSessions {
         let oldest = if of_peer >= self.per_address {
             self.running.iter().position(|(one, _)| *one == peer)
         } else {
-            (self.running.len() >= self.most).then_some(0)
+            (self.running.len() >= self.total_max).then_some(0)
         };
         if let Some((_, task)) = oldest.and_then(|at| self.running.remove(at)) {
             task.abort();
@@ -44,12 +44,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_oldest_line_gives_way_to_who_comes_now() {
-        let mut lines = LineSessions::new(4, 2);
+    async fn the_oldest_connection_is_closed_at_a_limit() {
+        let mut connections = ConnectionLimiter::new(4, 2);
         let silent = || tokio::spawn(std::future::pending::<()>());
         let mut add = |peer| {
             let task = silent();
-            lines.add(IpAddr::from([192, 0, 2, peer]), task.abort_handle());
+            connections.add(IpAddr::from([192, 0, 2, peer]), task.abort_handle());
             task
         };
         let first = add(1);

@@ -50,7 +50,7 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 /// Raises the limit on open files, and returns the number of new connections that fit into it.
 ///
 /// A proxy may connect for all of its servers before it sends the first request.
-fn allocate_new_slots() -> usize {
+fn raise_file_limit_and_count_slots() -> usize {
     let files = getrlimit(Resource::RLIMIT_NOFILE)
         .map(|(soft, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard));
     let files = files.ok().and_then(|it| usize::try_from(it).ok());
@@ -61,7 +61,7 @@ fn allocate_new_slots() -> usize {
 
 /// Serves each connection to `listener` in a local task. Never returns.
 pub(crate) async fn accept(listener: TcpListener, responder: &Rc<RefCell<Responder>>) {
-    let new_slots = Arc::new(Semaphore::new(allocate_new_slots()));
+    let new_slots = Arc::new(Semaphore::new(raise_file_limit_and_count_slots()));
     let keep_alive_slots = Arc::new(Semaphore::new(SERVE_KEEP_ALIVE_CONNECTIONS));
     let overloaded = watch::Sender::new(false);
     let mut is_failing = false;
@@ -107,12 +107,12 @@ struct Connection {
 
 impl Connection {
     async fn serve(self, stream: TcpStream, overloaded: watch::Receiver<bool>) {
-        // Without the option, responses are only slower.
+        // The error is ignored, because responses are only slower without `TCP_NODELAY`.
         let _ = stream.set_nodelay(true);
         let service = service_fn(|request| {
             let (head, _body) = request.into_parts();
             let mut response = self.responder.borrow_mut().respond(&head);
-            if !self.keep_alive() {
+            if !self.try_keep_alive() {
                 let close = HeaderValue::from_static("close");
                 response.headers_mut().insert(CONNECTION, close);
             }
@@ -126,12 +126,12 @@ impl Connection {
             biased;
             // hyper has already answered a malformed request with a 4xx status.
             _ = connection => {}
-            () = self.expire(overloaded) => {}
+            () = self.wait_for_timeout(overloaded) => {}
         }
     }
 
     /// Records a request. Returns `true` if the connection may remain open afterwards.
-    fn keep_alive(&self) -> bool {
+    fn try_keep_alive(&self) -> bool {
         if self.last_request.get().is_none() {
             let Ok(slot) = Arc::clone(&self.keep_alive_slots).try_acquire_owned() else {
                 return false;
@@ -143,7 +143,7 @@ impl Connection {
     }
 
     /// Returns when the connection has timed out, also if the client does not read its responses.
-    async fn expire(&self, mut overloaded: watch::Receiver<bool>) {
+    async fn wait_for_timeout(&self, mut overloaded: watch::Receiver<bool>) {
         let overload = async {
             sleep(SERVE_OVERLOAD_TIMEOUT).await;
             let _ = overloaded.wait_for(|it| *it).await;

@@ -57,7 +57,7 @@ pub fn run(settings: Settings) -> io::Result<()> {
         let responder = Rc::new(RefCell::new(Responder::new(settings)));
         tokio::select! {
             () = connections::accept(listener, &responder) => {}
-            () = maintain(&responder) => {}
+            () = run_maintenance(&responder) => {}
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
@@ -66,9 +66,9 @@ pub fn run(settings: Settings) -> io::Result<()> {
     })
 }
 
-async fn maintain(responder: &RefCell<Responder>) {
+async fn run_maintenance(responder: &RefCell<Responder>) {
     loop {
         tokio::time::sleep(SERVE_MAINTENANCE_INTERVAL).await;
-        responder.borrow_mut().maintain(Instant::now());
+        responder.borrow_mut().run_maintenance(Instant::now());
     }
 }

@@ -39,7 +39,12 @@ impl Pools {
     ///
     /// A pool is known from a server's second request on, because the proxy has by then requested
     /// the other servers too. Otherwise, the first Down server would be a pool in panic mode.
-    pub(crate) fn record(&mut self, server: &ServerId, is_matched: bool, now: Instant) -> bool {
+    pub(crate) fn record_request(
+        &mut self,
+        server: &ServerId,
+        is_matched: bool,
+        now: Instant,
+    ) -> bool {
         let pool = self.by_name.get_mut(&server.pool);
         if let Some(member) = pool.and_then(|pool| pool.members.get_mut(server)) {
             (member.last_request, member.is_matched) = (now, is_matched);
@@ -121,15 +126,15 @@ mod tests {
         };
         let (mut pools, start, second) = (Pools::default(), Instant::now(), Duration::from_secs(1));
         for number in 0..=SERVE_SERVERS {
-            assert!(!pools.record(&server(number), false, start));
+            assert!(!pools.record_request(&server(number), false, start));
         }
-        assert!(!pools.record(&server(SERVE_SERVERS), false, start));
+        assert!(!pools.record_request(&server(SERVE_SERVERS), false, start));
         assert_eq!(pools.untracked_requests, 2);
         assert_eq!(pools.unmatched().len(), SERVE_SERVERS);
 
-        assert!(pools.record(&server(0), true, start + second));
+        assert!(pools.record_request(&server(0), true, start + second));
         pools.expire(second, start + 2 * second);
-        assert!(!pools.record(&server(SERVE_SERVERS), false, start + 2 * second));
+        assert!(!pools.record_request(&server(SERVE_SERVERS), false, start + 2 * second));
         assert_eq!(pools.server_count(), 2);
         assert_eq!(pools.unmatched(), [&server(SERVE_SERVERS)]);
     }

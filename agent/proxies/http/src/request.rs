@@ -46,14 +46,14 @@ impl HealthRequest {
     pub(crate) fn parse(encoded_name: &str, headers: &HeaderMap) -> Result<Self, String> {
         let in_path: Vec<u8> = percent_decode_str(encoded_name).collect();
         check_length("the name in the path", &in_path)?;
-        let in_header = header(headers, "Watchfire-Origin")?;
+        let in_header = read_single_header(headers, "Watchfire-Origin")?;
         if !in_path.is_empty() && !in_header.is_empty() {
             return Err("both the path and Watchfire-Origin name an origin; remove one".into());
         }
         let server = ServerId {
-            pool: header(headers, "Watchfire-Pool")?,
-            name: header(headers, "Watchfire-Server")?,
-            address: header(headers, "Watchfire-Address")?,
+            pool: read_single_header(headers, "Watchfire-Pool")?,
+            name: read_single_header(headers, "Watchfire-Server")?,
+            address: read_single_header(headers, "Watchfire-Address")?,
             origin: [in_path, in_header].concat(),
         };
         if server.origin.is_empty() && server.name.is_empty() && server.address.is_empty() {
@@ -61,7 +61,7 @@ impl HealthRequest {
                         Watchfire-Origin, Watchfire-Server or Watchfire-Address"
                 .into());
         }
-        let supports_try_last = match &header(headers, "Watchfire-Try-Last")?[..] {
+        let supports_try_last = match &read_single_header(headers, "Watchfire-Try-Last")?[..] {
             b"true" => true,
             b"false" | b"" => false,
             _ => return Err("Watchfire-Try-Last is invalid; set it to true or false".into()),
@@ -73,7 +73,7 @@ impl HealthRequest {
     }
 }
 
-fn header(headers: &HeaderMap, name: &str) -> Result<Vec<u8>, String> {
+fn read_single_header(headers: &HeaderMap, name: &str) -> Result<Vec<u8>, String> {
     let mut values = headers.get_all(name).iter();
     let value = values.next().map_or(&[][..], |it| it.as_bytes());
     if values.next().is_some() {

@@ -39,34 +39,36 @@ impl Responder {
     pub(crate) fn respond(&mut self, request: &Parts) -> Response<String> {
         if !matches!(request.method, Method::GET | Method::HEAD) {
             let message = "the method is not supported; use GET or HEAD";
-            let mut response = error(StatusCode::METHOD_NOT_ALLOWED, message);
+            let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, message);
             let allowed = HeaderValue::from_static("GET, HEAD");
             response.headers_mut().insert(ALLOW, allowed);
             return response;
         }
         let name = match request.uri.path() {
-            "/v1/status" => return json_response(StatusCode::OK, &self.status()),
+            "/v1/status" => return json_response(StatusCode::OK, &self.status_json()),
             "/v1/up" => Some(""),
             path => path.strip_prefix("/v1/up/"),
         };
         let Some(name) = name else {
             let message = "the path does not exist; use /v1/up, /v1/up/NAME or /v1/status";
-            return error(StatusCode::NOT_FOUND, message);
+            return error_response(StatusCode::NOT_FOUND, message);
         };
         match HealthRequest::parse(name, &request.headers) {
-            Ok(request) => self.health(&request),
-            Err(message) => error(StatusCode::BAD_REQUEST, &message),
+            Ok(request) => self.respond_to_health_request(&request),
+            Err(message) => error_response(StatusCode::BAD_REQUEST, &message),
         }
     }
 
-    fn health(&mut self, request: &HealthRequest) -> Response<String> {
+    fn respond_to_health_request(&mut self, request: &HealthRequest) -> Response<String> {
         let (server, pool_rule, now_ns) = (&request.server, &self.settings.rule, monotonic_ns());
         let table = self.table.as_ref().ok();
         let found = table.and_then(|table| table.find(&server.as_server(), now_ns));
         let own = rule::usage(found.as_ref().map(|it| &it.1), pool_rule.when_stale);
         // Without a table, no name can be identified as a typo.
         let is_matched = found.is_some() || table.is_none();
-        let has_pool = self.pools.record(server, is_matched, Instant::now());
+        let has_pool = self
+            .pools
+            .record_request(server, is_matched, Instant::now());
         // The pool rule never excludes a usable server.
         let routed = table
             .filter(|_| has_pool && own != Usage::Use)
@@ -107,7 +109,7 @@ impl Responder {
         }
     }
 
-    fn status(&self) -> Value {
+    fn status_json(&self) -> Value {
         let unmatched = self.pools.unmatched();
         json!({
             "table": self.table_state(monotonic_ns()),
@@ -116,12 +118,12 @@ impl Responder {
             "servers": self.pools.server_count(),
             "untracked_requests": self.pools.untracked_requests,
             "unmatched_count": unmatched.len(),
-            "unmatched": list(&unmatched, SERVE_UNMATCHED_LISTED),
+            "unmatched": servers_to_json(&unmatched, SERVE_UNMATCHED_LISTED),
         })
     }
 
     /// Retries a table that could not be opened, expires servers, and logs what has changed.
-    pub(crate) fn maintain(&mut self, now: Instant) {
+    pub(crate) fn run_maintenance(&mut self, now: Instant) {
         if let Err(previous) = &self.table {
             self.table = open_table(&self.settings, Some(previous));
         }
@@ -132,7 +134,7 @@ impl Responder {
             match unmatched.len() {
                 0 => tracing::info!("no unmatched servers remain"),
                 count => tracing::warn!(
-                    count, servers = %list(&unmatched, SERVE_UNMATCHED_LOGGED),
+                    count, servers = %servers_to_json(&unmatched, SERVE_UNMATCHED_LOGGED),
                     "servers match no origin and are reported as healthy; compare their names \
                      with the origins file; /v1/status lists them"
                 ),
@@ -163,11 +165,11 @@ fn open_table(settings: &Settings, previous: Option<&TableError>) -> Result<Read
     table
 }
 
-fn list(servers: &[&ServerId], limit: usize) -> Value {
+fn servers_to_json(servers: &[&ServerId], limit: usize) -> Value {
     servers.iter().take(limit).map(|it| it.to_json()).collect()
 }
 
-fn error(status: StatusCode, message: &str) -> Response<String> {
+fn error_response(status: StatusCode, message: &str) -> Response<String> {
     json_response(status, &json!({ "error": message }))
 }
 

@@ -33,18 +33,20 @@ pub fn run(options: &Options, stop: &Receiver<()>) -> Result<(), Error> {
             driver.socket_problem.report(options.socket_error(cause));
         }
         if stop.recv_timeout(TABLE_POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
-            return driver.restore().map_err(|it| options.socket_error(it));
+            return driver
+                .restore_servers()
+                .map_err(|it| options.socket_error(it));
         }
     }
 }
 
-/// A periodic task that is due at first.
+/// The timer of a periodic task. It is due immediately after it is created.
 #[derive(Default)]
 struct Timer(Option<Instant>);
 
 impl Timer {
     /// Returns `true` and restarts the timer if `interval` has elapsed.
-    fn fire(&mut self, interval: Duration) -> bool {
+    fn restart_if_due(&mut self, interval: Duration) -> bool {
         let is_due = self.0.is_none_or(|last| last.elapsed() >= interval);
         if is_due {
             self.0 = Some(Instant::now());
@@ -77,7 +79,8 @@ struct Driver<'a> {
     version: u64,
     /// The process from which the planner's state was read.
     process: Option<Process>,
-    /// Whether the planner's state is valid for the process that accepts connections.
+    /// Whether the planner's state is valid for the HAProxy process that currently accepts
+    /// connections.
     is_current: bool,
     /// Whether the log reflects the last evaluation.
     is_reported: bool,
@@ -94,7 +97,7 @@ impl<'a> Driver<'a> {
         let mut planner = Planner::default();
         if let Some(path) = &options.state_file {
             planner = Planner::new(state_file::read(path)?);
-            state_file::write(path, &planner.claimed())?;
+            state_file::write(path, &planner.claimed_server_ids())?;
         }
         Ok(Self {
             options,
@@ -115,7 +118,7 @@ impl<'a> Driver<'a> {
 
     /// Opens the table if necessary, and logs when it becomes stale or usable.
     fn poll_table(&mut self) {
-        if !self.timers.open_table.fire(TABLE_RETRY_INTERVAL) {
+        if !self.timers.open_table.restart_if_due(TABLE_RETRY_INTERVAL) {
             return;
         }
         let path = &self.options.table;
@@ -144,8 +147,11 @@ impl<'a> Driver<'a> {
     }
 
     fn synchronize(&mut self) -> Result<(), SocketError> {
-        let polls_process = self.timers.poll_process.fire(RELOAD_POLL_INTERVAL);
-        if polls_process && self.process != Some(Process::at(&self.options.socket)?) {
+        let polls_process = self
+            .timers
+            .poll_process
+            .restart_if_due(RELOAD_POLL_INTERVAL);
+        if polls_process && self.process != Some(Process::query_at(&self.options.socket)?) {
             self.is_current = false;
         }
         // After a failure, HAProxy is contacted again only at the next poll.
@@ -153,7 +159,7 @@ impl<'a> Driver<'a> {
             return Ok(());
         }
         let interval = (self.options).reconcile_interval_for(self.planner.server_count());
-        let reconciles = self.timers.reconcile.fire(interval) || !self.is_current;
+        let reconciles = self.timers.reconcile.restart_if_due(interval) || !self.is_current;
         if reconciles {
             self.read_servers()?;
         }
@@ -164,16 +170,16 @@ impl<'a> Driver<'a> {
             self.is_reported = false;
             let (options, table) = (self.options, self.table.as_ref());
             let commands = self.planner.plan(&options.rule, |server| {
-                Some(options.find(table?, server, now_ns)?.1)
+                Some(options.find_origin(table?, server, now_ns)?.1)
             });
-            self.send(&commands)?;
+            self.send_commands(&commands)?;
             if self.socket_problem.clear() {
                 info!("HAProxy responds again");
             }
         }
-        if !self.is_reported && self.timers.report.fire(REPORT_INTERVAL) {
+        if !self.is_reported && self.timers.report.restart_if_due(REPORT_INTERVAL) {
             self.is_reported = true;
-            self.report();
+            self.log_server_lists();
         }
         Ok(())
     }
@@ -195,8 +201,9 @@ impl<'a> Driver<'a> {
     }
 
     /// Sends `commands`, unless HAProxy has reloaded since they were planned.
-    fn send(&mut self, commands: &[Command]) -> Result<(), SocketError> {
-        // The claims are saved first, so that a crash cannot leave an unrecorded change.
+    fn send_commands(&mut self, commands: &[Command]) -> Result<(), SocketError> {
+        // The list of changed servers is saved first, so that a crash cannot leave an unrecorded
+        // change.
         self.save_claims();
         if commands.is_empty() {
             return Ok(());
@@ -209,10 +216,13 @@ impl<'a> Driver<'a> {
         let mut changes = Vec::new();
         let mut rejection = None;
         let result = commands.chunks(PIPELINED_COMMANDS).try_for_each(|chunk| {
-            let lines: Vec<_> = chunk.iter().map(|it| self.planner.line(*it)).collect();
+            let lines: Vec<_> = chunk
+                .iter()
+                .map(|it| self.planner.command_line(*it))
+                .collect();
             let responses = session.execute(&lines)?;
             for ((command, line), response) in chunk.iter().zip(lines).zip(responses) {
-                match self.planner.record(*command, &response) {
+                match self.planner.record_response(*command, &response) {
                     Outcome::Changed => changes.push(*command),
                     Outcome::Unchanged => {}
                     Outcome::Rejected => _ = rejection.get_or_insert((line, response)),
@@ -240,9 +250,15 @@ impl<'a> Driver<'a> {
             (Action::EnableCheck, "enabled HAProxy's own check"),
         ] {
             let commands = changes.iter().filter(|command| command.action == action);
-            let ids: Vec<_> = commands.map(|command| self.planner.id(*command)).collect();
+            let ids: Vec<_> = commands
+                .map(|command| self.planner.server_id(*command))
+                .collect();
             if !ids.is_empty() {
-                info!("{description} ({}): {}", ids.len(), log::list(&ids));
+                info!(
+                    "{description} ({}): {}",
+                    ids.len(),
+                    log::format_name_list(&ids)
+                );
             }
         }
     }
@@ -254,47 +270,51 @@ impl<'a> Driver<'a> {
             return;
         };
         if self.planner.take_claims_changed() || self.state_file_problem.is_active() {
-            match state_file::write(path, &self.planner.claimed()) {
+            match state_file::write(path, &self.planner.claimed_server_ids()) {
                 Ok(()) => _ = self.state_file_problem.clear(),
                 Err(error) => self.state_file_problem.report(error),
             }
         }
     }
 
-    fn report(&mut self) {
+    fn log_server_lists(&mut self) {
         let (planner, reported) = (&self.planner, &mut self.reported);
         let ids = self.options.origins.keys().map(String::as_str);
-        let unused = planner.absent(ids);
+        let unused = planner.filter_unknown_ids(ids);
         (reported.unused_origins).report("servers in --origin that HAProxy does not have", &unused);
         if self.table.is_none() {
             return;
         }
-        (reported.unmatched).report("servers that match no origin", &planner.unmatched());
+        (reported.unmatched).report(
+            "servers that match no origin",
+            &planner.unmatched_server_ids(),
+        );
         (reported.in_panic).report("backends in panic mode", &planner.backends_in_panic());
         reported.skipped.report(
             "servers that are left to HAProxy because of `track`, `agent-check`, or a duplicate or \
              invalid name",
-            &planner.skipped(),
+            &planner.skipped_server_ids(),
         );
     }
 
-    /// Undoes all changes.
-    fn restore(&mut self) -> Result<(), SocketError> {
+    /// Undoes all changes that Watchfire has made to HAProxy's servers.
+    fn restore_servers(&mut self) -> Result<(), SocketError> {
         let deadline = Instant::now() + SOCKET_TIMEOUT;
-        while !self.planner.claimed().is_empty() {
+        while !self.planner.claimed_server_ids().is_empty() {
             match self.read_servers() {
                 // The changes ended with the HAProxy process.
                 Err(SocketError::NotListening) => return Ok(()),
                 result => result?,
             }
-            // The round that finds nothing left to undo ends the claims.
+            // A server is removed from the state file in the first round that finds nothing to undo
+            // for it.
             let commands = self.planner.plan(&self.options.rule, |_| None);
-            self.send(&commands)?;
+            self.send_commands(&commands)?;
             if commands.is_empty() {
                 break;
             }
             if Instant::now() > deadline {
-                let ids = log::list(&self.planner.claimed());
+                let ids = log::format_name_list(&self.planner.claimed_server_ids());
                 warn!("failed to verify that these servers were restored; reload HAProxy: {ids}");
                 return Err(SocketError::Timeout);
             }

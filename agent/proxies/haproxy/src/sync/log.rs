@@ -7,7 +7,7 @@ use tracing::{info, warn};
 use super::limits::LOGGED_NAMES;
 
 /// Returns the first of `names` with control characters escaped, and the number of the others.
-pub(super) fn list(names: &[&str]) -> String {
+pub(super) fn format_name_list(names: &[&str]) -> String {
     let shown = names.iter().take(LOGGED_NAMES);
     let shown: Vec<_> = shown.map(|name| name.escape_debug().to_string()).collect();
     match names.len() - shown.len() {
@@ -50,7 +50,7 @@ impl Names {
         }
         match names.len() {
             0 => info!("{description}: none"),
-            count => warn!("{description} ({count}): {}", list(names)),
+            count => warn!("{description} ({count}): {}", format_name_list(names)),
         }
         self.0 = names.iter().map(|&name| name.to_owned()).collect();
     }
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn a_list_is_bounded_and_stays_on_one_line() {
-        assert_eq!(list(&["a/b", "c\nd"]), "a/b, c\\nd");
-        assert!(list(&["a"; LOGGED_NAMES + 3]).ends_with("a, a and 3 more"));
+        assert_eq!(format_name_list(&["a/b", "c\nd"]), "a/b, c\\nd");
+        assert!(format_name_list(&["a"; LOGGED_NAMES + 3]).ends_with("a, a and 3 more"));
     }
 }

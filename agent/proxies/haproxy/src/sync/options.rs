@@ -54,7 +54,7 @@ impl Options {
     }
 
     /// Returns the name and the entry of the origin that `server` matches.
-    pub(super) fn find(
+    pub(super) fn find_origin(
         &self,
         table: &Reader,
         server: &Server,

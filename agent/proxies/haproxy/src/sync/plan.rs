@@ -14,7 +14,8 @@ mod tests;
 /// HAProxy's response to `set server ... health` for a server with the keyword `track`.
 const TRACKING_RESPONSE: &str = "cannot change health on a tracking server";
 
-/// Stands for a server that HAProxy itself took out, so that the panic rule counts it as failed.
+/// A substitute table entry for a server that HAProxy itself marked down, so that the panic rule
+/// counts the server as failed.
 const FAILED: Lookup = Lookup::Found {
     freshness: Freshness {
         age_ns: 0,
@@ -49,7 +50,8 @@ pub(super) struct Command {
 enum Claim {
     #[default]
     None,
-    /// Only the check, because the server is in the state in which that check left it.
+    /// Only the disabled check must be restored, because the server's health is still what that
+    /// check reported.
     Check,
     CheckAndHealth,
 }
@@ -64,9 +66,9 @@ enum Obstacle {
     Rejected,
 }
 
-/// What the planner knows of a server in addition to what HAProxy reports.
+/// The planner's own state for a server, in addition to the state that HAProxy reports.
 #[derive(Clone, Copy, Debug, Default)]
-struct Memory {
+struct ServerState {
     claim: Claim,
     obstacle: Option<Obstacle>,
     is_matched: bool,
@@ -77,8 +79,9 @@ struct Memory {
 #[derive(Debug, Default)]
 pub(super) struct Planner {
     servers: Vec<Server>,
-    memories: Vec<Memory>,
-    /// The claims of an earlier process, until the first [`Planner::load`].
+    states: Vec<ServerState>,
+    /// The servers that an earlier sync process changed, according to the state file. The first
+    /// [`Planner::load`] clears the list.
     inherited: Vec<String>,
     claims_changed: bool,
 }
@@ -101,13 +104,13 @@ impl Planner {
     pub(super) fn load(&mut self, servers: Vec<Server>, is_new_process: bool) {
         let same_ids = (self.servers.iter().map(|it| &it.id)).eq(servers.iter().map(|it| &it.id));
         if !same_ids {
-            self.memories = self.carry_over(&servers);
+            self.states = self.carry_over_states(&servers);
             self.claims_changed = true;
         }
         self.inherited.clear();
         self.servers = servers;
-        for memory in &mut self.memories {
-            memory.obstacle.take_if(|obstacle| match obstacle {
+        for state in &mut self.states {
+            state.obstacle.take_if(|obstacle| match obstacle {
                 Obstacle::Name => false,
                 Obstacle::Tracking => is_new_process,
                 Obstacle::Rejected => true,
@@ -115,27 +118,28 @@ impl Planner {
         }
     }
 
-    /// Returns the memory of each of `servers`, which is found by name.
-    fn carry_over(&self, servers: &[Server]) -> Vec<Memory> {
-        let inherited = Memory {
+    /// Returns the planner's state for each of `servers`, carried over from the known server with
+    /// the same name.
+    fn carry_over_states(&self, servers: &[Server]) -> Vec<ServerState> {
+        let inherited = ServerState {
             claim: Claim::CheckAndHealth,
-            ..Memory::default()
+            ..ServerState::default()
         };
         let known: HashMap<_, _> = (self.inherited.iter().map(|id| (id, inherited)))
-            .chain(self.entries().map(|(server, memory)| (&server.id, memory)))
+            .chain(self.entries().map(|(server, state)| (&server.id, state)))
             .collect();
         let mut seen = HashSet::with_capacity(servers.len());
         let ids = servers.iter().map(|server| &server.id);
         let duplicates: HashSet<_> = ids.filter(|id| !seen.insert(*id)).collect();
-        let memory_of = |server: &Server| {
-            let mut memory = known.get(&server.id).copied().unwrap_or_default();
-            memory.obstacle.take_if(|it| *it == Obstacle::Name);
+        let state_of = |server: &Server| {
+            let mut state = known.get(&server.id).copied().unwrap_or_default();
+            state.obstacle.take_if(|it| *it == Obstacle::Name);
             if !server.has_valid_name() || duplicates.contains(&server.id) {
-                memory.obstacle = Some(Obstacle::Name);
+                state.obstacle = Some(Obstacle::Name);
             }
-            memory
+            state
         };
-        servers.iter().map(memory_of).collect()
+        servers.iter().map(state_of).collect()
     }
 
     /// Returns the commands that apply the table. `find` returns the entry that a server matches.
@@ -149,16 +153,16 @@ impl Planner {
         let mut pool = Pool::default();
         let mut index = 0;
         for servers in self.servers.chunk_by(|a, b| a.backend() == b.backend()) {
-            let memories = &mut self.memories[index..][..servers.len()];
-            pool.evaluate(servers, memories, rule, &mut find);
-            for ((server, memory), target) in servers.iter().zip(memories).zip(&pool.targets) {
-                let was_claimed = memory.claim != Claim::None;
+            let states = &mut self.states[index..][..servers.len()];
+            pool.evaluate(servers, states, rule, &mut find);
+            for ((server, state), target) in servers.iter().zip(states).zip(&pool.targets) {
+                let was_claimed = state.claim != Claim::None;
                 let actions = match *target {
-                    _ if memory.obstacle.is_some() => [None, None],
-                    Some(health) => control(server, memory, health),
-                    None => release(server, memory),
+                    _ if state.obstacle.is_some() => [None, None],
+                    Some(health) => plan_health_change(server, state, health),
+                    None => plan_release(server, state),
                 };
-                self.claims_changed |= was_claimed != (memory.claim != Claim::None);
+                self.claims_changed |= was_claimed != (state.claim != Claim::None);
                 if actions[0].is_some() || actions[1].is_some() {
                     // Servers go up before others go down, so that no backend is empty in between.
                     // Changes of health precede the bulk of commands that only switch a check.
@@ -177,8 +181,8 @@ impl Planner {
     }
 
     /// Returns the line that executes `command`, without a newline.
-    pub(super) fn line(&self, command: Command) -> String {
-        let id = self.id(command);
+    pub(super) fn command_line(&self, command: Command) -> String {
+        let id = self.server_id(command);
         match command.action {
             Action::SetHealth(health) => format!("set server {id} health {}", health.as_str()),
             Action::DisableCheck => format!("disable health {id}"),
@@ -186,21 +190,21 @@ impl Planner {
         }
     }
 
-    pub(super) fn id(&self, command: Command) -> &str {
+    pub(super) fn server_id(&self, command: Command) -> &str {
         &self.servers[command.index].id
     }
 
     /// Records HAProxy's `response` to `command`.
-    pub(super) fn record(&mut self, command: Command, response: &str) -> Outcome {
+    pub(super) fn record_response(&mut self, command: Command, response: &str) -> Outcome {
         let server = &mut self.servers[command.index];
-        let memory = &mut self.memories[command.index];
+        let state = &mut self.states[command.index];
         if response.starts_with(TRACKING_RESPONSE) {
-            (memory.obstacle, memory.claim) = (Some(Obstacle::Tracking), Claim::None);
+            (state.obstacle, state.claim) = (Some(Obstacle::Tracking), Claim::None);
             self.claims_changed = true;
             return Outcome::Unchanged;
         }
         if !response.trim().is_empty() {
-            memory.obstacle = Some(Obstacle::Rejected);
+            state.obstacle = Some(Obstacle::Rejected);
             return Outcome::Rejected;
         }
         match command.action {
@@ -212,39 +216,42 @@ impl Planner {
         Outcome::Changed
     }
 
-    /// Returns `true` if [`Planner::claimed`] may have changed since the last call.
+    /// Returns `true` if [`Planner::claimed_server_ids`] may have changed since the last call.
     pub(super) fn take_claims_changed(&mut self) -> bool {
         std::mem::take(&mut self.claims_changed)
     }
 
     /// Returns the servers that may have changes to undo.
-    pub(super) fn claimed(&self) -> Vec<&str> {
-        let mut ids = self.ids_where(|_, memory| memory.claim != Claim::None);
+    pub(super) fn claimed_server_ids(&self) -> Vec<&str> {
+        let mut ids = self.ids_where(|_, state| state.claim != Claim::None);
         ids.extend(self.inherited.iter().map(String::as_str));
         ids
     }
 
-    pub(super) fn unmatched(&self) -> Vec<&str> {
-        self.ids_where(|server, memory| !memory.is_matched && !server.is_empty_slot())
+    pub(super) fn unmatched_server_ids(&self) -> Vec<&str> {
+        self.ids_where(|server, state| !state.is_matched && !server.is_empty_slot())
     }
 
     /// Returns the servers that match an origin, but whose health cannot be set.
-    pub(super) fn skipped(&self) -> Vec<&str> {
-        self.ids_where(|server, memory| {
-            let is_permanent = matches!(memory.obstacle, Some(Obstacle::Name | Obstacle::Tracking));
-            memory.is_matched && (is_permanent || server.has_agent_check)
+    pub(super) fn skipped_server_ids(&self) -> Vec<&str> {
+        self.ids_where(|server, state| {
+            let is_permanent = matches!(state.obstacle, Some(Obstacle::Name | Obstacle::Tracking));
+            state.is_matched && (is_permanent || server.has_agent_check)
         })
     }
 
     pub(super) fn backends_in_panic(&self) -> Vec<&str> {
-        let servers = self.entries().filter(|(_, memory)| memory.is_in_panic);
+        let servers = self.entries().filter(|(_, state)| state.is_in_panic);
         let mut backends: Vec<_> = servers.map(|(server, _)| server.backend()).collect();
         backends.dedup();
         backends
     }
 
     /// Returns those of `ids` that name no server.
-    pub(super) fn absent<'a>(&self, ids: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    pub(super) fn filter_unknown_ids<'a>(
+        &self,
+        ids: impl Iterator<Item = &'a str>,
+    ) -> Vec<&'a str> {
         let mut ids: BTreeSet<_> = ids.collect();
         for server in &self.servers {
             ids.remove(server.id.as_str());
@@ -252,13 +259,13 @@ impl Planner {
         ids.into_iter().collect()
     }
 
-    fn ids_where(&self, condition: impl Fn(&Server, Memory) -> bool) -> Vec<&str> {
+    fn ids_where(&self, condition: impl Fn(&Server, ServerState) -> bool) -> Vec<&str> {
         let entries = self.entries().filter(|(server, it)| condition(server, *it));
         entries.map(|(server, _)| server.id.as_str()).collect()
     }
 
-    fn entries(&self) -> impl Iterator<Item = (&Server, Memory)> {
-        self.servers.iter().zip(self.memories.iter().copied())
+    fn entries(&self) -> impl Iterator<Item = (&Server, ServerState)> {
+        self.servers.iter().zip(self.states.iter().copied())
     }
 }
 
@@ -284,26 +291,26 @@ impl Pool {
     fn evaluate(
         &mut self,
         servers: &[Server],
-        memories: &mut [Memory],
+        states: &mut [ServerState],
         rule: &PoolRule,
         find: &mut impl FnMut(&Server) -> Option<Lookup>,
     ) {
         self.targets.clear();
         self.members.clear();
-        for (index, (server, memory)) in servers.iter().zip(&mut *memories).enumerate() {
+        for (index, (server, state)) in servers.iter().zip(&mut *states).enumerate() {
             let found = (!server.is_empty_slot()).then(|| find(server)).flatten();
-            memory.is_matched = found.is_some();
-            let is_controlled = memory.obstacle.is_none()
+            state.is_matched = found.is_some();
+            let is_controlled = state.obstacle.is_none()
                 && !server.has_agent_check
-                && found.is_some_and(|found| is_decisive(&found, rule.when_stale));
+                && found.is_some_and(|found| overrides_haproxy_check(&found, rule.when_stale));
             // A server that is outside the pool keeps this target, which ignores the panic rule.
-            let target =
-                is_controlled.then(|| health_of(rule::usage(found.as_ref(), rule.when_stale)));
+            let target = is_controlled
+                .then(|| health_for_usage(rule::usage(found.as_ref(), rule.when_stale)));
             self.targets.push(target);
             if !server.in_maintenance && !server.is_drained {
                 let stays_out = !is_controlled
                     && server.health != Health::Up
-                    && !restores_health(server, memory);
+                    && !needs_health_restored(server, state);
                 self.members
                     .push((index, if stays_out { Some(FAILED) } else { found }));
             }
@@ -313,17 +320,17 @@ impl Pool {
         let mut controls_any = false;
         for ((index, _), usage) in self.members.iter().zip(&self.usages) {
             if let Some(target) = &mut self.targets[*index] {
-                *target = health_of(*usage);
+                *target = health_for_usage(*usage);
                 controls_any = true;
             }
         }
-        for memory in memories {
-            memory.is_in_panic = is_in_panic && controls_any;
+        for state in states {
+            state.is_in_panic = is_in_panic && controls_any;
         }
     }
 }
 
-const fn health_of(usage: Usage) -> Health {
+const fn health_for_usage(usage: Usage) -> Health {
     match usage {
         Usage::Use => Health::Up,
         Usage::TryLast => Health::Stopping,
@@ -333,7 +340,7 @@ const fn health_of(usage: Usage) -> Health {
 
 /// Returns `true` if `found` takes precedence over HAProxy's own check. An entry does not if it
 /// permits requests only for lack of a current measurement.
-fn is_decisive(found: &Lookup, when_stale: WhenStale) -> bool {
+fn overrides_haproxy_check(found: &Lookup, when_stale: WhenStale) -> bool {
     let Some(entry) = found.entry() else {
         return true;
     };
@@ -344,18 +351,22 @@ fn is_decisive(found: &Lookup, when_stale: WhenStale) -> bool {
 }
 
 /// Returns the actions that put `server` into the state `health` and keep it there.
-fn control(server: &Server, memory: &mut Memory, health: Health) -> [Option<Action>; 2] {
+fn plan_health_change(
+    server: &Server,
+    state: &mut ServerState,
+    health: Health,
+) -> [Option<Action>; 2] {
     if server.in_maintenance {
         // HAProxy resumes a paused check only if it is enabled when the maintenance ends, and
         // `enable health` does not resume it later. A paused check must therefore stay enabled.
         let is_stuck = server.check == Check::Disabled && server.is_check_paused;
         if server.check == Check::Disabled {
-            memory.claim = Claim::CheckAndHealth;
+            state.claim = Claim::CheckAndHealth;
         }
         return [is_stuck.then_some(Action::EnableCheck), None];
     }
     let is_checked = server.check == Check::Enabled;
-    memory.claim = match memory.claim {
+    state.claim = match state.claim {
         _ if server.health != health => Claim::CheckAndHealth,
         _ if is_checked => Claim::Check,
         Claim::Check => Claim::Check,
@@ -369,12 +380,13 @@ fn control(server: &Server, memory: &mut Memory, health: Health) -> [Option<Acti
     ]
 }
 
-/// Returns the actions that return `server` to HAProxy. The claim ends when none is left.
-fn release(server: &Server, memory: &mut Memory) -> [Option<Action>; 2] {
-    let enables = server.check == Check::Disabled && is_ours(server, memory);
-    let restores = restores_health(server, memory);
+/// Returns the actions that hand control of `server` back to HAProxy. Clears its [`Claim`] once no
+/// action remains.
+fn plan_release(server: &Server, state: &mut ServerState) -> [Option<Action>; 2] {
+    let enables = server.check == Check::Disabled && is_managed_by_watchfire(server, state);
+    let restores = needs_health_restored(server, state);
     if !enables && !restores {
-        memory.claim = Claim::None;
+        state.claim = Claim::None;
     }
     [
         restores.then_some(Action::SetHealth(Health::Up)),
@@ -384,16 +396,16 @@ fn release(server: &Server, memory: &mut Memory) -> [Option<Action>; 2] {
 
 /// Returns `true` if changes to `server` are attributed to Watchfire. This includes every matched
 /// server, because a crashed process may have changed it.
-fn is_ours(server: &Server, memory: &Memory) -> bool {
-    memory.claim != Claim::None || memory.is_matched && !server.has_agent_check
+fn is_managed_by_watchfire(server: &Server, state: &ServerState) -> bool {
+    state.claim != Claim::None || state.is_matched && !server.has_agent_check
 }
 
 /// Returns `true` if releasing `server` marks it up.
-fn restores_health(server: &Server, memory: &Memory) -> bool {
+fn needs_health_restored(server: &Server, state: &ServerState) -> bool {
     server.health != Health::Up
         && !server.in_maintenance
         && server.check != Check::Enabled
-        && memory.obstacle.is_none()
-        && memory.claim != Claim::Check
-        && is_ours(server, memory)
+        && state.obstacle.is_none()
+        && state.claim != Claim::Check
+        && is_managed_by_watchfire(server, state)
 }

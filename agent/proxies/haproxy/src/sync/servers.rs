@@ -60,7 +60,7 @@ pub(super) enum Check {
 /// A server as HAProxy reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Server {
-    /// `backend/server`.
+    /// The server's identifier, in the form `backend/server`.
     pub(super) id: String,
     backend_bytes: usize,
     /// The IP address and port, or an empty string if the server lacks either.

@@ -90,12 +90,12 @@ pub fn shadow<E>(
 
 fn compare_with(options: &Options, table: &Reader) -> Result<Report, SocketError> {
     // This request recognizes the master socket, on which a session would only time out.
-    Process::at(&options.socket)?;
+    Process::query_at(&options.socket)?;
     let mut session = Session::open(&options.socket)?;
     let servers = servers::parse(&session.query(servers::COMMAND)?)?;
     let now_ns = monotonic_ns();
     let mut report = build_report(&servers, |server| {
-        let (name, found) = options.find(table, server, now_ns)?;
+        let (name, found) = options.find_origin(table, server, now_ns)?;
         Some((String::from_utf8_lossy(name.as_bytes()).into_owned(), found))
     });
     report.fresh = table.freshness(now_ns).fresh;
@@ -133,14 +133,14 @@ fn build_report(servers: &[Server], find: impl Fn(&Server) -> Option<(String, Lo
                 haproxy: server.health.as_str(),
                 haproxy_reason: String::new(),
                 watchfire: entry.verdict.as_str(),
-                watchfire_reason: describe(&entry),
+                watchfire_reason: describe_reason(&entry),
             });
         }
     }
     report
 }
 
-fn describe(entry: &Entry) -> String {
+fn describe_reason(entry: &Entry) -> String {
     match entry.flags {
         Flags::NONE => entry.reason.words().to_owned(),
         flags => format!("{} ({flags})", entry.reason.words()),

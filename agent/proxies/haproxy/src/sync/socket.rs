@@ -26,7 +26,7 @@ pub(super) struct Process {
 
 impl Process {
     /// Returns the process that currently accepts connections on `path`.
-    pub(super) fn at(path: &Path) -> Result<Self, SocketError> {
+    pub(super) fn query_at(path: &Path) -> Result<Self, SocketError> {
         Self::parse(&request(&SockAddr::unix(path)?, "show info")?)
     }
 
@@ -51,7 +51,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn open(path: &Path) -> Result<Self, SocketError> {
         let mut stream = connect(&SockAddr::unix(path)?)?;
-        let responses = exchange(&mut stream, &["prompt", "show info", "show cli level"])?;
+        let responses = execute_pipelined(&mut stream, &["prompt", "show info", "show cli level"])?;
         Ok(Self {
             stream,
             process: Process::parse(&responses[1])?,
@@ -61,12 +61,12 @@ impl Session {
 
     /// Executes `commands`, and returns one response for each.
     pub(super) fn execute(&mut self, commands: &[String]) -> Result<Vec<String>, SocketError> {
-        exchange(&mut self.stream, commands)
+        execute_pipelined(&mut self.stream, commands)
     }
 
     /// Executes one command, and returns its response.
     pub(super) fn query(&mut self, command: &str) -> Result<String, SocketError> {
-        Ok(exchange(&mut self.stream, &[command])?.swap_remove(0))
+        Ok(execute_pipelined(&mut self.stream, &[command])?.swap_remove(0))
     }
 }
 
@@ -95,7 +95,7 @@ fn connect(address: &SockAddr) -> Result<Socket, SocketError> {
     Ok(socket)
 }
 
-fn exchange(
+fn execute_pipelined(
     stream: &mut Socket,
     commands: &[impl Borrow<str>],
 ) -> Result<Vec<String>, SocketError> {

@@ -14,12 +14,15 @@ const HEADER: &str = "# watchfire sync haproxy, format 1\n";
 pub(super) fn read(path: &Path) -> Result<Vec<String>, Error> {
     let text = match fs::read_to_string(path) {
         Err(cause) if cause.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        result => result.map_err(|cause| error(path, cause))?,
+        result => result.map_err(|cause| state_file_error(path, cause))?,
     };
     match text.strip_prefix(HEADER) {
         Some(ids) => Ok(ids.lines().map(str::to_owned).collect()),
         None if text.is_empty() => Ok(Vec::new()),
-        None => Err(error(path, io::Error::other("the file has another format"))),
+        None => Err(state_file_error(
+            path,
+            io::Error::other("the file has another format"),
+        )),
     }
 }
 
@@ -31,10 +34,10 @@ pub(super) fn write(path: &Path, ids: &[&str]) -> Result<(), Error> {
     text.extend(ids.iter().flat_map(|id| [id, "\n"]));
     fs::write(&temporary, text)
         .and_then(|()| fs::rename(&temporary, path))
-        .map_err(|cause| error(path, cause))
+        .map_err(|cause| state_file_error(path, cause))
 }
 
-fn error(path: &Path, cause: io::Error) -> Error {
+fn state_file_error(path: &Path, cause: io::Error) -> Error {
     let path = path.to_owned();
     Error::StateFile { path, cause }
 }

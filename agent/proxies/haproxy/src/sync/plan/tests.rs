@@ -8,7 +8,7 @@ const RULE: PoolRule = PoolRule {
 };
 
 /// Returns servers that are described by an ID and by words such as `check`, `down` and `maint`.
-fn servers(descriptions: &[&str]) -> Vec<Server> {
+fn make_servers(descriptions: &[&str]) -> Vec<Server> {
     let server = |description: &&str| {
         let mut words = description.split(' ');
         let (backend, name) = words.next().unwrap().split_once('/').unwrap();
@@ -31,14 +31,14 @@ fn servers(descriptions: &[&str]) -> Vec<Server> {
     descriptions.iter().map(server).collect()
 }
 
-fn planner(descriptions: &[&str]) -> Planner {
+fn make_planner(descriptions: &[&str]) -> Planner {
     let mut planner = Planner::default();
-    planner.load(servers(descriptions), true);
+    planner.load(make_servers(descriptions), true);
     planner
 }
 
 /// Returns the entry that `description` stands for, such as `down stale`. `-` is no entry.
-fn lookup(description: &str) -> Option<Lookup> {
+fn make_lookup(description: &str) -> Option<Lookup> {
     let mut verdicts = (0..4).filter_map(TableVerdict::from_code);
     let verdict = verdicts.find(|it| description.starts_with(it.as_str()))?;
     let flags = match description.split(' ').nth(1) {
@@ -62,17 +62,20 @@ fn lookup(description: &str) -> Option<Lookup> {
 fn apply_rule(planner: &mut Planner, rule: &PoolRule, entries: &[&str]) -> Vec<String> {
     let plan = |planner: &mut Planner| {
         let mut entries = entries.iter();
-        planner.plan(rule, |_| lookup(entries.next().unwrap_or(&"-")))
+        planner.plan(rule, |_| make_lookup(entries.next().unwrap_or(&"-")))
     };
     let commands = plan(planner);
     for command in &commands {
-        planner.record(*command, "");
+        planner.record_response(*command, "");
     }
     assert_eq!(plan(planner), [], "the plan does not converge");
-    commands.iter().map(|it| planner.line(*it)).collect()
+    commands
+        .iter()
+        .map(|it| planner.command_line(*it))
+        .collect()
 }
 
-fn apply(planner: &mut Planner, entries: &[&str]) -> Vec<String> {
+fn apply_default_rule(planner: &mut Planner, entries: &[&str]) -> Vec<String> {
     apply_rule(planner, &RULE, entries)
 }
 
@@ -80,22 +83,22 @@ const NOTHING: [&str; 0] = [];
 
 #[test]
 fn servers_go_up_before_others_go_down() {
-    let mut planner = planner(&["b/1", "b/2"]);
+    let mut planner = make_planner(&["b/1", "b/2"]);
     assert_eq!(
-        apply(&mut planner, &["up", "down"]),
+        apply_default_rule(&mut planner, &["up", "down"]),
         ["set server b/2 health down"]
     );
     assert_eq!(
-        apply(&mut planner, &["down", "up"]),
+        apply_default_rule(&mut planner, &["down", "up"]),
         ["set server b/2 health up", "set server b/1 health down"]
     );
 }
 
 #[test]
 fn checks_are_disabled_first_and_enabled_last() {
-    let mut planner = planner(&["b/1 check", "b/2 check", "b/3 check down"]);
+    let mut planner = make_planner(&["b/1 check", "b/2 check", "b/3 check down"]);
     assert_eq!(
-        apply(&mut planner, &["up", "down", "-"]),
+        apply_default_rule(&mut planner, &["up", "down", "-"]),
         [
             "disable health b/2",
             "set server b/2 health down",
@@ -103,31 +106,31 @@ fn checks_are_disabled_first_and_enabled_last() {
             "set server b/1 health up"
         ]
     );
-    assert_eq!(planner.unmatched(), ["b/3"]);
-    assert_eq!(planner.claimed(), ["b/1", "b/2"]);
+    assert_eq!(planner.unmatched_server_ids(), ["b/3"]);
+    assert_eq!(planner.claimed_server_ids(), ["b/1", "b/2"]);
     assert_eq!(
-        apply(&mut planner, &[]),
+        apply_default_rule(&mut planner, &[]),
         [
             "set server b/2 health up",
             "enable health b/2",
             "enable health b/1"
         ]
     );
-    assert_eq!(planner.claimed(), NOTHING);
+    assert_eq!(planner.claimed_server_ids(), NOTHING);
 }
 
 #[test]
 fn a_server_that_its_own_check_marked_down_is_not_marked_up_on_release() {
-    let mut planner = planner(&["b/1", "b/2 check down"]);
-    apply(&mut planner, &["up", "down"]);
-    assert_eq!(apply(&mut planner, &[]), ["enable health b/2"]);
+    let mut planner = make_planner(&["b/1", "b/2 check down"]);
+    apply_default_rule(&mut planner, &["up", "down"]);
+    assert_eq!(apply_default_rule(&mut planner, &[]), ["enable health b/2"]);
 }
 
 #[test]
 fn the_panic_rule_applies_to_each_backend() {
-    let mut planner = planner(&["a/1", "a/2", "a/3", "b/1", "b/2"]);
+    let mut planner = make_planner(&["a/1", "a/2", "a/3", "b/1", "b/2"]);
     assert_eq!(
-        apply(
+        apply_default_rule(
             &mut planner,
             &["down", "down", "draining forced", "down", "up"]
         ),
@@ -145,18 +148,22 @@ fn servers_that_cannot_take_requests_do_not_prevent_panic_mode() {
         ("b/2 check down", "unknown"),
         ("b/2 maint no-address", "-"),
     ] {
-        let mut planner = planner(&["b/1", other]);
-        assert_eq!(apply(&mut planner, &["down", entry]), NOTHING, "{other}");
+        let mut planner = make_planner(&["b/1", other]);
+        assert_eq!(
+            apply_default_rule(&mut planner, &["down", entry]),
+            NOTHING,
+            "{other}"
+        );
         assert_eq!(planner.backends_in_panic(), ["b"], "{other}");
     }
 }
 
 #[test]
 fn a_degraded_server_is_out_while_enough_others_are_up() {
-    let mut planner = planner(&["b/1", "b/2"]);
+    let mut planner = make_planner(&["b/1", "b/2"]);
     let entries = ["up degraded", "up"];
     assert_eq!(
-        apply(&mut planner, &entries),
+        apply_default_rule(&mut planner, &entries),
         ["set server b/1 health stopping"]
     );
     let rule = PoolRule {
@@ -171,21 +178,27 @@ fn a_degraded_server_is_out_while_enough_others_are_up() {
 
 #[test]
 fn an_unknown_verdict_returns_the_server_to_its_own_check() {
-    let mut planner = planner(&["b/1", "b/2 check"]);
-    assert_eq!(apply(&mut planner, &["up", "unknown"]), NOTHING);
-    apply(&mut planner, &["up", "down"]);
+    let mut planner = make_planner(&["b/1", "b/2 check"]);
     assert_eq!(
-        apply(&mut planner, &["up", "unknown"]),
+        apply_default_rule(&mut planner, &["up", "unknown"]),
+        NOTHING
+    );
+    apply_default_rule(&mut planner, &["up", "down"]);
+    assert_eq!(
+        apply_default_rule(&mut planner, &["up", "unknown"]),
         ["set server b/2 health up", "enable health b/2"]
     );
 }
 
 #[test]
 fn a_stale_table_resumes_the_checks_of_the_servers_in_use() {
-    let mut planner = planner(&["b/1 check", "b/2 check", "b/3 check"]);
-    apply(&mut planner, &["up", "down", "down forced"]);
+    let mut planner = make_planner(&["b/1 check", "b/2 check", "b/3 check"]);
+    apply_default_rule(&mut planner, &["up", "down", "down forced"]);
     let stale = ["up stale", "down stale", "down forced stale"];
-    assert_eq!(apply(&mut planner, &stale), ["enable health b/1"]);
+    assert_eq!(
+        apply_default_rule(&mut planner, &stale),
+        ["enable health b/1"]
+    );
     let open = PoolRule {
         when_stale: WhenStale::Open,
         ..RULE
@@ -198,23 +211,26 @@ fn a_stale_table_resumes_the_checks_of_the_servers_in_use() {
 
 #[test]
 fn a_server_in_maintenance_is_marked_down_when_it_returns() {
-    let mut planner = planner(&["b/1", "b/2 maint check paused"]);
-    assert_eq!(apply(&mut planner, &["up", "down"]), NOTHING);
-    planner.load(servers(&["b/1", "b/2 check"]), false);
+    let mut planner = make_planner(&["b/1", "b/2 maint check paused"]);
+    assert_eq!(apply_default_rule(&mut planner, &["up", "down"]), NOTHING);
+    planner.load(make_servers(&["b/1", "b/2 check"]), false);
     assert_eq!(
-        apply(&mut planner, &["up", "down"]),
+        apply_default_rule(&mut planner, &["up", "down"]),
         ["disable health b/2", "set server b/2 health down"]
     );
 }
 
 #[test]
 fn a_paused_check_is_not_left_disabled() {
-    let mut planner = planner(&[
+    let mut planner = make_planner(&[
         "b/1 maint disabled-check paused",
         "b/2 maint disabled-check",
     ]);
-    assert_eq!(apply(&mut planner, &["up", "up"]), ["enable health b/1"]);
-    assert_eq!(apply(&mut planner, &[]), ["enable health b/2"]);
+    assert_eq!(
+        apply_default_rule(&mut planner, &["up", "up"]),
+        ["enable health b/1"]
+    );
+    assert_eq!(apply_default_rule(&mut planner, &[]), ["enable health b/2"]);
 }
 
 #[test]
@@ -225,32 +241,35 @@ fn a_restarted_process_adopts_matched_and_recorded_servers_only() {
         "b/recorded down",
         "b/other disabled-check down",
     ];
-    planner.load(servers(&left), true);
+    planner.load(make_servers(&left), true);
     assert_eq!(
-        apply(&mut planner, &["down"]),
+        apply_default_rule(&mut planner, &["down"]),
         ["set server b/recorded health up"]
     );
-    assert_eq!(planner.claimed(), ["b/matched"]);
+    assert_eq!(planner.claimed_server_ids(), ["b/matched"]);
     assert_eq!(
-        apply(&mut planner, &[]),
+        apply_default_rule(&mut planner, &[]),
         ["set server b/matched health up", "enable health b/matched"]
     );
 }
 
 #[test]
 fn claims_follow_their_servers_through_a_reload() {
-    let mut planner = planner(&["b/1", "b/2"]);
-    apply(&mut planner, &["up", "down"]);
-    planner.load(servers(&["b/2 down", "b/3 down", "b/1"]), true);
-    assert_eq!(apply(&mut planner, &[]), ["set server b/2 health up"]);
+    let mut planner = make_planner(&["b/1", "b/2"]);
+    apply_default_rule(&mut planner, &["up", "down"]);
+    planner.load(make_servers(&["b/2 down", "b/3 down", "b/1"]), true);
+    assert_eq!(
+        apply_default_rule(&mut planner, &[]),
+        ["set server b/2 health up"]
+    );
 }
 
 #[test]
 fn a_tracking_server_is_retried_only_after_a_reload_and_others_after_a_reconciliation() {
     let all = ["b/tracker", "b/deleted", "b/other"];
-    let mut planner = planner(&all);
+    let mut planner = make_planner(&all);
     let find = |server: &Server| {
-        lookup(if server.name() == "other" {
+        make_lookup(if server.name() == "other" {
             "up"
         } else {
             "down"
@@ -258,16 +277,19 @@ fn a_tracking_server_is_retried_only_after_a_reload_and_others_after_a_reconcili
     };
     let commands = planner.plan(&RULE, find);
     let tracking = "cannot change health on a tracking server.\n";
-    assert_eq!(planner.record(commands[0], tracking), Outcome::Unchanged);
     assert_eq!(
-        planner.record(commands[1], "No such server.\n"),
+        planner.record_response(commands[0], tracking),
+        Outcome::Unchanged
+    );
+    assert_eq!(
+        planner.record_response(commands[1], "No such server.\n"),
         Outcome::Rejected
     );
     assert_eq!(planner.plan(&RULE, find), []);
-    assert_eq!(planner.skipped(), ["b/tracker"]);
-    planner.load(servers(&all), false);
+    assert_eq!(planner.skipped_server_ids(), ["b/tracker"]);
+    planner.load(make_servers(&all), false);
     assert_eq!(planner.plan(&RULE, find), commands[1..]);
-    planner.load(servers(&all), true);
+    planner.load(make_servers(&all), true);
     assert_eq!(planner.plan(&RULE, find), commands);
 }
 
@@ -284,14 +306,17 @@ fn no_command_names_an_invalid_or_ambiguous_server_or_one_with_an_agent_check() 
         "b/a agent-check",
         "@1/x",
     ];
-    let mut planner = planner(&ids);
-    assert_eq!(apply(&mut planner, &["down forced"; 9]), NOTHING);
-    assert_eq!(planner.skipped().len(), ids.len());
+    let mut planner = make_planner(&ids);
+    assert_eq!(
+        apply_default_rule(&mut planner, &["down forced"; 9]),
+        NOTHING
+    );
+    assert_eq!(planner.skipped_server_ids().len(), ids.len());
 }
 
 #[test]
 fn an_empty_slot_is_not_listed_as_unmatched() {
-    let mut planner = planner(&["b/slot maint no-address", "b/unix no-address"]);
-    assert_eq!(apply(&mut planner, &[]), NOTHING);
-    assert_eq!(planner.unmatched(), ["b/unix"]);
+    let mut planner = make_planner(&["b/slot maint no-address", "b/unix no-address"]);
+    assert_eq!(apply_default_rule(&mut planner, &[]), NOTHING);
+    assert_eq!(planner.unmatched_server_ids(), ["b/unix"]);
 }
