@@ -26,7 +26,7 @@ pub(crate) fn wall_ms() -> u64 {
 
 /// Returns the wall-clock time that corresponds to monotonic time zero, and whether the wall clock
 /// is synchronized.
-pub(crate) fn wall_at_zero() -> watchfire_core::overrides::Wall {
+pub(crate) fn wall_clock_at_monotonic_zero() -> watchfire_core::overrides::Wall {
     watchfire_core::overrides::Wall {
         at_zero_ms: wall_ms().saturating_sub(now().as_millis()),
         synchronised: watchfire_probe::is_synchronised(),
@@ -40,13 +40,13 @@ pub(crate) fn since_unix_epoch() -> std::time::Duration {
 
 /// Formats the Unix time `ms` as RFC 3339 in UTC, to the second. Times after the year 9999 are
 /// clamped, so no value from a member or a file can cause a panic.
-pub(crate) fn seconds_in_words(ms: u64) -> String {
+pub(crate) fn format_rfc3339_seconds(ms: u64) -> String {
     humantime::format_rfc3339_seconds(to_clamped_system_time(ms)).to_string()
 }
 
 /// Formats the Unix time `ms` as RFC 3339 in UTC, to the millisecond. Times after the year 9999 are
 /// clamped.
-pub(crate) fn millis_in_words(ms: u64) -> String {
+pub(crate) fn format_rfc3339_millis(ms: u64) -> String {
     humantime::format_rfc3339_millis(to_clamped_system_time(ms)).to_string()
 }
 
@@ -69,10 +69,10 @@ mod tests {
 
     #[test]
     fn any_timestamp_can_be_formatted() {
-        assert_eq!(seconds_in_words(1_000), "1970-01-01T00:00:01Z");
+        assert_eq!(format_rfc3339_seconds(1_000), "1970-01-01T00:00:01Z");
         for far in [253_402_300_799_999, 253_402_300_800_000, u64::MAX] {
-            assert_eq!(seconds_in_words(far), "9999-12-31T23:59:59Z");
-            assert_eq!(millis_in_words(far), "9999-12-31T23:59:59.999Z");
+            assert_eq!(format_rfc3339_seconds(far), "9999-12-31T23:59:59Z");
+            assert_eq!(format_rfc3339_millis(far), "9999-12-31T23:59:59.999Z");
         }
     }
 }

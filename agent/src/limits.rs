@@ -50,7 +50,7 @@ pub(crate) const BULK_FIRST_FRAME: Duration = Duration::from_millis(250);
 
 /// Idle timeout of a TCP replication stream. The agent closes a stream that transfers no data for
 /// this long, and the transfer is retried.
-pub(crate) const BULK_LIFETIME: Duration = Duration::from_secs(10);
+pub(crate) const BULK_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum total duration of a TCP replication stream. After that, the agent closes the stream even
 /// if data is still flowing.
@@ -65,14 +65,14 @@ pub(crate) const BULK_FRAME_BYTES: usize = 256 << 10;
 pub(crate) const BULK_OUTBOUND_BYTES: usize = 256 << 20;
 
 /// Interval at which the agent compares the configuration digests of all members.
-pub(crate) const GENERATIONS_LOOK: Duration = Duration::from_secs(1);
+pub(crate) const DIGEST_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval at which the agent polls its origins files for changes.
-pub(crate) const ORIGINS_WATCH: Duration = Duration::from_secs(1);
+pub(crate) const ORIGINS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval at which the agent polls its origins files while one of them is changing. The agent
 /// applies a changed file once two consecutive polls find it identical.
-pub(crate) const ORIGINS_SETTLE: Duration = Duration::from_millis(500);
+pub(crate) const ORIGINS_CHANGING_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time without a reload after which the agent compresses the parsed origins files in its memory.
 /// An earlier reload restarts the wait.
@@ -88,19 +88,19 @@ pub(crate) const HEAP_TRIM_DELAYS: [Duration; 3] = [
 
 /// Interval at which the agent checks that the files of its Unix sockets still exist. The agent
 /// recreates a missing socket.
-pub(crate) const SOCKET_WATCH: Duration = Duration::from_secs(5);
+pub(crate) const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval at which the agent checks that its host has the source addresses and network interfaces
 /// that checks require.
-pub(crate) const WAYS_WATCH: Duration = Duration::from_secs(10);
+pub(crate) const EGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval at which the agent persists the addresses of live members, so that it can rejoin the
 /// POP after a restart.
-pub(crate) const PEERS_KEPT: Duration = Duration::from_secs(10);
+pub(crate) const PEERS_PERSIST_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of tenant and destination pairs that are listed when checks exceed the
 /// per-destination probe rate limit. Further pairs are only counted.
-pub(crate) const CROWDS_NAMED: usize = 5;
+pub(crate) const RATE_LIMIT_WARNINGS_MAX: usize = 5;
 
 /// Maximum size of an admin API request body, in bytes. The agent rejects a larger request with
 /// status 413.
@@ -117,7 +117,7 @@ const _: () = assert!(
 );
 
 /// Interval at which the agent checks its server's wall clock for changes.
-pub(crate) const WALL_WATCH: Duration = Duration::from_secs(10);
+pub(crate) const WALL_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of concurrent connections to each admin API listener. At the limit, the agent
 /// closes the oldest connection that has not received a response yet. If there is none, the agent
@@ -166,24 +166,24 @@ pub(crate) const TRANSITIONS: usize = 32_768;
 /// Maximum number of transitions and votes that are queued for the history recorder. Further
 /// records are omitted from history and events, and are counted in
 /// `watchfire_happenings_lost_total`. Verdicts are not affected.
-pub(crate) const HAPPENINGS: usize = 65_536;
+pub(crate) const RECORDER_QUEUE_MESSAGES: usize = 65_536;
 
 /// Maximum time that a transition decided by another member is batched before the history recorder
 /// receives it.
-pub(crate) const HAPPENINGS_WAIT: Duration = Duration::from_millis(60);
+pub(crate) const RECORDER_BATCH_DELAY: Duration = Duration::from_millis(60);
 
 /// Maximum time that an admin API request waits for the history recorder to catch up with the
 /// table. After that, the response contains the history recorded so far.
-pub(crate) const HISTORY_PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const HISTORY_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of records in one batch for the history recorder. A full batch is sent
 /// immediately.
-pub(crate) const HAPPENINGS_GATHERED: usize = 256;
+pub(crate) const RECORDER_BATCH_MESSAGES: usize = 256;
 
 /// Maximum number of events that are buffered in memory while the events file or a delivery spool
 /// cannot be written. At the limit, the oldest event is dropped and counted in
 /// `watchfire_events_lost_total`.
-pub(crate) const LINES_WAITING: usize = 65_536;
+pub(crate) const BUFFERED_EVENTS_MAX: usize = 65_536;
 
 /// Maximum number of events in one batch that the agent sends to a webhook or to NATS. Further
 /// events go in the next batch.
@@ -195,27 +195,27 @@ pub(crate) const BATCH_BYTES: usize = 256 << 10;
 
 /// Timeout for a webhook or NATS server to acknowledge a batch of events. At the timeout, the
 /// delivery fails and is retried.
-pub(crate) const DELIVERY_ANSWER: Duration = Duration::from_secs(10);
+pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Initial backoff before the agent retries a failed event delivery. The backoff doubles after each
 /// failure.
 pub(crate) const DELIVERY_RETRY: Duration = Duration::from_millis(250);
 
 /// Maximum backoff between attempts to deliver events.
-pub(crate) const DELIVERY_RETRY_MOST: Duration = Duration::from_secs(10);
+pub(crate) const DELIVERY_RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum delay that the agent accepts from an HTTP `Retry-After` header. A longer delay is
 /// reduced to this value.
-pub(crate) const DELIVERY_ASKED_MOST: Duration = Duration::from_secs(300);
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// Maximum time that a stopping agent continues to deliver events. The remaining events are
 /// delivered after the next start.
-pub(crate) const DELIVERY_GOODBYE: Duration = Duration::from_secs(1);
+pub(crate) const DELIVERY_SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// Maximum age of another member's transition that an agent delivers again after it takes over the
 /// origin, in milliseconds. The previous owner may have failed before it delivered the event. Older
 /// transitions are not delivered again.
-pub(crate) const RETOLD_MS: u64 = 600_000;
+pub(crate) const RESEND_WINDOW_MS: u64 = 600_000;
 
 /// Maximum number of past overrides that the agent keeps for `watchfire why --at`, counting one for
 /// each affected origin. At the limit, the oldest are dropped.
@@ -231,29 +231,29 @@ pub(crate) const TRANSITION_LINES_PER_SECOND: u32 = 50;
 
 /// Maximum number of entries in one response from `/v1/events` or `/v1/flapping`. The agent omits
 /// the oldest transitions or the origins with the fewest transitions.
-pub(crate) const EVENTS_ANSWERED: usize = 1_000;
+pub(crate) const EVENTS_PER_RESPONSE: usize = 1_000;
 
 /// Maximum number of `watchfire top` and status page clients that can long-poll one agent at once.
 /// Further clients get an immediate response and poll less often.
-pub(crate) const FOLLOWERS: usize = 8;
+pub(crate) const LONG_POLL_CLIENTS: usize = 8;
 
 /// Maximum time that a long-polling `/v1/screen` request waits for a change. After that, the agent
 /// responds with the current state.
-pub(crate) const FOLLOW_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval at which a long-polling `/v1/screen` request checks for changes.
-pub(crate) const FOLLOW_EVERY: Duration = Duration::from_millis(250);
+pub(crate) const LONG_POLL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time that a `/v1/screen` client is instructed to wait before its next request if [`FOLLOWERS`]
+/// Time that a `/v1/screen` client is instructed to wait before its next request if [`LONG_POLL_CLIENTS`]
 /// clients are already long polling.
-pub(crate) const FOLLOW_AGAIN: Duration = Duration::from_secs(5);
+pub(crate) const LONG_POLL_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Minimum interval between requests to the gossip thread for the POP summary in `/v1/screen`. All
 /// clients share the cached summary.
-pub(crate) const GLANCE_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const SUMMARY_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time without a `/v1/screen` request after which the agent frees its cached copy of the table.
-pub(crate) const FOLLOW_IDLE: Duration = Duration::from_secs(60);
+pub(crate) const SCREEN_CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum number of origins that `watchfire top` and the status page receive. Further origins are
 /// only counted, and origins that are Up are omitted first.
@@ -261,18 +261,18 @@ pub(crate) const SCREEN_ORIGINS: usize = 131_072;
 
 /// Maximum number of removed origins that the agent remembers for incremental `/v1/screen`
 /// responses. A client that has missed more removals receives the full list again.
-pub(crate) const SCREEN_GONE: usize = 16_384;
+pub(crate) const SCREEN_REMOVED_ORIGINS: usize = 16_384;
 
 /// Maximum number of active overrides that `watchfire top` and the status page list. Older
 /// overrides are only counted.
-pub(crate) const GLANCE_OVERRIDES: usize = 200;
+pub(crate) const SUMMARY_OVERRIDES: usize = 200;
 
 /// Maximum number of transitions in one `/v1/screen` response. Older transitions are omitted.
 pub(crate) const SCREEN_EVENTS: usize = 200;
 
 /// Maximum time that a stopping agent spends handing over its checks and leaving the POP. After
 /// that, the agent exits anyway.
-pub(crate) const LEAVE_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of log lines that are buffered for writing. Further lines are dropped and counted
 /// in `watchfire_log_lines_lost_total`, so that a blocked log cannot stall the agent.
@@ -283,8 +283,8 @@ pub(crate) const LOG_LINES: usize = 16_384;
 pub(crate) const LOG_VALUE_BYTES: usize = 32 << 10;
 
 // Long polling must not hit the request timeout or use all connections of one user.
-const _: () = assert!(FOLLOW_WAIT.as_millis() * 2 <= METRICS_REQUEST.as_millis());
-const _: () = assert!(FOLLOWERS < ADMIN_PER_USER);
+const _: () = assert!(LONG_POLL_TIMEOUT.as_millis() * 2 <= METRICS_REQUEST.as_millis());
+const _: () = assert!(LONG_POLL_CLIENTS < ADMIN_PER_USER);
 const _: () = assert!(BULK_STREAMS_PER_ADDRESS <= BULK_NON_MEMBERS);
 const _: () = assert!(BULK_NON_MEMBERS * 2 <= BULK_ACCEPTED);
 const _: () = assert!(ADMIN_PER_USER < ADMIN_CONNECTIONS);
@@ -312,7 +312,7 @@ pub(crate) const JOIN_RESOLVE_MIN: Duration = Duration::from_millis(500);
 /// Interval at which an agent with a detected gossip address repeats the detection. Two consecutive
 /// results must agree, so that the agent ignores the intermediate states of a network
 /// reconfiguration.
-pub(crate) const ADDRESS_WATCH: Duration = Duration::from_secs(3);
+pub(crate) const ADDRESS_DETECTION_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Maximum number of URLs for `watchfire run`. A longer list is an error.
 pub(crate) const URLS_MAX: usize = 250;

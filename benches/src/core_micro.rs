@@ -119,11 +119,11 @@ fn remembered_ns(touched: usize) -> f64 {
 fn delta_of_ten_us(n: u32) -> f64 {
     let mut store = Store::new(actor(1), Mutations::NONE);
     for at in 0..n {
-        store.write(check(at), u64::from(at), value());
+        store.write_slot(check(at), u64::from(at), value());
     }
-    let (seq, digest) = store.claim(actor(1)).expect("it wrote");
+    let (seq, digest) = store.log_seq_and_digest(actor(1)).expect("it wrote");
     for at in 0..10 {
-        store.write(check(at * (n / 10)), 1, value());
+        store.write_slot(check(at * (n / 10)), 1, value());
     }
     let claim = Claim {
         actor: actor(1),
@@ -134,7 +134,7 @@ fn delta_of_ten_us(n: u32) -> f64 {
     median(|| {
         let start = Instant::now();
         for _ in 0..rounds {
-            let answer = store.answer(actor(2), black_box(&[claim]), None);
+            let answer = store.build_pull_reply(actor(2), black_box(&[claim]), None);
             assert_eq!(black_box(answer).deltas[0].slots.len(), 10);
         }
         start.elapsed()
@@ -147,22 +147,22 @@ fn merge_slots_per_s() -> f64 {
     let mut author = Store::new(actor(1), Mutations::NONE);
     let mut reader = Store::new(actor(2), Mutations::NONE);
     for at in 0..CHECKS {
-        author.write(check(at), u64::from(at), value());
-        reader.write(check(at), u64::from(at) + 1, value());
+        author.write_slot(check(at), u64::from(at), value());
+        reader.write_slot(check(at), u64::from(at) + 1, value());
     }
-    reader.take_changed();
+    reader.take_changed_checks();
     let delta: Vec<Delta> = {
         let claim = Claim {
             actor: actor(1),
             seq: 0,
             digest: 0,
         };
-        author.answer(actor(2), &[claim], None).deltas
+        author.build_pull_reply(actor(2), &[claim], None).deltas
     };
     let seconds = median(|| {
         let mut reader = reader.clone();
         let start = Instant::now();
-        reader.apply(black_box(&delta[0]));
+        reader.apply_delta(black_box(&delta[0]));
         let elapsed = start.elapsed();
         assert_eq!(reader.len(), 2 * CHECKS as usize);
         elapsed
@@ -233,7 +233,7 @@ fn ownership_ms() -> (f64, f64, f64) {
     ownership.take_members(&mut ctx);
     ownership.change(&mut ctx, &all, &[]);
     write_as_owners(&ownership, ctx.store, &all);
-    let changed = ctx.store.take_changed();
+    let changed = ctx.store.take_changed_checks();
     ownership.set_ready(&mut ctx);
     ownership.changed(&mut ctx, &changed);
     work_off(&mut ownership, &mut ctx);
@@ -283,16 +283,19 @@ fn write_as_owners(ownership: &Ownership, store: &mut Store, all: &[(CheckId, Ch
             .ranks()
             .first(ix, |_| true)
             .expect("all are eligible");
-        authors[usize::try_from(owner.0).expect("small")].write(id, 1, value());
+        authors[usize::try_from(owner.0).expect("small")].write_slot(id, 1, value());
     }
     for author in &authors[1..] {
         let claim = Claim {
-            actor: author.me(),
+            actor: author.local_actor(),
             seq: 0,
             digest: 0,
         };
-        for delta in author.answer(store.me(), &[claim], None).deltas {
-            store.apply(&delta);
+        for delta in author
+            .build_pull_reply(store.local_actor(), &[claim], None)
+            .deltas
+        {
+            store.apply_delta(&delta);
         }
     }
 }

@@ -73,7 +73,7 @@ pub use limits::FILES_BESIDE;
 pub use once::{OnceReport, once};
 pub use options::{Backend, Options, OptionsError, THREADS_MAX, UnknownBackend};
 pub use prober::Prober;
-pub use start::{fallbacks, try_port_range};
+pub use start::{detect_fallbacks, try_port_range};
 pub use statistics::{Ailment, Statistics};
 pub use tls_roots::{Trust, trusted};
 pub use watchfire_probe_core::crowd::Crowds;

@@ -6,26 +6,26 @@ use watchfire_probe_core::engine::SocketMode;
 
 /// Capacity of the command queue to one probe thread. Further commands wait at the sender, merged
 /// by check.
-pub(crate) const COMMANDS: usize = 4_096;
+pub(crate) const COMMAND_QUEUE_CAPACITY: usize = 4_096;
 
 /// Capacity of the result queue from one probe thread. Further results wait in the thread, merged
 /// by check.
-pub(crate) const REPORTS: usize = 4_096;
+pub(crate) const REPORT_QUEUE_CAPACITY: usize = 4_096;
 
 /// Maximum number of commands that a probe thread handles in one loop iteration. The rest wait, so
 /// that a large reload does not delay probes.
-pub(crate) const COMMANDS_PER_TURN: usize = 512;
+pub(crate) const COMMANDS_PER_ITERATION: usize = 512;
 
 /// Maximum time that a probe thread sleeps while it waits for I/O.
 pub(crate) const WAIT_MAX: Duration = PUBLISH_EVERY;
 
 /// Maximum time that a probe thread waits to batch I/O completions after it has contacted several
 /// origins. Batching can add up to twice this time to the measured latency of an HTTP probe.
-pub(crate) const GATHER_FOR: Duration = Duration::from_micros(500);
+pub(crate) const BATCH_WAIT: Duration = Duration::from_micros(500);
 
 /// Maximum number of I/O completions that a probe thread waits for in one batch. At the limit, the
 /// thread wakes immediately.
-pub(crate) const GATHERED_MAX: usize = 32;
+pub(crate) const BATCH_EVENTS_MAX: usize = 32;
 
 /// Time after which a probe thread retries delivering results if its result queue was full.
 pub(crate) const REPORT_RETRY: Duration = Duration::from_millis(5);
@@ -37,7 +37,7 @@ pub(crate) const PUBLISH_EVERY: Duration = Duration::from_secs(1);
 pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// Maximum time that a probe thread waits for its connections to close at shutdown.
-pub(crate) const END_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of file descriptors that the probe threads leave for the rest of the agent. If the limit
 /// on open files is too low, probe concurrency is reduced.
@@ -45,33 +45,33 @@ pub const FILES_BESIDE: u64 = 600;
 
 /// Divisor that gives probes a minimum share of the limit on open files when that limit is too low
 /// to reserve [`FILES_BESIDE`] descriptors.
-pub(crate) const FILES_PARTS: u64 = 4;
+pub(crate) const FILES_SHARE_DIVISOR: u64 = 4;
 
 /// Maximum number of disconnected sockets that one probe thread keeps for reuse. Each uses about 4
 /// KB of kernel memory. Further sockets are closed after their probe.
-pub(crate) const SOCKETS_KEPT: usize = 4_096;
+pub(crate) const POOLED_SOCKETS_MAX: usize = 4_096;
 
 /// Maximum number of local ports that one probe tries if the agent selects ports instead of the
 /// kernel. If all are in use, the probe is reported as not measured.
 pub(crate) const PORT_ATTEMPTS: usize = 64;
 
 /// Number of per-destination rate limiters above which the limiters that no check uses are removed.
-pub(crate) const PACES_BEFORE_SWEEP: usize = 4_096;
+pub(crate) const RATE_LIMITERS_BEFORE_SWEEP: usize = 4_096;
 
 /// Maximum number of second-opinion requests that wait for space in one probe thread's command
 /// queue. A further request is answered immediately without a vote.
-pub(crate) const ASKS_WAITING: usize = 10_000;
+pub(crate) const PROBE_REQUESTS_WAITING: usize = 10_000;
 
 /// Maximum number of egress configurations for which one probe thread caches socket options. At the
 /// limit, the cache is cleared and rebuilt on demand.
-pub(crate) const WAYS_KEPT: usize = 1_024;
+pub(crate) const CACHED_EGRESSES_MAX: usize = 1_024;
 
 /// Number of socket option sets for one egress configuration: one for each combination of socket
 /// mode, address family and port range.
-pub(crate) const PLANS_PER_WAY: usize = SocketMode::ALL.len() * 2 * 3;
+pub(crate) const PLANS_PER_EGRESS: usize = SocketMode::ALL.len() * 2 * 3;
 
 /// Minimum interval between polls of the network interfaces' link state.
-pub(crate) const LINKS_LOOK: Duration = Duration::from_millis(200);
+pub(crate) const LINK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Minimum interval between polls of the conntrack table by one probe thread.
 pub(crate) const CONNTRACK_POLL: Duration = Duration::from_millis(200);

@@ -12,7 +12,7 @@ use watchfire_probe_core::CheckSpec;
 use watchfire_wire::Time;
 
 use crate::host;
-use crate::limits::LINKS_LOOK;
+use crate::limits::LINK_POLL_INTERVAL;
 
 /// Caches the names and addresses of the interfaces that had no link at the last poll.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl LinkMonitor {
     pub(crate) fn is_egress_link_down(&mut self, now: Time, spec: &CheckSpec) -> bool {
         if self
             .polled_at
-            .is_none_or(|polled_at| now.since(polled_at) >= LINKS_LOOK)
+            .is_none_or(|polled_at| now.since(polled_at) >= LINK_POLL_INTERVAL)
         {
             self.polled_at = Some(now);
             self.poll_interfaces();

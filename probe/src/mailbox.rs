@@ -15,7 +15,7 @@ use watchfire_probe_core::trace::Trace;
 use watchfire_probe_core::{CheckSpec, Stats};
 use watchfire_wire::{CheckId, Time};
 
-use crate::limits::{COMMANDS, REPORTS};
+use crate::limits::{COMMAND_QUEUE_CAPACITY, REPORT_QUEUE_CAPACITY};
 use crate::wake::WakeFd;
 
 /// A command from the `Prober` handle to a probe thread.
@@ -120,8 +120,8 @@ impl Mailbox {
     pub(crate) fn new(threads: usize) -> std::io::Result<Self> {
         let share = TRACED_CHECKS / u32::try_from(threads.max(1)).unwrap_or(u32::MAX);
         Ok(Self {
-            commands: ArrayQueue::new(COMMANDS),
-            reports: ArrayQueue::new(REPORTS),
+            commands: ArrayQueue::new(COMMAND_QUEUE_CAPACITY),
+            reports: ArrayQueue::new(REPORT_QUEUE_CAPACITY),
             wake: WakeFd::new()?,
             use_fast_interval: AtomicBool::new(true),
             clock_ahead_s: AtomicI64::new(0),

@@ -17,7 +17,7 @@ use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_wire::{CheckId, Unmeasured, Vote};
 
 use crate::error::StartError;
-use crate::limits::{ASKS_WAITING, COMMANDS};
+use crate::limits::{COMMAND_QUEUE_CAPACITY, PROBE_REQUESTS_WAITING};
 use crate::mailbox::{Mailbox, ThreadCommand};
 use crate::options::{Backend, Options};
 use crate::rate_limiters::RateLimiters;
@@ -224,7 +224,7 @@ impl Prober {
         let id = spec.id();
         let caps = self.rate_limiters.caps_for(spec.target.ip(), tenant);
         let handle = self.thread_for_check(id);
-        if handle.probe_requests.len() < ASKS_WAITING {
+        if handle.probe_requests.len() < PROBE_REQUESTS_WAITING {
             handle.probe_requests.push_back(ThreadCommand::ProbeOnce {
                 id,
                 spec,
@@ -233,7 +233,7 @@ impl Prober {
             });
             return;
         }
-        if self.refused.len() >= ASKS_WAITING {
+        if self.refused.len() >= PROBE_REQUESTS_WAITING {
             // Drop the request, because a missing reply is equivalent to a reply without a vote.
             return;
         }
@@ -300,7 +300,7 @@ impl Prober {
     pub fn is_congested(&self) -> bool {
         self.threads.iter().any(|handle| {
             let reports = &handle.mailbox.reports;
-            handle.order.len() > COMMANDS || 2 * reports.len() > reports.capacity()
+            handle.order.len() > COMMAND_QUEUE_CAPACITY || 2 * reports.len() > reports.capacity()
         })
     }
 

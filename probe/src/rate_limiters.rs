@@ -9,7 +9,7 @@ use watchfire_probe_core::Tenant;
 use watchfire_probe_core::crowd::{Crowds, Limits};
 use watchfire_probe_core::rate::{Cap, Caps, Pace, Share};
 
-use crate::limits::PACES_BEFORE_SWEEP;
+use crate::limits::RATE_LIMITERS_BEFORE_SWEEP;
 use crate::options::Options;
 
 /// The rate limiters of all probed addresses and prefixes. Limiters that no check uses any longer
@@ -75,7 +75,7 @@ impl Default for Registry {
         Self {
             paces: HashMap::new(),
             shares: HashMap::new(),
-            sweep_at: PACES_BEFORE_SWEEP,
+            sweep_at: RATE_LIMITERS_BEFORE_SWEEP,
         }
     }
 }
@@ -93,7 +93,7 @@ impl Registry {
         if self.shares.len() >= self.sweep_at {
             self.shares.retain(|_, share| share.strong_count() > 0);
             self.paces.retain(|_, pace| pace.strong_count() > 0);
-            self.sweep_at = (self.shares.len() * 2).max(PACES_BEFORE_SWEEP);
+            self.sweep_at = (self.shares.len() * 2).max(RATE_LIMITERS_BEFORE_SWEEP);
         }
         let known = self.shares.entry((key, tenant)).or_default();
         let share = known.upgrade().unwrap_or_else(|| {
@@ -157,10 +157,10 @@ mod tests {
     #[test]
     fn unused_limiters_are_removed() {
         let mut paces = RateLimiters::new(&Options::default());
-        for n in 0..20 * PACES_BEFORE_SWEEP as u32 {
+        for n in 0..20 * RATE_LIMITERS_BEFORE_SWEEP as u32 {
             let _ = paces.caps_for(IpAddr::V4(n.into()), Tenant::NOBODY);
         }
-        assert!(paces.addresses.paces.len() <= PACES_BEFORE_SWEEP);
-        assert!(paces.prefixes.paces.len() <= PACES_BEFORE_SWEEP);
+        assert!(paces.addresses.paces.len() <= RATE_LIMITERS_BEFORE_SWEEP);
+        assert!(paces.prefixes.paces.len() <= RATE_LIMITERS_BEFORE_SWEEP);
     }
 }

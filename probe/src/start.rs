@@ -21,7 +21,7 @@ use crate::driver::socket::SocketPlans;
 use crate::driver::uring::UringDriver;
 use crate::driver::{detection, uring_setup};
 use crate::error::{StartError, UringError};
-use crate::limits::{FILES_BESIDE, FILES_PARTS};
+use crate::limits::{FILES_BESIDE, FILES_SHARE_DIVISOR};
 use crate::mailbox::Mailbox;
 use crate::options::{Backend, Options};
 use crate::tls_roots::Trust;
@@ -129,7 +129,7 @@ pub(crate) struct BackendChoice {
 /// # Errors
 ///
 /// Fails if the backend that `options` requires is unavailable.
-pub fn fallbacks(options: &Options) -> Result<Vec<Fallback>, StartError> {
+pub fn detect_fallbacks(options: &Options) -> Result<Vec<Fallback>, StartError> {
     Ok(select_backend(options)?.features.fallbacks().to_vec())
 }
 
@@ -221,7 +221,9 @@ fn slots_per_thread(options: &Options, is_direct: bool) -> u32 {
         // Each ring has its own file table, which can be as large as the limit.
         limit
     } else {
-        let for_probes = limit.saturating_sub(FILES_BESIDE).max(limit / FILES_PARTS);
+        let for_probes = limit
+            .saturating_sub(FILES_BESIDE)
+            .max(limit / FILES_SHARE_DIVISOR);
         for_probes / options.threads as u64
     };
     options

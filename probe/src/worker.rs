@@ -17,7 +17,9 @@ use watchfire_wire::{Time, Unmeasured, Verdict};
 use crate::clock;
 use crate::conntrack::ConntrackMonitor;
 use crate::driver::Driver;
-use crate::limits::{COMMANDS_PER_TURN, END_WITHIN, PUBLISH_EVERY, REPORT_RETRY, WAIT_MAX};
+use crate::limits::{
+    COMMANDS_PER_ITERATION, PUBLISH_EVERY, REPORT_RETRY, SHUTDOWN_TIMEOUT, WAIT_MAX,
+};
 use crate::links::LinkMonitor;
 use crate::mailbox::{Mailbox, ThreadCommand};
 
@@ -152,7 +154,7 @@ impl<'a, D: Driver> Worker<'a, D> {
     fn process_commands(&mut self, now: Time) {
         let use_fast_interval = self.mailbox.use_fast_interval.load(Ordering::Relaxed);
         self.engine.set_hurry(use_fast_interval);
-        for _ in 0..COMMANDS_PER_TURN {
+        for _ in 0..COMMANDS_PER_ITERATION {
             let Some(command) = self.mailbox.commands.pop() else {
                 return;
             };
@@ -289,10 +291,10 @@ impl<'a, D: Driver> Worker<'a, D> {
         published.ticket = ticket;
     }
 
-    /// Resets all connections, waits up to [`END_WITHIN`] for them to close, and publishes the
+    /// Resets all connections, waits up to [`SHUTDOWN_TIMEOUT`] for them to close, and publishes the
     /// final statistics.
     fn shut_down(&mut self, mut polled_at: Time) -> io::Result<()> {
-        let until = polled_at + END_WITHIN;
+        let until = polled_at + SHUTDOWN_TIMEOUT;
         self.engine.stop_all();
         while self.engine.slots_in_use() > 0 && polled_at < until {
             polled_at = self.run_iteration(polled_at)?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use common::namespace::{DISABLE_FEATURES, MISSING_IN_6_1, in_namespaces, run};
 use common::{Bench, backends, check_of, options};
-use watchfire_probe::{Backend, CheckDraft, Options, Outcome, Start, fallbacks};
+use watchfire_probe::{Backend, CheckDraft, Options, Outcome, Start, detect_fallbacks};
 use watchfire_probe_core::keys::KeyValue;
 
 use watchfire_wire::{First, Reason};
@@ -113,7 +113,7 @@ fn probe_udp(bench: &mut Bench) -> SocketAddr {
 }
 
 fn fallbacks_are_reported(disabled: &str) {
-    let reported = fallbacks(&options(Backend::IoUring)).unwrap();
+    let reported = detect_fallbacks(&options(Backend::IoUring)).unwrap();
     let reported = (reported.iter()).filter(|fallback| fallback.cause.contains(DISABLE_FEATURES));
     let reported: HashSet<_> = reported.map(|fallback| fallback.feature).collect();
     let expected: HashSet<_> = match disabled {

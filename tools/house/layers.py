@@ -40,6 +40,7 @@ MODULES = {
         "io+overrides+replica",
         "ownership",
         "node",
+        "deprecated",
     ],
     "agent/src/": [
         "clock limits version",

@@ -16,13 +16,13 @@ use crate::request::AdminCall;
 
 /// The reason that a request to the agent failed.
 #[derive(Debug, thiserror::Error)]
-pub enum AskError {
+pub enum AdminError {
     /// The connection to the socket failed.
     #[error(
         "no agent answers on the admin socket {0}: {1}\n  help: check that the agent is running, \
          or select another socket with `--socket` or `--config`"
     )]
-    NobodyThere(PathBuf, io::Error),
+    ConnectFailed(PathBuf, io::Error),
     /// The user lacks the permission for the request.
     #[error(
         "permission denied for this request on the admin socket {0}\n  help: run the command as \
@@ -35,7 +35,7 @@ pub enum AskError {
         "the agent on the admin socket {0} did not answer within {1} s\n  help: check the agent's \
          log, and check whether its process is suspended or its host is overloaded"
     )]
-    Silent(PathBuf, u64),
+    Timeout(PathBuf, u64),
     /// The agent rejected the request with this message.
     #[error("{0}")]
     Refused(String),
@@ -46,10 +46,10 @@ pub enum AskError {
 /// # Errors
 ///
 /// Fails if the connection fails, the request times out, or the agent rejects the request.
-pub fn ask(socket: &Path, call: &AdminCall) -> Result<Value, AskError> {
+pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> {
     let connection_error = |error: io::Error| match error.kind() {
         io::ErrorKind::PermissionDenied => AskError::NotAllowed(socket.to_owned()),
-        _ => AskError::NobodyThere(socket.to_owned(), error),
+        _ => AskError::ConnectFailed(socket.to_owned(), error),
     };
     let patience = match call {
         AdminCall::Query(_) => QUERY_ANSWER,
@@ -63,7 +63,7 @@ pub fn ask(socket: &Path, call: &AdminCall) -> Result<Value, AskError> {
         .block_on(async { tokio::time::timeout(patience, send_http_request(socket, call)).await });
     let (status, body) = match answered {
         Ok(answered) => answered.map_err(connection_error)?,
-        Err(_) => return Err(AskError::Silent(socket.to_owned(), patience.as_secs())),
+        Err(_) => return Err(AskError::Timeout(socket.to_owned(), patience.as_secs())),
     };
     let refused = body.get("error").and_then(Value::as_str);
     match (status, refused) {

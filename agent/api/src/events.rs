@@ -48,7 +48,7 @@ pub struct Said {
 
 impl Record {
     /// Serializes the record as one line of JSON, without a trailing newline.
-    pub fn json(&self) -> String {
+    pub fn to_json_line(&self) -> String {
         // Most records fit without a reallocation.
         let mut line = Vec::with_capacity(256);
         serde_json::to_writer(&mut line, self).expect("a record is serializable");

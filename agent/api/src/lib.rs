@@ -16,7 +16,7 @@ mod screen;
 mod status;
 mod why;
 
-pub use client::{AskError, ask};
+pub use client::{AdminError, call_agent};
 pub use events::{Flapper, Record, Said};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use overrides::{Done, OverrideRequest, OverrideStatus, OverridesStatus};

@@ -25,7 +25,7 @@ use super::reports::{RawReports, ReportsConfig};
 use super::resolver::{RawResolver, ResolverConfig, parse_resolver_config};
 use super::source::{ConfigError, ConfigErrors, Source, parse_socket_address, validate_range};
 use super::table::{RawTable, TableConfig, parse_table_config};
-use crate::metrics::{Chosen, RawMetrics, parse_origin_patterns};
+use crate::metrics::{MetricsOrigins, RawMetrics, parse_origin_patterns};
 
 /// The default of `origins.removals_max_percent`. An accidentally emptied file removes most or all
 /// origins, whereas a normal rollout removes only some.
@@ -74,14 +74,14 @@ pub struct AgentConfig {
     /// The address of the Prometheus endpoint, if it is enabled.
     pub metrics_listen: Option<SocketAddr>,
     /// The origins that have per-origin metrics even while they are Up.
-    pub metrics_origins: Chosen,
+    pub metrics_origins: MetricsOrigins,
     /// The file and the network destinations that receive transitions as events.
     pub events: EventsConfig,
     /// The address of the listener for HAProxy's agent checks, if it is enabled.
     pub agent_check_listen: Option<SocketAddr>,
     /// The socket for failure reports, if it is enabled.
     pub reports: Option<ReportsConfig>,
-    /// Origins files or patterns, relative to [`AgentConfig::base`].
+    /// Origins files or patterns, relative to [`AgentConfig::base_dir`].
     pub origins: Vec<String>,
     /// The control plane from which the agent fetches additional origins, if one is configured.
     pub remote: Option<Remote>,
@@ -280,7 +280,7 @@ impl RawOrigins {
 impl AgentConfig {
     /// Returns a function that gives the reason why this agent cannot probe a check, or `None` if
     /// it can. The function applies the address policy and this host's current abilities.
-    pub fn judge(&self) -> impl Fn(&CheckSpec) -> Option<Refusal> {
+    pub fn refusal_checker(&self) -> impl Fn(&CheckSpec) -> Option<Refusal> {
         let ability = Ability::new(&self.probe);
         move |spec| refusal_reason(&self.policy, &ability, spec)
     }
@@ -392,7 +392,7 @@ impl AgentConfig {
     }
 
     /// Returns the directory of `agent.toml`, from which relative paths are resolved.
-    pub fn base(&self) -> &Path {
+    pub fn base_dir(&self) -> &Path {
         self.file.parent().unwrap_or(Path::new("."))
     }
 }

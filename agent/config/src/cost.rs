@@ -51,7 +51,7 @@ pub struct CostClass {
 impl Cost {
     /// Estimates the cost of `origins`, assuming that a verdict reaches all members within the
     /// gossip `period`.
-    pub fn of(origins: &Origins, period: Duration) -> Self {
+    pub fn estimate(origins: &Origins, period: Duration) -> Self {
         let probed = origins
             .checks
             .iter()
@@ -168,7 +168,7 @@ mod tests {
         for spec in [spec, fast, other] {
             origins.checks.insert(spec.id(), Arc::new(spec));
         }
-        let cost = Cost::of(&origins, period);
+        let cost = Cost::estimate(&origins, period);
         assert_eq!((cost.checks, cost.networks), (3, 1));
         assert!((cost.probes_per_s - 3.0).abs() < 1e-9);
         let counts: Vec<_> = cost.classes.iter().map(|class| class.checks).collect();

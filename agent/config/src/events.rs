@@ -6,12 +6,12 @@ use http::HeaderMap;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::named_files::headers_of;
+use super::named_files::read_headers_file;
 #[cfg(feature = "nats")]
 use super::nats::{NatsConfig, RawNats};
 use super::source::{ConfigError, Source};
 use crate::HttpUrl;
-use crate::named_files::secret_headers;
+use crate::named_files::to_sensitive_headers;
 
 /// The validated destinations of events.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -223,10 +223,11 @@ fn parse_webhook_config(
     })?;
     let mut headers = HeaderMap::new();
     if let Some(file) = &raw.headers_file {
-        let lines = headers_of(&base.join(file.get_ref()));
+        let lines = read_headers_file(&base.join(file.get_ref()));
         let lines = lines.map_err(|error| source.error(file.span(), error.what, error.hint))?;
         let hint = "write one \"Name: value\" header per line";
-        headers = secret_headers(lines).map_err(|what| source.error(file.span(), what, hint))?;
+        headers =
+            to_sensitive_headers(lines).map_err(|what| source.error(file.span(), what, hint))?;
     }
     Ok(WebhookConfig {
         url,

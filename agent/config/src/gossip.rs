@@ -53,7 +53,7 @@ impl GossipConfig {
     }
 
     /// Returns whether the gossip socket supports the IP version of `addr`.
-    pub fn reaches(&self, addr: SocketAddr) -> bool {
+    pub fn can_send_to(&self, addr: SocketAddr) -> bool {
         reaches(self.bind, addr)
     }
 
@@ -322,7 +322,7 @@ impl RawGossip {
         let selected = addresses.and_then(|addresses| detection.select(&addresses));
         selected.map_err(|(what, hint)| match &self.interface {
             Some(text) => source.error(text.span(), what, hint),
-            None => ConfigError::of_file(source.path(), what, hint),
+            None => ConfigError::for_file(source.path(), what, hint),
         })
     }
 
@@ -374,7 +374,7 @@ impl RawGossip {
                     set insecure = true to run without a key";
         Err(match &self.bind {
             Some(text) => source.error(text.span(), what(&format!("gossip on {bind}")), hint),
-            None => ConfigError::of_file(source.path(), what("gossip on a network address"), hint),
+            None => ConfigError::for_file(source.path(), what("gossip on a network address"), hint),
         })
     }
 }

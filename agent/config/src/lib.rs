@@ -60,8 +60,8 @@ pub use cost::Cost;
 pub use events::{Destination, EventsConfig, WebhookConfig};
 pub use gossip::*;
 pub use http_url::{HttpUrl, HttpUrlError};
-pub use metrics::Chosen;
-pub use named_files::{headers_of, secret_headers};
+pub use metrics::MetricsOrigins;
+pub use named_files::{read_headers_file, to_sensitive_headers};
 #[cfg(feature = "nats")]
 pub use nats::{NatsConfig, NatsLogin, NatsServer};
 pub use origins::{
@@ -75,6 +75,6 @@ pub use reports::{REPORTS_SOCKET, ReportsConfig};
 pub use resolver::ResolverConfig;
 pub use skipped::{Skipped, format_skipped_line as skipped_line};
 pub use source::{ConfigError, ConfigErrors, Source};
-pub use stamp::{FileStamp, Named};
+pub use stamp::{FileStamp, ReferencedFiles};
 pub use table::TABLE;
 pub use toml_value::to_key_value as key_value;

@@ -5,16 +5,16 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::source::{ConfigError, Source};
-use crate::pattern::fits;
+use crate::pattern::matches_name;
 
 /// The patterns of the origins that have per-origin metrics even while they are Up.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Chosen(pub Vec<Pattern>);
+pub struct MetricsOrigins(pub Vec<Pattern>);
 
-impl Chosen {
+impl MetricsOrigins {
     /// Returns whether the origin `name` matches one of the patterns.
-    pub fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|pattern| fits(pattern, name))
+    pub fn matches(&self, name: &str) -> bool {
+        self.0.iter().any(|pattern| matches_name(pattern, name))
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) struct RawMetrics {
 pub(super) fn parse_origin_patterns(
     source: &Source,
     patterns: &[Spanned<String>],
-) -> Result<Chosen, ConfigError> {
+) -> Result<MetricsOrigins, ConfigError> {
     let patterns = patterns.iter().map(|pattern| {
         Pattern::new(pattern.get_ref()).map_err(|error| {
             source.error(
@@ -56,5 +56,5 @@ pub(super) fn parse_origin_patterns(
             )
         })
     });
-    patterns.collect::<Result<_, _>>().map(Chosen)
+    patterns.collect::<Result<_, _>>().map(MetricsOrigins)
 }

@@ -78,7 +78,7 @@ fn read_referenced_text(key: &'static str, path: &Path, by: &Path) -> Result<Str
 
 /// Reads a headers file that `agent.toml` refers to, with one `Name: value` header per line.
 /// Headers may be secrets, so the file is rejected if users other than its owner can access it.
-pub fn headers_of(path: &Path) -> Result<Vec<(String, String)>, KeyError> {
+pub fn read_headers_file(path: &Path) -> Result<Vec<(String, String)>, KeyError> {
     parse_header_lines(path, &read_referenced_text(HEADERS_FILE, path, path)?)
 }
 
@@ -121,7 +121,7 @@ fn parse_header_lines(path: &Path, text: &str) -> Result<Vec<(String, String)>, 
 ///
 /// Returns a message that identifies the first invalid header by its position, because
 /// the text before a misplaced colon may be a secret.
-pub fn secret_headers(lines: Vec<(String, String)>) -> Result<HeaderMap, String> {
+pub fn to_sensitive_headers(lines: Vec<(String, String)>) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
     for (index, (name, value)) in lines.into_iter().enumerate() {
         let (Ok(name), Ok(mut value)) = (name.parse::<HeaderName>(), value.parse::<HeaderValue>())

@@ -88,7 +88,7 @@ pub(super) fn check_host_name(
     } else {
         return Ok(());
     };
-    Err(ConfigError::of_file(
+    Err(ConfigError::for_file(
         source.path(),
         format!("failed to use the host name as the node name: \"{name}\" {cause}"),
         "set a host name with `hostnamectl set-hostname NAME`, or set name = \"NAME\" in [node]",

@@ -4,7 +4,7 @@ use glob::Pattern;
 
 /// Returns whether `name` matches `pattern`. A pattern that equals the name always matches, even if
 /// it contains glob characters, such as the brackets in `[::1]:80`.
-pub fn fits(pattern: &Pattern, name: &str) -> bool {
+pub fn matches_name(pattern: &Pattern, name: &str) -> bool {
     pattern.as_str() == name || pattern.matches(name)
 }
 
@@ -22,7 +22,7 @@ mod tests {
             ("shop-[12]", "shop-3", false),
         ] {
             let pattern = Pattern::new(pattern).expect("a pattern");
-            assert_eq!(fits(&pattern, name), expected, "{pattern} {name}");
+            assert_eq!(matches_name(&pattern, name), expected, "{pattern} {name}");
         }
     }
 }

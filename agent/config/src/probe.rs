@@ -215,7 +215,7 @@ pub(super) fn parse_probe_options(
     }
     options.tls_roots = raw.tls_roots.as_ref().map(|path| base.join(path));
     options.validate().map_err(|error| {
-        ConfigError::of_file(
+        ConfigError::for_file(
             source.path(),
             error.to_string(),
             "correct the [probe] section",

@@ -15,7 +15,7 @@ use crate::keys::OriginDefaults;
 use crate::limits::PROXY_SOURCES;
 use crate::named_files::HEADERS_FILE;
 use crate::origins::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
-use crate::pattern::fits;
+use crate::pattern::matches_name;
 use crate::remote::validate_poll_interval;
 use crate::source::{ConfigError, Source};
 
@@ -102,7 +102,9 @@ pub struct PoolTemplate {
 impl PoolTemplate {
     /// Returns whether the template applies to `pool`.
     pub fn matches(&self, pool: &str) -> bool {
-        self.patterns.iter().any(|pattern| fits(pattern, pool))
+        self.patterns
+            .iter()
+            .any(|pattern| matches_name(pattern, pool))
     }
 
     /// Returns whether the template specifies the kind of its checks.

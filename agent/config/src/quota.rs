@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use toml::Spanned;
 use watchfire_host::TriggerQuota;
-use watchfire_host::book::PROBED_ADDRESSES;
+use watchfire_host::dns::check_addresses::PROBED_ADDRESSES;
 use watchfire_host::per_address::{ENTRIES, is_template};
 use watchfire_probe_core::limits::{
     BODY_READ_BYTES, BODY_READ_KEPT_BYTES, INTERVAL_MIN, TIMEOUT_MAX,
@@ -177,7 +177,7 @@ impl Quotas {
 
     /// Adds the origin `entry` to its tenant's `usage`. Returns a description of the first exceeded
     /// limit, if there is one. The origin is added even then.
-    pub fn count(&self, usage: &mut QuotaUsage, entry: &FileOrigin) -> Option<String> {
+    pub fn add_usage(&self, usage: &mut QuotaUsage, entry: &FileOrigin) -> Option<String> {
         let specs = entry.specs().iter();
         let over = specs.map(|spec| self.count_check(usage, &entry.tenant, spec));
         over.fold(None, Option::or)
@@ -198,7 +198,7 @@ impl Quotas {
     }
 
     /// Subtracts the origin `entry` from its tenant's `usage`.
-    pub fn discount(usage: &mut QuotaUsage, entry: &FileOrigin) {
+    pub fn subtract_usage(usage: &mut QuotaUsage, entry: &FileOrigin) {
         for spec in entry.specs() {
             let used = usage.0.entry(entry.tenant.clone()).or_default();
             used.checks = used.checks.saturating_sub(max_check_count(spec));

@@ -198,7 +198,7 @@ impl Remote {
     /// # Errors
     ///
     /// Fails if the certificates cannot be read.
-    pub fn roots(&self) -> Result<Trust, StartError> {
+    pub fn load_trusted_roots(&self) -> Result<Trust, StartError> {
         Trust::read(&Options {
             tls_roots: self.tls_roots.clone(),
             ..Options::default()

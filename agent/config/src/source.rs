@@ -14,7 +14,7 @@ use nix::unistd::Uid;
 use serde::de::DeserializeOwned;
 
 use super::limits::FILE_BYTES;
-use super::stamp::Named;
+use super::stamp::ReferencedFiles;
 
 /// The reason why a configuration was rejected, with its location and a remedy. The error has not
 /// changed the agent's state.
@@ -32,7 +32,7 @@ pub struct ConfigError {
 
 impl ConfigError {
     /// Creates an error that concerns all of `file` and has no line number.
-    pub fn of_file(file: &Path, what: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub fn for_file(file: &Path, what: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             file: file.to_owned(),
             line: None,
@@ -104,7 +104,7 @@ pub struct Source {
     text: String,
     /// The byte offset of each newline, which lets a binary search find a line number.
     line_ends: Vec<usize>,
-    named: RefCell<Named>,
+    named: RefCell<ReferencedFiles>,
     is_operators: OnceCell<bool>,
 }
 
@@ -126,7 +126,7 @@ impl Source {
     ///
     /// The file is missing, unreadable, not a regular file, too large or not UTF-8.
     pub fn read_text(path: &Path) -> Result<String, ConfigError> {
-        let error = |what: String, hint: &str| ConfigError::of_file(path, what, hint);
+        let error = |what: String, hint: &str| ConfigError::for_file(path, what, hint);
         let (meta, bytes) = read_regular_file(path, FILE_BYTES).map_err(|unread| match unread {
             ReadError::Failed(e) => {
                 let hint = if e.kind() == std::io::ErrorKind::NotFound {
@@ -175,7 +175,7 @@ impl Source {
         if !text.is_empty() && !text.ends_with('\n') {
             return Err(ConfigError {
                 line: Some(line_number_at(text.as_bytes(), text.len())),
-                ..ConfigError::of_file(
+                ..ConfigError::for_file(
                     path,
                     "the file ends in the middle of a line and may be incomplete",
                     "end the file with a newline; a program that generates the file should write \
@@ -200,7 +200,7 @@ impl Source {
     }
 
     /// Returns the files that the keys parsed so far refer to.
-    pub fn named(&self) -> Named {
+    pub fn referenced_files(&self) -> ReferencedFiles {
         self.named.borrow().clone()
     }
 
@@ -228,7 +228,7 @@ impl Source {
             let what = strip_url_credentials(&simplify_serde_message(&what));
             match e.span() {
                 Some(span) => self.error(span, what, hint),
-                None => ConfigError::of_file(&self.path, what, hint),
+                None => ConfigError::for_file(&self.path, what, hint),
             }
         })
     }
@@ -242,7 +242,7 @@ impl Source {
     ) -> ConfigError {
         ConfigError {
             line: Some(self.line(span)),
-            ..ConfigError::of_file(&self.path, what, hint)
+            ..ConfigError::for_file(&self.path, what, hint)
         }
     }
 

@@ -15,7 +15,7 @@ pub enum FileStamp {
     /// The file does not exist, or its metadata cannot be read.
     Missing,
     /// The file exists and has this identity, size and timestamps.
-    There {
+    Present {
         /// The device that contains the file.
         device: u64,
         /// The inode number.
@@ -31,13 +31,13 @@ pub enum FileStamp {
 
 impl FileStamp {
     /// Reads the current metadata of `path`, following symlinks.
-    pub fn of(path: &Path) -> Self {
+    pub fn read_from_path(path: &Path) -> Self {
         std::fs::metadata(path).map_or(Self::Missing, |meta| Self::from_metadata(&meta))
     }
 
     fn from_metadata(meta: &Metadata) -> Self {
         let ns = |seconds: i64, ns: i64| i128::from(seconds) * 1_000_000_000 + i128::from(ns);
-        Self::There {
+        Self::Present {
             device: meta.dev(),
             inode: meta.ino(),
             bytes: meta.size(),
@@ -51,7 +51,7 @@ impl FileStamp {
     pub fn is_older_than(self, age: Duration, wall: Duration) -> bool {
         match self {
             Self::Missing => false,
-            Self::There { changed_ns, .. } => {
+            Self::Present { changed_ns, .. } => {
                 let since = i128::try_from(wall.as_nanos()).unwrap_or(i128::MAX) - changed_ns;
                 since > i128::try_from(age.as_nanos()).unwrap_or(i128::MAX)
             }
@@ -62,23 +62,24 @@ impl FileStamp {
 /// The files that a configuration file refers to, such as secrets and certificates, each with its
 /// metadata from just before it was read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Named(BTreeMap<PathBuf, FileStamp>);
+pub struct ReferencedFiles(BTreeMap<PathBuf, FileStamp>);
 
-impl Named {
+impl ReferencedFiles {
     /// Records the metadata of `path` before it is read, unless it is already recorded or
     /// [`WATCHED_FILES`] is reached.
     pub(super) fn record_file(&mut self, path: &Path) {
         if self.0.len() < WATCHED_FILES && !self.0.contains_key(path) {
-            self.0.insert(path.to_owned(), FileStamp::of(path));
+            self.0
+                .insert(path.to_owned(), FileStamp::read_from_path(path));
         }
     }
 
     /// Returns a new snapshot of the same files, with their current metadata.
-    pub fn now(&self) -> Self {
+    pub fn with_current_stamps(&self) -> Self {
         let paths = self.0.keys();
         Self(
             paths
-                .map(|path| (path.clone(), FileStamp::of(path)))
+                .map(|path| (path.clone(), FileStamp::read_from_path(path)))
                 .collect(),
         )
     }
@@ -103,21 +104,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("a");
         std::fs::write(&file, "one").unwrap();
-        let first = FileStamp::of(&file);
+        let first = FileStamp::read_from_path(&file);
         let modified = std::fs::metadata(&file).unwrap().modified().unwrap();
         std::thread::sleep(Duration::from_millis(20));
         std::fs::write(&file, "two").unwrap();
         let handle = std::fs::File::options().write(true).open(&file).unwrap();
         handle.set_modified(modified).unwrap();
-        assert_ne!(first, FileStamp::of(&file));
+        assert_ne!(first, FileStamp::read_from_path(&file));
         std::fs::remove_file(&file).unwrap();
-        assert_eq!(FileStamp::of(&file), FileStamp::Missing);
+        assert_eq!(FileStamp::read_from_path(&file), FileStamp::Missing);
     }
 
     #[test]
     fn age_is_by_the_wall_clock() {
         let dir = tempfile::tempdir().unwrap();
-        let look = FileStamp::of(dir.path());
+        let look = FileStamp::read_from_path(dir.path());
         let wall = std::time::UNIX_EPOCH.elapsed().unwrap();
         let second = Duration::from_secs(1);
         assert!(!look.is_older_than(10 * second, wall));

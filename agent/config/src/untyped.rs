@@ -11,7 +11,7 @@ const FLAGS: [&str; 4] = ["half_open", "tls_resumption", "verify", "verify_name"
 
 /// Converts `text` to the TOML type that `key` expects, because service discovery labels are always
 /// strings. If the conversion fails, the value stays a string, and the origin parser rejects it.
-pub fn of_text(key: &str, text: String) -> Toml {
+pub fn typed_value_from_text(key: &str, text: String) -> Toml {
     let typed = if NUMBERS.contains(&key) {
         text.parse().ok().map(Toml::Integer)
     } else if FLAGS.contains(&key) {
@@ -27,11 +27,11 @@ pub fn of_text(key: &str, text: String) -> Toml {
 /// # Errors
 ///
 /// Fails if a number is not an integer, which no origin key accepts.
-pub fn of_json(keys: serde_json::Map<String, Json>) -> Result<Table, String> {
+pub fn table_from_json(keys: serde_json::Map<String, Json>) -> Result<Table, String> {
     let mut table = Table::new();
     for (key, value) in keys {
         let value = match value {
-            Json::String(text) => Some(of_text(&key, text)),
+            Json::String(text) => Some(typed_value_from_text(&key, text)),
             other => json_value_to_toml(other).map_err(|what| format!("{key} {what}"))?,
         };
         table.extend(value.map(|value| (key, value)));
@@ -74,13 +74,13 @@ mod tests {
             ("verify", "false", Toml::Boolean(false)),
             ("expect", "200", Toml::String("200".to_owned())),
         ] {
-            assert_eq!(of_text(key, text.to_owned()), value, "{key}");
+            assert_eq!(typed_value_from_text(key, text.to_owned()), value, "{key}");
         }
     }
 
     #[test]
     fn json_becomes_toml_or_says_which_key_cannot() {
-        let read = |text| of_json(serde_json::from_str(text).unwrap());
+        let read = |text| table_from_json(serde_json::from_str(text).unwrap());
         let table = read(r#"{"rise": "2", "headers": {"A": "b"}, "tenant": null, "mark": 7}"#);
         let wanted = "mark = 7\nrise = 2\n\n[headers]\nA = \"b\"\n";
         assert_eq!(toml::to_string(&table.unwrap()).unwrap(), wanted);

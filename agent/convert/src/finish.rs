@@ -65,7 +65,7 @@ fn nothing_converted(remarks: &[Remark], program: Program, path: &Path) -> Confi
             "check that this is the {} configuration that defines the servers and their checks",
             program.name()
         );
-        return ConfigError::of_file(path, what, hint);
+        return ConfigError::for_file(path, what, hint);
     };
     what = format!("{what}: {}", first.what);
     let mut hint = vec![first.help.clone()];
@@ -76,7 +76,7 @@ fn nothing_converted(remarks: &[Remark], program: Program, path: &Path) -> Confi
     }
     ConfigError {
         line: Some(first.line),
-        ..ConfigError::of_file(path, what, hint.join("\n"))
+        ..ConfigError::for_file(path, what, hint.join("\n"))
     }
 }
 
@@ -243,7 +243,7 @@ fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<
         }
     }
     parse_file(converted).map_err(|what| {
-        ConfigError::of_file(
+        ConfigError::for_file(
             path,
             format!("the agent would reject the converted file: {what}"),
             "split the configuration, and convert each part",

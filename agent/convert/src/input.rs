@@ -22,10 +22,10 @@ pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
             _ => "check the path and the file's permissions",
         };
         let what = format!("failed to read the configuration: {error}");
-        return Err(ConfigError::of_file(path, what, hint));
+        return Err(ConfigError::for_file(path, what, hint));
     }
     if bytes.len() as u64 > FILE_BYTES {
-        return Err(ConfigError::of_file(
+        return Err(ConfigError::for_file(
             path,
             format!(
                 "the configuration exceeds the size limit of {} MiB",

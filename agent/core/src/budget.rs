@@ -135,7 +135,7 @@ impl Allowance {
     /// Returns `true` if the bucket is at least 85% full, so that an extra datagram against packet
     /// loss deprives no class.
     #[must_use]
-    pub(crate) const fn is_ample(self) -> bool {
+    pub(crate) const fn is_nearly_full(self) -> bool {
         self.milli_tokens >= to_milli_tokens(DATAGRAM_BURST) / 20 * 17
     }
 
@@ -172,7 +172,7 @@ impl Allowance {
     /// The bucket is sized for the largest POP, so a small POP may spend more of it on a burst of
     /// verdicts before it slows down.
     #[must_use]
-    pub(crate) fn tenths_among(self, peers: usize) -> u32 {
+    pub(crate) fn fill_tenths_for_pop_size(self, peers: usize) -> u32 {
         let unneeded = if peers < TREE_HEADS {
             SMALL_POP_TENTHS
         } else {

@@ -9,7 +9,7 @@ use watchfire_wire::CheckId;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Appends `row`. A full vector grows by an eighth instead of doubling.
-pub fn push<T>(rows: &mut Vec<T>, row: T) {
+pub fn push_with_small_growth<T>(rows: &mut Vec<T>, row: T) {
     if rows.len() == rows.capacity() {
         rows.reserve_exact(rows.len() / 8 + 4);
     }
@@ -17,9 +17,9 @@ pub fn push<T>(rows: &mut Vec<T>, row: T) {
 }
 
 /// Appends copies of `row` until `rows` has at least `len` rows.
-pub(crate) fn extend_to<T: Copy>(rows: &mut Vec<T>, len: usize, row: T) {
+pub(crate) fn extend_to_len<T: Copy>(rows: &mut Vec<T>, len: usize, row: T) {
     while rows.len() < len {
-        push(rows, row);
+        push_with_small_growth(rows, row);
     }
 }
 

@@ -236,7 +236,7 @@ impl Gate {
     }
 
     /// Opens a datagram with failure reports, like [`open_datagram`](Self::open_datagram).
-    pub(crate) fn open_report_from<'a>(
+    pub(crate) fn open_report_datagram<'a>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],

@@ -256,7 +256,7 @@ pub enum Output {
         check: CheckId,
     },
     /// A POP-wide probe query has finished, because all members have answered or it timed out. See
-    /// [`Node::query`](crate::node::Node::query).
+    /// [`Node::start_pop_query`](crate::node::Node::start_pop_query).
     Queried {
         /// The ID of the query.
         query: u64,

@@ -4,6 +4,10 @@
 //! instance, and its *head* is its latest sequence number. A *pull* requests missing slots, which
 //! arrive in *deltas*. The *send budget* is the token bucket that limits gossip datagrams.
 
+mod deprecated;
+
+pub use self::deprecated::*;
+
 use core::time::Duration;
 
 use watchfire_wire::limits::{BUFFER_ALIGN, MEMBERS};
@@ -244,7 +248,7 @@ const _: () = assert!(RANKS_WITHOUT_EVIDENCE < RANKS);
 /// Maximum number of members that hand over their checks because they cannot probe. If more members
 /// than this, or more than half of the POP, are affected, the problem is treated as POP-wide and
 /// they keep their checks.
-pub const AILING: usize = 16;
+pub const UNHEALTHY_PROBERS: usize = 16;
 
 /// Maximum number of members that give up a check after a single probe that measured nothing. Later
 /// owners try several probes first, so that an unmeasurable check does not cycle through the whole
@@ -373,10 +377,10 @@ pub const QUERIES: usize = 8;
 pub const QUERY_GAP: Duration = Duration::from_millis(25);
 
 /// Minimum interval before a POP-wide probe query is sent again to a member that has not replied.
-pub const QUERY_AGAIN: Duration = Duration::from_millis(500);
+pub const QUERY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time added to the deadline of a POP-wide probe query to allow for network and queueing delays.
-pub const QUERY_PATIENCE: Duration = Duration::from_secs(2);
+pub const QUERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Maximum number of POP-wide probe queries that an agent takes part in at once. It answers further
 /// queries with the reason `rate_capped`.
@@ -425,7 +429,7 @@ pub const EARLY_DECISIONS: usize = 16;
 
 /// Maximum number of overrides that an agent gossips at once. Further overrides reach other members
 /// through digest comparison instead.
-pub const OVERRIDES_TOLD: usize = 256;
+pub const OVERRIDES_GOSSIPED: usize = 256;
 
 /// Maximum number of datagrams in one reply to an override comparison. The next comparison
 /// transfers the remaining differences.
@@ -453,23 +457,23 @@ pub const TERM_AHEAD_MS: u64 = 24 * 3_600_000;
 pub const EPOCH_AHEAD_MS: u64 = 366 * 24 * 3_600_000;
 
 /// Initial time for which replication from an agent instance is suspended after it sends an
-/// implausible update. The time doubles on each repeat, up to [`ASIDE_MAX`].
-pub const ASIDE_MIN: Duration = Duration::from_secs(1);
+/// implausible update. The time doubles on each repeat, up to [`SUSPENSION_MAX`].
+pub const SUSPENSION_MIN: Duration = Duration::from_secs(1);
 /// Maximum time for which replication from an agent instance is suspended after it sends an
 /// implausible update.
-pub const ASIDE_MAX: Duration = Duration::from_secs(60);
+pub const SUSPENSION_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum number of agent instances from which replication is suspended. At the limit, the
 /// suspension that would end soonest is lifted.
-pub const ASIDE: usize = 1_024;
+pub const SUSPENDED_AUTHORS: usize = 1_024;
 
 /// Maximum number of suspended agent instances that a replication request lists, so that the peer
 /// omits their logs. The logs of further suspended instances are sent and rejected again.
-pub const ASIDE_NAMED: usize = 4;
+pub const SUSPENDED_AUTHORS_PER_PULL: usize = 4;
 
 /// Number of authenticated senders in each of the two generations of the replay protection cache.
 /// When the newer generation is full, the senders that are only in the older one are forgotten.
-pub const REPLAY_LANES: usize = 4_096;
+pub const REPLAY_SENDERS: usize = 4_096;
 
 /// Factor by which a starting agent extends its wait for the POP's state if peers are responding or
 /// the agent is overloaded. After the wait, the agent starts probing with the state that it has.
@@ -487,7 +491,7 @@ pub const JOIN_CALM_TIMES: u32 = 3;
 
 /// Minimum interval between log messages about unknown gossip keys, so that forged frames cannot
 /// flood the log.
-pub const KEY_NAMED_EVERY: Duration = Duration::from_secs(10);
+pub const UNKNOWN_KEY_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Size of the replay protection window for one sender, in 64-bit words. The window covers 1,024
 /// frames, and an older frame is rejected as a replay.

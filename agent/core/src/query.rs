@@ -8,9 +8,10 @@ use watchfire_wire::message::replica::{ProbeSummary, Question};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured};
 
 use crate::limits::{
-    QUERIES, QUERIES_ANSWERED, QUERIES_BURST, QUERIES_PER_S, QUERY_AGAIN, QUERY_GAP, QUERY_PATIENCE,
+    QUERIES, QUERIES_ANSWERED, QUERIES_BURST, QUERIES_PER_S, QUERY_GAP, QUERY_GRACE_PERIOD,
+    QUERY_RETRY_INTERVAL,
 };
-use crate::rate::Rate;
+use crate::rate::TokenBucket;
 
 /// The flag in the request ID of an [`Output::Ask`](crate::io::Output::Ask) that requests a
 /// [`ReportKind::Summary`](crate::io::ReportKind::Summary) instead of a vote.
@@ -46,7 +47,7 @@ pub(crate) struct PopQueries {
     /// The accepted probe requests, oldest first. Their results are cached, because a request is
     /// repeated if the reply is lost.
     accepted: VecDeque<AcceptedRequest>,
-    rate: Rate,
+    rate: TokenBucket,
     /// The replies that wait to be sent, as (requester, query ID, check, result).
     answers: Vec<(Actor, u64, CheckId, ProbeSummary)>,
     send_at: Time,
@@ -78,12 +79,12 @@ struct AcceptedRequest {
 impl PopQueries {
     /// Creates an empty set of queries whose IDs follow `first`. No other agent instance may use
     /// the same IDs.
-    pub(crate) const fn numbered_from(first: u64) -> Self {
+    pub(crate) const fn with_ids_after(first: u64) -> Self {
         Self {
             running: BTreeMap::new(),
             next: first,
             accepted: VecDeque::new(),
-            rate: Rate::new(QUERIES_PER_S, QUERIES_BURST),
+            rate: TokenBucket::new(QUERIES_PER_S, QUERIES_BURST),
             answers: Vec::new(),
             send_at: Time::ZERO,
         }
@@ -91,7 +92,7 @@ impl PopQueries {
 
     /// Starts a query in which `me` and `others` each probe `check`. Returns the query ID and the
     /// request ID for this node's own probe.
-    pub(crate) fn begin(
+    pub(crate) fn start_query(
         &mut self,
         now: Time,
         check: CheckId,
@@ -108,7 +109,7 @@ impl PopQueries {
         results.extend(others.map(|node| (node, None)));
         // The deadline leaves time for two paced passes over all members.
         let pass_duration = QUERY_GAP * u32::try_from(results.len()).unwrap_or(u32::MAX);
-        let deadline = now + timeout * 2 + QUERY_PATIENCE + pass_duration * 2;
+        let deadline = now + timeout * 2 + QUERY_GRACE_PERIOD + pass_duration * 2;
         let round = RunningQuery {
             check,
             deadline,
@@ -127,7 +128,7 @@ impl PopQueries {
     /// Handles a probe request from the living member `from`. `able` is whether this node can probe
     /// the check. Returns a request ID if a probe must be started, and `None` if the request is a
     /// duplicate or is refused.
-    pub(crate) fn asked(
+    pub(crate) fn on_request_received(
         &mut self,
         now: Time,
         from: Actor,
@@ -152,7 +153,7 @@ impl PopQueries {
         }
         let refused = if !able {
             Some(Unmeasured::NotYet)
-        } else if self.accepted.len() >= QUERIES_ANSWERED || !self.rate.take(now) {
+        } else if self.accepted.len() >= QUERIES_ANSWERED || !self.rate.try_acquire(now) {
             Some(Unmeasured::RateCapped)
         } else {
             None
@@ -162,13 +163,13 @@ impl PopQueries {
                 .push((from, query, check, ProbeSummary::of(why.cause())));
             return None;
         }
-        let wait = Duration::from_millis(u64::from(wait_ms)).min(QUERY_PATIENCE * 10);
+        let wait = Duration::from_millis(u64::from(wait_ms)).min(QUERY_GRACE_PERIOD * 10);
         Some(self.accept_request(now, Some(from), query, check, now + wait))
     }
 
     /// Records the result of the local probe with the request ID `number`, and queues the reply if
     /// another member requested the probe.
-    pub(crate) fn probed(&mut self, number: u64, summary: ProbeSummary) {
+    pub(crate) fn on_probe_finished(&mut self, number: u64, summary: ProbeSummary) {
         let Some(accepted) = self.accepted.iter_mut().find(|it| it.number == number) else {
             return;
         };
@@ -194,7 +195,13 @@ impl PopQueries {
     }
 
     /// Records the result that the member `from` returned for `query`.
-    pub(crate) fn seen(&mut self, from: NodeId, query: u64, check: CheckId, summary: ProbeSummary) {
+    pub(crate) fn on_reply_received(
+        &mut self,
+        from: NodeId,
+        query: u64,
+        check: CheckId,
+        summary: ProbeSummary,
+    ) {
         let round = self.running.get_mut(&query);
         if let Some(round) = round.filter(|round| round.check == check)
             && let Some((_, result)) = round.results.iter_mut().skip(1).find(|it| it.0 == from)
@@ -204,7 +211,7 @@ impl PopQueries {
     }
 
     /// Removes and returns the queries that are fully answered or have timed out.
-    pub(crate) fn take_over(&mut self, now: Time) -> Vec<(u64, QueryResults)> {
+    pub(crate) fn take_finished(&mut self, now: Time) -> Vec<(u64, QueryResults)> {
         if self.running.is_empty() {
             return Vec::new();
         }
@@ -221,7 +228,7 @@ impl PopQueries {
 
     /// Returns the next probe request and its recipient, if one is due. Requests are at least
     /// [`QUERY_GAP`] apart.
-    pub(crate) fn take_question(&mut self, now: Time) -> Option<(NodeId, Question)> {
+    pub(crate) fn take_due_request(&mut self, now: Time) -> Option<(NodeId, Question)> {
         if now < self.send_at {
             return None;
         }
@@ -232,7 +239,7 @@ impl PopQueries {
                 round.next_member = at + 1;
                 if at == 0 {
                     // Index 0 is this node, which needs no request. It marks the end of a pass.
-                    round.next_pass_at = now.max(round.next_pass_at + QUERY_AGAIN);
+                    round.next_pass_at = now.max(round.next_pass_at + QUERY_RETRY_INTERVAL);
                     continue;
                 }
                 let (node, summary) = round.results[at];
@@ -250,7 +257,7 @@ impl PopQueries {
         None
     }
 
-    pub(crate) fn take_answers(&mut self) -> Vec<(Actor, u64, CheckId, ProbeSummary)> {
+    pub(crate) fn take_pending_replies(&mut self) -> Vec<(Actor, u64, CheckId, ProbeSummary)> {
         core::mem::take(&mut self.answers)
     }
 
@@ -310,83 +317,83 @@ mod tests {
         let others = [NodeId(2), NodeId(3)].into_iter();
         let second = Duration::from_secs(1);
         queries
-            .begin(time_from_ms(0), CHECK, second, NodeId(1), others)
+            .start_query(time_from_ms(0), CHECK, second, NodeId(1), others)
             .unwrap()
     }
 
     #[test]
     fn requests_are_retried_and_silent_members_have_no_result() {
-        let mut queries = PopQueries::numbered_from(0);
+        let mut queries = PopQueries::with_ids_after(0);
         let (query, own) = start_test_query(&mut queries);
         assert_ne!(own & QUERY_FLAG, 0);
         let mut asked = Vec::new();
         let mut now = time_from_ms(0);
         while asked.len() < 4 {
             now = now.max(queries.next_timeout());
-            asked.extend(queries.take_question(now).map(|(node, _)| node.0));
+            asked.extend(queries.take_due_request(now).map(|(node, _)| node.0));
         }
         assert_eq!(asked, [2, 3, 2, 3], "requests are retried");
         assert!(now >= time_from_ms(500), "retries are paced: {now:?}");
-        queries.probed(own, ProbeSummary::of(Cause::from_code(0)));
-        queries.seen(
+        queries.on_probe_finished(own, ProbeSummary::of(Cause::from_code(0)));
+        queries.on_reply_received(
             NodeId(3),
             query,
             CHECK,
             ProbeSummary::of(Cause::from_code(5)),
         );
-        queries.seen(
+        queries.on_reply_received(
             NodeId(9),
             query,
             CHECK,
             ProbeSummary::of(Cause::from_code(5)),
         );
-        queries.seen(
+        queries.on_reply_received(
             NodeId(2),
             query,
             CheckId([8; 16]),
             ProbeSummary::of(Cause::from_code(5)),
         );
-        assert_eq!(queries.take_over(now), []);
+        assert_eq!(queries.take_finished(now), []);
         let deadline = time_from_ms(60_000);
         let results = vec![
             (NodeId(1), Some(ProbeSummary::of(Cause::from_code(0)))),
             (NodeId(2), None),
             (NodeId(3), Some(ProbeSummary::of(Cause::from_code(5)))),
         ];
-        assert_eq!(queries.take_over(deadline), [(query, results)]);
+        assert_eq!(queries.take_finished(deadline), [(query, results)]);
         assert_eq!(queries.next_timeout(), Time::NEVER, "no timer remains");
     }
 
     #[test]
     fn a_repeated_request_is_answered_again_but_probed_once() {
-        let mut queries = PopQueries::numbered_from(0);
+        let mut queries = PopQueries::with_ids_after(0);
         let question = Question {
             ask: 5,
             check: CHECK,
             wait_ms: 3_000,
         };
         let number = queries
-            .asked(time_from_ms(0), make_actor(2), question, true)
+            .on_request_received(time_from_ms(0), make_actor(2), question, true)
             .unwrap();
         assert_eq!(
-            queries.asked(time_from_ms(1), make_actor(2), question, true),
+            queries.on_request_received(time_from_ms(1), make_actor(2), question, true),
             None
         );
-        assert_eq!(queries.take_answers(), []);
-        queries.probed(number, ProbeSummary::of(Cause::from_code(0)));
-        queries.asked(time_from_ms(2), make_actor(2), question, true);
+        assert_eq!(queries.take_pending_replies(), []);
+        queries.on_probe_finished(number, ProbeSummary::of(Cause::from_code(0)));
+        queries.on_request_received(time_from_ms(2), make_actor(2), question, true);
         let answer = (
             make_actor(2),
             5,
             CHECK,
             ProbeSummary::of(Cause::from_code(0)),
         );
-        assert_eq!(queries.take_answers(), [answer, answer]);
+        assert_eq!(queries.take_pending_replies(), [answer, answer]);
     }
 
     #[test]
     fn probes_and_stored_queries_are_bounded() {
-        let mut queries = PopQueries::numbered_from(0);
+        let mut queries = PopQueries::with_ids_after(0);
         let mut probes = 0;
         for ask in 0..10_000 {
             let question = Question {
@@ -395,18 +402,22 @@ mod tests {
                 wait_ms: u32::MAX,
             };
             let now = time_from_ms(ask * 10);
-            probes += usize::from(queries.asked(now, make_actor(2), question, true).is_some());
-            let _ = queries.take_answers();
+            probes += usize::from(
+                queries
+                    .on_request_received(now, make_actor(2), question, true)
+                    .is_some(),
+            );
+            let _ = queries.take_pending_replies();
             assert!(queries.accepted.len() <= QUERIES_ANSWERED);
         }
         let most = QUERIES_BURST as usize + 100 * QUERIES_PER_S as usize;
         assert!(probes <= most, "{probes}");
-        let mut queries = PopQueries::numbered_from(0);
+        let mut queries = PopQueries::with_ids_after(0);
         for _ in 0..QUERIES {
             start_test_query(&mut queries);
         }
         let none = core::iter::empty();
-        let refused = queries.begin(time_from_ms(0), CHECK, Duration::ZERO, NodeId(1), none);
+        let refused = queries.start_query(time_from_ms(0), CHECK, Duration::ZERO, NodeId(1), none);
         assert_eq!(refused, Err(TooManyQueries::AtOnce));
     }
 }

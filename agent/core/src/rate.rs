@@ -4,14 +4,14 @@ use watchfire_wire::Time;
 
 /// A token bucket that allows `per_s` events per second, with bursts of up to `burst` events.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rate {
+pub(crate) struct TokenBucket {
     tokens: u32,
     refilled_at: Time,
     per_s: u32,
     burst: u32,
 }
 
-impl Rate {
+impl TokenBucket {
     /// Creates a full bucket.
     pub(crate) const fn new(per_s: u32, burst: u32) -> Self {
         Self {
@@ -23,7 +23,7 @@ impl Rate {
     }
 
     /// Refills the bucket and takes one token. Returns `false` if no token is available.
-    pub(crate) fn take(&mut self, now: Time) -> bool {
+    pub(crate) fn try_acquire(&mut self, now: Time) -> bool {
         let each_us = 1_000_000 / u64::from(self.per_s.max(1));
         let earned = now.as_micros().saturating_sub(self.refilled_at.as_micros()) / each_us;
         if earned > 0 {
@@ -43,11 +43,11 @@ mod tests {
 
     #[test]
     fn allows_a_burst_and_then_the_steady_rate() {
-        let mut rate = Rate::new(10, 5);
+        let mut rate = TokenBucket::new(10, 5);
         let start = Time::from_millis(50_000);
-        let burst = (0..100).filter(|_| rate.take(start)).count();
+        let burst = (0..100).filter(|_| rate.try_acquire(start)).count();
         assert_eq!(burst, 5);
-        let later = (1..=10_000).filter(|&ms| rate.take(Time::from_millis(50_000 + ms)));
+        let later = (1..=10_000).filter(|&ms| rate.try_acquire(Time::from_millis(50_000 + ms)));
         assert_eq!(later.count(), 100);
     }
 }

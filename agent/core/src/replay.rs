@@ -12,7 +12,7 @@
 use core::net::SocketAddr;
 use std::collections::HashMap;
 
-use crate::limits::{REPLAY_LANES, REPLAY_WORDS};
+use crate::limits::{REPLAY_SENDERS, REPLAY_WORDS};
 
 /// The size of a nonce in bytes.
 pub(crate) const NONCE_BYTES: usize = 24;
@@ -108,7 +108,7 @@ impl ReplayFilter {
     fn get_or_insert_sender(&mut self, sender: &SenderId) -> &mut SenderWindows {
         if !self.young.contains_key(sender) {
             let windows = self.old.remove(sender).unwrap_or_default();
-            if self.young.len() >= REPLAY_LANES {
+            if self.young.len() >= REPLAY_SENDERS {
                 self.old = core::mem::take(&mut self.young);
             }
             self.young.insert(*sender, windows);
@@ -237,13 +237,13 @@ mod tests {
     fn tracked_senders_are_bounded_and_active_ones_are_kept() {
         let mut seen = ReplayFilter::default();
         assert!(accept_if_unseen(&mut seen, 5, peer_addr(1)));
-        for n in 0..10 * REPLAY_LANES as u128 {
+        for n in 0..10 * REPLAY_SENDERS as u128 {
             seen.mark_seen(&n.to_le_bytes(), 1, peer_addr(2));
             if n.is_multiple_of(100) {
                 seen.mark_seen(&SENDER, 6 + n as u64, peer_addr(1));
             }
         }
-        assert!(seen.young.len() + seen.old.len() <= 2 * REPLAY_LANES);
+        assert!(seen.young.len() + seen.old.len() <= 2 * REPLAY_SENDERS);
         assert!(!seen.is_unseen(&SENDER, 5, peer_addr(1)));
     }
 

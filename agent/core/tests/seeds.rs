@@ -39,7 +39,7 @@ fn separately_formed_halves_merge_through_one_new_seed() {
         pop.feed_input(host, Input::Seeds(vec![host_addr(host / 3 * 3)]));
     }
     pop.run_for(Duration::from_secs(5));
-    let peers = |pop: &Pop, host| pop.node(host).membership().living();
+    let peers = |pop: &Pop, host| pop.node(host).membership().living_count();
     assert!((0..6).all(|host| peers(&pop, host) == 2));
 
     // Unreachable seeds must not delay the reachable one by a retry interval each.

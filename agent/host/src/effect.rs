@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use watchfire_core::io::{ConnId, Event, Published};
 use watchfire_core::overrides::KeptOverrides;
-use watchfire_core::query::Said;
+use watchfire_core::query::QueryResults;
 use watchfire_probe_core::Tenant;
 use watchfire_probe_core::check::CheckSpec;
 use watchfire_probe_core::engine::Inherited;
@@ -55,7 +55,7 @@ pub enum Effect {
         query: u64,
         /// The probe result from each member.
         #[doc(alias = "responses")]
-        said: Said,
+        said: QueryResults,
     },
     /// The POP's verdict on a check has changed. The table has already been updated, so this effect
     /// serves only logs and tests.

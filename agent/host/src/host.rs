@@ -106,7 +106,7 @@ impl<H: Home> Host<H> {
     pub fn start_pop_query(&mut self, now: Time, check: CheckId) -> Result<u64, TooManyQueries> {
         let spec = self.catalogue().check_settings(check);
         let timeout = spec.map_or(DEFAULT_TIMEOUT, |spec| spec.timeout);
-        let query = self.node.query(now, check, timeout)?;
+        let query = self.node.start_pop_query(now, check, timeout)?;
         self.handle(now, Input::Tick);
         Ok(query)
     }
@@ -116,12 +116,12 @@ impl<H: Home> Host<H> {
     /// Denied checks are never passed to the core. A check that this server lacks the means to
     /// probe is passed on, but this agent only shows the verdicts of other members for it.
     pub fn configure_origins(&mut self, now: Time, change: &OriginChange) {
-        self.apply_change(now, change);
+        self.apply_origin_change(now, change);
     }
 
     /// Applies `change` like [`configure_origins`](Self::configure_origins). Returns the checks
     /// that were removed, including those of address entries.
-    pub fn apply_change(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
+    pub fn apply_origin_change(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
         let expanded = self.publisher.expand_templates(change);
         let change = expanded.as_ref().unwrap_or(change);
         self.apply_expanded_change(now, change);
@@ -157,11 +157,14 @@ impl<H: Home> Host<H> {
             .chain(change.refused.iter().map(|(id, _)| id))
             .chain(change.retargeted.iter().filter_map(|(id, spec)| {
                 // The core needs to know whether there is an address, but not which.
-                let meta = self.node.meta(*id)?;
+                let meta = self.node.check_meta(*id)?;
                 (meta.unresolved == spec.has_address()).then_some(id)
             }))
             .filter_map(|id| {
-                let spec = &self.catalogue().unpack(*id).filter(|it| !is_template(it))?;
+                let spec = &self
+                    .catalogue()
+                    .unpack_spec(*id)
+                    .filter(|it| !is_template(it))?;
                 let refusal = self.catalogue().refusal(*id);
                 let able = refusal.is_none();
                 let carried = self.publisher.oldest_carried_verdict(*id);
@@ -175,19 +178,11 @@ impl<H: Home> Host<H> {
                     .then_some((*id, meta))
             })
             .collect();
-        let remove = &remove;
-        let more = change.more;
-        self.handle(
-            now,
-            Input::Checks {
-                add: &add,
-                remove,
-                more,
-            },
-        );
+        let (add, remove, more) = (&add, &remove, change.more);
+        self.handle(now, Input::Checks { add, remove, more });
         for (check, _) in &change.refused {
             // The core has registered the check again, and publishes only if it has a slot.
-            if self.node.winner(*check).is_none() {
+            if self.node.published_verdict(*check).is_none() {
                 let effect = self.publish_verdict(*check, None, wall_ms);
                 // A template can only retain a verdict that was already reported, so it emits no
                 // effect.
@@ -231,7 +226,7 @@ impl<H: Home> Host<H> {
     /// Passes the new addresses of `check` to the probe threads, and resumes the one-off probes
     /// that waited for its host name.
     fn retarget_probes(&mut self, now: Time, check: CheckId) {
-        let Some(spec) = self.catalogue().unpack(check) else {
+        let Some(spec) = self.catalogue().unpack_spec(check) else {
             return;
         };
         let refusal = self.catalogue().refusal(check).map(|it| it.reason);
@@ -270,7 +265,7 @@ impl<H: Home> Host<H> {
 
     /// Requests that the host names of the origin `name` be resolved, so that their addresses can
     /// be shown to an operator.
-    pub fn request_names(&mut self, now: Time, name: &str) {
+    pub fn request_name_resolution(&mut self, now: Time, name: &str) {
         let checks = self.publisher.catalogue().checks_of(name);
         for check in checks.into_iter().flat_map(|checks| checks.ids()) {
             self.demands.request_name(now, *check);
@@ -284,7 +279,7 @@ impl<H: Home> Host<H> {
             return;
         }
         let changed = self.catalogue().all_checks().filter_map(|(id, spec)| {
-            let meta = self.node.meta(id)?;
+            let meta = self.node.check_meta(id)?;
             let interval = self.probe_interval(id, &spec);
             (interval != meta.interval).then_some((id, CheckMeta { interval, ..meta }))
         });
@@ -336,7 +331,7 @@ impl<H: Home> Host<H> {
         now: Time,
         request: DecisionRequest,
     ) -> Result<Decided, DecisionError> {
-        let decided = self.node.decide(now, request);
+        let decided = self.node.apply_override(now, request);
         self.process_core_outputs(now);
         decided
     }
@@ -408,7 +403,7 @@ impl<H: Home> Host<H> {
             };
             if done.is_multiple_of(BATCH) {
                 self.publisher
-                    .prefetch_entries(self.node.outputs().take(BATCH));
+                    .prefetch_entries(self.node.pending_outputs().take(BATCH));
             }
             match self.translate_output(now, output, wall_ms) {
                 // Only `Retarget` can produce a report, and the core never emits that command.
@@ -438,7 +433,7 @@ impl<H: Home> Host<H> {
                 first,
             } => Effect::Probe(ProbeEffect::Start {
                 check,
-                spec: self.catalogue().unpack(check)?,
+                spec: self.catalogue().unpack_spec(check)?,
                 tenant: self.tenant_of(check),
                 generation,
                 inherited: match inherit {
@@ -515,7 +510,7 @@ impl<H: Home> Host<H> {
     /// Returns the command for a one-off probe of `check`. Returns `None` if the check is unknown,
     /// or if the probe is deferred until its host name is resolved.
     fn one_off_probe_command(&mut self, check: CheckId, ask: u64) -> Option<ProbeEffect> {
-        let spec = self.catalogue().unpack(check)?;
+        let spec = self.catalogue().unpack_spec(check)?;
         // The probe thread reports a check without an address as not measured.
         let waits = !spec.has_address() && self.demands.defer_probe(check, ask);
         (!waits).then(|| ProbeEffect::Ask {
@@ -550,7 +545,7 @@ impl<H: Home> Host<H> {
             // The owner delivers the transition's event. If the origin became Unknown and its last
             // owner is gone, this agent delivers the event instead.
             let owner = self.node.member(transition.what.owner);
-            let is_living = owner.is_some_and(|it| self.node.swim().is_living(it.actor));
+            let is_living = owner.is_some_and(|it| self.node.membership().is_living(it.actor));
             if transition.what.verdict == Verdict::Unknown && !is_living {
                 transition.what.owner = self.node.actor().node;
             }
@@ -562,6 +557,6 @@ impl<H: Home> Host<H> {
 
     /// Returns the best estimate of POP time at `now`, in milliseconds since 1970.
     fn wall_ms(&self, now: Time) -> u64 {
-        self.node.overrides().clock().guess_ms(now)
+        self.node.overrides().clock().now_or_local_ms(now)
     }
 }

@@ -1,5 +1,9 @@
 //! Limits of the gossip loop, which apply to both the agent and the simulator.
 
+mod deprecated;
+
+pub use self::deprecated::*;
+
 use core::time::Duration;
 
 /// Maximum number of datagrams that the gossip loop reads in one iteration before it handles timers
@@ -20,7 +24,7 @@ pub const TIME_PER_TURN: Duration = Duration::from_millis(2);
 
 /// Number of datagrams or probe results that the gossip loop handles between checks of
 /// [`TIME_PER_TURN`].
-pub const PIECES_PER_LOOK: usize = 8;
+pub const ITEMS_PER_TIME_CHECK: usize = 8;
 
 /// Minimum interval at which the gossip loop runs timers while datagrams are waiting to be read,
 /// because one of those datagrams may cancel a timeout.

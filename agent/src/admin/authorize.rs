@@ -12,7 +12,7 @@ use nix::unistd::geteuid;
 
 use super::browser;
 use super::connection_limits::Caller;
-use crate::credentials::admin_token::{AdminToken, May};
+use crate::credentials::admin_token::{AccessLevel, AdminToken};
 use crate::limits::{ADMIN_BODY_BYTES, REFUSED_BODY_BYTES};
 
 /// An error response with an HTTP status and a message, which is sent as `{"error": message}`.
@@ -91,7 +91,7 @@ fn check_permission(
             let presented = presented.and_then(|it| it.as_bytes().split_at_checked(BEARER.len()));
             let presented = presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BEARER));
             let presented = presented.map(|(_, token)| token);
-            match presented.and_then(|presented| token.lets(presented)) {
+            match presented.and_then(|presented| token.verify_credential(presented)) {
                 Some(May::Change) => Ok(()),
                 Some(May::Read) if is_read_only => Ok(()),
                 Some(May::Read) => Err(ApiError(

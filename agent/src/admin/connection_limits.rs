@@ -93,7 +93,7 @@ type SlotTable = Arc<Mutex<VecDeque<Arc<OpenConnection>>>>;
 ///
 /// At a limit, a new connection evicts the oldest one that has never received a response, so that
 /// incomplete requests cannot lock out legitimate clients.
-pub(crate) struct Few<D> {
+pub(crate) struct LimitedListener<D> {
     listener: D,
     slots: SlotTable,
     /// The maximum number of connections in total, and per IP address or user.
@@ -110,7 +110,7 @@ struct Timeouts {
     idle: Duration,
 }
 
-impl<D> Few<D> {
+impl<D> LimitedListener<D> {
     /// Wraps `listener`. `limits` is the maximum number of connections in total, and per IP address
     /// or user.
     pub(crate) fn new(listener: D, limits: (usize, usize)) -> Self {
@@ -126,7 +126,7 @@ impl<D> Few<D> {
     }
 }
 
-impl<D: Acceptor> axum::serve::Listener for Few<D> {
+impl<D: Acceptor> axum::serve::Listener for LimitedListener<D> {
     type Io = TimedStream<D::Stream>;
     type Addr = Caller;
 
@@ -152,8 +152,8 @@ impl<D: Acceptor> axum::serve::Listener for Few<D> {
     }
 }
 
-impl<D: Acceptor> Connected<IncomingStream<'_, Few<D>>> for Caller {
-    fn connect_info(stream: IncomingStream<'_, Few<D>>) -> Self {
+impl<D: Acceptor> Connected<IncomingStream<'_, LimitedListener<D>>> for Caller {
+    fn connect_info(stream: IncomingStream<'_, LimitedListener<D>>) -> Self {
         *stream.remote_addr()
     }
 }
@@ -340,7 +340,7 @@ mod tests {
         let to = listener.local_addr().unwrap();
         let page = axum::routing::get(|| async { "all is well" });
         let app = axum::Router::new().route("/", page);
-        tokio::spawn(async move { axum::serve(Few::new(listener, LIMITS), app).await });
+        tokio::spawn(async move { axum::serve(LimitedListener::new(listener, LIMITS), app).await });
         let mut halves = Vec::new();
         for n in 0..2 * METRICS_CONNECTIONS {
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -364,12 +364,12 @@ mod tests {
         let to = listener.local_addr().unwrap();
         let page = axum::routing::get(|| async { "all is well" });
         let app = axum::Router::new().route("/", page);
-        let limited = Few {
+        let limited = LimitedListener {
             timeouts: Timeouts {
                 request: Duration::from_millis(200),
                 idle: Duration::from_millis(400),
             },
-            ..Few::new(listener, LIMITS)
+            ..LimitedListener::new(listener, LIMITS)
         };
         tokio::spawn(async move { axum::serve(limited, app).await });
         let mut half = TcpStream::connect(to).await.unwrap();

@@ -18,9 +18,9 @@ use super::authorize::ApiError;
 use super::connection_limits::Caller;
 use super::handles::Handles;
 use crate::gossip::command::Command;
-use crate::gossip::why::turn_back;
+use crate::gossip::why::rewind_explanation;
 use crate::history::Query as JournalQuery;
-use crate::limits::EVENTS_ANSWERED;
+use crate::limits::EVENTS_PER_RESPONSE;
 use crate::sources::request::{ControlRequest, ReloadScope};
 
 type JsonResult<T> = Result<Json<T>, ApiError>;
@@ -83,7 +83,7 @@ pub(super) async fn get_screen(
     responses((status = 200, body = Vec<String>, description = "The names of the configured origins."))
 )]
 pub(super) async fn list_origins(State(handles): State<Handles>) -> JsonResult<Vec<String>> {
-    json_or_unavailable(handles.gossip.ask(Command::Names).await)
+    json_or_unavailable(handles.gossip.send_and_await_reply(Command::Names).await)
 }
 
 /// Lists the origins that were added to this agent through the admin API.
@@ -159,15 +159,19 @@ pub(super) async fn explain_verdict(
         .add_history(&mut explanation, at_ms.unwrap_or(u64::MAX));
     let (mut why, entry_of) = (explanation.why, explanation.entry_of.as_deref());
     if let Some(at_ms) = at_ms {
-        turn_back(
+        rewind_explanation(
             &mut why,
             entry_of,
             at_ms,
-            &handles.inspector.recorder.decisions(),
+            &handles.inspector.recorder.lock_override_history(),
         );
     }
     let configured = entry_of.unwrap_or(&origin);
-    why.told_by = handles.config.borrow().generated.label_of(configured);
+    why.told_by = handles
+        .config
+        .borrow()
+        .generated
+        .source_label_for(configured);
     Ok(Json(why))
 }
 
@@ -188,12 +192,19 @@ pub(super) async fn list_events(
         ))
     })?;
     handles.wait_for_history().await;
-    let (events, last) = handles.inspector.recorder.journal().find(&JournalQuery {
-        after: params.after,
-        since_ms: params.since_ms,
-        name,
-        limit: params.limit.unwrap_or(EVENTS_ANSWERED).min(EVENTS_ANSWERED),
-    });
+    let (events, last) = handles
+        .inspector
+        .recorder
+        .lock_journal()
+        .find_records(&JournalQuery {
+            after: params.after,
+            since_ms: params.since_ms,
+            name,
+            limit: params
+                .limit
+                .unwrap_or(EVENTS_PER_RESPONSE)
+                .min(EVENTS_PER_RESPONSE),
+        });
     Ok(Json(EventsAnswer { events, last }))
 }
 
@@ -208,8 +219,8 @@ pub(super) async fn list_flapping_origins(
 ) -> JsonResult<FlappingAnswer> {
     let since_ms = extract_query(query)?.since_ms;
     handles.wait_for_history().await;
-    let journal = handles.inspector.recorder.journal();
-    let origins = journal.flapping(since_ms, EVENTS_ANSWERED);
+    let journal = handles.inspector.recorder.lock_journal();
+    let origins = journal.flapping_origins(since_ms, EVENTS_PER_RESPONSE);
     Ok(Json(FlappingAnswer { origins }))
 }
 
@@ -226,7 +237,7 @@ pub(super) async fn list_overrides(
     json_or_unavailable(
         handles
             .gossip
-            .ask(|reply| Command::Overrides(ended, reply))
+            .send_and_await_reply(|reply| Command::Overrides(ended, reply))
             .await,
     )
 }
@@ -239,7 +250,12 @@ pub(super) async fn list_overrides(
 pub(super) async fn list_evictions(
     State(handles): State<Handles>,
 ) -> JsonResult<Vec<OverrideStatus>> {
-    json_or_unavailable(handles.gossip.ask(Command::Evictions).await)
+    json_or_unavailable(
+        handles
+            .gossip
+            .send_and_await_reply(Command::Evictions)
+            .await,
+    )
 }
 
 /// Probes an origin once from every member and returns each member's result.
@@ -257,7 +273,7 @@ pub(super) async fn probe_from_all_members(
     let OriginQuery { origin } = extract_query(query)?;
     let seen = handles
         .gossip
-        .ask(|reply| Command::Query(origin, reply))
+        .send_and_await_reply(|reply| Command::Query(origin, reply))
         .await;
     seen.ok_or_else(shutting_down_error)?
         .map(Json)
@@ -290,7 +306,10 @@ pub(super) async fn apply_override(
     responses((status = 200, body = Diff, description = "The origins that a reload would add, change and remove."))
 )]
 pub(super) async fn get_reload_diff(State(handles): State<Handles>) -> JsonResult<Diff> {
-    let diff = handles.requests.ask(ControlRequest::Diff).await;
+    let diff = handles
+        .requests
+        .send_and_await_reply(ControlRequest::Diff)
+        .await;
     diff.ok_or_else(shutting_down_error)?
         .map(Json)
         .map_err(bad_request)
@@ -309,7 +328,7 @@ pub(super) async fn reload_config(
     let request = |reply| ControlRequest::Read(ReloadScope::All { allow_removals }, reply);
     let done = handles
         .requests
-        .ask(request)
+        .send_and_await_reply(request)
         .await
         .ok_or_else(shutting_down_error)?;
     done.map(|done| Json(Sentence { done }))

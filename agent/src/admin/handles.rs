@@ -7,12 +7,12 @@ use tokio::sync::watch;
 
 use super::inspector::Inspector;
 use super::overrides::OverridesHandle;
-use super::screen::Screens;
+use super::screen::ScreenService;
 use crate::gossip::command::{Command, CommandSender};
-use crate::gossip::status::{Snapshot, of_probes};
+use crate::gossip::status::{Snapshot, probe_counters_and_latencies};
 use crate::gossip::why::Explanation;
-use crate::limits::{HISTORY_PATIENCE, WHY_RESOLVE_TIMEOUT};
-use crate::sources::added::Added;
+use crate::limits::{HISTORY_SYNC_TIMEOUT, WHY_RESOLVE_TIMEOUT};
+use crate::sources::added::AddedOrigins;
 use crate::sources::reload::ConfigState;
 use crate::sources::request::Requests;
 
@@ -25,9 +25,9 @@ pub(crate) struct Handles {
     pub(crate) config: watch::Receiver<ConfigState>,
     pub(crate) overrides: OverridesHandle,
     pub(crate) inspector: Arc<Inspector>,
-    pub(crate) screens: Arc<Screens>,
+    pub(crate) screens: Arc<ScreenService>,
     /// The origins that were added at run time through the admin API.
-    pub(crate) added: Arc<Added>,
+    pub(crate) added: Arc<AddedOrigins>,
 }
 
 impl Handles {
@@ -41,7 +41,7 @@ impl Handles {
         let deadline = Instant::now() + WHY_RESOLVE_TIMEOUT;
         loop {
             let request = |reply| Command::Why(origin.to_owned(), reply);
-            let why = self.gossip.ask(request).await?;
+            let why = self.gossip.send_and_await_reply(request).await?;
             let is_waiting = why.as_ref().is_some_and(|it| it.awaits_name);
             if !is_waiting || Instant::now() >= deadline {
                 return Some(why);
@@ -53,22 +53,22 @@ impl Handles {
     /// Waits, with a timeout, until the history contains every transition that has been written to
     /// the table.
     pub(crate) async fn wait_for_history(&self) {
-        let recorded = self.gossip.ask(Command::Recorded);
+        let recorded = self.gossip.send_and_await_reply(Command::RecorderBarrier);
         // After a timeout, the caller responds with the slightly outdated history.
-        let _ = tokio::time::timeout(HISTORY_PATIENCE, recorded).await;
+        let _ = tokio::time::timeout(HISTORY_SYNC_TIMEOUT, recorded).await;
     }
 
     /// Returns the gossip thread's status snapshot, extended with the state of DNS, failure
     /// reports, probes and the configuration. Returns `None` if the agent is shutting down.
     pub(crate) async fn collect_status(&self) -> Option<Box<Snapshot>> {
-        let mut snapshot = self.gossip.ask(Command::Status).await?;
+        let mut snapshot = self.gossip.send_and_await_reply(Command::Status).await?;
         self.inspector.add_dns_status(&mut snapshot);
         self.inspector.add_report_counters(&mut snapshot);
         let status = &mut snapshot.status;
-        let (counters, latencies) = of_probes(&self.inspector.statistics.sum());
+        let (counters, latencies) = probe_counters_and_latencies(&self.inspector.statistics.sum());
         status.counters.extend(counters);
         status.latencies = latencies;
-        self.config.borrow().report(status);
+        self.config.borrow().add_to_status(status);
         Some(snapshot)
     }
 }

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use tracing_appender::non_blocking::ErrorCounter;
 use watchfire_api::CheckWhy;
-use watchfire_config::Chosen;
+use watchfire_config::MetricsOrigins;
 use watchfire_core::counters::Counter;
 use watchfire_probe::{CheckSpec, Statistics};
 use watchfire_table::Reader;
 use watchfire_wire::NodeId;
 
-use crate::dns::{NamesView, entry_status, name_status, names_status};
+use crate::dns::{NamesView, address_entry_name_status, name_status, summarize_names};
 use crate::gossip::Timings;
 use crate::gossip::status::Snapshot;
-use crate::gossip::timeout_advice::advise;
+use crate::gossip::timeout_advice::build_timeout_advice;
 use crate::gossip::why::Explanation;
 use crate::history::Recorder;
 use crate::reports::IntakeCounters;
@@ -22,14 +22,14 @@ use crate::{clock, history};
 
 /// The agent state that request handlers can read without querying the gossip thread.
 pub(crate) struct Inspector {
-    pub(crate) me: NodeId,
+    pub(crate) node_id: NodeId,
     pub(crate) statistics: Statistics,
     pub(crate) timings: Timings,
     pub(crate) table: Reader,
     /// The patterns in `metrics.origins`, which select the origins that have per-origin metrics
     /// even while they are Up.
-    pub(crate) chosen: Chosen,
-    pub(crate) log: ErrorCounter,
+    pub(crate) metrics_origins: MetricsOrigins,
+    pub(crate) dropped_log_counter: ErrorCounter,
     pub(crate) recorder: Recorder,
     /// The `User-Agent` header value that HTTP probes send.
     pub(crate) user_agent: String,
@@ -47,15 +47,16 @@ impl Inspector {
             template,
             ..
         } = explanation;
-        let journal = self.recorder.journal();
-        let transitions = journal.of(&why.origin);
+        let journal = self.recorder.lock_journal();
+        let transitions = journal.records_for_origin(&why.origin);
         why.history = transitions.filter(|it| it.since_ms <= until_ms).collect();
         drop(journal);
         for check in why.checks.iter_mut().chain([&mut why.decides]) {
             if let Some(spec) = specs.get(&check.check) {
                 self.add_probe_history(check, spec, until_ms);
                 if let Some(template) = template {
-                    check.resolved = entry_status(&self.names.book(), template, spec);
+                    check.resolved =
+                        address_entry_name_status(&self.names.lock_resolutions(), template, spec);
                 }
             }
         }
@@ -68,7 +69,7 @@ impl Inspector {
             let traced = self.statistics.trace(part.id())?;
             Some(traced.probes.last()?.cause.key().to_owned())
         };
-        why.resolved = name_status(&self.names.book(), spec, last);
+        why.resolved = name_status(&self.names.lock_resolutions(), spec, last);
         why.sent = spec.kind.sent(&self.user_agent, spec.tls.is_some());
         // If a check has several addresses, each address is probed under its own check ID.
         let parts: Vec<_> = spec.parts().map(|part| part.id()).collect();
@@ -77,14 +78,14 @@ impl Inspector {
         } else {
             parts
         };
-        let zero_ms = clock::wall_at_zero().at_zero_ms;
+        let zero_ms = clock::wall_clock_at_monotonic_zero().at_zero_ms;
         for id in probed {
             if let Some(traced) = self.statistics.trace(id) {
-                let (mut probes, answers) = history::told(traced, zero_ms);
+                let (mut probes, answers) = history::trace_to_api_records(traced, zero_ms);
                 probes.retain(|it| it.at_ms <= until_ms);
                 // Timeout advice is computed per address, because round-trip times differ.
                 if why.timeout_advice.is_none() {
-                    why.timeout_advice = advise(spec, &probes);
+                    why.timeout_advice = build_timeout_advice(spec, &probes);
                 }
                 why.probes.extend(probes);
                 why.answers.extend(answers);
@@ -97,9 +98,9 @@ impl Inspector {
 
     /// Adds the state of host name resolution and the DNS query counters to `snapshot`.
     pub(crate) fn add_dns_status(&self, snapshot: &mut Snapshot) {
-        let Snapshot { status, counted } = snapshot;
-        status.names = names_status(&self.names.book());
-        let dns_counts = self.names.asked();
+        let Snapshot { status, counters } = snapshot;
+        status.names = summarize_names(&self.names.lock_resolutions());
+        let dns_counts = self.names.query_counters();
         let counters = [
             Counter::new(
                 "name_queries",
@@ -131,20 +132,20 @@ impl Inspector {
 
     /// Adds the counters of the failure reports socket to `snapshot`.
     pub(crate) fn add_report_counters(&self, snapshot: &mut Snapshot) {
-        for counter in self.reports.read() {
+        for counter in self.reports.snapshot() {
             let counters = &mut snapshot.status.counters;
             counters.insert(counter.name.to_owned(), counter.count);
-            snapshot.counted.push(counter);
+            snapshot.counters.push(counter);
         }
     }
 
     /// Returns the memory used by the transition history and the probe history, in bytes.
     pub(crate) fn history_memory_bytes(&self) -> usize {
-        self.recorder.journal().bytes() + self.statistics.trace_size().0
+        self.recorder.lock_journal().allocated_bytes() + self.statistics.trace_size().0
     }
 
     /// Returns the number of log lines that were dropped because the log output was too slow.
     pub(crate) fn dropped_log_lines(&self) -> u64 {
-        u64::try_from(self.log.dropped_lines()).unwrap_or(u64::MAX)
+        u64::try_from(self.dropped_log_counter.dropped_lines()).unwrap_or(u64::MAX)
     }
 }

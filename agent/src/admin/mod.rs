@@ -25,7 +25,7 @@ use tokio::task::AbortHandle;
 use utoipa::OpenApi;
 
 use self::authorize::{ApiError, authorize_request};
-use self::connection_limits::{Acceptor, Caller, Few};
+use self::connection_limits::{Acceptor, Caller, LimitedListener};
 use self::handlers as h;
 use self::handles::Handles;
 use crate::credentials::admin_token::AdminToken;
@@ -66,8 +66,8 @@ const LEGACY_QUERY_PATH: &str = "/v1/look";
 
 /// Spawns a task that serves the admin API on the listener `limited`, and returns a handle that
 /// stops the task. TCP clients must present `token`.
-pub(crate) fn serve<D: Acceptor>(
-    limited: Few<D>,
+pub(crate) fn serve_admin_api<D: Acceptor>(
+    limited: LimitedListener<D>,
     handles: Handles,
     token: Option<AdminToken>,
 ) -> AbortHandle {

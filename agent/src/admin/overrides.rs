@@ -9,7 +9,7 @@ use watchfire_api::{Done, OverrideRequest};
 use watchfire_core::overrides::{Decided, DecisionRequest, Op, POP, member_key};
 
 use crate::gossip::command::{Command, CommandSender};
-use crate::state::overrides::OnDisk;
+use crate::state::overrides::PersistResult;
 
 /// The maximum time that an override request waits for the change to be persisted.
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,11 +20,15 @@ pub(crate) struct OverridesHandle {
     /// The name of this member, which is recorded as part of each override's author.
     node: Arc<str>,
     gossip: CommandSender,
-    on_disk: watch::Receiver<OnDisk>,
+    on_disk: watch::Receiver<PersistResult>,
 }
 
 impl OverridesHandle {
-    pub(crate) fn new(node: &str, gossip: CommandSender, on_disk: watch::Receiver<OnDisk>) -> Self {
+    pub(crate) fn new(
+        node: &str,
+        gossip: CommandSender,
+        on_disk: watch::Receiver<PersistResult>,
+    ) -> Self {
         Self {
             node: node.into(),
             gossip,
@@ -61,7 +65,9 @@ impl OverridesHandle {
             who: format!("{user}@{}", self.node),
             why: input.why,
         };
-        let decided = self.gossip.ask(|reply| Command::Decide(request, reply));
+        let decided = self
+            .gossip
+            .send_and_await_reply(|reply| Command::Decide(request, reply));
         let decided = decided.await.ok_or("the agent is shutting down")?;
         let (decided, unknown_here) = decided.map_err(|refused| refused.to_string())?;
         let warning = wait_until_persisted(self.on_disk.clone(), &decided).await;
@@ -79,7 +85,7 @@ impl OverridesHandle {
 /// Waits until the override `decided` is written to disk. Returns a warning if the write fails or
 /// times out.
 async fn wait_until_persisted(
-    mut state: watch::Receiver<OnDisk>,
+    mut state: watch::Receiver<PersistResult>,
     decided: &Decided,
 ) -> Option<String> {
     let persisted = state.wait_for(|disk| disk.version >= decided.version);

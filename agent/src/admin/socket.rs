@@ -11,7 +11,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::UnixListener;
 use tokio::task::AbortHandle;
 
-use super::connection_limits::Few;
+use super::connection_limits::LimitedListener;
 use super::handles::Handles;
 use crate::limits::{ADMIN_CONNECTIONS, ADMIN_PER_USER};
 
@@ -93,12 +93,12 @@ impl AdminSocket {
 
     /// Starts serving the admin API on this socket. The socket file exists until the result is
     /// dropped.
-    pub(crate) fn serve(self, handles: Handles) -> Result<Served, AdminError> {
+    pub(crate) fn serve(self, handles: Handles) -> Result<ServedAdminSocket, AdminError> {
         let listener = UnixListener::from_std(self.listener)
             .map_err(|error| AdminError::Bind(self.file.path.clone(), error))?;
-        let limited = Few::new(listener, (ADMIN_CONNECTIONS, ADMIN_PER_USER));
-        Ok(Served {
-            serving: super::serve(limited, handles.clone(), None),
+        let limited = LimitedListener::new(listener, (ADMIN_CONNECTIONS, ADMIN_PER_USER));
+        Ok(ServedAdminSocket {
+            serving: super::serve_admin_api(limited, handles.clone(), None),
             file: self.file,
             group: self.group,
             handles,
@@ -108,7 +108,7 @@ impl AdminSocket {
 }
 
 /// An admin socket on which the admin API is being served.
-pub(crate) struct Served {
+pub(crate) struct ServedAdminSocket {
     serving: AbortHandle,
     file: SocketFile,
     group: Option<String>,
@@ -116,10 +116,10 @@ pub(crate) struct Served {
     has_warned: bool,
 }
 
-impl Served {
+impl ServedAdminSocket {
     /// Recreates the socket if its file has been deleted. Without the file, no client could query
     /// or control the agent.
-    pub(crate) fn mend(&mut self) {
+    pub(crate) fn recreate_if_deleted(&mut self) {
         let path = &self.file.path;
         if read_inode(path).is_some() {
             return;

@@ -9,8 +9,8 @@ use clap::{Args, ValueEnum};
 use http::uri::Authority;
 use serde_json::json;
 use watchfire_config::{AgentConfig, USER_AGENT, user_agent};
-use watchfire_host::book::select_addresses;
-use watchfire_host::per_address::{entry_name, expand, is_template, split_entry_name};
+use watchfire_host::dns::check_addresses::select_addresses;
+use watchfire_host::per_address::{entry_name, expand_templates, is_template, split_entry_name};
 use watchfire_host::{Combine, OriginChecks, Origins, Refusal};
 use watchfire_probe::{OnceReport, Options as ProbeOptions, Outcome, Phases, once};
 use watchfire_probe_core::check::Addresses;
@@ -25,7 +25,7 @@ use super::target::{KindKeys, Target, parse_check_kind};
 use super::text::count_with_noun;
 use super::{everywhere, transcript};
 use crate::sources::all_sources;
-use crate::sources::files::{Files, How};
+use crate::sources::files::{OriginsFileReader, ReadMode};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -151,7 +151,8 @@ pub(super) fn run_check_command(options: &Options) -> Result<(), Failure> {
 /// does not probe addresses that the configuration denies.
 fn check_configured_origin(name: &str, file: &Path, format: Format) -> Result<(), Failure> {
     let config = AgentConfig::load(file)?;
-    let read = Files::new(&config, all_sources(&config), None).read(&config, How::Start)?;
+    let read =
+        OriginsFileReader::new(&config, all_sources(&config), None).read(&config, How::Start)?;
     let set = read
         .ok_or("failed to read the origins files")?
         .origins
@@ -196,10 +197,10 @@ fn probe_address_entries(
         .name
         .as_ref()
         .ok_or("the origin has no host name")?;
-    let known = crate::dns::once(&config.resolver, host)?;
+    let known = crate::dns::resolve_once(&config.resolver, host)?;
     let mut permitted = Vec::new();
     for spec in &specs {
-        match select_addresses(spec, &known, &config.judge()) {
+        match select_addresses(spec, &known, &config.refusal_checker()) {
             Ok(selection) => permitted.push(selection.alternates),
             Err(refusal) => {
                 return Ok((report_not_measured(spec, &refusal, config, format).0, false));
@@ -211,7 +212,7 @@ fn probe_address_entries(
         .zip(permitted.iter().map(Vec::as_slice))
         .collect();
     let (mut answers, mut passed) = (Vec::new(), 0);
-    for checks in expand(&inputs) {
+    for checks in expand_templates(&inputs) {
         let address = checks[0].target;
         if only.is_some_and(|only| only != address) {
             continue;
@@ -287,7 +288,7 @@ fn probe_origin(
         }
     }
     let (count, combine) = (several.checks.len(), several.combine);
-    let needed = combine.needed(count);
+    let needed = combine.required_passes(count);
     if !format.json {
         let unmeasured = match count - passed - failed {
             0 => String::new(),
@@ -320,8 +321,8 @@ fn probe_configured_check(
     let mut refused = set.refused.get(&id).cloned();
     let mut alternates = Vec::new();
     if let Some(host) = &spec.name {
-        let known = crate::dns::once(&config.resolver, host)?;
-        match select_addresses(spec, &known, &config.judge()) {
+        let known = crate::dns::resolve_once(&config.resolver, host)?;
+        match select_addresses(spec, &known, &config.refusal_checker()) {
             Ok(selection) => {
                 *spec = spec.at_all(&selection.active).build()?;
                 for address in selection.alternates {
@@ -362,7 +363,7 @@ fn probe_configured_check(
         _ => Combine::All,
     };
     let passed = |outcome: &&Outcome| **outcome == Outcome::Pass;
-    let enough = outcomes.iter().filter(passed).count() >= combine.needed(outcomes.len());
+    let enough = outcomes.iter().filter(passed).count() >= combine.required_passes(outcomes.len());
     let failed = outcomes.iter().find(|outcome| !passed(outcome));
     let outcome = match failed {
         Some(failed) if !enough => *failed,

@@ -33,7 +33,7 @@ impl ClientOptions {
         &self,
         call: &watchfire_api::AdminCall,
     ) -> Result<serde_json::Value, Failure> {
-        Ok(watchfire_api::ask(
+        Ok(watchfire_api::call_agent(
             &self.agent.resolve_socket_path()?,
             call,
         )?)

@@ -122,7 +122,7 @@ fn validate_origins_file(source: &Source, format: Format) -> Result<(), Failure>
     let set = watchfire_config::merge(&[&file], &|_| None);
     let set = set.map_err(|conflict| conflict.errors[0].clone())?;
     let (origins, checks) = (set.origins.names.len(), set.origins.checks.len());
-    let cost = Cost::of(&set.origins, SwimConfig::default().period);
+    let cost = Cost::estimate(&set.origins, SwimConfig::default().period);
     if format.json {
         return print_json(&serde_json::json!({
             "origins": origins,
@@ -162,9 +162,9 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
         return Err(ConfigErrors(errors).into());
     }
     let [added, by_url, by_proxy] =
-        ["added", "remote", "proxy"].map(|source| read.generated.count(source));
+        ["added", "remote", "proxy"].map(|source| read.generated.origin_count_for_source(source));
     let origins = read.origins;
-    let cost = Cost::of(&origins.origins, config.gossip.period);
+    let cost = Cost::estimate(&origins.origins, config.gossip.period);
     if options.format.json {
         return print_json(&serde_json::json!({
             "node": config.name,
@@ -314,8 +314,11 @@ fn print_config_diff(options: &DiffOptions) -> Result<(), Failure> {
 pub(super) fn generate_gossip_key(subcommand: &KeyCommand) -> Result<(), Failure> {
     let KeyCommand::New(options) = subcommand;
     match &options.file {
-        None => outln!("{}", gossip_key::generate(options.id).trim_end()),
-        Some(file) => gossip_key::create(file, options.id).map_err(|error| {
+        None => outln!(
+            "{}",
+            gossip_key::generate_key_file_text(options.id).trim_end()
+        ),
+        Some(file) => gossip_key::create_key_file(file, options.id).map_err(|error| {
             format!(
                 "failed to create the key file {}: {error}\n  \
                  help: choose a path that does not exist yet, in a directory that you can write to",

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use watchfire_api::{AdminCall, OriginQuery, Seen, ask};
+use watchfire_api::{AdminCall, OriginQuery, Seen, call_agent};
 use watchfire_config::AgentConfig;
 
 use super::client::default_socket;
@@ -23,7 +23,7 @@ pub(super) fn check_from_all_members(
     let call = AdminCall::Query(OriginQuery {
         origin: name.to_owned(),
     });
-    let answer = ask(&socket, &call)?;
+    let answer = call_agent(&socket, &call)?;
     let seen: Vec<Seen> = serde_json::from_value(answer.clone())?;
     if format.json {
         print_json(&answer)?;

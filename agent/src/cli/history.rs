@@ -156,7 +156,7 @@ pub(super) fn format_transition(event: &Record, with_name: bool) -> String {
 
 /// Formats the Unix time `ms`, in milliseconds, as a UTC timestamp.
 pub(super) fn format_timestamp(ms: u64) -> String {
-    clock::millis_in_words(ms)
+    clock::format_rfc3339_millis(ms)
 }
 
 /// Parses a time argument into a Unix time in milliseconds.

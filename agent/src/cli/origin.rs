@@ -417,7 +417,7 @@ pub(super) fn format_override_expiry(done: &Done) -> String {
 }
 
 pub(super) fn format_expiry_time(ms: u64) -> String {
-    clock::seconds_in_words(ms)
+    clock::format_rfc3339_seconds(ms)
 }
 
 pub(super) fn print_override_warnings(done: &Done) {
@@ -431,7 +431,7 @@ pub(super) fn print_override_warnings(done: &Done) {
              this server: {names}"
         );
     }
-    if done.until_ms.is_some() && done.clocks < watchfire_core::overrides::CLOCKS {
+    if done.until_ms.is_some() && done.clocks < watchfire_core::overrides::MIN_CLOCKS {
         errln!(
             "warning: the expiry time is based on only {}; the POP needs at least 3 to detect a \
              wrong clock",

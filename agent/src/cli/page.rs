@@ -8,7 +8,7 @@ use watchfire_config::AgentConfig;
 
 use super::client::DEFAULT_CONFIG_PATH;
 use super::output::{Failure, Format, print_json};
-use crate::credentials::admin_token::reader_key;
+use crate::credentials::admin_token::load_read_only_key;
 
 #[derive(Args)]
 #[command(
@@ -39,7 +39,7 @@ pub(super) fn print_status_page_url(options: &Options) -> Result<(), Failure> {
             config.admin_socket.display()
         )));
     };
-    let key = reader_key(&tcp.token_file)?;
+    let key = load_read_only_key(&tcp.token_file)?;
     let url = format!("http://{}/#{key}", tcp.listen);
     if options.format.json {
         return print_json(&json!({ "url": url }));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use glob::Pattern;
 use serde_json::json;
-use watchfire_config::pattern::fits;
+use watchfire_config::pattern::matches_name;
 use watchfire_config::{AgentConfig, TABLE};
 use watchfire_table::{Condition, Entry, Freshness, Lookup, PopState, Reader, Stat};
 
@@ -84,7 +84,7 @@ pub(super) struct DumpOptions {
 impl DumpOptions {
     fn matches_filters(&self, name: &[u8], entry: &Entry) -> bool {
         let verdict = entry.verdict.as_str();
-        let named = |glob: &Pattern| fits(glob, &String::from_utf8_lossy(name));
+        let named = |glob: &Pattern| matches_name(glob, &String::from_utf8_lossy(name));
         (self.verdict.is_empty() || self.verdict.iter().any(|it| it == verdict))
             && self.name.as_ref().is_none_or(named)
     }

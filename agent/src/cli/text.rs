@@ -118,7 +118,7 @@ pub(super) fn format_age(since_ms: u64) -> String {
 /// expire.
 pub(super) fn format_expiry_suffix(ms: Option<u64>) -> String {
     ms.map_or_else(String::new, |ms| {
-        format!(" until {}", clock::seconds_in_words(ms))
+        format!(" until {}", clock::format_rfc3339_seconds(ms))
     })
 }
 

@@ -32,7 +32,7 @@ type FileVersion = (u64, u64, i64, i64);
 
 /// The access level that a credential grants to the admin API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum May {
+pub(crate) enum AccessLevel {
     Read,
     Change,
 }
@@ -53,7 +53,7 @@ impl AdminToken {
 
     /// Returns the access level that the `presented` credential grants, or `None` if it is invalid.
     /// Reloads the token file first if it has changed.
-    pub(crate) fn lets(&self, presented: &[u8]) -> Option<May> {
+    pub(crate) fn verify_credential(&self, presented: &[u8]) -> Option<AccessLevel> {
         let presented = blake3::hash(presented);
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let version = file_version(&self.file);
@@ -101,7 +101,7 @@ fn file_version(file: &Path) -> Option<FileVersion> {
 /// # Errors
 ///
 /// Fails in the same cases as [`AdminToken::read`].
-pub(crate) fn reader_key(file: &Path) -> Result<String, ConfigError> {
+pub(crate) fn load_read_only_key(file: &Path) -> Result<String, ConfigError> {
     read_token_file(file).map(|token| derive_read_only_key(&token))
 }
 
@@ -111,7 +111,7 @@ fn derive_read_only_key(token: &str) -> String {
 }
 
 fn read_token_file(file: &Path) -> Result<String, ConfigError> {
-    let refuse = |what: String, hint: &str| ConfigError::of_file(file, what, hint);
+    let refuse = |what: String, hint: &str| ConfigError::for_file(file, what, hint);
     let found = fs::metadata(file).and_then(|meta| Ok((meta, fs::read_to_string(file)?)));
     let (meta, text) = found.map_err(|error| {
         refuse(
@@ -154,11 +154,14 @@ mod tests {
             AdminToken::read(file.path()).map_err(|error| error.to_string())
         };
         let token = read("0123456789abcdef\n", 0o600).ok().unwrap();
-        assert_eq!(token.lets(b"0123456789abcdef"), Some(May::Change));
-        let key = reader_key(file.path()).unwrap();
-        assert_eq!(token.lets(key.as_bytes()), Some(May::Read));
+        assert_eq!(
+            token.verify_credential(b"0123456789abcdef"),
+            Some(May::Change)
+        );
+        let key = load_read_only_key(file.path()).unwrap();
+        assert_eq!(token.verify_credential(key.as_bytes()), Some(May::Read));
         for wrong in [&b"0123456789abcdeg"[..], b""] {
-            assert_eq!(token.lets(wrong), None);
+            assert_eq!(token.verify_credential(wrong), None);
         }
         assert!(
             read("0123456789abcdef", 0o640)

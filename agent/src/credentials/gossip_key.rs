@@ -16,13 +16,13 @@ use watchfire_wire::keys::KeyRing;
 ///
 /// Fails if the file is unreadable, is not a regular file, is accessible to all users or is
 /// malformed.
-pub(crate) fn load(path: Option<&Path>) -> Result<Sealing, ConfigError> {
+pub(crate) fn load_key_file(path: Option<&Path>) -> Result<Sealing, ConfigError> {
     let Some(path) = path else {
         return Ok(Sealing::Insecure);
     };
     let is_file = std::fs::metadata(path).map(|meta| meta.is_file());
     if let Ok(false) = is_file {
-        return Err(ConfigError::of_file(
+        return Err(ConfigError::for_file(
             path,
             "the key file is not a regular file",
             "set gossip.key_file to a file that was created with `watchfire key new FILE`",
@@ -30,14 +30,14 @@ pub(crate) fn load(path: Option<&Path>) -> Result<Sealing, ConfigError> {
     }
     let open_to_all = std::fs::metadata(path).is_ok_and(|meta| meta.mode() & 0o007 != 0);
     if open_to_all {
-        return Err(ConfigError::of_file(
+        return Err(ConfigError::for_file(
             path,
             "the key file is accessible to all users on this host",
             format!("run chmod 0600 {}", path.display()),
         ));
     }
     let text = std::fs::read_to_string(path).map_err(|error| {
-        ConfigError::of_file(
+        ConfigError::for_file(
             path,
             format!("failed to read the key file: {error}"),
             if error.kind() == std::io::ErrorKind::NotFound {
@@ -50,7 +50,7 @@ pub(crate) fn load(path: Option<&Path>) -> Result<Sealing, ConfigError> {
         )
     })?;
     KeyRing::parse(&text).map(Sealing::Sealed).map_err(|error| {
-        ConfigError::of_file(
+        ConfigError::for_file(
             path,
             error.to_string(),
             "write each key on one line as a numeric id and 64 hexadecimal digits; `watchfire \
@@ -64,7 +64,7 @@ pub(crate) fn load(path: Option<&Path>) -> Result<Sealing, ConfigError> {
 /// # Errors
 ///
 /// Fails if the file already exists or cannot be written.
-pub(crate) fn create(path: &Path, id: u32) -> std::io::Result<()> {
+pub(crate) fn create_key_file(path: &Path, id: u32) -> std::io::Result<()> {
     let mut options = std::fs::File::options();
     let mut file = options
         .write(true)
@@ -73,7 +73,7 @@ pub(crate) fn create(path: &Path, id: u32) -> std::io::Result<()> {
         .open(path)?;
     let mut write = || {
         share_with_service(&file, path)?;
-        file.write_all(generate(id).as_bytes())?;
+        file.write_all(generate_key_file_text(id).as_bytes())?;
         file.sync_all()
     };
     write().inspect_err(|_| {
@@ -101,7 +101,7 @@ pub(crate) fn share_with_service(file: &std::fs::File, path: &Path) -> std::io::
 }
 
 /// Returns the text of a new key file that holds one random key with the ID `id`.
-pub(crate) fn generate(id: u32) -> String {
+pub(crate) fn generate_key_file_text(id: u32) -> String {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).expect("the kernel gives random bytes");
     let mut text = String::from(
@@ -121,29 +121,29 @@ mod tests {
 
     #[test]
     fn generated_keys_parse_and_differ() {
-        assert!(KeyRing::parse(&generate(7)).is_ok());
-        assert_ne!(generate(1), generate(1));
+        assert!(KeyRing::parse(&generate_key_file_text(7)).is_ok());
+        assert_ne!(generate_key_file_text(1), generate_key_file_text(1));
     }
 
     #[test]
     fn a_key_file_is_private_and_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pop.key");
-        create(&file, 1).unwrap();
-        assert!(matches!(load(Some(&file)), Ok(Sealing::Sealed(_))));
-        assert!(create(&file, 2).is_err());
+        create_key_file(&file, 1).unwrap();
+        assert!(matches!(load_key_file(Some(&file)), Ok(Sealing::Sealed(_))));
+        assert!(create_key_file(&file, 2).is_err());
         let mode = |mode| std::fs::Permissions::from_mode(mode);
         std::fs::set_permissions(&file, mode(0o644)).unwrap();
-        assert!(load(Some(&file)).is_err());
+        assert!(load_key_file(Some(&file)).is_err());
         // The hint must not advise changing the mode of something that is not a key file.
-        let error = load(Some(dir.path())).unwrap_err();
+        let error = load_key_file(Some(dir.path())).unwrap_err();
         assert!(!error.hint.contains("chmod"), "{error}");
         if nix::unistd::geteuid().is_root() {
             // As in a packaged installation, the agent's group can read keys that root creates.
             std::fs::set_permissions(dir.path(), mode(0o750)).unwrap();
             std::os::unix::fs::chown(dir.path(), None, Some(7)).unwrap();
             let file = dir.path().join("shared.key");
-            create(&file, 1).unwrap();
+            create_key_file(&file, 1).unwrap();
             let made = std::fs::metadata(&file).unwrap();
             assert_eq!((made.gid(), made.mode() & 0o777), (7, 0o640));
         }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use watchfire_config::{GossipConfig, LocalAddress};
 
 use crate::gossip::command::{Command, CommandSender};
-use crate::limits::ADDRESS_WATCH;
+use crate::limits::ADDRESS_DETECTION_INTERVAL;
 
 /// Returns the address that replaces the detected one. An agent that has live peers keeps its
 /// address while the host has it. If the file specifies the address, this function never returns.
@@ -18,7 +18,7 @@ pub(super) async fn wait_for_address_change(
     };
     let mut candidate = None;
     loop {
-        tokio::time::sleep(ADDRESS_WATCH).await;
+        tokio::time::sleep(ADDRESS_DETECTION_INTERVAL).await;
         let addresses = LocalAddress::list().unwrap_or_default();
         let selected = detection.select_unique(&addresses);
         let previous = std::mem::replace(&mut candidate, selected);
@@ -28,7 +28,7 @@ pub(super) async fn wait_for_address_change(
         if addresses.iter().all(|address| address.ip != current) {
             return new;
         }
-        let peers = commands.ask(Command::Peers).await;
+        let peers = commands.send_and_await_reply(Command::Peers).await;
         if peers.is_some_and(|peers| peers.is_empty()) {
             return new;
         }

@@ -23,16 +23,18 @@ use super::{address, seeds};
 use crate::admin::handles::Handles;
 use crate::admin::inspector::Inspector;
 use crate::admin::overrides::OverridesHandle;
-use crate::admin::screen::Screens;
+use crate::admin::screen::ScreenService;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::{ExitReason, Gossip};
 use crate::history::Recorder;
-use crate::limits::{COMMANDS, LEAVE_PATIENCE, PEERS_KEPT, SOCKET_WATCH, WAYS_WATCH};
-use crate::sources::added::Added;
+use crate::limits::{
+    COMMANDS, EGRESS_CHECK_INTERVAL, LEAVE_TIMEOUT, PEERS_PERSIST_INTERVAL, SOCKET_CHECK_INTERVAL,
+};
+use crate::sources::added::AddedOrigins;
 use crate::sources::reload::Configuration;
 use crate::sources::request::{ControlRequest, ReloadScope, Requests};
 use crate::state::epoch;
-use crate::state::overrides::{DecisionsFile, OnDisk};
+use crate::state::overrides::{DecisionsFile, PersistResult};
 use crate::state::peers::Peers;
 
 const GOSSIP_PANICKED: &str = "the gossip thread panicked\n  \
@@ -75,7 +77,7 @@ impl Shutdown {
                 "shutting down: handing over checks to other members; send a second signal to \
                  stop immediately"
             );
-            self.deadline = Some(now + LEAVE_PATIENCE);
+            self.deadline = Some(now + LEAVE_TIMEOUT);
             if let Some(supervisor) = supervisor {
                 supervisor.notify_stopping();
             }
@@ -88,7 +90,7 @@ impl Shutdown {
     /// Starts the handover, after which the agent restarts on `address`.
     async fn restart(&mut self, gossip: &CommandSender, address: IpAddr) {
         tracing::warn!(%address, "the detected gossip address has changed; restarting the agent");
-        self.deadline = Some(tokio::time::Instant::now() + LEAVE_PATIENCE);
+        self.deadline = Some(tokio::time::Instant::now() + LEAVE_TIMEOUT);
         self.restarts = true;
         gossip.send(Command::Leave).await;
     }
@@ -115,7 +117,7 @@ pub(super) fn run(parts: Services, config: &AgentConfig) -> Result<Exit, Control
 
 async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit, ControlError> {
     let (requests, mut inbox) = mpsc::channel(COMMANDS);
-    let (disk, on_disk) = watch::channel(OnDisk::default());
+    let (disk, on_disk) = watch::channel(PersistResult::default());
     let handles = build_handles(&parts, config, Requests::new(requests), on_disk)?;
     let Services {
         mut configuration,
@@ -133,8 +135,8 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     let supervision = notify_supervisor(supervisor.as_ref(), &commands, config);
     let renumbered = address::wait_for_address_change(&config.gossip, &commands);
     tokio::pin!(supervision, renumbered);
-    let mut socket_timer = new_interval(SOCKET_WATCH);
-    let mut egress_timer = new_interval(WAYS_WATCH);
+    let mut socket_timer = new_interval(SOCKET_CHECK_INTERVAL);
+    let mut egress_timer = new_interval(EGRESS_CHECK_INTERVAL);
     spawn_membership_tasks(config, &commands);
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
@@ -208,7 +210,7 @@ fn log_start(config: &AgentConfig, origins: usize) {
         tracing::warn!(
             "the agent has no source of origins; create origins files in {}, and run `watchfire \
              reload`",
-            config.base().join("origins.d").display()
+            config.base_dir().join("origins.d").display()
         );
     }
 }
@@ -233,16 +235,16 @@ fn build_handles(
     parts: &Services,
     config: &AgentConfig,
     requests: Requests,
-    on_disk: watch::Receiver<OnDisk>,
+    on_disk: watch::Receiver<PersistResult>,
 ) -> Result<Handles, TableError> {
     let (configuration, gossip) = (&parts.configuration, &parts.gossip);
     let inspector = Arc::new(Inspector {
-        me: NodeId::of_name(&config.name),
+        node_id: NodeId::of_name(&config.name),
         statistics: gossip.statistics.clone(),
         timings: gossip.timings.clone(),
         table: Reader::open(&config.table.path)?,
-        chosen: config.metrics_origins.clone(),
-        log: parts.lines_lost.clone(),
+        metrics_origins: config.metrics_origins.clone(),
+        dropped_log_counter: parts.lines_lost.clone(),
         recorder: parts.recorder.clone(),
         user_agent: config.probe.user_agent.clone(),
         names: configuration.names_view(),
@@ -254,8 +256,8 @@ fn build_handles(
     Ok(Handles {
         config: configuration.subscribe_to_state(),
         overrides: OverridesHandle::new(&config.name, commands.clone(), on_disk),
-        added: Arc::new(Added::new(config, requests.clone())),
-        screens: Arc::new(Screens::new(
+        added: Arc::new(AddedOrigins::new(config, requests.clone())),
+        screens: Arc::new(ScreenService::new(
             instance_id,
             commands.clone(),
             Arc::clone(&inspector),
@@ -279,10 +281,10 @@ fn spawn_membership_tasks(config: &AgentConfig, gossip: &CommandSender) {
 
 /// Persists the addresses of the live members until the gossip thread ends.
 async fn persist_peers(mut peers: Peers, gossip: CommandSender) {
-    let mut period = new_interval(PEERS_KEPT);
+    let mut period = new_interval(PEERS_PERSIST_INTERVAL);
     loop {
         period.tick().await;
-        let Some(alive) = gossip.ask(Command::Peers).await else {
+        let Some(alive) = gossip.send_and_await_reply(Command::Peers).await else {
             return;
         };
         peers.store(alive);

@@ -9,9 +9,9 @@ use watchfire_haproxy::agent_check;
 use watchfire_table::Reader;
 
 use super::error::ControlError;
-use crate::admin::connection_limits::Few;
+use crate::admin::connection_limits::LimitedListener;
 use crate::admin::handles::Handles;
-use crate::admin::socket::{AdminSocket, Served};
+use crate::admin::socket::{AdminSocket, ServedAdminSocket};
 use crate::credentials::admin_token::AdminToken;
 use crate::limits::{ADMIN_CONNECTIONS, ADMIN_PER_USER};
 use crate::reports::{Intake, ReportsSocket};
@@ -30,14 +30,14 @@ pub(crate) struct Listeners {
 
 /// The Unix sockets that are being served. Dropping them removes their files.
 pub(super) struct UnixSockets {
-    admin: Served,
+    admin: ServedAdminSocket,
     reports: Option<Intake>,
 }
 
 impl UnixSockets {
     /// Recreates each socket whose file was deleted.
     pub(super) fn recreate_deleted_sockets(&mut self, config: &AgentConfig) {
-        self.admin.mend();
+        self.admin.recreate_if_deleted();
         if let (Some(intake), Some(config)) = (&mut self.reports, &config.reports) {
             intake.recreate_if_deleted(config);
         }
@@ -88,10 +88,14 @@ impl Listeners {
             let listener =
                 tokio::net::TcpListener::from_std(listener).map_err(ControlError::Setup)?;
             let most = (ADMIN_CONNECTIONS, ADMIN_PER_USER);
-            admin::serve(Few::new(listener, most), handles.clone(), Some(token));
+            admin::serve_admin_api(
+                LimitedListener::new(listener, most),
+                handles.clone(),
+                Some(token),
+            );
         }
         if let Some(listener) = self.metrics {
-            metrics::serve(listener, handles.clone()).map_err(ControlError::Setup)?;
+            metrics::serve_metrics(listener, handles.clone()).map_err(ControlError::Setup)?;
         }
         if let Some((listener, sent)) = self.agent_check {
             let table = Reader::open(&config.table.path)?;

@@ -22,7 +22,7 @@ const SOCKET_PATH_BYTES: usize = 107;
 
 /// Returns all errors that prevent the configuration `agent` from running on this host.
 pub(crate) fn collect_errors(agent: &AgentConfig) -> Vec<ConfigError> {
-    let error = |what: String, hint: String| ConfigError::of_file(&agent.file, what, hint);
+    let error = |what: String, hint: String| ConfigError::for_file(&agent.file, what, hint);
     let mut errors = agent.host_errors.clone();
     let mut add_error = |found: Option<(String, String)>| {
         errors.extend(found.map(|(what, hint)| error(what, hint)));

@@ -94,7 +94,7 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     block_thread_signals(&[Signal::SIGXFSZ])?;
     // A core dump would hold the POP's keys.
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
-    watchfire_probe::heap::limit_retention();
+    watchfire_probe::heap::limit_free_memory_retention();
     let (_log, lines_lost) = if options.is_temporary {
         log::start_quiet_logging(options.log_format, &options.journal)
     } else {
@@ -153,8 +153,8 @@ fn build_node(config: &AgentConfig, keys: Sealing) -> Result<Node, Box<dyn Error
         boot: u64::from_le_bytes(boot.try_into().expect("eight bytes")),
         rng_seed: seed.try_into().expect("thirty-two bytes"),
         persisted_epoch,
-        wall_at_zero_ms: clock::wall_at_zero().at_zero_ms,
-        wall_synchronised: clock::wall_at_zero().synchronised,
+        wall_at_zero_ms: clock::wall_clock_at_monotonic_zero().at_zero_ms,
+        wall_synchronised: clock::wall_clock_at_monotonic_zero().synchronised,
         overrides: DecisionsFile::new(&config.state_dir, &config.name).load(),
         seeds: seeds::combine_seeds(&config.gossip, &[], &known),
         awaits_seeds: !config.gossip.join_names.is_empty(),

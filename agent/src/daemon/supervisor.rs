@@ -94,7 +94,7 @@ impl Supervisor {
         let expects_peers = config.gossip.joins_others();
         loop {
             // The origins were sent before this request, so a reply implies that they are applied.
-            let Some(snapshot) = gossip.ask(Command::Status).await else {
+            let Some(snapshot) = gossip.send_and_await_reply(Command::Status).await else {
                 return;
             };
             let alive = snapshot
@@ -114,7 +114,12 @@ impl Supervisor {
         };
         loop {
             sleep(watchdog / KEEPALIVES_PER_TIMEOUT).await;
-            match timeout(GOSSIP_REPLY_TIMEOUT, gossip.ask(Command::Heartbeat)).await {
+            match timeout(
+                GOSSIP_REPLY_TIMEOUT,
+                gossip.send_and_await_reply(Command::Heartbeat),
+            )
+            .await
+            {
                 Ok(Some(age)) if age < PROBE_HEARTBEAT_AGE_MAX => {
                     self.send_notification("WATCHDOG=1")
                 }

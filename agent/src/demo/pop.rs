@@ -49,7 +49,7 @@ impl DemoPop {
     ) -> io::Result<Self> {
         let ports = find_free_addresses(nodes)?;
         let key_file = dir.join("pop.key");
-        crate::credentials::gossip_key::create(&key_file, 1)?;
+        crate::credentials::gossip_key::create_key_file(&key_file, 1)?;
         let origins_file = dir.join("origins.toml");
         fs::write(&origins_file, origins)?;
         let mut agents = Vec::new();

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use watchfire_config::{GossipConfig, JoinName, LocalAddress, ResolverConfig};
 use watchfire_host::dns::LocalNames;
 
-use super::once;
+use super::resolve_once;
 
 /// Returns the addresses of `name` that may belong to other members. The result is empty if the
 /// name refers only to this agent. The call blocks until the name servers answer or time out.
@@ -21,7 +21,7 @@ pub(crate) fn resolve_join_name(
     // `resolver.local_names` restricts origins, not the operator's own `agent.toml`.
     let mut resolver = resolver.clone();
     resolver.cache.local_names = LocalNames::Operator;
-    let known = once(&resolver, &name.host).map_err(|error| error.to_string())?;
+    let known = resolve_once(&resolver, &name.host).map_err(|error| error.to_string())?;
     let resolved = known.addresses.iter().chain(&*known.backups);
     let mut addresses: Vec<_> = resolved
         .map(|it| SocketAddr::new(it.ip().to_canonical(), name.port))
@@ -29,7 +29,7 @@ pub(crate) fn resolve_join_name(
     let Some(&first) = addresses.first() else {
         return Err(known.failing.as_deref().unwrap_or("no such host").into());
     };
-    addresses.retain(|addr| gossip.reaches(*addr));
+    addresses.retain(|addr| gossip.can_send_to(*addr));
     if addresses.is_empty() {
         return Err(format!(
             "its addresses, such as {}, have a different IP version than this agent's address {}; \

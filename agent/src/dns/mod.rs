@@ -11,17 +11,17 @@ mod system;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use watchfire_config::AgentConfig;
-use watchfire_host::book::{Book, Judge};
-use watchfire_host::resolve::Queries;
+use watchfire_host::dns::check_addresses::{CheckAddresses, ProbePolicy};
+use watchfire_host::resolve::QueryCounters;
 use watchfire_host::{NameDemand, OriginChange, Origins};
 use watchfire_probe::Families;
 use watchfire_wire::CheckId;
 
 pub(crate) use self::join::resolve_join_name;
 use self::lock::lock_ignoring_poison;
-pub(crate) use self::resolver::once;
+pub(crate) use self::resolver::resolve_once;
 use self::resolver::{Resolver, SharedCache};
-pub(crate) use self::status::{entry_status, name_status, names_status};
+pub(crate) use self::status::{address_entry_name_status, name_status, summarize_names};
 use crate::clock;
 use crate::limits::NAME_CHANGES_PER_TURN;
 use crate::state::names::ResolvedNamesFile;
@@ -29,7 +29,7 @@ use crate::state::names::ResolvedNamesFile;
 /// Resolves and persists the host names of an agent's origins. Dropping it ends the resolver
 /// thread.
 pub(crate) struct Names {
-    book: Arc<Mutex<Book>>,
+    book: Arc<Mutex<CheckAddresses>>,
     resolver: Resolver,
     names_file: ResolvedNamesFile,
     /// Whether the resolved addresses may differ from the persisted ones.
@@ -41,7 +41,7 @@ pub(crate) struct Names {
 /// Read access to the resolutions and the resolver's counters.
 #[derive(Clone)]
 pub(crate) struct NamesView {
-    book: Arc<Mutex<Book>>,
+    book: Arc<Mutex<CheckAddresses>>,
     cache: Arc<SharedCache>,
 }
 
@@ -50,7 +50,9 @@ impl Names {
     pub(crate) fn start(config: &AgentConfig) -> std::io::Result<Self> {
         let (names_file, remembered) = ResolvedNamesFile::load(&config.state_dir, &config.name);
         Ok(Self {
-            book: Arc::new(Mutex::new(Book::restoring(remembered))),
+            book: Arc::new(Mutex::new(CheckAddresses::with_persisted_resolutions(
+                remembered,
+            ))),
             resolver: Resolver::start(&config.resolver)?,
             names_file,
             is_dirty: false,
@@ -66,12 +68,12 @@ impl Names {
     }
 
     /// Gives the checks in `origins` their known addresses, and passes their names to the resolver.
-    pub(crate) fn register_origins(&mut self, origins: &mut Origins, judge: Judge<'_>) {
+    pub(crate) fn register_origins(&mut self, origins: &mut Origins, judge: ProbePolicy<'_>) {
         let mut book = lock_ignoring_poison(&self.book);
-        let wanted = book.open(origins, judge);
+        let wanted = book.load_origins(origins, judge);
         self.is_dirty = true;
         self.resolver.cache().update(|cache| {
-            cache.set_names(&wanted, |name| book.known(name));
+            cache.set_names(&wanted, |name| book.resolution(name));
             let now = clock::now();
             for name in wanted.keys() {
                 if let Some(demand) = book.demand_for(name) {
@@ -96,11 +98,11 @@ impl Names {
     pub(crate) fn apply_changes(
         &mut self,
         origins: &mut Origins,
-        judge: Judge<'_>,
+        judge: ProbePolicy<'_>,
     ) -> Option<OriginChange> {
         let changes = self.resolver.cache().take_changes(NAME_CHANGES_PER_TURN);
         self.is_dirty = true;
-        log_warnings(lock_ignoring_poison(&self.book).hear(changes, origins, judge))
+        log_warnings(lock_ignoring_poison(&self.book).apply_name_changes(changes, origins, judge))
     }
 
     /// Validates the resolved addresses again, because this server may have gained or lost an
@@ -109,14 +111,14 @@ impl Names {
     pub(crate) fn revalidate_egress(
         &mut self,
         origins: &mut Origins,
-        judge: Judge<'_>,
+        judge: ProbePolicy<'_>,
     ) -> Option<OriginChange> {
         let here = Families::here();
         let same = std::mem::replace(&mut self.families, here) == here;
         let mut book = lock_ignoring_poison(&self.book);
         log_warnings(match same {
-            true => book.look_at_ways(origins, judge),
-            false => book.look_at_all(origins, judge),
+            true => book.reevaluate_egress_checks(origins, judge),
+            false => book.reevaluate_all_checks(origins, judge),
         })
     }
 
@@ -129,12 +131,12 @@ impl Names {
 }
 
 impl NamesView {
-    pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
+    pub(crate) fn lock_resolutions(&self) -> MutexGuard<'_, CheckAddresses> {
         lock_ignoring_poison(&self.book)
     }
 
     /// Returns the counters of DNS queries and their outcomes.
-    pub(crate) fn asked(&self) -> Queries {
+    pub(crate) fn query_counters(&self) -> QueryCounters {
         self.cache.counters()
     }
 

@@ -10,7 +10,7 @@ use tokio::task::{Id, JoinError, JoinSet};
 use watchfire_config::{FileStamp, ResolverConfig};
 use watchfire_host::NameDemand;
 use watchfire_host::dns::{Cache, DnsAnswer, DnsQuestion};
-use watchfire_host::resolve::{NameChange, Queries, Resolution, Wanted};
+use watchfire_host::resolve::{NameChange, NameTenants, QueryCounters, Resolution};
 use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
@@ -57,7 +57,7 @@ impl SharedCache {
         changes
     }
 
-    pub(super) fn counters(&self) -> Queries {
+    pub(super) fn counters(&self) -> QueryCounters {
         lock_ignoring_poison(&self.cache).counters()
     }
 }
@@ -97,11 +97,14 @@ impl Resolver {
 /// # Errors
 ///
 /// The runtime cannot be created.
-pub(crate) fn once(config: &ResolverConfig, name: &HostName) -> std::io::Result<Resolution> {
+pub(crate) fn resolve_once(
+    config: &ResolverConfig,
+    name: &HostName,
+) -> std::io::Result<Resolution> {
     let mut driver = QueryDriver::new(config);
     let shared = Arc::clone(&driver.shared);
     shared.update(|cache| {
-        let wanted = Wanted::from([(name.clone(), "".into())]);
+        let wanted = NameTenants::from([(name.clone(), "".into())]);
         cache.set_names(&wanted, |_| Resolution::default());
         cache.set_demand(clock::now(), name, NameDemand::Needed);
     });
@@ -208,7 +211,7 @@ impl QueryDriver {
         let internal = |error: JoinError| (error.id(), DnsAnswer::Error("internal error".into()));
         let (task, answer) = ended.unwrap_or_else(internal);
         if let Some(question) = self.questions.remove(&task) {
-            lock_ignoring_poison(&self.shared.cache).answer(clock::now(), &question, answer);
+            lock_ignoring_poison(&self.shared.cache).handle_answer(clock::now(), &question, answer);
         }
     }
 }
@@ -216,6 +219,6 @@ impl QueryDriver {
 fn load_system_files(config: &ResolverConfig, shared: &SharedCache) -> Arc<NameServers> {
     let files = SystemFiles::read(config);
     let servers = NameServers::new(&files.servers, config.timeout, files.conf.use_tcp);
-    lock_ignoring_poison(&shared.cache).set_system(clock::now(), files.conf, files.hosts);
+    lock_ignoring_poison(&shared.cache).set_system_config(clock::now(), files.conf, files.hosts);
     Arc::new(servers)
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use watchfire_api::{AddressStatus, NameStatus, NamesStatus};
-use watchfire_host::book::{Book, NAMES_SHOWN, shown};
+use watchfire_host::dns::check_addresses::{CheckAddresses, NAMES_SHOWN, format_address};
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::Time;
 
@@ -12,13 +12,13 @@ use crate::clock;
 /// Returns the resolution state of the host name in `spec`, or `None` if the check has no host
 /// name. `last` returns the reason of the last probe of one of the check's addresses.
 pub(crate) fn name_status(
-    book: &Book,
+    book: &CheckAddresses,
     spec: &CheckSpec,
     last: impl Fn(&CheckSpec) -> Option<String>,
 ) -> Option<NameStatus> {
     let name = spec.name.as_ref()?;
-    let known = book.known(name);
-    let zero_ms = clock::wall_at_zero().at_zero_ms;
+    let known = book.resolution(name);
+    let zero_ms = clock::wall_clock_at_monotonic_zero().at_zero_ms;
     let wall = |at: Time| zero_ms.saturating_add(at.as_millis());
     let of_service = spec.service().is_some();
     let format_address = |target: SocketAddr| match of_service {
@@ -34,8 +34,12 @@ pub(crate) fn name_status(
         address: spec.has_address().then(|| format_address(spec.target)),
         counts: spec.addresses.to_string(),
         probed: parts.collect(),
-        addresses: known.addresses.iter().map(|it| shown(*it)).collect(),
-        backups: known.backups.iter().map(|it| shown(*it)).collect(),
+        addresses: known
+            .addresses
+            .iter()
+            .map(|it| format_address(*it))
+            .collect(),
+        backups: known.backups.iter().map(|it| format_address(*it)).collect(),
         source: known.source.as_deref().map(str::to_owned),
         unresolved_target: known.unresolved_target.as_deref().map(str::to_owned),
         left_out: known.left_out,
@@ -51,8 +55,8 @@ pub(crate) fn name_status(
 
 /// Returns the resolution state of the name of `template`, as it applies to `check`, which is one
 /// of its fixed-address checks or the template itself.
-pub(crate) fn entry_status(
-    book: &Book,
+pub(crate) fn address_entry_name_status(
+    book: &CheckAddresses,
     template: &CheckSpec,
     check: &CheckSpec,
 ) -> Option<NameStatus> {
@@ -63,11 +67,11 @@ pub(crate) fn entry_status(
 }
 
 /// Summarizes the resolution state of all host names.
-pub(crate) fn names_status(book: &Book) -> NamesStatus {
+pub(crate) fn summarize_names(book: &CheckAddresses) -> NamesStatus {
     let mut status = NamesStatus::default();
     // Both iterators are sorted by name.
     let mut resolutions = book.resolutions().peekable();
-    for name in book.names() {
+    for name in book.host_names() {
         status.names += 1;
         let known = resolutions.next_if(|(it, _)| *it == name).map(|it| it.1);
         if known.is_some_and(|known| known.is_idle) {

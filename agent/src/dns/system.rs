@@ -21,7 +21,7 @@ pub(super) struct SystemFiles {
 impl SystemFiles {
     /// Returns a value that changes when one of the files does.
     pub(super) fn current_stamps(config: &ResolverConfig) -> [FileStamp; 2] {
-        [&config.resolv_conf, &config.hosts_file].map(|path| FileStamp::of(path))
+        [&config.resolv_conf, &config.hosts_file].map(|path| FileStamp::read_from_path(path))
     }
 
     /// Reads the files, and the environment variables with which glibc overrides them.

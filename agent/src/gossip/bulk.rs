@@ -20,7 +20,7 @@ use watchfire_wire::frame::OVERHEAD_BYTES;
 use super::datagrams::canonical_addr;
 use crate::limits::{
     BULK_ACCEPTED, BULK_ACCEPTS_PER_TURN, BULK_CONNECTED, BULK_FIRST_FRAME, BULK_FRAME_BYTES,
-    BULK_LIFETIME, BULK_LIFETIME_MAX, BULK_NON_MEMBERS, BULK_OUTBOUND_BYTES,
+    BULK_IDLE_TIMEOUT, BULK_LIFETIME_MAX, BULK_NON_MEMBERS, BULK_OUTBOUND_BYTES,
     BULK_STREAMS_PER_ADDRESS,
 };
 
@@ -288,7 +288,7 @@ impl BulkStreams {
             }
             if stream.first_frame_by.is_none() && stream.deadline <= now && stream.made_progress {
                 stream.made_progress = false;
-                stream.deadline = (now + BULK_LIFETIME).min(stream.hard_deadline);
+                stream.deadline = (now + BULK_IDLE_TIMEOUT).min(stream.hard_deadline);
             }
         }
         let late: Vec<_> = self
@@ -369,7 +369,7 @@ impl Stream {
             sent: 0,
             closing: false,
             made_progress: false,
-            deadline: now + BULK_LIFETIME,
+            deadline: now + BULK_IDLE_TIMEOUT,
             hard_deadline: now + BULK_LIFETIME_MAX,
             first_frame_by: None,
             handshake: None,

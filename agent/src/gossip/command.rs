@@ -49,12 +49,12 @@ pub(crate) enum Command {
     /// Requests the gossip addresses of the other members that are alive.
     Peers(oneshot::Sender<Vec<SocketAddr>>),
     /// Requests the summary of the POP for the status page and `watchfire top`.
-    Glance(oneshot::Sender<Box<Glance>>),
+    Summary(oneshot::Sender<Box<Glance>>),
     /// Requests the explanation of the named origin's verdict. The reply is `None` if the origin is
     /// unknown.
     Why(String, oneshot::Sender<Option<Explanation>>),
     /// Requests a reply from the recorder thread once it has processed all table updates so far.
-    Recorded(oneshot::Sender<()>),
+    RecorderBarrier(oneshot::Sender<()>),
     /// Requests the age of the oldest heartbeat of any probe thread.
     Heartbeat(oneshot::Sender<Duration>),
     /// Applies an operator's override. The reply also lists the requested origin names that are not
@@ -108,7 +108,7 @@ impl CommandSender {
 
     /// Sends the command that `question` builds around a reply channel, and waits for the reply.
     /// Returns `None` if the gossip thread has exited.
-    pub(crate) async fn ask<T>(
+    pub(crate) async fn send_and_await_reply<T>(
         &self,
         question: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Option<T> {

@@ -10,8 +10,8 @@ use mio::{Events, Interest, Poll, Registry, Token};
 use watchfire_core::io::{BulkEvent, Input};
 use watchfire_core::limits::LATE;
 use watchfire_host::limits::{
-    DATAGRAMS_PER_TURN, PIECES_PER_LOOK, REPORTS_PER_TURN, TABLE_HEARTBEAT, TABLE_HEARTBEAT_LATEST,
-    TICK_WHILE_UNREAD, TIME_PER_TURN,
+    DATAGRAMS_PER_TURN, ITEMS_PER_TIME_CHECK, REPORTS_PER_TURN, TABLE_HEARTBEAT,
+    TABLE_HEARTBEAT_LATEST, TICK_WHILE_UNREAD, TIME_PER_TURN,
 };
 use watchfire_wire::Time;
 use watchfire_wire::frame::FrameBuf;
@@ -155,7 +155,7 @@ impl LoopState {
         } else {
             Time::ZERO
         };
-        due.max(shell.cpu.bulk_at())
+        due.max(shell.cpu.next_bulk_time())
     }
 
     /// Runs one loop iteration in order of priority: datagrams and timers, on which failure
@@ -179,8 +179,8 @@ impl LoopState {
         }
         if now.since(self.last_heartbeat) >= TABLE_HEARTBEAT {
             self.last_heartbeat = now;
-            shell.host.heartbeat(clock::now_ns());
-            shell.cpu.charge(now, clock::thread_cpu_time());
+            shell.host.write_heartbeat(clock::now_ns());
+            shell.cpu.charge_cpu_time(now, clock::thread_cpu_time());
             if shell.streams.needs_accept_retry() {
                 shell.accept_bulk_streams(registry);
             }
@@ -261,7 +261,7 @@ impl LoopState {
         if began < self.next_bulk_work_at(shell) {
             return Ok(());
         }
-        shell.cpu.note_bulk_turn(began);
+        shell.cpu.record_bulk_service(began);
         // New data stays in the kernel until the backlog is processed, which applies backpressure.
         if self.arrivals.is_empty() {
             let mut read = Vec::new();
@@ -280,7 +280,7 @@ impl LoopState {
                     let event = BulkEvent::Frame(bytes);
                     shell.host.handle(now, Input::Bulk { conn, event });
                     executor.execute_effects(shell, registry)?;
-                    if !shell.host.node().serves(conn) {
+                    if !shell.host.node().is_serving_stream(conn) {
                         shell.streams.close_unanswered(conn, registry);
                     }
                 }
@@ -318,7 +318,7 @@ impl LoopState {
             executor
                 .periodic_tasks
                 .record_skipped_probe(&report, &shell.host);
-            shell.host.report(clock::now(), report);
+            shell.host.handle_probe_report(clock::now(), report);
             executor.execute_effects(shell, registry)?;
         }
         Ok(())
@@ -362,7 +362,7 @@ impl TimeBudget {
     /// when `items_done` is a multiple of [`PIECES_PER_LOOK`].
     fn is_exhausted(&self, items_done: usize) -> bool {
         items_done > 0
-            && items_done.is_multiple_of(PIECES_PER_LOOK)
+            && items_done.is_multiple_of(ITEMS_PER_TIME_CHECK)
             && clock::now().since(self.began) >= TIME_PER_TURN
     }
 }

@@ -60,11 +60,11 @@ impl Executor {
                     let catalogue = shell.host.catalogue();
                     match shell.observer.on_published(now, wall_ms, check, what) {
                         Some(TableChange::Transition { from, what }) => {
-                            let origins = catalogue.names_of(check).into();
+                            let origins = catalogue.single_check_origins_of(check).into();
                             record_transition(shell, wall_ms, check, origins, from, what);
                         }
                         Some(TableChange::TookOver) => {
-                            let origins = catalogue.all_names_of(check).cloned().collect();
+                            let origins = catalogue.origins_using_check(check).cloned().collect();
                             shell
                                 .recorder
                                 .submit(now, RecorderMessage::TookOver(origins));
@@ -121,11 +121,11 @@ impl Executor {
         let now = clock::now();
         match command {
             Command::Origins(change) => {
-                let removed = shell.host.apply_change(now, &change);
+                let removed = shell.host.apply_origin_change(now, &change);
                 shell.observer.forget_checks(&removed);
             }
             Command::Crowds(crowds) => {
-                shell.host.share_out(now, Arc::clone(&crowds));
+                shell.host.set_destination_limits(now, Arc::clone(&crowds));
                 shell.prober.share_out(crowds);
             }
             Command::Failures(names) => {
@@ -160,11 +160,11 @@ impl Executor {
                 let catalogue = shell.host.catalogue();
                 let unknown = request.names.iter().filter(|name| {
                     &***name != watchfire_core::overrides::POP
-                        && watchfire_core::overrides::member_of(name).is_none()
+                        && watchfire_core::overrides::member_name_from_key(name).is_none()
                         && catalogue.checks_of(name).is_none()
                 });
                 let unknown = unknown.map(ToString::to_string).collect();
-                let decided = shell.host.decide(now, request);
+                let decided = shell.host.submit_override(now, request);
                 // The override applies even if the requester has stopped waiting for the reply.
                 drop(reply.send(decided.map(|decided| (decided, unknown))));
             }
@@ -173,7 +173,7 @@ impl Executor {
             }
             Command::Evictions(reply) => drop(reply.send(overrides::active_evictions(&shell.host))),
             Command::Names(reply) => {
-                let names = shell.host.catalogue().all_names();
+                let names = shell.host.catalogue().origin_names();
                 drop(reply.send(names.map(ToString::to_string).collect()));
             }
             Command::Query(name, reply) => self.queries.start_round(&name, reply, shell),
@@ -186,11 +186,13 @@ impl Executor {
             }
             Command::Peers(reply) => drop(reply.send(alive_peer_addrs(shell.host.node()))),
             Command::Why(name, reply) => {
-                shell.host.request_names(now, &name);
+                shell.host.request_name_resolution(now, &name);
                 drop(reply.send(explain_verdict(&name, shell)));
             }
-            Command::Recorded(reply) => shell.recorder.submit(now, RecorderMessage::Barrier(reply)),
-            Command::Glance(reply) => drop(reply.send(Box::new(summary::build_summary(shell)))),
+            Command::RecorderBarrier(reply) => {
+                shell.recorder.submit(now, RecorderMessage::Barrier(reply))
+            }
+            Command::Summary(reply) => drop(reply.send(Box::new(summary::build_summary(shell)))),
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use watchfire_core::io::{Event, Implausible, Released};
+use watchfire_core::io::{BrakeReleaseReason, Event, Implausible};
 use watchfire_core::node::Node;
-use watchfire_core::overrides::{Decision, Op, POP, member_of};
-use watchfire_host::{Host, Trouble};
+use watchfire_core::overrides::{Decision, Op, POP, member_name_from_key};
+use watchfire_host::{Host, TableProblem};
 use watchfire_table::FileHome;
 
 use super::members::member_name;
@@ -56,8 +56,8 @@ pub(super) fn log_event(event: Event, host: &Host<FileHome>) {
         // The recorder thread logs transitions and second opinions.
         Event::Transition(..) | Event::Opinions(..) => {}
         Event::Dissent(check) => {
-            let origins: Vec<_> = host.catalogue().all_names_of(check).cloned().collect();
-            let origins = origins.join(", ");
+            let origins = host.catalogue().origins_using_check(check);
+            let origins = origins.cloned().collect::<Vec<_>>().join(", ");
             tracing::warn!(
                 origins,
                 "origin not marked Down: probes fail on this agent, but other members can reach \
@@ -91,19 +91,23 @@ pub(super) fn log_event(event: Event, host: &Host<FileHome>) {
     }
 }
 
-const fn describe_release(why: Released) -> &'static str {
+const fn describe_release(why: BrakeReleaseReason) -> &'static str {
     match why {
-        Released::Passing => "most origins respond again",
-        Released::References => "the reference addresses respond, so the uplink works",
-        Released::Blind => "other members can reach the origins and take over this agent's checks",
-        Released::Bound => "the brake reached its time limit (brake.hold or brake.hold_dark)",
+        BrakeReleaseReason::Passing => "most origins respond again",
+        BrakeReleaseReason::References => "the reference addresses respond, so the uplink works",
+        BrakeReleaseReason::Blind => {
+            "other members can reach the origins and take over this agent's checks"
+        }
+        BrakeReleaseReason::Bound => {
+            "the brake reached its time limit (brake.hold or brake.hold_dark)"
+        }
     }
 }
 
 /// Logs a problem that the host had with the shared-memory table.
-pub(super) fn log_host_error(trouble: Trouble) {
+pub(super) fn log_host_error(trouble: TableProblem) {
     match trouble {
-        Trouble::Write { origin, error } => {
+        TableProblem::Write { origin, error } => {
             tracing::error!(
                 %origin,
                 %error,
@@ -111,10 +115,10 @@ pub(super) fn log_host_error(trouble: Trouble) {
                  file system that holds table.path"
             );
         }
-        Trouble::Name { node, error } => {
+        TableProblem::Name { node, error } => {
             tracing::warn!(node, %error, "failed to store a member's name in the shared-memory table");
         }
-        Trouble::Table(notice) => tracing::warn!("{notice}"),
+        TableProblem::Table(notice) => tracing::warn!("{notice}"),
     }
 }
 
@@ -159,7 +163,10 @@ fn log_member_override(decision: &Decision, members: &[&str], node: &Node) {
 
 /// Logs a new override, freeze or eviction, together with the operator who made it.
 fn log_override(decision: &Decision, names: &[Arc<str>], node: &Node) {
-    let members: Vec<&str> = names.iter().filter_map(|name| member_of(name)).collect();
+    let members: Vec<&str> = names
+        .iter()
+        .filter_map(|name| member_name_from_key(name))
+        .collect();
     if !members.is_empty() {
         return log_member_override(decision, &members, node);
     }
@@ -204,7 +211,10 @@ fn log_override(decision: &Decision, names: &[Arc<str>], node: &Node) {
 /// Logs that an override, a freeze or an eviction has expired.
 fn log_override_expiry(decision: &Decision, names: &[Arc<str>]) {
     let (who, why, op) = (&*decision.who, &*decision.why, decision.op.as_str());
-    let members: Vec<&str> = names.iter().filter_map(|name| member_of(name)).collect();
+    let members: Vec<&str> = names
+        .iter()
+        .filter_map(|name| member_name_from_key(name))
+        .collect();
     if !members.is_empty() {
         let members = members.join(", ");
         tracing::warn!(
@@ -236,7 +246,7 @@ fn log_override_expiry(decision: &Decision, names: &[Arc<str>]) {
 fn format_expiry(until_ms: Option<u64>) -> String {
     until_ms.map_or_else(
         || "an operator ends it".to_owned(),
-        crate::clock::seconds_in_words,
+        crate::clock::format_rfc3339_seconds,
     )
 }
 

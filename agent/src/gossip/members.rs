@@ -16,7 +16,10 @@ pub(super) fn living_members(node: &Node) -> impl Iterator<Item = &Member> {
 
 /// Returns the gossip addresses of the other members that are alive.
 pub(super) fn alive_peer_addrs(node: &Node) -> Vec<SocketAddr> {
-    let alive = node.swim().members().filter(|it| it.state == State::Alive);
+    let alive = node
+        .membership()
+        .members()
+        .filter(|it| it.state == State::Alive);
     alive.map(|member| member.profile.addr).collect()
 }
 
@@ -25,7 +28,7 @@ pub(super) fn member_statuses(node: &Node) -> Vec<MemberStatus> {
     let clock = node.overrides().clock();
     let now = clock::now();
     let own = node.actor().node;
-    let clock_sample = |id| clock.error_ms_of(id);
+    let clock_sample = |id| clock.peer_clock_offset_ms(id);
     let mut members: Vec<_> = node
         .members()
         .map(|member| MemberStatus {
@@ -38,7 +41,7 @@ pub(super) fn member_statuses(node: &Node) -> Vec<MemberStatus> {
             prober_healthy: member.profile.prober_healthy,
             epoch: member.actor.epoch,
             clock_off_ms: match clock_sample(member.actor.node) {
-                _ if member.actor.node == own => Some(clock.own_error_ms()),
+                _ if member.actor.node == own => Some(clock.own_clock_offset_ms()),
                 clock_sample => clock_sample.map(|(off, _)| off),
             },
             answered_ms_ago: clock_sample(member.actor.node)

@@ -114,7 +114,7 @@ impl Gossip {
         // Another thread allocates from another heap. In this thread's heap, the records would fill
         // the gaps between the parsed origins and keep their pages resident after they are freed.
         thread::scope(|scope| {
-            let configure = || host.configure(crate::clock::now(), &first);
+            let configure = || host.configure_origins(crate::clock::now(), &first);
             thread::Builder::new()
                 .spawn_scoped(scope, configure)
                 .map(drop)

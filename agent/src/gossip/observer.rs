@@ -33,7 +33,7 @@ pub(crate) struct Timings {
     /// member owned.
     pub(crate) takeover_gap: Histogram,
     /// The duration of one gossip loop iteration, during which no new message is answered.
-    pub(crate) turn: Histogram,
+    pub(crate) loop_iteration: Histogram,
 }
 
 impl Timings {
@@ -41,7 +41,7 @@ impl Timings {
         Self {
             transition_to_table: Histogram::new(BUCKETS),
             takeover_gap: Histogram::new(BUCKETS),
-            turn: Histogram::new(TURN_BUCKETS),
+            loop_iteration: Histogram::new(TURN_BUCKETS),
         }
     }
 }
@@ -96,7 +96,7 @@ impl Observer {
 
     /// Records the duration `took` of one gossip loop iteration.
     pub(super) fn record_iteration_time(&self, took: Duration) {
-        self.timings.turn.observe(took.as_secs_f64());
+        self.timings.loop_iteration.observe(took.as_secs_f64());
     }
 
     /// Records that `what` was written to the table for `check`. Returns the transition or takeover

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use watchfire_api::{OverrideStatus, OverridesStatus};
-use watchfire_core::overrides::{Decision, Op, POP, member_of};
+use watchfire_core::overrides::{Decision, Op, POP, member_name_from_key};
 use watchfire_host::Host;
 use watchfire_table::FileHome;
 
@@ -45,8 +45,8 @@ pub(super) fn describe_override(
 /// Returns the active overrides of origins and any active freeze. If `include_expired` is set, the
 /// latest override of each name is returned even if it has ended.
 pub(super) fn list_overrides(host: &Host<FileHome>, include_expired: bool) -> Vec<OverrideStatus> {
-    let all = host.node().overrides().map().all();
-    all.filter(|(name, _, _)| member_of(name).is_none())
+    let all = host.node().overrides().map().iter();
+    all.filter(|(name, _, _)| member_name_from_key(name).is_none())
         .filter(|(_, _, in_force)| include_expired || *in_force)
         .map(|(name, decision, in_force)| describe_override(name, decision, in_force, host))
         .collect()
@@ -60,14 +60,14 @@ pub(super) fn summarize_overrides(host: &Host<FileHome>) -> OverridesStatus {
             .map(|op| (op.as_str().to_owned(), 0))
             .into(),
         remembered: overrides.map().len(),
-        next_end_ms: overrides.map().next_end(),
+        next_end_ms: overrides.map().next_expiry_ms(),
         pop_ms: overrides.clock().now_ms(now),
-        clocks: overrides.clock().clocks(),
-        clock_error_ms: overrides.clock().own_error_ms(),
+        clocks: overrides.clock().source_clock_count(),
+        clock_error_ms: overrides.clock().own_clock_offset_ms(),
         ..OverridesStatus::default()
     };
-    for (name, decision, in_force) in overrides.map().all() {
-        if !in_force || member_of(name).is_some() {
+    for (name, decision, in_force) in overrides.map().iter() {
+        if !in_force || member_name_from_key(name).is_some() {
             continue;
         }
         let oldest = short.oldest_ms.get_or_insert(decision.at_ms);
@@ -84,10 +84,10 @@ pub(super) fn summarize_overrides(host: &Host<FileHome>) -> OverridesStatus {
 
 /// Returns the active evictions of members.
 pub(super) fn active_evictions(host: &Host<FileHome>) -> Vec<OverrideStatus> {
-    let all = host.node().overrides().map().all();
+    let all = host.node().overrides().map().iter();
     all.filter(|(_, decision, in_force)| *in_force && decision.op == Op::Evict)
         .filter_map(|(key, decision, _)| {
-            let name = member_of(key)?;
+            let name = member_name_from_key(key)?;
             Some(describe_override(name, decision, true, host))
         })
         .collect()
@@ -95,14 +95,16 @@ pub(super) fn active_evictions(host: &Host<FileHome>) -> Vec<OverrideStatus> {
 
 /// Returns the eviction of this agent, if an operator has evicted it.
 pub(super) fn own_eviction(host: &Host<FileHome>) -> Option<OverrideStatus> {
-    let decision = host.node().evictions().own()?;
+    let decision = host.node().evictions().own_eviction()?;
     let own = &host.node().members().next()?.profile.name;
     Some(describe_override(own, decision, true, host))
 }
 
 /// Converts `decision` to a history record. Returns `None` if `names` refers only to members.
 pub(super) fn to_history_record(decision: &Decision, names: &[Arc<str>]) -> Option<DecisionRecord> {
-    let names = names.iter().filter(|name| member_of(name).is_none());
+    let names = names
+        .iter()
+        .filter(|name| member_name_from_key(name).is_none());
     let names: Vec<_> = names.map(ToString::to_string).collect();
     (!names.is_empty()).then(|| DecisionRecord {
         names,

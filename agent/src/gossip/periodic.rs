@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use watchfire_api::Generation;
 use watchfire_core::io::Input;
-use watchfire_core::overrides::{CLOCKS, Wall};
+use watchfire_core::overrides::{MIN_CLOCKS, Wall};
 use watchfire_host::{Host, OverloadChange};
 use watchfire_probe::{Report, ReportKind};
 use watchfire_table::FileHome;
@@ -18,7 +18,7 @@ use super::log;
 use super::members::living_members;
 use super::shell::{ExitReason, LoopResult, Shell};
 use crate::clock;
-use crate::limits::{GENERATIONS_LOOK, WALL_WATCH};
+use crate::limits::{DIGEST_SCAN_INTERVAL, WALL_CLOCK_CHECK_INTERVAL};
 
 /// The delay from startup to the first warnings, which gives other members time to respond.
 const FIRST_WARNING_DELAY: Duration = Duration::from_secs(10);
@@ -51,8 +51,8 @@ impl PeriodicTasks {
         Self {
             generations: Generations::default(),
             next_digest_scan: Time::ZERO,
-            wall: clock::wall_at_zero(),
-            next_wall: clock::now() + WALL_WATCH,
+            wall: clock::wall_clock_at_monotonic_zero(),
+            next_wall: clock::now() + WALL_CLOCK_CHECK_INTERVAL,
             next_warning: clock::now() + FIRST_WARNING_DELAY,
             forged_seen: 0,
             throttled_tenants: BTreeSet::new(),
@@ -68,7 +68,9 @@ impl PeriodicTasks {
         if reason != Unmeasured::InFlightFull {
             return;
         }
-        let tenant = host.catalogue().tenant(host.probes().reported(report));
+        let tenant = host
+            .catalogue()
+            .tenant(host.probes().check_of_report(report));
         let tenant = tenant.map_or_else(|| Arc::from("nobody"), Arc::clone);
         if self.throttled_tenants.len() < THROTTLED_TENANTS_LOGGED {
             self.throttled_tenants.insert(tenant);
@@ -101,13 +103,13 @@ impl PeriodicTasks {
         Self::monitor_prober_health(now, shell);
         Self::monitor_overload(now, shell);
         if now >= self.next_digest_scan {
-            self.next_digest_scan = now + GENERATIONS_LOOK;
+            self.next_digest_scan = now + DIGEST_SCAN_INTERVAL;
             let living = living_members(shell.host.node());
             self.generations
                 .record_digests(now, living.map(|it| (it.actor.node, it.profile.checks)));
         }
         if now >= self.next_wall {
-            self.next_wall = now + WALL_WATCH;
+            self.next_wall = now + WALL_CLOCK_CHECK_INTERVAL;
             self.monitor_wall_clock(now, shell);
         }
         if now >= self.next_warning {
@@ -121,7 +123,7 @@ impl PeriodicTasks {
     /// skipped probes, the eviction of this agent, and the absence of other members.
     fn log_persistent_problems(&mut self, shell: &Shell) {
         let node = shell.host.node();
-        let forged = node.forged();
+        let forged = node.forged_frame_count();
         if forged > self.forged_seen {
             tracing::warn!(
                 frames = forged - self.forged_seen,
@@ -142,7 +144,7 @@ impl PeriodicTasks {
                  raise probe.in_flight_max, or shorten the timeouts of their checks"
             );
         }
-        if let Some(decision) = node.evictions().own() {
+        if let Some(decision) = node.evictions().own_eviction() {
             log::log_own_eviction(decision);
             return;
         }
@@ -164,7 +166,7 @@ impl PeriodicTasks {
     /// passes the clock's error to the probe threads, so that a wrong local clock does not make an
     /// origin's certificate appear expired.
     fn monitor_wall_clock(&mut self, now: Time, shell: &mut Shell) {
-        let wall = clock::wall_at_zero();
+        let wall = clock::wall_clock_at_monotonic_zero();
         let moved = wall.at_zero_ms.abs_diff(self.wall.at_zero_ms) >= WALL_MOVED_MS;
         if moved || wall.synchronised != self.wall.synchronised {
             self.wall = wall;
@@ -172,8 +174,12 @@ impl PeriodicTasks {
         }
         let pop = shell.host.node().overrides().clock();
         // With fewer clocks, it is impossible to determine which one is wrong.
-        let is_known = pop.clocks() >= CLOCKS;
-        let ahead_ms = if is_known { pop.own_error_ms() } else { 0 };
+        let is_known = pop.source_clock_count() >= MIN_CLOCKS;
+        let ahead_ms = if is_known {
+            pop.own_clock_offset_ms()
+        } else {
+            0
+        };
         shell.prober.correct_clock(ahead_ms / 1_000);
     }
 
@@ -197,7 +203,7 @@ impl PeriodicTasks {
     /// Notifies the core, and logs it, when the probe threads lose or regain the ability to probe.
     fn monitor_prober_health(now: Time, shell: &mut Shell) {
         let ailment = shell.prober.statistics().ailment();
-        if shell.host.prober_healthy(now, ailment.is_none()) {
+        if shell.host.set_prober_healthy(now, ailment.is_none()) {
             match ailment {
                 None => tracing::info!("this agent can probe again"),
                 Some(why) => tracing::warn!(

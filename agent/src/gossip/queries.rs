@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use watchfire_api::Seen;
-use watchfire_core::query::Said;
+use watchfire_core::query::QueryResults;
 use watchfire_host::OriginChecks;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{CheckId, NodeId, Unmeasured};
@@ -63,17 +63,17 @@ impl OpenQueries {
         let Some((check, label)) = round.remaining_checks.pop_front() else {
             return drop(round.reply.send(Ok(round.seen)));
         };
-        let winner = shell.host.node().winner(check);
+        let winner = shell.host.node().published_verdict(check);
         round.owner = winner.map(|winner| winner.owner);
         round.label = label;
-        match shell.host.query(clock::now(), check) {
+        match shell.host.start_pop_query(clock::now(), check) {
             Ok(query) => drop(self.0.insert(query, round)),
             Err(why) => drop(round.reply.send(Err(why.to_string()))),
         }
     }
 
     /// Stores the results of the finished `query`, then queries the next check or sends the reply.
-    pub(super) fn on_query_finished(&mut self, query: u64, said: &Said, shell: &mut Shell) {
+    pub(super) fn on_query_finished(&mut self, query: u64, said: &QueryResults, shell: &mut Shell) {
         let Some(mut round) = self.0.remove(&query) else {
             return;
         };

@@ -13,7 +13,7 @@ use crate::clock;
 const NAMES_LISTED: usize = 20;
 
 pub(super) fn describe_local_reports(node: &Node, check: CheckId) -> Option<Reported> {
-    let series = node.reports().local(clock::now(), check)?;
+    let series = node.reports().recent_local_reports(clock::now(), check)?;
     Some(Reported {
         first_ms: to_wall_ms(series.first_at),
         last_ms: to_wall_ms(series.last_at),
@@ -23,7 +23,9 @@ pub(super) fn describe_local_reports(node: &Node, check: CheckId) -> Option<Repo
 }
 
 pub(super) fn describe_triggered_probes(node: &Node, check: CheckId) -> Option<Triggered> {
-    let series = node.reports().triggers(clock::now(), check)?;
+    let series = node
+        .reports()
+        .recent_triggered_probes(clock::now(), check)?;
     let outcome = series
         .last
         .failed
@@ -38,7 +40,10 @@ pub(super) fn describe_triggered_probes(node: &Node, check: CheckId) -> Option<T
 
 /// Returns the member whose report revealed the current failure of `check` to this agent.
 pub(super) fn reporter_of_failure(node: &Node, check: CheckId) -> Option<String> {
-    let trigger = node.reports().triggers(clock::now(), check)?.last;
+    let trigger = node
+        .reports()
+        .recent_triggered_probes(clock::now(), check)?
+        .last;
     trigger
         .is_failing
         .then(|| member_name(node, trigger.reporter))
@@ -47,9 +52,15 @@ pub(super) fn reporter_of_failure(node: &Node, check: CheckId) -> Option<String>
 /// Returns the origins that the local proxy keeps reporting although their checks pass.
 pub(super) fn origins_reported_while_up(host: &Host<FileHome>) -> Vec<String> {
     let node = host.node();
-    let checks = node.reports().persistent(clock::now()).map(|it| it.0);
-    let passing = checks.filter(|&it| node.winner(it).is_some_and(|it| it.verdict == Verdict::Up));
-    let names = passing.filter_map(|check| host.catalogue().all_names_of(check).next());
+    let checks = node
+        .reports()
+        .persistently_reported_checks(clock::now())
+        .map(|it| it.0);
+    let passing = checks.filter(|&it| {
+        node.published_verdict(it)
+            .is_some_and(|it| it.verdict == Verdict::Up)
+    });
+    let names = passing.filter_map(|check| host.catalogue().origins_using_check(check).next());
     let mut names: Vec<_> = names.take(NAMES_LISTED).map(ToString::to_string).collect();
     names.sort_unstable();
     names.dedup();

@@ -23,7 +23,7 @@ use crate::limits::ORIGIN_SERIES;
 pub(crate) struct Snapshot {
     pub(crate) status: Status,
     /// The counters with their help texts, for the metrics.
-    pub(crate) counted: Vec<Counter>,
+    pub(crate) counters: Vec<Counter>,
 }
 
 /// Builds the part of the status that the gossip thread knows. The control thread adds the rest.
@@ -33,7 +33,11 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
     let counters = counters.map(|counter| (counter.name.to_owned(), counter.count));
     let stats = shell.prober.statistics().sum();
     let host = &shell.host;
-    let (node, catalogue, tally) = (host.node(), host.catalogue(), host.publisher().tally());
+    let (node, catalogue, tally) = (
+        host.node(),
+        host.catalogue(),
+        host.publisher().verdict_counts(),
+    );
     let (certificates, certificates_left_out) = earliest_certificate_expiries(host);
     let status = Status {
         version: crate::version::VERSION.to_owned(),
@@ -44,10 +48,10 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
         draining: shell.draining,
         braked: brake_status(node),
         members: member_statuses(node),
-        origins: catalogue.names(),
-        checks: catalogue.checks(),
-        checks_refused: catalogue.refused(),
-        checks_probed: node.checks_owned().count(),
+        origins: catalogue.origin_count(),
+        checks: catalogue.check_count(),
+        checks_refused: catalogue.refused_check_count(),
+        checks_probed: node.probed_checks().count(),
         up: tally.up,
         down: tally.down,
         unknown: tally.unknown,
@@ -55,7 +59,10 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
         origins_forced: tally.forced,
         origins_forced_over_down: tally.forced_over_down,
         joins_others: shell.expects_peers,
-        references: catalogue.references().map(ToString::to_string).collect(),
+        references: catalogue
+            .reference_names()
+            .map(ToString::to_string)
+            .collect(),
         overrides: overrides::summarize_overrides(host),
         evictions: overrides::active_evictions(host),
         evicted: overrides::own_eviction(host),
@@ -79,12 +86,12 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
             .map(|why| why.key().to_owned()),
         ..Status::default()
     };
-    Snapshot { status, counted }
+    Snapshot { status, counters }
 }
 
 /// Returns the counters of the core, the gossip sockets and the table writer.
 fn collect_counters(shell: &Shell) -> Vec<Counter> {
-    let mut counted = shell.host.node().counted();
+    let mut counted = shell.host.node().counters_with_help();
     counted.extend([
         Counter::new(
             "datagrams_unsent",
@@ -102,13 +109,13 @@ fn collect_counters(shell: &Shell) -> Vec<Counter> {
             "bulk_paced",
             "Times that bulk replication transfers were delayed because the gossip thread had \
              used up its CPU budget.",
-            shell.cpu.paced_turns(),
+            shell.cpu.throttled_count(),
         ),
         Counter::new(
             "table_writes_failed",
             "Failed writes to the shared-memory table. After a failed write, the table keeps its \
              previous content.",
-            shell.host.publisher().failed_writes(),
+            shell.host.publisher().failed_write_count(),
         ),
     ]);
     counted
@@ -117,11 +124,11 @@ fn collect_counters(shell: &Shell) -> Vec<Counter> {
 /// Returns the earliest certificate expiry times of the origins that this agent probes, in Unix
 /// milliseconds by origin name, and the number of checks that were omitted.
 fn earliest_certificate_expiries(host: &Host<FileHome>) -> (BTreeMap<String, u64>, usize) {
-    let (soonest, all) = host.probes().certificates(ORIGIN_SERIES);
+    let (soonest, all) = host.probes().earliest_certificate_expiries(ORIGIN_SERIES);
     let left_out = all - soonest.len();
     let mut ends = BTreeMap::new();
     for (end_s, check) in soonest {
-        for name in host.catalogue().all_names_of(check) {
+        for name in host.catalogue().origins_using_check(check) {
             if ends.len() < ORIGIN_SERIES {
                 // The input is sorted, so an origin with several checks keeps its earliest expiry.
                 ends.entry(name.to_string()).or_insert(end_s * 1_000);
@@ -133,7 +140,7 @@ fn earliest_certificate_expiries(host: &Host<FileHome>) -> (BTreeMap<String, u64
 
 /// Returns the state of the brake, or `None` if the brake is not engaged.
 pub(super) fn brake_status(node: &Node) -> Option<Braked> {
-    let (lasts, held) = node.braked(clock::now())?;
+    let (lasts, held) = node.brake_status(clock::now())?;
     Some(Braked {
         for_s: lasts.as_secs(),
         held,
@@ -171,7 +178,7 @@ pub(super) fn key_status<'a>(
         it.seals.sort_unstable();
         it.opens.sort_unstable();
     }
-    let opens = own.ids();
+    let opens = own.key_ids();
     KeysStatus {
         seals: opens.first().copied(),
         opens,
@@ -181,7 +188,7 @@ pub(super) fn key_status<'a>(
 }
 
 /// Returns the counters of the probe threads, except for the counts per outcome.
-pub(crate) fn of_stats(stats: &Stats) -> [Counter; 4] {
+pub(crate) fn probe_thread_counters(stats: &Stats) -> [Counter; 4] {
     [
         Counter::new(
             "probes_started",
@@ -210,8 +217,10 @@ pub(crate) fn of_stats(stats: &Stats) -> [Counter; 4] {
 }
 
 /// Returns all counters and latency summaries of the probe threads, keyed by name.
-pub(crate) fn of_probes(stats: &Stats) -> (BTreeMap<String, u64>, BTreeMap<String, Latency>) {
-    let plain = of_stats(stats).into_iter();
+pub(crate) fn probe_counters_and_latencies(
+    stats: &Stats,
+) -> (BTreeMap<String, u64>, BTreeMap<String, Latency>) {
+    let plain = probe_thread_counters(stats).into_iter();
     let mut counters: BTreeMap<String, u64> = plain
         .map(|counter| (counter.name.to_owned(), counter.count))
         .collect();
@@ -221,7 +230,8 @@ pub(crate) fn of_probes(stats: &Stats) -> (BTreeMap<String, u64>, BTreeMap<Strin
     for (reason, count) in Unmeasured::ALL.iter().zip(stats.by_unmeasured) {
         counters.insert(format!("probes_not_measured_{}", reason.key()), count);
     }
-    let mut latencies = BTreeMap::from([("lateness".to_owned(), latency(&stats.lateness_us))]);
+    let mut latencies =
+        BTreeMap::from([("lateness".to_owned(), summarize_latency(&stats.lateness_us))]);
     for (kind, times) in KIND_KEYS.iter().zip(&stats.kinds) {
         let phases = [
             ("connect", &times.connect_us),
@@ -230,14 +240,14 @@ pub(crate) fn of_probes(stats: &Stats) -> (BTreeMap<String, u64>, BTreeMap<Strin
             ("total", &times.total_us),
         ];
         for (phase, histogram) in phases {
-            latencies.insert(format!("{kind}_{phase}"), latency(histogram));
+            latencies.insert(format!("{kind}_{phase}"), summarize_latency(histogram));
         }
     }
     (counters, latencies)
 }
 
 /// Summarizes a `histogram` of microseconds as its count, p50, p99 and maximum.
-pub(crate) fn latency(histogram: &Histogram<u64>) -> Latency {
+pub(crate) fn summarize_latency(histogram: &Histogram<u64>) -> Latency {
     Latency {
         count: histogram.len(),
         p50_us: histogram.value_at_quantile(0.5),

@@ -4,14 +4,14 @@
 //! read from the table.
 
 use watchfire_api::{Glance, OverrideStatus};
-use watchfire_core::overrides::member_of;
+use watchfire_core::overrides::member_name_from_key;
 
 use super::members::member_statuses;
 use super::overrides;
 use super::overrides::describe_override;
 use super::shell::Shell;
 use super::status::brake_status;
-use crate::limits::GLANCE_OVERRIDES;
+use crate::limits::SUMMARY_OVERRIDES;
 
 /// Builds the current summary of the POP.
 pub(super) fn build_summary(shell: &Shell) -> Glance {
@@ -27,7 +27,7 @@ pub(super) fn build_summary(shell: &Shell) -> Glance {
             .statistics()
             .ailment()
             .map(|why| why.key().to_owned()),
-        checks: shell.host.catalogue().checks(),
+        checks: shell.host.catalogue().check_count(),
         members: member_statuses(node),
         evictions: overrides::active_evictions(&shell.host),
         evicted: overrides::own_eviction(&shell.host),
@@ -38,15 +38,17 @@ pub(super) fn build_summary(shell: &Shell) -> Glance {
 
 /// Returns the most recent active overrides of origins, newest first.
 fn newest_origin_overrides(shell: &Shell) -> Vec<OverrideStatus> {
-    let all = shell.host.node().overrides().map().all();
+    let all = shell.host.node().overrides().map().iter();
     let mut given: Vec<_> = all
-        .filter(|(name, _, in_force)| *in_force && !name.is_empty() && member_of(name).is_none())
+        .filter(|(name, _, in_force)| {
+            *in_force && !name.is_empty() && member_name_from_key(name).is_none()
+        })
         .map(|(name, decision, _)| (decision.at_ms, name, decision))
         .collect();
     given.sort_unstable_by(|a, b| (b.0, a.1).cmp(&(a.0, b.1)));
     given
         .iter()
-        .take(GLANCE_OVERRIDES)
+        .take(SUMMARY_OVERRIDES)
         .map(|(_, name, decision)| describe_override(name, decision, true, &shell.host))
         .collect()
 }

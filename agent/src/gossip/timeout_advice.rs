@@ -24,7 +24,10 @@ const TIMEOUTS: [Reason; 3] = [
 ];
 
 /// Returns advice if one of the most recent `probes` (oldest first) connected and timed out.
-pub(crate) fn advise(spec: &CheckSpec, probes: &[ProbeRecord]) -> Option<TimeoutAdvice> {
+pub(crate) fn build_timeout_advice(
+    spec: &CheckSpec,
+    probes: &[ProbeRecord],
+) -> Option<TimeoutAdvice> {
     let recent = || probes.iter().rev().take(RECENT_PROBES);
     let timed_out = |probe: &&ProbeRecord| TIMEOUTS.iter().any(|it| it.key() == probe.reason);
     // A retransmitted SYN only ever lengthens a handshake, so the fastest is the round trip.
@@ -104,7 +107,7 @@ mod tests {
     fn advice_for_timeout(timeout_ms: u64, probes: &[ProbeRecord]) -> Option<TimeoutAdvice> {
         let mut check = CheckDraft::http(([192, 0, 2, 1], 80).into(), "/");
         check.timeout = Duration::from_millis(timeout_ms);
-        advise(&check.build().unwrap(), probes)
+        build_timeout_advice(&check.build().unwrap(), probes)
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use watchfire_api::{CheckWhy, OverrideStatus, Why};
 use watchfire_core::overrides::POP;
-use watchfire_host::{OriginChecks, Refusal, Together};
+use watchfire_host::{CombinedVerdict, OriginChecks, Refusal};
 use watchfire_probe::CheckSpec;
 use watchfire_table::Entry;
 use watchfire_wire::{Cause, CheckId, Unmeasured, Verdict};
@@ -33,7 +33,7 @@ pub(crate) struct Explanation {
 /// Rewrites `why` to the state at `at_ms` (Unix milliseconds), using the last transition in
 /// `why.history` and the overrides in `decisions`. An address entry without its own override
 /// inherits the override of the origin `entry_of`.
-pub(crate) fn turn_back(
+pub(crate) fn rewind_explanation(
     why: &mut Why,
     entry_of: Option<&str>,
     at_ms: u64,
@@ -82,8 +82,8 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
     let checks = host.catalogue().checks_of(name)?;
     let (mut all, mut specs, mut awaits_name) = (Vec::new(), HashMap::new(), false);
     for &id in checks.ids() {
-        let substitute = host.probes().substitute(id).cloned();
-        let spec = &substitute.or_else(|| host.catalogue().unpack(id))?;
+        let substitute = host.probes().substitute_spec(id).cloned();
+        let spec = &substitute.or_else(|| host.catalogue().unpack_spec(id))?;
         awaits_name |= !spec.has_address() && host.catalogue().refusal(id).is_none();
         specs.insert(id.to_string(), Arc::clone(spec));
         all.push(explain_check(name, id, spec, shell)?);
@@ -95,7 +95,7 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
                 check.called = Some(called.to_string());
             }
             let decides = find_deciding_check(name, &all, shell)?;
-            let entries: Vec<_> = host.catalogue().entries_of(name).collect();
+            let entries: Vec<_> = host.catalogue().address_entries_of(name).collect();
             if !entries.is_empty() {
                 // One row per address, so that `combine` applies to the rows.
                 let rows = entries.iter().zip(all.chunks(all.len() / entries.len()));
@@ -108,15 +108,18 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
             (decides, Some(several.combine.to_string()))
         }
     };
-    let entry_of = host.catalogue().origin_of(name).cloned();
+    let entry_of = host.catalogue().origin_of_entry(name).cloned();
     let origin = entry_of.as_deref().unwrap_or(name);
     let templates = host.catalogue().templates_of(origin);
-    let template = templates.and_then(|it| host.catalogue().unpack(it.ids()[0]));
+    let template = templates.and_then(|it| host.catalogue().unpack_spec(it.ids()[0]));
     let inherits = host.publisher().inherits_override(name);
-    let parent = host.catalogue().parent_of(name).filter(|_| inherits);
+    let parent = host
+        .catalogue()
+        .override_parent_of(name)
+        .filter(|_| inherits);
     let overridden = parent.map_or(name, |it| it);
-    let operator = host.override_of(name);
-    let frozen = host.frozen();
+    let operator = host.active_override(name);
+    let frozen = host.active_freeze();
     let why = Why {
         origin: name.to_owned(),
         decides,
@@ -138,9 +141,9 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
 
 /// Returns the one of `checks` that determines the combined verdict of `name`.
 fn find_deciding_check(name: &str, checks: &[CheckWhy], shell: &Shell) -> Option<CheckWhy> {
-    match shell.host.publisher().together(name)? {
-        Together::Is(index, _) => checks.get(index).cloned(),
-        Together::NotYet => explain_pending_verdict(checks),
+    match shell.host.publisher().combined_verdict(name)? {
+        CombinedVerdict::Is(index, _) => checks.get(index).cloned(),
+        CombinedVerdict::NotYet => explain_pending_verdict(checks),
     }
 }
 
@@ -165,16 +168,17 @@ fn carried_entry(name: &str, shell: &Shell) -> Option<Entry> {
         shell.host.catalogue().checks_of(name)?,
         OriginChecks::One(_)
     );
-    shell.host.publisher().carried_by(name).filter(|_| one)
+    shell.host.publisher().carried_entry(name).filter(|_| one)
 }
 
 fn explain_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) -> Option<CheckWhy> {
     let node = shell.host.node();
     let catalogue = shell.host.catalogue();
-    let winner = node.winner(check).or(catalogue.published(check));
+    let published = node.published_verdict(check);
+    let winner = published.or(catalogue.published_verdict(check));
     let refusal = catalogue.refusal(check);
     // Ignore other members' verdicts if this agent's reason for refusing the check rules them out.
-    let winner = winner.filter(|_| refusal.is_none_or(Refusal::follows));
+    let winner = winner.filter(|_| refusal.is_none_or(Refusal::accepts_peer_verdicts));
     let initial = spec.rule.initial();
     let is_assumed = initial != Verdict::Unknown
         && refusal.is_none()
@@ -189,10 +193,13 @@ fn explain_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) ->
     let carried = carried_entry(name, shell).filter(|_| undecided);
     let reason = carried.map_or(reason, |entry| entry.reason);
     // An origin and its address entries always have the same checks.
-    let origin = catalogue.origin_of(name).map_or(name, |origin| origin);
-    let is_other = |other: &&Arc<str>| **catalogue.origin_of(other).unwrap_or(other) != *origin;
-    let shared = catalogue.all_names_of(check).filter(is_other);
-    let ranks = node.ranks(check).into_iter();
+    let origin = catalogue
+        .origin_of_entry(name)
+        .map_or(name, |origin| origin);
+    let is_other =
+        |other: &&Arc<str>| **catalogue.origin_of_entry(other).unwrap_or(other) != *origin;
+    let shared = catalogue.origins_using_check(check).filter(is_other);
+    let ranks = node.ranked_members(check).into_iter();
     Some(CheckWhy {
         called: None,
         check: check.to_string(),
@@ -231,7 +238,7 @@ fn explain_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) ->
         certificate_ends_ms: shell
             .host
             .probes()
-            .certificate_of(check)
+            .certificate_expiry(check)
             .map(|end_s| end_s * 1_000),
         ranks: ranks.map(|id| member_name(node, id)).collect(),
         shared_with: shared.map(ToString::to_string).collect(),

@@ -4,7 +4,7 @@
 use watchfire_wire::Time;
 
 use super::{Recorder, RecorderMessage};
-use crate::limits::{HAPPENINGS_GATHERED, HAPPENINGS_WAIT};
+use crate::limits::{RECORDER_BATCH_DELAY, RECORDER_BATCH_MESSAGES};
 
 /// Buffers messages to the recorder. Transitions decided by other members are delayed briefly. Any
 /// other message flushes the buffer, so the order is preserved.
@@ -26,8 +26,8 @@ impl RecorderBatch {
     pub(crate) fn submit(&mut self, now: Time, message: RecorderMessage) {
         let waits = message.is_remote_transition();
         self.waiting.push(message);
-        self.due = self.due.min(now + HAPPENINGS_WAIT);
-        if !waits || self.waiting.len() >= HAPPENINGS_GATHERED {
+        self.due = self.due.min(now + RECORDER_BATCH_DELAY);
+        if !waits || self.waiting.len() >= RECORDER_BATCH_MESSAGES {
             self.flush();
         }
     }
@@ -94,7 +94,7 @@ mod tests {
         batch.submit(Time::from_millis(9), transition_message(2, false));
         assert_eq!(
             (received(), batch.flush_deadline()),
-            (vec![], Time::ZERO + HAPPENINGS_WAIT)
+            (vec![], Time::ZERO + RECORDER_BATCH_DELAY)
         );
         batch.submit(Time::from_millis(9), transition_message(3, true));
         assert_eq!(

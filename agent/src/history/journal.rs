@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use glob::Pattern;
 use hashbrown::HashTable;
 use watchfire_api::{Flapper, Record};
-use watchfire_config::pattern::fits;
+use watchfire_config::pattern::matches_name;
 use watchfire_core::compact;
 use watchfire_wire::Verdict;
 
@@ -106,7 +106,7 @@ impl Journal {
             previous,
             is_dropped: false,
         };
-        compact::push(&mut self.entries, entry);
+        compact::push_with_small_growth(&mut self.entries, entry);
         self.live_entries += 1;
     }
 
@@ -147,7 +147,10 @@ impl Journal {
     }
 
     /// Returns the stored transitions of `origin`, oldest first.
-    pub(crate) fn of(&self, origin: &str) -> impl DoubleEndedIterator<Item = Record> {
+    pub(crate) fn records_for_origin(
+        &self,
+        origin: &str,
+    ) -> impl DoubleEndedIterator<Item = Record> {
         let indices: Vec<_> = self.entry_indices_for(origin).collect();
         indices.into_iter().rev().map(|at| self.unpack_entry(at))
     }
@@ -181,14 +184,15 @@ impl Journal {
 
     /// Returns the records that match `query`, oldest first, and the sequence number to pass as
     /// `after` in the next query.
-    pub(crate) fn find(&self, query: &Query) -> (Vec<Record>, u64) {
+    pub(crate) fn find_records(&self, query: &Query) -> (Vec<Record>, u64) {
         let from = self.entries.partition_point(|it| it.number <= query.after);
         let is_match = |&at: &usize| {
             let (entry, name) = (&self.entries[at], query.name.as_ref());
             !entry.is_dropped
                 && entry.record.at_ms >= query.since_ms
-                && name
-                    .is_none_or(|name| fits(name, origin_name_at(&self.entries, &self.names, at)))
+                && name.is_none_or(|name| {
+                    matches_name(name, origin_name_at(&self.entries, &self.names, at))
+                })
         };
         let latest = (from..self.entries.len()).rev().filter(is_match);
         let mut found: Vec<_> = latest
@@ -200,13 +204,13 @@ impl Journal {
     }
 
     /// Returns the sequence number of the newest record.
-    pub(crate) const fn last(&self) -> u64 {
+    pub(crate) const fn last_sequence_number(&self) -> u64 {
         self.last
     }
 
     /// Returns up to `limit` origins that had several transitions since `since_ms`, with the most
     /// transitions first.
-    pub(crate) fn flapping(&self, since_ms: u64, limit: usize) -> Vec<Flapper> {
+    pub(crate) fn flapping_origins(&self, since_ms: u64, limit: usize) -> Vec<Flapper> {
         let flapper = |&latest: &u16| {
             let origin = origin_name_at(&self.entries, &self.names, latest.into());
             let is_recent = |&at: &usize| self.entries[at].record.at_ms >= since_ms;
@@ -226,7 +230,7 @@ impl Journal {
     }
 
     /// Returns the allocated memory in bytes, excluding second opinions.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.entries.capacity() * size_of::<Entry>()
             + self.names.capacity()
             + self.latest.allocation_size()
@@ -267,13 +271,16 @@ mod tests {
             journal.push(&sample_record("flaps", at), false);
         }
         // A flapping origin evicts only its own records.
-        assert_eq!(journal.of("quiet").count(), 1);
-        assert_eq!(journal.of("flaps").count(), TRANSITIONS_PER_ORIGIN);
+        assert_eq!(journal.records_for_origin("quiet").count(), 1);
+        assert_eq!(
+            journal.records_for_origin("flaps").count(),
+            TRANSITIONS_PER_ORIGIN
+        );
         for at in 0..TRANSITIONS as u64 {
             journal.push(&sample_record(&format!("o{at}"), at), false);
             assert!(journal.len() <= TRANSITIONS && journal.entries.len() < REBUILD_AT);
         }
-        assert_eq!(journal.of("quiet").count(), 0);
+        assert_eq!(journal.records_for_origin("quiet").count(), 0);
         assert_eq!(journal.len(), TRANSITIONS);
     }
 
@@ -292,18 +299,18 @@ mod tests {
             limit: 2,
             ..Query::default()
         };
-        let (found, last) = journal.find(&query);
+        let (found, last) = journal.find_records(&query);
         let at: Vec<_> = found.iter().map(|record| record.at_ms).collect();
         assert_eq!(at, [6, 8]);
         query.after = last;
-        assert!(journal.find(&query).0.is_empty());
+        assert!(journal.find_records(&query).0.is_empty());
         journal.push(&sample_record("a", 11), false);
-        assert_eq!(journal.find(&query).0.len(), 1);
+        assert_eq!(journal.find_records(&query).0.len(), 1);
         let flapper = Flapper {
             origin: "a".to_owned(),
             transitions: 4,
         };
-        assert_eq!(journal.flapping(4, 1), [flapper]);
+        assert_eq!(journal.flapping_origins(4, 1), [flapper]);
         assert_eq!(journal.len(), 11);
         // Only the records after the last sent one are returned, and each only once.
         let mut unsent = |name, since_ms| -> Vec<u64> {
@@ -325,9 +332,13 @@ mod tests {
             );
         }
         assert_eq!(journal.len(), TRANSITIONS);
-        assert!(journal.bytes() < 4_500_000, "{} bytes", journal.bytes());
+        assert!(
+            journal.allocated_bytes() < 4_500_000,
+            "{} bytes",
+            journal.allocated_bytes()
+        );
         // A record is unchanged by packing and unpacking.
-        let kept: Vec<Record> = journal.of("origin-7").collect();
+        let kept: Vec<Record> = journal.records_for_origin("origin-7").collect();
         assert_eq!(kept[0], sample_record("origin-7", kept[0].at_ms));
     }
 }

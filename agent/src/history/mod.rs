@@ -36,10 +36,10 @@ use self::delivery::{DeliveryQueue, DeliveryThread};
 pub(crate) use self::journal::{Journal, Query};
 use self::log_limiter::LogLimiter;
 pub(crate) use self::overrides::{DecisionHistory, DecisionRecord};
-pub(crate) use self::probes::told;
+pub(crate) use self::probes::trace_to_api_records;
 use self::rotating_file::RotatingFile;
 use crate::clock;
-use crate::limits::{HAPPENINGS, HISTORY_BYTES, RETOLD_MS, TRANSITIONS};
+use crate::limits::{HISTORY_BYTES, RECORDER_QUEUE_MESSAGES, RESEND_WINDOW_MS, TRANSITIONS};
 
 /// The interval at which buffered lines are written or retried, and the log summary is emitted.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(250);
@@ -177,7 +177,7 @@ impl Recorder {
     /// Queues `message` for the recorder thread, or counts it as lost if the queue is full.
     pub(crate) fn submit(&self, message: RecorderMessage) {
         let is_record = !matches!(message, RecorderMessage::Barrier(_));
-        if self.sender.len() >= HAPPENINGS || self.sender.send(message).is_err() {
+        if self.sender.len() >= RECORDER_QUEUE_MESSAGES || self.sender.send(message).is_err() {
             self.shared
                 .lost
                 .fetch_add(is_record.into(), Ordering::Relaxed);
@@ -185,23 +185,23 @@ impl Recorder {
     }
 
     /// Locks and returns the history of transitions.
-    pub(crate) fn journal(&self) -> MutexGuard<'_, Journal> {
+    pub(crate) fn lock_journal(&self) -> MutexGuard<'_, Journal> {
         self.shared.journal()
     }
 
     /// Locks and returns the history of overrides.
-    pub(crate) fn decisions(&self) -> MutexGuard<'_, DecisionHistory> {
+    pub(crate) fn lock_override_history(&self) -> MutexGuard<'_, DecisionHistory> {
         self.shared.decisions()
     }
 
     /// Returns the queues of the network destinations, such as a webhook or NATS.
-    pub(crate) fn posts(&self) -> &[DeliveryQueue] {
+    pub(crate) fn delivery_queues(&self) -> &[DeliveryQueue] {
         &self.shared.posts
     }
 
     /// Returns the number of messages dropped from the recorder's queue, and the number of events
     /// dropped from the buffer of the events file.
-    pub(crate) fn lost(&self) -> (u64, u64) {
+    pub(crate) fn dropped_counts(&self) -> (u64, u64) {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         (read(&self.shared.lost), read(&self.shared.unwritten))
     }
@@ -362,7 +362,7 @@ impl RecorderWorker {
                 reported_by: transition.reported_by.clone(),
             };
             self.log_transition(&record, transition);
-            let line = record.json() + "\n";
+            let line = record.to_json_line() + "\n";
             if let Some((events, all)) = &mut self.events
                 && (transition.mine || *all)
             {
@@ -393,7 +393,7 @@ impl RecorderWorker {
         }
         let missing = self.shared.journal().take_unsent(origin, since_ms);
         for record in missing {
-            let mut event = record.json();
+            let mut event = record.to_json_line();
             delivery::mark_as_possible_duplicate(&mut event);
             for queue in &self.shared.posts {
                 queue.push(event.clone());
@@ -459,5 +459,5 @@ impl RecorderWorker {
 
 /// Returns the Unix time in milliseconds from which a failed owner's events may be undelivered.
 fn resend_window_start_ms() -> u64 {
-    clock::wall_ms().saturating_sub(RETOLD_MS)
+    clock::wall_ms().saturating_sub(RESEND_WINDOW_MS)
 }

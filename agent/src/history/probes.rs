@@ -6,7 +6,10 @@ use watchfire_wire::Time;
 
 /// Converts `traced` to API records of a check's recent probes, oldest first, and of the responses
 /// that changed its verdict. `zero_ms` is the Unix time in milliseconds at monotonic time zero.
-pub(crate) fn told(traced: Traced, zero_ms: u64) -> (Vec<ProbeRecord>, Vec<AnswerRecord>) {
+pub(crate) fn trace_to_api_records(
+    traced: Traced,
+    zero_ms: u64,
+) -> (Vec<ProbeRecord>, Vec<AnswerRecord>) {
     let wall_ms = |at: Time| zero_ms + at.as_millis();
     let probes = traced.probes.into_iter().map(|probe| ProbeRecord {
         at_ms: wall_ms(probe.at),

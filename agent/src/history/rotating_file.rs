@@ -9,7 +9,7 @@ use std::io::{self, Read, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::limits::LINES_WAITING;
+use crate::limits::BUFFERED_EVENTS_MAX;
 
 /// An upper bound on the length of a line. This many bytes at the end of the file are searched for
 /// the start of a partial line.
@@ -47,7 +47,7 @@ impl RotatingFile {
     /// Buffers `line`, which includes its trailing newline. Drops the oldest line if the buffer is
     /// full.
     pub(super) fn push(&mut self, line: String) {
-        if self.waiting.len() >= LINES_WAITING {
+        if self.waiting.len() >= BUFFERED_EVENTS_MAX {
             self.waiting.pop_front();
             self.lost += 1;
         }
@@ -256,7 +256,7 @@ mod tests {
         lines.flush();
         assert_eq!(fs::read_to_string(&path).unwrap(), "zero\none\ntwo\n");
         assert_eq!(lines.lost, 0);
-        for n in 0..=LINES_WAITING {
+        for n in 0..=BUFFERED_EVENTS_MAX {
             lines.push(format!("{n}\n"));
         }
         assert_eq!(lines.lost, 1);

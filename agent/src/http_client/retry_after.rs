@@ -5,9 +5,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use http::{HeaderMap, header};
 
 use crate::clock;
-use crate::limits::DELIVERY_ASKED_MOST;
+use crate::limits::RETRY_AFTER_MAX;
 
-/// Returns the delay that a response requests, up to [`DELIVERY_ASKED_MOST`].
+/// Returns the delay that a response requests, up to [`RETRY_AFTER_MAX`].
 ///
 /// A date is measured against the response's `Date` header if there is one, so that clock
 /// skew between the two hosts does not change the delay.
@@ -22,7 +22,7 @@ pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
         let until = httpdate::parse_http_date(value).ok()?;
         until.duration_since(now).unwrap_or_default()
     };
-    Some(delay.min(DELIVERY_ASKED_MOST))
+    Some(delay.min(RETRY_AFTER_MAX))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use prometheus_client::registry::Registry;
 use tokio::time::timeout;
 
 use self::page::{FallbackPage, Page};
-use crate::admin::connection_limits::Few;
+use crate::admin::connection_limits::LimitedListener;
 use crate::admin::handles::Handles;
 use crate::limits::{METRICS_CONNECTIONS, METRICS_PER_ADDRESS, METRICS_STATUS};
 
@@ -35,7 +35,7 @@ const PROTOBUF: &str = "application/vnd.google.protobuf; \
                         proto=io.prometheus.client.MetricFamily; encoding=delimited";
 
 /// Spawns a task that serves `/metrics` on `listener`.
-pub(crate) fn serve(listener: TcpListener, handles: Handles) -> io::Result<()> {
+pub(crate) fn serve_metrics(listener: TcpListener, handles: Handles) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let app = Router::new()
         .route("/metrics", get(handle_scrape))
@@ -43,7 +43,7 @@ pub(crate) fn serve(listener: TcpListener, handles: Handles) -> io::Result<()> {
     let limits = (METRICS_CONNECTIONS, METRICS_PER_ADDRESS);
     tokio::spawn(async move {
         // The server runs until the runtime shuts down.
-        let _ = axum::serve(Few::new(listener, limits), app).await;
+        let _ = axum::serve(LimitedListener::new(listener, limits), app).await;
     });
     Ok(())
 }

@@ -45,18 +45,18 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn new(snapshot: Snapshot, inspector: &Inspector) -> Self {
-        let Snapshot { status, counted } = snapshot;
-        let (history_entries_lost, unwritten) = inspector.recorder.lost();
-        let posts = inspector.recorder.posts().iter();
-        let events = posts.map(|post| (post.name, post.counts()));
+        let Snapshot { status, counters } = snapshot;
+        let (history_entries_lost, unwritten) = inspector.recorder.dropped_counts();
+        let posts = inspector.recorder.delivery_queues().iter();
+        let events = posts.map(|post| (post.name, post.event_counts()));
         Self {
             stats: inspector.statistics.sum(),
             cpu_us: inspector.statistics.cpu_us(),
             timings: inspector.timings.clone(),
             origins: ExportedOrigins::from_table(
                 &inspector.table,
-                &ExportSelector::new(inspector.me, &status),
-                &inspector.chosen,
+                &ExportSelector::new(inspector.node_id, &status),
+                &inspector.metrics_origins,
             ),
             heartbeat_age_ns: inspector.table.freshness(clock::now_ns()).age_ns,
             lines_lost: inspector.dropped_log_lines(),
@@ -365,7 +365,7 @@ impl Page {
             "gossip_turn",
             "Duration of each iteration of the gossip loop, in seconds. Messages from other \
              members wait while an iteration is running.",
-            &self.timings.turn,
+            &self.timings.loop_iteration,
         )
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::HashSet;
 
 use watchfire_api::Status;
-use watchfire_config::Chosen;
+use watchfire_config::MetricsOrigins;
 use watchfire_table::{Entry, Reader, TableVerdict};
 use watchfire_wire::{NodeId, Unmeasured};
 use xxhash_rust::xxh3::xxh3_64;
@@ -49,7 +49,7 @@ impl ExportedOrigins {
     pub(super) fn from_table(
         reader: &Reader,
         selector: &ExportSelector<'_>,
-        chosen: &Chosen,
+        chosen: &MetricsOrigins,
     ) -> Self {
         Self::from_entries(reader.entries(), selector, chosen)
     }
@@ -57,7 +57,7 @@ impl ExportedOrigins {
     fn from_entries(
         entries: Vec<(Vec<u8>, Entry)>,
         selector: &ExportSelector<'_>,
-        chosen: &Chosen,
+        chosen: &MetricsOrigins,
     ) -> Self {
         let mut origins = Self::default();
         let mut wanted = Vec::new();
@@ -72,7 +72,7 @@ impl ExportedOrigins {
                 origins
                     .references
                     .push(OriginSeries::from_entry(name, &entry));
-            } else if entry.verdict != TableVerdict::Up || chosen.has(&name) {
+            } else if entry.verdict != TableVerdict::Up || chosen.matches(&name) {
                 wanted.push(OriginSeries::from_entry(name, &entry));
             }
         }
@@ -179,7 +179,7 @@ mod tests {
             let exported = ExportedOrigins::from_entries(
                 all.collect(),
                 &test_selector(me, &members),
-                &Chosen::default(),
+                &MetricsOrigins::default(),
             );
             assert!(
                 (10..60).contains(&exported.shown.len()),
@@ -200,7 +200,7 @@ mod tests {
         let exported = ExportedOrigins::from_entries(
             entries.to_vec(),
             &test_selector(ME, &[ME]),
-            &Chosen::default(),
+            &MetricsOrigins::default(),
         );
         assert_eq!(
             (&*exported.shown[0].name, exported.shown.len()),
@@ -225,7 +225,7 @@ mod tests {
             ),
         ];
         let entries = entries.map(|(name, entry)| (name.as_bytes().to_vec(), entry));
-        let chosen = Chosen(vec![Pattern::new("ch*").unwrap()]);
+        let chosen = MetricsOrigins(vec![Pattern::new("ch*").unwrap()]);
         let origins =
             ExportedOrigins::from_entries(entries.to_vec(), &test_selector(ME, &[ME]), &chosen);
         let names: Vec<_> = origins.shown.iter().map(|origin| &origin.name).collect();
@@ -241,7 +241,7 @@ mod tests {
         let origins = ExportedOrigins::from_entries(
             entries.collect(),
             &test_selector(ME, &[ME]),
-            &Chosen::default(),
+            &MetricsOrigins::default(),
         );
         assert_eq!((origins.shown.len(), origins.left_out), (ORIGIN_SERIES, 7));
     }

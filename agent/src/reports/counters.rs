@@ -68,7 +68,7 @@ impl IntakeCounters {
     }
 
     /// Returns the current values with their names and help texts.
-    pub(crate) fn read(&self) -> impl Iterator<Item = Counter> {
+    pub(crate) fn snapshot(&self) -> impl Iterator<Item = Counter> {
         let counters = DESCRIPTIONS.iter().zip(&self.0);
         counters.map(|((name, help), it)| Counter::new(name, help, it.load(Ordering::Relaxed)))
     }

@@ -276,7 +276,7 @@ mod tests {
         };
         let mut names = Vec::new();
         line.for_each_failure(|server| {
-            let name = server.candidates().next().unwrap();
+            let name = server.candidate_names().next().unwrap();
             names.push(name.as_bytes().escape_ascii().to_string());
         });
         Ok(names)

@@ -120,7 +120,7 @@ impl Receiver {
                 let mut reports = 0;
                 line.for_each_failure(|server| {
                     reports += 1;
-                    match self.table.find(server, now_ns) {
+                    match self.table.find_server_origin(server, now_ns) {
                         Some((name, _)) => self.queue_report(now, name.as_bytes()),
                         None => {
                             let cause = format_args!("no origin is named {}", Candidates(server));
@@ -173,7 +173,7 @@ struct Candidates<'a>(&'a Server<'a>);
 
 impl fmt::Display for Candidates<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, name) in self.0.candidates().enumerate() {
+        for (index, name) in self.0.candidate_names().enumerate() {
             let separator = if index == 0 { "" } else { " or " };
             write!(f, "{separator}\"{}\"", name.as_bytes().escape_ascii())?;
         }

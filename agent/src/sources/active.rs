@@ -89,7 +89,7 @@ impl ActiveOrigins {
         let mut usage = QuotaUsage::default();
         for file in &self.files {
             for origin in &file.origins().origins {
-                quotas.count(&mut usage, origin);
+                quotas.add_usage(&mut usage, origin);
             }
         }
         quotas.for_triggered_probes(&usage)
@@ -97,7 +97,7 @@ impl ActiveOrigins {
 
     /// Returns the destinations whose checks exceed `limits`.
     pub(super) fn rate_limited_destinations(&self, limits: &Limits) -> Crowds {
-        let variable = self.set.origins.demands();
+        let variable = self.set.origins.destination_demands();
         let fixed = self.fixed.iter().flat_map(|fixed| &fixed.demands);
         Crowds::of(fixed.chain(&variable).copied(), limits)
     }
@@ -119,12 +119,12 @@ impl ActiveOrigins {
             let compaction = spawn_blocking(move || {
                 let mut packer = packer.lock().unwrap_or_else(PoisonError::into_inner);
                 files.iter().for_each(|file| file.compact(&mut packer));
-                heap::trim();
+                heap::release_free_pages();
             });
             let _ = compaction.await;
             for delay in HEAP_TRIM_DELAYS {
                 tokio::time::sleep(delay).await;
-                let _ = spawn_blocking(heap::trim).await;
+                let _ = spawn_blocking(heap::release_free_pages).await;
             }
         });
         if let Some(previous) = self.compaction.replace(task) {
@@ -143,7 +143,7 @@ impl ActiveOrigins {
         if remaining.any(|spec| spec.name.is_some()) {
             let tenants: BTreeSet<_> = fixed.tenants.values().collect();
             summary.tenants = tenants.into_iter().cloned().collect();
-            summary.demands = fixed.demands();
+            summary.demands = fixed.destination_demands();
         }
         self.fixed = Some(summary);
         fixed

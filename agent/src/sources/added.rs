@@ -48,7 +48,7 @@ impl OriginSource for AddedFile {
 }
 
 /// Edits the file of origins that were added through the admin API, one request at a time.
-pub(crate) struct Added {
+pub(crate) struct AddedOrigins {
     file: PathBuf,
     /// The last valid content of the file, which is used if another process has damaged the file.
     last_good: LastGood,
@@ -56,7 +56,7 @@ pub(crate) struct Added {
     update_lock: Mutex<()>,
 }
 
-impl Added {
+impl AddedOrigins {
     pub(crate) fn new(agent: &AgentConfig, requests: Requests) -> Self {
         Self {
             file: AddedFile::new(agent).0,
@@ -96,7 +96,7 @@ impl Added {
             address,
             keys,
         } = origin;
-        let mut keys = untyped::of_json(keys)?;
+        let mut keys = untyped::table_from_json(keys)?;
         keys.insert("name".to_owned(), name.clone().into());
         keys.insert("address".to_owned(), address.into());
         let add = |origins: &mut Vec<Toml>| {
@@ -195,7 +195,7 @@ impl Added {
     /// Reloads the file of added origins. Errors in other origins files do not affect the result.
     async fn request_reload(&self) -> Result<(), String> {
         let read = |reply| ControlRequest::Read(ReloadScope::File(self.file.clone()), reply);
-        let answer = self.requests.ask(read).await;
+        let answer = self.requests.send_and_await_reply(read).await;
         answer.ok_or("the agent is shutting down")?.map(drop)
     }
 }

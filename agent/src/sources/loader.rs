@@ -10,11 +10,11 @@ use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, FileStamp};
 use watchfire_core::gate::Sealing;
 use watchfire_probe::Trust;
 
-use super::files::{Files, HeldFile, How, Read};
+use super::files::{HeldFile, OriginsFileReader, Read, ReadMode};
 use super::registry::all_sources;
 use super::source::OriginSources;
 use crate::credentials::gossip_key;
-use crate::limits::{ORIGINS_SETTLE, ORIGINS_WATCH};
+use crate::limits::{ORIGINS_CHANGING_POLL_INTERVAL, ORIGINS_POLL_INTERVAL};
 use crate::state::last_good::LastGood;
 
 /// The result of one read of the configuration files.
@@ -34,7 +34,7 @@ pub(crate) struct Reading {
 /// Reads all configuration files, and tracks their state to detect changes.
 pub(crate) struct Sources {
     origin_sources: OriginSources,
-    files: Files,
+    files: OriginsFileReader,
     key: WatchedFile,
     roots: WatchedFile,
     /// Whether the last read failed, so that the next successful one must be reported.
@@ -58,7 +58,7 @@ impl Sources {
     ) -> Result<(Self, Reading), ConfigErrors> {
         let origin_sources = all_sources(&agent);
         let mut sources = Self {
-            files: Files::new(&agent, origin_sources.clone(), last_good),
+            files: OriginsFileReader::new(&agent, origin_sources.clone(), last_good),
             origin_sources,
             key: WatchedFile::default(),
             roots: WatchedFile::default(),
@@ -69,7 +69,7 @@ impl Sources {
         sources
             .roots
             .record_stamp(Trust::file(&agent.probe).as_deref());
-        let keys = gossip_key::load(agent.gossip.key_file.as_deref());
+        let keys = gossip_key::load_key_file(agent.gossip.key_file.as_deref());
         let trust = load_trusted_roots(&agent);
         let read = sources.files.read(&agent, How::Start);
         let keys = keys.map_err(|error| errors.push(error)).ok();
@@ -105,9 +105,9 @@ impl Sources {
     ) -> Option<Result<Reading, ConfigErrors>> {
         loop {
             let pause = if self.has_pending_changes() {
-                ORIGINS_SETTLE
+                ORIGINS_CHANGING_POLL_INTERVAL
             } else {
-                ORIGINS_WATCH
+                ORIGINS_POLL_INTERVAL
             };
             if interrupt.recv_deadline(self.last_poll + pause) != Err(RecvTimeoutError::Timeout) {
                 return None;
@@ -138,11 +138,11 @@ impl Sources {
     pub(crate) fn read_catching_panics(
         &mut self,
         agent: &AgentConfig,
-        how: How,
+        how: ReadMode,
     ) -> Result<Reading, ConfigErrors> {
         let reading = AssertUnwindSafe(|| self.read_changes(agent, how));
         let result = catch_unwind(reading).unwrap_or_else(|_| {
-            let error = ConfigError::of_file(
+            let error = ConfigError::for_file(
                 &agent.file,
                 "internal error: the agent panicked while reading the configuration",
                 "the previous configuration stays active; report this bug, and include the panic \
@@ -167,14 +167,14 @@ impl Sources {
     pub(crate) fn read_changes(
         &mut self,
         old: &AgentConfig,
-        how: How,
+        how: ReadMode,
     ) -> Result<Reading, ConfigErrors> {
         let is_requested = !matches!(how, How::Poll | How::GeneratedFile);
         let agent = if is_requested {
-            let before = FileStamp::of(&old.file);
+            let before = FileStamp::read_from_path(&old.file);
             let agent = old.reload()?;
             let read = self.files.read(&agent, how)?;
-            if before != FileStamp::of(&old.file) {
+            if before != FileStamp::read_from_path(&old.file) {
                 return Err(changed_during_read_error(&old.file).into());
             }
             (agent, read)
@@ -185,7 +185,7 @@ impl Sources {
         let mut held = Vec::new();
         let key_file = agent.gossip.key_file.as_deref();
         if how == How::DryRun {
-            let keys = gossip_key::load(key_file).map(drop).err();
+            let keys = gossip_key::load_key_file(key_file).map(drop).err();
             let trust = load_trusted_roots(&agent).map(drop).err();
             let errors = keys.into_iter().chain(trust);
             held.extend(errors.map(|error| HeldFile {
@@ -202,9 +202,9 @@ impl Sources {
                 held,
             });
         }
-        let keys = self
-            .key
-            .reload_if_changed(key_file, is_requested, || gossip_key::load(key_file));
+        let keys = self.key.reload_if_changed(key_file, is_requested, || {
+            gossip_key::load_key_file(key_file)
+        });
         held.extend(self.key.held.clone());
         let roots = Trust::file(&agent.probe);
         let trust = self
@@ -224,7 +224,7 @@ impl Sources {
 }
 
 fn changed_during_read_error(file: &Path) -> ConfigError {
-    ConfigError::of_file(
+    ConfigError::for_file(
         file,
         "the file changed while the agent was reading it",
         "wait until the file is completely written, then reload again",
@@ -233,7 +233,7 @@ fn changed_during_read_error(file: &Path) -> ConfigError {
 
 fn load_trusted_roots(agent: &AgentConfig) -> Result<Trust, ConfigError> {
     Trust::read(&agent.probe).map_err(|error| {
-        ConfigError::of_file(
+        ConfigError::for_file(
             &agent.file,
             error.to_string(),
             "correct probe.tls_roots, or remove the setting to trust the system's CA certificates",
@@ -254,7 +254,7 @@ impl WatchedFile {
     /// Records the current stamp of `path` as the version that was read.
     fn record_stamp(&mut self, path: Option<&Path>) {
         self.path = path.map(Path::to_owned);
-        self.seen = path.map(FileStamp::of);
+        self.seen = path.map(FileStamp::read_from_path);
         self.pending = None;
     }
 
@@ -266,7 +266,7 @@ impl WatchedFile {
         is_requested: bool,
         load: impl FnOnce() -> Result<T, ConfigError>,
     ) -> Option<T> {
-        let stamp = path.map(FileStamp::of);
+        let stamp = path.map(FileStamp::read_from_path);
         let same = self.seen == stamp && self.path.as_deref() == path;
         if !is_requested && same {
             self.pending = None;

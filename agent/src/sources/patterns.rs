@@ -13,12 +13,12 @@ impl OriginSource for FilePatterns {
 
     fn list_files(&self, agent: &AgentConfig, listing: &mut Listing) {
         for pattern in &agent.origins {
-            match expand(std::slice::from_ref(pattern), agent.base()) {
+            match expand(std::slice::from_ref(pattern), agent.base_dir()) {
                 Ok((files, skipped)) => {
                     listing.files.extend(files);
                     listing.skipped.extend(skipped);
                 }
-                Err(error) => listing.failed.push((agent.base().join(pattern), error)),
+                Err(error) => listing.failed.push((agent.base_dir().join(pattern), error)),
             }
         }
     }

@@ -259,7 +259,7 @@ impl<F: Fetcher> Poller<F> {
             Err(FetchError { what, hint }) => {
                 let hint =
                     format!("{hint}; the previous list stays active and the request is retried");
-                let errors = vec![ConfigError::of_file(Path::new(source), what, hint)];
+                let errors = vec![ConfigError::for_file(Path::new(source), what, hint)];
                 let before = progress.held.take();
                 if before.as_ref().is_none_or(|held| held.errors != errors) {
                     let error = ConfigErrors(errors.clone());

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use watchfire_probe::{Crowds, Tenant};
 
-use crate::limits::CROWDS_NAMED;
+use crate::limits::RATE_LIMIT_WARNINGS_MAX;
 
 /// Returns a warning for each destination and tenant whose checks the rate limits in `crowds` slow
 /// down, with the longest interval first.
@@ -23,7 +23,7 @@ pub(super) fn format_warnings<'a>(
         .collect();
     let mut all: Vec<_> = crowds.all().collect();
     all.sort_by_key(|&(addr, tenant, gap)| (Reverse(gap), addr, tenant));
-    let more = all.len().saturating_sub(CROWDS_NAMED);
+    let more = all.len().saturating_sub(RATE_LIMIT_WARNINGS_MAX);
     let one = |(addr, tenant, gap): (IpAddr, Tenant, Duration)| {
         let tenant_name = names.get(&tenant).map_or("nobody", |name| name);
         format!(
@@ -32,7 +32,11 @@ pub(super) fn format_warnings<'a>(
             tenant_name.escape_debug()
         )
     };
-    let mut lines: Vec<_> = all.into_iter().take(CROWDS_NAMED).map(one).collect();
+    let mut lines: Vec<_> = all
+        .into_iter()
+        .take(RATE_LIMIT_WARNINGS_MAX)
+        .map(one)
+        .collect();
     if more > 0 {
         lines.push(format!(
             "probe rate limits also slow down the checks of {more} more combinations of \

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use watchfire_config::{AgentConfig, ConfigErrors};
 
-use super::files::How;
+use super::files::ReadMode;
 use super::loader::{Reading, Sources};
 use super::request::{DiffReply, ReloadScope, Reply};
 
@@ -35,7 +35,7 @@ pub(crate) enum FinishedRead {
     /// A read finished whose result must be applied.
     Read(
         Result<Reading, ConfigErrors>,
-        How,
+        ReadMode,
         Vec<(ReloadScope, Reply)>,
     ),
 }
@@ -44,7 +44,7 @@ struct Running {
     task: JoinHandle<(Sources, Option<Result<Reading, ConfigErrors>>)>,
     /// A sender whose drop stops the task, if the task is only polling in the background.
     watching: Option<Sender<()>>,
-    how: How,
+    how: ReadMode,
     requests: Vec<ReloadRequest>,
 }
 
@@ -133,7 +133,7 @@ impl ReadScheduler {
         Ok(FinishedRead::Read(result, how, waits.collect()))
     }
 
-    fn spawn_read(&mut self, how: How, requests: Vec<ReloadRequest>, agent: &AgentConfig) {
+    fn spawn_read(&mut self, how: ReadMode, requests: Vec<ReloadRequest>, agent: &AgentConfig) {
         let Some(mut sources) = self.sources.take() else {
             return;
         };
@@ -174,7 +174,7 @@ async fn time_out_requests(all: impl Iterator<Item = &mut ReloadRequest>) -> Inf
 }
 
 /// Returns the one read mode that satisfies all `requests`.
-fn combined_read_mode(requests: &[ReloadRequest]) -> How {
+fn combined_read_mode(requests: &[ReloadRequest]) -> ReadMode {
     let mut how = How::GeneratedFile;
     for it in requests {
         how = match (how, &it.scope) {

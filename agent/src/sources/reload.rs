@@ -14,7 +14,7 @@ use watchfire_probe::{Crowds, Trust};
 use watchfire_wire::CheckId;
 
 use super::active::ActiveOrigins;
-use super::files::{HeldFile, How, StoredFile};
+use super::files::{HeldFile, ReadMode, StoredFile};
 use super::loader::{Reading, Sources};
 use super::read_scheduler::{FinishedRead, ReadScheduler};
 use super::request::{DiffReply, ReloadScope, Reply};
@@ -60,7 +60,7 @@ pub(crate) struct ConfigState {
 
 impl ConfigState {
     /// Adds the state of the configuration and of each source to `status`.
-    pub(crate) fn report(&self, status: &mut Status) {
+    pub(crate) fn add_to_status(&self, status: &mut Status) {
         status.table.clone_from(&self.table);
         status.config_loaded_ms = self.loaded_ms;
         status.config_error.clone_from(&self.error);
@@ -78,7 +78,7 @@ impl Configuration {
             None => Default::default(),
         };
         let agent = reading.agent;
-        names.register_origins(&mut origins.origins, &agent.judge());
+        names.register_origins(&mut origins.origins, &agent.refusal_checker());
         let state = ConfigState {
             loaded_ms: crate::clock::wall_ms(),
             error: format_file_errors(&held),
@@ -120,7 +120,9 @@ impl Configuration {
     /// Applies the resolver's results to the checks.
     pub(crate) async fn apply_name_changes(&mut self, gossip: &CommandSender) {
         let origins = &mut self.active.set.origins;
-        let change = self.names.apply_changes(origins, &self.agent.judge());
+        let change = self
+            .names
+            .apply_changes(origins, &self.agent.refusal_checker());
         self.send_address_change(change, gossip).await;
     }
 
@@ -197,12 +199,17 @@ impl Configuration {
     /// interface that they need. Sends any change to the gossip thread.
     pub(crate) async fn revalidate_egress(&mut self, gossip: &CommandSender) {
         let origins = &mut self.active.set.origins;
-        let change = self.names.revalidate_egress(origins, &self.agent.judge());
+        let change = self
+            .names
+            .revalidate_egress(origins, &self.agent.refusal_checker());
         self.send_address_change(change, gossip).await;
         if self.addresses_changed {
             self.update_rate_limits(gossip).await;
         }
-        let judged = self.active.set.judged_again(&self.agent.judge());
+        let judged = self
+            .active
+            .set
+            .reevaluate_refusals(&self.agent.refusal_checker());
         let Some((origins, lines)) = judged else {
             return;
         };
@@ -272,7 +279,7 @@ impl Configuration {
         }
     }
 
-    fn record_rejection(&mut self, errors: ConfigErrors, how: How) -> String {
+    fn record_rejection(&mut self, errors: ConfigErrors, how: ReadMode) -> String {
         let error = errors.to_string();
         // A background poll logs the same error only once.
         if how != How::Poll || self.refused.as_ref() != Some(&error) {
@@ -289,7 +296,7 @@ impl Configuration {
     async fn apply_reading(
         &mut self,
         reading: Reading,
-        how: How,
+        how: ReadMode,
         gossip: &CommandSender,
     ) -> Result<String, String> {
         let mut notes = Vec::new();
@@ -363,7 +370,7 @@ impl Configuration {
         gossip: &CommandSender,
     ) -> String {
         self.names
-            .register_origins(&mut origins.origins, &self.agent.judge());
+            .register_origins(&mut origins.origins, &self.agent.refusal_checker());
         let previous = self.active.all_origins();
         let change = OriginChange::between(Some(&previous), &origins.origins);
         let mut summary = format!(
@@ -463,7 +470,7 @@ fn compute_diff(agent: &AgentConfig, origins: &Origins, reading: &Reading) -> Di
 /// Sends `change` to the gossip thread in small steps, so that it can answer other members in
 /// between.
 async fn send_origin_change(change: OriginChange, old: &Origins, gossip: &CommandSender) {
-    for step in change.steps(old, CHANGES_PER_TURN) {
+    for step in change.split_into_steps(old, CHANGES_PER_TURN) {
         gossip.send(Command::Origins(Box::new(step))).await;
     }
 }

@@ -43,7 +43,7 @@ impl Requests {
 
     /// Sends the request that `request` builds around a reply channel, and waits for the reply.
     /// Returns `None` if the agent is shutting down.
-    pub(crate) async fn ask<T>(
+    pub(crate) async fn send_and_await_reply<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<T>) -> ControlRequest,
     ) -> Option<T> {

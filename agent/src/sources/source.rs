@@ -170,7 +170,7 @@ pub(crate) struct Generated(Vec<(Arc<ActiveFile>, Arc<dyn OriginSource>)>);
 
 impl Generated {
     /// Returns the label of the source that provides `origin`, unless it is in an operator's file.
-    pub(crate) fn label_of(&self, origin: &str) -> Option<String> {
+    pub(crate) fn source_label_for(&self, origin: &str) -> Option<String> {
         let mut files = self.0.iter().rev();
         files.find_map(|(file, source)| {
             file.provides_origin(origin)
@@ -179,7 +179,7 @@ impl Generated {
     }
 
     /// Returns the number of active origins that the source with this `kind_key` generated.
-    pub(crate) fn count(&self, key: &str) -> usize {
+    pub(crate) fn origin_count_for_source(&self, key: &str) -> usize {
         let of_source = self.0.iter().filter(|(_, source)| source.kind_key() == key);
         of_source.map(|(file, _)| file.origins).sum()
     }

@@ -44,16 +44,16 @@ impl SentFiles {
 
 impl SentStore for SentFiles {
     fn load(&mut self) -> SentStates {
-        let sent = SentStates::again(self.drains.read()).with_downs(self.downs.read());
-        (self.drains.count, self.downs.count) = (sent.drained().len(), sent.downs().len());
-        let sent = sent.with_downs(std::mem::take(&mut self.inherited_downs));
-        self.downs.persist_if_grown(sent.downs(), None);
+        let sent = SentStates::again(self.drains.read()).with_down_names(self.downs.read());
+        (self.drains.count, self.downs.count) = (sent.drained().len(), sent.down_names().len());
+        let sent = sent.with_down_names(std::mem::take(&mut self.inherited_downs));
+        self.downs.persist_if_grown(sent.down_names(), None);
         sent
     }
 
     fn store(&mut self, sent: &SentStates, name: &[u8]) {
         self.drains.persist_if_grown(sent.drained(), Some(name));
-        self.downs.persist_if_grown(sent.downs(), Some(name));
+        self.downs.persist_if_grown(sent.down_names(), Some(name));
     }
 }
 

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use watchfire_host::book::Book;
+use watchfire_host::dns::check_addresses::CheckAddresses;
 use watchfire_host::resolve::Resolution;
 use watchfire_probe_core::HostName;
 
@@ -42,7 +42,7 @@ impl ResolvedNamesFile {
     }
 
     /// Persists the resolved addresses in `book`, if they differ from the last written content.
-    pub(crate) fn store(&mut self, book: &Book) {
+    pub(crate) fn store(&mut self, book: &CheckAddresses) {
         let mut text = String::new();
         let resolutions = book
             .resolutions()
@@ -116,7 +116,7 @@ mod tests {
         let (name, known) = parse_line("local:srv:web 192.0.2.1:80 | 192.0.2.2:81").unwrap();
         assert!(name.is_trusted() && name.service_of().is_some() && known.source.is_some());
         assert_eq!((known.addresses.len(), known.backups.len()), (1, 1));
-        kept.store(&Book::default());
+        kept.store(&CheckAddresses::default());
         assert!(ResolvedNamesFile::load(dir.path(), "n").1.is_empty());
     }
 }

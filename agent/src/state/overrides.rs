@@ -21,7 +21,7 @@ pub(crate) struct DecisionsFile {
 
 /// The result of the latest attempt to persist the overrides.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OnDisk {
+pub(crate) struct PersistResult {
     /// The version of the overrides that the attempt tried to write.
     pub(crate) version: u64,
     /// The error, if the attempt failed.
@@ -92,7 +92,7 @@ impl DecisionsFile {
     }
 
     /// Atomically replaces the file with the overrides in `kept`, and returns the result.
-    pub(crate) fn store(&mut self, kept: &KeptOverrides) -> OnDisk {
+    pub(crate) fn store(&mut self, kept: &KeptOverrides) -> PersistResult {
         let error = self.try_store(kept).err().map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| !self.has_logged_failure) {
             tracing::error!(
@@ -102,7 +102,7 @@ impl DecisionsFile {
             );
         }
         self.has_logged_failure = error.is_some();
-        OnDisk {
+        PersistResult {
             version: kept.version,
             error,
         }
@@ -171,7 +171,7 @@ fn parse_overrides(text: &str) -> Result<KeptOverrides, String> {
             why: row.why,
             names: Vec::new(),
         };
-        let decision = Decision::of_wire(&wire_decision)
+        let decision = Decision::from_wire(&wire_decision)
             .ok_or_else(|| format!("override record {} is invalid", row.counter))?;
         debug_assert_eq!(
             decision.id,

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use watchfire_wire::{Cause, Unmeasured};
 
 use crate::entry::{Entry, Flags, TableVerdict};
-use crate::limits::{DOWNS_TOLD, DRAINS_TOLD, NAME_BYTES};
+use crate::limits::{DOWNS_TRACKED_MAX, DRAINS_TRACKED_MAX, NAME_BYTES};
 use crate::rule::{self, Usage, WhenStale};
 use crate::view::Lookup;
 
@@ -71,7 +71,7 @@ pub fn is_down_while_draining(entry: &Entry) -> bool {
 /// Each request uses its own connection, and several backends may request the same name, so clients
 /// cannot be told apart. A revert is therefore sent to every client for the lifetime of the
 /// process. HAProxy keeps its state when the agent restarts, so a new process must restore the
-/// names with [`SentStates::again`] and [`SentStates::with_downs`].
+/// names with [`SentStates::again`] and [`SentStates::with_down_names`].
 #[derive(Debug, Default)]
 pub struct SentStates {
     drained: HashSet<Box<[u8]>>,
@@ -83,7 +83,7 @@ impl SentStates {
     #[doc(alias = "from_drained")]
     #[must_use]
     pub fn again(names: impl IntoIterator<Item = Vec<u8>>) -> Self {
-        let names = names.into_iter().take(DRAINS_TOLD);
+        let names = names.into_iter().take(DRAINS_TRACKED_MAX);
         Self {
             drained: names.map(Vec::into_boxed_slice).collect(),
             down: HashSet::new(),
@@ -92,7 +92,7 @@ impl SentStates {
 
     /// Adds the `names` that a previous process reported as down.
     #[must_use]
-    pub fn with_downs(mut self, names: impl IntoIterator<Item = Vec<u8>>) -> Self {
+    pub fn with_down_names(mut self, names: impl IntoIterator<Item = Vec<u8>>) -> Self {
         for name in names {
             self.record_down(&name);
         }
@@ -107,7 +107,7 @@ impl SentStates {
 
     /// Returns the names that were reported as down, in no particular order. If a reply adds a
     /// name, persist it before sending that reply.
-    pub fn downs(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+    pub fn down_names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.down.iter().map(AsRef::as_ref)
     }
 
@@ -126,7 +126,7 @@ impl SentStates {
             ""
         };
         let needs_revert =
-            !weight.is_empty() || self.down.contains(name) || self.down.len() >= DOWNS_TOLD;
+            !weight.is_empty() || self.down.contains(name) || self.down.len() >= DOWNS_TRACKED_MAX;
         let stale = !lookup.freshness().fresh;
         let usage = rule::usage(Some(lookup), when_stale);
         if stale && (when_stale == WhenStale::Static || usage == Usage::DoNotUse) {
@@ -157,7 +157,7 @@ impl SentStates {
     }
 
     fn record_down(&mut self, name: &[u8]) {
-        if self.down.len() < DOWNS_TOLD && !self.down.contains(name) {
+        if self.down.len() < DOWNS_TRACKED_MAX && !self.down.contains(name) {
             self.down.insert(name.into());
         }
     }
@@ -165,7 +165,7 @@ impl SentStates {
     /// Returns the reply for a draining origin. It sets the weight only if the name can be recorded
     /// for the revert.
     fn draining_reply(&mut self, name: &[u8], entry: &Entry) -> String {
-        if self.drained.len() < DRAINS_TOLD && !self.drained.contains(name) {
+        if self.drained.len() < DRAINS_TRACKED_MAX && !self.drained.contains(name) {
             self.drained.insert(name.into());
         }
         let is_recorded = self.drained.contains(name);
@@ -286,7 +286,7 @@ mod tests {
             let _ = sent.answer(name, &found_lookup(verdict, FRESH), WhenStale::Static);
         }
         let restored = SentStates::again(sent.drained().map(<[u8]>::to_vec))
-            .with_downs(sent.downs().map(<[u8]>::to_vec));
+            .with_down_names(sent.down_names().map(<[u8]>::to_vec));
         let unknown = found_lookup(TableVerdict::Unknown, FRESH);
         for mut sent in [sent, restored] {
             for (name, start) in [(b"a", "up #"), (b"b", "up 100% #"), (b"c", "#")] {
@@ -318,12 +318,12 @@ mod tests {
 
     #[test]
     fn a_down_beyond_the_limit_is_reverted_too() {
-        let names = (0..DOWNS_TOLD).map(|number| number.to_string().into_bytes());
-        let mut sent = SentStates::default().with_downs(names);
+        let names = (0..DOWNS_TRACKED_MAX).map(|number| number.to_string().into_bytes());
+        let mut sent = SentStates::default().with_down_names(names);
         let mut answer = |lookup| sent.answer(b"one more", &lookup, WhenStale::Static);
         assert!(answer(found_lookup(TableVerdict::Down, FRESH)).starts_with("down"));
         assert!(answer(Lookup::NotInTable { freshness: FRESH }).starts_with("up"));
-        assert_eq!(sent.downs().len(), DOWNS_TOLD);
+        assert_eq!(sent.down_names().len(), DOWNS_TRACKED_MAX);
     }
 
     #[test]
@@ -355,7 +355,7 @@ mod tests {
     fn a_drain_beyond_the_limit_is_not_sent() {
         let mut sent = SentStates::default();
         let draining = found_lookup(TableVerdict::Draining, FRESH);
-        for number in 0..DRAINS_TOLD {
+        for number in 0..DRAINS_TRACKED_MAX {
             let name = number.to_string();
             let answer = sent.answer(name.as_bytes(), &draining, WhenStale::Static);
             assert!(answer.starts_with("up 0%"));

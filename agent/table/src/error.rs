@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use nix::errno::Errno;
 
 use crate::layout::{LayoutError, VERSION};
-use crate::limits::{CAPACITY_MAX, NAME_BYTES, PROBE_LIMIT, SEEDS};
+use crate::limits::{CAPACITY_MAX, NAME_BYTES, PROBE_LIMIT, SEED_ATTEMPTS};
 
 /// An error from creating, opening or writing a table. The failed operation leaves the table
 /// unchanged.
@@ -149,7 +149,7 @@ pub enum TableError {
     },
     /// Too many names collide near this name's hash, with every seed that was tried.
     #[error(
-        "more than {PROBE_LIMIT} origin names collide near hash {hash:016x}, with each of {SEEDS} different hash seeds\n  help: this does not happen by chance; please report it as a bug"
+        "more than {PROBE_LIMIT} origin names collide near hash {hash:016x}, with each of {SEED_ATTEMPTS} different hash seeds\n  help: this does not happen by chance; please report it as a bug"
     )]
     Crowded {
         /// The hash of the name that could not be inserted.

@@ -10,11 +10,11 @@ pub(crate) const INLINE_NAME_BYTES: usize = 72;
 
 /// Maximum number of origins that the agent-check listener tracks as draining. At the limit,
 /// HAProxy is not told to drain further origins and keeps their current state.
-pub(crate) const DRAINS_TOLD: usize = 65_536;
+pub(crate) const DRAINS_TRACKED_MAX: usize = 65_536;
 
 /// Maximum number of origins that the agent-check listener tracks as reported down. At the limit,
 /// the listener reports `up` for every name that is Unknown or not in the table.
-pub(crate) const DOWNS_TOLD: usize = 65_536;
+pub(crate) const DOWNS_TRACKED_MAX: usize = 65_536;
 
 /// Maximum number of owners that one table can record. At the limit, the writer moves to a new file
 /// that lists only the owners still in use. If that file is also full, further owners are recorded
@@ -27,7 +27,7 @@ pub const PROBE_LIMIT: usize = 128;
 
 /// Maximum number of hash seeds that the writer tries in order to insert one name. If all of them
 /// fail, the name is rejected.
-pub(crate) const SEEDS: usize = 4;
+pub(crate) const SEED_ATTEMPTS: usize = 4;
 
 /// Minimum capacity of a table, in origin names. A smaller requested capacity is rounded up.
 pub const CAPACITY_MIN: usize = 64;
@@ -46,7 +46,7 @@ pub(crate) const MOVE_TRIES: usize = 16;
 
 /// Maximum number of address ranges that a reader reserves for mapping table files. At the limit,
 /// the reader stays on its current file, which becomes stale until the proxy reopens the table.
-pub(crate) const RANGES: usize = 64;
+pub(crate) const MAPPED_RANGES_MAX: usize = 64;
 
 /// Minimum interval between a reader's attempts to open the new file after the table has moved, in
 /// nanoseconds.

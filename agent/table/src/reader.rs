@@ -22,7 +22,7 @@ use crate::error::TableError;
 use crate::file;
 use crate::layout::{self, WORD};
 use crate::limits::{
-    CAPACITY_MAX, FOLLOW_MOVED_NS, FOLLOW_STALE_NS, MOVE_TRIES, NAME_BYTES, RANGES,
+    CAPACITY_MAX, FOLLOW_MOVED_NS, FOLLOW_STALE_NS, MAPPED_RANGES_MAX, MOVE_TRIES, NAME_BYTES,
 };
 use crate::mapping::{self, MappedRange};
 use crate::pop_state::PopState;
@@ -91,7 +91,7 @@ impl Reader {
         let range = MappedRange::map_read_only(&file, words * WORD)
             .map_err(|errno| TableError::from_errno(path, "map", errno))?;
         let (slots, seed) = read_slot_count_and_seed(range.as_words(words), path)?;
-        let mut ranges = Vec::with_capacity(RANGES);
+        let mut ranges = Vec::with_capacity(MAPPED_RANGES_MAX);
         let handle = MappingSeqlock(Default::default());
         seqlock::write(
             &handle.0,
@@ -407,7 +407,7 @@ impl Mappings {
             self.ranges[index].remap_file(file, bytes)?;
             return Ok(index);
         }
-        if self.ranges.len() == RANGES {
+        if self.ranges.len() == MAPPED_RANGES_MAX {
             return Err(Errno::ENOMEM);
         }
         self.ranges.push(MappedRange::map_read_only(file, bytes)?);

@@ -51,7 +51,7 @@ impl<'a> Server<'a> {
     }
 
     /// Returns the names that the server can match, in order of precedence.
-    pub fn candidates(&self) -> impl Iterator<Item = OriginName> {
+    pub fn candidate_names(&self) -> impl Iterator<Item = OriginName> {
         let Self {
             pool,
             name,
@@ -109,9 +109,13 @@ impl OriginName {
 impl Reader {
     /// Returns the name and the entry of the origin that `server` matches, if there is one.
     #[must_use]
-    pub fn find(&self, server: &Server<'_>, now_ns: u64) -> Option<(OriginName, Lookup)> {
+    pub fn find_server_origin(
+        &self,
+        server: &Server<'_>,
+        now_ns: u64,
+    ) -> Option<(OriginName, Lookup)> {
         server
-            .candidates()
+            .candidate_names()
             .find_map(|name| match self.get(name.as_bytes(), now_ns) {
                 Lookup::NotInTable { .. } => None,
                 found => Some((name, found)),
@@ -123,14 +127,14 @@ impl Reader {
     ///
     /// # Panics
     /// Panics if `usages` is shorter than `servers`.
-    pub fn route(
+    pub fn route_servers(
         &self,
         servers: &[Server<'_>],
         now_ns: u64,
         rule: &PoolRule,
         usages: &mut [Usage],
     ) -> bool {
-        let lookup = |at: usize| Some(self.find(&servers[at], now_ns)?.1);
+        let lookup = |at: usize| Some(self.find_server_origin(&servers[at], now_ns)?.1);
         rule::pool(rule, lookup, &mut usages[..servers.len()])
     }
 }

@@ -17,7 +17,9 @@ use crate::layout::{
     self, Geometry, H_ADOPTED, H_BOOT, H_EPOCH, H_HEARTBEAT, H_MOVED, H_NODE, H_PID, H_POP, H_RATE,
     H_STALE_AFTER, H_VERSION, H_WRITES, PREVIOUS_VERSION,
 };
-use crate::limits::{NAME_BYTES, OWNERS, PATH_LOOK_NS, RATE_WINDOW_NS, SEEDS, STALE_AFTER_MS};
+use crate::limits::{
+    NAME_BYTES, OWNERS, PATH_LOOK_NS, RATE_WINDOW_NS, SEED_ATTEMPTS, STALE_AFTER_MS,
+};
 use crate::notice::Notice;
 use crate::pop_state::PopState;
 use crate::sync::{AtomicU64, Ordering};
@@ -209,7 +211,7 @@ impl<H: Home> Writer<H> {
         if name.is_empty() || name.len() > NAME_BYTES {
             return Err(TableError::BadName { bytes: name.len() });
         }
-        for _ in 0..SEEDS {
+        for _ in 0..SEED_ATTEMPTS {
             // Look the owner up on each attempt, because a move can change its index.
             let owner = self.get_or_insert_owner(entry.owner)?;
             match self.content.set(name, entry, owner) {
@@ -386,7 +388,7 @@ impl<H: Home> Writer<H> {
         generation: u64,
     ) -> Result<Content<H::Region>, TableError> {
         let mut crowded = 0;
-        for _ in 0..SEEDS {
+        for _ in 0..SEED_ATTEMPTS {
             let seed = self.home.seed()?;
             let region = self.home.allocate(geometry.words())?;
             let mut next = Content::create_empty(region, geometry, generation, seed);

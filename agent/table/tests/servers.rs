@@ -13,7 +13,7 @@ const DOWN: u64 = 2;
 fn candidate_names([pool, name, address, origin]: [&str; 4]) -> String {
     let server = Server::new(pool.as_bytes(), name.as_bytes(), address.as_bytes());
     let server = server.with_origin(origin.as_bytes());
-    let names = server.candidates();
+    let names = server.candidate_names();
     let names = names.map(|name| String::from_utf8(name.as_bytes().to_vec()).unwrap());
     names.collect::<Vec<_>>().join(" ")
 }
@@ -53,17 +53,24 @@ fn a_pool_uses_unmatched_servers_and_prefers_the_verdict_of_an_address() {
         Server::new(b"p", b"typo", b"d:1"),
     ];
     let now = monotonic_ns();
-    assert_eq!(reader.find(&servers[1], now).unwrap().0.as_bytes(), b"p/s");
-    assert!(reader.find(&servers[3], now).is_none());
+    assert_eq!(
+        reader
+            .find_server_origin(&servers[1], now)
+            .unwrap()
+            .0
+            .as_bytes(),
+        b"p/s"
+    );
+    assert!(reader.find_server_origin(&servers[3], now).is_none());
     let mut usages = [Usage::TryLast; 4];
     let mut rule = PoolRule::default();
-    assert!(!reader.route(&servers, now, &rule, &mut usages));
+    assert!(!reader.route_servers(&servers, now, &rule, &mut usages));
     assert_eq!(
         usages,
         [Usage::DoNotUse, Usage::Use, Usage::DoNotUse, Usage::Use]
     );
     rule.at_least = 3;
-    assert!(reader.route(&servers, now, &rule, &mut usages));
+    assert!(reader.route_servers(&servers, now, &rule, &mut usages));
     assert_eq!(usages, [Usage::Use; 4]);
 }
 

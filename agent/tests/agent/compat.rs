@@ -48,7 +48,7 @@ fn this_build_keeps_the_released_surface() {
     if !can_sandbox() {
         return;
     }
-    let library = crate::library::folder().join("libwatchfire_table.so");
+    let library = crate::library::build_library_dir().join("libwatchfire_table.so");
     let args = ["--library", library.to_str().unwrap()];
     let (status, text) = run_gate(Path::new(WATCHFIRE), &args);
     assert_eq!(status, Some(0), "{text}");

@@ -17,7 +17,7 @@ fn run(module: &str) {
         .arg(script)
         .args(["test", module])
         .env("WATCHFIRE", WATCHFIRE)
-        .env("WATCHFIRE_LIBRARY_DIR", crate::library::folder())
+        .env("WATCHFIRE_LIBRARY_DIR", crate::library::build_library_dir())
         .status()
         .unwrap();
     assert!(status.success(), "{module} failed");

@@ -58,7 +58,7 @@ impl Proxy {
 fn nginx(folder: &Path, table: &Path, origin_port: u16) -> Proxy {
     let port = free_port();
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("proxies/nginx");
-    let library = crate::library::folder().join("libwatchfire_table.so");
+    let library = crate::library::build_library_dir().join("libwatchfire_table.so");
     let http = format!(
         "lua_package_path \"{}/?.lua;;\";\n\
          init_worker_by_lua_block {{\n  watchfire = require \"watchfire\"\n  \
@@ -106,7 +106,7 @@ fn c_reader(folder: &Path) -> PathBuf {
         .arg(here.join("c/tests/c/uses.c"))
         .arg("-o")
         .arg(&program)
-        .arg(crate::library::folder().join("libwatchfire_table.a"))
+        .arg(crate::library::build_library_dir().join("libwatchfire_table.a"))
         .args(["-lpthread", "-ldl", "-lm"])
         .output()
         .unwrap();

@@ -156,7 +156,7 @@ impl Nginx {
 }
 
 fn configuration(port: u16, table: &Path, farm: &Farm) -> String {
-    let library = crate::library::folder().join("libwatchfire_table.so");
+    let library = crate::library::build_library_dir().join("libwatchfire_table.so");
     let mut servers = String::new();
     for index in 0..ORIGINS {
         let address = farm.address(index);

@@ -179,7 +179,7 @@ pub(crate) const TLS_OUT_BYTES: usize = 64 * 1_024;
 
 /// Time for which a check uses OpenSSL after rustls failed to complete a handshake with the origin.
 /// After that, the check tries rustls again.
-pub(crate) const TLS_BROAD_FOR: Duration = Duration::from_secs(600);
+pub(crate) const TLS_OPENSSL_FALLBACK_PERIOD: Duration = Duration::from_secs(600);
 
 /// Maximum interval between full TLS handshakes of a check. When it has passed, the next probe uses
 /// neither session resumption nor a keep-alive connection, so that the certificate is verified
@@ -228,11 +228,11 @@ pub(crate) const SLEW_PARTS: u32 = 128;
 
 /// Maximum ratio of the concurrency slots that one tenant holds to the slots that are free. A
 /// single tenant can therefore use 8 of every 9 slots, and its further probes wait.
-pub(crate) const PLACES_SHARE: u32 = 8;
+pub(crate) const TENANT_SLOT_RATIO: u32 = 8;
 
 /// Maximum ratio of a tenant's concurrency slots to the free slots when it starts a check whose
 /// last probe was slow. Slow checks can therefore use 4 of every 5 slots, and further ones wait.
-pub(crate) const PLACES_SHARE_SLOW: u32 = 4;
+pub(crate) const TENANT_SLOT_RATIO_SLOW: u32 = 4;
 
 /// Maximum ratio of one tenant's idle keep-alive connections to the remaining keep-alive capacity,
 /// if there are several tenants. Further connections are closed after their probe.
@@ -282,12 +282,12 @@ pub(crate) const WHEEL_TICKS: usize = 1 << 14;
 pub(crate) const TICK_US: u64 = 1_000;
 
 /// Average number of probes that a lightly loaded probe thread starts together to save wake-ups.
-/// A busy thread starts larger batches; see `BUSY_GATHERED`.
+/// A busy thread starts larger batches; see `BUSY_BATCH_SIZE`.
 pub const GATHERED: u64 = 16;
 
 /// Maximum average number of probes that a busy probe thread starts per wake-up. They are due
 /// within [`BUSY_GRID_US`].
-pub(crate) const BUSY_GATHERED: u64 = 256;
+pub(crate) const BUSY_BATCH_SIZE: u64 = 256;
 
 /// Maximum granularity to which a busy probe thread rounds start times, in microseconds.
 pub(crate) const BUSY_GRID_US: u64 = 20_000;
@@ -298,7 +298,7 @@ pub const GRIDS_US: [u64; 6] = [100_000, 50_000, 20_000, 10_000, 5_000, 2_000];
 
 const _: () = assert!(WHEEL_TICKS.is_power_of_two());
 const _: () = assert!(PARKED_PERCENT < 100);
-const _: () = assert!(PLACES_SHARE_SLOW < PLACES_SHARE);
+const _: () = assert!(TENANT_SLOT_RATIO_SLOW < TENANT_SLOT_RATIO);
 const _: () = assert!(BODY_READ_BYTES <= BODY_READ_KEPT_BYTES && BODY_READ_KEPT_BYTES < BODY_BYTES);
 const _: () = assert!(BODY_SEEN_BYTES < HTTP2_WINDOW_BYTES);
 const _: () = assert!(BODY_READ_KEPT_BYTES < HTTP2_WINDOW_BYTES as u64);
@@ -307,16 +307,16 @@ const _: () = assert!(WINDOW_MAX as u32 <= u64::BITS);
 
 /// Minimum number of probe results in one reporting period that can mark a probe thread unhealthy.
 /// The thread is unhealthy if half of the results are failures of the local host.
-pub(crate) const SICK_OUTCOMES: u64 = 4;
+pub(crate) const UNHEALTHY_MIN_OUTCOMES: u64 = 4;
 
 /// Initial time after which an unhealthy probe thread is considered healthy again if it runs too
 /// few probes to be evaluated. The time doubles if the thread fails again within
-/// [`SICK_PATIENCE_MAX`].
-pub(crate) const SICK_PATIENCE: Duration = Duration::from_secs(2);
+/// [`UNHEALTHY_RETRY_DELAY_MAX`].
+pub(crate) const UNHEALTHY_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Maximum time after which an unhealthy probe thread is considered healthy again if it runs too
 /// few probes to be evaluated.
-pub(crate) const SICK_PATIENCE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const UNHEALTHY_RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Number of consecutive passing probes without a sign of degradation after which an origin is no
 /// longer degraded.
@@ -352,7 +352,7 @@ pub const TRACED_ANSWERS: usize = 512;
 
 /// Maximum amount of a response that is captured when it changes a verdict, in bytes. The rest is
 /// discarded.
-pub(crate) const TRACED_HEARD_BYTES: usize = 1_024;
+pub(crate) const TRACED_RESPONSE_BYTES: usize = 1_024;
 
 /// Maximum length of the stored text of a response that changed a verdict, in bytes. Longer text is
 /// truncated.

@@ -14,7 +14,7 @@ use watchfire_wire::{CheckId, First, Time};
 
 use crate::check::CheckSpec;
 use crate::health::Health;
-use crate::limits::{BUSY_GATHERED, BUSY_GRID_US, GATHERED, GRIDS_US, SLEW_PARTS};
+use crate::limits::{BUSY_BATCH_SIZE, BUSY_GRID_US, GATHERED, GRIDS_US, SLEW_PARTS};
 
 /// Maps monotonic time to the wall clock as it was sampled at the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl Schedule {
         let time_of_us = |starts: u64| starts * 1_000_000_000 / per_1000_s.max(1);
         // After a sleep, the kernel's network code runs with cold caches, which can cost as much
         // as 25 probes.
-        let together_us = time_of_us(GATHERED).max(time_of_us(BUSY_GATHERED).min(BUSY_GRID_US));
+        let together_us = time_of_us(GATHERED).max(time_of_us(BUSY_BATCH_SIZE).min(BUSY_GRID_US));
         let grid_us = (GRIDS_US.into_iter()).find(|&grid_us| grid_us <= together_us);
         self.grid_us = grid_us.unwrap_or(1);
     }

@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use watchfire_wire::{Time, Unmeasured};
 
-use crate::limits::{SICK_OUTCOMES, SICK_PATIENCE, SICK_PATIENCE_MAX};
+use crate::limits::{UNHEALTHY_MIN_OUTCOMES, UNHEALTHY_RETRY_DELAY, UNHEALTHY_RETRY_DELAY_MAX};
 use crate::outcome::Outcome;
 
 /// Tracks whether one probe thread is healthy.
@@ -31,7 +31,7 @@ impl Sickness {
         Self {
             is_unhealthy: false,
             since: now,
-            retry_delay: SICK_PATIENCE,
+            retry_delay: UNHEALTHY_RETRY_DELAY,
             was_unhealthy: false,
         }
     }
@@ -40,7 +40,7 @@ impl Sickness {
     /// returns `true` if the thread is unhealthy. The thread becomes unhealthy if at least half are
     /// local errors. A sample that is too small is ignored.
     pub fn observe(&mut self, now: Time, local_errors: u64, outcomes: u64) -> bool {
-        if outcomes < SICK_OUTCOMES {
+        if outcomes < UNHEALTHY_MIN_OUTCOMES {
             if self.is_unhealthy && now.since(self.since) >= self.retry_delay {
                 self.mark_healthy(now);
             }
@@ -54,11 +54,11 @@ impl Sickness {
 
     fn mark_unhealthy(&mut self, now: Time) {
         if !self.is_unhealthy {
-            let soon = self.was_unhealthy && now.since(self.since) < SICK_PATIENCE_MAX;
+            let soon = self.was_unhealthy && now.since(self.since) < UNHEALTHY_RETRY_DELAY_MAX;
             self.retry_delay = if soon {
-                (self.retry_delay * 2).min(SICK_PATIENCE_MAX)
+                (self.retry_delay * 2).min(UNHEALTHY_RETRY_DELAY_MAX)
             } else {
-                SICK_PATIENCE
+                UNHEALTHY_RETRY_DELAY
             };
         }
         self.is_unhealthy = true;
@@ -134,11 +134,13 @@ mod tests {
     #[test]
     fn only_a_large_enough_sample_changes_the_state() {
         let mut thread = Thread::new();
-        assert!(!thread.advance_one_second((SICK_OUTCOMES - 1, SICK_OUTCOMES - 1)));
+        assert!(
+            !thread.advance_one_second((UNHEALTHY_MIN_OUTCOMES - 1, UNHEALTHY_MIN_OUTCOMES - 1))
+        );
         assert!(!thread.advance_one_second((4, 10)));
         assert!(thread.advance_one_second((5, 10)));
         assert!(
-            thread.advance_one_second((0, SICK_OUTCOMES - 1)),
+            thread.advance_one_second((0, UNHEALTHY_MIN_OUTCOMES - 1)),
             "the sample is too small"
         );
         assert!(
@@ -151,7 +153,7 @@ mod tests {
     fn the_unhealthy_state_expires_without_outcomes() {
         let mut thread = Thread::new();
         assert!(thread.advance_one_second(FAILING));
-        assert_eq!(thread.idle_until_healthy(), SICK_PATIENCE.as_secs());
+        assert_eq!(thread.idle_until_healthy(), UNHEALTHY_RETRY_DELAY.as_secs());
         assert!(!thread.advance_one_second(IDLE));
     }
 
@@ -161,7 +163,7 @@ mod tests {
         for _ in 0..60 {
             assert!(thread.advance_one_second(FAILING));
         }
-        assert_eq!(thread.idle_until_healthy(), SICK_PATIENCE.as_secs());
+        assert_eq!(thread.idle_until_healthy(), UNHEALTHY_RETRY_DELAY.as_secs());
     }
 
     #[test]
@@ -183,20 +185,23 @@ mod tests {
             assert!(thread.advance_one_second(FAILING));
             thread.idle_until_healthy();
         }
-        for _ in 0..SICK_PATIENCE_MAX.as_secs() {
+        for _ in 0..UNHEALTHY_RETRY_DELAY_MAX.as_secs() {
             assert!(!thread.advance_one_second(HEALTHY));
         }
         assert!(thread.advance_one_second(FAILING));
-        assert_eq!(thread.idle_until_healthy(), SICK_PATIENCE.as_secs());
+        assert_eq!(thread.idle_until_healthy(), UNHEALTHY_RETRY_DELAY.as_secs());
     }
 
     #[test]
     fn the_first_failure_uses_the_initial_retry_delay() {
         let mut thread = Thread::new();
         assert!(thread.advance_one_second(FAILING));
-        assert_eq!(thread.idle_until_healthy(), SICK_PATIENCE.as_secs());
+        assert_eq!(thread.idle_until_healthy(), UNHEALTHY_RETRY_DELAY.as_secs());
         assert!(!thread.advance_one_second(HEALTHY));
         assert!(thread.advance_one_second(FAILING));
-        assert_eq!(thread.idle_until_healthy(), 2 * SICK_PATIENCE.as_secs());
+        assert_eq!(
+            thread.idle_until_healthy(),
+            2 * UNHEALTHY_RETRY_DELAY.as_secs()
+        );
     }
 }

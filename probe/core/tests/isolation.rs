@@ -60,10 +60,10 @@ fn measure(warm_up: Duration, abuse: impl FnOnce(&mut World, Arc<Pace>)) -> (Fig
     };
     let mut not_down: BTreeSet<CheckId> = (0..CHECKS).map(start).collect();
     abuse(&mut world, pace);
-    world.run(warm_up);
+    world.run_for(warm_up);
 
     world.targets.clear();
-    world.run(SECOND * OBSERVED_S);
+    world.run_for(SECOND * OBSERVED_S);
     let count = |index| (world.targets.iter().filter(|&&it| it == address(index))).count();
     let probes = (0..CHECKS).map(count).collect();
 
@@ -72,7 +72,7 @@ fn measure(warm_up: Duration, abuse: impl FnOnce(&mut World, Arc<Pace>)) -> (Fig
     while !not_down.is_empty() {
         assert!(world.now.since(failed) < SECOND * 10, "{not_down:?}");
         world.reports.clear();
-        world.run(Duration::from_millis(10));
+        world.run_for(Duration::from_millis(10));
         for report in &world.reports {
             if let ReportKind::Measured { verdict, .. } = report.kind
                 && verdict == Verdict::Down

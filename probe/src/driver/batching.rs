@@ -6,9 +6,9 @@ use core::time::Duration;
 use watchfire_probe_core::engine::{Slot, SocketAction};
 use watchfire_wire::Time;
 
-use crate::limits::{GATHER_FOR, GATHERED_MAX};
+use crate::limits::{BATCH_EVENTS_MAX, BATCH_WAIT};
 
-/// Minimum number of events per [`GATHER_FOR`] at which a pause saves more wake-ups than it adds.
+/// Minimum number of events per [`BATCH_WAIT`] at which a pause saves more wake-ups than it adds.
 const DENSE_EVENTS: u32 = 2;
 
 /// Tracks the recent activity of one driver, to decide whether to batch its I/O events.
@@ -67,31 +67,31 @@ impl Batching {
     pub(super) fn on_events_dispatched(&mut self, events: usize, now: Time) {
         let gap = now.since(self.reaped_at);
         self.reaped_at = now;
-        self.is_dense =
-            (1..GATHERED_MAX).contains(&events) && gap * DENSE_EVENTS <= GATHER_FOR * events as u32;
+        self.is_dense = (1..BATCH_EVENTS_MAX).contains(&events)
+            && gap * DENSE_EVENTS <= BATCH_WAIT * events as u32;
     }
 
     /// Returns how long to sleep before polling for events, at most `timeout`, or `None` if the
     /// driver should poll immediately.
     ///
     /// The responses of distant origins arrive one at a time. If many are outstanding, the thread
-    /// collects them once per [`GATHER_FOR`].
+    /// collects them once per [`BATCH_WAIT`].
     pub(super) fn pause_before_poll(
         &self,
         now: impl FnOnce() -> Time,
         timeout: Duration,
     ) -> Option<Duration> {
-        if !self.is_dense || self.earlier < GATHERED_MAX {
+        if !self.is_dense || self.earlier < BATCH_EVENTS_MAX {
             return None;
         }
-        let pause = GATHER_FOR.saturating_sub(now().since(self.reaped_at));
+        let pause = BATCH_WAIT.saturating_sub(now().since(self.reaped_at));
         Some(pause.min(timeout)).filter(|pause| !pause.is_zero())
     }
 
-    /// Returns the number of events to wait for, for up to [`GATHER_FOR`]. Returns `None` if at
+    /// Returns the number of events to wait for, for up to [`BATCH_WAIT`]. Returns `None` if at
     /// most one operation was started or `timeout` is too short for batching.
     pub(super) fn batch_size(&self, timeout: Duration) -> Option<usize> {
-        (self.started > 1 && timeout > GATHER_FOR).then(|| self.started.min(GATHERED_MAX))
+        (self.started > 1 && timeout > BATCH_WAIT).then(|| self.started.min(BATCH_EVENTS_MAX))
     }
 }
 

@@ -31,7 +31,7 @@ use super::socket::{
 };
 use super::{Driver, RECEIVE_BYTES, errno_of, route};
 use crate::clock;
-use crate::limits::GATHER_FOR;
+use crate::limits::BATCH_WAIT;
 use crate::wake::WakeFd;
 
 /// The maximum number of events that one poll returns. The driver polls again if there are more.
@@ -492,7 +492,7 @@ impl Driver for EpollDriver<'_> {
                 return Ok(());
             }
             // epoll has no minimum wait time, so one sleep replaces many wake-ups.
-            std::thread::sleep(GATHER_FOR);
+            std::thread::sleep(BATCH_WAIT);
         }
         // Events of pooled sockets end a poll without producing work.
         loop {

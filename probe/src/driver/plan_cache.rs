@@ -9,7 +9,7 @@ use watchfire_probe_core::engine::SocketMode;
 
 use super::ports::Ports;
 use super::socket::{SocketPlan, SocketPlans};
-use crate::limits::{PLANS_PER_WAY, WAYS_KEPT};
+use crate::limits::{CACHED_EGRESSES_MAX, PLANS_PER_EGRESS};
 
 /// One probe thread's cache of socket plans, keyed by egress settings and socket variant.
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl PlanCache {
         variant: SocketVariant,
     ) -> Arc<SocketPlan> {
         let egress = egress.unwrap_or(&DEFAULT_EGRESS);
-        if self.0.len() >= WAYS_KEPT && !self.0.contains_key(egress) {
+        if self.0.len() >= CACHED_EGRESSES_MAX && !self.0.contains_key(egress) {
             // Most entries probably belong to removed checks. The others are rebuilt on demand.
             self.0.clear();
         }
@@ -50,7 +50,7 @@ impl PlanCache {
             Arc::new(plans.build_egress_plan(egress, ports, socket_mode, v6))
         });
         let plan = Arc::clone(plan);
-        debug_assert!(variants.len() <= PLANS_PER_WAY);
+        debug_assert!(variants.len() <= PLANS_PER_EGRESS);
         plan
     }
 }
@@ -86,6 +86,6 @@ mod tests {
                 }
             }
         }
-        assert_eq!(plan_cache.0[&DEFAULT_EGRESS].len(), PLANS_PER_WAY);
+        assert_eq!(plan_cache.0[&DEFAULT_EGRESS].len(), PLANS_PER_EGRESS);
     }
 }

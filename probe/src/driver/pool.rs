@@ -7,7 +7,7 @@
 use core::ops::Bound;
 use std::collections::BTreeMap;
 
-use crate::limits::SOCKETS_KEPT;
+use crate::limits::POOLED_SOCKETS_MAX;
 
 /// Identifies interchangeable sockets by the ID of their `SocketPlan` and the index of their source
 /// address.
@@ -35,12 +35,12 @@ impl<S> SocketPool<S> {
     }
 
     pub(super) const fn has_room(&self) -> bool {
-        self.len < SOCKETS_KEPT
+        self.len < POOLED_SOCKETS_MAX
     }
 
     /// Adds a disconnected socket. The caller has checked [`has_room`](Self::has_room).
     pub(super) fn insert(&mut self, class: SocketClass, socket: S) {
-        if self.idle.len() > 2 * SOCKETS_KEPT {
+        if self.idle.len() > 2 * POOLED_SOCKETS_MAX {
             self.idle.retain(|_, sockets| !sockets.is_empty());
         }
         self.idle.entry(class).or_default().push(socket);

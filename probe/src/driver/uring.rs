@@ -34,7 +34,7 @@ use super::uring_slots::{
 };
 use super::{Driver, RECEIVE_BYTES, route};
 use crate::clock;
-use crate::limits::GATHER_FOR;
+use crate::limits::BATCH_WAIT;
 use crate::wake::WakeFd;
 
 /// The number of submission queue entries that are reserved for cancels and closes, so that an open
@@ -471,12 +471,12 @@ impl Driver for UringDriver<'_> {
             return self.queue.submit_and_wait(1, timeout, None);
         };
         if self.plans.features().is_available(Feature::BatchWait) {
-            return self.queue.submit_and_wait(want, timeout, Some(GATHER_FOR));
+            return self.queue.submit_and_wait(want, timeout, Some(BATCH_WAIT));
         }
-        self.queue.submit_and_wait(want, GATHER_FOR, None)?;
+        self.queue.submit_and_wait(want, BATCH_WAIT, None)?;
         self.completions.sync();
         if self.completions.is_empty() {
-            self.queue.submit_and_wait(1, timeout - GATHER_FOR, None)?;
+            self.queue.submit_and_wait(1, timeout - BATCH_WAIT, None)?;
         }
         Ok(())
     }

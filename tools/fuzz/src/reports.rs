@@ -19,7 +19,11 @@ fn names(input: &[u8]) -> Option<Vec<Vec<u8>>> {
     };
     let mut names = Vec::new();
     line.for_each_failure(|server| {
-        names.extend(server.candidates().map(|name| name.as_bytes().to_vec()));
+        names.extend(
+            server
+                .candidate_names()
+                .map(|name| name.as_bytes().to_vec()),
+        );
     });
     Some(names)
 }

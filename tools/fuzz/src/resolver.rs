@@ -40,7 +40,7 @@ pub(crate) fn take_system_files(input: &[u8]) {
     let (mut cache, text) = (cache(), String::from_utf8_lossy(input));
     let conf = ResolvConf::parse(&text, "edge.test");
     assert!(!conf.nameservers.is_empty());
-    cache.set_system(Time::ZERO, conf, Hosts::parse(&text));
+    cache.set_system_config(Time::ZERO, conf, Hosts::parse(&text));
     run(&mut cache, |_| RESPONSES[3]);
 }
 
@@ -69,7 +69,7 @@ fn run<'a>(cache: &mut Cache, response: impl Fn(usize) -> &'a [u8]) {
                 Some(DnsResponse::Complete(answer, _)) => answer,
                 _ => DnsAnswer::Error("no usable response".into()),
             };
-            cache.answer(now, &question, answer);
+            cache.handle_answer(now, &question, answer);
         }
         for change in cache.take_changes(usize::MAX) {
             let known = change.known;

@@ -129,7 +129,7 @@ impl Agent {
 
     /// See [`Host::report`].
     pub fn report(&mut self, now: Time, report: Report) {
-        self.host.report(now, report);
+        self.host.handle_probe_report(now, report);
     }
 
     /// See [`Host::report_failures`].
@@ -139,7 +139,7 @@ impl Agent {
 
     /// See [`Host::configure`].
     pub fn configure(&mut self, now: Time, change: &OriginChange) {
-        self.host.configure(now, change);
+        self.host.configure_origins(now, change);
     }
 
     /// See [`Host::poll_name_demand`].
@@ -159,16 +159,16 @@ impl Agent {
         now: Time,
         request: DecisionRequest,
     ) -> Result<Decided, DecisionError> {
-        self.host.decide(now, request)
+        self.host.submit_override(now, request)
     }
 
     /// The decision of operators about a name, or about the POP, that is in force.
     #[must_use]
     pub fn override_of(&self, name: &str) -> Option<&Arc<Decision>> {
         if name == POP {
-            self.host.frozen()
+            self.host.active_freeze()
         } else {
-            self.host.override_of(name)
+            self.host.active_override(name)
         }
     }
 
@@ -184,7 +184,7 @@ impl Agent {
 
     /// See [`Host::prober_healthy`].
     pub fn prober_healthy(&mut self, now: Time, healthy: bool) -> bool {
-        self.host.prober_healthy(now, healthy)
+        self.host.set_prober_healthy(now, healthy)
     }
 
     /// See [`Host::observe_probe_load`].
@@ -194,7 +194,7 @@ impl Agent {
 
     /// See [`Host::heartbeat`].
     pub fn heartbeat(&mut self, now: Time) {
-        self.host.heartbeat(now.0.saturating_mul(1_000));
+        self.host.write_heartbeat(now.0.saturating_mul(1_000));
     }
 
     /// See [`Host::poll_effect`].
@@ -226,7 +226,7 @@ impl Agent {
     /// Who this is, in its present life.
     #[must_use]
     pub fn actor(&self) -> Actor {
-        self.node().swim().actor()
+        self.node().membership().actor()
     }
 
     /// The last sequence number that it wrote in its present life.
@@ -234,7 +234,7 @@ impl Agent {
     pub fn written(&self) -> u64 {
         let me = self.actor();
         self.node()
-            .claims()
+            .log_claims()
             .find(|(actor, _, _)| *actor == me)
             .map_or(0, |(_, seq, _)| seq)
     }

@@ -76,7 +76,7 @@ fn largest<'a>(agents: impl Iterator<Item = &'a Agent>) -> Vec<(&'static str, us
 fn sizes(node: &Node) -> Vec<(&'static str, usize)> {
     vec![
         ("members", node.members().count()),
-        ("claims", node.claims().count()),
+        ("claims", node.log_claims().count()),
         ("floors", node.store().floors().len()),
     ]
 }

@@ -301,7 +301,10 @@ fn weathered(world: World, storm: &Storm) -> (StormResult, History) {
         }
     }
     let threads = world.hosts.iter().filter_map(|it| it.gossip.as_ref());
-    counters.insert("bulk_paced", threads.map(|it| it.cpu.paced_turns()).sum());
+    counters.insert(
+        "bulk_paced",
+        threads.map(|it| it.cpu.throttled_count()).sum(),
+    );
     let weathered = StormResult {
         formed_s: load.calm.formed_us.map(seconds),
         calm_since_s: load.calm.since_us.map(seconds),

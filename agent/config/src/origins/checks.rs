@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use toml::Spanned;
 use watchfire_host::per_address::is_template;
-use watchfire_host::{Combine, OriginChecks, Several};
+use watchfire_host::{Combine, CombinedChecks, OriginChecks};
 use watchfire_probe_core::CheckSpec;
 
 use super::super::keys::{ConsumedKeys, InheritedKeys, Layers, RawOrigin};
@@ -90,7 +90,7 @@ pub(super) fn parse_checks(
     let combine = parse_combine(source, raw)?;
     let checks = match ids.as_slice() {
         [id] => OriginChecks::One(*id),
-        _ => OriginChecks::Several(Arc::new(Several {
+        _ => OriginChecks::Several(Arc::new(CombinedChecks {
             combine,
             checks: ids.into(),
             called: called.into(),

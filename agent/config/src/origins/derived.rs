@@ -79,7 +79,7 @@ fn add_alias(origins: &mut Origins, origin: &FileOrigin, alias: &str) -> Result<
     }
     // An origin with `addresses = "each"` must keep its own address entries.
     if !origin.is_per_address() {
-        let group = group::checks([(&alias, origin.checks.ids())]);
+        let group = group::build_group_checks([(&alias, origin.checks.ids())]);
         origins.names.insert(Arc::clone(&origin.name), group);
     }
     origins.names.insert(alias, origin.checks.clone());
@@ -91,7 +91,9 @@ fn add_group(origins: &mut Origins, name: &str, members: Vec<&FileOrigin>) -> Re
         return Err(name.into());
     }
     let members = members.iter().map(|it| (&it.name, it.checks.ids()));
-    origins.names.insert(name.into(), group::checks(members));
+    origins
+        .names
+        .insert(name.into(), group::build_group_checks(members));
     Ok(())
 }
 

@@ -22,7 +22,7 @@ pub fn expand(
             continue;
         }
         let found = glob::glob(&full.to_string_lossy()).map_err(|e| {
-            ConfigError::of_file(
+            ConfigError::for_file(
                 &full,
                 format!("the pattern in origins.files is invalid: {e}"),
                 "use a glob pattern such as \"origins.d/*.toml\"",
@@ -31,7 +31,7 @@ pub fn expand(
         // A pattern without a directory refers to the current directory.
         let dir = full.parent().filter(|dir| *dir != Path::new(""));
         if !dir.is_none_or(|dir| dir.is_dir() || has_wildcard(dir)) {
-            return Err(ConfigError::of_file(
+            return Err(ConfigError::for_file(
                 &full,
                 "the directory of this origins.files pattern does not exist",
                 "create the directory, or correct origins.files",
@@ -39,7 +39,7 @@ pub fn expand(
         }
         for entry in found {
             let path = entry.map_err(|e| {
-                ConfigError::of_file(
+                ConfigError::for_file(
                     e.path(),
                     format!("failed to list the directory: {}", e.error()),
                     "give the agent's user read access to the directory",

@@ -85,7 +85,7 @@ impl FileOrigin {
     }
 
     /// Returns whether `name` is the origin's name, or is reserved for one of its address entries.
-    pub fn claims(&self, name: &str) -> bool {
+    pub fn reserves_name(&self, name: &str) -> bool {
         let is_entry = || split_entry_name(name).is_some_and(|(origin, _)| *origin == *self.name);
         *self.name == *name || (self.is_per_address() && is_entry())
     }
@@ -382,7 +382,7 @@ pub(super) fn conflicting_definition_error(
 ) -> ConfigError {
     ConfigError {
         line: Some(line),
-        ..ConfigError::of_file(
+        ..ConfigError::for_file(
             file,
             format!(
                 "origin \"{name}\" is defined differently in {}:{first}",

@@ -88,7 +88,7 @@ impl OriginSet {
     /// Evaluates again whether this host can probe the checks that have egress settings or use
     /// ICMP. `judge` returns the reason why a check cannot be probed. Returns the updated origins
     /// and log lines about the changes, or `None` if nothing has changed.
-    pub fn judged_again(
+    pub fn reevaluate_refusals(
         &self,
         judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
     ) -> Option<(Origins, Vec<String>)> {
@@ -133,7 +133,7 @@ impl OriginSet {
     }
 
     /// Removes and returns the fixed checks, which only a reload can change. Checks that have a
-    /// host name or that [`judged_again`](Self::judged_again) examines remain, but only the latter
+    /// host name or that [`judged_again`](Self::reevaluate_refusals) examines remain, but only the latter
     /// keep their origins' names. The result has no names.
     pub fn take_fixed(&mut self) -> Origins {
         let host_dependent: BTreeSet<_> = self.host_dependent.iter().collect();
@@ -299,7 +299,7 @@ fn too_many_origins_error(
     };
     ConfigError {
         line: Some(entry.line),
-        ..ConfigError::of_file(
+        ..ConfigError::for_file(
             &file.path,
             format!(
                 "the configuration defines more than {ORIGINS} origins, the limit for one \
@@ -324,7 +324,7 @@ fn find_reserved_name_conflict(
         both.sort_by_key(|(file, it)| std::cmp::Reverse((*file, it.line)));
         let error = |here: (usize, &FileOrigin), there: (usize, &FileOrigin)| ConfigError {
             line: Some(here.1.line),
-            ..ConfigError::of_file(
+            ..ConfigError::for_file(
                 &files[here.0].path,
                 format!(
                     "origin \"{}\" conflicts with origin \"{}\" in {}:{}, because addresses = \

@@ -5,7 +5,7 @@ use std::hash::Hash;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use watchfire_host::{OriginChecks, Several};
+use watchfire_host::{CombinedChecks, OriginChecks};
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::check::CheckPacker;
 
@@ -26,7 +26,7 @@ pub struct PackedOrigins {
     records: Compressed,
     templates: Vec<Arc<CheckSpec>>,
     tenants: Vec<Arc<str>>,
-    combinations: Vec<Arc<Several>>,
+    combinations: Vec<Arc<CombinedChecks>>,
     /// The file's annotations as JSON, unless it has none.
     annotations: Option<Compressed>,
 }

@@ -147,14 +147,14 @@ fn required_action_for_change(directory: &Path, path: &str, value: &Value) -> &'
         old.unwrap(),
         load_with_key(directory, path, Some(value), true).unwrap(),
     );
-    if !restart::waiting(&old, &new).is_empty() {
+    if !restart::keys_needing_restart(&old, &new).is_empty() {
         return "restart";
     }
     let expected = format!("{new:?}");
     // `gossip.insecure` only relaxes validation, so the parsed configuration does not contain it.
     let is_changed = format!("{old:?}") != expected || path == "gossip.insecure";
     assert!(is_changed, "the example of {path} changes nothing");
-    restart::take(&mut old, new);
+    restart::apply_reloadable_settings(&mut old, new);
     assert_eq!(format!("{old:?}"), expected, "a reload ignores {path}");
     "reload"
 }

@@ -30,7 +30,7 @@ use crate::limits::{
     SET_ANSWERS_BURST, SET_ANSWERS_PER_S, SET_BUCKETS, SET_CHANGES_WITHIN, SETS_ASKED, SETS_OWN,
     SETS_PREFIXES,
 };
-use crate::rate::Rate;
+use crate::rate::TokenBucket;
 
 /// The delays for advertising this node's set of checks and for querying other members' sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub struct Holdings {
     /// The hashes in `known` that belong to this node's own previous sets, oldest first.
     own_previous: VecDeque<u64>,
     asked: BTreeMap<u64, SetQuery>,
-    answers: Rate,
+    answers: TokenBucket,
     /// The hashes of the resolved sets that a member has newly been found to have. The checks that
     /// such a set lacks must be ranked again. Many members adopt the same set at once, so the work
     /// is tracked per set.
@@ -172,7 +172,7 @@ impl Holdings {
             known: BTreeMap::new(),
             own_previous: VecDeque::new(),
             asked: BTreeMap::new(),
-            answers: Rate::new(SET_ANSWERS_PER_S, SET_ANSWERS_BURST),
+            answers: TokenBucket::new(SET_ANSWERS_PER_S, SET_ANSWERS_BURST),
             moved: BTreeSet::new(),
             all_moved: false,
             out: Vec::new(),
@@ -415,7 +415,7 @@ impl Holdings {
         if set != self.own.hash() || sums.len() != SET_BUCKETS {
             return;
         }
-        if !self.answers.take(now) {
+        if !self.answers.try_acquire(now) {
             self.counters.answers_withheld += 1;
             return;
         }

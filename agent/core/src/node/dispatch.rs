@@ -22,8 +22,8 @@ impl Node {
     /// membership and replication.
     pub(super) fn refresh_component_inputs(&mut self, now: Time) {
         let spare = self.transport.remaining_budget(now);
-        self.swim.set_spare(spare);
-        self.swim.set_late(self.load.lateness_level(now));
+        self.swim.set_send_allowance(spare);
+        self.swim.set_overload_level(self.load.lateness_level(now));
         self.replicator.set_send_budget(spare);
         self.swim
             .set_pop_time(now, self.overrides.clock().now_ms(now));
@@ -46,9 +46,9 @@ impl Node {
             joining.record_scheduling_delay(now, delay);
         }
         if self.load.record_delay(now, delay) {
-            self.swim.worsen();
+            self.swim.worsen_local_health();
         }
-        self.swim.set_late(self.load.lateness_level(now));
+        self.swim.set_overload_level(self.load.lateness_level(now));
     }
 
     /// Runs the membership, replication, ownership and garbage collection timers that are due.
@@ -65,11 +65,11 @@ impl Node {
             joining.record_scheduling_delay(now, late);
         }
         if self.swim.next_timeout() <= now {
-            if let Some(since) = self.swim.in_doubt_since(now)
+            if let Some(since) = self.swim.unexplained_isolation_start(now)
                 && self.prober_healthy
                 && self.ownership.reaches_origins(now, since)
             {
-                self.swim.set_reaches_origins();
+                self.swim.mark_origins_reachable();
             }
             self.swim.tick(now, &mut self.swim_out);
         }
@@ -155,7 +155,7 @@ impl Node {
         self.send_queued_messages(now);
         self.send_reports(now);
         self.refresh_component_inputs(now);
-        self.swim.set_digest(self.digest());
+        self.swim.set_replica_digest(self.digest());
     }
 
     /// Returns the time at which the node must re-evaluate its lifecycle phase.
@@ -189,7 +189,7 @@ impl Node {
                     is_synced,
                     answer_expected: self
                         .swim
-                        .was_answered_within(now, join_timeout * limits::JOIN_PATIENCE_TIMES),
+                        .had_peer_contact_within(now, join_timeout * limits::JOIN_PATIENCE_TIMES),
                 };
                 let (quiet_period, extension) = (self.config.join_calm, self.config.swim.period);
                 if joining.should_start_probing(now, known, quiet_period, join_timeout, extension) {
@@ -219,12 +219,12 @@ impl Node {
     /// Returns whether this node has been admitted to the POP and has synchronized its store with a
     /// peer, if it has any.
     fn is_admitted_and_synced(&self) -> bool {
-        self.swim.is_admitted() && (self.replicator.is_synced() || self.swim.living() == 0)
+        self.swim.is_admitted() && (self.replicator.is_synced() || self.swim.living_count() == 0)
     }
 
     fn sync_with_random_peer(&mut self, now: Time) {
         let peers = self.live_peers();
-        if let Some(&peer) = peers.get(self.rng.below(peers.len())) {
+        if let Some(&peer) = peers.get(self.rng.random_below(peers.len())) {
             self.replicator.start_sync(now, peer, &mut self.replica_out);
         }
     }
@@ -248,7 +248,7 @@ impl Node {
         profile.prober_healthy = self.ownership.is_fit(now, self.prober_healthy);
         profile.braked = self.ownership.brake().is_held();
         profile.checks = self.ownership.holdings_mut().advertised_hash(now);
-        profile.keys = self.transport.gate.keys().ids();
+        profile.keys = self.transport.gate.keys().key_ids();
         self.swim
             .set_profile(now, profile.clone(), &mut self.swim_out);
         self.own.profile = profile;
@@ -267,8 +267,8 @@ impl Node {
         let mut ctx = Ctx {
             now,
             wall_ms: self.pop_time_ms(now),
-            silence: self.swim.silence(now),
-            last_silence: self.swim.last_silence(now),
+            silence: self.swim.silence_duration(now),
+            last_silence: self.swim.last_isolation(now),
             load: Load {
                 late: self.load.is_behind_schedule(now),
                 behind_since: self.load.backlog_start_time(now),
@@ -395,7 +395,7 @@ impl Node {
         }
         let old = self.own.actor;
         let epoch = epoch.max(self.pop_time_ms(now));
-        self.swim.take_epoch(now, epoch, &mut self.swim_out);
+        self.swim.adopt_epoch(now, epoch, &mut self.swim_out);
         self.own.actor = self.swim.actor();
         self.own.incarnation = self.swim.incarnation();
         let me = self.own.actor;
@@ -430,7 +430,9 @@ impl Node {
             let peers = self.live_peers();
             self.overrides.set_peers(peers.clone());
             self.replicator.set_peers(peers);
-            self.transport.gate.set_protocol(self.swim.protocol());
+            self.transport
+                .gate
+                .set_protocol(self.swim.negotiated_protocol());
         }
     }
 
@@ -471,7 +473,7 @@ impl Node {
     fn update_overrides_and_evictions(&mut self, now: Time) {
         let others = match self.phase {
             Phase::Joining(_) => None,
-            _ => Some(self.swim.living()),
+            _ => Some(self.swim.living_count()),
         };
         let me = self.own.actor;
         self.overrides.tick(now, me, others, &mut self.out);
@@ -485,13 +487,13 @@ impl Node {
                         self.transport
                             .send_datagram(now, notice, usize::MAX, &mut self.out);
                     }
-                    self.swim.bar(node, &mut self.swim_out);
+                    self.swim.ban_node(node, &mut self.swim_out);
                     self.replicator.block_node(node);
                     self.collector.forget(node);
                     self.peers_changed = true;
                 }
                 BlockChange::Unblock(node) => {
-                    self.swim.unbar(node);
+                    self.swim.unban_node(node);
                     self.replicator.unblock_node(node);
                 }
             }

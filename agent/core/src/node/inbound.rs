@@ -52,21 +52,23 @@ impl Node {
         // Require the member's own address, so that a replay from elsewhere is not trusted.
         let peer = self.find_live_peer(sender).filter(|peer| peer.addr == from);
         if peer.is_some() {
-            self.transport.gate.at_home(from);
+            self.transport.gate.confirm_sender_addr(from);
         }
         if sender == self.own.actor {
             return;
         }
         let (rumors, out) = (packet.rumors.as_slice(), &mut self.swim_out);
         match (&packet.body, peer) {
-            (ArchivedBody::Swim(body), _) => self.swim.handle(now, from, sender, body, rumors, out),
+            (ArchivedBody::Swim(body), _) => self
+                .swim
+                .handle_message(now, from, sender, body, rumors, out),
             (ArchivedBody::Overrides(body), Some(peer)) => {
                 self.overrides
                     .handle_message(now, peer, body.get(), &mut self.out);
-                self.swim.hear(now, from, sender, rumors, out);
+                self.swim.handle_rumors(now, from, sender, rumors, out);
             }
             (ArchivedBody::Replica(body), Some(peer)) => {
-                self.swim.hear(now, from, sender, rumors, out);
+                self.swim.handle_rumors(now, from, sender, rumors, out);
                 self.dispatch_replica_message(now, peer, body.get());
             }
             (ArchivedBody::Overrides(body), None) => {
@@ -105,7 +107,10 @@ impl Node {
                 if let Ok(question) = rkyv::deserialize::<Question, Failure>(question) {
                     let check = question.check;
                     let able = self.prober_healthy && self.ownership.checks().is_able(check);
-                    if let Some(ask) = self.queries.asked(now, peer.actor, question, able) {
+                    if let Some(ask) = self
+                        .queries
+                        .on_request_received(now, peer.actor, question, able)
+                    {
                         self.out.push_back(Output::Ask { check, ask });
                     }
                 }
@@ -118,7 +123,8 @@ impl Node {
                 let check = rkyv::deserialize::<CheckId, Failure>(check);
                 let summary = rkyv::deserialize::<ProbeSummary, Failure>(summary);
                 if let (Ok(check), Ok(summary)) = (check, summary) {
-                    self.queries.seen(node, query.to_native(), check, summary);
+                    self.queries
+                        .on_reply_received(node, query.to_native(), check, summary);
                 }
             }
             ArchivedReplica::Failures { failure_share } => {

@@ -9,7 +9,7 @@ impl Node {
     /// Returns all counters since the start, each with its metric name and help text.
     #[must_use]
     pub fn counters_with_help(&self) -> Vec<Counter> {
-        let withheld = self.transport.budget.withheld();
+        let withheld = self.transport.budget.withheld_counts();
         let withheld = Class::ALL.map(|class| Counter {
             family: Some(MetricFamily {
                 name: "datagrams_withheld",
@@ -17,7 +17,7 @@ impl Node {
                 value: class.as_str(),
             }),
             ..Counter::new(
-                class.counter(),
+                class.withheld_counter_name(),
                 "Gossip datagrams that were not sent because the send rate limit was \
                  reached, by traffic class.",
                 withheld[class as usize],
@@ -28,7 +28,7 @@ impl Node {
                 "bulk_frames_deferred",
                 "Replication frames over TCP that were delayed because the bandwidth \
                  limit was reached.",
-                self.transport.budget.bulk_deferred(),
+                self.transport.budget.bulk_deferred_count(),
             ),
             Counter::new(
                 "late_episodes",
@@ -39,17 +39,17 @@ impl Node {
         ];
         self.transport
             .counters()
-            .each()
-            .chain(self.counters.each())
+            .iter_counters()
+            .chain(self.counters.iter_counters())
             .chain(withheld)
             .chain(own)
-            .chain(self.transport.gate.counters().each())
-            .chain(self.swim.counters().each())
-            .chain(self.replicator.counters().each())
-            .chain(self.ownership_counters.each())
-            .chain(self.ownership.holdings().counters().each())
-            .chain(self.overrides.counters().each())
-            .chain(self.reports.counters().each())
+            .chain(self.transport.gate.counters().iter_counters())
+            .chain(self.swim.counters().iter_counters())
+            .chain(self.replicator.counters().iter_counters())
+            .chain(self.ownership_counters.iter_counters())
+            .chain(self.ownership.holdings().counters().iter_counters())
+            .chain(self.overrides.counters().iter_counters())
+            .chain(self.reports.counters().iter_counters())
             .collect()
     }
 

@@ -114,7 +114,7 @@ fn initial_membership(
     swim_config.mutations = config.mutations;
     let mut swim = Membership::new(swim_config, me, profile, config.seeds.clone(), now, rng);
     if config.awaits_seeds {
-        swim.await_seeds();
+        swim.defer_start_until_seeds_set();
     }
     swim
 }
@@ -164,7 +164,7 @@ impl Node {
             ownership_counters: OwnershipCounters::default(),
             overrides,
             reports: FailureReports::new(config.mutations),
-            queries: PopQueries::numbered_from(me.boot >> 2),
+            queries: PopQueries::with_ids_after(me.boot >> 2),
             evictions: Evictions::new(config.mutations),
             own: Member {
                 actor: me,
@@ -227,7 +227,7 @@ impl Node {
             Input::Report(Report {
                 kind: ReportKind::Summary { ask, summary },
                 ..
-            }) => self.queries.probed(ask, summary),
+            }) => self.queries.on_probe_finished(ask, summary),
             Input::Report(report) => {
                 self.record_probe_result(now, &report);
                 self.with_ownership(now, |ownership, ctx| ownership.report(ctx, &report));
@@ -300,7 +300,7 @@ impl Node {
     /// Passes a new reading of this node's wall clock to the POP clock and to membership.
     fn set_wall_clock(&mut self, wall: Wall) {
         self.overrides.clock_mut().set_own_wall_clock(wall);
-        self.swim.set_wall(wall.at_zero_ms, wall.synchronised);
+        self.swim.set_wall_clock(wall.at_zero_ms, wall.synchronised);
     }
 
     /// Starts a POP-wide query, in which every live member probes `check` once and reports its
@@ -318,12 +318,12 @@ impl Node {
     ) -> Result<u64, TooManyQueries> {
         let me = self.own.actor.node;
         let others = self.swim.living_ids().iter().copied();
-        let (query, ask) = self.queries.begin(now, check, timeout, me, others)?;
+        let (query, ask) = self.queries.start_query(now, check, timeout, me, others)?;
         if self.ownership.checks().is_able(check) {
             self.out.push_back(Output::Ask { check, ask });
         } else {
             self.queries
-                .probed(ask, ProbeSummary::of(Unmeasured::NotYet.cause()));
+                .on_probe_finished(ask, ProbeSummary::of(Unmeasured::NotYet.cause()));
         }
         Ok(query)
     }
@@ -369,7 +369,7 @@ impl Node {
                 Time::NEVER
             })
             .min(if self.replicator.has_frames() {
-                self.transport.budget.bulk_at()
+                self.transport.budget.next_bulk_send_time()
             } else {
                 Time::NEVER
             })
@@ -435,7 +435,7 @@ impl Node {
     /// Returns the number of live members, including this node.
     #[must_use]
     pub const fn live_member_count(&self) -> usize {
-        self.swim.living() + 1
+        self.swim.living_count() + 1
     }
 
     /// Returns the number of checks that this node currently probes.
@@ -480,13 +480,13 @@ impl Node {
 
     /// Returns how close this node is to probing `check`, or `None` if it is not configured.
     #[must_use]
-    pub fn proximity(&self, now: Time, check: CheckId) -> Option<crate::io::Proximity> {
+    pub fn proximity_to_probing(&self, now: Time, check: CheckId) -> Option<crate::io::Proximity> {
         (self.ownership).proximity(now, check, self.store(), &self.config.ownership)
     }
 
     /// Returns whether all living members configure the same checks.
     #[must_use]
-    pub const fn is_configured_alike(&self) -> bool {
+    pub const fn all_members_have_same_checks(&self) -> bool {
         self.ownership.holdings().are_all_sets_identical()
     }
 
@@ -552,7 +552,7 @@ fn initial_profile(config: &NodeConfig) -> Profile {
         prober_healthy: true,
         braked: [false; 2],
         checks: 0,
-        keys: config.keys.ids(),
+        keys: config.keys.key_ids(),
         protocol_min: config.protocol.0,
         protocol_max: config.protocol.1,
     }

@@ -55,9 +55,9 @@ impl MessageSender<'_> {
             return;
         }
         let spare = self.transport.remaining_budget(self.now);
-        let missing = 10_u32.saturating_sub(spare.tenths());
+        let missing = 10_u32.saturating_sub(spare.fill_tenths());
         *open_at = self.now + limits::QUESTION_GAP * (1 + 2 * missing);
-        if !spare.has(Class::Opinion) {
+        if !spare.allows(Class::Opinion) {
             return;
         }
         let most = limits::questions_per_datagram(self.transport.datagram_bytes);
@@ -76,7 +76,7 @@ impl MessageSender<'_> {
     /// Sends the queued requests and replies of POP-wide queries, and outputs the results of
     /// finished queries.
     pub(super) fn flush_pop_queries(&mut self, queries: &mut PopQueries) {
-        for (asker, query, check, summary) in queries.take_answers() {
+        for (asker, query, check, summary) in queries.take_pending_replies() {
             self.send_to_live_member(
                 asker.node,
                 Class::Opinion,
@@ -87,10 +87,10 @@ impl MessageSender<'_> {
                 },
             );
         }
-        if let Some((node, question)) = queries.take_question(self.now) {
+        if let Some((node, question)) = queries.take_due_request(self.now) {
             self.send_to_live_member(node, Class::Opinion, Replica::Query { question });
         }
-        for (query, said) in queries.take_over(self.now) {
+        for (query, said) in queries.take_finished(self.now) {
             self.out.push_back(Output::Queried { query, said });
         }
     }
@@ -107,7 +107,7 @@ impl MessageSender<'_> {
             return;
         };
         let living = self.swim.living_ids();
-        let first = rng.below(living.len().max(1));
+        let first = rng.random_below(living.len().max(1));
         for &node in living
             .iter()
             .cycle()
@@ -128,7 +128,7 @@ impl MessageSender<'_> {
     /// Sends the queued frames of replication replies over TCP, as far as the bandwidth limit
     /// allows.
     pub(super) fn send_bulk_frames(&mut self, replicator: &mut Replicator) {
-        while replicator.has_frames() && self.transport.budget.grant_bulk(self.now) {
+        while replicator.has_frames() && self.transport.budget.try_grant_bulk_frame(self.now) {
             let Some(Frame { conn, body, last }) = replicator.next_frame() else {
                 return;
             };

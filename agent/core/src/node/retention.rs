@@ -68,7 +68,7 @@ impl Collector {
     /// Collects this node's own releases.
     fn collect_released(&mut self, now: Time, me: Actor, store: &mut Store, ownership: &Ownership) {
         let config = &self.config;
-        let own_seq = |store: &Store| store.claim(me).map_or(0, |(seq, _)| seq);
+        let own_seq = |store: &Store| store.log_seq_and_digest(me).map_or(0, |(seq, _)| seq);
         let mut overtaken = 0;
         let mut orphaned = 0;
         for &(at, seq) in &self.marks {
@@ -94,7 +94,7 @@ impl Collector {
         }
         self.collected_at = now;
         let checks = ownership.checks();
-        store.collect(|slot, wins| {
+        store.garbage_collect_released(|slot, wins| {
             if wins && slot.seq <= orphaned {
                 if checks.ix(slot.check).is_some() {
                     Collect::Renew
@@ -119,7 +119,10 @@ impl Collector {
         replicator: &mut Replicator,
         swim: &Membership,
     ) -> u64 {
-        let claims = replicator.store().claims().map(|(actor, _)| actor);
+        let claims = replicator
+            .store()
+            .iter_log_positions()
+            .map(|(actor, _)| actor);
         let logs: Vec<Actor> = claims
             .filter(|&actor| actor != me && !swim.is_living(actor))
             .collect();
@@ -128,7 +131,7 @@ impl Collector {
         for &actor in &logs {
             self.departed.entry(actor).or_insert(now);
         }
-        let is_crowded = replicator.store().claims().count() > limits::LOGS / 4 * 3;
+        let is_crowded = replicator.store().iter_log_positions().count() > limits::LOGS / 4 * 3;
         let mut held_back = None;
         let mut collected = 0;
         for actor in logs {
@@ -162,19 +165,19 @@ impl Collector {
             actor.node == me.node || present.is_some_and(|present| present.epoch > actor.epoch)
         };
         // Nobody misses what a liar said; it may be all that a name may have.
-        let lied = || replicator.was_set_aside(actor) && gone >= self.config.lied;
+        let lied = || replicator.was_suspended(actor) && gone >= self.config.lied;
         gone >= self.config.departed
             || lied()
             || (gone >= self.config.superseded
                 && is_superseded()
-                && replicator.store().wins(actor) == 0)
+                && replicator.store().winning_slot_count(actor) == 0)
     }
 }
 
 fn collect_log(store: &mut Store, actor: Actor) -> u64 {
     let epoch = actor.epoch.saturating_add(1);
-    if store.floors().of(actor.node).is_none() && store.floors().len() >= limits::FLOORS {
-        store.floors_mut().forget_oldest();
+    if store.floors().min_epoch(actor.node).is_none() && store.floors().len() >= limits::FLOORS {
+        store.floors_mut().remove_lowest_floor();
     }
     store.raise_floor(actor.node, epoch) as u64
 }

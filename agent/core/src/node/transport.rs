@@ -10,7 +10,7 @@ use watchfire_wire::message::{ArchivedPacket, Body, Packet};
 use watchfire_wire::{Actor, Time};
 
 use super::counters::TransportCounters;
-use crate::budget::{Budget, Class, Spare};
+use crate::budget::{Allowance, Budget, Class};
 use crate::gate::{FrameRefused, Gate};
 use crate::io::{Event, Output};
 use crate::limits;
@@ -57,11 +57,11 @@ impl SealedTransport {
     }
 
     /// Returns the send budget that remains at `now`.
-    pub(super) fn remaining_budget(&mut self, now: Time) -> Spare {
+    pub(super) fn remaining_budget(&mut self, now: Time) -> Allowance {
         if self.mutations.on(Mutation::UnboundedDatagrams) {
-            return Spare::FULL;
+            return Allowance::FULL;
         }
-        self.budget.spare(now)
+        self.budget.allowance(now)
     }
 
     /// Authenticates and decrypts a datagram in place. Returns `None` if the gate rejects it.
@@ -74,7 +74,7 @@ impl SealedTransport {
     ) -> Option<&'a ArchivedPacket> {
         self.counters.datagrams_in += 1;
         self.counters.bytes_in += bytes.len() as u64;
-        let opened = self.gate.open_from(from, bytes);
+        let opened = self.gate.open_datagram(from, bytes);
         opened
             .map_err(|refused| self.on_frame_rejected(now, refused, out))
             .ok()
@@ -91,7 +91,7 @@ impl SealedTransport {
     ) -> Option<&'a ArchivedReportPacket> {
         self.counters.datagrams_in += 1;
         self.counters.bytes_in += bytes.len() as u64;
-        let opened = self.gate.open_report_from(from, bytes);
+        let opened = self.gate.open_report_datagram(from, bytes);
         opened
             .map_err(|refused| self.on_frame_rejected(now, refused, out))
             .ok()
@@ -106,14 +106,14 @@ impl SealedTransport {
         packet: &ReportPacket,
         out: &mut VecDeque<Output>,
     ) -> bool {
-        if !self.remaining_budget(now).is_ample() {
+        if !self.remaining_budget(now).is_nearly_full() {
             return false;
         }
         let Ok(bytes) = self.gate.seal_report(packet, self.datagram_bytes) else {
             self.counters.unsendable += 1;
             return false;
         };
-        self.budget.spend(now, bytes.len());
+        self.budget.charge_datagram(now, bytes.len());
         self.counters.datagrams_out += 1;
         self.counters.bytes_out_replica += bytes.len() as u64;
         out.push_back(Output::Datagram { to, bytes });
@@ -139,8 +139,8 @@ impl SealedTransport {
         if let FrameRefused::UnknownKey { id, due: true } = refused
             && now >= self.next_unknown_key_event
         {
-            self.next_unknown_key_event = now + limits::KEY_NAMED_EVERY;
-            self.gate.name_key(id);
+            self.next_unknown_key_event = now + limits::UNKNOWN_KEY_LOG_INTERVAL;
+            self.gate.mark_key_reported(id);
             out.push_back(Output::Event(Event::UnknownKey(id.get())));
         }
     }
@@ -155,10 +155,10 @@ impl SealedTransport {
         out: &mut VecDeque<Output>,
     ) {
         let (class, to) = (datagram.class, datagram.to);
-        if !self.remaining_budget(now).has(class) {
-            return self.budget.withhold(class);
+        if !self.remaining_budget(now).allows(class) {
+            return self.budget.record_withheld(class);
         }
-        if class == Class::Ack && !self.budget.may_ack(now, to) {
+        if class == Class::Ack && !self.budget.try_grant_ack(now, to) {
             return;
         }
         let is_swim = matches!(datagram.body, Body::Swim(_));
@@ -174,7 +174,7 @@ impl SealedTransport {
         if bytes.len() > max_bytes {
             return;
         }
-        self.budget.spend(now, bytes.len());
+        self.budget.charge_datagram(now, bytes.len());
         self.counters.datagrams_out += 1;
         let counter = if is_swim {
             &mut self.counters.bytes_out_swim
@@ -203,7 +203,7 @@ impl SealedTransport {
             return None;
         };
         self.counters.bytes_out_bulk += bytes.len() as u64;
-        self.budget.spend_bulk(now, bytes.len());
+        self.budget.charge_bulk_frame(now, bytes.len());
         Some(bytes)
     }
 }

@@ -13,7 +13,7 @@ use watchfire_wire::{NodeId, Time};
 
 use super::decision::Decision;
 use crate::budget::Class;
-use crate::limits::{HOPS, OVERRIDES_TOLD};
+use crate::limits::{HOPS, OVERRIDES_GOSSIPED};
 use crate::replica::{Peer, broadcast_tree_children};
 use crate::rng::Rng;
 
@@ -65,7 +65,7 @@ impl DecisionPushes {
         names: Vec<Arc<str>>,
         hops: u8,
     ) {
-        if hops < HOPS && self.pending.len() < OVERRIDES_TOLD && !names.is_empty() {
+        if hops < HOPS && self.pending.len() < OVERRIDES_GOSSIPED && !names.is_empty() {
             self.pending.push(PendingPush {
                 decision: Arc::clone(decision),
                 names,
@@ -114,7 +114,7 @@ impl DecisionPushes {
                 }
             }
             let class = if few { Class::News } else { Class::Echo };
-            tell(rng.below(peers.len()), class);
+            tell(rng.random_below(peers.len()), class);
             push.due = now + REPEAT_DELAY * (1 << push.round);
             push.round += if few { 1 } else { ROUNDS };
         }

@@ -132,7 +132,7 @@ fn pack_differing_buckets(
     datagram_bytes: usize,
     rng: &mut Rng,
 ) -> Vec<Body> {
-    let first = rng.below(OVERRIDE_BUCKETS);
+    let first = rng.random_below(OVERRIDE_BUCKETS);
     let rank = |bucket: usize| (bucket + OVERRIDE_BUCKETS - first) % OVERRIDE_BUCKETS;
     let all = map
         .iter()
@@ -152,7 +152,7 @@ fn pack_differing_buckets(
         .iter()
         .map(|(decision, names)| (*decision, names.as_slice()));
     let mut bodies = push::pack_into_messages(all, HOPS, datagram_bytes);
-    let first = rng.below(bodies.len().max(1));
+    let first = rng.random_below(bodies.len().max(1));
     bodies.rotate_left(first);
     bodies.truncate(OVERRIDE_DATAGRAMS);
     bodies

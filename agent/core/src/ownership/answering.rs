@@ -7,7 +7,7 @@ use watchfire_wire::message::replica::{Opinion, Question};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Vote};
 
 use crate::limits;
-use crate::rate::Rate;
+use crate::rate::TokenBucket;
 
 /// The questions that this node's probe threads work on, and those that they
 /// have answered: each origin is probed once for one question, however often
@@ -28,7 +28,7 @@ pub(super) struct Answering {
     askers: BTreeMap<u64, (Actor, u64)>,
     by_time: BTreeMap<(Time, u64), ()>,
     next: u64,
-    rate: Rate,
+    rate: TokenBucket,
     /// Answers to be sent, by asker.
     answers: BTreeMap<Actor, Vec<Opinion>>,
 }
@@ -70,7 +70,7 @@ impl Default for Answering {
             askers: BTreeMap::new(),
             by_time: BTreeMap::new(),
             next: 0,
-            rate: Rate::new(limits::OPINIONS_PER_S, limits::OPINIONS_BURST),
+            rate: TokenBucket::new(limits::OPINIONS_PER_S, limits::OPINIONS_BURST),
             answers: BTreeMap::new(),
         }
     }
@@ -109,7 +109,7 @@ impl Answering {
             None => {}
         }
         let full = self.by_time.len() >= limits::OPINIONS;
-        if !able || full || !self.rate.take(now) {
+        if !able || full || !self.rate.try_acquire(now) {
             self.answer(from, ask, check, Vote::Silent);
             return Intake::Refused;
         }

@@ -17,7 +17,7 @@ use watchfire_wire::{CheckId, NodeId, Time, Vote};
 use super::config::OwnershipConfig;
 use super::ranks::CheckIx;
 use crate::limits;
-use crate::rate::Rate;
+use crate::rate::TokenBucket;
 
 /// The rounds that are out.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct OpinionRounds {
     by_ask: BTreeMap<u64, CheckIx>,
     by_time: BTreeMap<(Time, CheckIx), ()>,
     next_ask: u64,
-    rate: Rate,
+    rate: TokenBucket,
     /// Questions to be sent, by peer.
     questions: BTreeMap<NodeId, Vec<Question>>,
 }
@@ -155,7 +155,7 @@ impl OpinionRounds {
             by_ask: BTreeMap::new(),
             by_time: BTreeMap::new(),
             next_ask: first,
-            rate: Rate::new(limits::QUESTIONS_PER_S, limits::QUESTIONS_BURST),
+            rate: TokenBucket::new(limits::QUESTIONS_PER_S, limits::QUESTIONS_BURST),
             questions: BTreeMap::new(),
         }
     }
@@ -319,7 +319,7 @@ impl OpinionRounds {
             return false;
         }
         for peer in found {
-            if self.rate.take(now) {
+            if self.rate.try_acquire(now) {
                 round.peers.push((peer, None));
             }
         }

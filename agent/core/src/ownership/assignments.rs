@@ -148,7 +148,9 @@ impl Assignments {
             Release::ToNext | Release::Declined => None,
         };
         let declined = release == Release::Declined;
-        let released = ctx.store.release(check.id, contrary, declined, successor);
+        let released = ctx
+            .store
+            .release_check(check.id, contrary, declined, successor);
         if released.is_some() {
             ctx.counters.releases += 1;
         }

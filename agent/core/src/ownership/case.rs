@@ -26,7 +26,7 @@ pub(super) struct Case<'a> {
     now: Time,
     /// This node is late.
     late: bool,
-    /// See [`Store::fetched`](crate::replica::Store::fetched).
+    /// See [`Store::own_seq_sent`](crate::replica::Store::own_seq_sent).
     fetched: u64,
     config: &'a OwnershipConfig,
     roster: &'a Roster,
@@ -46,7 +46,7 @@ impl<'a> Case<'a> {
         Self {
             now: ctx.now,
             late: ctx.load.late,
-            fetched: ctx.store.fetched(),
+            fetched: ctx.store.own_seq_sent(),
             config: ctx.config,
             roster,
             checks,
@@ -186,7 +186,7 @@ impl<'a> Case<'a> {
         }
         let mut again = Time::NEVER;
         let news_at = self.news_at();
-        if news_at > self.now && !self.roster.holdings().all_alike() {
+        if news_at > self.now && !self.roster.holdings().are_all_sets_identical() {
             again = news_at;
         }
         if self.could(self.roster.me()) {
@@ -224,9 +224,11 @@ impl<'a> Case<'a> {
     fn may_hold(&self, node: NodeId) -> bool {
         let holdings = self.roster.holdings();
         if self.config.mutations.on(Mutation::SilenceIsANo) {
-            return holdings.says_that_it_holds(node, self.check.id);
+            return holdings.is_known_to_have_check(node, self.check.id);
         }
-        holdings.all_alike() || self.now < self.news_at() || holdings.may_hold(node, self.check.id)
+        holdings.are_all_sets_identical()
+            || self.now < self.news_at()
+            || holdings.may_have_check(node, self.check.id)
     }
 
     fn news_at(&self) -> Time {

@@ -157,7 +157,7 @@ impl Checks {
             check.generation = self[ix].generation;
             self[ix] = check;
         } else {
-            compact::push(&mut self.all, check);
+            compact::push_with_small_growth(&mut self.all, check);
         }
         self.by_id.insert(ix, |ix| self.all[ix as usize].id);
         if meta.reference {

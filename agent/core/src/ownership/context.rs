@@ -18,7 +18,7 @@ pub struct Ctx<'a> {
     /// The same on the wall clock, milliseconds since 1970.
     pub wall_ms: u64,
     /// For how long no member was heard, see
-    /// [`Membership::silence`](crate::swim::Membership::silence).
+    /// [`Membership::silence_duration`](crate::swim::Membership::silence_duration).
     pub silence: Duration,
     /// When the last such silence ended, and how long it lasted.
     pub last_silence: Option<(Time, Duration)>,
@@ -48,7 +48,7 @@ pub struct Load {
 
 impl Ctx<'_> {
     pub(super) const fn me(&self) -> NodeId {
-        self.store.me().node
+        self.store.local_actor().node
     }
 
     pub(super) fn tell(&mut self, event: Event) {

@@ -29,7 +29,7 @@ use super::stretch::{ProbeLoad, Stretch};
 use super::timers::Timers;
 use super::windows::excess;
 use crate::holdings::Holdings;
-use crate::io::{CheckMeta, Event, Output, Proximity, Released, Report, ReportKind};
+use crate::io::{BrakeReleaseReason, CheckMeta, Event, Output, Proximity, Report, ReportKind};
 use crate::limits;
 use crate::mutations::Mutation;
 use crate::replica::{AuthoredSlot, Store};
@@ -233,7 +233,7 @@ impl Ownership {
     /// Checks are configured, or their metadata changed, and others are no longer.
     /// Whether this node is able to probe one changes where it is among both.
     pub fn change(&mut self, ctx: &mut Ctx<'_>, add: &[(CheckId, CheckMeta)], remove: &[CheckId]) {
-        let written = ctx.store.claim(ctx.store.me());
+        let written = ctx.store.log_seq_and_digest(ctx.store.local_actor());
         self.remove(ctx, remove);
         self.add(ctx, add, written.map_or(0, |(seq, _)| seq));
     }
@@ -254,39 +254,43 @@ impl Ownership {
                 ctx.counters.checks_refused += 1;
                 continue;
             }
-            let me = ctx.store.me();
+            let me = ctx.store.local_actor();
             let is_left = |authored: &AuthoredSlot| {
                 authored.slot.hold == Hold::Declined
                     && (authored.actor != me || authored.slot.seq <= written)
             };
-            let left = ctx.store.winner(id).filter(is_left);
+            let left = ctx.store.winning_slot(id).filter(is_left);
             let outdated = left.map(|authored| (authored.actor, authored.slot.term));
             let ix = self.checks.insert(ctx.now, id, meta, outdated);
-            ctx.store.configure(id, true);
+            ctx.store.set_check_configured(id, true);
             self.roster.add_check(ix, id);
             added.push(ix);
         }
         let able = added.iter().map(|&ix| &self.checks[ix]);
         let able = able.filter(|check| check.meta.able);
         let able: Vec<CheckId> = able.map(|check| check.id).collect();
-        self.roster.holdings_mut().change(ctx.now, &able, &[]);
+        self.roster
+            .holdings_mut()
+            .update_own_checks(ctx.now, &able, &[]);
         self.reconcile(ctx, added.into_iter().chain(resolved));
     }
 
     /// Checks are no longer configured: they are released, and the next rank
     /// that still has them goes on.
     fn remove(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
-        self.roster.holdings_mut().change(ctx.now, &[], checks);
+        self.roster
+            .holdings_mut()
+            .update_own_checks(ctx.now, &[], checks);
         for &id in checks {
             let Some(ix) = self.checks.ix(id) else {
                 continue;
             };
             if self.checks[ix].is_probed() {
                 self.reconciler(ctx).stop(ix, Release::Declined);
-            } else if ctx.store.release(id, 0, true, None).is_some() {
+            } else if ctx.store.release_check(id, 0, true, None).is_some() {
                 ctx.counters.releases += 1;
             }
-            ctx.store.configure(id, false);
+            ctx.store.set_check_configured(id, false);
             self.checks.remove(ix);
             self.opinions.drop_check(ix);
             self.timers.clear(ix);
@@ -513,7 +517,7 @@ impl Ownership {
         for family in 0..2 {
             self.brake.let_go(family);
         }
-        tell_released(ctx, Released::Blind);
+        tell_released(ctx, BrakeReleaseReason::Blind);
         for check in self.checks.own().filter(|check| fails(check)) {
             self.opinions
                 .was_wrong(ctx, check.id, self.assignments.probing());
@@ -529,9 +533,9 @@ impl Ownership {
             return;
         };
         let (why, is_real) = match freed {
-            Freed::Passing => (Released::Passing, false),
-            Freed::References => (Released::References, !hold.was_dark),
-            Freed::Bound => (Released::Bound, true),
+            Freed::Passing => (BrakeReleaseReason::Passing, false),
+            Freed::References => (BrakeReleaseReason::References, !hold.was_dark),
+            Freed::Bound => (BrakeReleaseReason::Bound, true),
         };
         if self.brake.let_go(family) {
             tell_released(ctx, why);
@@ -590,7 +594,7 @@ const fn panel<'a>(roster: &'a Roster, checks: &'a Checks) -> Panel<'a> {
     Panel { roster, checks }
 }
 
-fn tell_released(ctx: &mut Ctx<'_>, why: Released) {
+fn tell_released(ctx: &mut Ctx<'_>, why: BrakeReleaseReason) {
     ctx.out.push_back(Output::Hurry(true));
     ctx.tell(Event::Released(why));
 }

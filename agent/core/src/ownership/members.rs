@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::config::OwnershipConfig;
-use crate::limits::AILING;
+use crate::limits::UNHEALTHY_PROBERS;
 use crate::node_map::NodeMap;
 
 /// What ownership needs to know of a member.
@@ -268,7 +268,7 @@ impl Candidates {
                 .extend(others.map(|(node, view)| (node, view.weight(drains))));
         }
         let ailing = self.views.iter().filter(|(_, it)| it.living && !it.healthy);
-        if ailing.count() > (self.living / 2).clamp(1, AILING) {
+        if ailing.count() > (self.living / 2).clamp(1, UNHEALTHY_PROBERS) {
             self.common_until = now + config.common_trouble;
         }
         Some(changes)

@@ -17,7 +17,7 @@ use super::roster::Roster;
 use super::standing::declined;
 use super::windows::excess;
 use crate::io::Event;
-use crate::swim::limits::DEAF_ECHO;
+use crate::swim::limits::ISOLATION_LINGER;
 
 /// The questions that are out, and this node's doubts.
 #[derive(Clone, Debug)]
@@ -203,7 +203,7 @@ impl Opinions {
 /// may have failed a probe with this `timeout`.
 fn silence_during(ctx: &Ctx<'_>, timeout: Duration) -> Duration {
     match ctx.last_silence {
-        Some((ended, lasted)) if ctx.now.since(ended) < DEAF_ECHO + excess(timeout) => {
+        Some((ended, lasted)) if ctx.now.since(ended) < ISOLATION_LINGER + excess(timeout) => {
             ctx.silence.max(lasted)
         }
         _ => ctx.silence,

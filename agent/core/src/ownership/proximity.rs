@@ -25,10 +25,10 @@ pub(super) fn of(
     if rank_among(&|_| true) < RANKS_WITHOUT_EVIDENCE {
         return Proximity::Ranked;
     }
-    if holdings.all_alike() || now < roster.news_at(now, check.learnt_at, config) {
+    if holdings.are_all_sets_identical() || now < roster.news_at(now, check.learnt_at, config) {
         return Proximity::Distant;
     }
-    let holds = |node| holdings.may_hold(node, check.id);
+    let holds = |node| holdings.may_have_check(node, check.id);
     if rank_among(&holds) < RANKS_WITHOUT_EVIDENCE {
         return Proximity::Fallback;
     }
@@ -36,7 +36,7 @@ pub(super) fn of(
     // would leave their sets of checks different for minutes in a large POP.
     let first_holder = ranks.best(check.ix, holds);
     let above = |node| ranks.place(check.ix, node, RANKS_WITHOUT_EVIDENCE, |_| true);
-    let is_probed = store.winner(check.id).is_some_and(|winner| {
+    let is_probed = store.winning_slot(check.id).is_some_and(|winner| {
         winner.slot.hold == Hold::Live && roster.is_evidence_of(winner.actor)
     });
     if !is_probed && first_holder.is_none_or(|node| above(node) >= RANKS_WITHOUT_EVIDENCE) {

@@ -55,8 +55,8 @@ impl Ranks {
     /// A check is configured under this number, which is free.
     pub fn insert(&mut self, ix: CheckIx, check: CheckId) {
         let at = ix as usize;
-        compact::extend_to(&mut self.checks, at + 1, UNUSED);
-        compact::extend_to(&mut self.ids, at + 1, check);
+        compact::extend_to_len(&mut self.checks, at + 1, UNUSED);
+        compact::extend_to_len(&mut self.ids, at + 1, check);
         self.ids[at] = check;
         self.checks[at] = Top {
             used: true,
@@ -401,19 +401,19 @@ mod tests {
             ranks.insert(ix(at), check);
         }
         for _ in 0..600 {
-            let node = NodeId(rng.below(24) as u64);
-            let capacity = if rng.below(3) == 0 {
+            let node = NodeId(rng.random_below(24) as u64);
+            let capacity = if rng.random_below(3) == 0 {
                 0
             } else {
-                100 + 50 * u16::try_from(rng.below(3)).unwrap()
+                100 + 50 * u16::try_from(rng.random_below(3)).unwrap()
             };
             let before: Vec<Option<NodeId>> = (0..checks.len())
                 .map(|at| ranks.first(ix(at), |_| true))
                 .collect();
             let mut moved = Vec::new();
-            let other = (NodeId(rng.below(24) as u64), 100);
+            let other = (NodeId(rng.random_below(24) as u64), 100);
             let changes = [(node, capacity), other];
-            let alone = usize::from(other.0 != node && rng.below(2) == 0);
+            let alone = usize::from(other.0 != node && rng.random_below(2) == 0);
             ranks.set(&changes[..=alone], |ix, first| moved.push((ix, first)));
             for (at, &first_before) in before.iter().enumerate() {
                 let order = ranks.order(ix(at));

@@ -59,7 +59,7 @@ impl Reconciler<'_, '_> {
             self.roster.ranks().prefetch(batch);
             self.ctx
                 .store
-                .prefetch(batch.iter().map(|&ix| self.checks[ix].id));
+                .prefetch_slots(batch.iter().map(|&ix| self.checks[ix].id));
             for &ix in batch {
                 self.reconcile(ix);
             }
@@ -266,7 +266,7 @@ impl Reconciler<'_, '_> {
     /// Writes if there is something to say. Asks for the next outcome if there is none to
     /// say it by.
     fn write(&mut self, ix: CheckIx, standing: &Standing) {
-        let me = self.ctx.store.me();
+        let me = self.ctx.store.local_actor();
         let check = &mut self.checks[ix];
         let (id, carried) = (check.id, check.rare().carried);
         let Some(probing) = check.probing_mut() else {
@@ -278,13 +278,13 @@ impl Reconciler<'_, '_> {
             return;
         };
         let store = &self.ctx.store;
-        let own = store.slot_of(me, id);
+        let own = store.find_slot(me, id);
         let known = WriteFacts {
             stood: standing.verdict(),
             // Over a dead one's slot too, though that counts for nothing now: it would
             // again once this node is dead.
             own_wins: store
-                .winner(id)
+                .winning_slot(id)
                 .is_some_and(|authored| authored.actor == me),
             own: own.map(|slot| AuthoredSlot { actor: me, slot }),
             fresh: probing.fresh || self.ctx.config.mutations.on(Mutation::WriteOnPull),
@@ -378,7 +378,7 @@ impl Reconciler<'_, '_> {
     fn put(&mut self, ix: CheckIx, value: Value) {
         let id = self.checks[ix].id;
         let priority = self.roster.ranks().score(self.ctx.me(), id);
-        self.ctx.store.write(id, priority, value);
+        self.ctx.store.write_slot(id, priority, value);
         self.ctx.counters.writes += 1;
     }
 
@@ -575,7 +575,7 @@ impl Reconciler<'_, '_> {
         let id = check.id;
         let priority = self.roster.ranks().score(self.ctx.me(), id);
         let value = write::given_up(reason, dissented, standing, self.stamp());
-        if self.ctx.store.decline(id, priority, value).is_some() {
+        if self.ctx.store.decline_check(id, priority, value).is_some() {
             self.ctx.counters.releases += 1;
         }
         self.act_and_publish(ix);

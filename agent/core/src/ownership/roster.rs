@@ -114,13 +114,13 @@ impl Roster {
             }
             let living = view.filter(|view| view.living);
             let set = living.map(|view| view.checks);
-            self.holdings.set_member(ctx.now, node, set);
+            self.holdings.set_member_hash(ctx.now, node, set);
             if living.is_none() {
                 gone.push(node);
             }
         }
         for &(node, weight) in &changes.weights {
-            ctx.store.set_view(node, weight.into());
+            ctx.store.set_view_weight(node, weight.into());
         }
         let mut affected = self.spoken_of(ctx.store, checks, &changes);
         // Who comes is not needed where somebody is at it, and relieves who is
@@ -167,7 +167,7 @@ impl Roster {
             let lives = [before, view].map(|view| view.map(|view| view.actor));
             let both = usize::from(lives[0] != lives[1]);
             for actor in lives.into_iter().flatten().take(1 + both) {
-                let slots = store.slots_by(actor);
+                let slots = store.slots_by_actor(actor);
                 affected.extend(slots.filter_map(|slot| checks.ix(slot.check)));
             }
             if node == self.me {
@@ -186,7 +186,7 @@ impl Roster {
         let members = changes.members.iter();
         let actors = members.filter_map(|&(_, before, view)| self.only_brakes(before, view));
         let ids: Vec<CheckId> = actors
-            .flat_map(|actor| store.slots_by(actor))
+            .flat_map(|actor| store.slots_by_actor(actor))
             .map(|slot| slot.check)
             .collect();
         checks.numbers_of(&ids)
@@ -208,8 +208,11 @@ impl Roster {
         affected: &mut Vec<CheckIx>,
     ) {
         // Where some may not configure a check, or do not count, anybody may be near.
-        let all = !self.holdings.all_alike() || 2 * self.members.suspects() > self.members.living();
-        let live = store.slots_by(actor).filter(|slot| slot.hold == Hold::Live);
+        let all = !self.holdings.are_all_sets_identical()
+            || 2 * self.members.suspects() > self.members.living();
+        let live = store
+            .slots_by_actor(actor)
+            .filter(|slot| slot.hold == Hold::Live);
         let known = live.filter_map(|slot| checks.ix(slot.check));
         affected.extend(
             known.filter(|&ix| all || checks[ix].is_probed() || self.ranks.is_near(ix, self.me)),
@@ -220,12 +223,12 @@ impl Roster {
     /// wait for the end of a rollout which has come.
     pub(super) fn take_moved(&mut self, checks: &Checks) -> Vec<CheckIx> {
         let mut moved = Vec::new();
-        if self.holdings.take_alike_again() {
+        if self.holdings.take_became_identical() {
             moved.extend(waiting(checks, |standby| {
                 matches!(standby, Standby::FirstSince(_))
             }));
         }
-        match self.holdings.take_moved() {
+        match self.holdings.take_checks_to_rerank() {
             Some(ids) => moved.extend(ids.into_iter().filter_map(|id| checks.ix(id))),
             None => moved.extend(checks.numbers()),
         }
@@ -261,7 +264,8 @@ impl Roster {
 
     /// When members will have neither come nor changed for a while.
     pub(super) fn settled_at(&self, config: &OwnershipConfig) -> Time {
-        self.members.settled_at(self.holdings.all_alike(), config)
+        self.members
+            .settled_at(self.holdings.are_all_sets_identical(), config)
     }
 
     /// Before this it begins with no check. After a trouble that most had they all come back at

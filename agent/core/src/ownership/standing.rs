@@ -58,13 +58,13 @@ impl Standing {
 /// The slot on a check that counts here.
 pub(super) fn reading(check: &Check, store: &Store, roster: &Roster) -> Option<AuthoredSlot> {
     let lives = |actor| roster.members().is_current(actor);
-    let reading = store.reading(check.id, lives);
+    let reading = store.effective_slot(check.id, lives);
     reading.filter(|authored| !check.is_outdated(authored))
 }
 
 /// Who has said that it cannot or will not probe this check.
 pub(super) fn declined(check: &Check, store: &Store, roster: &Roster) -> Declined {
-    let decliners = store.decliners(check.id);
+    let decliners = store.declining_actors(check.id);
     decliners
         .filter(|&actor| roster.members().is_current(actor))
         .map(|actor| actor.node)

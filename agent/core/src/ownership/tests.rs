@@ -90,7 +90,7 @@ impl Bench {
         };
         let all: Vec<_> = (0..checks).map(|n| (check(n), META)).collect();
         bench.act(|ownership, ctx| ownership.change(ctx, &all, &[]));
-        let told = bench.ownership.holdings_mut().to_tell(bench.now);
+        let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
         for node in 1..=nodes {
             bench.act(|ownership, ctx| {
                 ownership.set_member(ctx, NodeId(node), Some(view(node, told)))
@@ -128,7 +128,7 @@ impl Bench {
             self.now = self.now.max(self.ownership.next_timeout());
             self.act(Ownership::tick);
             // As a node does, which tells others in the same turn.
-            let _ = self.ownership.holdings_mut().to_tell(self.now);
+            let _ = self.ownership.holdings_mut().advertised_hash(self.now);
         }
         self.now = end;
     }
@@ -164,7 +164,7 @@ impl Bench {
     }
 
     fn authored(&self, n: u32) -> Option<(Verdict, Hold)> {
-        let slot = self.store.slot_of(actor(1), check(n))?;
+        let slot = self.store.find_slot(actor(1), check(n))?;
         Some((slot.value.verdict, slot.hold))
     }
 }
@@ -173,7 +173,7 @@ impl Bench {
 fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
     let mut bench = Bench::new(2, 1);
     bench.measured(0, Verdict::Up);
-    let own = bench.store.slot_of(actor(1), check(0)).expect("it wrote");
+    let own = bench.store.find_slot(actor(1), check(0)).expect("it wrote");
     let lie = Slot {
         seq: 1,
         term: own.term + 1_000,
@@ -183,7 +183,7 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
         },
         ..own
     };
-    let applied = bench.store.apply(&Delta {
+    let applied = bench.store.apply_delta(&Delta {
         actor: actor(2),
         lo: 0,
         hi: 1,
@@ -201,7 +201,7 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
             .map(|it| it.verdict)
     };
     assert_eq!(shown(&bench), Some(Verdict::Down), "while its author lives");
-    let told = bench.ownership.holdings_mut().to_tell(bench.now);
+    let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
     let dead = Candidacy {
         living: false,
         ..view(2, told)
@@ -211,7 +211,7 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
     assert_eq!(shown(&bench), Some(Verdict::Up), "at once, by no probe");
     // With the next outcome it is the winner by its term too.
     bench.measured(0, Verdict::Up);
-    let winner = bench.store.winner(check(0)).expect("it is held");
+    let winner = bench.store.winning_slot(check(0)).expect("it is held");
     assert_eq!((winner.actor, winner.slot.term), (actor(1), lie.term + 1));
 }
 
@@ -325,14 +325,14 @@ fn what_concerns_all_checks_is_done_a_turn_at_a_time() {
 fn verdicts_are_frozen_a_turn_at_a_time_and_removed_ones_not_at_all() {
     let mut bench = Bench::new(2, 4_000);
     bench.measured(0, Verdict::Up);
-    let own = bench.store.slot_of(actor(1), check(0)).expect("it wrote");
+    let own = bench.store.find_slot(actor(1), check(0)).expect("it wrote");
     let is_theirs = |&id: &CheckId| !bench.ownership.checks().is_probed(id);
     let theirs: Vec<CheckId> = (0..4_000).map(check).filter(is_theirs).collect();
     let slots = theirs
         .iter()
         .zip(1..)
         .map(|(&check, seq)| Slot { check, seq, ..own });
-    let _ = bench.store.apply(&Delta {
+    let _ = bench.store.apply_delta(&Delta {
         actor: actor(2),
         lo: 0,
         hi: theirs.len() as u64,
@@ -346,7 +346,7 @@ fn verdicts_are_frozen_a_turn_at_a_time_and_removed_ones_not_at_all() {
             |it: &&Output| matches!(it, Output::Publish { what: Some(what), .. } if what.frozen);
         out.iter().filter(is_frozen).count()
     };
-    let mut peer = view(2, bench.ownership.holdings_mut().to_tell(bench.now));
+    let mut peer = view(2, bench.ownership.holdings_mut().advertised_hash(bench.now));
     peer.braked = [true; 2];
     bench.act(|ownership, ctx| {
         ownership.set_member(ctx, NodeId(2), Some(peer));
@@ -569,7 +569,7 @@ fn an_origin_that_nobody_can_measure_says_why() {
 #[test]
 fn who_drains_probes_when_nobody_else_is_left() {
     let mut bench = Bench::new(3, 60);
-    let told = bench.ownership.holdings_mut().to_tell(bench.now);
+    let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
     let drains = |node| Candidacy {
         draining: true,
         ..view(node, told)
@@ -612,7 +612,7 @@ fn who_goes_is_looked_at_at_once_and_others_together() {
     bench.act(Ownership::take_members);
     assert!(bench.ownership.probing() > before);
     for node in 7..20 {
-        let told = bench.ownership.holdings_mut().to_tell(bench.now);
+        let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
         bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(node), Some(view(node, told))));
     }
     bench.act(Ownership::take_members);

@@ -29,7 +29,7 @@ impl Timers {
     pub(super) fn set(&mut self, now: Time, ix: CheckIx, at: Time) {
         let at = at.max(now + LEAST_WAIT);
         let place = ix as usize;
-        compact::extend_to(&mut self.due, place + 1, Time::NEVER);
+        compact::extend_to_len(&mut self.due, place + 1, Time::NEVER);
         if self.due[place] == at {
             return;
         }

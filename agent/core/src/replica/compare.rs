@@ -77,7 +77,7 @@ impl Comparison {
         let mismatch = self.mismatch.take_if(|mismatch| mismatch.due <= ctx.now)?;
         let still = ctx.store.digest() == mismatch.digest;
         let counts = still || self.has_not_started_within(ctx.now, ctx.config.sync_spacing * 10);
-        (counts && ctx.spare.has(self.traffic_class(ctx))).then_some(mismatch.peer)
+        (counts && ctx.spare.allows(self.traffic_class(ctx))).then_some(mismatch.peer)
     }
 
     /// Records the start of a comparison and returns the traffic class for its pulls. Returns

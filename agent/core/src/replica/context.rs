@@ -7,7 +7,7 @@ use super::notify::Notifier;
 use super::output::{Peer, ReplicaOutput};
 use super::rounds::PullRounds;
 use super::store::Store;
-use crate::budget::Spare;
+use crate::budget::Allowance;
 use crate::mutations::Mutations;
 use crate::rng::Rng;
 
@@ -23,7 +23,7 @@ pub(super) struct Ctx<'a> {
     pub(super) rounds: &'a mut PullRounds,
     pub(super) rng: &'a mut Rng,
     /// The remaining send budget.
-    pub(super) spare: &'a mut Spare,
+    pub(super) spare: &'a mut Allowance,
     pub(super) counters: &'a mut ReplicaCounters,
     pub(super) out: &'a mut Vec<ReplicaOutput>,
 }
@@ -39,7 +39,7 @@ impl Ctx<'_> {
 
     /// Returns the fill level of the send budget in tenths, adjusted for the size of the POP.
     pub(super) fn budget_level_tenths(&self) -> u32 {
-        self.spare.tenths_among(self.peers.len())
+        self.spare.fill_tenths_for_pop_size(self.peers.len())
     }
 
     /// Returns the depleted share of the send budget, in tenths. A higher value makes this node

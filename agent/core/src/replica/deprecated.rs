@@ -9,7 +9,7 @@ use super::{
     Applied, AuthoredSlot, Collect, Floors, MAX_ACTOR, MIN_ACTOR, Peer, PullReply, ReplicaOutput,
     Replicator, Store, next_actor,
 };
-use crate::budget::Spare;
+use crate::budget::Allowance;
 use crate::io::ConnId;
 
 #[deprecated(note = "renamed to `ReplicaOutput`")]
@@ -252,7 +252,7 @@ impl Replicator {
 
     #[deprecated(note = "renamed to `set_send_budget`")]
     #[doc(hidden)]
-    pub const fn set_spare(&mut self, spare: Spare) {
+    pub const fn set_spare(&mut self, spare: Allowance) {
         self.set_send_budget(spare);
     }
 

@@ -23,7 +23,7 @@ use crate::budget::Class;
 use crate::io::{ConnId, Implausible};
 use crate::limits;
 use crate::mutations::Mutation;
-use crate::rtt::RoundTrip;
+use crate::rtt::RttEstimator;
 
 /// The requesting side of replication, which tracks missing updates and the pulls that fetch them.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ pub(super) struct Fetcher {
     batching: bool,
     last_conn: u64,
     /// The measured time from sending a pull to receiving its complete reply.
-    answer_time: RoundTrip,
+    answer_time: RttEstimator,
 }
 
 impl Fetcher {
@@ -54,7 +54,7 @@ impl Fetcher {
             batch_until: Time::ZERO,
             batching: false,
             last_conn: 0,
-            answer_time: RoundTrip::default(),
+            answer_time: RttEstimator::default(),
         }
     }
 
@@ -109,7 +109,7 @@ impl Fetcher {
             self.on_pull_timeout(ctx, id);
         }
         self.pulls
-            .retransmit_before_deadline(ctx, self.answer_time.mean());
+            .retransmit_before_deadline(ctx, self.answer_time.smoothed_rtt());
         if ctx.rounds.next_timeout() <= ctx.now {
             self.start_pull_round(ctx);
             self.send_pending_pulls(ctx);
@@ -177,7 +177,7 @@ impl Fetcher {
                 continue;
             }
             if known.len() >= limits::FLOORS {
-                known.forget_oldest();
+                known.remove_lowest_floor();
             }
             ctx.store.raise_floor(floor.node, floor.epoch);
             let me = ctx.store.local_actor();
@@ -267,9 +267,9 @@ impl Fetcher {
             }
             self.batch_until = ctx.now + ctx.config.mass_gathering * (1 + 2 * missing).min(5);
         }
-        self.batching = !ctx.spare.has(Class::Pull);
+        self.batching = !ctx.spare.allows(Class::Pull);
         let most_open = if low { 2 } else { limits::PULLS };
-        while self.pulls.in_flight_count() < most_open && ctx.spare.has(Class::Pull) {
+        while self.pulls.in_flight_count() < most_open && ctx.spare.allows(Class::Pull) {
             let Some((peer, actors)) = self.pulls.select_next_pull(ctx) else {
                 return;
             };
@@ -303,7 +303,7 @@ impl Fetcher {
         let bytes = size_of_val(claims.as_slice()) as u64;
         let paid_in = Duration::from_millis(2_000 * bytes / limits::BULK_BYTES_PER_SECOND);
         ctx.rounds.postpone_next_round(ctx.now + paid_in);
-        let (id, cover) = (ctx.rng.u64(), Some(cover));
+        let (id, cover) = (ctx.rng.next_u64(), Some(cover));
         let conn = allocate_conn_id(&mut self.last_conn);
         let deadline = ctx.now + ctx.config.bulk_timeout;
         let mut pull = Pull::new(peer, claims, cover, Class::Pull, ctx.now, deadline);
@@ -331,10 +331,10 @@ impl Fetcher {
         cover: Option<Cover>,
         class: Class,
     ) -> u64 {
-        let id = ctx.rng.u64();
+        let id = ctx.rng.next_u64();
         let deadline = ctx.now + self.pull_timeout(ctx);
         let mut pull = Pull::new(peer, claims, cover, class, ctx.now, deadline);
-        pull.send_datagram(ctx, id, self.answer_time.mean());
+        pull.send_datagram(ctx, id, self.answer_time.smoothed_rtt());
         self.pulls.open.insert(id, pull);
         id
     }
@@ -345,7 +345,7 @@ impl Fetcher {
         if ctx.mutations.on(Mutation::LateAnswersDropped) {
             return Duration::from_millis(25);
         }
-        let seen = self.answer_time.mean() * 4;
+        let seen = self.answer_time.smoothed_rtt() * 4;
         seen.clamp(ctx.config.pull_timeout, limits::PULL_WAIT_MAX)
     }
 
@@ -487,12 +487,14 @@ impl Fetcher {
         };
         match pull.conn {
             Some(conn) => ctx.out.push(ReplicaOutput::BulkClose { conn }),
-            None => self.answer_time.sample(pull.round_trip_sample(ctx.now)),
+            None => self
+                .answer_time
+                .record_sample(pull.round_trip_sample(ctx.now)),
         }
         ctx.counters.late_answers += u64::from(pull.timed_out);
         self.apply_floors(ctx, floors);
         let slots = deltas.iter().flat_map(|delta| &delta.slots);
-        ctx.store.prefetch(slots.map(|slot| slot.check));
+        ctx.store.prefetch_slots(slots.map(|slot| slot.check));
         if pull.is_round {
             ctx.rounds.on_reply_received();
             let others = deltas.iter().any(|delta| !pull.has_claim_for(delta.actor));
@@ -569,10 +571,10 @@ impl Fetcher {
         }
         let peer = pull.peer;
         let lives = ctx.find_live_peer(peer.actor.node) == Some(peer);
-        if lives && pull.tries < ctx.config.pull_tries && ctx.spare.has(Class::Pull) {
+        if lives && pull.tries < ctx.config.pull_tries && ctx.spare.allows(Class::Pull) {
             pull.tries += 1;
             pull.deadline = ctx.now + wait;
-            return pull.send_datagram(ctx, id, self.answer_time.mean());
+            return pull.send_datagram(ctx, id, self.answer_time.smoothed_rtt());
         }
         self.pulls.mark_timed_out(id);
         if self.pulls.open.contains_key(&id) {

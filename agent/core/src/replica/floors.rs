@@ -71,7 +71,7 @@ impl Floors {
 
     /// Removes the floor with the lowest epoch, which belongs to the node that has been inactive
     /// the longest.
-    pub(crate) fn forget_oldest(&mut self) {
+    pub(crate) fn remove_lowest_floor(&mut self) {
         let floors = self.by_node.iter();
         let oldest = floors.min_by_key(|&(_, &epoch)| epoch);
         if let Some(node) = oldest.map(|(&node, _)| node) {

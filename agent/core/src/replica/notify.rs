@@ -14,7 +14,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 use super::config::ReplicaConfig;
 use super::output::{Peer, ReplicaOutput};
 use super::store::Store;
-use crate::budget::{Class, Spare};
+use crate::budget::{Allowance, Class};
 use crate::limits;
 use crate::rng::Rng;
 
@@ -30,7 +30,7 @@ pub(super) struct Notifier {
     /// The time until which notifications are deferred because the send budget was too low.
     held_until: Time,
     /// The remaining send budget.
-    pub(super) spare: Spare,
+    pub(super) spare: Allowance,
     /// The number of other live members.
     pub(super) peers: usize,
     /// Whether [pull rounds](super::rounds) are distributing all updates. One peer is still
@@ -81,7 +81,7 @@ impl Notifier {
             last_flush: None,
             activity: 0,
             held_until: Time::ZERO,
-            spare: Spare::FULL,
+            spare: Allowance::FULL,
             peers: 0,
             in_rounds: false,
         }
@@ -133,7 +133,7 @@ impl Notifier {
         let Some(last) = self.last_flush else {
             return self.held_until;
         };
-        let missing = 10_u32.saturating_sub(self.spare.tenths_among(self.peers));
+        let missing = 10_u32.saturating_sub(self.spare.fill_tenths_for_pop_size(self.peers));
         let spacing = if self.is_in_mass_mode() {
             config.mass_spacing + config.mass_spacing / 4 * missing
         } else {
@@ -147,7 +147,7 @@ impl Notifier {
     fn is_in_mass_mode(&self) -> bool {
         self.in_rounds
             || self.activity > limits::TREE_HEADS
-            || self.spare.tenths_among(self.peers) < TREE_TENTHS
+            || self.spare.fill_tenths_for_pop_size(self.peers) < TREE_TENTHS
     }
 
     fn decayed_activity(&self, now: Time, config: &ReplicaConfig) -> usize {
@@ -172,7 +172,7 @@ impl Notifier {
         if now < self.next_batch_time(config).max(self.due) {
             return;
         }
-        if !self.spare.has(Class::News) {
+        if !self.spare.allows(Class::News) {
             self.held_until = now + config.mass_spacing;
             return;
         }
@@ -291,7 +291,7 @@ fn route_to_random_peers(
     );
     let mut by_peer = BTreeMap::new();
     for _ in 0..peer_count {
-        let peer = rng.below(peers.len());
+        let peer = rng.random_below(peers.len());
         let heads = heads.clone();
         by_peer.insert(peer, PeerBatch { class, hops, heads });
     }
@@ -321,7 +321,7 @@ fn route_along_broadcast_trees(
                 tell(child, Class::News);
             }
         } else {
-            tell(rng.below(peers.len()), Class::Echo);
+            tell(rng.random_below(peers.len()), Class::Echo);
         }
     }
     by_peer

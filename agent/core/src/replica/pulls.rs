@@ -143,7 +143,7 @@ impl Pull {
         let may = again < self.deadline && self.early_repeats < limits::PULL_EARLY_REPEATS;
         self.early_repeat = if may { again } else { Time::NEVER };
         ctx.counters.pulls += 1;
-        ctx.spare.spend();
+        ctx.spare.force_spend();
         let floors = ctx.store.floors();
         let floors = self.cover.map_or_else(Vec::new, |cover| {
             floors.floors_in_range(cover, limits::FLOORS_PER_PULL)
@@ -354,7 +354,7 @@ impl Pulls {
             pull.early_repeat = Time::NEVER;
             if pull.conn.is_none()
                 && !pull.timed_out
-                && ctx.spare.is_ample()
+                && ctx.spare.is_nearly_full()
                 && !ctx.is_mass_event()
             {
                 pull.early_repeats += 1;

@@ -18,7 +18,7 @@ use super::reply::{Frame, WaitingPull};
 use super::rounds::PullRounds;
 use super::server::{PullServer, reject_stream};
 use super::store::Store;
-use crate::budget::Spare;
+use crate::budget::Allowance;
 use crate::io::ConnId;
 use crate::limits;
 use crate::mutations::Mutations;
@@ -33,7 +33,7 @@ pub struct Replicator {
     rng: Rng,
     peers: Vec<Peer>,
     /// The remaining send budget.
-    spare: Spare,
+    spare: Allowance,
     notifier: Notifier,
     rounds: PullRounds,
     fetcher: Fetcher,
@@ -51,7 +51,7 @@ impl Replicator {
             mutations,
             rng,
             peers: Vec::new(),
-            spare: Spare::FULL,
+            spare: Allowance::FULL,
             notifier: Notifier::new(),
             rounds: PullRounds::new(),
             fetcher: Fetcher::new(),
@@ -81,7 +81,7 @@ impl Replicator {
     }
 
     /// Sets the remaining send budget, which limits the datagrams that replication sends.
-    pub const fn set_send_budget(&mut self, spare: Spare) {
+    pub const fn set_send_budget(&mut self, spare: Allowance) {
         self.spare = spare;
         self.notifier.spare = spare;
     }

@@ -96,7 +96,7 @@ impl PullServer {
         queued: WaitingPull,
     ) -> Option<PeerHeads> {
         let stale = ctx.now.since(queued.at) >= limits::PULL_STALE;
-        if stale || !ctx.spare.has(Class::Pull) {
+        if stale || !ctx.spare.allows(Class::Pull) {
             ctx.counters.pulls_dropped += 1;
             return None;
         }
@@ -120,7 +120,7 @@ impl PullServer {
 
     /// Sends the requester a token with which it can fetch a large reply over TCP.
     fn send_bulk_offer(&mut self, ctx: &mut Ctx<'_>, queued: WaitingPull) {
-        let (pull, token) = (queued.pull, ctx.rng.u64());
+        let (pull, token) = (queued.pull, ctx.rng.next_u64());
         ctx.counters.offers += 1;
         let offer = Offer {
             to: queued.from.actor,
@@ -131,7 +131,7 @@ impl PullServer {
             expires: ctx.now + limits::OFFER_LIFETIME,
         };
         self.offers.insert(ctx.now, offer);
-        ctx.spare.spend();
+        ctx.spare.force_spend();
         ctx.out.push(ReplicaOutput::Send {
             class: Class::Pull,
             to: queued.from.addr,
@@ -176,7 +176,7 @@ impl PullServer {
             .record_own_seq_sent(answer.last_seq_for(ctx.store.local_actor()));
         let parts = reply::split_reply_into_parts(
             pull,
-            ctx.rng.u64(),
+            ctx.rng.next_u64(),
             answer,
             limits::SLOTS_PER_BULK_FRAME,
             limits::BULK_FRAMES,
@@ -201,7 +201,7 @@ fn send_reply_datagrams(ctx: &mut Ctx<'_>, queued: &WaitingPull, answer: PullRep
     let own = answer.last_seq_for(ctx.store.local_actor());
     let parts = reply::split_reply_into_parts(
         queued.pull,
-        ctx.rng.u64(),
+        ctx.rng.next_u64(),
         answer,
         limits::slots_per_part(ctx.config.datagram_bytes),
         max_reply_datagrams(ctx),
@@ -211,7 +211,7 @@ fn send_reply_datagrams(ctx: &mut Ctx<'_>, queued: &WaitingPull, answer: PullRep
     };
     ctx.store.record_own_seq_sent(own);
     for body in parts {
-        ctx.spare.spend();
+        ctx.spare.force_spend();
         ctx.out.push(ReplicaOutput::Send {
             class: Class::Pull,
             to: queued.from.addr,
@@ -225,10 +225,10 @@ fn send_reply_datagrams(ctx: &mut Ctx<'_>, queued: &WaitingPull, answer: PullRep
 /// a reply with a missing part is useless. When the budget is low, the limit drops, because a TCP
 /// transfer costs only two datagrams (the pull and the offer).
 fn max_reply_datagrams(ctx: &Ctx<'_>) -> usize {
-    let most = if ctx.spare.tenths() < limits::STREAM_TENTHS {
+    let most = if ctx.spare.fill_tenths() < limits::STREAM_TENTHS {
         limits::PARTS_LOW
     } else {
         ctx.config.max_parts
     };
-    most.min(ctx.spare.count(Class::Pull))
+    most.min(ctx.spare.available_datagrams(Class::Pull))
 }

@@ -165,7 +165,7 @@ impl Store {
 
     /// Loads the slots of `checks` into the CPU cache before they are read. See
     /// [`prefetch`](crate::prefetch).
-    pub(crate) fn prefetch(&self, checks: impl Iterator<Item = CheckId>) {
+    pub(crate) fn prefetch_slots(&self, checks: impl Iterator<Item = CheckId>) {
         self.arena.prefetch_slots(checks);
     }
 

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use watchfire_wire::message::replica::{Claim, Cover};
 use watchfire_wire::{Actor, NodeId, Time};
 
-use crate::limits::{ASIDE, ASIDE_MAX, ASIDE_MIN, ASIDE_NAMED};
+use crate::limits::{
+    SUSPENDED_AUTHORS, SUSPENDED_AUTHORS_PER_PULL, SUSPENSION_MAX, SUSPENSION_MIN,
+};
 
 /// Tracks the actors whose logs this node temporarily does not request.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +45,7 @@ impl Suspensions {
     }
 
     /// Suspends `actor` because its delta up to sequence number `hi` was implausible. The duration
-    /// doubles with each suspension, up to [`ASIDE_MAX`]. Returns `true` for the actor's first
+    /// doubles with each suspension, up to [`SUSPENSION_MAX`]. Returns `true` for the actor's first
     /// suspension.
     pub(super) fn suspend(&mut self, now: Time, actor: Actor, hi: u64) -> bool {
         let all = &mut self.until;
@@ -52,12 +54,12 @@ impl Suspensions {
             let soonest = all.iter().min_by_key(|(_, row)| row.until);
             if let Some(soonest) = soonest
                 .map(|(actor, _)| *actor)
-                .filter(|_| all.len() >= ASIDE)
+                .filter(|_| all.len() >= SUSPENDED_AUTHORS)
             {
                 all.remove(&soonest);
             }
         }
-        let wait = known.map_or(ASIDE_MIN, |wait| (wait * 2).min(ASIDE_MAX));
+        let wait = known.map_or(SUSPENSION_MIN, |wait| (wait * 2).min(SUSPENSION_MAX));
         let until = now + wait;
         all.insert(actor, Suspension { until, wait, hi });
         known.is_none()
@@ -70,10 +72,10 @@ impl Suspensions {
 
     /// Returns the number of claims to reserve for suspended actors in a pull.
     pub(super) fn reserved_claim_count(&self) -> usize {
-        self.until.len().min(ASIDE_NAMED)
+        self.until.len().min(SUSPENDED_AUTHORS_PER_PULL)
     }
 
-    /// Adds a claim to `claims` for each suspended actor in `cover`, up to [`ASIDE_NAMED`]. Each
+    /// Adds a claim to `claims` for each suspended actor in `cover`, up to [`SUSPENDED_AUTHORS_PER_PULL`]. Each
     /// claim covers the rejected delta, so that the peer does not send that delta again.
     pub(super) fn add_claims_for_suspended(&self, claims: &mut Vec<Claim>, cover: Cover) {
         if cover.first > cover.last {

@@ -184,7 +184,7 @@ impl Cells {
             self.free = self[cell].next;
             return cell;
         }
-        compact::push(&mut self.all, Cell::EMPTY);
+        compact::push_with_small_growth(&mut self.all, Cell::EMPTY);
         to_u32(self.all.len() - 1)
     }
 
@@ -247,7 +247,7 @@ fn insert_reusing_free_index<T>(all: &mut Vec<T>, free: &mut Vec<u32>, row: T) -
         all[at as usize] = row;
         return at;
     }
-    compact::push(all, row);
+    compact::push_with_small_growth(all, row);
     to_u32(all.len() - 1)
 }
 

@@ -52,19 +52,23 @@ fn pull_all_logs(from: &Store, to: &Store) -> PullReply {
 
 /// Applies one random local operation to `store`, on one of the first `checks` checks.
 fn apply_random_local_change(store: &mut Store, rng: &mut Rng, checks: u64) {
-    let check = check_id(rng.below(checks as usize) as u64);
-    match rng.below(8) {
+    let check = check_id(rng.random_below(checks as usize) as u64);
+    match rng.random_below(8) {
         0..=4 => {
-            store.write_slot(check, rng.u64() % 50, test_value(rng.u64() % 1_000));
+            store.write_slot(
+                check,
+                rng.next_u64() % 50,
+                test_value(rng.next_u64() % 1_000),
+            );
         }
         5 => {
-            store.release_check(check, 1, rng.below(2) == 0, None);
+            store.release_check(check, 1, rng.random_below(2) == 0, None);
         }
         6 => {
             store.decline_check(check, 5, test_value(1));
         }
         _ => {
-            store.garbage_collect_released(|_, wins| match rng.below(4) {
+            store.garbage_collect_released(|_, wins| match rng.random_below(4) {
                 0 if wins => Collect::Renew,
                 1 if wins => Collect::Keep,
                 _ => Collect::Drop,
@@ -144,10 +148,10 @@ proptest! {
         let mut right = Store::new(test_actor(9, 1), Mutations::NONE);
         for delta in &shuffled {
             right.apply_delta(delta);
-            if rng.below(2) == 0 {
+            if rng.random_below(2) == 0 {
                 right.apply_delta(delta);
             }
-            right.apply_delta(&shuffled[rng.below(shuffled.len())]);
+            right.apply_delta(&shuffled[rng.random_below(shuffled.len())]);
         }
         prop_assert_eq!(left.fingerprint(), right.fingerprint());
         for n in 0..4 {
@@ -183,30 +187,30 @@ proptest! {
             (1..=4).map(|node| Store::new(test_actor(node, 1), Mutations::NONE)).collect();
         let mut late: Vec<(usize, Vec<Delta>)> = Vec::new();
         for _ in 0..150 {
-            let node = rng.below(4);
-            match rng.below(12) {
+            let node = rng.random_below(4);
+            match rng.random_below(12) {
                 0..=4 => apply_random_local_change(&mut stores[node], &mut rng, 2),
                 5..=8 => {
-                    let other = rng.below(4);
+                    let other = rng.random_below(4);
                     let deltas = pull_all_logs(&stores[node], &stores[other]).deltas;
                     // Half of the replies are delayed or lost.
-                    if rng.below(2) == 0 {
+                    if rng.random_below(2) == 0 {
                         late.push((node, deltas));
                     } else {
                         deltas.iter().for_each(|delta| { stores[node].apply_delta(delta); });
                     }
                 }
                 9 if !late.is_empty() => {
-                    let at = rng.below(late.len());
-                    let (to, deltas) = if rng.below(3) == 0 { late[at].clone() } else { late.remove(at) };
+                    let at = rng.random_below(late.len());
+                    let (to, deltas) = if rng.random_below(3) == 0 { late[at].clone() } else { late.remove(at) };
                     deltas.iter().for_each(|delta| { stores[to].apply_delta(delta); });
                 }
-                10 if rng.below(4) == 0 => {
+                10 if rng.random_below(4) == 0 => {
                     let epoch = stores[node].local_actor().epoch + 1;
                     stores[node] = Store::new(test_actor(node as u64 + 1, epoch), Mutations::NONE);
                 }
-                11 if rng.below(4) == 0 => {
-                    let other = stores[rng.below(4)].local_actor();
+                11 if rng.random_below(4) == 0 => {
+                    let other = stores[rng.random_below(4)].local_actor();
                     stores[node].raise_floor(other.node, other.epoch);
                 }
                 _ => {}
@@ -258,10 +262,10 @@ proptest! {
         let mut other = Store::new(test_actor(2, 1), Mutations::NONE);
         // Corrupt the copy: drop slots, alter them, or move them to another check.
         for mut delta in pull_all_logs(&other, &author).deltas {
-            delta.slots.retain(|_| hurt.below(5) > 0);
+            delta.slots.retain(|_| hurt.random_below(5) > 0);
             for slot in &mut delta.slots {
-                match hurt.below(8) {
-                    0 => slot.value = test_value(hurt.u64() % 1_000),
+                match hurt.random_below(8) {
+                    0 => slot.value = test_value(hurt.next_u64() % 1_000),
                     1 => slot.hold = Hold::Declined,
                     2 => slot.check = check_id(100 + slot.seq),
                     _ => {}

@@ -19,7 +19,7 @@ use crate::limits::{
     REPORT_TRIGGER_HOLDOFF, REPORTS_FAILING_FOR, TRIGGER_BURST, TRIGGERS_PER_SECOND,
 };
 use crate::mutations::{Mutation, Mutations};
-use crate::rate::Rate;
+use crate::rate::TokenBucket;
 
 /// The time between two datagrams when their rate limit is reached.
 const SEND_GAP: Duration = Duration::from_micros(1_000_000 / REPORT_DATAGRAMS_PER_SECOND as u64);
@@ -77,8 +77,8 @@ pub struct FailureReports {
     triggered: Holdoffs<Trigger>,
     /// The reports that wait to be forwarded, grouped into one datagram per prober, oldest first.
     queue: VecDeque<(NodeId, Vec<CheckId>)>,
-    send_rate: Rate,
-    trigger_rate: Rate,
+    send_rate: TokenBucket,
+    trigger_rate: TokenBucket,
     send_at: Time,
     expire_at: Time,
     pub(crate) counters: ReportCounters,
@@ -96,8 +96,8 @@ impl FailureReports {
             forwarded: Holdoffs::new(forward, backs_off),
             triggered: Holdoffs::new(trigger, backs_off),
             queue: VecDeque::new(),
-            send_rate: Rate::new(REPORT_DATAGRAMS_PER_SECOND, REPORT_DATAGRAMS_PER_SECOND),
-            trigger_rate: Rate::new(TRIGGERS_PER_SECOND, TRIGGER_BURST),
+            send_rate: TokenBucket::new(REPORT_DATAGRAMS_PER_SECOND, REPORT_DATAGRAMS_PER_SECOND),
+            trigger_rate: TokenBucket::new(TRIGGERS_PER_SECOND, TRIGGER_BURST),
             send_at: Time::ZERO,
             expire_at: Time::NEVER,
             counters: ReportCounters::default(),
@@ -112,19 +112,26 @@ impl FailureReports {
 
     /// Returns the local proxy's recent reports about `check`, with the prober of the last one.
     #[must_use]
-    pub fn local(&self, now: Time, check: CheckId) -> Option<&ReportSeries<NodeId>> {
+    pub fn recent_local_reports(&self, now: Time, check: CheckId) -> Option<&ReportSeries<NodeId>> {
         self.forwarded.get(now, check)
     }
 
     /// Returns the probes of `check` that reports have recently triggered on this node.
     #[must_use]
-    pub fn triggers(&self, now: Time, check: CheckId) -> Option<&ReportSeries<Trigger>> {
+    pub fn recent_triggered_probes(
+        &self,
+        now: Time,
+        check: CheckId,
+    ) -> Option<&ReportSeries<Trigger>> {
         self.triggered.get(now, check)
     }
 
     /// Returns the checks that the local proxy has kept reporting for [`REPORTS_FAILING_FOR`],
     /// although they have not been Down.
-    pub fn persistent(&self, now: Time) -> impl Iterator<Item = (CheckId, &ReportSeries<NodeId>)> {
+    pub fn persistently_reported_checks(
+        &self,
+        now: Time,
+    ) -> impl Iterator<Item = (CheckId, &ReportSeries<NodeId>)> {
         self.forwarded.iter(now).filter(move |(_, series)| {
             let span = series.last_at.since(series.first_at);
             span >= REPORTS_FAILING_FOR
@@ -163,7 +170,7 @@ impl FailureReports {
         if self.queue.is_empty() || now < self.send_at {
             return None;
         }
-        if !self.send_rate.take(now) {
+        if !self.send_rate.try_acquire(now) {
             self.send_at = now + SEND_GAP;
             return None;
         }
@@ -181,7 +188,7 @@ impl FailureReports {
             self.count_rejection(rejection);
             return false;
         }
-        if !self.trigger_rate.take(now) {
+        if !self.trigger_rate.try_acquire(now) {
             self.counters.limited += 1;
             return false;
         }
@@ -267,7 +274,10 @@ mod tests {
                     reports.try_accept_local_report(now, check_id(n), NodeId(1));
                 }
             }
-            reports.persistent(now).map(|it| it.0).collect::<Vec<_>>()
+            reports
+                .persistently_reported_checks(now)
+                .map(|it| it.0)
+                .collect::<Vec<_>>()
         };
         assert!((0..60).all(|second| persistent_at(second).is_empty()));
         assert_eq!((60..200).map(persistent_at).last().unwrap(), [check_id(1)]);

@@ -3,6 +3,10 @@
 //! A *period* is the failure detector's protocol period. A *round* is one attempt to reach one
 //! member, directly and through relays. A *roll call* pings all members at once.
 
+mod deprecated;
+
+pub use self::deprecated::*;
+
 use core::time::Duration;
 
 use watchfire_wire::limits::MEMBERS;
@@ -96,11 +100,11 @@ pub const WELCOME_SHARE: usize = 2;
 
 /// Time without any received gossip after which an agent tests its own connectivity, in half
 /// periods of the failure detector.
-pub const HEARING_TEST_HALF_PERIODS: u32 = 3;
+pub const CONNECTIVITY_TEST_HALF_PERIODS: u32 = 3;
 
 /// Number of recently active members that an agent pings, once per period, to test its own
 /// connectivity.
-pub const HEARD_LAST: usize = 3;
+pub const CONNECTIVITY_TEST_TARGETS: usize = 3;
 
 /// Percentage of members that must be unresponsive, when an agent pings all members and some reply,
 /// for the agent to assume a mass failure or a partition instead of packet loss.
@@ -108,18 +112,18 @@ pub const MASS_PERCENT: usize = 75;
 
 /// Number of failure detection periods without any received gossip after which an agent assumes
 /// that it is isolated. An isolated agent postpones declaring suspects dead.
-pub const DEAF_PERIODS: u32 = 3;
+pub const ISOLATION_PERIODS: u32 = 3;
 
 /// Maximum time that an isolated agent postpones declaring suspects dead.
-pub const DEAF_MAX: Duration = Duration::from_secs(10);
+pub const ISOLATION_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum time that an isolated agent postpones declaring suspects dead if origins still answer
 /// its probes.
-pub const DEAF_REACHING_MAX: Duration = Duration::from_secs(4);
+pub const ISOLATION_MAX_IF_ORIGINS_ANSWER: Duration = Duration::from_secs(4);
 
 /// Time for which an agent still counts as isolated after it receives gossip again, so that replies
 /// to its pending pings can arrive.
-pub const DEAF_ECHO: Duration = Duration::from_secs(2);
+pub const ISOLATION_LINGER: Duration = Duration::from_secs(2);
 
 /// Minimum interval between roll calls, in which an agent pings all members at once.
 pub const ROLL_CALL_GAP: Duration = Duration::from_secs(1);
@@ -129,7 +133,7 @@ pub const ROLL_CALL_TRIES: u32 = 2;
 
 /// Maximum number of members that an agent suspects and pings again per second. The others are
 /// pinged in later seconds.
-pub const RECALLED: usize = 8;
+pub const SUSPECTS_REPINGED: usize = 8;
 
 /// Maximum factor by which an overloaded agent extends its suspicion timeouts.
 pub const SUSPICION_STRETCH_MAX: u32 = 3;
@@ -160,17 +164,17 @@ pub const INQUIRY_TRIES: u32 = 5;
 
 /// Number of failure detection periods that an agent waits for another agent with the same name and
 /// a higher epoch to withdraw. If the other agent still responds after that, this agent withdraws.
-pub const RIVAL_PERIODS: u32 = 5;
+pub const NAME_CONFLICT_PERIODS: u32 = 5;
 
 /// Minimum interval between checks for another live agent with the same name.
 pub const INQUIRY_GAP: Duration = Duration::from_secs(3);
 
 /// Number of times that a stopping agent broadcasts its leave message.
-pub const GOODBYES: u32 = 3;
+pub const LEAVE_BROADCASTS: u32 = 3;
 /// Interval between the broadcasts of a leave message.
-pub const GOODBYE_GAP: Duration = Duration::from_millis(50);
+pub const LEAVE_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of members that receive each broadcast of a leave message.
-pub const GOODBYE_FANOUT: usize = 16;
+pub const LEAVE_FANOUT: usize = 16;
 
 /// Delay in handling a failure detection timeout at which the timeout gets one grace period,
 /// because the reply may be waiting unread in the socket.
@@ -180,4 +184,4 @@ pub const LATE: Duration = Duration::from_millis(20);
 pub const SWEEP: Duration = Duration::from_secs(5);
 
 const _: () = assert!(REMEMBERED <= FLOORS);
-const _: () = assert!(HEARING_TEST_HALF_PERIODS + 2 < 2 * DEAF_PERIODS);
+const _: () = assert!(CONNECTIVITY_TEST_HALF_PERIODS + 2 < 2 * ISOLATION_PERIODS);

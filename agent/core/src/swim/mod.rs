@@ -111,7 +111,7 @@ impl Membership {
     }
 
     /// Keeps this node from starting alone before the first call of [`Self::set_seeds`].
-    pub(crate) const fn await_seeds(&mut self) {
+    pub(crate) const fn defer_start_until_seeds_set(&mut self) {
         self.router.identity.joining.await_seeds();
     }
 
@@ -314,7 +314,7 @@ impl Membership {
 
     /// Returns the time for which no member's packet has arrived, if a local fault is the likely
     /// cause. Returns zero if a failure of the other members is at least as likely. A silence that
-    /// has just ended still counts for [`DEAF_ECHO`](limits::DEAF_ECHO).
+    /// has just ended still counts for [`ISOLATION_LINGER`](limits::ISOLATION_LINGER).
     #[must_use]
     pub fn silence_duration(&self, now: Time) -> Duration {
         self.router
@@ -326,21 +326,21 @@ impl Membership {
     /// Returns the end time and the length of the last period in which this node was isolated from
     /// all members. See [`silence_duration`](Self::silence_duration).
     #[must_use]
-    pub fn last_silence(&self, now: Time) -> Option<(Time, Duration)> {
+    pub fn last_isolation(&self, now: Time) -> Option<(Time, Duration)> {
         (self.router.detector.isolation).last_silence(now, self.living_count())
     }
 
     /// Returns the time of the last received packet if this node appears to be isolated and no
     /// origin has answered it since. A successful probe would then suggest that the other members
     /// have failed, and not this node's network.
-    pub(crate) fn in_doubt_since(&self, now: Time) -> Option<Time> {
+    pub(crate) fn unexplained_isolation_start(&self, now: Time) -> Option<Time> {
         let isolation = &self.router.detector.isolation;
         let is_in_doubt = self.router.is_isolated(now) && !isolation.can_reach_origins();
         is_in_doubt.then_some(isolation.last_received())
     }
 
     /// Records that an origin has answered a probe since the last packet from a member.
-    pub(crate) const fn set_reaches_origins(&mut self) {
+    pub(crate) const fn mark_origins_reachable(&mut self) {
         self.router.detector.isolation.mark_origins_reachable();
     }
 
@@ -400,7 +400,7 @@ impl Membership {
     }
 
     /// Worsens the local health score by one, because this node has been overloaded.
-    pub(crate) fn worsen(&mut self) {
+    pub(crate) fn worsen_local_health(&mut self) {
         self.router.detector.health.worsen(1);
     }
 

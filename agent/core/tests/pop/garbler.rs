@@ -48,7 +48,7 @@ impl Garbler {
         let nonce = frame::nonce(&bytes).expect("the harness sealed this frame");
         for _ in 0..TRIES {
             let mut body = FrameBuf::copied(&bytes[HEADER_BYTES..bytes.len() - TAG_BYTES]);
-            for _ in 0..=self.rng.below(3) {
+            for _ in 0..=self.rng.random_below(3) {
                 self.corrupt_random_integer(body.as_mut_slice());
             }
             if access(body.as_slice()).is_ok() {
@@ -63,12 +63,12 @@ impl Garbler {
 
     /// Overwrites one aligned integer of 1 to 8 bytes in `body`.
     fn corrupt_random_integer(&mut self, body: &mut [u8]) {
-        let width = 1 << self.rng.below(4);
-        let at = self.rng.below(body.len() / width) * width;
-        let value = match self.rng.below(3) {
-            0 => self.rng.u64(),
-            1 => self.rng.below(300) as u64,
-            _ => self.known[self.rng.below(self.known.len())],
+        let width = 1 << self.rng.random_below(4);
+        let at = self.rng.random_below(body.len() / width) * width;
+        let value = match self.rng.random_below(3) {
+            0 => self.rng.next_u64(),
+            1 => self.rng.random_below(300) as u64,
+            _ => self.known[self.rng.random_below(self.known.len())],
         };
         body[at..at + width].copy_from_slice(&value.to_le_bytes()[..width]);
     }
@@ -77,12 +77,12 @@ impl Garbler {
     /// numbers exercise more code than random values do.
     fn remember_random_word(&mut self, bytes: &[u8]) {
         let words = (bytes.len() - TAG_BYTES) / 8;
-        let at = self.rng.below(words) * 8;
+        let at = self.rng.random_below(words) * 8;
         let value = u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         if self.known.len() < KNOWN {
             self.known.push(value);
         } else {
-            let place = self.rng.below(KNOWN);
+            let place = self.rng.random_below(KNOWN);
             self.known[place] = value;
         }
     }

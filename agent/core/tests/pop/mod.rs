@@ -197,12 +197,12 @@ impl Pop {
             .map(host_addr)
             .collect();
         let mut config = NodeConfig {
-            boot: self.rng.u64(),
+            boot: self.rng.next_u64(),
             persisted_epoch: self.hosts[host].epoch,
             wall_at_zero_ms: WALL_MS.saturating_add_signed(self.hosts[host].wall_off_ms),
             overrides: self.hosts[host].kept.clone(),
             seeds,
-            rng_seed: self.rng.bytes(),
+            rng_seed: self.rng.random_bytes(),
             ..NodeConfig::new(Self::host_name(host), host_addr(host))
         };
         (self.configure)(&mut config);
@@ -394,11 +394,11 @@ impl Pop {
                 Output::Datagram { to, bytes } => {
                     self.bytes += bytes.len() as u64 + 28;
                     let to = host_for_addr(to);
-                    let lost = self.rng.below(100) < self.loss_percent
+                    let lost = self.rng.random_below(100) < self.loss_percent
                         || self.slots_lost && is_replication_frame(&bytes);
                     if !lost && to < self.hosts.len() && !self.links.is_cut(host, to) {
                         let bytes = self.garbler.corrupt_if_faulty(host, bytes);
-                        let delay = Duration::from_micros(80 + self.rng.below(40) as u64);
+                        let delay = Duration::from_micros(80 + self.rng.random_below(40) as u64);
                         self.schedule_event(
                             self.now + delay,
                             SimEvent::Datagram {

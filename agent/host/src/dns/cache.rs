@@ -103,7 +103,7 @@ impl Cache {
 
     /// Replaces the resolv.conf settings and the hosts file, and reevaluates the names that are in
     /// demand.
-    pub fn set_system(&mut self, now: Time, conf: ResolvConf, hosts: Hosts) {
+    pub fn set_system_config(&mut self, now: Time, conf: ResolvConf, hosts: Hosts) {
         (self.conf, self.hosts) = (conf, hosts);
         for name in self.names.keys().cloned().collect::<Vec<_>>() {
             self.reevaluate_name(now, &name);
@@ -158,7 +158,7 @@ impl Cache {
         }
     }
 
-    /// Returns the next query to send. Its result must be passed to [`answer`](Self::answer).
+    /// Returns the next query to send. Its result must be passed to [`answer`](Self::handle_answer).
     pub fn poll_query(&mut self, now: Time) -> Option<DnsQuestion> {
         let question = self.questions.poll_query(now)?;
         self.counters.queries += 1;
@@ -172,7 +172,7 @@ impl Cache {
     }
 
     /// Applies `answer` to `question`, and updates the names that depend on that question.
-    pub fn answer(&mut self, now: Time, question: &DnsQuestion, answer: DnsAnswer) {
+    pub fn handle_answer(&mut self, now: Time, question: &DnsQuestion, answer: DnsAnswer) {
         self.counters.failed += u64::from(matches!(
             answer,
             DnsAnswer::Error(_) | DnsAnswer::NoResponse(_)

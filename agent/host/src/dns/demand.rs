@@ -131,7 +131,7 @@ impl NameDemands {
         }
         let pause = match self.cursor {
             Some(_) => STEP_PAUSE,
-            None if now < self.busy_until || !node.is_configured_alike() => BUSY_PAUSE,
+            None if now < self.busy_until || !node.all_members_have_same_checks() => BUSY_PAUSE,
             None => QUIET_PAUSE,
         };
         if self.last_step.is_none_or(|at| now >= at + pause) {
@@ -149,8 +149,8 @@ impl NameDemands {
         let start = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         for (done, (&check, tracked)) in (1..).zip(self.checks.range_mut((start, Bound::Unbounded)))
         {
-            let is_reference = || node.meta(check).is_some_and(|meta| meta.reference);
-            let demand = match node.proximity(now, check) {
+            let is_reference = || node.check_meta(check).is_some_and(|meta| meta.reference);
+            let demand = match node.proximity_to_probing(now, check) {
                 _ if now < tracked.leased_until || node.is_probing(check) => NameDemand::Needed,
                 Some(Proximity::Ranked) => NameDemand::Standby,
                 // Every member resolves reference checks, because its brake needs their address

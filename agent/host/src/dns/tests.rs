@@ -95,16 +95,16 @@ impl Fixture {
         while self.now < end {
             let now = self.now;
             for (_, question) in self.dropped.extract_if(.., |(at, _)| *at <= now) {
-                self.cache.answer(now, &question, timeout_answer());
+                self.cache.handle_answer(now, &question, timeout_answer());
             }
             while let Some(question) = self.cache.poll_query(now) {
                 self.log.push(question.clone());
                 match self.zone.get(&(question.name.to_string(), question.kind)) {
                     Some(DnsAnswer::NoResponse(_)) => self.dropped.push((now + TIMEOUT, question)),
-                    Some(answer) => self.cache.answer(now, &question, answer.clone()),
+                    Some(answer) => self.cache.handle_answer(now, &question, answer.clone()),
                     None => self
                         .cache
-                        .answer(now, &question, DnsAnswer::NoSuchName(TTL)),
+                        .handle_answer(now, &question, DnsAnswer::NoSuchName(TTL)),
                 }
             }
             let changes = self.cache.take_changes(usize::MAX).into_iter();
@@ -327,7 +327,7 @@ fn the_hosts_file_and_the_search_list_apply_as_configured() {
         let conf = ResolvConf::parse("search broken.test empty.test corp.test", "");
         fixture
             .cache
-            .set_system(Time::ZERO, conf, Hosts::parse("10.0.0.1 pinned.test"));
+            .set_system_config(Time::ZERO, conf, Hosts::parse("10.0.0.1 pinned.test"));
         fixture.set_answer(
             "db.broken.test",
             RecordKind::A,

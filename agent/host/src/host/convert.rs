@@ -1,7 +1,7 @@
 //! Converts between the types of the POP core and those of the probe engine.
 
 use watchfire_core::io::{Carried, Report, ReportKind};
-use watchfire_core::query::QUERY;
+use watchfire_core::query::QUERY_FLAG;
 use watchfire_probe_core::engine::{self, Inherited};
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{Reason, Verdict};
@@ -47,7 +47,7 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
             outcome,
             phases,
             ..
-        } if ask & QUERY != 0 => ReportKind::Summary {
+        } if ask & QUERY_FLAG != 0 => ReportKind::Summary {
             ask,
             summary: ProbeSummary {
                 cause: outcome.cause(),

@@ -34,7 +34,7 @@ impl<H: Home> Host<H> {
     /// Returns the command that brings the next probe of `check` forward, or `None` if that would
     /// exceed the tenant's quota.
     pub(super) fn expedite_within_quota(&mut self, now: Time, check: CheckId) -> Option<Effect> {
-        let (tenant, members) = (self.tenant_of(check), self.node.living());
+        let (tenant, members) = (self.tenant_of(check), self.node.live_member_count());
         let is_allowed = self.probes.trigger_quotas.try_acquire(now, tenant, members);
         is_allowed.then_some(Effect::Probe(ProbeEffect::Expedite(check)))
     }

@@ -43,14 +43,14 @@ impl Catalogue {
 
     /// Returns the definition of a check, and keeps it in memory in unpacked form.
     #[must_use]
-    #[deprecated(note = "use `unpack`, which does not increase the catalogue's memory")]
+    #[deprecated(note = "use `unpack_spec`, which does not increase the catalogue's memory")]
     pub fn spec(&self, id: CheckId) -> Option<&Arc<CheckSpec>> {
         self.records.get(id).map(CheckRecord::cached_spec)
     }
 
     /// Returns the definition of a check. The result is usually a new allocation.
     #[must_use]
-    pub fn unpack(&self, id: CheckId) -> Option<Arc<CheckSpec>> {
+    pub fn unpack_spec(&self, id: CheckId) -> Option<Arc<CheckSpec>> {
         Some(self.records.get(id)?.spec().unpack())
     }
 
@@ -88,7 +88,7 @@ impl Catalogue {
     /// Returns the verdict that the table shows for the check `id`. Unlike the core's state, this
     /// includes a verdict that is retained because the check's host name has no address.
     #[must_use]
-    pub fn published(&self, id: CheckId) -> Option<Published> {
+    pub fn published_verdict(&self, id: CheckId) -> Option<Published> {
         self.records.get(id)?.published
     }
 
@@ -142,22 +142,22 @@ impl Catalogue {
     }
 
     /// Returns the names of the address entries of `origin`.
-    pub fn entries_of(&self, origin: &str) -> impl Iterator<Item = &Arc<str>> {
+    pub fn address_entries_of(&self, origin: &str) -> impl Iterator<Item = &Arc<str>> {
         let entries = self.expansion.address_entries_of(origin).iter();
         entries.map(|(name, _)| name)
     }
 
     /// Returns the origin that `name` is an address entry of.
     #[must_use]
-    pub fn origin_of(&self, name: &str) -> Option<&Arc<str>> {
+    pub fn origin_of_entry(&self, name: &str) -> Option<&Arc<str>> {
         self.expansion.origin_of_entry(name)
     }
 
     /// Returns the origin whose override `name` inherits: the origin of an address entry, or the
     /// [`group`] of a member.
     #[must_use]
-    pub fn parent_of(&self, name: &str) -> Option<&Arc<str>> {
-        self.origin_of(name).or_else(|| self.group_of(name))
+    pub fn override_parent_of(&self, name: &str) -> Option<&Arc<str>> {
+        self.origin_of_entry(name).or_else(|| self.group_of(name))
     }
 
     /// Returns the group that `name` is a member of.
@@ -176,7 +176,8 @@ impl Catalogue {
             .group_checks(name)
             .into_iter()
             .flat_map(group::members_with_checks);
-        let names = members.flat_map(|(it, _)| std::iter::once(it).chain(self.entries_of(it)));
+        let names =
+            members.flat_map(|(it, _)| std::iter::once(it).chain(self.address_entries_of(it)));
         names.cloned().collect()
     }
 

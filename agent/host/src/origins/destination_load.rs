@@ -25,13 +25,13 @@ impl Origins {
     /// host names, so it extrapolates from those to the others.
     #[must_use]
     pub fn destination_limits(&self, limits: &Limits) -> Crowds {
-        Crowds::of(self.demands().into_iter(), limits)
+        Crowds::of(self.destination_demands().into_iter(), limits)
     }
 
     /// Returns the load that each check puts on its destinations, which is the input of
     /// [`destination_limits`](Self::destination_limits).
     #[must_use]
-    pub fn demands(&self) -> Vec<Demand> {
+    pub fn destination_demands(&self) -> Vec<Demand> {
         // Cache the tenant IDs, because deriving one from its name is the most expensive step here.
         let mut tenant_ids: HashMap<&Arc<str>, Tenant> = HashMap::new();
         let mut demands = Vec::with_capacity(self.checks.len());

@@ -17,7 +17,7 @@ use super::catalogue::Catalogue;
 use super::change::OriginChange;
 use super::combine::{Combine, CombinedChecks, OriginChecks};
 use super::group;
-use super::per_address::{entry_name, expand, is_template, split_entry_name};
+use super::per_address::{entry_name, expand_templates, is_template, split_entry_name};
 
 /// The origins with `addresses = "each"`, and their current address entries.
 #[derive(Debug, Default)]
@@ -185,7 +185,7 @@ impl Expansion {
         let templates: Vec<_> = ids.filter_map(|id| self.templates.get(id)).collect();
         let inputs = templates.iter().map(|it| (&*it.spec, &*it.addresses));
         let (mut entries, mut addresses) = (Vec::new(), Vec::new());
-        for specs in expand(&inputs.collect::<Vec<_>>()) {
+        for specs in expand_templates(&inputs.collect::<Vec<_>>()) {
             let address = specs[0].target;
             let mut ids = Vec::new();
             for (spec, template) in specs.into_iter().zip(&templates) {
@@ -229,7 +229,7 @@ impl Expansion {
                 let ids = entries.iter().map(|(_, it)| it.ids()).chain(unexpanded);
                 ids.map(move |ids| (member, ids))
             });
-            let checks = group::checks(members);
+            let checks = group::build_group_checks(members);
             out.names_set.push((Arc::clone(name), checks));
         }
     }

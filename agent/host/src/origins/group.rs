@@ -16,7 +16,7 @@ pub const IMMEDIATE_CHECKS: usize = 64;
 
 /// Builds the checks of a group from `members`, which lists each member's name and checks and must
 /// not be empty.
-pub fn checks<'a>(
+pub fn build_group_checks<'a>(
     members: impl IntoIterator<Item = (&'a Arc<str>, &'a [CheckId])>,
 ) -> OriginChecks {
     let labelled = members

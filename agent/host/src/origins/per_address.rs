@@ -34,7 +34,10 @@ pub fn is_template(spec: &CheckSpec) -> bool {
 /// # Errors
 ///
 /// Fails if `address` is not a valid probe target.
-pub fn check_at(template: &CheckSpec, address: SocketAddr) -> Result<CheckSpec, SpecError> {
+pub fn check_for_address(
+    template: &CheckSpec,
+    address: SocketAddr,
+) -> Result<CheckSpec, SpecError> {
     let draft = CheckDraft {
         name: None,
         addresses: Addresses::First,
@@ -49,7 +52,7 @@ pub fn check_at(template: &CheckSpec, address: SocketAddr) -> Result<CheckSpec, 
 /// The result covers only the addresses that all templates permit, in the order of the first
 /// template's addresses.
 #[must_use]
-pub fn expand(templates: &[(&CheckSpec, &[SocketAddr])]) -> Vec<Vec<CheckSpec>> {
+pub fn expand_templates(templates: &[(&CheckSpec, &[SocketAddr])]) -> Vec<Vec<CheckSpec>> {
     let checks_at = |address: &SocketAddr| {
         let checks = templates.iter().map(|(template, permitted)| {
             // The checks of a host name may use different ports, but an SRV target includes one.
@@ -57,7 +60,7 @@ pub fn expand(templates: &[(&CheckSpec, &[SocketAddr])]) -> Vec<Vec<CheckSpec>> 
                 Some(_) => *other == address,
                 None => other.ip() == address.ip(),
             };
-            check_at(template, *permitted.iter().find(is_same)?).ok()
+            check_for_address(template, *permitted.iter().find(is_same)?).ok()
         });
         checks.collect::<Option<Vec<_>>>()
     };

@@ -69,7 +69,7 @@ impl Records {
     /// Adds the record of a new check.
     pub(super) fn insert(&mut self, record: CheckRecord) {
         let row = self.free.pop().unwrap_or_else(|| {
-            compact::push(&mut self.rows, None);
+            compact::push_with_small_growth(&mut self.rows, None);
             u32::try_from(self.rows.len() - 1).expect("the limit on checks is below 2^32")
         });
         self.rows[row as usize] = Some(record);
@@ -185,8 +185,8 @@ mod tests {
         let mut rng = Rng::from_seed([1; 32]);
         let (mut records, mut expected) = (Records::default(), BTreeMap::new());
         for _ in 0..20_000 {
-            let (check, name) = (rng.below(8), rng.below(16).to_string());
-            let checks = match rng.below(8) {
+            let (check, name) = (rng.random_below(8), rng.random_below(16).to_string());
+            let checks = match rng.random_below(8) {
                 0 => {
                     records.remove(id(check));
                     continue;

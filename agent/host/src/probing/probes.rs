@@ -62,7 +62,7 @@ impl Probes {
     /// Returns the definition of `check` with the addresses that are actually probed, if the check
     /// has failed over to alternate addresses.
     #[must_use]
-    pub fn substitute(&self, check: CheckId) -> Option<&Arc<CheckSpec>> {
+    pub fn substitute_spec(&self, check: CheckId) -> Option<&Arc<CheckSpec>> {
         self.failovers.substitute_spec(check)
     }
 

@@ -224,7 +224,7 @@ impl<H: Home> Publisher<H> {
             self.inheriting.remove(name);
             self.writer.set_override(name, what);
             let mut children = self.catalogue.group_members_and_entries(name);
-            children.extend(self.catalogue.entries_of(name).cloned());
+            children.extend(self.catalogue.address_entries_of(name).cloned());
             self.inherit_override(name);
             for name in children.iter().chain([name]) {
                 self.inherit_override(name);
@@ -244,7 +244,7 @@ impl<H: Home> Publisher<H> {
     fn inherit_override(&mut self, name: &Arc<str>) -> bool {
         let overrides = self.writer.overrides();
         let inherited_before = self.inheriting.remove(name);
-        let origin = self.catalogue.parent_of(name);
+        let origin = self.catalogue.override_parent_of(name);
         let inherited = origin
             .and_then(|origin| overrides.override_for(origin))
             .cloned();

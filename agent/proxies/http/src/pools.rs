@@ -79,7 +79,7 @@ impl Pools {
         if pool.version != version {
             let servers: Vec<_> = pool.members.keys().map(ServerId::as_server).collect();
             let mut usages = vec![Usage::Use; servers.len()];
-            pool.panic = table.route(&servers, now_ns, rule, &mut usages);
+            pool.panic = table.route_servers(&servers, now_ns, rule, &mut usages);
             pool.version = version;
             for (member, usage) in pool.members.values_mut().zip(usages) {
                 member.usage = usage;

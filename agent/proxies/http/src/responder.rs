@@ -62,7 +62,7 @@ impl Responder {
     fn respond_to_health_request(&mut self, request: &HealthRequest) -> Response<String> {
         let (server, pool_rule, now_ns) = (&request.server, &self.settings.rule, monotonic_ns());
         let table = self.table.as_ref().ok();
-        let found = table.and_then(|table| table.find(&server.as_server(), now_ns));
+        let found = table.and_then(|table| table.find_server_origin(&server.as_server(), now_ns));
         let own = rule::usage(found.as_ref().map(|it| &it.1), pool_rule.when_stale);
         // Without a table, no name can be identified as a typo.
         let is_matched = found.is_some() || table.is_none();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use watchfire_table::{Entry, TableVerdict};
 
-use crate::limits::{SCREEN_GONE, SCREEN_ORIGINS};
+use crate::limits::{SCREEN_ORIGINS, SCREEN_REMOVED_ORIGINS};
 
 /// A copy of the verdict table that records the version in which each entry last changed.
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ impl TableMirror {
                 row.last_scan == last_scan
             });
         }
-        while self.removed.len() > SCREEN_GONE {
+        while self.removed.len() > SCREEN_REMOVED_ORIGINS {
             if let Some((version, _)) = self.removed.pop_front() {
                 self.oldest_valid_version = version;
             }
@@ -199,12 +199,14 @@ mod tests {
     #[test]
     fn removals_are_bounded_and_outdated_clients_get_a_snapshot() {
         let mut mirror = TableMirror::default();
-        let many: Vec<String> = (0..SCREEN_GONE + 1).map(|n| format!("o{n}")).collect();
+        let many: Vec<String> = (0..SCREEN_REMOVED_ORIGINS + 1)
+            .map(|n| format!("o{n}"))
+            .collect();
         let many: Vec<_> = many.iter().map(|it| (&**it, TableVerdict::Up)).collect();
         mirror.apply_scan(table_entries(&many));
         let first = mirror.version();
         mirror.apply_scan(table_entries(&[("left", TableVerdict::Up)]));
-        assert_eq!(mirror.removed.len(), SCREEN_GONE);
+        assert_eq!(mirror.removed.len(), SCREEN_REMOVED_ORIGINS);
         let all = mirror.changes_since(Some(first));
         assert!(all.is_full_snapshot && sorted_names(&all) == ["left"] && all.removed.is_empty());
         assert!(

@@ -2,8 +2,8 @@
 //! the changes.
 //!
 //! Origins come from the table, and transitions come from the recorder. However many clients are
-//! connected, the gossip thread is queried at most once per [`GLANCE_EVERY`], and the table is
-//! read at most twice per [`FOLLOW_EVERY`].
+//! connected, the gossip thread is queried at most once per [`SUMMARY_REFRESH_INTERVAL`], and the table is
+//! read at most twice per [`LONG_POLL_CHECK_INTERVAL`].
 
 mod mirror;
 
@@ -20,15 +20,16 @@ use self::mirror::TableMirror;
 use super::inspector::Inspector;
 use crate::clock;
 use crate::gossip::command::{Command, CommandSender};
-use crate::gossip::status::latency;
+use crate::gossip::status::summarize_latency;
 use crate::history::Query;
 use crate::limits::{
-    FOLLOW_AGAIN, FOLLOW_EVERY, FOLLOW_IDLE, FOLLOW_WAIT, FOLLOWERS, GLANCE_EVERY, SCREEN_EVENTS,
+    LONG_POLL_CHECK_INTERVAL, LONG_POLL_CLIENTS, LONG_POLL_RETRY_DELAY, LONG_POLL_TIMEOUT,
+    SCREEN_CACHE_IDLE_TIMEOUT, SCREEN_EVENTS, SUMMARY_REFRESH_INTERVAL,
 };
 
 /// The shared state from which `/v1/screen` requests of the status page and `watchfire top` are
 /// answered.
-pub(crate) struct Screens {
+pub(crate) struct ScreenService {
     instance_id: String,
     gossip: CommandSender,
     inspector: Arc<Inspector>,
@@ -51,13 +52,13 @@ struct MirrorState {
     lateness: Latency,
 }
 
-impl Screens {
+impl ScreenService {
     pub(crate) fn new(instance_id: u64, gossip: CommandSender, inspector: Arc<Inspector>) -> Self {
         Self {
             instance_id: format!("{instance_id:016x}"),
             gossip,
             inspector,
-            long_poll_slots: Semaphore::new(FOLLOWERS),
+            long_poll_slots: Semaphore::new(LONG_POLL_CLIENTS),
             state: Mutex::default(),
             pop_summary: tokio::sync::Mutex::default(),
         }
@@ -66,10 +67,10 @@ impl Screens {
     /// Returns the changes since the response that `request` identifies, or `None` if the agent is
     /// shutting down.
     ///
-    /// If `request.follow` is set and a long-polling slot is free, waits up to [`FOLLOW_WAIT`] for
+    /// If `request.follow` is set and a long-polling slot is free, waits up to [`LONG_POLL_TIMEOUT`] for
     /// a change.
     pub(crate) async fn poll_screen(self: &Arc<Self>, request: &ScreenAsked) -> Option<Screen> {
-        let deadline = Instant::now() + FOLLOW_WAIT;
+        let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let permit = self
             .long_poll_slots
             .try_acquire()
@@ -80,11 +81,11 @@ impl Screens {
         loop {
             self.refresh_mirror();
             let has_update = !is_same_instance || self.has_changes_for(request);
-            let is_expiring = Instant::now() + FOLLOW_EVERY > deadline;
+            let is_expiring = Instant::now() + LONG_POLL_CHECK_INTERVAL > deadline;
             if has_update || is_expiring || !has_permit {
                 break;
             }
-            sleep(FOLLOW_EVERY).await;
+            sleep(LONG_POLL_CHECK_INTERVAL).await;
         }
         let pop_summary = self.cached_pop_summary().await?;
         let mut screen = self
@@ -93,7 +94,7 @@ impl Screens {
         screen.life.clone_from(&self.instance_id);
         screen.pop = (*pop_summary).clone();
         if request.follow && !has_permit {
-            screen.again_ms = u64::try_from(FOLLOW_AGAIN.as_millis()).unwrap_or(u64::MAX);
+            screen.again_ms = u64::try_from(LONG_POLL_RETRY_DELAY.as_millis()).unwrap_or(u64::MAX);
         }
         Some(screen)
     }
@@ -116,7 +117,7 @@ impl Screens {
         if !was_idle
             && state
                 .last_refresh
-                .is_some_and(|at| recent(at, FOLLOW_EVERY / 2))
+                .is_some_and(|at| recent(at, LONG_POLL_CHECK_INTERVAL / 2))
         {
             return;
         }
@@ -135,35 +136,45 @@ impl Screens {
 
     fn has_changes_for(&self, request: &ScreenAsked) -> bool {
         self.lock_state().mirror.version() != request.version
-            || self.inspector.recorder.journal().last() != request.last
+            || self
+                .inspector
+                .recorder
+                .lock_journal()
+                .last_sequence_number()
+                != request.last
     }
 
-    /// Returns the gossip thread's summary of the POP, which is cached for [`GLANCE_EVERY`].
+    /// Returns the gossip thread's summary of the POP, which is cached for [`SUMMARY_REFRESH_INTERVAL`].
     /// Returns `None` if the agent is shutting down.
     async fn cached_pop_summary(&self) -> Option<Arc<Glance>> {
         // The lock is held during the query, so that concurrent requests share one reply.
         let mut cached = self.pop_summary.lock().await;
         if let Some((at, pop_summary)) = &*cached
-            && at.elapsed() < GLANCE_EVERY
+            && at.elapsed() < SUMMARY_REFRESH_INTERVAL
         {
             return Some(Arc::clone(pop_summary));
         }
-        let pop_summary: Arc<Glance> = self.gossip.ask(Command::Glance).await?.into();
+        let pop_summary: Arc<Glance> = self
+            .gossip
+            .send_and_await_reply(Command::Summary)
+            .await?
+            .into();
         *cached = Some((Instant::now(), Arc::clone(&pop_summary)));
-        self.lock_state().lateness = latency(&self.inspector.statistics.sum().lateness_us);
+        self.lock_state().lateness =
+            summarize_latency(&self.inspector.statistics.sum().lateness_us);
         Some(pop_summary)
     }
 }
 
-/// Spawns a task that frees the table mirror once no client has polled for [`FOLLOW_IDLE`].
-fn spawn_idle_cleanup(screens: Arc<Screens>) {
+/// Spawns a task that frees the table mirror once no client has polled for [`SCREEN_CACHE_IDLE_TIMEOUT`].
+fn spawn_idle_cleanup(screens: Arc<ScreenService>) {
     tokio::spawn(async move {
         loop {
-            sleep(FOLLOW_IDLE).await;
+            sleep(SCREEN_CACHE_IDLE_TIMEOUT).await;
             let mut state = screens.lock_state();
             if state
                 .last_request
-                .is_none_or(|at| at.elapsed() >= FOLLOW_IDLE)
+                .is_none_or(|at| at.elapsed() >= SCREEN_CACHE_IDLE_TIMEOUT)
             {
                 state.mirror.clear();
                 state.is_active = false;
@@ -195,8 +206,8 @@ impl MirrorState {
         screen.whole = changes.is_full_snapshot;
         screen.origins = rows_to_columns(&changes.rows, table);
         screen.gone = changes.removed.into_iter().map(str::to_owned).collect();
-        let journal = inspector.recorder.journal();
-        (screen.events, screen.last) = journal.find(&Query {
+        let journal = inspector.recorder.lock_journal();
+        (screen.events, screen.last) = journal.find_records(&Query {
             after: if is_same_instance { request.last } else { 0 },
             limit: SCREEN_EVENTS,
             ..Query::default()

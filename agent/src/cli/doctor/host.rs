@@ -169,7 +169,7 @@ fn check_io_uring(probe: &ProbeOptions) -> Finding {
 /// Returns a finding for each kernel feature that the probe threads replace with a fallback.
 fn check_kernel_features(probe: &ProbeOptions) -> impl Iterator<Item = Finding> {
     // Ignore the error, because `check_io_uring` already reports an unavailable backend.
-    let fallbacks = watchfire_probe::fallbacks(probe).unwrap_or_default();
+    let fallbacks = watchfire_probe::detect_fallbacks(probe).unwrap_or_default();
     (fallbacks.into_iter()).map(|fallback| Finding::ok("kernel feature", fallback.to_string()))
 }
 

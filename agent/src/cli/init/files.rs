@@ -43,7 +43,10 @@ pub(super) fn create_dir(path: &Path) -> Result<Entry, String> {
 }
 
 pub(super) fn create_gossip_key_file(path: &Path) -> Result<Entry, String> {
-    to_entry_or_error(path, classify_creation(gossip_key::create(path, 1)))
+    to_entry_or_error(
+        path,
+        classify_creation(gossip_key::create_key_file(path, 1)),
+    )
 }
 
 /// Creates `path` with `text`, unless it exists. The file appears atomically, and only if

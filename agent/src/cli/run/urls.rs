@@ -152,7 +152,7 @@ impl UrlOptions {
             defaults = defaults
             origin = tables
         };
-        let written = gossip_key::create(&directory.join("pop.key"), 1)
+        let written = gossip_key::create_key_file(&directory.join("pop.key"), 1)
             .and_then(|()| fs::write(directory.join("urls.toml"), urls.to_string()))
             .and_then(|()| fs::write(directory.join(CONFIG_FILE), agent.to_string()));
         Ok(written.map_err(|error| {

@@ -85,7 +85,8 @@ impl Drop for PanicNotifier {
 pub(super) fn run_top_command(options: &Options) -> Result<(), Failure> {
     let socket = options.client.agent.resolve_socket_path()?;
     if options.client.format.json {
-        let answer = watchfire_api::ask(&socket, &AdminCall::Screen(ScreenAsked::default()))?;
+        let answer =
+            watchfire_api::call_agent(&socket, &AdminCall::Screen(ScreenAsked::default()))?;
         return print_json(&answer);
     }
     let is_screen = io::stdout().is_terminal() && std::env::var("TERM").as_deref() != Ok("dumb");
@@ -161,7 +162,7 @@ fn run_event_loop(
 
 /// Fetches the agent's current state and prints one screen as plain text.
 fn print_one_frame(socket: &Path) -> Result<(), Failure> {
-    let answer = watchfire_api::ask(socket, &AdminCall::Screen(ScreenAsked::default()))?;
+    let answer = watchfire_api::call_agent(socket, &AdminCall::Screen(ScreenAsked::default()))?;
     let screen: Screen = serde_json::from_value(answer)?;
     let (model, _) = update_model(Model::default(), UiEvent::Screen(Box::new(screen)));
     let (width, height) = match io::stdout().is_terminal() {
@@ -187,7 +188,7 @@ fn poll_agent_updates(socket: &Path, sender: &Sender<LoopEvent>) {
         ..ScreenAsked::default()
     };
     loop {
-        let answer = watchfire_api::ask(socket, &AdminCall::Screen(request.clone()));
+        let answer = watchfire_api::call_agent(socket, &AdminCall::Screen(request.clone()));
         let screen: Result<Screen, String> = match answer {
             Ok(answer) => serde_json::from_value(answer).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
@@ -224,7 +225,7 @@ fn spawn_details_request(
             origin: name.clone(),
             at_ms: None,
         };
-        let lines = match watchfire_api::ask(&socket, &AdminCall::Why(request)) {
+        let lines = match watchfire_api::call_agent(&socket, &AdminCall::Why(request)) {
             Ok(answer) => match serde_json::from_value::<Why>(answer) {
                 Ok(why) => why::format_explanation(&why, why::HistoryLimits::ALL),
                 Err(error) => vec![error.to_string()],

@@ -26,7 +26,7 @@ use self::retry::RetryState;
 use self::spool::Spool;
 pub(crate) use self::transport::mark_as_possible_duplicate;
 use self::transport::{DeliveryFailure, EventKey, Rejection, SizeFault, Transport};
-use crate::limits::DELIVERY_GOODBYE;
+use crate::limits::DELIVERY_SHUTDOWN_GRACE;
 
 /// A handle for queueing events for one destination.
 #[derive(Clone, Debug)]
@@ -138,7 +138,7 @@ impl DeliveryQueue {
     }
 
     /// Returns the numbers of delivered, pending and dropped events, in this order.
-    pub(crate) fn counts(&self) -> (u64, u64, u64) {
+    pub(crate) fn event_counts(&self) -> (u64, u64, u64) {
         let spool = self.shared.lock_spool();
         let delivered = self.shared.delivered.load(Ordering::Relaxed);
         (delivered, spool.len(), spool.lost)
@@ -159,7 +159,7 @@ impl Shared {
     ) {
         let end = async {
             self.shutdown.notified().await;
-            tokio::time::sleep(DELIVERY_GOODBYE).await;
+            tokio::time::sleep(DELIVERY_SHUTDOWN_GRACE).await;
         };
         tokio::select! {
             () = self.run_delivery_loop(name, transport, on_delivered) => {}

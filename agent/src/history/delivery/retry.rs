@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::transport::{DeliveryFailure, SizeFault};
-use crate::limits::{BATCH_EVENTS, DELIVERY_RETRY, DELIVERY_RETRY_MOST};
+use crate::limits::{BATCH_EVENTS, DELIVERY_RETRY, DELIVERY_RETRY_MAX};
 
 /// A reduced batch limit doubles after this many full batches were accepted in a row.
 const SUCCESSES_TO_GROW: u32 = 8;
@@ -61,7 +61,7 @@ impl RetryState {
             SizeFault::Possible | SizeFault::Unrelated => self.in_doubt = self.in_doubt.max(events),
         }
         let delay = self.backoff * (256 + random % 512) / 512;
-        self.backoff = (self.backoff * 2).min(DELIVERY_RETRY_MOST);
+        self.backoff = (self.backoff * 2).min(DELIVERY_RETRY_MAX);
         delay.max(requested)
     }
 }

@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::limits::{BATCH_BYTES, LINES_WAITING};
+use crate::limits::{BATCH_BYTES, BUFFERED_EVENTS_MAX};
 
 /// The number of segment files into which the spool's size limit is divided. A full spool drops its
 /// oldest segment.
@@ -101,7 +101,7 @@ impl Spool {
 
     /// Queues one event, given as a `line` without the trailing newline.
     pub(super) fn push(&mut self, line: String) {
-        if self.waiting.len() >= LINES_WAITING {
+        if self.waiting.len() >= BUFFERED_EVENTS_MAX {
             let in_flight = match self.in_flight {
                 InFlightBatch::InMemory(count) => count,
                 _ => 0,
@@ -473,7 +473,7 @@ mod tests {
         fs::remove_dir_all(&folder).unwrap();
         fs::write(&folder, "").unwrap();
         spool.written = None;
-        for n in 0..=LINES_WAITING {
+        for n in 0..=BUFFERED_EVENTS_MAX {
             spool.push(n.to_string());
         }
         assert_eq!(

@@ -9,7 +9,7 @@ use watchfire_probe::trusted;
 
 use super::transport::{DeliveryFailure, Rejection, SizeFault, Transport};
 use crate::http_client::{HttpError, HttpRequest, retry_after};
-use crate::limits::DELIVERY_ANSWER;
+use crate::limits::DELIVERY_TIMEOUT;
 
 pub(super) struct Webhook(pub(super) Arc<WebhookConfig>);
 
@@ -47,7 +47,7 @@ fn post_json(config: &WebhookConfig, body: &str) -> Result<(), DeliveryFailure> 
         headers: HeaderMap::from_iter([(header::CONTENT_TYPE, json)]),
         body: Some(body.as_bytes()),
         roots: roots.iter().map(AsRef::as_ref).collect(),
-        timeout: DELIVERY_ANSWER,
+        timeout: DELIVERY_TIMEOUT,
     };
     let response = request.send().map_err(|error| match error {
         HttpError::Redirect { .. } => {

@@ -30,7 +30,7 @@ impl Page {
              `not_measured`, and the `outcome` label is the reason key, such as `connect_refused`.",
             &outcomes,
         )?;
-        for counter in crate::gossip::status::of_stats(stats) {
+        for counter in crate::gossip::status::probe_thread_counters(stats) {
             writer.write_counter(counter.name, counter.help, counter.count)?;
         }
         let gauge = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use watchfire_config::{ConfigError, FileStamp, Named};
+use watchfire_config::{ConfigError, FileStamp, ReferencedFiles};
 
 use super::content::{HeldFile, ValidContent};
 
@@ -14,7 +14,7 @@ pub(super) struct Candidate {
     /// The file's metadata stamp, if the file was examined in this read.
     pub(super) seen: Option<FileStamp>,
     /// The files that this file refers to, if it was parsed in this read.
-    pub(super) named: Option<Named>,
+    pub(super) named: Option<ReferencedFiles>,
     /// The new content, if the file has changed and has not been rejected.
     pub(super) new: Option<ValidContent>,
     /// The last valid content.
@@ -78,7 +78,7 @@ impl Candidate {
     pub(super) fn name_priority(&self, name: Option<&Arc<str>>) -> u8 {
         let has = |good: &ValidContent| {
             let mut origins = good.origins.origins.iter();
-            origins.any(|entry| name.is_some_and(|name| entry.claims(name)))
+            origins.any(|entry| name.is_some_and(|name| entry.reserves_name(name)))
         };
         match &self.old {
             _ if self.new.is_none() => 3,

@@ -33,7 +33,11 @@ impl ValidContent {
         defaults: &OriginDefaults,
     ) -> Result<Self, Vec<ConfigError>> {
         let origins = Arc::new(parse(source, defaults)?);
-        let stored = Arc::new(StoredFile::new(text, Arc::clone(&origins), source.named()));
+        let stored = Arc::new(StoredFile::new(
+            text,
+            Arc::clone(&origins),
+            source.referenced_files(),
+        ));
         Ok(Self { stored, origins })
     }
 

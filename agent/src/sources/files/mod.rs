@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use watchfire_config::{
-    AgentConfig, ConfigError, ConfigErrors, FileStamp, Named, OriginDefaults, OriginSet, Skipped,
-    Source, skipped_line,
+    AgentConfig, ConfigError, ConfigErrors, FileStamp, OriginDefaults, OriginSet, ReferencedFiles,
+    Skipped, Source, skipped_line,
 };
 
 use self::candidate::Candidate;
@@ -49,7 +49,7 @@ const UNSTABLE_WARNING_DELAY: Duration = Duration::from_secs(10);
 
 /// The reason for reading the origins files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum How {
+pub(crate) enum ReadMode {
     /// The agent is starting, so the only previous content is the persisted last valid content.
     Start,
     /// The agent is polling for changes in the background.
@@ -83,7 +83,7 @@ struct FileState {
     /// The file's metadata stamp at the time it was last accepted or rejected.
     seen: Option<FileStamp>,
     /// The files that this file refers to, with their stamps at the time it was last read.
-    named: Named,
+    named: ReferencedFiles,
     good: Option<Arc<StoredFile>>,
     held: Option<HeldFile>,
 }
@@ -95,7 +95,7 @@ impl FileState {
         self.held.is_some() || !self.named.is_empty()
     }
 
-    fn is_unchanged(&self, stamp: FileStamp, named: &Named) -> bool {
+    fn is_unchanged(&self, stamp: FileStamp, named: &ReferencedFiles) -> bool {
         self.seen == Some(stamp) && self.named == *named
     }
 }
@@ -104,7 +104,7 @@ impl FileState {
 struct PendingChange {
     stamp: FileStamp,
     /// The files that this file referred to when it was last read, with their current stamps.
-    named: Named,
+    named: ReferencedFiles,
     /// The result of reading the file, or `None` if no source lists the file any more.
     source: Option<Result<Source, ConfigError>>,
     since: Instant,
@@ -125,7 +125,7 @@ impl PendingChange {
 }
 
 /// Reads the origins files, and caches their state between reads.
-pub(crate) struct Files {
+pub(crate) struct OriginsFileReader {
     last_good: Option<LastGood>,
     sources: OriginSources,
     known: BTreeMap<PathBuf, FileState>,
@@ -138,7 +138,7 @@ pub(crate) struct Files {
     has_missing_directory: bool,
 }
 
-impl Files {
+impl OriginsFileReader {
     /// Creates a reader whose cache holds only the contents persisted in `last_good`.
     pub(crate) fn new(
         agent: &AgentConfig,
@@ -181,7 +181,7 @@ impl Files {
     pub(crate) fn read(
         &mut self,
         agent: &AgentConfig,
-        how: How,
+        how: ReadMode,
     ) -> Result<Option<Read>, ConfigErrors> {
         let reparsed = self.reparse_with_defaults(&agent.defaults)?;
         let deadline = Instant::now() + STABLE_TIMEOUT;
@@ -226,7 +226,8 @@ impl Files {
             == How::Reload {
                 allow_removals: true,
             };
-        let decided = select::select_contents(candidates, agent, allow_removals, &agent.judge());
+        let decided =
+            select::select_contents(candidates, agent, allow_removals, &agent.refusal_checker());
         if how == How::Start {
             require_any_valid_file(&decided, &self.sources.polled_files(agent))?;
         }
@@ -277,7 +278,7 @@ impl Files {
     fn list_paths(
         &mut self,
         agent: &AgentConfig,
-        how: How,
+        how: ReadMode,
     ) -> Result<Option<Vec<PathBuf>>, ConfigErrors> {
         let Listing {
             files: mut paths,
@@ -331,12 +332,14 @@ impl Files {
         let all = named.chain(gone.iter().map(|path| (path, false)));
         for (path, is_named) in all {
             let stamp = if is_named {
-                FileStamp::of(path)
+                FileStamp::read_from_path(path)
             } else {
                 FileStamp::Missing
             };
             let known = self.known.get(path);
-            let named = known.map(|known| known.named.now()).unwrap_or_default();
+            let named = known
+                .map(|known| known.named.with_current_stamps())
+                .unwrap_or_default();
             if let Some(known) = known
                 && known.is_unchanged(stamp, &named)
                 && !(include_rejected && known.needs_reread_on_reload())
@@ -361,7 +364,10 @@ impl Files {
 
     /// Removes and returns the pending changes that are stable, along with the paths that are still
     /// changing.
-    fn take_stable_changes(&mut self, how: How) -> (Vec<(PathBuf, PendingChange)>, Vec<PathBuf>) {
+    fn take_stable_changes(
+        &mut self,
+        how: ReadMode,
+    ) -> (Vec<(PathBuf, PendingChange)>, Vec<PathBuf>) {
         let wall = crate::clock::since_unix_epoch();
         let (mut stable, mut waiting) = (Vec::new(), Vec::new());
         for (path, pending) in &self.pending {
@@ -452,7 +458,7 @@ impl Files {
                         Ok(good) => candidate.new = Some(good),
                         Err(errors) => candidate.reject(errors),
                     }
-                    candidate.named = Some(source.named());
+                    candidate.named = Some(source.referenced_files());
                 }
             }
             candidate

@@ -35,7 +35,7 @@ pub(super) fn reject_over_quota(candidates: &mut [Candidate], quotas: &Quotas) {
 
 fn subtract_usage(usage: &mut QuotaUsage, content: Option<&ValidContent>) {
     for entry in content.iter().flat_map(|it| &it.origins.origins) {
-        Quotas::discount(usage, entry);
+        Quotas::subtract_usage(usage, entry);
     }
 }
 
@@ -49,12 +49,12 @@ fn add_usage(
     let origins = &content?.origins;
     let mut over = None;
     for entry in &origins.origins {
-        let what = quotas.count(usage, entry);
+        let what = quotas.add_usage(usage, entry);
         if let (Some(what), None) = (what, &over) {
             let (tenant, name) = (&entry.tenant, &entry.name);
             over = Some(ConfigError {
                 line: Some(entry.line()),
-                ..ConfigError::of_file(
+                ..ConfigError::for_file(
                     &origins.path,
                     format!("origin \"{name}\": tenant \"{tenant}\" {what}"),
                     "remove checks, lengthen their intervals, or raise the tenant's quota under \

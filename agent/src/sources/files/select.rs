@@ -110,7 +110,7 @@ fn reject_excessive_pool_removals(candidates: &mut [Candidate], agent: &AgentCon
             old.len(),
             lost[0]
         );
-        let error = ConfigError::of_file(&candidate.path, what, ALLOW_REMOVALS);
+        let error = ConfigError::for_file(&candidate.path, what, ALLOW_REMOVALS);
         candidates[index].reject(vec![error]);
         held = true;
     }
@@ -178,7 +178,7 @@ fn reject_excessive_removals(
         } else {
             continue;
         };
-        let error = ConfigError::of_file(&candidate.path, what, ALLOW_REMOVALS);
+        let error = ConfigError::for_file(&candidate.path, what, ALLOW_REMOVALS);
         candidate.reject(vec![error]);
         held = true;
     }

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use watchfire_config::{Compressed, FileOrigins, Named, PackedOrigins};
+use watchfire_config::{Compressed, FileOrigins, PackedOrigins, ReferencedFiles};
 use watchfire_probe_core::check::CheckPacker;
 
 use crate::sources::name_set::NameSet;
@@ -12,7 +12,7 @@ use crate::sources::name_set::NameSet;
 #[derive(Debug)]
 pub(crate) struct StoredFile {
     /// The other files that the origins were parsed from.
-    pub(super) named: Named,
+    pub(super) named: ReferencedFiles,
     form: Mutex<Form>,
     names: OnceLock<Arc<NameSet>>,
 }
@@ -32,7 +32,7 @@ enum Form {
 }
 
 impl StoredFile {
-    pub(super) fn new(text: Arc<str>, origins: Arc<FileOrigins>, named: Named) -> Self {
+    pub(super) fn new(text: Arc<str>, origins: Arc<FileOrigins>, named: ReferencedFiles) -> Self {
         Self {
             named,
             form: Mutex::new(Form::Parsed { text, origins }),

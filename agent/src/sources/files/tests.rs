@@ -10,10 +10,10 @@ use crate::sources::all_sources;
 struct Fixture {
     dir: tempfile::TempDir,
     agent: AgentConfig,
-    files: Files,
+    files: OriginsFileReader,
 }
 
-const RELOAD: How = How::Reload {
+const RELOAD: ReadMode = How::Reload {
     allow_removals: false,
 };
 
@@ -35,7 +35,7 @@ impl Fixture {
                     [table]\npath = \"t\"\n[origins]\nfiles = [\"d/*.toml\"]\n";
         fs::write(&file, text).unwrap();
         let agent = AgentConfig::load(&file).unwrap();
-        let files = Files::new(
+        let files = OriginsFileReader::new(
             &agent,
             all_sources(&agent),
             Some(LastGood::new(dir.path(), "a")),
@@ -54,7 +54,7 @@ impl Fixture {
     }
 
     /// Reads the files, and returns the active origin names and the names of the rejected files.
-    fn read(&mut self, how: How) -> (Vec<String>, Vec<String>) {
+    fn read(&mut self, how: ReadMode) -> (Vec<String>, Vec<String>) {
         let read = self.files.read(&self.agent, how).unwrap().unwrap();
         assert_eq!(read.waiting, Vec::<PathBuf>::new());
         let names = read.origins.origins.names.keys().map(ToString::to_string);
@@ -66,7 +66,7 @@ impl Fixture {
     /// Simulates a restart by creating a new reader from the persisted state.
     fn restart(&mut self) {
         let last_good = LastGood::new(self.dir.path(), "a");
-        self.files = Files::new(&self.agent, all_sources(&self.agent), Some(last_good));
+        self.files = OriginsFileReader::new(&self.agent, all_sources(&self.agent), Some(last_good));
     }
 }
 

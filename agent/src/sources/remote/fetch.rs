@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Response, header};
 use watchfire_config::generated::GeneratedFile;
-use watchfire_config::{HttpUrl, Remote, headers_of, secret_headers};
+use watchfire_config::{HttpUrl, Remote, read_headers_file, to_sensitive_headers};
 
 use super::groups;
 use super::response::CORRECT_RESPONSE;
@@ -90,12 +90,16 @@ impl Fetcher for RemoteFetcher {
 
 impl RemoteFetcher {
     fn send_request(&self, remote: &Remote) -> Result<Response<ureq::Body>, FetchError> {
-        let roots = remote.roots();
+        let roots = remote.load_trusted_roots();
         let roots =
             roots.map_err(|error| FetchError::new(error.to_string(), "correct probe.tls_roots"))?;
-        let lines = remote.headers_file.as_deref().map(headers_of).transpose();
+        let lines = remote
+            .headers_file
+            .as_deref()
+            .map(read_headers_file)
+            .transpose();
         let lines = lines.map_err(|error| FetchError::new(error.what, error.hint))?;
-        let secrets = secret_headers(lines.unwrap_or_default());
+        let secrets = to_sensitive_headers(lines.unwrap_or_default());
         let secrets =
             secrets.map_err(|what| FetchError::new(what, "write one \"Name: value\" per line"))?;
         let tag = self.tag.clone().map(|tag| (header::IF_NONE_MATCH, tag));

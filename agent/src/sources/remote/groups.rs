@@ -146,7 +146,8 @@ fn labels_to_origin_keys(
         }
         false
     });
-    let mut keys = untyped::of_json(labels).map_err(|cause| format!("the label {cause}"))?;
+    let mut keys =
+        untyped::table_from_json(labels).map_err(|cause| format!("the label {cause}"))?;
     if is_https {
         keys.entry("kind").or_insert_with(|| "https".into());
     }

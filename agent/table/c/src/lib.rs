@@ -186,7 +186,8 @@ pub unsafe extern "C" fn watchfire_match(
     // SAFETY: The caller guarantees that `table` is open or null, and that `server` and its names
     // are valid for the duration of this call.
     let (table, server) = unsafe { (table.as_ref(), (*server).as_server()) };
-    let found = table.and_then(|table| table.find(&server, now_ns));
+    let found = table
+        .and_then(|table| table.find_server_origin_server_origin_server_origin(&server, now_ns));
     let missing = |table: &Reader| Lookup::NotInTable {
         freshness: table.freshness(now_ns),
     };
@@ -217,7 +218,7 @@ pub unsafe extern "C" fn watchfire_route(
     let lookup_at = |table: &Reader, at: usize| {
         // SAFETY: `at` is less than `count`, and the caller guarantees `count` valid servers.
         let server = unsafe { (*servers.add(at)).as_server() };
-        Some(table.find(&server, now_ns)?.1)
+        Some(table.find_server_origin(&server, now_ns)?.1)
     };
     // SAFETY: The caller's guarantees include the requirements of `apply_pool_rule`.
     unsafe { apply_pool_rule(table, count, pool_rule, usages, lookup_at) }

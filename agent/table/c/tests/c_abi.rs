@@ -49,7 +49,7 @@ fn compile_c_program(folder: &Path, program: &str, link: Link, flags: &[&str]) -
     .arg(here.join(format!("tests/c/{program}.c")))
     .arg("-o")
     .arg(&out);
-    let libraries = library::folder();
+    let libraries = library::build_library_dir();
     match link {
         Link::Static => cc.arg(libraries.join("libwatchfire_table.a")),
         Link::Shared => cc

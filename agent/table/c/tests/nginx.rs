@@ -37,7 +37,7 @@ impl Nginx {
             ("/run/watchfire/table", table.display().to_string()),
             (
                 "/usr/lib/libwatchfire_table.so",
-                library::folder()
+                library::build_library_dir()
                     .join("libwatchfire_table.so")
                     .display()
                     .to_string(),
@@ -257,7 +257,7 @@ fn lua_follows_the_routing_rule() {
     fs::write(&cases, lines.join("\n") + "\n").expect("writable");
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let port = free_port();
-    let library = library::folder().join("libwatchfire_table.so");
+    let library = library::build_library_dir().join("libwatchfire_table.so");
     let http = format!(
         "lua_package_path \"{}/?.lua;;\";\n\
          server {{ listen 127.0.0.1:{port}; location / {{\n\
@@ -336,7 +336,9 @@ fn lua_functions_survive_garbage_collection() {
     }}
 "#,
         path.display(),
-        library::folder().join("libwatchfire_table.so").display(),
+        library::build_library_dir()
+            .join("libwatchfire_table.so")
+            .display(),
     );
     let nginx = Nginx::start_with_config(folder.path(), &nginx_lua_config(&http), port);
     for _ in 0..3 {

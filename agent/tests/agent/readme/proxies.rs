@@ -103,7 +103,7 @@ fn the_nginx_configuration_follows_verdicts() {
         return;
     }
     in_sandbox(|| {
-        let library = library::folder();
+        let library = library::build_library_dir();
         let home = tempfile::tempdir().unwrap();
         let mut shell = start_pop(home.path());
         // The sandbox has no user but root, and the Lua files are not installed.
@@ -124,7 +124,7 @@ fn the_nginx_configuration_follows_verdicts() {
 #[test]
 fn the_c_program_prints_each_result() {
     in_sandbox(|| {
-        let library = library::folder().display();
+        let library = library::build_library_dir().display();
         let include = in_repository("agent/table/include");
         let home = tempfile::tempdir().unwrap();
         let mut shell = start_pop(home.path());

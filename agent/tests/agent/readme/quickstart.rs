@@ -155,7 +155,7 @@ fn nginx_avoids_a_dead_origin() {
         return;
     }
     in_sandbox(|| {
-        let library = library::folder().display();
+        let library = library::build_library_dir().display();
         let home = tempfile::tempdir().unwrap();
         let mut shell = start_origins(home.path());
         shell.succeed(&format!(

@@ -13,7 +13,7 @@ use core::net::IpAddr;
 use std::collections::HashMap;
 
 use super::queue::{Links, Queue};
-use crate::limits::{PARKED_SHARE, PLACES_SHARE, PLACES_SHARE_SLOW};
+use crate::limits::{PARKED_SHARE, TENANT_SLOT_RATIO, TENANT_SLOT_RATIO_SLOW};
 use crate::outcome::Outcome;
 use crate::sickness;
 use crate::tenant::Tenant;
@@ -291,9 +291,9 @@ impl TenantAccount {
 
     const fn may_take_slot(&self, slow: bool, free: u32) -> bool {
         let share = if slow {
-            PLACES_SHARE_SLOW
+            TENANT_SLOT_RATIO_SLOW
         } else {
-            PLACES_SHARE
+            TENANT_SLOT_RATIO
         };
         self.held < free.saturating_mul(share)
     }
@@ -346,7 +346,7 @@ mod tests {
         queue_check_group(&mut shares, destination_of[0], false, 0);
         grant_slots(&mut shares, &mut used, &destination_of);
         let alone = shares.account_mut(destination_of[0]).held;
-        assert_eq!(alone, SLOTS * PLACES_SHARE / (PLACES_SHARE + 1));
+        assert_eq!(alone, SLOTS * TENANT_SLOT_RATIO / (TENANT_SLOT_RATIO + 1));
         // A second heavy user must wait for the first one's probes to end.
         queue_check_group(&mut shares, destination_of[1], false, 1);
         grant_slots(&mut shares, &mut used, &destination_of);

@@ -14,7 +14,7 @@ use super::report_queue::ReportQueue;
 use super::sessions::Sessions;
 use crate::errno::{Blame, ProbeStep};
 use crate::kind::{AnyExchange, Kind, Next, Transport};
-use crate::limits::{CHRONIC_GRACE_FACTOR, DATAGRAMS, GRACE_FACTOR, TRACED_HEARD_BYTES};
+use crate::limits::{CHRONIC_GRACE_FACTOR, DATAGRAMS, GRACE_FACTOR, TRACED_RESPONSE_BYTES};
 use crate::outcome::{Outcome, Phases};
 use crate::stream::tls::{Session, StreamState, TlsLibrary};
 use crate::tape::{self, Recorder};
@@ -543,7 +543,7 @@ impl ResponseTap<'_> {
         if let Some(response_head) = &mut self.response_head
             && (self.may_transition || exchange.is_down_at_once())
         {
-            let room = TRACED_HEARD_BYTES.saturating_sub(response_head.len());
+            let room = TRACED_RESPONSE_BYTES.saturating_sub(response_head.len());
             response_head.extend_from_slice(&bytes[..bytes.len().min(room)]);
         }
         next

@@ -21,7 +21,7 @@ pub(crate) struct Exhaustive {
 
 impl Exhaustive {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
-        let walk = exhaustive::walk(self.depth, self.max_states, Mutations::NONE);
+        let walk = exhaustive::explore_states(self.depth, self.max_states, Mutations::NONE);
         if walk.divergences > 0 {
             eprintln!("the first divergence: {:?}", walk.witness);
         }

@@ -68,23 +68,23 @@ fn gate_us() -> (f64, f64) {
 fn answer_us() -> f64 {
     let mut store = Store::new(actor(1), Mutations::NONE);
     for at in 0..CHECKS {
-        store.write(check(at), u64::from(at), value());
+        store.write_slot(check(at), u64::from(at), value());
     }
-    let (seq, digest) = store.claim(actor(1)).expect("it wrote");
+    let (seq, digest) = store.log_seq_and_digest(actor(1)).expect("it wrote");
     let claim = Claim {
         actor: actor(1),
         seq,
         digest,
     };
     for at in 0..10 {
-        store.write(check(at * 100), 1, value());
+        store.write_slot(check(at * 100), 1, value());
     }
     let claims: Vec<Claim> = (0..20).map(|_| claim).collect();
     let rounds = 2_000;
     let answers = median(|| {
         let begun = Instant::now();
         for _ in 0..rounds {
-            black_box(store.answer(actor(2), black_box(&claims), None));
+            black_box(store.build_pull_reply(actor(2), black_box(&claims), None));
         }
         begun.elapsed()
     });
@@ -94,18 +94,18 @@ fn answer_us() -> f64 {
 fn slot_us() -> f64 {
     let mut author = Store::new(actor(1), Mutations::NONE);
     for at in 0..CHECKS {
-        author.write(check(at), u64::from(at), value());
+        author.write_slot(check(at), u64::from(at), value());
     }
     let claim = Claim {
         actor: actor(1),
         seq: 0,
         digest: 0,
     };
-    let deltas = author.answer(actor(2), &[claim], None).deltas;
+    let deltas = author.build_pull_reply(actor(2), &[claim], None).deltas;
     let taken = median(|| {
         let mut reader = Store::new(actor(2), Mutations::NONE);
         let begun = Instant::now();
-        reader.apply(black_box(&deltas[0]));
+        reader.apply_delta(black_box(&deltas[0]));
         begun.elapsed()
     });
     each_us(taken, CHECKS)

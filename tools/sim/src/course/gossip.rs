@@ -86,7 +86,7 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
             }
         }
         Work::Stream => {
-            gossip.cpu.note_bulk_turn(Time::from_micros(now_us));
+            gossip.cpu.record_bulk_service(Time::from_micros(now_us));
             if let Some((conn, frame)) = gossip.streams.pop_front() {
                 let bytes = frame.as_ref().map_or(0, Vec::len);
                 world.cpu.spend(costs.stream_frame_us);
@@ -110,7 +110,7 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
         Work::Heartbeat => {
             gossip.last_heartbeat_us = now_us;
             let used = Duration::from_nanos(world.cpu.used(gossip_of(host)));
-            gossip.cpu.charge(Time::from_micros(now_us), used);
+            gossip.cpu.charge_cpu_time(Time::from_micros(now_us), used);
             world.cpu.spend(costs.heartbeat_us);
             feed::with(world, host, |agent, now| agent.heartbeat(now));
             watch_prober(world, host);
@@ -126,7 +126,7 @@ fn ready(world: &World, host: usize) -> Ready {
     Ready {
         datagrams: gossip.socket.len(),
         streams: gossip.streams.len(),
-        streams_wait: world.now_us < gossip.cpu.bulk_at().0,
+        streams_wait: world.now_us < gossip.cpu.next_bulk_time().0,
         reports: gossip.reports.len(),
         commands: gossip.commands.len(),
         tick: agent.next_timeout() <= it.clock.local(world.now_us),
@@ -145,7 +145,7 @@ fn sleep(world: &mut World, host: usize) {
     let streams_us = if gossip.streams.is_empty() {
         u64::MAX
     } else {
-        gossip.cpu.bulk_at().0
+        gossip.cpu.next_bulk_time().0
     };
     let due_us = node_us
         .min(streams_us)

@@ -48,10 +48,10 @@ pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u
         let spec = world.catalog.specs[check as usize].clone();
         origins.checks.insert(id, spec);
     }
-    let wanted = resolving.book.open(origins, &|_| None);
+    let wanted = resolving.book.load_origins(origins, &|_| None);
     resolving
         .names
-        .set_names(&wanted, |name| resolving.book.known(name));
+        .set_names(&wanted, |name| resolving.book.resolution(name));
     let change = OriginChange::between((!first).then_some(&old), &resolving.origins);
     feed::with(world, host, |agent, now| agent.configure(now, &change));
     ask(world, host);
@@ -63,9 +63,10 @@ fn apply_changes(world: &mut World, host: usize) {
         return;
     };
     let changes = resolving.names.take_changes(usize::MAX);
-    if let (Some(change), _) = resolving
-        .book
-        .hear(changes, &mut resolving.origins, &|_| None)
+    if let (Some(change), _) =
+        resolving
+            .book
+            .apply_name_changes(changes, &mut resolving.origins, &|_| None)
     {
         change_addresses(world, host, change);
     }
@@ -115,7 +116,7 @@ pub(crate) fn resolved(world: &mut World, host: usize, question: &DnsQuestion) {
         ),
         _ => DnsAnswer::Records(Vec::new(), lasts),
     };
-    resolving.names.answer(now, question, answer);
+    resolving.names.handle_answer(now, question, answer);
     ask(world, host);
 }
 

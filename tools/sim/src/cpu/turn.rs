@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use watchfire_host::limits::{
-    DATAGRAMS_PER_TURN, PIECES_PER_LOOK, REPORTS_PER_TURN, TICK_WHILE_UNREAD, TIME_PER_TURN,
+    DATAGRAMS_PER_TURN, ITEMS_PER_TIME_CHECK, REPORTS_PER_TURN, TICK_WHILE_UNREAD, TIME_PER_TURN,
 };
 
 /// What comes first in a turn.
@@ -162,7 +162,7 @@ impl GossipTurn {
 
     fn is_used_up(&self, work: Work, ready: Ready) -> bool {
         let looks_every = match work {
-            Work::Datagram | Work::Report => PIECES_PER_LOOK,
+            Work::Datagram | Work::Report => ITEMS_PER_TIME_CHECK,
             Work::Stream | Work::Command => 1,
             _ => return false,
         };

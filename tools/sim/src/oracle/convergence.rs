@@ -30,7 +30,7 @@ pub(crate) fn judge_equal_claims(world: &mut World) {
         if !digests.insert(agent.node().store().digest()) {
             continue;
         }
-        for (actor, claim, state) in agent.node().claims() {
+        for (actor, claim, state) in agent.node().log_claims() {
             let first = *seen.entry((actor, claim)).or_insert((host, state));
             if first.1 != state {
                 wrong = Some((first.0, host, actor, claim));
@@ -128,7 +128,7 @@ fn judge_held(world: &mut World, first: usize, others: &[usize]) {
         let agent = world.hosts[host].agent.as_ref().expect("it lives");
         let claims = agent
             .node()
-            .claims()
+            .log_claims()
             .map(|(actor, seq, _)| ((actor, seq), held_of(agent.node(), actor)));
         claims.collect()
     };
@@ -191,7 +191,7 @@ pub(crate) fn judge_agreement(world: &mut World) {
 
 /// Who has the winning slot on a check, and what it is.
 fn winner(agent: &Agent, check: CheckId) -> Option<(Actor, u64)> {
-    let winner = agent.node().store().winner(check);
+    let winner = agent.node().store().winning_slot(check);
     winner.map(|authored| (authored.actor, authored.slot.seq))
 }
 
@@ -199,7 +199,7 @@ fn winner(agent: &Agent, check: CheckId) -> Option<(Actor, u64)> {
 /// the node keeps itself.
 fn held_of(node: &Node, actor: Actor) -> u64 {
     let mut hasher = SmallHasher::default();
-    for slot in node.store().slots_by(actor) {
+    for slot in node.store().slots_by_actor(actor) {
         slot.hash(&mut hasher);
     }
     hasher.finish()
@@ -209,9 +209,9 @@ fn held_of(node: &Node, actor: Actor) -> u64 {
 /// of the release, and the author of the live slot.
 fn beaten_by_release(node: &Node, check: CheckId) -> Option<(Actor, Actor)> {
     let store = node.store();
-    let winner = store.winner(check)?;
+    let winner = store.winning_slot(check)?;
     let live = store
-        .slots_on(check)
+        .slots_for_check(check)
         .find(|authored| authored.slot.hold == Hold::Live)?;
     (winner.slot.hold != Hold::Live).then_some((winner.actor, live.actor))
 }

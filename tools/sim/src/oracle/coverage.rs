@@ -113,7 +113,7 @@ fn able(world: &World, check: u32, component: usize) -> impl Iterator<Item = usi
     let resolves = (world.dns.as_ref()).is_none_or(|dns| !dns.is_dead && long_ago(dns.changed_us));
     world.living().filter(move |&host| {
         let it = &world.hosts[host];
-        let has_address = |it: &Resolving| !it.book.known(&name(check)).addresses.is_empty();
+        let has_address = |it: &Resolving| !it.book.resolution(&name(check)).addresses.is_empty();
         it.config[check as usize]
             && world.net.component(host) == component
             && long_ago(it.started_us)

@@ -84,7 +84,9 @@ fn left_in_tables(world: &World, honest: &[usize]) -> Option<(usize, String)> {
 /// The greatest term that a node holds.
 fn greatest_term(node: &Node) -> u64 {
     let store = node.store();
-    let slots = store.claims().flat_map(|(actor, _)| store.slots_by(actor));
+    let slots = store
+        .iter_log_positions()
+        .flat_map(|(actor, _)| store.slots_by_actor(actor));
     slots.map(|slot| slot.term).max().unwrap_or(0)
 }
 
@@ -107,8 +109,10 @@ fn outsiders(node: &Node, world: &World) -> Vec<String> {
 /// one of another that lives.
 fn goes_by(node: &Node, dead: NodeId, checks: &[CheckId]) -> Option<usize> {
     checks.iter().position(|&check| {
-        let by = node.winner(check).is_some_and(|it| it.owner == dead);
-        let living = node.store().slots_on(check).any(|authored| {
+        let by = node
+            .published_verdict(check)
+            .is_some_and(|it| it.owner == dead);
+        let living = node.store().slots_for_check(check).any(|authored| {
             let measured = authored.slot.value.reason.unmeasured().is_none();
             authored.slot.hold == Hold::Live
                 && measured

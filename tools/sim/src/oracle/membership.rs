@@ -87,7 +87,12 @@ pub(crate) fn judge_health(world: &mut World) {
         .living()
         .filter_map(|host| {
             Some((
-                world.hosts[host].agent.as_ref()?.node().swim().health(),
+                world.hosts[host]
+                    .agent
+                    .as_ref()?
+                    .node()
+                    .membership()
+                    .local_health_score(),
                 host,
             ))
         })

@@ -44,7 +44,7 @@ pub(crate) fn judge_overrides(world: &mut World) {
         if since(*at_us) < KNOWN_US || ends.is_some() {
             continue;
         }
-        let expected = (!decision.is_over(Some(pop_ms))).then_some(decision);
+        let expected = (!decision.is_inactive(Some(pop_ms))).then_some(decision);
         for host in world.living() {
             let it = &world.hosts[host];
             let Some(agent) = it.agent.as_ref().filter(|_| since(it.started_us) > CALM_US) else {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use watchfire_core::io::{Event, Released};
+use watchfire_core::io::{BrakeReleaseReason, Event};
 use watchfire_wire::message::reports::PROTOCOL_REPORTS;
 use watchfire_wire::{Verdict, frame};
 
@@ -93,7 +93,7 @@ pub(crate) fn judge_early_probe(world: &mut World, host: usize, check: u32) {
     let Some(agent) = &world.hosts[host].agent else {
         return;
     };
-    let triggers = agent.node().reports().triggers(now, id);
+    let triggers = agent.node().reports().recent_triggered_probes(now, id);
     let exceeded = if triggers.is_some_and(|it| it.last_at == now) {
         world.measures.triggered_probes += 1;
         Process::of(world, host).trigger(now.0, check)
@@ -149,7 +149,7 @@ pub(crate) fn judge_event(world: &mut World, host: usize, event: &Event) {
         Event::Braked { .. } if !reports.scenario.may_brake() => {
             "engaged the brake, although the uplink works and few origins have failed"
         }
-        Event::Released(Released::Passing) if world.uplink.is_some() => {
+        Event::Released(BrakeReleaseReason::Passing) if world.uplink.is_some() => {
             "released the brake during the outage"
         }
         Event::Blind(true) => "considers itself blind, although its route is like all others",

@@ -77,7 +77,7 @@ pub(crate) fn judge_quiet_writes(world: &mut World) {
 /// The sequence number of a node's own live slot on a check, unless that says
 /// that nothing could be measured.
 fn own_slot(agent: &Agent, check: CheckId) -> Option<u64> {
-    let slot = agent.node().store().slot_of(agent.actor(), check)?;
+    let slot = agent.node().store().find_slot(agent.actor(), check)?;
     let measured = slot.value.reason.unmeasured().is_none();
     (slot.hold == Hold::Live && measured).then_some(slot.seq)
 }

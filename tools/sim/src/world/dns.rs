@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use watchfire_host::Origins;
-use watchfire_host::book::Book;
+use watchfire_host::dns::check_addresses::CheckAddresses;
 use watchfire_host::dns::{Cache, CacheConfig};
 use watchfire_host::resolve::ResolveConfig;
 use watchfire_probe_core::HostName;
@@ -42,7 +42,7 @@ pub(crate) struct Dns {
 #[derive(Debug)]
 pub(crate) struct Resolving {
     pub(crate) names: Cache,
-    pub(crate) book: Book,
+    pub(crate) book: CheckAddresses,
     pub(crate) origins: Origins,
     pub(crate) behind_us: u64,
     /// Where its probe threads were told to probe each check.
@@ -89,7 +89,7 @@ impl Resolving {
                 ttl_max: second * 300,
                 missing_after: second * 30,
             })),
-            book: Book::default(),
+            book: CheckAddresses::default(),
             origins: Origins::default(),
             behind_us: rng.below(BEHIND_US),
             at: vec![None; options.checks],

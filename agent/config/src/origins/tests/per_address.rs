@@ -1,6 +1,6 @@
 //! Origins with `addresses = "each"`.
 
-use watchfire_host::per_address::check_at;
+use watchfire_host::per_address::check_for_address;
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn an_address_is_an_ordinary_check_with_the_host_and_the_server_name() {
     let template = parse_only_check(&per_address_origin_toml("a", "kind = \"https\""));
     let keys = "kind = \"https\"\nhost = \"shop.example:8443\"\nserver_name = \"shop.example\"";
     let fixed = parse_only_check(&origin_toml("a", "192.0.2.1:8443", keys));
-    assert_eq!(check_at(&template, fixed.target).unwrap(), *fixed);
+    assert_eq!(check_for_address(&template, fixed.target).unwrap(), *fixed);
 }
 
 #[test]

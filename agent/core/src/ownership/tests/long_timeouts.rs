@@ -18,7 +18,7 @@ fn with_two_checks() -> (Bench, u32, u32) {
     let mut bench = Bench::new(3, 0);
     let both = [mine, other].map(|n| (check(n), meta));
     bench.act(|ownership, ctx| ownership.change(ctx, &both, &[]));
-    let told = bench.ownership.holdings_mut().to_tell(bench.now);
+    let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
     for node in 2..=3 {
         bench.act(|it, ctx| it.set_member(ctx, NodeId(node), Some(view(node, told))));
     }

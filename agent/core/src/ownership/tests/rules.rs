@@ -28,7 +28,7 @@ impl Bench {
             hold,
             value,
         });
-        let _ = self.store.apply(&Delta {
+        let _ = self.store.apply_delta(&Delta {
             actor: actor(2),
             lo: 0,
             hi: checks.len() as u64,
@@ -107,7 +107,7 @@ fn newcomer() -> (Bench, u64) {
     let mut bench = Bench::joining(2, 60);
     bench.replicate(&(0..60).map(check).collect::<Vec<_>>(), Hold::Live, 2);
     bench.act(Ownership::set_ready);
-    let digest = bench.ownership.holdings_mut().to_tell(bench.now);
+    let digest = bench.ownership.holdings_mut().advertised_hash(bench.now);
     (bench, digest)
 }
 

@@ -15,7 +15,8 @@ use crate::budget::Class;
 use crate::swim::config::SwimConfig;
 use crate::swim::context::Shared;
 use crate::swim::limits::{
-    DEAF_ECHO, DEAF_MAX, DEAF_PERIODS, DEAF_REACHING_MAX, HEARD_LAST, HEARING_TEST_HALF_PERIODS,
+    CONNECTIVITY_TEST_HALF_PERIODS, CONNECTIVITY_TEST_TARGETS, ISOLATION_LINGER, ISOLATION_MAX,
+    ISOLATION_MAX_IF_ORIGINS_ANSWER, ISOLATION_PERIODS,
 };
 use crate::swim::outbox::{Outbox, Ping};
 
@@ -29,7 +30,7 @@ pub(crate) struct IsolationDetector {
     /// Whether an origin has answered a probe since the last packet from a member.
     reaches_origins: bool,
     /// The senders of the most recent packets, with the latest first.
-    recent: SmallVec<[Actor; HEARD_LAST]>,
+    recent: SmallVec<[Actor; CONNECTIVITY_TEST_TARGETS]>,
     next_test: Time,
     seq: u32,
 }
@@ -63,12 +64,12 @@ impl IsolationDetector {
             let known = self.recent.iter().position(|&one| one == sender);
             match known {
                 Some(at) => drop(self.recent.remove(at)),
-                None if self.recent.len() >= HEARD_LAST => drop(self.recent.pop()),
+                None if self.recent.len() >= CONNECTIVITY_TEST_TARGETS => drop(self.recent.pop()),
                 None => {}
             }
             self.recent.insert(0, sender);
         }
-        let is_long = silence >= shared.config.period * DEAF_PERIODS;
+        let is_long = silence >= shared.config.period * ISOLATION_PERIODS;
         let was_isolated = is_long && living > 1 && !shared.is_stall_protection_disabled();
         if was_isolated {
             self.last_isolation = Some((now, silence));
@@ -84,7 +85,7 @@ impl IsolationDetector {
     /// Returns `true` if no member's packet has arrived for several periods and a local fault is
     /// the likely cause.
     pub(crate) fn is_isolated(&self, now: Time, living: usize, config: &SwimConfig) -> bool {
-        let threshold = config.period * DEAF_PERIODS;
+        let threshold = config.period * ISOLATION_PERIODS;
         now.since(self.last_received) >= threshold
             && self.silence_duration(now, living) >= threshold
     }
@@ -98,7 +99,7 @@ impl IsolationDetector {
         }
         let silence = now.since(self.last_received);
         match self.last_isolation {
-            Some((ended, before)) if now.since(ended) < DEAF_ECHO => silence.max(before),
+            Some((ended, before)) if now.since(ended) < ISOLATION_LINGER => silence.max(before),
             _ => silence,
         }
     }
@@ -114,9 +115,9 @@ impl IsolationDetector {
     /// failed. The limit is shorter if origins still answer probes.
     pub(crate) fn has_isolation_expired(&self, now: Time) -> bool {
         let limit = if self.reaches_origins {
-            DEAF_REACHING_MAX
+            ISOLATION_MAX_IF_ORIGINS_ANSWER
         } else {
-            DEAF_MAX
+            ISOLATION_MAX
         };
         now.since(self.last_received) >= limit
     }
@@ -133,7 +134,7 @@ impl IsolationDetector {
 
     /// Returns the time of the next connectivity test, assuming that no packet arrives before then.
     pub(crate) fn next_test_deadline(&self, config: &SwimConfig) -> Time {
-        let delay = config.period * HEARING_TEST_HALF_PERIODS / 2;
+        let delay = config.period * CONNECTIVITY_TEST_HALF_PERIODS / 2;
         (self.last_received + delay).max(self.next_test)
     }
 

@@ -24,7 +24,7 @@ use self::round::{FailedRound, Rounds};
 use super::config::SwimConfig;
 use super::limits::WINDOW_MAX;
 use super::outbox::Outbox;
-use crate::rtt::RoundTrip;
+use crate::rtt::RttEstimator;
 
 /// The failure detector of one node.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct Detector {
     pub(crate) roll_calls: RollCalls,
     pub(crate) isolation: IsolationDetector,
     pub(crate) health: LocalHealth,
-    rtt: RoundTrip,
+    rtt: RttEstimator,
 }
 
 /// The kind of ping that a received ack answers.
@@ -58,13 +58,13 @@ impl Detector {
             roll_calls: RollCalls::new(now),
             isolation: IsolationDetector::new(now),
             health: LocalHealth::default(),
-            rtt: RoundTrip::default(),
+            rtt: RttEstimator::default(),
         }
     }
 
     /// Returns the time to wait for an ack before a ping is repeated.
     pub(crate) fn ack_timeout(&self, config: &SwimConfig) -> Duration {
-        self.rtt.timeout(config.ping_timeout, config.period)
+        self.rtt.retry_timeout(config.ping_timeout, config.period)
     }
 
     /// Returns the length of a round, based on the local health score and the round-trip time. An
@@ -75,7 +75,7 @@ impl Detector {
             .health
             .scale_timeout(config.period)
             .max(config.period * (1 + overload_level));
-        window.max((self.rtt.expected() * 2).min(WINDOW_MAX))
+        window.max((self.rtt.rtt_upper_estimate() * 2).min(WINDOW_MAX))
     }
 
     /// Repeats the current round's ping if that is due. If the round has timed out, updates the
@@ -97,7 +97,7 @@ impl Detector {
     ) -> AckMatch {
         let now = outbox.ctx.now;
         if let Some(rtt) = self.rounds.on_ack_received(now, sender, seq) {
-            self.rtt.sample(rtt);
+            self.rtt.record_sample(rtt);
             self.health.improve();
             return AckMatch::Round;
         }
@@ -111,7 +111,7 @@ impl Detector {
             return AckMatch::Nothing;
         };
         outbox.ctx.shared.counters.late_acks += 1;
-        self.rtt.sample(rtt);
+        self.rtt.record_sample(rtt);
         AckMatch::Other
     }
 

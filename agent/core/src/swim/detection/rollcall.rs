@@ -18,7 +18,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::budget::Class;
 use crate::swim::cooldown::Cooldown;
-use crate::swim::limits::{MASS_PERCENT, RECALLED, ROLL_CALL_GAP, ROLL_CALL_TRIES};
+use crate::swim::limits::{MASS_PERCENT, ROLL_CALL_GAP, ROLL_CALL_TRIES, SUSPECTS_REPINGED};
 use crate::swim::members::member::State;
 use crate::swim::outbox::{Outbox, Ping};
 
@@ -190,7 +190,7 @@ impl RollCalls {
         let accused = outbox.members.suspicions().accused_by(outbox.local.node());
         let mut accused: Vec<NodeId> = accused.collect();
         shared.rng.shuffle(&mut accused);
-        for node in accused.into_iter().take(RECALLED) {
+        for node in accused.into_iter().take(SUSPECTS_REPINGED) {
             ping_member(outbox, node, self.reping_seq);
         }
     }

@@ -256,7 +256,7 @@ impl Round {
         // starts after half of the round. On a fast network, the last ping comes earlier than that,
         // and the second wave starts with it unless the send budget is running low.
         let first_wave = tries == 3;
-        let is_last_chance = tries == TRIES && outbox.ctx.shared.allowance.is_ample();
+        let is_last_chance = tries == TRIES && outbox.ctx.shared.allowance.is_nearly_full();
         let second_wave = !self.relays_asked.is_empty()
             && (now.since(self.started_at) * 2 >= window || is_last_chance)
             && self.relays_asked.len() == self.expected_nacks;

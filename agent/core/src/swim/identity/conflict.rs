@@ -9,7 +9,7 @@ use watchfire_wire::{Actor, Time};
 
 use crate::budget::Class;
 use crate::swim::cooldown::Cooldown;
-use crate::swim::limits::{INQUIRY_GAP, INQUIRY_TRIES, RIVAL_PERIODS};
+use crate::swim::limits::{INQUIRY_GAP, INQUIRY_TRIES, NAME_CONFLICT_PERIODS};
 use crate::swim::members::merge::compare_instances;
 use crate::swim::outbox::Outbox;
 
@@ -130,7 +130,7 @@ impl NameConflicts {
                 addr: inquiry.addr,
                 seq: shared.next_ping_seq(),
                 tries: 0,
-                next: outbox.ctx.now + shared.config.period * RIVAL_PERIODS,
+                next: outbox.ctx.now + shared.config.period * NAME_CONFLICT_PERIODS,
                 has_answered_before: true,
             });
         }

@@ -5,7 +5,7 @@ use watchfire_wire::Time;
 use watchfire_wire::message::swim::{News, Rumor, Swim as Body};
 
 use crate::budget::Class;
-use crate::swim::limits::{GOODBYE_FANOUT, GOODBYE_GAP, GOODBYES};
+use crate::swim::limits::{LEAVE_BROADCASTS, LEAVE_FANOUT, LEAVE_INTERVAL};
 use crate::swim::outbox::Outbox;
 use crate::swim::output::Output;
 
@@ -27,7 +27,7 @@ impl Presence {
     /// Returns the state of a node that starts announcing its departure at `now`.
     pub(crate) const fn new_leaving(now: Time) -> Self {
         Self::Leaving {
-            remaining_broadcasts: GOODBYES,
+            remaining_broadcasts: LEAVE_BROADCASTS,
             next: now,
         }
     }
@@ -57,14 +57,14 @@ impl Presence {
             return;
         }
         *remaining_broadcasts -= 1;
-        *next = now + GOODBYE_GAP;
+        *next = now + LEAVE_INTERVAL;
         let leave_rumor = Rumor {
             about: outbox.local.actor(),
             incarnation: outbox.local.incarnation(),
             news: News::Left,
         };
         let rng = &mut outbox.ctx.shared.rng;
-        for node in outbox.members.pick_random_living(GOODBYE_FANOUT, &[], rng) {
+        for node in outbox.members.pick_random_living(LEAVE_FANOUT, &[], rng) {
             if let Some(member) = outbox.members.get(node) {
                 outbox.ctx.out.push(Output::Send {
                     class: Class::Vital,

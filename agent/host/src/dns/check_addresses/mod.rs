@@ -61,14 +61,14 @@ impl CheckAddresses {
     #[must_use]
     pub fn with_persisted_addresses(persisted: PersistedAddresses) -> Self {
         let resolution = |(name, addresses)| (name, Resolution::from_persisted(Some(addresses)));
-        Self::restoring(persisted.into_iter().map(resolution).collect())
+        Self::with_persisted_resolutions(persisted.into_iter().map(resolution).collect())
     }
 
     /// Creates an instance that uses the resolutions of a previous run until DNS answers arrive. A
     /// trusted name without an entry uses the entry of the same untrusted name, but not the
     /// reverse.
     #[must_use]
-    pub fn restoring(persisted: BTreeMap<HostName, Resolution>) -> Self {
+    pub fn with_persisted_resolutions(persisted: BTreeMap<HostName, Resolution>) -> Self {
         Self {
             persisted,
             ..Self::default()

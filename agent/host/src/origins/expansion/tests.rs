@@ -7,7 +7,7 @@ use watchfire_table::{HeapHome, TableVerdict, Writer, WriterOptions};
 use watchfire_wire::{NodeId, Reason, Time, Verdict};
 
 use super::*;
-use crate::origins::per_address::{TEMPLATE, check_at};
+use crate::origins::per_address::{TEMPLATE, check_for_address};
 use crate::{Host, Origins, Publisher};
 
 fn tcp_template(port: u16) -> Arc<CheckSpec> {
@@ -24,7 +24,7 @@ fn origin_address(octet: u8, port: u16) -> SocketAddr {
 }
 
 fn check_id_at(octet: u8, port: u16) -> CheckId {
-    check_at(&tcp_template(port), origin_address(octet, port))
+    check_for_address(&tcp_template(port), origin_address(octet, port))
         .unwrap()
         .id()
 }
@@ -113,13 +113,13 @@ fn every_change_leaves_exactly_the_names_and_checks_in_use() {
             assert_eq!(listed, names, "{case}");
             assert_eq!(catalogue.check_count(), used.len(), "{case}");
             for octet in 1..=3 {
-                let is_known = host.node().meta(check_id_at(octet, 80)).is_some();
+                let is_known = host.node().check_meta(check_id_at(octet, 80)).is_some();
                 assert_eq!(is_known, used.contains(&octet), "{case}, {octet}");
                 let entry = entry_name("shop", origin_address(octet, 80));
                 let is_written = host.publisher().writer.table_entry(&entry).is_some();
                 assert_eq!(is_written, names.contains(&entry), "{case}, {octet}");
             }
-            assert!(host.node().meta(tcp_template(80).id()).is_none());
+            assert!(host.node().check_meta(tcp_template(80).id()).is_none());
             active = origins;
         }
     }
@@ -177,7 +177,7 @@ fn every_address_counts_once_towards_the_rate_limit_of_its_destination() {
 /// Adds a group named `shop` whose members are all origins in `origins`.
 fn add_group(origins: &mut Origins) {
     let members = origins.names.iter().map(|(name, it)| (name, it.ids()));
-    let checks = group::checks(members);
+    let checks = group::build_group_checks(members);
     origins.names.insert("shop".into(), checks);
 }
 

@@ -192,7 +192,7 @@ fn one_working_address_keeps_the_check_up_at_one_probe_per_interval() {
         );
         let substitute = fixture
             .probes
-            .substitute(fixture.spec.id())
+            .substitute_spec(fixture.spec.id())
             .unwrap_or(&fixture.spec);
         assert_eq!(substitute.target, origin_address(alive));
     }

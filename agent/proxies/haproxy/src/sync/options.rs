@@ -66,7 +66,7 @@ impl Options {
             server.name().as_bytes(),
             server.address.as_bytes(),
         );
-        table.find(&key.with_origin(origin.as_bytes()), now_ns)
+        table.find_server_origin(&key.with_origin(origin.as_bytes()), now_ns)
     }
 
     pub(super) fn socket_error(&self, cause: SocketError) -> Error {

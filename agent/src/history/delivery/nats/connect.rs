@@ -11,7 +11,7 @@ use rustls::{ClientConfig, RootCertStore};
 use watchfire_config::{NatsConfig, NatsLogin, NatsServer};
 use watchfire_probe::trusted;
 
-use crate::limits::DELIVERY_ANSWER;
+use crate::limits::DELIVERY_TIMEOUT;
 
 /// The connection is idle most of the time, and a publish detects a dead server anyway.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
@@ -82,7 +82,7 @@ impl NatsSession {
         });
         let client = options.connect(&server.address).await?;
         let mut jetstream = jetstream::new(client.clone());
-        jetstream.set_timeout(DELIVERY_ANSWER);
+        jetstream.set_timeout(DELIVERY_TIMEOUT);
         Ok(Self {
             client,
             jetstream,
@@ -107,7 +107,7 @@ impl NatsSession {
 async fn build_connect_options(config: &NatsConfig) -> Result<ConnectOptions, String> {
     let mut options = ConnectOptions::new()
         .name("watchfire")
-        .connection_timeout(DELIVERY_ANSWER)
+        .connection_timeout(DELIVERY_TIMEOUT)
         .ping_interval(PING_INTERVAL)
         // The delivery loop retries. An abandoned client that reconnected later would send
         // its buffered events after newer ones.

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 /// Builds `libwatchfire_table.a` and `.so` with this build's profile, and returns their directory.
-pub(crate) fn folder() -> &'static Path {
+pub(crate) fn build_library_dir() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
         // The test executable is in TARGET/PROFILE/deps/.

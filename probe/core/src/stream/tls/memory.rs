@@ -12,7 +12,7 @@ use watchfire_wire::{CheckId, Time};
 use super::client::Profile;
 use super::handshake::TlsLibrary;
 use super::{openssl_backend, rustls_backend};
-use crate::limits::{TLS_BROAD_FOR, TLS_FULL_EVERY, TLS_FULL_SPREAD};
+use crate::limits::{TLS_FULL_EVERY, TLS_FULL_SPREAD, TLS_OPENSSL_FALLBACK_PERIOD};
 
 /// The TLS state that one check keeps between probes.
 #[derive(Debug)]
@@ -69,9 +69,9 @@ impl TlsMemory {
         self.last_full = None;
     }
 
-    /// Switches the check to OpenSSL for [`TLS_BROAD_FOR`], after a rustls handshake has failed.
+    /// Switches the check to OpenSSL for [`TLS_OPENSSL_FALLBACK_PERIOD`], after a rustls handshake has failed.
     pub(crate) fn fall_back_to_openssl(&mut self, now: Time) {
-        self.openssl_until = now + TLS_BROAD_FOR;
+        self.openssl_until = now + TLS_OPENSSL_FALLBACK_PERIOD;
     }
 
     /// Returns `true` if a full handshake is due, so that the certificate is verified again.
@@ -170,7 +170,7 @@ mod tests {
         memory.fall_back_to_openssl(Time::ZERO);
         assert_eq!(memory.library_in_use(Time::ZERO), TlsLibrary::Openssl);
         assert_eq!(
-            memory.library_in_use(Time::ZERO + TLS_BROAD_FOR),
+            memory.library_in_use(Time::ZERO + TLS_OPENSSL_FALLBACK_PERIOD),
             TlsLibrary::Rustls
         );
     }
