@@ -91,6 +91,9 @@ pub(super) struct BrakeHold {
     failing_since: Time,
     /// All references were Down meanwhile: what failed then says nothing now.
     pub(super) was_dark: bool,
+    /// Whether nearly all checks failed at some time during the hold. The longer wait for the
+    /// references then still applies while the uplink recovers.
+    was_widespread: bool,
 }
 
 /// That nothing was held at a moment.
@@ -196,7 +199,8 @@ impl Brake {
                 return Some(free);
             }
         }
-        match self.ruling(survey, family, since) {
+        let [alone, world] = self.facts(survey, family, since);
+        match rule_of_family(&alone, &world, survey.config) {
             Ruling::Hold | Ruling::Blind => None,
             Ruling::Free(_) => {
                 self.free[family] = Some(Free {
@@ -225,17 +229,20 @@ impl Brake {
 
     /// What to do now with what is held of a family.
     pub(super) fn review(&mut self, survey: &Survey<'_>, family: usize) -> Ruling {
-        let Some(hold) = &mut self.holds[family] else {
+        let Some(mut hold) = self.holds[family] else {
             return Ruling::Hold;
         };
+        let [alone, world] = self.facts(survey, family, None);
         let dark = [None, Some(family)].map(|of| survey.references(of) == References::Dead);
         hold.was_dark |= dark.contains(&true);
-        self.ruling(survey, family, None)
+        hold.was_widespread = alone.is_widespread(survey.config);
+        self.holds[family] = Some(hold);
+        rule_of_family(&alone, &world, survey.config)
     }
 
-    /// What to do with a Down of a family whose check has failed since then, or with
-    /// all that are held.
-    fn ruling(&self, survey: &Survey<'_>, family: usize, since: Option<Time>) -> Ruling {
+    /// Returns the inputs of the rules for `family` alone and for both families together. `since`
+    /// is the first failure of the check in question, or `None` for a review of the hold.
+    fn facts(&self, survey: &Survey<'_>, family: usize, since: Option<Time>) -> [BrakeFacts; 2] {
         let (now, config) = (survey.now, survey.config);
         let hold = self.hold_on(family);
         let held_for = hold.map(|hold| now.since(hold.since));
@@ -250,6 +257,7 @@ impl Brake {
             reference_wait: survey.reference_wait(),
             unconfirmed_wait: survey.unconfirmed_wait(),
             held_for,
+            was_widespread: hold.is_some_and(|hold| hold.was_widespread),
         };
         let alone = BrakeFacts {
             own: own[family],
@@ -257,7 +265,7 @@ impl Brake {
             references: survey.references(Some(family)),
             ..world
         };
-        rule_of_family(&alone, &world, config)
+        [alone, world]
     }
 
     /// Over which time this node's own probes count.
@@ -422,11 +430,11 @@ impl Brake {
         if first {
             self.review_at = Some(now + config.review_period());
         }
-        let was_dark = false;
         self.holds[family].get_or_insert(BrakeHold {
             since: now,
             failing_since,
-            was_dark,
+            was_dark: false,
+            was_widespread: false,
         });
         first
     }

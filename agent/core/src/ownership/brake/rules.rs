@@ -47,11 +47,18 @@ pub(crate) struct BrakeFacts {
     pub(crate) unconfirmed_wait: Duration,
     /// For how long this node has been braked.
     pub(crate) held_for: Option<Duration>,
+    /// Whether nearly all checks failed at some time during the hold.
+    pub(crate) was_widespread: bool,
 }
 
 impl BrakeFacts {
     const fn pooled(&self) -> FailureShare {
         sum(&self.own, &self.heard)
+    }
+
+    /// Returns whether nearly all checks in the POP are failing, or have been during the hold.
+    pub(super) fn is_widespread(&self, config: &BrakeConfig) -> bool {
+        self.was_widespread || fails(&self.pooled(), config.share_of_few)
     }
 }
 
@@ -137,8 +144,8 @@ pub(super) fn rule(evidence: &BrakeFacts, config: &BrakeConfig) -> Ruling {
         && checks(own) >= config.min_clear_sample()
         && fails(own, config.share_of_few);
     // Members that see nothing give no second opinion, so a dead reference still shows as Up.
-    let is_dark = fails(&pooled, config.share_of_few);
-    let wait = evidence.reference_wait + evidence.unconfirmed_wait * u32::from(is_dark);
+    let is_widespread = evidence.is_widespread(config);
+    let wait = evidence.reference_wait + evidence.unconfirmed_wait * u32::from(is_widespread);
     let waited = evidence.held_for >= Some(wait);
     if evidence.references == References::Living && waited {
         return Ruling::Free(Freed::References);

@@ -135,7 +135,7 @@ fn each_row_of_the_rules() {
             references,
             reference_wait: Duration::from_secs(10),
             unconfirmed_wait: Duration::from_secs(10),
-            held_for: Option::None,
+            ..BrakeFacts::default()
         };
         assert_eq!(rule(&evidence, &config), free, "{what}, free");
         evidence.held_for = Some(Duration::from_secs(20));
@@ -181,6 +181,23 @@ fn who_sees_nothing_where_others_see_is_blind() {
         Ruling::Free(Freed::Passing),
         "juries will say"
     );
+}
+
+#[test]
+fn a_recovering_uplink_does_not_shorten_the_wait_for_the_references() {
+    let config = BrakeConfig::default();
+    let mut evidence = BrakeFacts {
+        own: failure_share(100, 60, 60),
+        members: 10,
+        references: References::Living,
+        reference_wait: Duration::from_secs(10),
+        unconfirmed_wait: Duration::from_secs(12),
+        held_for: Some(Duration::from_secs(15)),
+        ..BrakeFacts::default()
+    };
+    assert_eq!(rule(&evidence, &config), Ruling::Free(Freed::References));
+    evidence.was_widespread = true;
+    assert_eq!(rule(&evidence, &config), Ruling::Hold);
 }
 
 #[test]
