@@ -264,6 +264,29 @@ fn repeated_restarts_do_not_grow_the_store() {
 }
 
 #[test]
+fn slots_of_a_removed_check_are_deleted_once_no_member_has_the_check() {
+    let mut pop = Pop::with_config(3, 12, |config| {
+        config.retention.quiet = config.retention.between;
+    });
+    let checks = check_ids(30);
+    pop.start_all_hosts(&checks);
+    pop.run_for(Duration::from_secs(8));
+    pop.remove_checks(0, &checks[10..]);
+    pop.remove_checks(1, &checks[10..]);
+    pop.run_for(Duration::from_secs(130));
+    let store = pop.node(0).store();
+    assert!(checks.iter().all(|&it| store.winning_slot(it).is_some()));
+
+    // Host 2 restarts, which leaves the winning slots of the removed checks in its previous log.
+    pop.remove_checks(2, &checks[10..]);
+    pop.run_for(Duration::from_secs(2));
+    pop.kill_host(2);
+    pop.start_host(2, &checks[..10]);
+    pop.run_for(Duration::from_secs(200));
+    assert_eq!(pop.node(0).store().len(), 10);
+}
+
+#[test]
 fn pop_converges_after_packet_loss() {
     let mut pop = Pop::new(8, 13);
     pop.loss_percent = 20;

@@ -92,7 +92,7 @@ impl Default for Retention {
         Self {
             every: Duration::from_secs(5),
             released: Duration::from_secs(30),
-            between: Duration::from_secs(120),
+            between: Duration::from_secs(60),
             quiet: Duration::from_secs(600),
             orphan: Duration::from_secs(600),
             superseded: Duration::from_secs(30),

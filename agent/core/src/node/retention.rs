@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use watchfire_wire::message::replica::{Hold, Slot};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::config::Retention;
@@ -62,7 +63,7 @@ impl Collector {
     ) -> u64 {
         self.next = now + self.config.every;
         self.collect_released(now, me, replicator.store_mut(), ownership);
-        self.collect_departed(now, me, replicator, swim)
+        self.collect_departed(now, me, replicator, ownership, swim)
     }
 
     /// Collects this node's own releases.
@@ -95,6 +96,7 @@ impl Collector {
         self.collected_at = now;
         let checks = ownership.checks();
         store.garbage_collect_released(|slot, wins| {
+            let wins = wins && !is_obsolete(slot, ownership);
             if wins && slot.seq <= orphaned {
                 if checks.ix(slot.check).is_some() {
                     Collect::Renew
@@ -117,6 +119,7 @@ impl Collector {
         now: Time,
         me: Actor,
         replicator: &mut Replicator,
+        ownership: &Ownership,
         swim: &Membership,
     ) -> u64 {
         let claims = replicator
@@ -140,7 +143,7 @@ impl Collector {
             if held_back == Some(actor.node) {
                 continue;
             }
-            if is_crowded || self.may_go(now, actor, me, replicator, swim) {
+            if is_crowded || self.may_go(now, actor, me, replicator, ownership, swim) {
                 collected += collect_log(replicator.store_mut(), actor);
                 self.departed.remove(&actor);
             } else {
@@ -156,6 +159,7 @@ impl Collector {
         actor: Actor,
         me: Actor,
         replicator: &Replicator,
+        ownership: &Ownership,
         swim: &Membership,
     ) -> bool {
         let since = self.departed.get(&actor).copied().unwrap_or(now);
@@ -170,8 +174,23 @@ impl Collector {
             || lied()
             || (gone >= self.config.superseded
                 && is_superseded()
-                && replicator.store().winning_slot_count(actor) == 0)
+                && !provides_verdict(actor, replicator.store(), ownership))
     }
+}
+
+/// Returns whether `slot` is released and no live member has its check configured.
+fn is_obsolete(slot: Slot, ownership: &Ownership) -> bool {
+    slot.hold != Hold::Live
+        && ownership.holdings().are_all_sets_identical()
+        && ownership.checks().ix(slot.check).is_none()
+}
+
+/// Returns whether the log of `actor` has a winning slot that a member may still need.
+fn provides_verdict(actor: Actor, store: &Store, ownership: &Ownership) -> bool {
+    let wins = |slot: &Slot| (store.winning_slot(slot.check)).is_some_and(|it| it.actor == actor);
+    let winning = store.slots_by_actor(actor).filter(wins);
+    let mut winning = winning.take(store.winning_slot_count(actor) as usize);
+    winning.any(|slot| !is_obsolete(slot, ownership))
 }
 
 fn collect_log(store: &mut Store, actor: Actor) -> u64 {
