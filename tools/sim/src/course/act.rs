@@ -227,6 +227,7 @@ fn fall_ill(world: &mut World, host: usize) {
 fn recover(world: &mut World) {
     for host in 0..world.hosts.len() {
         if std::mem::take(&mut world.hosts[host].sick) {
+            world.hosts[host].recovered_us = world.now_us;
             command::give(world, host, ProcessCommand::Healthy(true));
         }
     }

@@ -92,6 +92,9 @@ fn is_isolated(world: &World, host: usize, check: u32, since_us: u64) -> bool {
     let could_vote = peers.iter().any(|member| {
         world.host_of(member.actor.node).is_some_and(|peer| {
             world.is_current(peer, member.actor)
+                // A peer abstains until it has synchronized, and while its prober is unhealthy.
+                && world.hosts[peer].started_us < since_us
+                && world.hosts[peer].recovered_us < since_us
                 && !world.net.last_cut_separated(host, peer)
                 && world.hosts[peer].config[check as usize]
                 && member.profile.prober_healthy

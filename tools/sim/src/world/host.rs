@@ -60,6 +60,8 @@ pub(crate) struct SimHost {
     pub(crate) sighted_us: u64,
     pub(crate) unmeasurable: bool,
     pub(crate) sick: bool,
+    /// The time at which the prober last became healthy again.
+    pub(crate) recovered_us: u64,
     pub(crate) bytes_sent: u64,
     pub(crate) packets_sent: u64,
     /// Its gossip thread, where processors cost time.
@@ -130,6 +132,7 @@ impl SimHost {
             },
             blind: false,
             sighted_us: 0,
+            recovered_us: 0,
             unmeasurable: false,
             sick: false,
             bytes_sent: 0,
