@@ -48,8 +48,8 @@ pub enum AdminError {
 /// Fails if the connection fails, the request times out, or the agent rejects the request.
 pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> {
     let connection_error = |error: io::Error| match error.kind() {
-        io::ErrorKind::PermissionDenied => AskError::NotAllowed(socket.to_owned()),
-        _ => AskError::ConnectFailed(socket.to_owned(), error),
+        io::ErrorKind::PermissionDenied => AdminError::NotAllowed(socket.to_owned()),
+        _ => AdminError::ConnectFailed(socket.to_owned(), error),
     };
     let patience = match call {
         AdminCall::Query(_) => QUERY_ANSWER,
@@ -63,14 +63,14 @@ pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> 
         .block_on(async { tokio::time::timeout(patience, send_http_request(socket, call)).await });
     let (status, body) = match answered {
         Ok(answered) => answered.map_err(connection_error)?,
-        Err(_) => return Err(AskError::Timeout(socket.to_owned(), patience.as_secs())),
+        Err(_) => return Err(AdminError::Timeout(socket.to_owned(), patience.as_secs())),
     };
     let refused = body.get("error").and_then(Value::as_str);
     match (status, refused) {
         (StatusCode::OK, _) => Ok(body),
-        (StatusCode::FORBIDDEN, _) => Err(AskError::NotAllowed(socket.to_owned())),
-        (_, Some(error)) => Err(AskError::Refused(error.to_owned())),
-        (status, None) => Err(AskError::Refused(format!(
+        (StatusCode::FORBIDDEN, _) => Err(AdminError::NotAllowed(socket.to_owned())),
+        (_, Some(error)) => Err(AdminError::Refused(error.to_owned())),
+        (status, None) => Err(AdminError::Refused(format!(
             "the agent responded with HTTP status {status}"
         ))),
     }

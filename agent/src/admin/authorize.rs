@@ -92,9 +92,9 @@ fn check_permission(
             let presented = presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BEARER));
             let presented = presented.map(|(_, token)| token);
             match presented.and_then(|presented| token.verify_credential(presented)) {
-                Some(May::Change) => Ok(()),
-                Some(May::Read) if is_read_only => Ok(()),
-                Some(May::Read) => Err(ApiError(
+                Some(AccessLevel::Change) => Ok(()),
+                Some(AccessLevel::Read) if is_read_only => Ok(()),
+                Some(AccessLevel::Read) => Err(ApiError(
                     StatusCode::FORBIDDEN,
                     "this key is read-only; to make changes, send the token from admin.token_file"
                         .into(),

@@ -98,7 +98,7 @@ impl Inspector {
 
     /// Adds the state of host name resolution and the DNS query counters to `snapshot`.
     pub(crate) fn add_dns_status(&self, snapshot: &mut Snapshot) {
-        let Snapshot { status, counters } = snapshot;
+        let status = &mut snapshot.status;
         status.names = summarize_names(&self.names.lock_resolutions());
         let dns_counts = self.names.query_counters();
         let counters = [
@@ -127,7 +127,7 @@ impl Inspector {
         ];
         let by_name = counters.iter().map(|it| (it.name.to_owned(), it.count));
         status.counters.extend(by_name);
-        counted.extend(counters);
+        snapshot.counters.extend(counters);
     }
 
     /// Adds the counters of the failure reports socket to `snapshot`.

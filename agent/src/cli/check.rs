@@ -151,8 +151,8 @@ pub(super) fn run_check_command(options: &Options) -> Result<(), Failure> {
 /// does not probe addresses that the configuration denies.
 fn check_configured_origin(name: &str, file: &Path, format: Format) -> Result<(), Failure> {
     let config = AgentConfig::load(file)?;
-    let read =
-        OriginsFileReader::new(&config, all_sources(&config), None).read(&config, How::Start)?;
+    let read = OriginsFileReader::new(&config, all_sources(&config), None)
+        .read(&config, ReadMode::Start)?;
     let set = read
         .ok_or("failed to read the origins files")?
         .origins

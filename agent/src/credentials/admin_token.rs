@@ -72,9 +72,9 @@ impl AdminToken {
             }
         }
         if presented == current.token {
-            return Some(May::Change);
+            return Some(AccessLevel::Change);
         }
-        (presented == current.reader).then_some(May::Read)
+        (presented == current.reader).then_some(AccessLevel::Read)
     }
 }
 
@@ -156,10 +156,13 @@ mod tests {
         let token = read("0123456789abcdef\n", 0o600).ok().unwrap();
         assert_eq!(
             token.verify_credential(b"0123456789abcdef"),
-            Some(May::Change)
+            Some(AccessLevel::Change)
         );
         let key = load_read_only_key(file.path()).unwrap();
-        assert_eq!(token.verify_credential(key.as_bytes()), Some(May::Read));
+        assert_eq!(
+            token.verify_credential(key.as_bytes()),
+            Some(AccessLevel::Read)
+        );
         for wrong in [&b"0123456789abcdeg"[..], b""] {
             assert_eq!(token.verify_credential(wrong), None);
         }

@@ -21,17 +21,17 @@ pub(crate) fn name_status(
     let zero_ms = clock::wall_clock_at_monotonic_zero().at_zero_ms;
     let wall = |at: Time| zero_ms.saturating_add(at.as_millis());
     let of_service = spec.service().is_some();
-    let format_address = |target: SocketAddr| match of_service {
+    let format_target = |target: SocketAddr| match of_service {
         true => target.to_string(),
         false => target.ip().to_string(),
     };
     let parts = spec.parts().map(|part| AddressStatus {
-        address: format_address(part.target),
+        address: format_target(part.target),
         reason: last(&part),
     });
     Some(NameStatus {
         name: name.to_string(),
-        address: spec.has_address().then(|| format_address(spec.target)),
+        address: spec.has_address().then(|| format_target(spec.target)),
         counts: spec.addresses.to_string(),
         probed: parts.collect(),
         addresses: known

@@ -28,9 +28,10 @@ pub(crate) struct Snapshot {
 
 /// Builds the part of the status that the gossip thread knows. The control thread adds the rest.
 pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snapshot {
-    let counted = collect_counters(shell);
-    let counters = counted.iter();
-    let counters = counters.map(|counter| (counter.name.to_owned(), counter.count));
+    let counters = collect_counters(shell);
+    let by_name = counters
+        .iter()
+        .map(|counter| (counter.name.to_owned(), counter.count));
     let stats = shell.prober.statistics().sum();
     let host = &shell.host;
     let (node, catalogue, tally) = (
@@ -74,7 +75,7 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
         gossip_cpu_us: u64::try_from(clock::thread_cpu_time().as_micros()).unwrap_or(u64::MAX),
         backend: shell.prober.backend().to_string(),
         reported_while_up: reports::origins_reported_while_up(host),
-        counters: counters.collect(),
+        counters: by_name.collect(),
         generations,
         keys: key_status(node.keys(), node.members()),
         certificates,

@@ -29,7 +29,7 @@ const MEMBER_STATES: [&str; 4] = ["alive", "suspect", "dead", "left"];
 #[derive(Debug)]
 pub(super) struct Page {
     status: Status,
-    counted: Vec<Counter>,
+    counters: Vec<Counter>,
     stats: Stats,
     cpu_us: u64,
     timings: Timings,
@@ -65,7 +65,7 @@ impl Page {
             history_entries_lost,
             events: events.chain([("file", (0, 0, unwritten))]).collect(),
             status,
-            counted,
+            counters,
         }
     }
 
@@ -316,7 +316,7 @@ impl Page {
     /// Encodes the counters that the protocol core and the gossip thread declare. Counters of the
     /// same family become one labelled metric.
     fn encode_protocol_counters(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
-        let all = &self.counted;
+        let all = &self.counters;
         for counter in all.iter().filter(|counter| counter.family.is_none()) {
             writer.write_counter(counter.name, counter.help, counter.count)?;
         }

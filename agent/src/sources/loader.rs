@@ -71,7 +71,7 @@ impl Sources {
             .record_stamp(Trust::file(&agent.probe).as_deref());
         let keys = gossip_key::load_key_file(agent.gossip.key_file.as_deref());
         let trust = load_trusted_roots(&agent);
-        let read = sources.files.read(&agent, How::Start);
+        let read = sources.files.read(&agent, ReadMode::Start);
         let keys = keys.map_err(|error| errors.push(error)).ok();
         let trust = trust.map_err(|error| errors.push(error)).ok();
         let read = read.map_err(|more| errors.extend(more.0)).ok().flatten();
@@ -113,7 +113,7 @@ impl Sources {
                 return None;
             }
             let before = (self.refused, self.key.seen, self.roots.seen);
-            let result = self.read_catching_panics(agent, How::Poll);
+            let result = self.read_catching_panics(agent, ReadMode::Poll);
             let same = before == (self.refused, self.key.seen, self.roots.seen);
             let nothing =
                 |it: &Reading| it.read.is_none() && it.keys.is_none() && it.trust.is_none();
@@ -138,9 +138,9 @@ impl Sources {
     pub(crate) fn read_catching_panics(
         &mut self,
         agent: &AgentConfig,
-        how: ReadMode,
+        mode: ReadMode,
     ) -> Result<Reading, ConfigErrors> {
-        let reading = AssertUnwindSafe(|| self.read_changes(agent, how));
+        let reading = AssertUnwindSafe(|| self.read_changes(agent, mode));
         let result = catch_unwind(reading).unwrap_or_else(|_| {
             let error = ConfigError::for_file(
                 &agent.file,
@@ -150,9 +150,9 @@ impl Sources {
             );
             Err(error.into())
         });
-        self.refused = result.is_err() || self.refused && how == How::DryRun;
+        self.refused = result.is_err() || self.refused && mode == ReadMode::DryRun;
         // Two polls in quick succession would mistake a half-written file for a stable one.
-        if how == How::Poll || self.has_pending_changes() {
+        if mode == ReadMode::Poll || self.has_pending_changes() {
             self.last_poll = Instant::now();
         }
         result
@@ -167,24 +167,24 @@ impl Sources {
     pub(crate) fn read_changes(
         &mut self,
         old: &AgentConfig,
-        how: ReadMode,
+        mode: ReadMode,
     ) -> Result<Reading, ConfigErrors> {
-        let is_requested = !matches!(how, How::Poll | How::GeneratedFile);
+        let is_requested = !matches!(mode, ReadMode::Poll | ReadMode::GeneratedFile);
         let agent = if is_requested {
             let before = FileStamp::read_from_path(&old.file);
             let agent = old.reload()?;
-            let read = self.files.read(&agent, how)?;
+            let read = self.files.read(&agent, mode)?;
             if before != FileStamp::read_from_path(&old.file) {
                 return Err(changed_during_read_error(&old.file).into());
             }
             (agent, read)
         } else {
-            (old.clone(), self.files.read(old, how)?)
+            (old.clone(), self.files.read(old, mode)?)
         };
         let (agent, read) = agent;
         let mut held = Vec::new();
         let key_file = agent.gossip.key_file.as_deref();
-        if how == How::DryRun {
+        if mode == ReadMode::DryRun {
             let keys = gossip_key::load_key_file(key_file).map(drop).err();
             let trust = load_trusted_roots(&agent).map(drop).err();
             let errors = keys.into_iter().chain(trust);
@@ -325,7 +325,7 @@ mod tests {
         half_written.write_all(b"[[origin]]\n").unwrap();
         let asked = Instant::now();
         sources
-            .read_catching_panics(&agent, How::GeneratedFile)
+            .read_catching_panics(&agent, ReadMode::GeneratedFile)
             .unwrap();
         assert!(sources.has_pending_changes());
         assert!(

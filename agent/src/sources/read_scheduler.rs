@@ -44,7 +44,7 @@ struct Running {
     task: JoinHandle<(Sources, Option<Result<Reading, ConfigErrors>>)>,
     /// A sender whose drop stops the task, if the task is only polling in the background.
     watching: Option<Sender<()>>,
-    how: ReadMode,
+    mode: ReadMode,
     requests: Vec<ReloadRequest>,
 }
 
@@ -95,9 +95,9 @@ impl ReadScheduler {
             let requests = std::mem::take(&mut self.waiting);
             self.spawn_read(combined_read_mode(&requests), requests, agent);
         } else if !self.plans.is_empty() {
-            self.spawn_read(How::DryRun, Vec::new(), agent);
+            self.spawn_read(ReadMode::DryRun, Vec::new(), agent);
         } else if agent.watch_origins {
-            self.spawn_read(How::Poll, Vec::new(), agent);
+            self.spawn_read(ReadMode::Poll, Vec::new(), agent);
         }
     }
 
@@ -114,7 +114,7 @@ impl ReadScheduler {
             done = &mut running.task => done,
             never = time_out_requests(running.requests.iter_mut().chain(&mut self.waiting)) => match never {},
         };
-        let (how, requests) = (running.how, std::mem::take(&mut running.requests));
+        let (mode, requests) = (running.mode, std::mem::take(&mut running.requests));
         self.running = None;
         let (sources, result) =
             done.map_err(|error| format!("failed to read the configuration: {error}"))?;
@@ -122,7 +122,7 @@ impl ReadScheduler {
         let Some(result) = result else {
             return Ok(FinishedRead::Interrupted);
         };
-        if how == How::DryRun {
+        if mode == ReadMode::DryRun {
             return Ok(FinishedRead::Planned(
                 result,
                 std::mem::take(&mut self.plans),
@@ -130,25 +130,25 @@ impl ReadScheduler {
         }
         let waits = requests.into_iter();
         let waits = waits.filter_map(|it| Some((it.scope, it.reply?)));
-        Ok(FinishedRead::Read(result, how, waits.collect()))
+        Ok(FinishedRead::Read(result, mode, waits.collect()))
     }
 
-    fn spawn_read(&mut self, how: ReadMode, requests: Vec<ReloadRequest>, agent: &AgentConfig) {
+    fn spawn_read(&mut self, mode: ReadMode, requests: Vec<ReloadRequest>, agent: &AgentConfig) {
         let Some(mut sources) = self.sources.take() else {
             return;
         };
         let agent = agent.clone();
         let (watching, interrupt) = bounded(0);
         let task = tokio::task::spawn_blocking(move || {
-            let result = match how {
-                How::Poll => sources.poll_until_changed(&agent, &interrupt),
-                _ => Some(sources.read_catching_panics(&agent, how)),
+            let result = match mode {
+                ReadMode::Poll => sources.poll_until_changed(&agent, &interrupt),
+                _ => Some(sources.read_catching_panics(&agent, mode)),
             };
             (sources, result)
         });
         self.running = Some(Running {
             task,
-            how,
+            mode,
             requests,
             watching: Some(watching),
         });
@@ -175,18 +175,18 @@ async fn time_out_requests(all: impl Iterator<Item = &mut ReloadRequest>) -> Inf
 
 /// Returns the one read mode that satisfies all `requests`.
 fn combined_read_mode(requests: &[ReloadRequest]) -> ReadMode {
-    let mut how = How::GeneratedFile;
+    let mut mode = ReadMode::GeneratedFile;
     for it in requests {
-        how = match (how, &it.scope) {
-            (how, ReloadScope::File(_)) => how,
+        mode = match (mode, &it.scope) {
+            (mode, ReloadScope::File(_)) => mode,
             (
-                How::Reload {
+                ReadMode::Reload {
                     allow_removals: true,
                 },
                 _,
-            ) => how,
-            (_, &ReloadScope::All { allow_removals }) => How::Reload { allow_removals },
+            ) => mode,
+            (_, &ReloadScope::All { allow_removals }) => ReadMode::Reload { allow_removals },
         };
     }
-    how
+    mode
 }

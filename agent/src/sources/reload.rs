@@ -247,10 +247,10 @@ impl Configuration {
                     });
                 }
             }
-            FinishedRead::Read(result, how, asked) => {
+            FinishedRead::Read(result, mode, asked) => {
                 let answer = match result {
-                    Ok(reading) => self.apply_reading(reading, how, gossip).await,
-                    Err(errors) => Err(self.record_rejection(errors, how)),
+                    Ok(reading) => self.apply_reading(reading, mode, gossip).await,
+                    Err(errors) => Err(self.record_rejection(errors, mode)),
                 };
                 for (scope, reply) in asked {
                     let answer = match scope {
@@ -279,10 +279,10 @@ impl Configuration {
         }
     }
 
-    fn record_rejection(&mut self, errors: ConfigErrors, how: ReadMode) -> String {
+    fn record_rejection(&mut self, errors: ConfigErrors, mode: ReadMode) -> String {
         let error = errors.to_string();
         // A background poll logs the same error only once.
-        if how != How::Poll || self.refused.as_ref() != Some(&error) {
+        if mode != ReadMode::Poll || self.refused.as_ref() != Some(&error) {
             tracing::error!("rejected the new configuration and kept the previous one: {error}");
         }
         self.refused = Some(error.clone());
@@ -296,16 +296,16 @@ impl Configuration {
     async fn apply_reading(
         &mut self,
         reading: Reading,
-        how: ReadMode,
+        mode: ReadMode,
         gossip: &CommandSender,
     ) -> Result<String, String> {
         let mut notes = Vec::new();
-        let took = reading.read.is_some() || how != How::Poll;
+        let took = reading.read.is_some() || mode != ReadMode::Poll;
         let mut generated = None;
         self.apply_gossip_keys(reading.keys, gossip).await;
         self.apply_trusted_roots(reading.trust, gossip).await;
         // This comes first, so that the addresses of names are validated against the new policy.
-        if matches!(how, How::Reload { .. }) {
+        if matches!(mode, ReadMode::Reload { .. }) {
             let restart = restart::keys_needing_restart(&self.agent, &reading.agent);
             if !restart.is_empty() {
                 notes.push(format!(

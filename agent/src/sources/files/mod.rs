@@ -181,23 +181,23 @@ impl OriginsFileReader {
     pub(crate) fn read(
         &mut self,
         agent: &AgentConfig,
-        how: ReadMode,
+        mode: ReadMode,
     ) -> Result<Option<Read>, ConfigErrors> {
         let reparsed = self.reparse_with_defaults(&agent.defaults)?;
         let deadline = Instant::now() + STABLE_TIMEOUT;
-        let is_requested = how != How::Poll;
+        let is_requested = mode != ReadMode::Poll;
         let mut polls = 0;
         let (stable, waiting) = loop {
             polls += 1;
-            let Some(paths) = self.list_paths(agent, how)? else {
+            let Some(paths) = self.list_paths(agent, mode)? else {
                 return Ok(None);
             };
             self.scan_for_changes(&paths, is_requested);
-            let (stable, waiting) = self.take_stable_changes(how);
+            let (stable, waiting) = self.take_stable_changes(mode);
             if !is_requested && !stable.is_empty() {
                 // The change may have resolved the conflict of a rejected file, so retry those too.
                 self.scan_for_changes(&paths, true);
-                let (held, waiting) = self.take_stable_changes(how);
+                let (held, waiting) = self.take_stable_changes(mode);
                 break (stable.into_iter().chain(held).collect(), waiting);
             }
             // Always poll twice, because a busy machine can delay the second poll past the
@@ -222,16 +222,16 @@ impl OriginsFileReader {
             }
         }
         let candidates = self.build_candidates(stable, reparsed.as_ref(), agent);
-        let allow_removals = how
-            == How::Reload {
+        let allow_removals = mode
+            == ReadMode::Reload {
                 allow_removals: true,
             };
         let decided =
             select::select_contents(candidates, agent, allow_removals, &agent.refusal_checker());
-        if how == How::Start {
+        if mode == ReadMode::Start {
             require_any_valid_file(&decided, &self.sources.polled_files(agent))?;
         }
-        if how == How::DryRun {
+        if mode == ReadMode::DryRun {
             let candidates = decided.candidates.into_iter();
             return Ok(Some(Read {
                 generated: self.active_generated_files(agent, &decided.set),
@@ -278,7 +278,7 @@ impl OriginsFileReader {
     fn list_paths(
         &mut self,
         agent: &AgentConfig,
-        how: ReadMode,
+        mode: ReadMode,
     ) -> Result<Option<Vec<PathBuf>>, ConfigErrors> {
         let Listing {
             files: mut paths,
@@ -295,12 +295,12 @@ impl OriginsFileReader {
                     .filter(|path| parent_directory(path) == folder)
                     .cloned(),
             );
-            if how != How::Poll && paths.len() == before {
+            if mode != ReadMode::Poll && paths.len() == before {
                 return Err(error.into());
             }
         }
         let was_lost = std::mem::replace(&mut self.has_missing_directory, is_lost);
-        if how == How::Poll && is_lost && !was_lost {
+        if mode == ReadMode::Poll && is_lost && !was_lost {
             return Ok(None);
         }
         if skipped != self.skipped {
@@ -366,7 +366,7 @@ impl OriginsFileReader {
     /// changing.
     fn take_stable_changes(
         &mut self,
-        how: ReadMode,
+        mode: ReadMode,
     ) -> (Vec<(PathBuf, PendingChange)>, Vec<PathBuf>) {
         let wall = crate::clock::since_unix_epoch();
         let (mut stable, mut waiting) = (Vec::new(), Vec::new());
@@ -374,14 +374,14 @@ impl OriginsFileReader {
             let known = self.known.get(path);
             let is_known =
                 known.is_some_and(|known| known.is_unchanged(pending.stamp, &pending.named));
-            let is_old = how == How::Start && pending.stamp.is_older_than(STABLE_AGE, wall);
+            let is_old = mode == ReadMode::Start && pending.stamp.is_older_than(STABLE_AGE, wall);
             let looked_twice = pending.polls >= 2 || is_known || is_old;
             let is_gone = pending.source.is_none() && !is_known;
             let may_return =
-                is_gone && how == How::Poll && pending.since.elapsed() < DELETION_GRACE;
+                is_gone && mode == ReadMode::Poll && pending.since.elapsed() < DELETION_GRACE;
             // Startup does not wait for a missing file, because the agent has no configuration to
             // run on in the meantime.
-            let never_was = how == How::Start && pending.stamp == FileStamp::Missing;
+            let never_was = mode == ReadMode::Start && pending.stamp == FileStamp::Missing;
             let mut all = std::iter::once(path.as_path()).chain(pending.named.paths());
             let is_written = all.any(|path| self.writers.is_writing(path));
             if never_was || looked_twice && !may_return && !is_written {

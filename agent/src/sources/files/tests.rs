@@ -13,7 +13,7 @@ struct Fixture {
     files: OriginsFileReader,
 }
 
-const RELOAD: ReadMode = How::Reload {
+const RELOAD: ReadMode = ReadMode::Reload {
     allow_removals: false,
 };
 
@@ -54,8 +54,8 @@ impl Fixture {
     }
 
     /// Reads the files, and returns the active origin names and the names of the rejected files.
-    fn read(&mut self, how: ReadMode) -> (Vec<String>, Vec<String>) {
-        let read = self.files.read(&self.agent, how).unwrap().unwrap();
+    fn read(&mut self, mode: ReadMode) -> (Vec<String>, Vec<String>) {
+        let read = self.files.read(&self.agent, mode).unwrap().unwrap();
         assert_eq!(read.waiting, Vec::<PathBuf>::new());
         let names = read.origins.origins.names.keys().map(ToString::to_string);
         let held = read.held.iter().map(|held| held.file.file_name().unwrap());
@@ -82,7 +82,7 @@ fn a_bad_file_keeps_its_last_good_content_and_hurts_no_other() {
         ("b.toml", origins_toml(&["b1", "b2", "b3"], 80)),
     ]);
     assert_active_and_held(
-        fixture.read(How::Start),
+        fixture.read(ReadMode::Start),
         &["a1", "a2", "b1", "b2", "b3"],
         &[],
     );
@@ -91,7 +91,7 @@ fn a_bad_file_keeps_its_last_good_content_and_hurts_no_other() {
     let all = ["a1", "a2", "b1", "b2", "b4"];
     assert_active_and_held(fixture.read(RELOAD), &all, &["a.toml"]);
     fixture.restart();
-    assert_active_and_held(fixture.read(How::Start), &all, &["a.toml"]);
+    assert_active_and_held(fixture.read(ReadMode::Start), &all, &["a.toml"]);
     fixture.replace_file("a.toml", &origins_toml(&["a1", "a3"], 80));
     assert_active_and_held(fixture.read(RELOAD), &["a1", "a3", "b1", "b2", "b4"], &[]);
 }
@@ -99,11 +99,11 @@ fn a_bad_file_keeps_its_last_good_content_and_hurts_no_other() {
 #[test]
 fn startup_skips_an_invalid_file_but_fails_if_none_is_valid() {
     let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a"], 80)), ("b.toml", "b".into())]);
-    assert_active_and_held(fixture.read(How::Start), &["a"], &["b.toml"]);
+    assert_active_and_held(fixture.read(ReadMode::Start), &["a"], &["b.toml"]);
     let mut fixture = Fixture::new(&[("a.toml", "a\n".into()), ("b.toml", "b\n".into())]);
     let errors = fixture
         .files
-        .read(&fixture.agent, How::Start)
+        .read(&fixture.agent, ReadMode::Start)
         .err()
         .unwrap();
     assert_eq!(errors.0.len(), 2, "{errors}");
@@ -116,7 +116,7 @@ fn all_errors_of_a_file_are_reported() {
     let mut fixture = Fixture::new(&[("a.toml", text.into())]);
     let errors = fixture
         .files
-        .read(&fixture.agent, How::Start)
+        .read(&fixture.agent, ReadMode::Start)
         .err()
         .unwrap();
     let lines: Vec<_> = errors.0.iter().map(|error| error.line).collect();
@@ -131,7 +131,7 @@ fn mass_removals_are_rejected_until_they_are_allowed() {
         ("b.toml", origins_toml(&many, 80)),
     ]);
     let all: Vec<_> = ["a1"].iter().chain(&many).copied().collect();
-    assert_active_and_held(fixture.read(How::Start), &all, &[]);
+    assert_active_and_held(fixture.read(ReadMode::Start), &all, &[]);
     fixture.replace_file("a.toml", "");
     assert_active_and_held(fixture.read(RELOAD), &all, &["a.toml"]);
     fixture.replace_file("a.toml", &origins_toml(&["a1"], 80));
@@ -140,8 +140,8 @@ fn mass_removals_are_rejected_until_they_are_allowed() {
     fixture.replace_file("b.toml", &origins_toml(&many[..2], 80));
     assert_active_and_held(fixture.read(RELOAD), &all, &["b.toml"]);
     fixture.restart();
-    assert_active_and_held(fixture.read(How::Start), &all, &["b.toml"]);
-    let allow = How::Reload {
+    assert_active_and_held(fixture.read(ReadMode::Start), &all, &["b.toml"]);
+    let allow = ReadMode::Reload {
         allow_removals: true,
     };
     assert_active_and_held(fixture.read(allow), &["a1", "b1", "b2"], &[]);
@@ -151,10 +151,10 @@ fn mass_removals_are_rejected_until_they_are_allowed() {
     fixture.remove_file("b.toml");
     assert_active_and_held(fixture.read(RELOAD), &["b1", "b2"], &["b.toml"]);
     fixture.restart();
-    assert_active_and_held(fixture.read(How::Start), &["b1", "b2"], &["b.toml"]);
+    assert_active_and_held(fixture.read(ReadMode::Start), &["b1", "b2"], &["b.toml"]);
     assert_active_and_held(fixture.read(allow), &[], &[]);
     fixture.restart();
-    assert_active_and_held(fixture.read(How::Start), &[], &[]);
+    assert_active_and_held(fixture.read(ReadMode::Start), &[], &[]);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn a_small_removal_applies_despite_another_files_mass_removal() {
         ("a.toml", origins_toml(&["a1", "a2", "a3"], 80)),
         ("b.toml", origins_toml(&many, 80)),
     ]);
-    fixture.read(How::Start);
+    fixture.read(ReadMode::Start);
     fixture.replace_file("b.toml", &origins_toml(&many[..1], 80));
     fixture.replace_file("a.toml", &origins_toml(&["a1", "a2"], 80));
     let kept: Vec<_> = ["a1", "a2"].iter().chain(&many).copied().collect();
@@ -181,7 +181,7 @@ fn a_file_may_rename_its_only_origin() {
         ("a.toml", origins_toml(&["a"], 80)),
         ("b.toml", origins_toml(&["b1", "b2"], 80)),
     ]);
-    fixture.read(How::Start);
+    fixture.read(ReadMode::Start);
     fixture.replace_file("a.toml", &origins_toml(&["c"], 80));
     assert_active_and_held(fixture.read(RELOAD), &["b1", "b2", "c"], &[]);
 }
@@ -189,7 +189,7 @@ fn a_file_may_rename_its_only_origin() {
 #[test]
 fn origins_that_move_to_another_file_are_not_lost() {
     let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a", "b", "c"], 80))]);
-    fixture.read(How::Start);
+    fixture.read(ReadMode::Start);
     fixture.replace_file("a.toml", "");
     fixture.replace_file("b.toml", &origins_toml(&["a", "b", "c"], 80));
     assert_active_and_held(fixture.read(RELOAD), &["a", "b", "c"], &[]);
@@ -201,7 +201,7 @@ fn the_file_that_already_defines_a_name_wins_a_conflict() {
         ("a.toml", origins_toml(&["a"], 80)),
         ("b.toml", origins_toml(&["b"], 80)),
     ]);
-    fixture.read(How::Start);
+    fixture.read(ReadMode::Start);
     fixture.replace_file("a.toml", &origins_toml(&["a", "b"], 81));
     assert_active_and_held(fixture.read(RELOAD), &["a", "b"], &["a.toml"]);
     let port = |fixture: &mut Fixture| {
@@ -218,8 +218,8 @@ fn the_file_that_already_defines_a_name_wins_a_conflict() {
 #[test]
 fn a_poll_applies_a_file_only_once_it_is_stable() {
     let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a"], 80))]);
-    fixture.read(How::Start);
-    let mut poll = || fixture.files.read(&fixture.agent, How::Poll).unwrap();
+    fixture.read(ReadMode::Start);
+    let mut poll = || fixture.files.read(&fixture.agent, ReadMode::Poll).unwrap();
     assert!(poll().is_none());
     let file = fixture.dir.path().join("d/a.toml");
     let open = fs::File::create(&file).unwrap();
@@ -237,7 +237,7 @@ fn a_poll_applies_a_file_only_once_it_is_stable() {
     drop(open);
     assert!(poll().is_none_or(|read| read.held.len() == 1));
     fixture.replace_file("a.toml", &origins_toml(&["a", "b"], 81));
-    let mut poll = || fixture.files.read(&fixture.agent, How::Poll).unwrap();
+    let mut poll = || fixture.files.read(&fixture.agent, ReadMode::Poll).unwrap();
     assert!(
         poll().is_none(),
         "one poll does not show that the file is stable"
@@ -261,10 +261,10 @@ fn a_change_of_a_referenced_file_is_applied() {
     let id = |read: &Read| read.origins.origins.names["a"].ids()[0];
     let first = fixture
         .files
-        .read(&fixture.agent, How::Start)
+        .read(&fixture.agent, ReadMode::Start)
         .unwrap()
         .unwrap();
-    let mut poll = || fixture.files.read(&fixture.agent, How::Poll).unwrap();
+    let mut poll = || fixture.files.read(&fixture.agent, ReadMode::Poll).unwrap();
     assert!(poll().is_none());
     renew("two");
     assert!(
@@ -286,11 +286,11 @@ fn a_change_of_a_referenced_file_is_applied() {
 #[test]
 fn a_directory_that_is_missing_at_startup_removes_no_origins() {
     let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a"], 80))]);
-    fixture.read(How::Start);
+    fixture.read(ReadMode::Start);
     let (folder, elsewhere) = (fixture.dir.path().join("d"), fixture.dir.path().join("e"));
     fs::rename(&folder, &elsewhere).unwrap();
     fixture.restart();
-    assert_active_and_held(fixture.read(How::Start), &["a"], &["a.toml"]);
+    assert_active_and_held(fixture.read(ReadMode::Start), &["a"], &["a.toml"]);
     fs::rename(&elsewhere, &folder).unwrap();
     assert_active_and_held(fixture.read(RELOAD), &["a"], &[]);
 }
@@ -302,10 +302,11 @@ fn a_missing_directory_does_not_block_other_files() {
     fs::create_dir(&other).unwrap();
     fs::write(other.join("b.toml"), origins_toml(&["b"], 80)).unwrap();
     fixture.agent.origins.push("other/*.toml".into());
-    assert_active_and_held(fixture.read(How::Start), &["a", "b"], &[]);
+    assert_active_and_held(fixture.read(ReadMode::Start), &["a", "b"], &[]);
     fs::rename(fixture.dir.path().join("d"), fixture.dir.path().join("e")).unwrap();
     fs::write(other.join("b.toml"), origins_toml(&["b", "c"], 80)).unwrap();
-    let mut polls = (0..4).filter_map(|_| fixture.files.read(&fixture.agent, How::Poll).unwrap());
+    let mut polls =
+        (0..4).filter_map(|_| fixture.files.read(&fixture.agent, ReadMode::Poll).unwrap());
     let read = polls.next().unwrap();
     assert_eq!((read.origins.origins.names.len(), read.held.len()), (3, 1));
     assert_active_and_held(fixture.read(RELOAD), &["a", "b", "c"], &["a.toml"]);
@@ -317,7 +318,7 @@ fn a_missing_directory_does_not_block_other_files() {
 #[test]
 fn changed_defaults_are_applied_completely_or_not_at_all() {
     let mut fixture = Fixture::new(&[("a.toml", origins_toml(&["a"], 80))]);
-    fixture.read(How::Start);
+    fixture.read(ReadMode::Start);
     let config = fixture.dir.path().join("agent.toml");
     let text = fs::read_to_string(&config).unwrap();
     fs::write(&config, format!("{text}[defaults]\nrise = 0\n")).unwrap();
@@ -362,7 +363,11 @@ fn a_file_over_its_tenants_quota_keeps_its_last_good_content() {
         let text = fs::read_to_string(&file).unwrap();
         fs::write(&file, format!("{text}[tenants.default]\n{quota}\n")).unwrap();
         fixture.agent = AgentConfig::load(&file).unwrap();
-        assert_active_and_held(fixture.read(How::Start), &["a0", "a1", "b1", "b2"], &[]);
+        assert_active_and_held(
+            fixture.read(ReadMode::Start),
+            &["a0", "a1", "b1", "b2"],
+            &[],
+        );
         fixture.replace_file("a.toml", &over);
         fixture.replace_file("b.toml", &origins_toml(&["b1", "b3"], 80));
         assert_active_and_held(fixture.read(RELOAD), &["a0", "a1", "b1", "b3"], &["a.toml"]);
@@ -377,13 +382,17 @@ fn a_rejected_duplicate_name_does_not_block_the_file_that_defines_it() {
             (has, origins_toml(&["shop"], 80)),
             (wants, origins_toml(&["x"], 80)),
         ]);
-        assert_active_and_held(fixture.read(How::Start), &["shop", "x"], &[]);
+        assert_active_and_held(fixture.read(ReadMode::Start), &["shop", "x"], &[]);
         fixture.replace_file(wants, &origins_toml(&["x", "shop"], 81));
         assert_active_and_held(fixture.read(RELOAD), &["shop", "x"], &[wants]);
         fixture.replace_file(has, &origins_toml(&["shop", "more"], 80));
         assert_active_and_held(fixture.read(RELOAD), &["more", "shop", "x"], &[wants]);
         fixture.restart();
-        assert_active_and_held(fixture.read(How::Start), &["more", "shop", "x"], &[wants]);
+        assert_active_and_held(
+            fixture.read(ReadMode::Start),
+            &["more", "shop", "x"],
+            &[wants],
+        );
         fixture.replace_file(has, &origins_toml(&["shop", "more", "most"], 82));
         let read = fixture.files.read(&fixture.agent, RELOAD).unwrap().unwrap();
         let error = &read.held[0].errors[0];
@@ -407,14 +416,18 @@ fn a_file_over_the_quota_does_not_block_changes_within_it() {
     let text = fs::read_to_string(&file).unwrap() + "[tenants.t]\nchecks_max = 4\n";
     fs::write(&file, text).unwrap();
     fixture.agent = AgentConfig::load(&file).unwrap();
-    assert_active_and_held(fixture.read(How::Start), &["a1", "a2", "b1", "b2"], &[]);
+    assert_active_and_held(
+        fixture.read(ReadMode::Start),
+        &["a1", "a2", "b1", "b2"],
+        &[],
+    );
     fixture.replace_file("a.toml", &of(&["a1", "a2", "a3"], 80));
     assert_active_and_held(fixture.read(RELOAD), &["a1", "a2", "b1", "b2"], &["a.toml"]);
     fixture.replace_file("b.toml", &of(&["b1", "b2"], 81));
     assert_active_and_held(fixture.read(RELOAD), &["a1", "a2", "b1", "b2"], &["a.toml"]);
     fixture.restart();
     assert_active_and_held(
-        fixture.read(How::Start),
+        fixture.read(ReadMode::Start),
         &["a1", "a2", "b1", "b2"],
         &["a.toml"],
     );
@@ -434,13 +447,13 @@ fn a_file_cannot_take_the_name_of_another_files_address_entry() {
     let (expanding, fixed) = (per_address_origin_toml("shop"), origins_toml(&[entry], 80));
     for (first, name, second) in [(&expanding, "shop", &fixed), (&fixed, entry, &expanding)] {
         let mut fixture = Fixture::new(&[("m.toml", first.clone())]);
-        assert_active_and_held(fixture.read(How::Start), &[name], &[]);
+        assert_active_and_held(fixture.read(ReadMode::Start), &[name], &[]);
         // The first file keeps its names although it changes too, and sorts later.
         fixture.replace_file("a.toml", second);
         fixture.replace_file("m.toml", &(first.clone() + &origins_toml(&["z"], 80)));
         assert_active_and_held(fixture.read(RELOAD), &[name, "z"], &["a.toml"]);
         fixture.restart();
-        assert_active_and_held(fixture.read(How::Start), &[name, "z"], &["a.toml"]);
+        assert_active_and_held(fixture.read(ReadMode::Start), &[name, "z"], &["a.toml"]);
     }
 }
 
@@ -455,7 +468,7 @@ fn a_quota_counts_the_most_address_entries_that_an_origin_can_have() {
         )
         .unwrap();
         fixture.agent = AgentConfig::load(&fixture.agent.file).unwrap();
-        assert_active_and_held(fixture.read(How::Start), &["a"], &[]);
+        assert_active_and_held(fixture.read(ReadMode::Start), &["a"], &[]);
         fixture.replace_file(
             "a.toml",
             &(per_address_origin_toml("a") + &origins_toml(&["b"], 80)),

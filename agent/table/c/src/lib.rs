@@ -186,8 +186,7 @@ pub unsafe extern "C" fn watchfire_match(
     // SAFETY: The caller guarantees that `table` is open or null, and that `server` and its names
     // are valid for the duration of this call.
     let (table, server) = unsafe { (table.as_ref(), (*server).as_server()) };
-    let found = table
-        .and_then(|table| table.find_server_origin(&server, now_ns));
+    let found = table.and_then(|table| table.find_server_origin(&server, now_ns));
     let missing = |table: &Reader| Lookup::NotInTable {
         freshness: table.freshness(now_ns),
     };
