@@ -20,42 +20,22 @@
 //! | `brake` | whether so much fails that it may be the POP's own uplink |
 //! | `windows` | deadlines and windows that grow with a check's timeout |
 
-mod answering;
-mod asking;
-mod assignments;
-mod backlog;
 mod brake;
-mod budget;
-mod case;
-mod check;
 mod checks;
 mod config;
 mod context;
-mod decide;
-mod doubt;
-mod expedite;
-pub mod hrw;
-mod late;
 mod machine;
-mod members;
-mod opinions;
-mod path;
-mod proximity;
-pub mod ranks;
-mod reconcile;
-mod roster;
-mod standing;
-mod stretch;
-mod timers;
-mod windows;
-mod write;
+mod placement;
+mod second_opinion;
+mod timeouts;
 
+pub use self::checks::Stretch;
 pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
 pub use self::machine::Ownership;
-pub use self::members::Candidacy;
-pub use self::stretch::Stretch;
-pub use self::windows::timeout_period;
+pub use self::placement::members::Candidacy;
+pub use self::placement::{hrw, ranks};
+pub use self::timeouts::timeout_period;
 
 #[cfg(test)]
 mod tests;

@@ -9,15 +9,13 @@ use watchfire_wire::{Time, Verdict};
 
 use super::rules::{Families, References, family_of};
 use crate::mutations::Mutation;
-use crate::ownership::check::Check;
-use crate::ownership::checks::Checks;
+use crate::ownership::checks::{Check, Checks, PathState};
 use crate::ownership::config::{BrakeConfig, OwnershipConfig};
 use crate::ownership::context::Ctx;
-use crate::ownership::doubt::unconfirmed_wait;
-use crate::ownership::path::PathState;
-use crate::ownership::roster::Roster;
-use crate::ownership::standing::reading;
-use crate::ownership::windows::{brake_extension, excess, timeout_period};
+use crate::ownership::placement::roster::Roster;
+use crate::ownership::placement::slot_summary::reading;
+use crate::ownership::second_opinion::self_doubt::unconfirmed_wait;
+use crate::ownership::timeouts::{brake_extension, excess, timeout_period};
 use crate::replica::Store;
 
 /// So many answers say that this node's network lives.

@@ -4,33 +4,33 @@
 use watchfire_wire::message::replica::{Hold, Value};
 use watchfire_wire::{Cause, NodeId, Reason, Verdict};
 
-use super::check::Measured;
-use super::standing::{Standing, is_weak};
+use super::slot_summary::{Standing, is_weak};
 use crate::io::Carried;
+use crate::ownership::checks::Measured;
 use crate::replica::AuthoredSlot;
 
 /// What is known of a check when there may be something to write.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WriteFacts {
+pub(crate) struct WriteFacts {
     /// What the POP holds of it.
-    pub(super) stood: Verdict,
+    pub(crate) stood: Verdict,
     /// This node's own slot is the winner; by its term, whatever became of others.
-    pub(super) own_wins: bool,
-    pub(super) own: Option<AuthoredSlot>,
+    pub(crate) own_wins: bool,
+    pub(crate) own: Option<AuthoredSlot>,
     /// There is an outcome that was not used for a write yet.
-    pub(super) fresh: bool,
+    pub(crate) fresh: bool,
 }
 
 /// Who writes, and when.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stamp {
-    pub(super) me: NodeId,
-    pub(super) wall_ms: u64,
+pub(crate) struct Stamp {
+    pub(crate) me: NodeId,
+    pub(crate) wall_ms: u64,
 }
 
 /// What is to be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Writing {
+pub(crate) enum Writing {
     /// Nothing that is not known.
     Nothing,
     /// Nothing, and this prober must begin anew: its last outcome contradicts its own
@@ -47,7 +47,7 @@ pub(super) enum Writing {
 /// Writes if there is something to say: no live slot of this node's, one
 /// that could not be measured, another verdict, that it is degraded or is so
 /// no more, or another's winner.
-pub(super) fn writing(measured: &Measured, known: &WriteFacts) -> Writing {
+pub(crate) fn writing(measured: &Measured, known: &WriteFacts) -> Writing {
     let same = known.own.is_some_and(|authored| {
         authored.slot.hold == Hold::Live
             && authored.slot.value.verdict == measured.verdict
@@ -76,7 +76,7 @@ pub(super) fn writing(measured: &Measured, known: &WriteFacts) -> Writing {
 }
 
 /// What this node measured. `votes`: how many agreed and dissented, if they were asked.
-pub(super) fn measured(
+pub(crate) fn measured(
     measured: &Measured,
     votes: (u8, u8),
     standing: &Standing,
@@ -105,7 +105,7 @@ pub(super) fn measured(
 
 /// That this node is at it and cannot tell. The verdict that stood goes on standing, for
 /// that nobody measures now says nothing against it.
-pub(super) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: Stamp) -> Value {
+pub(crate) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: Stamp) -> Value {
     let stood = standing.winner.map(|authored| authored.slot.value);
     let kept = stood.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
     Value {
@@ -121,7 +121,7 @@ pub(super) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: 
 }
 
 /// That this node has given the check up, for this reason and with so many who dissented.
-pub(super) fn given_up(reason: Cause, dissented: u8, standing: &Standing, stamp: Stamp) -> Value {
+pub(crate) fn given_up(reason: Cause, dissented: u8, standing: &Standing, stamp: Stamp) -> Value {
     let stood = standing.winner.map(|authored| authored.slot.value);
     Value {
         verdict: standing.verdict(),

@@ -4,26 +4,26 @@ use smallvec::SmallVec;
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{NodeId, Verdict};
 
-use super::check::Check;
-use super::context::Ctx;
 use super::roster::Roster;
 use crate::mutations::Mutation;
+use crate::ownership::checks::Check;
+use crate::ownership::context::Ctx;
 use crate::replica::{AuthoredSlot, Store};
 
 /// What the slots on a check amount to.
-pub(super) struct Standing {
-    pub(super) winner: Option<AuthoredSlot>,
+pub(crate) struct Standing {
+    pub(crate) winner: Option<AuthoredSlot>,
     /// Who is at it, by the winning slot.
-    pub(super) evidence: Option<NodeId>,
+    pub(crate) evidence: Option<NodeId>,
     /// Who has said that it cannot or will not probe this check.
-    pub(super) declined: Declined,
+    pub(crate) declined: Declined,
 }
 
 /// Few do at a time.
-pub(super) type Declined = SmallVec<[NodeId; 4]>;
+pub(crate) type Declined = SmallVec<[NodeId; 4]>;
 
 impl Standing {
-    pub(super) fn of(check: &Check, ctx: &Ctx<'_>, roster: &Roster) -> Self {
+    pub(crate) fn of(check: &Check, ctx: &Ctx<'_>, roster: &Roster) -> Self {
         let stale_counts = ctx.config.mutations.on(Mutation::StaleSlotIsEvidence);
         let winner = reading(check, ctx.store, roster);
         let evidence = winner
@@ -39,31 +39,31 @@ impl Standing {
     }
 
     /// What the POP holds of the check.
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Verdict {
         self.winner
             .map_or(Verdict::Unknown, |authored| authored.slot.value.verdict)
     }
 
     /// The winning slot says that its writer could not measure.
-    pub(super) fn is_weak(&self) -> bool {
+    pub(crate) fn is_weak(&self) -> bool {
         self.winner.is_some_and(is_weak)
     }
 
     /// Somebody else is at it and measures.
-    pub(super) fn measured_by_other(&self, me: NodeId) -> bool {
+    pub(crate) fn measured_by_other(&self, me: NodeId) -> bool {
         !self.is_weak() && self.evidence.is_some_and(|owner| owner != me)
     }
 }
 
 /// The slot on a check that counts here.
-pub(super) fn reading(check: &Check, store: &Store, roster: &Roster) -> Option<AuthoredSlot> {
+pub(crate) fn reading(check: &Check, store: &Store, roster: &Roster) -> Option<AuthoredSlot> {
     let lives = |actor| roster.members().is_current(actor);
     let reading = store.effective_slot(check.id, lives);
     reading.filter(|authored| !check.is_outdated(authored))
 }
 
 /// Who has said that it cannot or will not probe this check.
-pub(super) fn declined(check: &Check, store: &Store, roster: &Roster) -> Declined {
+pub(crate) fn declined(check: &Check, store: &Store, roster: &Roster) -> Declined {
     let decliners = store.declining_actors(check.id);
     decliners
         .filter(|&actor| roster.members().is_current(actor))
@@ -72,6 +72,6 @@ pub(super) fn declined(check: &Check, store: &Store, roster: &Roster) -> Decline
 }
 
 /// A weak slot keeps the verdict that stood and says why nobody can confirm it.
-pub(super) fn is_weak(authored: AuthoredSlot) -> bool {
+pub(crate) fn is_weak(authored: AuthoredSlot) -> bool {
     authored.slot.value.reason.unmeasured().is_some()
 }

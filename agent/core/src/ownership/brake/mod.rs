@@ -14,7 +14,7 @@
 //! Each node decides for itself; there is no vote. A held Down is not written,
 //! so tables need no filter.
 
-mod control;
+mod control_probes;
 mod rules;
 mod survey;
 
@@ -24,20 +24,17 @@ use std::collections::BTreeMap;
 use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{NodeId, Time};
 
-use self::control::ControlProbes;
+use self::control_probes::ControlProbes;
 use self::rules::{BrakeFacts, References, checks, is_conclusive, is_foul, rule_of_family, sum};
-pub(super) use self::rules::{Families, Freed, Ruling, family_of};
-pub(super) use self::survey::{
+pub(crate) use self::rules::{Families, Freed, Ruling, family_of};
+pub(crate) use self::survey::{
     Survey, failing, fails, reaches_origins, sees_nothing, would_be_down,
 };
 use self::survey::{SurveyWindow, any_answers, loses_packets};
-use super::check::Check;
-use super::checks::Checks;
+use super::checks::{Check, CheckIx, Checks, PathSigns};
 use super::config::BrakeConfig;
 use super::context::Ctx;
-use super::path::PathSigns;
-use super::ranks::CheckIx;
-use super::windows::brake_extension;
+use super::timeouts::brake_extension;
 
 /// What a node has heard of others' probes, and its own holds.
 #[derive(Clone, Debug, Default)]
@@ -55,12 +52,12 @@ pub struct Brake {
     signs: Option<(Time, Families<PathSigns>)>,
     /// Until then it has yet to show that its own way is back, see [`Brake::begins_anew`].
     unproven_until: Families<Time>,
-    pub(super) controls: Families<ControlProbes>,
+    pub(crate) controls: Families<ControlProbes>,
 }
 
 /// What the brake makes of a Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Clearance {
+pub(crate) enum Clearance {
     /// It may go on.
     Open,
     /// It is evaluated again at this time, because the path loses packets.
@@ -76,7 +73,7 @@ pub(super) enum Clearance {
 
 /// The evidence that a Down is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Missing {
+pub(crate) enum Missing {
     /// More scheduled probes, because checks are failing in several networks.
     Sample,
     /// A response to any probe that started after the failure.
@@ -85,12 +82,12 @@ pub(super) enum Missing {
 
 /// New Downs of a family of addresses are held.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BrakeHold {
-    pub(super) since: Time,
+pub(crate) struct BrakeHold {
+    pub(crate) since: Time,
     /// The first failure of the check that engaged the brake.
     failing_since: Time,
     /// All references were Down meanwhile: what failed then says nothing now.
-    pub(super) was_dark: bool,
+    pub(crate) was_dark: bool,
     /// Whether nearly all checks failed at some time during the hold. The longer wait for the
     /// references then still applies while the uplink recovers.
     was_widespread: bool,
@@ -119,7 +116,7 @@ struct SampleGaps {
 
 impl Brake {
     /// The hold on a family of addresses, if there is one.
-    pub(super) const fn hold_on(&self, family: usize) -> Option<BrakeHold> {
+    pub(crate) const fn hold_on(&self, family: usize) -> Option<BrakeHold> {
         self.holds[family]
     }
 
@@ -140,14 +137,14 @@ impl Brake {
     }
 
     /// When something is to be told or looked at.
-    pub(super) fn next_timeout(&self) -> Time {
+    pub(crate) fn next_timeout(&self) -> Time {
         let at = |time: Option<Time>| time.unwrap_or(Time::NEVER);
         at(self.tell_at).min(at(self.review_at))
     }
 
     /// May this check be called Down? Asked before a second opinion is, and again
     /// before the Down is written.
-    pub(super) fn gate(&mut self, survey: &Survey<'_>, check: &Check) -> Clearance {
+    pub(crate) fn gate(&mut self, survey: &Survey<'_>, check: &Check) -> Clearance {
         let Some(path) = check.probing().map(|probing| &probing.path) else {
             return Clearance::Open;
         };
@@ -228,7 +225,7 @@ impl Brake {
     }
 
     /// What to do now with what is held of a family.
-    pub(super) fn review(&mut self, survey: &Survey<'_>, family: usize) -> Ruling {
+    pub(crate) fn review(&mut self, survey: &Survey<'_>, family: usize) -> Ruling {
         let Some(mut hold) = self.holds[family] else {
             return Ruling::Hold;
         };
@@ -285,7 +282,7 @@ impl Brake {
 
     /// Returns the state of this node's path to the address family of `ix`. The result is cached
     /// briefly, because it takes a scan of all probed checks and a mass failure needs it often.
-    pub(super) fn path_signs(&mut self, ctx: &Ctx<'_>, checks: &Checks, ix: CheckIx) -> PathSigns {
+    pub(crate) fn path_signs(&mut self, ctx: &Ctx<'_>, checks: &Checks, ix: CheckIx) -> PathSigns {
         let (now, config) = (ctx.now, &ctx.config.brake);
         let cached = self
             .signs
@@ -306,12 +303,12 @@ impl Brake {
 
     /// It lets go because much passes in the POP, and forgets what failed here. That may be
     /// others' passes alone: until an origin answers this node, or until then, it sees nothing.
-    pub(super) const fn begins_anew(&mut self, family: usize, until: Time) {
+    pub(crate) const fn begins_anew(&mut self, family: usize, until: Time) {
         self.unproven_until[family] = until;
     }
 
     /// A member tells how its probes fare.
-    pub(super) fn hear(&mut self, now: Time, from: NodeId, failure_share: Families<FailureShare>) {
+    pub(crate) fn hear(&mut self, now: Time, from: NodeId, failure_share: Families<FailureShare>) {
         // No more fails than was probed, whoever says so.
         let failure_share = failure_share.map(|failure_share| FailureShare {
             failed: failure_share.failed.min(failure_share.probed),
@@ -326,7 +323,7 @@ impl Brake {
         }
     }
 
-    pub(super) fn forget(&mut self, node: NodeId) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.heard.remove(&node);
     }
 
@@ -363,14 +360,14 @@ impl Brake {
 
     /// A probe of a good check failed: soon the others are to hear whether that
     /// is all.
-    pub(super) fn failed(&mut self, now: Time, config: &BrakeConfig) {
+    pub(crate) fn failed(&mut self, now: Time, config: &BrakeConfig) {
         if self.tell_at.is_none() {
             self.tell_at = Some(now + config.telling / 2);
         }
     }
 
     /// Looks at this node's own probes, and whether others are to hear of them now.
-    pub(super) fn tell(&mut self, survey: &Survey<'_>) {
+    pub(crate) fn tell(&mut self, survey: &Survey<'_>) {
         let (now, config) = (survey.now, survey.config);
         let hold = (self.holds.into_iter().flatten()).min_by_key(|hold| hold.since);
         let own = survey.own(self.span(now, None, hold, config));
@@ -380,7 +377,7 @@ impl Brake {
     }
 
     /// What a few members are to be told of this node's probes.
-    pub(super) const fn take_telling(&mut self) -> Option<Families<FailureShare>> {
+    pub(crate) const fn take_telling(&mut self) -> Option<Families<FailureShare>> {
         self.telling.take()
     }
 
@@ -409,7 +406,7 @@ impl Brake {
     }
 
     /// It is time for a braked node to look again.
-    pub(super) fn reviews(&mut self, now: Time, config: &BrakeConfig) -> bool {
+    pub(crate) fn reviews(&mut self, now: Time, config: &BrakeConfig) -> bool {
         let due = self.review_at.is_some_and(|at| at <= now);
         if due {
             self.review_at = Some(now + config.review_period());
@@ -440,7 +437,7 @@ impl Brake {
     }
 
     /// It holds those of a family no longer. True if it holds none of any.
-    pub(super) fn let_go(&mut self, family: usize) -> bool {
+    pub(crate) fn let_go(&mut self, family: usize) -> bool {
         self.holds[family] = None;
         let last = self.held_since().is_none();
         if last {

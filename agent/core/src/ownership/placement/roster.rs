@@ -6,18 +6,17 @@ use core::time::Duration;
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{Actor, CheckId, NodeId, Time};
 
-use super::check::{Role, Standby};
-use super::checks::Checks;
-use super::config::OwnershipConfig;
-use super::context::Ctx;
 use super::members::{Candidacy, Candidates, MemberChanges};
-use super::ranks::{CheckIx, Ranks};
+use super::ranks::Ranks;
 use crate::holdings::{Holdings, HoldingsConfig};
+use crate::ownership::checks::{CheckIx, Checks, Role, Standby};
+use crate::ownership::config::OwnershipConfig;
+use crate::ownership::context::Ctx;
 use crate::replica::Store;
 
 /// Who is there.
 #[derive(Clone, Debug)]
-pub(super) struct Roster {
+pub(crate) struct Roster {
     me: NodeId,
     members: Candidates,
     ranks: Ranks,
@@ -30,17 +29,17 @@ pub(super) struct Roster {
 
 /// What is to be seen to after members changed.
 #[derive(Debug)]
-pub(super) struct Affected {
+pub(crate) struct Affected {
     /// These checks, in order.
-    pub(super) checks: Vec<CheckIx>,
+    pub(crate) checks: Vec<CheckIx>,
     /// Of these nothing is to be decided, but their owner brakes or has let go.
-    pub(super) flagged: Vec<CheckIx>,
+    pub(crate) flagged: Vec<CheckIx>,
     /// Members that live no more.
-    pub(super) gone: Vec<NodeId>,
+    pub(crate) gone: Vec<NodeId>,
 }
 
 impl Roster {
-    pub(super) fn new(me: NodeId) -> Self {
+    pub(crate) fn new(me: NodeId) -> Self {
         Self {
             me,
             members: Candidates::new(),
@@ -51,42 +50,42 @@ impl Roster {
         }
     }
 
-    pub(super) const fn me(&self) -> NodeId {
+    pub(crate) const fn me(&self) -> NodeId {
         self.me
     }
 
-    pub(super) const fn members(&self) -> &Candidates {
+    pub(crate) const fn members(&self) -> &Candidates {
         &self.members
     }
 
-    pub(super) const fn ranks(&self) -> &Ranks {
+    pub(crate) const fn ranks(&self) -> &Ranks {
         &self.ranks
     }
 
-    pub(super) const fn holdings(&self) -> &Holdings {
+    pub(crate) const fn holdings(&self) -> &Holdings {
         &self.holdings
     }
 
-    pub(super) const fn holdings_mut(&mut self) -> &mut Holdings {
+    pub(crate) const fn holdings_mut(&mut self) -> &mut Holdings {
         &mut self.holdings
     }
 
-    pub(super) fn next_timeout(&self) -> Time {
+    pub(crate) fn next_timeout(&self) -> Time {
         self.members.due().min(self.holdings.next_timeout())
     }
 
     /// A check is configured here from now on.
-    pub(super) fn add_check(&mut self, ix: CheckIx, check: CheckId) {
+    pub(crate) fn add_check(&mut self, ix: CheckIx, check: CheckId) {
         self.ranks.insert(ix, check);
     }
 
     /// It is so no more.
-    pub(super) fn remove_check(&mut self, ix: CheckIx) {
+    pub(crate) fn remove_check(&mut self, ix: CheckIx) {
         self.ranks.remove(ix);
     }
 
     /// Something of a member changed, see [`take_changes`](Self::take_changes).
-    pub(super) fn note(
+    pub(crate) fn note(
         &mut self,
         now: Time,
         node: NodeId,
@@ -97,12 +96,12 @@ impl Roster {
     }
 
     /// All that changed counts now, without waiting for more.
-    pub(super) const fn hurry(&mut self, now: Time) {
+    pub(crate) const fn hurry(&mut self, now: Time) {
         self.members.hurry(now);
     }
 
     /// Counts in what changed of members, if it is time to.
-    pub(super) fn take_changes(&mut self, ctx: &mut Ctx<'_>, checks: &Checks) -> Option<Affected> {
+    pub(crate) fn take_changes(&mut self, ctx: &mut Ctx<'_>, checks: &Checks) -> Option<Affected> {
         let changes = self.members.take_changes(ctx.now, ctx.config)?;
         let mut gone = Vec::new();
         for &(node, before, view) in &changes.members {
@@ -221,7 +220,7 @@ impl Roster {
 
     /// The checks for which somebody turned out to be no candidate, behind those that
     /// wait for the end of a rollout which has come.
-    pub(super) fn take_moved(&mut self, checks: &Checks) -> Vec<CheckIx> {
+    pub(crate) fn take_moved(&mut self, checks: &Checks) -> Vec<CheckIx> {
         let mut moved = Vec::new();
         if self.holdings.take_became_identical() {
             moved.extend(waiting(checks, |standby| {
@@ -236,7 +235,7 @@ impl Roster {
     }
 
     /// While this node is late, or many are suspected, news takes longer than its time.
-    pub(super) fn note_strain(&mut self, ctx: &Ctx<'_>) {
+    pub(crate) fn note_strain(&mut self, ctx: &Ctx<'_>) {
         if ctx.load.late || 8 * self.members.suspects() > self.members.living() {
             if self.strained.1 <= ctx.now {
                 self.strained.0 = ctx.load.behind_since;
@@ -288,7 +287,7 @@ impl Roster {
     /// Others that could probe a check, in the order of their ranks: so many, and none that
     /// has declined it or was asked. Suspected members are among them only if there are not
     /// enough others: a node that suspects everybody may be the one with the trouble.
-    pub(super) fn to_ask(
+    pub(crate) fn to_ask(
         &self,
         ix: CheckIx,
         declined: &[NodeId],

@@ -2,7 +2,7 @@
 
 mod long_timeouts;
 mod overload;
-mod rules;
+mod timing;
 
 use core::time::Duration;
 use std::collections::VecDeque;

@@ -1,41 +1,43 @@
 //! Second opinions: whether others see an origin fail, and whether this node can trust what
 //! it sees itself.
 
+pub(super) mod responder;
+pub(super) mod rounds;
+pub(super) mod self_doubt;
+
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use watchfire_wire::message::replica::{Opinion, Question};
 use watchfire_wire::{CheckId, NodeId, Time, Vote};
 
-use super::asking::{OpinionRounds, RoundResult, RoundStart, RoundTerms, Subject};
-use super::checks::Checks;
+use self::rounds::{OpinionRounds, RoundResult, RoundStart, RoundTerms, Subject};
+use self::self_doubt::{Confirmation, Doubt, NetworkSigns};
+use super::checks::{CheckIx, Checks, PathSigns};
 use super::context::Ctx;
-use super::doubt::{Confirmation, Doubt, NetworkSigns};
-use super::path::PathSigns;
-use super::ranks::CheckIx;
-use super::roster::Roster;
-use super::standing::declined;
-use super::windows::excess;
+use super::placement::roster::Roster;
+use super::placement::slot_summary::declined;
+use super::timeouts::excess;
 use crate::io::Event;
 use crate::swim::limits::ISOLATION_LINGER;
 
 /// The questions that are out, and this node's doubts.
 #[derive(Clone, Debug)]
-pub(super) struct Opinions {
+pub(crate) struct Opinions {
     asking: OpinionRounds,
     doubt: Doubt,
 }
 
 /// Who can be asked, and about what.
 #[derive(Clone, Copy)]
-pub(super) struct Panel<'a> {
-    pub(super) roster: &'a Roster,
-    pub(super) checks: &'a Checks,
+pub(crate) struct Panel<'a> {
+    pub(crate) roster: &'a Roster,
+    pub(crate) checks: &'a Checks,
 }
 
 impl Opinions {
     /// Questions are numbered from here on.
-    pub(super) fn numbered_from(first: u64) -> Self {
+    pub(crate) fn numbered_from(first: u64) -> Self {
         Self {
             asking: OpinionRounds::numbered_from(first),
             doubt: Doubt::default(),
@@ -43,27 +45,27 @@ impl Opinions {
     }
 
     /// This node thinks that its own path to the origins is dead.
-    pub(super) const fn is_blind(&self) -> bool {
+    pub(crate) const fn is_blind(&self) -> bool {
         self.doubt.is_blind()
     }
 
-    pub(super) fn next_timeout(&self) -> Time {
+    pub(crate) fn next_timeout(&self) -> Time {
         self.asking.next_timeout().min(self.doubt.next_timeout())
     }
 
     /// Questions wait to be sent.
-    pub(super) fn has_questions(&self) -> bool {
+    pub(crate) fn has_questions(&self) -> bool {
         self.asking.has_questions()
     }
 
     /// The questions that are to be sent now, by peer.
-    pub(super) fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
+    pub(crate) fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
         self.asking.take_questions()
     }
 
     /// Requests second opinions on the Down of `ix`, unless a round is running. Returns `true` if
     /// there is no peer to ask and this node may decide alone now.
-    pub(super) fn ask(
+    pub(crate) fn ask(
         &mut self,
         ctx: &mut Ctx<'_>,
         panel: Panel<'_>,
@@ -85,12 +87,12 @@ impl Opinions {
     }
 
     /// The question is moot.
-    pub(super) fn drop_check(&mut self, ix: CheckIx) {
+    pub(crate) fn drop_check(&mut self, ix: CheckIx) {
         self.asking.drop_check(ix);
     }
 
     /// A peer answers. What the round came to, if that was the last one.
-    pub(super) fn answer(
+    pub(crate) fn answer(
         &mut self,
         ctx: &Ctx<'_>,
         panel: Panel<'_>,
@@ -104,7 +106,7 @@ impl Opinions {
     }
 
     /// A peer has gone. Which rounds are over by that.
-    pub(super) fn drop_peer(
+    pub(crate) fn drop_peer(
         &mut self,
         ctx: &Ctx<'_>,
         panel: Panel<'_>,
@@ -114,12 +116,12 @@ impl Opinions {
     }
 
     /// Time has passed. Which rounds are over.
-    pub(super) fn tick(&mut self, ctx: &Ctx<'_>, panel: Panel<'_>) -> Vec<RoundResult> {
+    pub(crate) fn tick(&mut self, ctx: &Ctx<'_>, panel: Panel<'_>) -> Vec<RoundResult> {
         panel.with_terms(ctx, |terms| self.asking.tick(terms))
     }
 
     /// Reports a finished `round`, and returns its consequence for the check's Down.
-    pub(super) fn weigh(
+    pub(crate) fn weigh(
         &mut self,
         ctx: &mut Ctx<'_>,
         panel: Panel<'_>,
@@ -144,30 +146,30 @@ impl Opinions {
 
     /// This node, which probes so many checks, was wrong about one. If it is about many it
     /// is blind.
-    pub(super) fn was_wrong(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: usize) {
+    pub(crate) fn was_wrong(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: usize) {
         if self.doubt.overruled(ctx.now, check, probing, ctx.config) {
             ctx.tell(Event::Blind(true));
         }
     }
 
     /// The checks that a blind node was wrong about, if it is time to look at them again.
-    pub(super) fn recheck_due(&mut self, ctx: &Ctx<'_>) -> Option<Vec<CheckId>> {
+    pub(crate) fn recheck_due(&mut self, ctx: &Ctx<'_>) -> Option<Vec<CheckId>> {
         let wrong = self.doubt.recheck(ctx.now, ctx.config)?;
         Some(wrong.collect())
     }
 
     /// Records that `checks` of them are being probed, and that the results are due by `until`.
-    pub(super) const fn rechecks(&mut self, checks: usize, until: Time) {
+    pub(crate) const fn rechecks(&mut self, checks: usize, until: Time) {
         self.doubt.rechecks(checks, until);
     }
 
     /// One of those probes ended. True if this node sees again.
-    pub(super) fn saw(&mut self, answer: Vote) -> bool {
+    pub(crate) fn saw(&mut self, answer: Vote) -> bool {
         self.doubt.saw(answer)
     }
 
     /// This node trusts itself again.
-    pub(super) fn end_doubt(&mut self, ctx: &mut Ctx<'_>) {
+    pub(crate) fn end_doubt(&mut self, ctx: &mut Ctx<'_>) {
         self.doubt.end();
         ctx.tell(Event::Blind(false));
     }

@@ -6,8 +6,8 @@ use std::collections::BinaryHeap;
 
 use watchfire_wire::Time;
 
-use super::ranks::CheckIx;
 use crate::compact;
+use crate::ownership::checks::CheckIx;
 use crate::prefetch::prefetch;
 
 /// The least time from one look at a check to the next.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use watchfire_wire::Time;
 
-use super::ranks::CheckIx;
+use crate::ownership::checks::CheckIx;
 
 /// Oldest first and each once, so never more than there are checks.
 #[derive(Clone, Debug, Default)]

@@ -4,15 +4,15 @@ use core::time::Duration;
 
 use watchfire_wire::{First, NodeId, Time, Verdict};
 
-use super::budget::{BACKUP_START, Budgets, SHADOW_START};
-use super::check::{Basis, Check, Probing, Role, Standby};
-use super::context::Ctx;
+use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
 use crate::io::{Inherit, Output};
+use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
+use crate::ownership::context::Ctx;
 use crate::replica::AuthoredSlot;
 
 /// What this node probes, and what that costs.
 #[derive(Clone, Debug)]
-pub(super) struct Assignments {
+pub(crate) struct Assignments {
     /// How many checks it probes.
     probing: usize,
     budgets: Budgets,
@@ -22,7 +22,7 @@ pub(super) struct Assignments {
 
 /// When the first probe after a start goes out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Beginning {
+pub(crate) enum Beginning {
     /// At the check's phase, as before.
     AtPhase,
     /// Shortly before the phase, so that the previous owner can skip its own probe.
@@ -35,7 +35,7 @@ pub(super) enum Beginning {
 
 /// What others are told when this node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Release {
+pub(crate) enum Release {
     /// Whoever comes next goes on.
     ToNext,
     /// This one is at it.
@@ -45,7 +45,7 @@ pub(super) enum Release {
 }
 
 impl Assignments {
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             probing: 0,
             budgets: Budgets::new(),
@@ -54,7 +54,7 @@ impl Assignments {
     }
 
     /// How many checks this node probes.
-    pub(super) const fn probing(&self) -> usize {
+    pub(crate) const fn probing(&self) -> usize {
         self.probing
     }
 
@@ -64,7 +64,7 @@ impl Assignments {
     }
 
     /// Probing begins, with what the POP holds of the check.
-    pub(super) fn start(
+    pub(crate) fn start(
         &mut self,
         ctx: &mut Ctx<'_>,
         check: &mut Check,
@@ -104,7 +104,7 @@ impl Assignments {
     }
 
     /// Probing goes on, for this reason.
-    pub(super) fn go_on(&mut self, now: Time, check: &mut Check, basis: Basis, pays: bool) {
+    pub(crate) fn go_on(&mut self, now: Time, check: &mut Check, basis: Basis, pays: bool) {
         let interval = check.meta.interval;
         let Some(probing) = check.probing_mut() else {
             return;
@@ -120,7 +120,7 @@ impl Assignments {
 
     /// Stops and starts the prober: what it knew of the check counts no more,
     /// its phase stays.
-    pub(super) fn begin_anew(
+    pub(crate) fn begin_anew(
         &mut self,
         ctx: &mut Ctx<'_>,
         check: &mut Check,
@@ -135,7 +135,7 @@ impl Assignments {
     }
 
     /// Probing ends, and the check is released to whoever goes on.
-    pub(super) fn stop(&mut self, ctx: &mut Ctx<'_>, check: &mut Check, release: Release) {
+    pub(crate) fn stop(&mut self, ctx: &mut Ctx<'_>, check: &mut Check, release: Release) {
         let Some(&probing) = check.probing() else {
             return;
         };
@@ -157,7 +157,7 @@ impl Assignments {
     }
 
     /// The probe thread is to tell of the next outcome, whatever it is.
-    pub(super) fn attend(ctx: &mut Ctx<'_>, check: &mut Check) {
+    pub(crate) fn attend(ctx: &mut Ctx<'_>, check: &mut Check) {
         let wait = check.meta.interval + check.meta.timeout;
         let (id, due) = (check.id, ctx.now + wait + ctx.config.outcome_slack);
         if let Some(probing) = check.probing_mut()

@@ -3,13 +3,13 @@
 
 use watchfire_wire::Time;
 
-use super::config::OwnershipConfig;
-use super::context::Load;
-use super::ranks::CheckIx;
+use crate::ownership::checks::CheckIx;
+use crate::ownership::config::OwnershipConfig;
+use crate::ownership::context::Load;
 
 /// How long this node has been late, and what it has given up for that.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lateness {
+pub(crate) struct Lateness {
     /// While it is late: from when on this is no moment's trouble.
     lasting_at: Option<Time>,
     /// Before this it gives nothing more up.
@@ -20,19 +20,19 @@ pub(super) struct Lateness {
 
 impl Lateness {
     /// A late node looks after its lateness from time to time.
-    pub(super) fn next_timeout(&self) -> Time {
+    pub(crate) fn next_timeout(&self) -> Time {
         let at = self.lasting_at;
         at.map_or(Time::NEVER, |at| at.max(self.give_up_at))
     }
 
     /// It has been late, without a break, for so long that this is no moment's trouble.
-    pub(super) fn lasts(&self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
+    pub(crate) fn lasts(&self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
         self.lasting_at(now, load, config)
             .is_some_and(|at| at <= now)
     }
 
     /// This node is late, or not. True if it is to give a check away.
-    pub(super) fn note(&mut self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
+    pub(crate) fn note(&mut self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
         self.lasting_at = self.lasting_at(now, load, config);
         self.lasts(now, load, config) && self.may_give_up(now, load.late, config)
     }
@@ -46,7 +46,7 @@ impl Lateness {
 
     /// A late node gives up little at a time: its lateness excuses the probes
     /// that it hit.
-    pub(super) fn may_give_up(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {
+    pub(crate) fn may_give_up(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {
         if !late {
             return true;
         }
@@ -58,7 +58,7 @@ impl Lateness {
     }
 
     /// The next of so many checks that might be given away, one after the other.
-    pub(super) const fn next(&mut self, many: CheckIx) -> CheckIx {
+    pub(crate) const fn next(&mut self, many: CheckIx) -> CheckIx {
         self.last = (self.last + 1) % many;
         self.last
     }

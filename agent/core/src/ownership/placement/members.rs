@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::config::OwnershipConfig;
 use crate::limits::UNHEALTHY_PROBERS;
 use crate::node_map::NodeMap;
+use crate::ownership::config::OwnershipConfig;
 
 /// What ownership needs to know of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,13 +49,13 @@ impl Candidacy {
     }
 
     /// What it has written of an address of this family is kept, whatever it finds now.
-    pub(super) const fn is_frozen(&self, family: usize) -> bool {
+    pub(crate) const fn is_frozen(&self, family: usize) -> bool {
         self.living && (!self.healthy || self.braked[family])
     }
 
     /// The weight with which it takes part in the ranking. Who drains does as long as all
     /// others drain, too: somebody has to probe.
-    pub(super) const fn weight(&self, all_drain: bool) -> u16 {
+    pub(crate) const fn weight(&self, all_drain: bool) -> u16 {
         if self.living && self.healthy && (all_drain || !self.draining) {
             self.capacity
         } else {
@@ -66,7 +66,7 @@ impl Candidacy {
 
 /// The members as ownership sees them.
 #[derive(Clone, Debug)]
-pub(super) struct Candidates {
+pub(crate) struct Candidates {
     views: NodeMap<Candidacy>,
     /// How many of them live: every look at a check asks for it.
     living: usize,
@@ -87,9 +87,9 @@ pub(super) struct Candidates {
 
 /// What has become of the members.
 #[derive(Debug, Default)]
-pub(super) struct MemberChanges {
+pub(crate) struct MemberChanges {
     /// Each that changed: what it was, and what it is.
-    pub(super) members: Vec<(NodeId, Option<Candidacy>, Option<Candidacy>)>,
+    pub(crate) members: Vec<(NodeId, Option<Candidacy>, Option<Candidacy>)>,
     /// The weights with which members take part in the ranking from now on.
     pub(super) weights: Vec<(NodeId, u16)>,
     /// Somebody takes part no more.
@@ -99,7 +99,7 @@ pub(super) struct MemberChanges {
 }
 
 impl Candidates {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             views: NodeMap::new(),
             living: 0,
@@ -113,15 +113,15 @@ impl Candidates {
         }
     }
 
-    pub(super) fn get(&self, node: NodeId) -> Option<&Candidacy> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Candidacy> {
         self.views.get(node)
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.views.ids().iter().copied()
     }
 
-    pub(super) const fn living(&self) -> usize {
+    pub(crate) const fn living(&self) -> usize {
         self.living
     }
 
@@ -131,13 +131,13 @@ impl Candidates {
 
     /// Returns whether more than half of the other members are suspect. In a POP of two, a suspect
     /// peer does not show which member is at fault, so the result is `false`.
-    pub(super) fn suspects_most(&self) -> bool {
+    pub(crate) fn suspects_most(&self) -> bool {
         let others = self.living.saturating_sub(1);
         others > 1 && 2 * self.suspects() > others
     }
 
     /// How many of the living others hold new Downs of a family back.
-    pub(super) fn braked(&self, me: NodeId, family: usize) -> usize {
+    pub(crate) fn braked(&self, me: NodeId, family: usize) -> usize {
         let others = self.views.iter().filter(|&(node, _)| node != me);
         others
             .filter(|(_, view)| view.living && view.braked[family])
@@ -153,14 +153,14 @@ impl Candidates {
     }
 
     /// Is this the present life of a living member?
-    pub(super) fn is_current(&self, actor: Actor) -> bool {
+    pub(crate) fn is_current(&self, actor: Actor) -> bool {
         self.views
             .get(actor.node)
             .is_some_and(|view| view.actor == actor && view.living)
     }
 
     /// Whether another member could take over what this node probes.
-    pub(super) fn has_successor(&self, me: NodeId) -> bool {
+    pub(crate) fn has_successor(&self, me: NodeId) -> bool {
         let mut others = self.views.iter().filter(|&(node, _)| node != me);
         others.any(|(_, view)| view.weight(false) > 0)
     }
@@ -179,21 +179,21 @@ impl Candidates {
 
     /// Of late most members, or very many, could not measure. Who steps back then leaves what it can measure to
     /// others who fare no better, or to nobody.
-    pub(super) fn is_trouble_common(&self, now: Time) -> bool {
+    pub(crate) fn is_trouble_common(&self, now: Time) -> bool {
         now < self.common_until
     }
 
-    pub(super) const fn due(&self) -> Time {
+    pub(crate) const fn due(&self) -> Time {
         self.due
     }
 
     /// What changed counts now, without waiting for more.
-    pub(super) const fn hurry(&mut self, now: Time) {
+    pub(crate) const fn hurry(&mut self, now: Time) {
         self.due = now;
     }
 
     /// Something of a member changed.
-    pub(super) fn note(
+    pub(crate) fn note(
         &mut self,
         now: Time,
         node: NodeId,
@@ -222,7 +222,7 @@ impl Candidates {
     }
 
     /// Counts in what changed, if it is time to.
-    pub(super) fn take_changes(
+    pub(crate) fn take_changes(
         &mut self,
         now: Time,
         config: &OwnershipConfig,

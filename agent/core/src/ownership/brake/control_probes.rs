@@ -10,9 +10,7 @@ use watchfire_wire::Time;
 
 use super::rules::family_of;
 use crate::limits::{CONTROL_PROBE_PERIOD, CONTROL_PROBES};
-use crate::ownership::check::Check;
-use crate::ownership::checks::Checks;
-use crate::ownership::ranks::CheckIx;
+use crate::ownership::checks::{Check, CheckIx, Checks};
 
 /// The time from the start of a round until a waiting Down is first evaluated again.
 const RECHECK_MIN: Duration = Duration::from_millis(10);

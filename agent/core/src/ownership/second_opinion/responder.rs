@@ -14,7 +14,7 @@ use crate::rate::TokenBucket;
 /// the question comes. How many are probed in a second is bounded; beyond that
 /// the answer is silence.
 #[derive(Clone, Debug)]
-pub(super) struct Answering {
+pub(crate) struct Answering {
     pending: BTreeMap<u64, Pending>,
     /// With the answer, once there is one: the datagram that carried it may be
     /// lost, and then the question comes again. A request may also arrive late,
@@ -43,7 +43,7 @@ struct Pending {
 
 /// What became of a question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Intake {
+pub(crate) enum Intake {
     /// Probe its check once, under this number.
     Probe(u64),
     /// It is being probed, was answered, or nobody waits for it.
@@ -54,7 +54,7 @@ pub(super) enum Intake {
 
 /// Whose question a probe was for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AskedBy {
+pub(crate) enum AskedBy {
     /// A peer's, which has its answer.
     Peer,
     /// This node's own.
@@ -77,7 +77,7 @@ impl Default for Answering {
 }
 
 impl Answering {
-    pub(super) fn next_timeout(&self) -> Time {
+    pub(crate) fn next_timeout(&self) -> Time {
         self.by_time
             .first_key_value()
             .map_or(Time::NEVER, |(&(at, _), ())| at)
@@ -85,7 +85,7 @@ impl Answering {
 
     /// A living member asks. `able` says that this node could probe the check,
     /// `linger` how long the question is remembered after it expires.
-    pub(super) fn asked(
+    pub(crate) fn asked(
         &mut self,
         now: Time,
         from: Actor,
@@ -122,7 +122,7 @@ impl Answering {
     }
 
     /// This node asks itself: the number of the probe.
-    pub(super) fn ask_self(&mut self, check: CheckId, expires: Time) -> u64 {
+    pub(crate) fn ask_self(&mut self, check: CheckId, expires: Time) -> u64 {
         let pending = Pending {
             asker: None,
             check,
@@ -132,13 +132,13 @@ impl Answering {
     }
 
     /// What this probe is for another member, if it is.
-    pub(super) fn check_of(&self, id: u64) -> Option<CheckId> {
+    pub(crate) fn check_of(&self, id: u64) -> Option<CheckId> {
         let pending = self.pending.get(&id)?;
         pending.asker.map(|_| pending.check)
     }
 
     /// A probe thread answers. Whose question that was, if anybody still waits.
-    pub(super) fn probed(&mut self, id: u64, answer: Vote) -> Option<AskedBy> {
+    pub(crate) fn probed(&mut self, id: u64, answer: Vote) -> Option<AskedBy> {
         let pending = self.pending.remove(&id)?;
         let Some((asker, ask)) = pending.asker else {
             return Some(AskedBy::Me);
@@ -149,22 +149,22 @@ impl Answering {
     }
 
     /// Answers wait to be sent.
-    pub(super) fn has_answers(&self) -> bool {
+    pub(crate) fn has_answers(&self) -> bool {
         !self.answers.is_empty()
     }
 
     /// The answers that are to be sent now, by asker.
-    pub(super) fn take_answers(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
+    pub(crate) fn take_answers(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
         core::mem::take(&mut self.answers)
     }
 
     /// More askers are remembered than there may be members.
-    pub(super) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_crowded(&self) -> bool {
         self.spent.len() > limits::ASKERS
     }
 
     /// Forgets questions that nobody waits for any more.
-    pub(super) fn tick(&mut self, now: Time) {
+    pub(crate) fn tick(&mut self, now: Time) {
         while let Some((&(at, id), ())) = self.by_time.first_key_value() {
             if at > now {
                 return;
@@ -211,7 +211,7 @@ impl Answering {
     }
 
     /// Forgets what was asked by nodes that are members no more.
-    pub(super) fn forget_non_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
+    pub(crate) fn forget_non_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.spent.retain(|&node, _| is_member(node));
     }
 

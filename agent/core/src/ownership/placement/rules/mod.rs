@@ -24,59 +24,59 @@ use core::time::Duration;
 
 use watchfire_wire::Time;
 
-use super::check::{Basis, Probing, Role, Standby};
-use super::config::OwnershipConfig;
 use crate::limits::RANKS_WITHOUT_EVIDENCE;
 use crate::mutations::{Mutation, Mutations};
+use crate::ownership::checks::{Basis, Probing, Role, Standby};
+use crate::ownership::config::OwnershipConfig;
 
 /// What is known about a check when something about it may have changed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Facts {
-    pub(super) now: Time,
+pub(crate) struct Facts {
+    pub(crate) now: Time,
     /// This node takes part in probing.
-    pub(super) ready: bool,
+    pub(crate) ready: bool,
     /// This node is among the ranked: healthy, not draining, with a capacity.
-    pub(super) eligible: bool,
+    pub(crate) eligible: bool,
     /// This node's probe threads can measure.
-    pub(super) healthy: bool,
+    pub(crate) healthy: bool,
     /// This node comes late to what it has to do.
-    pub(super) late: bool,
+    pub(crate) late: bool,
     /// How many that could probe it rank above this node; from
     /// [`RANKS_WITHOUT_EVIDENCE`] on, and if this node has given the check up,
     /// not told apart.
-    pub(super) place: usize,
+    pub(crate) place: usize,
     /// When more may be known of who could.
-    pub(super) place_at: Time,
+    pub(crate) place_at: Time,
     /// This node has given the check up for a while.
-    pub(super) given_up: bool,
-    pub(super) evidence: Evidence,
+    pub(crate) given_up: bool,
+    pub(crate) evidence: Evidence,
     /// Somebody has fetched this node's slot, so that it is evidence to others.
-    pub(super) told: bool,
+    pub(crate) told: bool,
     /// This node suspects most of the POP and is on time itself: it, and few
     /// others, are cut off, and nobody else probes on this side.
-    pub(super) cut_off: bool,
+    pub(crate) cut_off: bool,
     /// While the owner is suspected, or this node is cut off: how many of those who could and are not
     /// suspected rank above this node.
-    pub(super) follows: Option<usize>,
+    pub(crate) follows: Option<usize>,
     /// When members will have neither come nor changed for a while; never while one that ranks
     /// above is to take the check back.
-    pub(super) settled_at: Time,
+    pub(crate) settled_at: Time,
     /// When the first of all may probe for the first time, from the loss on.
-    pub(super) lead: Duration,
+    pub(crate) lead: Duration,
     /// How long a probe and its slot may take, for each place.
-    pub(super) patience: Duration,
+    pub(crate) patience: Duration,
     /// When the backup budget affords another probe of what is probed.
-    pub(super) afforded_at: Time,
+    pub(crate) afforded_at: Time,
     /// When it affords to start as a backup, if that is what is to be decided,
     /// or as a shadow, if somebody is suspected.
-    pub(super) start_afforded_at: Time,
-    pub(super) interval: Duration,
-    pub(super) bugs: Mutations,
+    pub(crate) start_afforded_at: Time,
+    pub(crate) interval: Duration,
+    pub(crate) bugs: Mutations,
 }
 
 /// Who is at it, by the winning slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Evidence {
+pub(crate) enum Evidence {
     /// Nobody.
     None,
     /// This node.
@@ -94,7 +94,7 @@ pub(super) enum Evidence {
 
 /// What to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RoleChange {
+pub(crate) enum RoleChange {
     /// Do not probe; remember this, and look again then.
     Rest { standby: Standby, until: Time },
     /// Begin to probe.
@@ -115,7 +115,7 @@ pub(super) enum RoleChange {
 }
 
 /// What this node shall do about a check.
-pub(super) fn decide(facts: &Facts, role: &Role, config: &OwnershipConfig) -> RoleChange {
+pub(crate) fn decide(facts: &Facts, role: &Role, config: &OwnershipConfig) -> RoleChange {
     match role {
         Role::Standby(standby) => stand_by(facts, standby, config),
         Role::Probing(probing) => go_on(facts, probing),

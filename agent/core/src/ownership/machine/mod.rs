@@ -1,33 +1,36 @@
 //! What happens to a node's checks, and which of them are to be looked at for it.
 
+mod backlog;
+mod expedite;
+mod reconcile;
+mod timers;
+
 use std::collections::BTreeMap;
 
 use watchfire_wire::message::replica::{FailureShare, Hold, Opinion, Question};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
 
-use super::answering::{Answering, AskedBy, Intake};
-use super::asking::RoundResult;
-use super::assignments::{Assignments, Release};
-use super::backlog::Backlog;
+use self::backlog::Backlog;
+use self::reconcile::Reconciler;
+use self::timers::Timers;
 use super::brake::{
     Brake, Freed, Ruling, Survey, failing, fails, family_of, reaches_origins, would_be_down,
 };
-use super::check::Backoff;
-use super::checks::Checks;
+use super::checks::{Backoff, CheckIx, Checks, ProbeLoad, Stretch};
 use super::config::OwnershipConfig;
 use super::context::Ctx;
-use super::doubt::{Confirmation, RECHECKS};
-use super::late::Lateness;
-use super::members::Candidacy;
-use super::opinions::{Opinions, Panel};
-use super::proximity;
-use super::ranks::{CheckIx, Ranks};
-use super::reconcile::Reconciler;
-use super::roster::Roster;
-use super::standing::reading;
-use super::stretch::{ProbeLoad, Stretch};
-use super::timers::Timers;
-use super::windows::excess;
+use super::placement::assignments::{Assignments, Release};
+use super::placement::members::Candidacy;
+use super::placement::proximity;
+use super::placement::ranks::Ranks;
+use super::placement::roster::Roster;
+use super::placement::shedding::Lateness;
+use super::placement::slot_summary::reading;
+use super::second_opinion::responder::{Answering, AskedBy, Intake};
+use super::second_opinion::rounds::RoundResult;
+use super::second_opinion::self_doubt::{Confirmation, RECHECKS};
+use super::second_opinion::{Opinions, Panel};
+use super::timeouts::excess;
 use crate::holdings::Holdings;
 use crate::io::{BrakeReleaseReason, CheckMeta, Event, Output, Proximity, Report, ReportKind};
 use crate::limits;
@@ -40,7 +43,7 @@ pub struct Ownership {
     /// This node takes part in probing.
     ready: bool,
     roster: Roster,
-    pub(super) checks: Checks,
+    checks: Checks,
     /// When to look at each of them again.
     timers: Timers,
     /// Checks that wait for a decision.

@@ -54,10 +54,10 @@ impl Default for Stretch {
 
 /// The load of the probe threads.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ProbeLoad {
-    pub(super) stretch: Stretch,
+pub(crate) struct ProbeLoad {
+    pub(crate) stretch: Stretch,
     /// When overload last delayed probes or their reports.
-    pub(super) delayed_at: Option<Time>,
+    pub(crate) delayed_at: Option<Time>,
 }
 
 #[cfg(test)]

@@ -10,19 +10,19 @@ use core::time::Duration;
 
 use watchfire_wire::Time;
 
-use super::check::Basis;
 use crate::limits::{BACKUP_BURST, BACKUP_TENTHS, SHADOW_SAVED_US, SHADOW_TENTHS};
+use crate::ownership::checks::Basis;
 
 /// What a node may spend on checks that are not its own: by whom it stands in for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Budgets {
+pub(crate) struct Budgets {
     backup: Budget,
     shadow: Budget,
 }
 
 impl Budgets {
     /// Nothing is owned, so that nothing is earned.
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             backup: Budget::new(),
             shadow: Budget::of_shadows(),

@@ -2,13 +2,12 @@
 
 use watchfire_wire::{CheckId, Time};
 
-use super::brake::{Missing, family_of};
-use super::check::Check;
-use super::context::Ctx;
-use super::machine::Ownership;
-use super::ranks::CheckIx;
+use super::Ownership;
 use super::reconcile::Reconciler;
 use crate::io::Output;
+use crate::ownership::brake::{Missing, family_of};
+use crate::ownership::checks::{Check, CheckIx};
+use crate::ownership::context::Ctx;
 
 impl Ownership {
     /// Returns whether this node probes `check` at its regular interval and knows of no failure.

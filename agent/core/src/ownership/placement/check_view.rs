@@ -7,22 +7,20 @@ use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{NodeId, Time};
 
 use super::assignments::{Assignments, Beginning};
-use super::check::{Basis, Check};
-use super::checks::Checks;
-use super::config::OwnershipConfig;
-use super::context::Ctx;
-use super::decide::{Evidence, Facts};
 use super::hrw;
-use super::ranks::CheckIx;
 use super::roster::Roster;
-use super::standing::Standing;
+use super::rules::{Evidence, Facts};
+use super::slot_summary::Standing;
 use crate::limits::RANKS_WITHOUT_EVIDENCE;
 use crate::mutations::Mutation;
+use crate::ownership::checks::{Basis, Check, CheckIx, Checks};
+use crate::ownership::config::OwnershipConfig;
+use crate::ownership::context::Ctx;
 use crate::replica::AuthoredSlot;
 
 /// One check at one moment.
 #[derive(Clone, Copy)]
-pub(super) struct Case<'a> {
+pub(crate) struct Case<'a> {
     now: Time,
     /// This node is late.
     late: bool,
@@ -36,7 +34,7 @@ pub(super) struct Case<'a> {
 }
 
 impl<'a> Case<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         ctx: &Ctx<'a>,
         roster: &'a Roster,
         checks: &'a Checks,
@@ -56,7 +54,7 @@ impl<'a> Case<'a> {
     }
 
     /// What is to be decided on. `ready`: this node takes part in probing.
-    pub(super) fn facts(&self, ready: bool, assignments: &Assignments) -> Facts {
+    pub(crate) fn facts(&self, ready: bool, assignments: &Assignments) -> Facts {
         let &Self { now, check, .. } = self;
         let me = self.roster.me();
         let eligible = self.roster.ranks().is_eligible(me);
@@ -108,7 +106,7 @@ impl<'a> Case<'a> {
     }
 
     /// Somebody else could try.
-    pub(super) fn has_alternative(&self) -> bool {
+    pub(crate) fn has_alternative(&self) -> bool {
         let me = self.roster.me();
         let could = |node| node != me && self.could(node);
         self.roster.ranks().best(self.check.ix, could).is_some()
@@ -116,7 +114,7 @@ impl<'a> Case<'a> {
 
     /// How many would rank above this node if all were well. That is the same order for
     /// everybody, whatever news is on its way.
-    pub(super) fn place_among_all(&self) -> usize {
+    pub(crate) fn place_among_all(&self) -> usize {
         let members = self.roster.members();
         let score = |node| {
             let view = members.get(node).filter(|it| it.living && !it.draining)?;
@@ -130,7 +128,7 @@ impl<'a> Case<'a> {
     }
 
     /// How this node is to begin.
-    pub(super) fn beginning(&self, basis: Basis, overlap: bool) -> Beginning {
+    pub(crate) fn beginning(&self, basis: Basis, overlap: bool) -> Beginning {
         match (&self.standing.winner, basis) {
             (_, Basis::Backup | Basis::Shadow) => Beginning::CatchUp,
             (None, Basis::Owner) if self.check.rare().carried.is_some() => Beginning::AtPhase,
@@ -143,7 +141,7 @@ impl<'a> Case<'a> {
     }
 
     /// Somebody was at it who does not hand it over.
-    pub(super) fn was_deserted(&self) -> bool {
+    pub(crate) fn was_deserted(&self) -> bool {
         let last = self.standing.winner;
         last.is_some_and(|authored| !self.hands_over(&authored))
     }

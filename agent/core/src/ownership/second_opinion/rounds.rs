@@ -14,14 +14,14 @@ use smallvec::SmallVec;
 use watchfire_wire::message::replica::{Opinion, Question};
 use watchfire_wire::{CheckId, NodeId, Time, Vote};
 
-use super::config::OwnershipConfig;
-use super::ranks::CheckIx;
 use crate::limits;
+use crate::ownership::checks::CheckIx;
+use crate::ownership::config::OwnershipConfig;
 use crate::rate::TokenBucket;
 
 /// The rounds that are out.
 #[derive(Clone, Debug)]
-pub(super) struct OpinionRounds {
+pub(crate) struct OpinionRounds {
     rounds: BTreeMap<CheckIx, Round>,
     by_ask: BTreeMap<u64, CheckIx>,
     by_time: BTreeMap<(Time, CheckIx), ()>,
@@ -33,17 +33,17 @@ pub(super) struct OpinionRounds {
 
 /// What is asked about.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Subject {
-    pub(super) ix: CheckIx,
-    pub(super) check: CheckId,
-    pub(super) timeout: Duration,
+pub(crate) struct Subject {
+    pub(crate) ix: CheckIx,
+    pub(crate) check: CheckId,
+    pub(crate) timeout: Duration,
     /// When it was first asked about, in this round or one that settled nothing.
-    pub(super) since: Time,
+    pub(crate) since: Time,
 }
 
 /// What became of a question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RoundStart {
+pub(crate) enum RoundStart {
     /// It is out, now or since before.
     Out {
         /// It was not out before.
@@ -55,17 +55,17 @@ pub(super) enum RoundStart {
 
 /// What a round came to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RoundResult {
-    pub(super) ix: CheckIx,
-    pub(super) agreed: u8,
-    pub(super) dissented: u8,
+pub(crate) struct RoundResult {
+    pub(crate) ix: CheckIx,
+    pub(crate) agreed: u8,
+    pub(crate) dissented: u8,
     /// All who were asked answered.
     pub(super) complete: bool,
     pub(super) asked_at: Time,
     /// See [`Subject::since`].
-    pub(super) since: Time,
+    pub(crate) since: Time,
     /// Who was asked, and what they said.
-    pub(super) said: Vec<(NodeId, Option<Vote>)>,
+    pub(crate) said: Vec<(NodeId, Option<Vote>)>,
 }
 
 impl RoundResult {
@@ -85,18 +85,18 @@ impl RoundResult {
 
 /// What a round goes by.
 #[derive(Clone, Copy)]
-pub(super) struct RoundTerms<'a> {
-    pub(super) now: Time,
-    pub(super) config: &'a OwnershipConfig,
+pub(crate) struct RoundTerms<'a> {
+    pub(crate) now: Time,
+    pub(crate) config: &'a OwnershipConfig,
     /// This node is late, and answers will be: they are waited for longer, and to ask again soon
     /// only makes them later.
-    pub(super) late: bool,
-    pub(super) peers: Peers<'a>,
+    pub(crate) late: bool,
+    pub(crate) peers: Peers<'a>,
 }
 
 /// Gives further peers to ask about a check, in the order in which to ask them:
 /// none of those asked already, and at most so many.
-pub(super) type Peers<'a> = &'a dyn Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) -> Vec<NodeId>;
+pub(crate) type Peers<'a> = &'a dyn Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) -> Vec<NodeId>;
 
 #[derive(Clone, Debug)]
 struct Round {
@@ -149,7 +149,7 @@ const REPEAT_SLOWER: u32 = 4;
 impl OpinionRounds {
     /// Questions are numbered from here on: no two lives of any node share
     /// numbers, so that an answer to one is none to another.
-    pub(super) const fn numbered_from(first: u64) -> Self {
+    pub(crate) const fn numbered_from(first: u64) -> Self {
         Self {
             rounds: BTreeMap::new(),
             by_ask: BTreeMap::new(),
@@ -160,14 +160,14 @@ impl OpinionRounds {
         }
     }
 
-    pub(super) fn next_timeout(&self) -> Time {
+    pub(crate) fn next_timeout(&self) -> Time {
         self.by_time
             .first_key_value()
             .map_or(Time::NEVER, |(&(at, _), ())| at)
     }
 
     /// Asks about a check, unless that is being done.
-    pub(super) fn ask(&mut self, terms: RoundTerms<'_>, subject: Subject) -> RoundStart {
+    pub(crate) fn ask(&mut self, terms: RoundTerms<'_>, subject: Subject) -> RoundStart {
         if self.rounds.contains_key(&subject.ix) {
             return RoundStart::Out { new: false };
         }
@@ -189,12 +189,12 @@ impl OpinionRounds {
     }
 
     /// The question is moot.
-    pub(super) fn drop_check(&mut self, ix: CheckIx) {
+    pub(crate) fn drop_check(&mut self, ix: CheckIx) {
         let _ = self.take(ix);
     }
 
     /// A peer answers. What the round came to, if that was the last one.
-    pub(super) fn answer(
+    pub(crate) fn answer(
         &mut self,
         terms: RoundTerms<'_>,
         from: NodeId,
@@ -208,7 +208,7 @@ impl OpinionRounds {
     }
 
     /// A peer has gone: it will not answer.
-    pub(super) fn drop_peer(&mut self, terms: RoundTerms<'_>, node: NodeId) -> Vec<RoundResult> {
+    pub(crate) fn drop_peer(&mut self, terms: RoundTerms<'_>, node: NodeId) -> Vec<RoundResult> {
         let waits = |round: &Round| round.peers.contains(&(node, None));
         let rounds = self.rounds.iter().filter(|(_, round)| waits(round));
         let waiting: Vec<CheckIx> = rounds.map(|(&ix, _)| ix).collect();
@@ -220,7 +220,7 @@ impl OpinionRounds {
 
     /// Time has passed: repeats what is unanswered, and says which rounds are
     /// over.
-    pub(super) fn tick(&mut self, terms: RoundTerms<'_>) -> Vec<RoundResult> {
+    pub(crate) fn tick(&mut self, terms: RoundTerms<'_>) -> Vec<RoundResult> {
         let RoundTerms { now, config, .. } = terms;
         let mut over = Vec::new();
         while let Some((&(at, ix), ())) = self.by_time.first_key_value() {
@@ -262,12 +262,12 @@ impl OpinionRounds {
     }
 
     /// Questions wait to be sent.
-    pub(super) fn has_questions(&self) -> bool {
+    pub(crate) fn has_questions(&self) -> bool {
         !self.questions.is_empty()
     }
 
     /// The questions that are to be sent now, by peer.
-    pub(super) fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
+    pub(crate) fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
         core::mem::take(&mut self.questions)
     }
 

@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 
 use watchfire_wire::{CheckId, Time, Vote};
 
-use super::asking::RoundResult;
-use super::config::OwnershipConfig;
-use super::windows::excess;
+use super::rounds::RoundResult;
+use crate::ownership::config::OwnershipConfig;
+use crate::ownership::timeouts::excess;
 
 /// What this node knows of its own sight.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Doubt {
+pub(crate) struct Doubt {
     blind: bool,
     /// Overruled checks, each once, oldest first; at most [`REMEMBERED`].
     overruled: VecDeque<(Time, CheckId)>,
@@ -33,28 +33,28 @@ pub(super) struct Doubt {
 
 /// The signs that a failed probe was caused by this node's own network.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct NetworkSigns {
+pub(crate) struct NetworkSigns {
     /// At least one other member is alive or suspect.
     pub(super) has_peers: bool,
     /// This node suspects more than half of the other members.
-    pub(super) suspects_most: bool,
+    pub(crate) suspects_most: bool,
     /// This node received no gossip during the failed probes or for much of the round.
     pub(super) was_isolated: bool,
     /// Nearly all of this node's checks are failing, in several networks.
-    pub(super) sees_nothing: bool,
+    pub(crate) sees_nothing: bool,
     /// The probe timed out, and other checks of this node have recently failed and recovered.
-    pub(super) loses_packets: bool,
+    pub(crate) loses_packets: bool,
 }
 
 /// Returns the longest time from the first request for a second opinion until a node decides
 /// alone, if its peers are reachable but have no opinion.
-pub(super) fn unconfirmed_wait(timeout: Duration, config: &OwnershipConfig) -> Duration {
+pub(crate) fn unconfirmed_wait(timeout: Duration, config: &OwnershipConfig) -> Duration {
     ABSTAINED_WAIT + 2 * excess(timeout) + 2 * config.round_deadline(timeout)
 }
 
 /// What a second opinion means for a Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Confirmation {
+pub(crate) enum Confirmation {
     /// It stands, with so many agreeing and dissenting.
     Confirmed((u8, u8)),
     /// The others see the origin.
@@ -81,20 +81,20 @@ const MASS_AGREEMENTS: usize = 8;
 const MASS_WINDOW: Duration = Duration::from_secs(3);
 
 /// Checks probed in one look.
-pub(super) const RECHECKS: usize = 5;
+pub(crate) const RECHECKS: usize = 5;
 
 impl Doubt {
-    pub(super) const fn is_blind(&self) -> bool {
+    pub(crate) const fn is_blind(&self) -> bool {
         self.blind
     }
 
-    pub(super) fn next_timeout(&self) -> Time {
+    pub(crate) fn next_timeout(&self) -> Time {
         self.recheck_at.unwrap_or(Time::NEVER)
     }
 
     /// This node, which probes so many checks, was overruled on one. True if it
     /// is blind from now on.
-    pub(super) fn overruled(
+    pub(crate) fn overruled(
         &mut self,
         now: Time,
         check: CheckId,
@@ -207,19 +207,19 @@ impl Doubt {
     }
 
     /// Records that `checks` of them are being probed, and that the results are due by `until`.
-    pub(super) const fn rechecks(&mut self, checks: usize, until: Time) {
+    pub(crate) const fn rechecks(&mut self, checks: usize, until: Time) {
         self.recheck_at = Some(until);
         self.rechecked = checks;
     }
 
     /// One of those probes ended. True if this node sees again.
-    pub(super) fn saw(&mut self, answer: Vote) -> bool {
+    pub(crate) fn saw(&mut self, answer: Vote) -> bool {
         self.seen += usize::from(answer == Vote::Pass);
         self.blind && 2 * self.seen > self.rechecked
     }
 
     /// Whatever there was to doubt is over.
-    pub(super) fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         *self = Self::default();
     }
 }

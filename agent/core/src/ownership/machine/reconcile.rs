@@ -6,24 +6,22 @@ use core::time::Duration;
 use watchfire_wire::message::replica::{Hold, Value};
 use watchfire_wire::{Cause, CheckId, Reason, Time, Unmeasured, Verdict};
 
-use super::assignments::{Assignments, Release};
-use super::brake::{Brake, Clearance, Survey, failing, family_of};
-use super::case::Case;
-use super::check::{Backoff, Basis, Measured, Role, Unmeasurable};
-use super::checks::Checks;
-use super::context::Ctx;
-use super::decide::{RoleChange, decide};
-use super::late::Lateness;
-use super::opinions::{Opinions, Panel};
-use super::ranks::CheckIx;
-use super::roster::Roster;
-use super::standing::{Standing, reading};
 use super::timers::Timers;
-use super::windows::excess;
-use super::write::{self, Stamp, WriteFacts, Writing, writing};
 use crate::io::{Event, Output, Published, Report, ReportKind};
 use crate::limits::{LATE, LATE_HOLD};
 use crate::mutations::Mutation;
+use crate::ownership::brake::{Brake, Clearance, Survey, failing, family_of};
+use crate::ownership::checks::{Backoff, Basis, CheckIx, Checks, Measured, Role, Unmeasurable};
+use crate::ownership::context::Ctx;
+use crate::ownership::placement::assignments::{Assignments, Release};
+use crate::ownership::placement::check_view::Case;
+use crate::ownership::placement::roster::Roster;
+use crate::ownership::placement::rules::{RoleChange, decide};
+use crate::ownership::placement::shedding::Lateness;
+use crate::ownership::placement::slot_summary::{Standing, reading};
+use crate::ownership::placement::slot_writes::{self, Stamp, WriteFacts, Writing, writing};
+use crate::ownership::second_opinion::{Opinions, Panel};
+use crate::ownership::timeouts::excess;
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
 
@@ -299,7 +297,7 @@ impl Reconciler<'_, '_> {
                 None => return,
             },
         };
-        let value = write::measured(&measured, votes, standing, carried, self.stamp());
+        let value = slot_writes::measured(&measured, votes, standing, carried, self.stamp());
         self.put(ix, value);
         if let Some(probing) = self.checks[ix].probing_mut() {
             probing.fresh = false;
@@ -384,7 +382,10 @@ impl Reconciler<'_, '_> {
 
     /// Writes that this node is at it and cannot tell.
     fn put_weak(&mut self, ix: CheckIx, standing: &Standing, verdict: Verdict, reason: Cause) {
-        self.put(ix, write::weak(verdict, reason, standing, self.stamp()));
+        self.put(
+            ix,
+            slot_writes::weak(verdict, reason, standing, self.stamp()),
+        );
         self.ctx.counters.weak_slots += 1;
         let check = &mut self.checks[ix];
         // The next measured outcome is news whatever it says.
@@ -574,7 +575,7 @@ impl Reconciler<'_, '_> {
         check.change_rare(|rare| (rare.backoff).begin(now + turn, retry, config.retry_max, brief));
         let id = check.id;
         let priority = self.roster.ranks().score(self.ctx.me(), id);
-        let value = write::given_up(reason, dissented, standing, self.stamp());
+        let value = slot_writes::given_up(reason, dissented, standing, self.stamp());
         if self.ctx.store.decline_check(id, priority, value).is_some() {
             self.ctx.counters.releases += 1;
         }

@@ -1,15 +1,24 @@
 //! The configured checks, by their ids and by their numbers.
 
+mod path;
+mod state;
+mod stretch;
+
 use core::ops::{Index, IndexMut, Range};
 use core::time::Duration;
 use std::collections::BTreeSet;
 
 use watchfire_wire::{Actor, CheckId, Time, Verdict};
 
-use super::check::{Check, Meta, Role, SharedMeta, Standby};
+pub(crate) use self::path::{PathSigns, PathState};
+pub use self::state::CheckIx;
+pub(crate) use self::state::{
+    Backoff, Basis, Check, Measured, Probing, Role, Standby, Unmeasurable,
+};
+use self::state::{Meta, SharedMeta};
+pub(crate) use self::stretch::ProbeLoad;
+pub use self::stretch::Stretch;
 use super::config::OwnershipConfig;
-use super::ranks::CheckIx;
-use super::stretch::ProbeLoad;
 use crate::compact::{self, CheckIndex, Interner};
 use crate::io::{CheckMeta, Published};
 use crate::prefetch::prefetch;
@@ -29,7 +38,7 @@ pub struct Checks {
     /// How many nobody has ever had a slot on, as far as is known here.
     unheard: usize,
     /// The load of the threads that probe these checks.
-    pub(super) load: ProbeLoad,
+    pub(crate) load: ProbeLoad,
 }
 
 impl Checks {
@@ -52,14 +61,14 @@ impl Checks {
     }
 
     /// The numbers of those among these that are configured.
-    pub(super) fn numbers_of(&self, ids: &[CheckId]) -> Vec<CheckIx> {
+    pub(crate) fn numbers_of(&self, ids: &[CheckId]) -> Vec<CheckIx> {
         let mut numbers = Vec::with_capacity(ids.len());
         numbers.extend(ids.iter().filter_map(|&id| self.ix(id)));
         numbers
     }
 
     /// See [`prefetch`].
-    pub(super) fn prefetch(&self, numbers: &[CheckIx]) {
+    pub(crate) fn prefetch(&self, numbers: &[CheckIx]) {
         prefetch(numbers, |&ix| {
             let check = &self[ix];
             (
@@ -102,17 +111,17 @@ impl Checks {
     }
 
     /// The same, with all that is known of them.
-    pub(super) fn own(&self) -> impl Iterator<Item = &Check> {
+    pub(crate) fn own(&self) -> impl Iterator<Item = &Check> {
         self.probed.iter().map(|&ix| &self[ix])
     }
 
     /// Returns the current time between two probes of `check`, if this node probes it.
-    pub(super) fn interval(&self, check: &Check) -> Duration {
+    pub(crate) fn interval(&self, check: &Check) -> Duration {
         self.load.stretch.apply(check.meta.interval)
     }
 
     /// Lets the probing of a check begin or end.
-    pub(super) fn change_role(&mut self, ix: CheckIx, change: impl FnOnce(&mut Check)) {
+    pub(crate) fn change_role(&mut self, ix: CheckIx, change: impl FnOnce(&mut Check)) {
         change(&mut self[ix]);
         if self[ix].is_probed() {
             self.probed.insert(ix);
@@ -122,27 +131,27 @@ impl Checks {
     }
 
     /// All numbers that were ever given.
-    pub(super) fn numbers(&self) -> Range<CheckIx> {
+    pub(crate) fn numbers(&self) -> Range<CheckIx> {
         0..to_ix(self.all.len())
     }
 
     /// Whatever stands behind the numbers.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Check> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Check> {
         self.all.iter()
     }
 
-    pub(super) fn is_configured(&self, ix: CheckIx) -> bool {
+    pub(crate) fn is_configured(&self, ix: CheckIx) -> bool {
         let check = self.all.get(ix as usize);
         check.is_some_and(|check| check.configured)
     }
 
-    pub(super) fn references(&self) -> impl Iterator<Item = &Check> {
+    pub(crate) fn references(&self) -> impl Iterator<Item = &Check> {
         self.references.iter().map(|&ix| &self[ix])
     }
 
     /// One more is configured. `outdated` is the last word on it of somebody who is at it
     /// no more, see [`Check::is_outdated`].
-    pub(super) fn insert(
+    pub(crate) fn insert(
         &mut self,
         now: Time,
         id: CheckId,
@@ -167,7 +176,7 @@ impl Checks {
         ix
     }
 
-    pub(super) fn set_meta(&mut self, ix: CheckIx, meta: CheckMeta) {
+    pub(crate) fn set_meta(&mut self, ix: CheckIx, meta: CheckMeta) {
         self[ix].meta = Meta::new(meta, &mut self.metas);
         self[ix].change_rare(|rare| rare.carried = meta.carried);
         self.references.retain(|&other| other != ix);
@@ -177,7 +186,7 @@ impl Checks {
     }
 
     /// It is configured no more, nor probed.
-    pub(super) fn remove(&mut self, ix: CheckIx) {
+    pub(crate) fn remove(&mut self, ix: CheckIx) {
         let check = &mut self.all[ix as usize];
         self.by_id.remove(check.id, ix);
         check.configured = false;
@@ -190,7 +199,7 @@ impl Checks {
     }
 
     /// This is what counts of a check now. True if that is news to the table.
-    pub(super) fn publish(&mut self, ix: CheckIx, what: Option<Published>) -> bool {
+    pub(crate) fn publish(&mut self, ix: CheckIx, what: Option<Published>) -> bool {
         let check = &mut self.all[ix as usize];
         if what.is_some() {
             check.change_rare(|rare| rare.outdated = None);
@@ -213,7 +222,7 @@ impl Checks {
     }
 
     /// How long the first probe of a check without any verdict may wait.
-    pub(super) fn first_within(&self, interval: Duration, config: &OwnershipConfig) -> Duration {
+    pub(crate) fn first_within(&self, interval: Duration, config: &OwnershipConfig) -> Duration {
         let many = u32::try_from(self.unheard).unwrap_or(u32::MAX);
         let paced = config.pace.saturating_mul(many);
         interval.min(config.first_within.max(paced))

@@ -3,15 +3,15 @@
 use watchfire_wire::Time;
 use watchfire_wire::message::replica::Hold;
 
-use super::check::Check;
-use super::config::OwnershipConfig;
 use super::roster::Roster;
 use crate::io::Proximity;
 use crate::limits::RANKS_WITHOUT_EVIDENCE;
+use crate::ownership::checks::Check;
+use crate::ownership::config::OwnershipConfig;
 use crate::replica::Store;
 
 /// Returns how close this node is to probing `check`.
-pub(super) fn of(
+pub(crate) fn of(
     now: Time,
     check: &Check,
     roster: &Roster,

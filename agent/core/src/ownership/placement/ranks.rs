@@ -11,6 +11,7 @@ use super::hrw;
 use crate::compact;
 use crate::limits::RANKS;
 use crate::node_map::NodeMap;
+pub use crate::ownership::checks::CheckIx;
 use crate::prefetch::prefetch;
 
 /// The ranks of all configured checks among the eligible members.
@@ -47,9 +48,6 @@ const UNUSED: Top = Top {
     len: 0,
     used: false,
 };
-
-/// The number of a check, chosen by whoever keeps them; small and dense.
-pub type CheckIx = u32;
 
 impl Ranks {
     /// A check is configured under this number, which is free.
@@ -118,7 +116,7 @@ impl Ranks {
     }
 
     /// See [`prefetch`].
-    pub(super) fn prefetch(&self, numbers: &[CheckIx]) {
+    pub(crate) fn prefetch(&self, numbers: &[CheckIx]) {
         prefetch(numbers, |&ix| self.checks[ix as usize].nodes);
     }
 

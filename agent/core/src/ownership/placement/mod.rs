@@ -1,0 +1,17 @@
+//! Decides which member probes which check, including takeovers and handovers.
+//!
+//! Start with [`rules`], which holds the decision. [`check_view`] collects its inputs from the
+//! [`roster`] and the [`slot_summary`], and [`assignments`] starts and stops the probing.
+
+pub(super) mod assignments;
+mod backup_budget;
+pub(super) mod check_view;
+pub mod hrw;
+pub(super) mod members;
+pub(super) mod proximity;
+pub mod ranks;
+pub(super) mod roster;
+pub(super) mod rules;
+pub(super) mod shedding;
+pub(super) mod slot_summary;
+pub(super) mod slot_writes;
