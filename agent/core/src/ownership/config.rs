@@ -1,48 +1,45 @@
-//! The knobs of ownership, and what it counts.
+//! The settings and counters of ownership.
 
 use core::time::Duration;
 
 use crate::mutations::{Mutation, Mutations};
 
-/// The knobs of ownership. Windows that must span a probe are given for a timeout of up to
-/// 500 ms, and grow with a longer one.
+/// The settings of ownership. Windows that must span a probe are given for a timeout of up to 500
+/// ms, and grow with a longer one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OwnershipConfig {
-    /// What the patience of a rank adds to the check's timeout: the time for
-    /// the first rank to start, and for its slot to travel.
+    /// The time that a backup waits per rank in addition to the check's timeout. It allows a
+    /// higher-ranked member to start probing and to replicate its slot.
     pub patience: Duration,
-    /// First probes after a takeover are spread over this.
+    /// The window over which the first probes after a takeover are spread.
     pub spread: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `spread`")]
     pub catch_up_within: Duration,
-    /// First probes of checks without any verdict are spread over this, or over
-    /// the interval if that is shorter.
+    /// The window for the first probes of checks without a verdict, capped at their interval.
     pub first_within: Duration,
-    /// Changes of members are looked at together, so long after the first.
+    /// The delay after a membership change, during which further changes join the same batch.
     pub gather: Duration,
-    /// The same before this node takes part.
+    /// The delay for batching membership changes before this node is ready to probe.
     pub gather_joining: Duration,
-    /// Whoever does not say that it configures a check may do so for this long
-    /// after this node learnt of it: the news of a reload takes its time.
+    /// The time after a check is added here during which all members are assumed to have it
+    /// configured, because the updates about a reload take time to propagate.
     pub news_grace: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `news_grace`")]
     pub news_grace_strained: Duration,
-    /// For so long after that it counts as strained.
+    /// The time for which the POP counts as overloaded after the last sign of overload.
     pub strained: Duration,
-    /// Who has become the first that should probe a check, while somebody else
-    /// does, takes it over after this, and once no member has come for
-    /// [`settle`](Self::settle) or changed what it configures for
-    /// [`settle_rollout`](Self::settle_rollout).
+    /// The minimum time for which this node must rank first for a check that another member probes
+    /// before a handover starts. The handover also waits for `settle` and `settle_rollout`.
     pub standing: Duration,
-    /// See [`standing`](Self::standing): a POP that starts shall move each check
-    /// once and not with every member that comes.
+    /// The time after the last join before handovers start, so that a starting POP moves each check
+    /// once and not with every join.
     pub settle: Duration,
-    /// See [`standing`](Self::standing): nor shall a rollout, at each step. It is
-    /// over, and [`settle`](Self::settle) is enough, once all configure the same.
+    /// The time after a member last changed its checks before handovers start, so that a rollout
+    /// does not move checks at each step. Once all members have the same checks, `settle` applies.
     pub settle_rollout: Duration,
-    /// However long members come and change, a check is taken over after this.
+    /// The longest time for which joins and rollouts can delay a handover.
     pub standing_max: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: a shadow starts without a delay")]
@@ -53,40 +50,37 @@ pub struct OwnershipConfig {
     #[doc(hidden)]
     #[deprecated(note = "has no effect: an overloaded node writes its first result at once")]
     pub undecided_silence: Duration,
-    /// First probes of new checks take at least this long each, if that is more
-    /// than [`first_within`](Self::first_within) for all: then each has its first one at
-    /// its phase, and an agent that starts sends no more than one that has run for days.
+    /// The time per new check over which first probes are spread, if the total exceeds
+    /// `first_within`. With many checks, a starting agent then probes each at its regular phase,
+    /// and sends no more probes than in the steady state.
     pub pace: Duration,
     /// The longest time until a backup or shadow that could not start, because of its budget or
     /// an overload, tries again.
     pub budget_retry: Duration,
-    /// Who takes over from one that goes on until it hears of it probes so much
-    /// beside the check's phase; a tenth of the interval at most.
+    /// The time by which the new owner's first probe in a handover precedes the check's phase. It
+    /// is capped at a tenth of the interval.
     pub aside: Duration,
-    /// How long the slot of whoever goes on may take to come, after the release
-    /// that names it.
+    /// The time that backups wait for the slot of the successor that a release names.
     pub handover_news: Duration,
-    /// How long a node that drains or leaves waits for others to take over.
+    /// The longest time that a draining or leaving node waits for others to take over its checks.
     pub handover_bound: Duration,
-    /// What a prober may take beyond the probe's timeout until it tells of an
-    /// outcome that was asked for; then it counts as not measured.
+    /// The time beyond a probe's timeout within which the probe thread must report a requested
+    /// result. An overdue result counts as not measured.
     pub outcome_slack: Duration,
-    /// Probes in a row that measured nothing before a check is given up that
-    /// this node has measured before; one that it has not is given up at the
-    /// first.
+    /// The number of consecutive unmeasured probes after which this node gives up a check. A check
+    /// that this node has never measured is given up after the first unmeasured probe.
     pub unmeasured_limit: u32,
-    /// When nobody has been able to measure a check for this long its verdict is
-    /// known no more.
+    /// The time after which the verdict of a check that no member can measure becomes Unknown.
     pub unknown_after: Duration,
-    /// How long a given-up check stays given up, the first time; twice as long
-    /// each further time.
+    /// The initial backoff before this node retries a check that it gave up. Each repeat doubles
+    /// it.
     pub retry: Duration,
-    /// The same where this node was late for a moment.
+    /// The initial backoff for a check that this node gave up because of a brief overload.
     pub retry_late: Duration,
-    /// The longest of these times.
+    /// The maximum backoff before this node retries a check that it gave up.
     pub retry_max: Duration,
-    /// Once most members could not measure, none steps back for so long: each gives up single
-    /// checks.
+    /// The time for which unhealthy members stay eligible after most members were unable to probe.
+    /// During that time, each member gives up individual checks instead.
     pub common_trouble: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: `budget_retry` applies instead")]
@@ -94,31 +88,29 @@ pub struct OwnershipConfig {
     #[doc(hidden)]
     #[deprecated(note = "has no effect: `limits::LATE_HOLD` applies instead")]
     pub late_hold: Duration,
-    /// A node that has been late for this long gives checks away.
+    /// The duration of continuous overload after which this node starts to shed checks.
     pub late_long: Duration,
-    /// From one check that a late node gives up or away to the next.
+    /// The minimum time between two checks that an overloaded node gives up or sheds.
     pub late_pace: Duration,
-    /// Second-opinion votes that this agent gave to other members.
+    /// The number of peers whose votes are requested for a second opinion.
     pub opinions: usize,
-    /// How long answers may take beyond the check's timeout.
+    /// The time beyond the check's timeout that this node waits for a vote.
     pub opinion_wait: Duration,
-    /// How long all of a second opinion may take.
+    /// The maximum duration of a second-opinion round.
     pub opinion_bound: Duration,
-    /// From a question that is not answered to its first repetition; later ones
-    /// come more slowly.
+    /// The time until an unanswered vote request is first resent. Later retries back off.
     pub opinion_repeat: Duration,
-    /// Dissents on this many different checks within
-    /// [`blind_window`](Self::blind_window), and on a tenth of what this node
-    /// probes, mean that its own path is dead.
+    /// The minimum number of checks on which peers must overrule this node within `blind_window`
+    /// for it to become blind. They must also make up a tenth of the checks that it probes.
     pub blind_checks: usize,
-    /// See [`blind_checks`](Self::blind_checks).
+    /// The window in which overruled checks count towards [`blind_checks`](Self::blind_checks).
     pub blind_window: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `blind_window`")]
     pub blind_retry: Duration,
-    /// When new Downs are held back.
+    /// The settings of the brake, which holds back new Down verdicts.
     pub brake: BrakeConfig,
-    /// Planted bugs.
+    /// The seeded bugs that are enabled, for simulator tests.
     pub mutations: Mutations,
 }
 
@@ -138,7 +130,7 @@ impl OwnershipConfig {
         self.blind_window / 2
     }
 
-    /// The same with these planted bugs.
+    /// Returns this configuration with the seeded bugs in `mutations` enabled.
     #[must_use]
     pub fn with_mutations(mut self, mutations: Mutations) -> Self {
         if mutations.on(Mutation::BrakeHidesAThird) {
@@ -200,63 +192,62 @@ impl Default for OwnershipConfig {
     }
 }
 
-/// When to hold and when to let go.
+/// The thresholds at which the brake engages and releases.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BrakeConfig {
-    /// Off, no Down is held.
+    /// Whether the brake is enabled. If it is disabled, it never holds a Down.
     pub enabled: bool,
-    /// So many thousandths of what was probed, by checks and by networks, must
-    /// fail: above what one provider takes with it, below what half of a dead
-    /// uplink does.
+    /// The failure ratio, in thousandths of both checks and networks, that engages the brake. It is
+    /// above the share of one hosting provider and below that of a half-failed uplink.
     pub share: u64,
-    /// The same where few checks were probed: there chance is larger.
+    /// The failure ratio, in thousandths, that engages the brake in a small, noisier sample.
     pub share_of_few: u64,
-    /// Below this it lets go.
+    /// The failure ratio, in thousandths, below which the brake releases.
     pub share_to_let_go: u64,
-    /// So many checks must have been probed for the larger share.
+    /// The minimum number of probed checks for `share_of_few` to apply.
     pub few: u64,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `many`")]
     pub alone: u64,
-    /// And so many for the smaller one.
+    /// The minimum number of probed checks for `share` to apply.
     pub many: u64,
-    /// In so many networks at least: who has origins in fewer cannot tell them
-    /// from the uplink.
+    /// The minimum number of failing networks that engages the brake. A failure of fewer networks
+    /// cannot be distinguished from a failure of the uplink.
     pub networks: u32,
-    /// The window over which outcomes are counted, at most.
+    /// The longest window over which probe results are counted.
     pub window: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `telling`")]
     pub heard: Duration,
-    /// From one telling to the next.
+    /// The period at which this node sends its failure counts to peers while many checks fail.
     pub telling: Duration,
-    /// Peers that are told each time.
+    /// The number of peers that receive the failure counts in each period.
     pub peers: usize,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `telling`")]
     pub review: Duration,
-    /// The same for one family of addresses, if it is to be at fault alone: a
-    /// provider may well have most of a POP's IPv6.
+    /// The minimum number of failing networks that engages the brake for one address family alone.
+    /// It exceeds `networks`, because one provider may host most of a POP's IPv6 origins.
     pub networks_of_family: u32,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `telling`")]
     pub reference_spread: Duration,
-    /// The longest hold where some networks still answer.
+    /// The longest time for which the brake stays engaged if some networks still respond.
     pub hold: Duration,
-    /// The longest hold where nothing answers at all.
+    /// The longest time for which the brake stays engaged if almost no network responds.
     pub hold_dark: Duration,
-    /// So many thousandths of the checks that failed and passed again mean that
-    /// the path loses packets.
+    /// The share of checks, in thousandths, whose failure and recovery indicates packet loss.
     pub lossy: u64,
-    /// A Down then waits until its check has failed for this long.
+    /// The time for which a check must keep failing before it turns Down during packet loss.
     pub isolated: Duration,
-    /// One survey of all that is probed serves the Downs of so long, if they
-    /// began to fail within as long.
+    /// The time for which a scan of all probed checks is cached. Downs share a cached scan only if
+    /// their first failures are also less than this time apart.
     pub survey_lasts: Duration,
 }
 
 impl BrakeConfig {
-    /// Returns the smallest sample from which a clear result is accepted.
+    /// Returns the smallest number of probed checks from which a clear-cut failure ratio is
+    /// trusted.
     pub(super) const fn min_clear_sample(&self) -> u64 {
         self.many / 2
     }
@@ -301,7 +292,7 @@ impl Default for BrakeConfig {
 }
 
 crate::counters::counters! {
-    /// Counters of ownership, since the start.
+    /// The ownership counters, cumulative since the agent started.
     pub struct OwnershipCounters as "" {
         /// Times that this agent started probing a check.
         pub starts: u64 as "probing_started",

@@ -1,5 +1,4 @@
-//! What the shell lends to ownership for each change: the time, the map, and where
-//! effects go.
+//! The time, the store and the output queue that the node lends to ownership for each event.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -10,39 +9,39 @@ use super::config::{OwnershipConfig, OwnershipCounters};
 use crate::io::{Event, Output};
 use crate::replica::Store;
 
-/// What every change works with.
+/// The context in which ownership handles one event.
 #[derive(Debug)]
 pub struct Ctx<'a> {
-    /// The time.
+    /// The current monotonic time.
     pub now: Time,
-    /// The same on the wall clock, milliseconds since 1970.
+    /// The current wall-clock time, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// For how long no member was heard, see
+    /// The time for which no message has arrived from any member. See
     /// [`Membership::silence_duration`](crate::swim::Membership::silence_duration).
     pub silence: Duration,
-    /// When the last such silence ended, and how long it lasted.
+    /// The end time and the duration of the last period without a message from any member.
     pub last_silence: Option<(Time, Duration)>,
-    /// How this node fares.
+    /// The overload state of this node.
     pub load: Load,
-    /// The knobs.
+    /// The ownership settings.
     pub config: &'a OwnershipConfig,
-    /// The replicated map.
+    /// The store of the replicated slots of all members.
     pub store: &'a mut Store,
-    /// Where effects go.
+    /// The queue to which ownership appends its outputs.
     pub out: &'a mut VecDeque<Output>,
-    /// What is counted.
+    /// The counters that ownership updates.
     pub counters: &'a mut OwnershipCounters,
 }
 
-/// How loaded this node is.
+/// The overload state of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Its turns, the datagrams that it reads or its probes are late: it begins
-    /// nothing on the strength of what it sees or does not hear.
+    /// Whether this node is *late*: its event loop, datagram reads or probes are behind schedule. A
+    /// late node starts no action on the basis of failed probes or missing messages.
     pub late: bool,
-    /// Since when it has not kept up, or now.
+    /// The time at which this node fell behind schedule, or the current time if it is not late.
     pub behind_since: Time,
-    /// Since when it knows that, or now.
+    /// The time at which this node noticed the delay, or the current time if it is not late.
     pub late_since: Time,
 }
 

@@ -1,24 +1,19 @@
-//! Ownership: who probes which check.
+//! Decides which checks this node probes, and when a failure becomes a Down verdict.
 //!
-//! Arithmetic says who should (rendezvous hashing), evidence says who does (the
-//! winning slots); in doubt two probe, never none. Whatever happens to a check
-//! ends in one question, asked of that check alone: what shall this node do
-//! about it now? Nothing here scans all checks, except when a node becomes
-//! ready and when the ranks of all checks change at once.
+//! Rendezvous hashing selects the member that should probe a check, and the winning replicated slot
+//! shows which member does. If members disagree, two of them probe a check rather than none. Each
+//! event *reconciles* the checks that it affects: it decides, for each check separately, what this
+//! node should do now. All checks are scanned only when the node becomes ready or when the ranks of
+//! all checks change at once.
 //!
-//! | part | what it is |
+//! | module | purpose |
 //! | --- | --- |
-//! | `machine` | what happens, and which checks are to be looked at for it |
-//! | `timers`, `backlog` | checks that are to be looked at later, and as soon as there is time |
-//! | `reconcile` | what to do about one check, carried out |
-//! | `decide`, `write` | the same as pure functions: to probe or not, to write or not |
-//! | `case`, `standing` | what is known of one check when that is decided |
-//! | `roster` | who is there: members, ranks, and who configures what |
-//! | `checks` | each configured check, and what this node is to it |
-//! | `assignments` | starts and stops probes, and pays for them |
-//! | `opinions`, `answering` | asking others whether an origin is Down, and answering them |
-//! | `brake` | whether so much fails that it may be the POP's own uplink |
-//! | `windows` | deadlines and windows that grow with a check's timeout |
+//! | `machine` | the state machine, which maps events to checks and reconciles them (start here) |
+//! | `placement` | ranks members, decides who probes a check, and runs takeovers and handovers |
+//! | `second_opinion` | requests and answers votes on a Down, and detects that this node is blind |
+//! | `brake` | holds new Downs while so many checks fail that the POP's uplink may be the cause |
+//! | `checks` | the per-check state that all of the above share |
+//! | `timeouts` | deadlines and windows that grow with a check's timeout |
 
 mod brake;
 mod checks;

@@ -10,11 +10,11 @@ use super::config::OwnershipConfig;
 /// The longest timeout that does not extend any window.
 const BASE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Probes, one after the other, that a round of second opinions has time for: the first peers,
-/// their replacements if they have no opinion, and a tie-breaker.
+/// The number of consecutive probes that a second-opinion round has time for: those of the first
+/// peers, of their replacements if they abstain, and of a tie-breaker.
 const PROBES_PER_ROUND: u32 = 3;
 
-/// Consecutive timeouts that the brake's windows span, including the ticks that they skip.
+/// The number of consecutive timeouts that the brake's windows span, including skipped ticks.
 const PROBES_PER_BRAKE_WINDOW: u32 = 5;
 
 /// Returns by how much `timeout` exceeds [`BASE_TIMEOUT`].
@@ -47,7 +47,7 @@ impl OwnershipConfig {
         }
     }
 
-    /// Returns how long a round of second opinions may last, with all peers that it calls.
+    /// Returns how long a second-opinion round may last, including replacements and tie-breakers.
     pub(super) fn round_deadline(&self, timeout: Duration) -> Duration {
         self.opinion_bound + excess(timeout) * PROBES_PER_ROUND
     }

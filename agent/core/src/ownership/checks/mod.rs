@@ -1,4 +1,4 @@
-//! The configured checks, by their ids and by their numbers.
+//! The table of configured checks, and the state that this node keeps for each of them.
 
 mod path;
 mod state;
@@ -23,51 +23,51 @@ use crate::compact::{self, CheckIndex, Interner};
 use crate::io::{CheckMeta, Published};
 use crate::prefetch::prefetch;
 
-/// The configured checks. Numbers are small and dense, and used again: what stands
-/// behind one that is free is left over from a check that was there.
+/// The configured checks, by ID and by index. Indices are dense and are reused. The entry at a free
+/// index is left over from a removed check.
 #[derive(Clone, Debug, Default)]
 pub struct Checks {
     all: Vec<Check>,
     by_id: CheckIndex,
     metas: Interner<SharedMeta>,
     free: Vec<CheckIx>,
-    /// Those that this node probes: in a large POP one of a hundred.
+    /// The checks that this node probes. In a large POP, they are about 1% of all checks.
     probed: BTreeSet<CheckIx>,
-    /// Those that say whether the POP reaches the world.
+    /// The checks of reference addresses, which show whether the POP's uplink works.
     references: Vec<CheckIx>,
-    /// How many nobody has ever had a slot on, as far as is known here.
+    /// The number of checks that have no published verdict.
     unheard: usize,
     /// The load of the threads that probe these checks.
     pub(crate) load: ProbeLoad,
 }
 
 impl Checks {
-    /// How many are configured.
+    /// Returns the number of configured checks.
     #[must_use]
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// None is configured.
+    /// Returns `true` if no check is configured.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// The number of a configured check.
+    /// Returns the index of the check `id`, or `None` if it is not configured.
     #[must_use]
     pub fn ix(&self, id: CheckId) -> Option<CheckIx> {
         self.by_id.get(id, |ix| self[ix].id)
     }
 
-    /// The numbers of those among these that are configured.
+    /// Returns the indices of the checks in `ids`, skipping those that are not configured.
     pub(crate) fn numbers_of(&self, ids: &[CheckId]) -> Vec<CheckIx> {
         let mut numbers = Vec::with_capacity(ids.len());
         numbers.extend(ids.iter().filter_map(|&id| self.ix(id)));
         numbers
     }
 
-    /// See [`prefetch`].
+    /// Loads the entries at `indices` into the CPU cache.
     pub(crate) fn prefetch(&self, numbers: &[CheckIx]) {
         prefetch(numbers, |&ix| {
             let check = &self[ix];
@@ -81,36 +81,36 @@ impl Checks {
         });
     }
 
-    /// What is known of a configured check.
+    /// Returns the metadata of the check `id`, or `None` if it is not configured.
     #[must_use]
     pub fn meta(&self, id: CheckId) -> Option<CheckMeta> {
         Some(self[self.ix(id)?].to_meta())
     }
 
-    /// What the table was told of a check.
+    /// Returns the verdict that was last published to the table for the check `id`.
     #[must_use]
     pub fn published(&self, id: CheckId) -> Option<Published> {
         self[self.ix(id)?].published
     }
 
-    /// This node configures the check and can probe it.
+    /// Returns whether the check `id` is configured and this node is able to probe it.
     #[must_use]
     pub fn is_able(&self, id: CheckId) -> bool {
         self.ix(id).is_some_and(|ix| self[ix].meta.able)
     }
 
-    /// Does this node probe the check?
+    /// Returns whether this node currently probes the check `id`.
     #[must_use]
     pub fn is_probed(&self, id: CheckId) -> bool {
         self.ix(id).is_some_and(|ix| self[ix].is_probed())
     }
 
-    /// The checks that this node probes, in order of their numbers.
+    /// Returns the IDs of the checks that this node probes, in index order.
     pub fn probed(&self) -> impl Iterator<Item = CheckId> + '_ {
         self.own().map(|check| check.id)
     }
 
-    /// The same, with all that is known of them.
+    /// Returns the checks that this node probes, in index order.
     pub(crate) fn own(&self) -> impl Iterator<Item = &Check> {
         self.probed.iter().map(|&ix| &self[ix])
     }
@@ -120,7 +120,7 @@ impl Checks {
         self.load.stretch.apply(check.meta.interval)
     }
 
-    /// Lets the probing of a check begin or end.
+    /// Applies `change` to the check at `ix`, and updates the set of probed checks to match.
     pub(crate) fn change_role(&mut self, ix: CheckIx, change: impl FnOnce(&mut Check)) {
         change(&mut self[ix]);
         if self[ix].is_probed() {
@@ -130,12 +130,12 @@ impl Checks {
         }
     }
 
-    /// All numbers that were ever given.
+    /// Returns all indices that were ever allocated, including free ones.
     pub(crate) fn numbers(&self) -> Range<CheckIx> {
         0..to_ix(self.all.len())
     }
 
-    /// Whatever stands behind the numbers.
+    /// Returns all entries, including those of removed checks.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Check> {
         self.all.iter()
     }
@@ -149,8 +149,8 @@ impl Checks {
         self.references.iter().map(|&ix| &self[ix])
     }
 
-    /// One more is configured. `outdated` is the last word on it of somebody who is at it
-    /// no more, see [`Check::is_outdated`].
+    /// Adds a check and returns its index. `outdated` is the author and term of a slot that is left
+    /// over from an earlier configuration of the check. See [`Check::is_outdated`].
     pub(crate) fn insert(
         &mut self,
         now: Time,
@@ -185,7 +185,7 @@ impl Checks {
         }
     }
 
-    /// It is configured no more, nor probed.
+    /// Removes the check at `ix` and frees its index. Probing must already have stopped.
     pub(crate) fn remove(&mut self, ix: CheckIx) {
         let check = &mut self.all[ix as usize];
         self.by_id.remove(check.id, ix);
@@ -198,14 +198,14 @@ impl Checks {
         self.free.push(ix);
     }
 
-    /// This is what counts of a check now. True if that is news to the table.
+    /// Records the published verdict of the check at `ix`. Returns `true` if it has changed.
     pub(crate) fn publish(&mut self, ix: CheckIx, what: Option<Published>) -> bool {
         let check = &mut self.all[ix as usize];
         if what.is_some() {
             check.change_rare(|rare| rare.outdated = None);
         }
         if what.is_some_and(|what| what.verdict != Verdict::Unknown) {
-            // From here on the check's own slots say since when.
+            // From here on, the check's own slots record since when the verdict has held.
             check.change_rare(|rare| rare.carried = None);
         }
         if check.published == what {
@@ -221,7 +221,7 @@ impl Checks {
         true
     }
 
-    /// How long the first probe of a check without any verdict may wait.
+    /// Returns the window over which first probes of checks without a verdict are spread.
     pub(crate) fn first_within(&self, interval: Duration, config: &OwnershipConfig) -> Duration {
         let many = u32::try_from(self.unheard).unwrap_or(u32::MAX);
         let paced = config.pace.saturating_mul(many);

@@ -1,4 +1,4 @@
-//! What the probes of a check show of the path to it.
+//! Tracks what the probes of a check show about the network path to its origin.
 
 use core::time::Duration;
 
@@ -13,27 +13,28 @@ pub(crate) struct PathSigns {
     pub(crate) loses_packets: bool,
 }
 
-/// What a probe of a check showed of the path to it.
+/// The state of the network path to one origin, according to the check's probes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PathState {
-    /// The last outcome was a failure that may be the path's.
+    /// Whether the last probe failed without a response, so that the path may be the cause.
     pub(crate) failing: bool,
-    /// When the probe began that was the last to fail while the check was good.
+    /// The start time of the probe that began the latest failure streak while the check was not
+    /// Down.
     pub(crate) failed_at: Option<Time>,
-    /// How long that took to show.
+    /// The duration of the probe that started at `failed_at`.
     pub(crate) took: Duration,
-    /// When such a failure was last none a moment later.
+    /// The last time that a failure streak ended before the check became Down.
     pub(crate) recovered_at: Option<Time>,
-    /// It failed all through a hold that ended because what fails does fail: until
-    /// it passes, that is no news.
+    /// Whether the check failed throughout a brake hold whose failures were accepted as real. The
+    /// brake then ignores the check until it gets a response again.
     pub(crate) believed: bool,
-    /// Until this time, the next outcome is that of a probe that was brought forward.
+    /// The time until which the next result is attributed to an expedited probe.
     pub(crate) expedited_until: Option<Time>,
-    /// A failure report, and not the brake, brought the last such probe forward.
+    /// Whether a failure report, and not the brake, triggered the last expedited probe.
     pub(crate) is_reported: bool,
-    /// When the Down of the last outcome began to wait for evidence about the uplink.
+    /// The time at which the pending Down began to wait for evidence about the uplink.
     pub(crate) deferred_at: Option<Time>,
-    /// An early probe found the failure of `failed_at`, so that failure is not a random sample.
+    /// Whether an expedited probe found the failure at `failed_at`, so it is not a random sample.
     pub(crate) was_triggered: bool,
 }
 
@@ -42,8 +43,8 @@ impl PathState {
         self.expedited_until.is_some_and(|until| now <= until)
     }
 
-    /// A measured outcome of a check, good until then or not. True if it is the
-    /// first failure of a good one.
+    /// Records a measured probe. `good` is `false` if the check is already Down. Returns `true` if
+    /// the probe begins a failure streak of a check that is not Down.
     pub(crate) fn see(&mut self, now: Time, good: bool, reason: Cause, took: Duration) -> bool {
         let is_triggered = self.is_expedited(now);
         self.expedited_until = None;

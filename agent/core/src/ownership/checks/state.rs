@@ -1,4 +1,4 @@
-//! One check, as this node knows it: what it is to it, and what it remembers of it.
+//! The state of one check on this node: the node's role, the last results and the backoff.
 
 use core::ops::Deref;
 use core::time::Duration;
@@ -21,27 +21,26 @@ pub type CheckIx = u32;
 #[derive(Clone, Debug)]
 pub struct Check {
     pub(crate) id: CheckId,
-    /// Its number here.
     pub(crate) ix: CheckIx,
-    /// Otherwise it is what was left behind a number that is free.
+    /// `false` if the check was removed and this entry's index is free.
     pub(crate) configured: bool,
     pub(crate) meta: Meta,
-    /// Since when it is configured here.
+    /// The time at which the check was added on this node.
     pub(crate) learnt_at: Time,
     pub(crate) role: Role,
-    /// Names the present or last start.
+    /// The number of the latest start of probing. Reports with another generation are stale.
     pub(crate) generation: u32,
-    /// This node has measured it once in this life.
+    /// Whether this agent instance has ever measured the check.
     pub(crate) measured_before: bool,
-    /// It has been Up once.
+    /// Whether the published verdict has ever been Up.
     pub(crate) was_up: bool,
-    /// What the table was told last.
+    /// The verdict that was last published to the table.
     pub(crate) published: Option<Published>,
-    /// `None` while it equals [`Rare::NONE`].
+    /// The rarely used state, or `None` while it equals [`RareState::NONE`].
     rare: Option<Box<Rare>>,
 }
 
-/// The parts of a [`CheckMeta`] that stay with a check. Dereferences to the shared ones.
+/// The per-check part of a [`CheckMeta`]. Dereferences to the part that checks share.
 #[derive(Clone, Debug)]
 pub(crate) struct Meta {
     pub(crate) network: u64,
@@ -92,12 +91,12 @@ impl Deref for Meta {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rare {
     pub(crate) backoff: Backoff,
-    /// See [`CheckMeta::carried`].
+    /// The verdict carried over from the origin's previous check. See [`CheckMeta::carried`].
     pub(crate) carried: Option<Carried>,
-    /// Whose slot was there when it was configured here, and at which term, though nobody
-    /// was at it any more: what a check found once says nothing of today.
+    /// The author and term of a declined slot that already existed when the check was added. No
+    /// member was probing the check then, so the slot's verdict is out of date.
     pub(crate) outdated: Option<(Actor, u64)>,
-    /// This node cannot probe it, and nobody else has been at it since then.
+    /// The time since which no member has probed the check, if this node is unable to probe it.
     deserted_at: Option<Time>,
 }
 
@@ -128,65 +127,62 @@ pub(crate) enum Role {
 pub(crate) enum Standby {
     /// Another member probes the check, and nothing is pending.
     Idle,
-    /// Since this time, there has been no evidence that any member measures the check.
+    /// The time since which there has been no evidence that any member measures the check.
     LostAt(Time),
-    /// Since this time, this node has ranked first for a check that another member probes.
+    /// The time since which this node has ranked first for a check that another member probes.
     FirstSince(Time),
 }
 
-/// What a node remembers of a check that it probes.
+/// The state of a check that this node probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Probing {
     pub(crate) basis: Basis,
-    /// Backups and shadows: the next probe after this must be afforded.
+    /// The time until which the probes of a backup or shadow are paid for from its budget.
     pub(crate) paid_until: Time,
-    /// The prober should have told of an outcome by then.
+    /// The deadline for the probe thread to report a result.
     pub(crate) outcome_due: Time,
-    /// This node was late to look for it, and waits once more.
+    /// Whether the deadline was extended once, because this node was late in checking it.
     pub(crate) outcome_graced: bool,
-    /// The last outcome measured nothing, as the ones before it since then.
+    /// The current streak of unmeasured probes, if the last probe was not measured.
     pub(crate) unmeasured: Option<Unmeasurable>,
-    /// The last measured outcome since the start.
+    /// The last measured result since probing started.
     pub(crate) measured: Option<Measured>,
-    /// That outcome has not been used for a write yet. One outcome, one write:
-    /// two nodes that both believe they own a check overwrite each other at
-    /// the pace of their probes, not of their datagrams.
+    /// Whether `measured` has not been used for a write yet. Each result allows one write, so two
+    /// nodes that both own a check overwrite each other once per probe and not once per datagram.
     pub(crate) fresh: bool,
-    /// The probe thread was asked to report the next outcome.
+    /// Whether the probe thread was requested to report the next result.
     pub(crate) attended: bool,
-    /// A second opinion has confirmed the Down that is measured now, with so
-    /// many agreeing and dissenting.
+    /// The numbers of agreeing and dissenting votes, if a second opinion confirmed the Down.
     pub(crate) confirmed: Option<(u8, u8)>,
-    /// When the lateness was noticed for which a Down is held back.
+    /// The start of the overload episode because of which a Down is held back.
     pub(crate) held_since: Option<Time>,
-    /// Until then a Down is held because the path loses packets.
+    /// The time at which a Down that the brake has deferred is evaluated again.
     pub(crate) waits_until: Option<Time>,
-    /// What its outcomes show of the path to it.
     pub(crate) path: PathState,
 }
 
-/// Why a node probes a check.
+/// The reason why this node probes a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Basis {
-    /// It is the first that should, or was and goes on until relieved.
+    /// This node is the first candidate, or was and continues until another member takes over.
     Owner,
-    /// It is the second or third, and nobody is known to be at it.
+    /// This node is the second or third candidate, and no member is known to probe the check.
     Backup,
-    /// The owner is suspected.
+    /// The check's owner is suspected of having failed.
     Shadow,
 }
 
-/// A run of outcomes that measured nothing.
+/// A streak of consecutive probes that were not measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unmeasurable {
     pub(crate) since: Time,
     pub(crate) in_a_row: u32,
     pub(crate) reason: Cause,
-    /// That it has lasted for long was seen to.
+    /// Whether the streak has lasted for `unknown_after`, and that expiry has been handled.
     pub(crate) said: bool,
 }
 
-/// A measured outcome as the probe thread reported it.
+/// A measured probe result, as the probe thread reported it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Measured {
     pub(crate) verdict: Verdict,
@@ -195,12 +191,12 @@ pub(crate) struct Measured {
     pub(crate) latency_us: u32,
 }
 
-/// A check that is given up for a while, longer each time in a row.
+/// The exponential backoff before this node retries a check that it gave up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Backoff {
     pub(crate) until: Option<Time>,
     times: u8,
-    /// This node was late for a moment, and that is all.
+    /// Whether the check was given up only because of a brief overload.
     was_late: bool,
 }
 
@@ -211,7 +207,7 @@ impl Check {
         (self.probing()).is_some_and(|it| it.measured.is_none_or(passes)) && !self.is_down()
     }
 
-    /// Returns whether the last probe passed without a response, which proves nothing of the path.
+    /// Returns whether the last probe passed without a response, and so did not test the path.
     pub(crate) fn is_silent(&self) -> bool {
         let measured = self.probing().and_then(|probing| probing.measured);
         measured.is_some_and(|it| it.reason == Reason::Silent.cause())
@@ -267,7 +263,7 @@ impl Check {
         result
     }
 
-    /// It is what was there before.
+    /// Returns whether `authored` is a declined slot that predates the check's addition here.
     pub(crate) fn is_outdated(&self, authored: &AuthoredSlot) -> bool {
         authored.slot.hold == Hold::Declined
             && self.rare().outdated == Some((authored.actor, authored.slot.term))
@@ -277,7 +273,7 @@ impl Check {
         matches!(self.role, Role::Probing(_))
     }
 
-    /// It is Down, as far as the table was told.
+    /// Returns whether the published verdict is Down.
     pub(crate) fn is_down(&self) -> bool {
         self.published
             .is_some_and(|published| published.verdict == Verdict::Down)
@@ -297,8 +293,8 @@ impl Check {
         }
     }
 
-    /// Who cannot probe it goes by what others found, and when nobody is at it any more for
-    /// so long. Until when, if that is so.
+    /// Tracks whether a check that this node cannot probe has been abandoned by all members. If so,
+    /// returns the time at which its verdict expires, which is `after` past the abandonment.
     pub(crate) fn deserted_until(
         &mut self,
         now: Time,
@@ -331,7 +327,7 @@ impl Probing {
         }
     }
 
-    /// When to look at it again, if not before then.
+    /// Returns the earliest deadline of this check, or `until` if that is earlier.
     pub(crate) fn wake_at(&self, now: Time, until: Time, config: &OwnershipConfig) -> Time {
         let mut at = until.min(self.outcome_due);
         let held_until = self.held_since.map(|since| since + LATE_HOLD);
@@ -348,7 +344,6 @@ impl Probing {
         at
     }
 
-    /// An outcome was measured.
     pub(crate) const fn take_outcome(&mut self, measured: Measured) {
         self.measured = Some(measured);
         self.fresh = true;
@@ -363,15 +358,15 @@ impl Backoff {
         self.until.is_some_and(|until| until > now)
     }
 
-    /// This node is late still, or again: then it is no time to take back what it gave
-    /// up for that.
+    /// Extends an expired backoff by `wait` if overload caused it. Call this while the node is
+    /// late.
     pub(crate) fn late_again(&mut self, now: Time, wait: Duration) {
         if self.was_late && self.until.is_some_and(|until| until <= now) {
             self.until = Some(now + wait);
         }
     }
 
-    /// Given up once more.
+    /// Starts a backoff of `first`, doubled for each consecutive backoff and capped at `most`.
     pub(crate) fn begin(&mut self, now: Time, first: Duration, most: Duration, was_late: bool) {
         self.was_late = was_late;
         let wait = first * (1_u32 << self.times.min(8));

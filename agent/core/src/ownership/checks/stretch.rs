@@ -56,7 +56,7 @@ impl Default for Stretch {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProbeLoad {
     pub(crate) stretch: Stretch,
-    /// When overload last delayed probes or their reports.
+    /// The last time that overload delayed probes or their reports.
     pub(crate) delayed_at: Option<Time>,
 }
 
