@@ -1,4 +1,4 @@
-//! Checks that wait to be looked at, because one event concerned more than a turn has time for.
+//! Queues checks for later when one event affects more checks than one turn can reconcile.
 
 use std::collections::VecDeque;
 
@@ -6,17 +6,17 @@ use watchfire_wire::Time;
 
 use crate::ownership::checks::CheckIx;
 
-/// Oldest first and each once, so never more than there are checks.
+/// A FIFO queue of checks without duplicates, so the number of checks bounds its length.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backlog {
     queue: VecDeque<CheckIx>,
     queued: Vec<bool>,
-    /// When the last were added.
+    /// The time at which a check was last added.
     since: Time,
 }
 
 impl Backlog {
-    /// A moment that has come, if any wait.
+    /// Returns a time in the past if any check is queued, and `Time::NEVER` otherwise.
     pub(super) fn due(&self) -> Time {
         if self.queue.is_empty() {
             Time::NEVER
@@ -38,7 +38,7 @@ impl Backlog {
         }
     }
 
-    /// Those that have waited longest, at most so many.
+    /// Removes and returns up to `most` checks, oldest first.
     pub(super) fn take(&mut self, most: usize) -> Vec<CheckIx> {
         let taken: Vec<CheckIx> = self.queue.drain(..most.min(self.queue.len())).collect();
         for &ix in &taken {

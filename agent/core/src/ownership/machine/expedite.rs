@@ -11,7 +11,7 @@ use crate::ownership::context::Ctx;
 
 impl Ownership {
     /// Returns whether this node probes `check` at its regular interval and knows of no failure.
-    /// The pace of any other check is up to `fast_interval`, `down_interval` and the brake.
+    /// For other checks, `fast_interval`, `down_interval` and the brake control the probe rate.
     #[must_use]
     pub fn is_passing(&self, check: CheckId) -> bool {
         let is_held = |check: &Check| self.brake().is_held()[family_of(check.meta.network)];

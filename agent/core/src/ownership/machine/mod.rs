@@ -1,4 +1,4 @@
-//! What happens to a node's checks, and which of them are to be looked at for it.
+//! The ownership state machine, which handles each event by reconciling the checks it affects.
 
 mod backlog;
 mod expedite;
@@ -37,18 +37,17 @@ use crate::limits;
 use crate::mutations::Mutation;
 use crate::replica::{AuthoredSlot, Store};
 
-/// What a node has to do with its checks.
+/// The state machine that decides which checks this node probes and which verdicts it writes.
 #[derive(Clone, Debug)]
 pub struct Ownership {
-    /// This node takes part in probing.
+    /// Whether this node has started to take part in probing.
     ready: bool,
     roster: Roster,
     checks: Checks,
-    /// When to look at each of them again.
     timers: Timers,
-    /// Checks that wait for a decision.
+    /// The checks that are waiting to be reconciled.
     backlog: Backlog,
-    /// Checks whose owner began or ceased to brake, which the table is still to be told.
+    /// The checks whose frozen flag must be published, because their owner's brake has changed.
     to_flag: Backlog,
     assignments: Assignments,
     opinions: Opinions,
@@ -58,7 +57,7 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// Nothing to do yet.
+    /// Creates the state for the agent instance `me`, without any checks or members.
     #[must_use]
     pub fn new(me: Actor) -> Self {
         Self {
@@ -69,7 +68,7 @@ impl Ownership {
             backlog: Backlog::default(),
             to_flag: Backlog::default(),
             assignments: Assignments::new(),
-            // Half of the numbers are left to count on with.
+            // The shift leaves half of the number range for counting upwards.
             opinions: Opinions::numbered_from(me.boot >> 1),
             answering: Answering::default(),
             brake: Brake::default(),
@@ -77,30 +76,30 @@ impl Ownership {
         }
     }
 
-    /// What is known of each configured check.
+    /// Returns the table of configured checks.
     #[must_use]
     pub const fn checks(&self) -> &Checks {
         &self.checks
     }
 
-    /// How many checks this node probes.
+    /// Returns the number of checks that this node probes.
     #[must_use]
     pub const fn probing(&self) -> usize {
         self.assignments.probing()
     }
 
-    /// The members that are known here, this node among them.
+    /// Returns the IDs of all known members, including this node.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.roster.members().ids()
     }
 
-    /// Whether somebody else could take over what this node probes.
+    /// Returns whether another member could take over this node's checks.
     #[must_use]
     pub fn has_successor(&self) -> bool {
         self.roster.members().has_successor(self.roster.me())
     }
 
-    /// Who ranks where for each check.
+    /// Returns the ranking of the members for each check.
     #[must_use]
     pub const fn ranks(&self) -> &Ranks {
         self.roster.ranks()
@@ -119,30 +118,32 @@ impl Ownership {
         Some(proximity::of(now, check, &self.roster, store, config))
     }
 
-    /// Who configures what.
+    /// Returns the record of which checks each member has configured.
     #[must_use]
     pub const fn holdings(&self) -> &Holdings {
         self.roster.holdings()
     }
 
-    /// The same, to ask and to answer others. See [`settle_holdings`](Self::settle_holdings).
+    /// Returns the holdings for handling their protocol messages. After a change, call
+    /// [`apply_holdings_changes`](Self::apply_holdings_changes).
     pub const fn holdings_mut(&mut self) -> &mut Holdings {
         self.roster.holdings_mut()
     }
 
-    /// This node thinks that its own path to the origins is dead.
+    /// Returns whether this node has concluded that its own path to the origins is broken.
     #[must_use]
     pub const fn is_blind(&self) -> bool {
         self.opinions.is_blind()
     }
 
-    /// Whether this node is to be ranked, given whether its probe threads are well.
+    /// Returns whether this node should advertise that it can probe. A blind node should not. A
+    /// node with unhealthy probe threads should only if that problem is POP-wide.
     #[must_use]
     pub fn is_fit(&self, now: Time, prober_healthy: bool) -> bool {
         (prober_healthy || self.roster.members().is_trouble_common(now)) && !self.is_blind()
     }
 
-    /// See [`Node::set_probe_load`](crate::node::Node::set_probe_load).
+    /// Records the stretch of the probe intervals, and when overload last delayed a probe.
     pub fn set_probe_load(&mut self, stretch: Stretch, delayed_at: Option<Time>) {
         self.checks.load = ProbeLoad {
             stretch,
@@ -150,25 +151,25 @@ impl Ownership {
         };
     }
 
-    /// When it holds new Downs back.
+    /// Returns the brake, which holds back new Down verdicts during a mass failure.
     #[must_use]
     pub const fn brake(&self) -> &Brake {
         &self.brake
     }
 
-    /// How many checks fail, are not Down, and are held as they are.
+    /// Returns the number of failing checks that the brake keeps from turning Down.
     #[must_use]
     pub fn held(&self) -> usize {
         failing(&self.checks, self.brake.is_held()).checks
     }
 
-    /// Of what this node has probed since then a few have answered, and most.
+    /// Returns whether at least a few probes have run after `since`, and most got a response.
     #[must_use]
     pub fn reaches_origins(&self, now: Time, since: Time) -> bool {
         reaches_origins(&self.checks, now, since)
     }
 
-    /// When [`tick`](Self::tick) is due.
+    /// Returns the time at which [`tick`](Self::tick) must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         self.timers
@@ -180,14 +181,14 @@ impl Ownership {
             .min(self.lateness.next_timeout())
     }
 
-    /// When [`work_off`](Self::work_off) is due: at once, or never.
+    /// Returns a time in the past if the backlog has work, and `Time::NEVER` otherwise.
     #[must_use]
     pub fn backlog_due(&self) -> Time {
         self.backlog.due().min(self.to_flag.due())
     }
 
-    /// Looks at the next [`limits::CHECKS_PER_TURN`] of the checks that events have left for later,
-    /// and flags as many.
+    /// Reconciles up to [`limits::CHECKS_PER_TURN`] checks from the backlog, and updates the frozen
+    /// flags of up to the same number.
     pub fn work_off(&mut self, ctx: &mut Ctx<'_>) {
         let next = self.backlog.take(limits::CHECKS_PER_TURN);
         self.reconciler(ctx).reconcile_all(&next);
@@ -195,21 +196,19 @@ impl Ownership {
         self.reconciler(ctx).flag_anew(&next);
     }
 
-    /// From now on this node takes part: it has joined, or waited alone.
+    /// Lets this node start probing, after it has joined the POP or the wait to join has timed out.
     pub fn set_ready(&mut self, ctx: &mut Ctx<'_>) {
         if self.ready {
             return;
         }
-        // Who was heard of a moment ago counts, or this node would take itself for the
-        // only one and begin with every check.
+        // Apply pending joins first, or this node would consider itself alone and start all checks.
         self.roster.hurry(ctx.now);
         self.take_members(ctx);
         self.ready = true;
         self.reconcile(ctx, self.checks.numbers());
     }
 
-    /// Stops all probing and releases everything: the last thing before this
-    /// node leaves.
+    /// Stops all probing and releases every check. This is the last step before the node leaves.
     pub fn release_all(&mut self, ctx: &mut Ctx<'_>) {
         self.ready = false;
         for ix in self.checks.numbers() {
@@ -217,7 +216,7 @@ impl Ownership {
         }
     }
 
-    /// Time has passed.
+    /// Handles all timers that have expired by `ctx.now`.
     pub fn tick(&mut self, ctx: &mut Ctx<'_>) {
         self.roster.note_strain(ctx);
         self.take_members(ctx);
@@ -233,15 +232,16 @@ impl Ownership {
         self.review_brake(ctx);
     }
 
-    /// Checks are configured, or their metadata changed, and others are no longer.
-    /// Whether this node is able to probe one changes where it is among both.
+    /// Removes the checks in `remove`, then adds or updates those in `add`. To change whether this
+    /// node is able to probe a check, list the check in both.
     pub fn change(&mut self, ctx: &mut Ctx<'_>, add: &[(CheckId, CheckMeta)], remove: &[CheckId]) {
         let written = ctx.store.log_seq_and_digest(ctx.store.local_actor());
         self.remove(ctx, remove);
         self.add(ctx, add, written.map_or(0, |(seq, _)| seq));
     }
 
-    /// What this node wrote after `written` it has only just given up.
+    /// Adds or updates `checks`. Own slots with a sequence number above `written` were declined by
+    /// the same update, so they are not treated as outdated.
     fn add(&mut self, ctx: &mut Ctx<'_>, checks: &[(CheckId, CheckMeta)], written: u64) {
         let mut added = Vec::with_capacity(checks.len());
         let mut resolved = Vec::new();
@@ -278,8 +278,7 @@ impl Ownership {
         self.reconcile(ctx, added.into_iter().chain(resolved));
     }
 
-    /// Checks are no longer configured: they are released, and the next rank
-    /// that still has them goes on.
+    /// Removes and releases `checks`, so that the next candidate that has them takes over.
     fn remove(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
         self.roster
             .holdings_mut()
@@ -301,12 +300,12 @@ impl Ownership {
         }
     }
 
-    /// The slots on these checks changed in the map.
+    /// Reconciles `checks` after their replicated slots have changed.
     pub fn changed(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
         self.reconcile(ctx, self.checks.numbers_of(checks));
     }
 
-    /// A probe thread speaks.
+    /// Handles a result from a probe thread.
     pub fn report(&mut self, ctx: &mut Ctx<'_>, report: &Report) {
         if let ReportKind::Opinion { ask, answer } = report.kind {
             self.probed_once(ctx, ask, answer);
@@ -315,13 +314,11 @@ impl Ownership {
         }
     }
 
-    /// A member came, went, was suspected, refuted, or says something new of
-    /// itself; `None` if it is forgotten. This node is a member too, and what
-    /// changes of it counts at once; what changes of others does when
-    /// [`take_members`](Self::take_members) is called at the time that
-    /// [`next_timeout`](Self::next_timeout) names.
+    /// Records the new state of the member `node`, or its removal if `view` is `None`. A change to
+    /// this node applies at once. Changes to other members are batched until
+    /// [`apply_member_changes`](Self::apply_member_changes) is called at the next timeout.
     pub fn set_member(&mut self, ctx: &mut Ctx<'_>, node: NodeId, view: Option<Candidacy>) {
-        // Each look costs a pass over all checks, and nothing is decided by it yet.
+        // Each batch costs a pass over all checks, and a node that is not ready decides nothing.
         let gather = if self.ready {
             ctx.config.gather
         } else {
@@ -334,7 +331,7 @@ impl Ownership {
         }
     }
 
-    /// Counts in the members that changed, if it is time to.
+    /// Applies the batched membership changes if they are due, and reconciles the affected checks.
     pub fn take_members(&mut self, ctx: &mut Ctx<'_>) {
         let Some(affected) = self.roster.take_changes(ctx, &self.checks) else {
             return;
@@ -350,13 +347,13 @@ impl Ownership {
         }
     }
 
-    /// More may be known of who configures what.
+    /// Reconciles the checks that are affected by new knowledge of which members have them.
     pub fn settle_holdings(&mut self, ctx: &mut Ctx<'_>) {
         let moved = self.roster.take_moved(&self.checks);
         self.reconcile(ctx, moved);
     }
 
-    /// A living member asks for a second opinion.
+    /// Handles a request from the live member `from` for a vote in a second opinion.
     pub fn asked(&mut self, ctx: &mut Ctx<'_>, from: Actor, question: Question) {
         let members = self.roster.members();
         if self.answering.is_crowded() {
@@ -375,13 +372,13 @@ impl Ownership {
         }
     }
 
-    /// A probe thread answers a question.
+    /// Handles the result of the one-off probe `ask`, which served a peer's request or a self-test.
     fn probed_once(&mut self, ctx: &mut Ctx<'_>, ask: u64, answer: Vote) {
-        // Where everything fails here it says nothing of an origin.
+        // If all probes fail on this node, a failure is no evidence about the origin.
         let of_other = self.answering.check_of(ask);
         let ix = of_other.and_then(|check| self.checks.ix(check));
         let fails = ix.filter(|_| answer == Vote::Fail);
-        // A node that has just become blind no longer probes anything that could show it.
+        // A node that has just become blind has no probed checks left that could show this.
         let sees_nothing =
             |ix| self.is_blind() || self.brake.path_signs(ctx, &self.checks, ix).sees_nothing;
         let answer = if fails.is_some_and(sees_nothing) {
@@ -396,30 +393,30 @@ impl Ownership {
         }
     }
 
-    /// A peer answers a question of this node's.
+    /// Handles a vote that the peer `from` returned for one of this node's requests.
     pub fn opinion(&mut self, ctx: &mut Ctx<'_>, from: NodeId, opinion: Opinion) {
         let panel = panel(&self.roster, &self.checks);
         let over = self.opinions.answer(ctx, panel, from, opinion);
         self.rounds_over(ctx, over);
     }
 
-    /// Questions or answers wait to be sent.
+    /// Returns whether vote requests or replies are waiting to be sent.
     #[must_use]
     pub fn has_questions(&self) -> bool {
         self.opinions.has_questions() || self.answering.has_answers()
     }
 
-    /// The questions that are to be sent now, by peer.
+    /// Removes and returns the queued vote requests, grouped by peer.
     pub fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
         self.opinions.take_questions()
     }
 
-    /// The answers that are to be sent now, by asker.
+    /// Removes and returns the queued votes, grouped by requester.
     pub fn take_answers(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
         self.answering.take_answers()
     }
 
-    /// A member tells how its probes fare.
+    /// Records the IPv4 and IPv6 failure counts that the member `from` has sent.
     pub fn hear_failures(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -429,12 +426,12 @@ impl Ownership {
         self.brake.hear(ctx.now, from, failure_share);
     }
 
-    /// What a few members are to be told of this node's probes.
+    /// Removes and returns this node's failure counts, if they are due to be sent to peers.
     pub const fn take_failures(&mut self) -> Option<[FailureShare; 2]> {
         self.brake.take_telling()
     }
 
-    /// Rounds of second opinions are over.
+    /// Confirms, holds or discards the Down of each finished second-opinion round.
     fn rounds_over(&mut self, ctx: &mut Ctx<'_>, over: impl IntoIterator<Item = RoundResult>) {
         for heard in over {
             let ix = heard.ix;
@@ -457,7 +454,7 @@ impl Ownership {
         }
     }
 
-    /// Looks again, if this node is blind and it is time to.
+    /// Starts a self-test if this node is blind and the test is due.
     fn recheck_if_blind(&mut self, ctx: &mut Ctx<'_>) {
         let Some(wrong) = self.opinions.recheck_due(ctx) else {
             return;
@@ -469,7 +466,7 @@ impl Ownership {
         };
         let up: Vec<CheckId> = wrong.into_iter().filter(is_up).take(RECHECKS).collect();
         if up.is_empty() {
-            // Nothing is left to be wrong about.
+            // None of the disputed checks is Up any more, so there is nothing left to test.
             return self.see_again(ctx);
         }
         let known = up.iter().filter_map(|&id| self.checks.ix(id));
@@ -484,7 +481,7 @@ impl Ownership {
 
     fn see_again(&mut self, ctx: &mut Ctx<'_>) {
         self.opinions.end_doubt(ctx);
-        // What was given up for this reason may be taken up again.
+        // Checks that were given up because of the blindness may be taken back.
         let is_given_up = |&ix: &CheckIx| self.checks[ix].rare().backoff.until.is_some();
         let given_up: Vec<CheckIx> = self.checks.numbers().filter(is_given_up).collect();
         for &ix in &given_up {
@@ -493,7 +490,7 @@ impl Ownership {
         self.reconcile(ctx, given_up);
     }
 
-    /// Tells others how this node's probes fare, and looks at what is held, if it is time to.
+    /// Queues this node's failure counts and re-evaluates an engaged brake, if either is due.
     fn review_brake(&mut self, ctx: &mut Ctx<'_>) {
         if self.brake.next_timeout() > ctx.now {
             return;
@@ -515,7 +512,7 @@ impl Ownership {
         }
     }
 
-    /// The others take what this node probes, and tell of it what they see.
+    /// Releases the brake and counts all failing checks as overruled, so that peers take them over.
     fn turn_blind(&mut self, ctx: &mut Ctx<'_>) {
         for family in 0..2 {
             self.brake.let_go(family);
@@ -527,10 +524,9 @@ impl Ownership {
         }
     }
 
-    /// Downs of a family are held no longer. If what fails does fail, each check that
-    /// was probed again meanwhile is Down as soon as others have looked. The rest must
-    /// fail anew, from the beginning and at its phase: neither all Downs at once nor
-    /// all probes.
+    /// Releases the brake for `family`. If the failures are real, each check that was probed again
+    /// during the hold proceeds to its second opinion. All other failing checks restart at their
+    /// regular phase and must fail again, which avoids a burst of Downs or of probes.
     fn let_go(&mut self, ctx: &mut Ctx<'_>, family: usize, freed: Freed) {
         let Some(hold) = self.brake.hold_on(family) else {
             return;
@@ -569,8 +565,7 @@ impl Ownership {
         self.reconcile(ctx, going_on);
     }
 
-    /// Looks at as many as a turn has time for. What is decided about the others goes by what is
-    /// known when their turn comes.
+    /// Reconciles one turn's worth of `checks` now, and appends the rest to the backlog.
     fn reconcile(&mut self, ctx: &mut Ctx<'_>, checks: impl IntoIterator<Item = CheckIx>) {
         let mut checks = checks.into_iter();
         let first: Vec<CheckIx> = checks.by_ref().take(limits::CHECKS_PER_TURN).collect();

@@ -1,5 +1,5 @@
-//! What shall this node do about one check now? Decides, and carries it out: the one place
-//! from which probing starts and stops, slots are written, and the table is told.
+//! Reconciles one check: decides this node's role and carries out the decision. All starts and
+//! stops of probing, slot writes and table updates originate here.
 
 use core::time::Duration;
 
@@ -25,10 +25,10 @@ use crate::ownership::timeouts::excess;
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
 
-/// All that a decision about a check reads and changes.
+/// Borrows all state that reconciling a check reads or changes.
 pub(super) struct Reconciler<'a, 'c> {
     pub(super) ctx: &'a mut Ctx<'c>,
-    /// This node takes part in probing.
+    /// Whether this node has started to take part in probing.
     pub(super) ready: bool,
     pub(super) roster: &'a Roster,
     pub(super) checks: &'a mut Checks,
@@ -40,8 +40,7 @@ pub(super) struct Reconciler<'a, 'c> {
 }
 
 impl Reconciler<'_, '_> {
-    /// Looks at a check: what shall this node do about it now, and what is the
-    /// table to be told?
+    /// Handles the deadlines of the check at `ix`, updates its role, and publishes its verdict.
     pub(super) fn reconcile(&mut self, ix: CheckIx) {
         if self.checks.is_configured(ix) {
             self.see_to_overdue(ix);
@@ -49,7 +48,7 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// The same for many, in order.
+    /// Reconciles the checks in `all` in order, prefetching their state in batches.
     pub(super) fn reconcile_all(&mut self, all: &[CheckIx]) {
         for batch in all.chunks(BATCH) {
             self.checks.prefetch(batch);
@@ -64,7 +63,7 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Tells the table whether the verdicts of these are frozen now; all else is as it was.
+    /// Republishes the verdicts of the checks in `all` whose frozen flag has changed.
     pub(super) fn flag_anew(&mut self, all: &[CheckIx]) {
         for batch in all.chunks(BATCH) {
             self.checks.prefetch(batch);
@@ -76,7 +75,7 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// A probe thread tells what a probe came to.
+    /// Records the probe result in `report`, unless it is stale, and reconciles its check.
     pub(super) fn report(&mut self, report: &Report) {
         let Some(ix) = self.checks.ix(report.check) else {
             return;
@@ -131,8 +130,7 @@ impl Reconciler<'_, '_> {
         self.reconcile(ix);
     }
 
-    /// Stops and starts the prober: what it knew of the check counts no more,
-    /// its phase stays.
+    /// Restarts the probing of `ix`, which discards its previous results but keeps its phase.
     pub(super) fn begin_anew(&mut self, ix: CheckIx) {
         if !self.checks[ix].is_probed() {
             return;
@@ -144,7 +142,7 @@ impl Reconciler<'_, '_> {
         self.set_timer(ix, Time::NEVER);
     }
 
-    /// Probing ends, if this node is at it.
+    /// Stops probing `ix` and releases it. Does nothing if this node does not probe the check.
     pub(super) fn stop(&mut self, ix: CheckIx, release: Release) {
         if self.checks[ix].is_probed() {
             self.opinions.drop_check(ix);
@@ -153,14 +151,13 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// The others see the origin: whatever this node sees is its own trouble.
+    /// Gives up `ix` because `dissented` peers reached its origin, so the failure is local.
     pub(super) fn overruled(&mut self, ix: CheckIx, dissented: u8) {
         let standing = self.standing(ix);
         self.give_up(ix, &standing, Unmeasured::Blind.cause(), dissented);
     }
 
-    /// A node that stays late gives checks away, one at a time, where somebody
-    /// else could take them.
+    /// Gives up one check that another member could probe, if this node is persistently overloaded.
     pub(super) fn give_away(&mut self) {
         let (now, load) = (self.ctx.now, self.ctx.load);
         if !self.lateness.note(now, load, self.ctx.config) {
@@ -190,7 +187,7 @@ impl Reconciler<'_, '_> {
     }
 
     fn act_and_publish(&mut self, ix: CheckIx) {
-        // Who does not take part yet has nothing to decide: all is looked at when it does.
+        // A node that is not ready decides nothing. It reconciles all checks when it becomes ready.
         let reading = if self.ready || self.checks[ix].is_probed() {
             self.act(ix)
         } else {
@@ -199,9 +196,9 @@ impl Reconciler<'_, '_> {
         self.publish(ix, reading);
     }
 
-    /// Does what is to be done about a check, and gives the slot that counts on it then.
+    /// Applies the placement rules to `ix`, and returns the slot that then provides its verdict.
     fn act(&mut self, ix: CheckIx) -> Option<AuthoredSlot> {
-        // Whoever stops looks once more: it may have to come back.
+        // After a stop, the rules run once more, because the node may have to start again later.
         for _ in 0..2 {
             let standing = self.standing(ix);
             let facts = self.case(ix, &standing).facts(self.ready, self.assignments);
@@ -252,7 +249,7 @@ impl Reconciler<'_, '_> {
         self.set_timer(ix, Time::NEVER);
     }
 
-    /// Looks at a check that is probed again then, or when something of it is due.
+    /// Schedules the probed check `ix` to be reconciled at `until`, or at its own earlier deadline.
     fn set_timer(&mut self, ix: CheckIx, until: Time) {
         let now = self.ctx.now;
         if let Some(probing) = self.checks[ix].probing() {
@@ -261,8 +258,8 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Writes if there is something to say. Asks for the next outcome if there is none to
-    /// say it by.
+    /// Writes a slot for `ix` if its last result needs to be replicated. If that result was already
+    /// used for a write, requests the next result instead.
     fn write(&mut self, ix: CheckIx, standing: &Standing) {
         let me = self.ctx.store.local_actor();
         let check = &mut self.checks[ix];
@@ -279,8 +276,8 @@ impl Reconciler<'_, '_> {
         let own = store.find_slot(me, id);
         let known = WriteFacts {
             stood: standing.verdict(),
-            // Over a dead one's slot too, though that counts for nothing now: it would
-            // again once this node is dead.
+            // This node must also outrank the slot of a dead member. That slot is ignored now, but
+            // would apply again if this node died.
             own_wins: store
                 .winning_slot(id)
                 .is_some_and(|authored| authored.actor == me),
@@ -301,14 +298,14 @@ impl Reconciler<'_, '_> {
         self.put(ix, value);
         if let Some(probing) = self.checks[ix].probing_mut() {
             probing.fresh = false;
-            // Another Down is another question.
+            // A later Down needs its own second opinion.
             probing.confirmed = None;
         }
         self.note_transition(id, known.stood, measured.verdict);
     }
 
-    /// With how many who agree and dissent the POP may be told that an origin is Down, if it
-    /// may: this node must not be late, the brake not hold, and others have looked.
+    /// Returns the agreeing and dissenting votes if the Down of `ix` may be written. That requires
+    /// that neither overload nor the brake holds it, and a second opinion, which this call starts.
     fn confirmed(&mut self, ix: CheckIx, held_since: Option<Time>) -> Option<(u8, u8)> {
         if self.holds_back(ix, held_since) || self.is_braked(ix) {
             return None;
@@ -327,9 +324,10 @@ impl Reconciler<'_, '_> {
             .then_some((0, 0))
     }
 
-    /// A node that has just been late says nothing bad of an origin, and asks nobody to: what it
-    /// saw may be its own lateness. But lateness that goes on may be everybody's, and the origin
-    /// dead all the same. Nor does it excuse one that answered or refused, or that others saw fail.
+    /// Returns whether the Down of `ix` must wait because this node's own delay may have caused the
+    /// failure. The wait ends after [`LATE_HOLD`], because lasting overload may be POP-wide while
+    /// the origin is really down. It does not apply if the origin responded or refused, or a peer
+    /// agreed.
     fn holds_back(&mut self, ix: CheckIx, since: Option<Time>) -> bool {
         let is_definite = self.checks[ix].has_definite_failure();
         let Some(probing) = self.checks[ix].probing_mut() else {
@@ -380,7 +378,7 @@ impl Reconciler<'_, '_> {
         self.ctx.counters.writes += 1;
     }
 
-    /// Writes that this node is at it and cannot tell.
+    /// Writes a weak slot, which shows that this node probes `ix` but cannot measure it.
     fn put_weak(&mut self, ix: CheckIx, standing: &Standing, verdict: Verdict, reason: Cause) {
         self.put(
             ix,
@@ -388,7 +386,7 @@ impl Reconciler<'_, '_> {
         );
         self.ctx.counters.weak_slots += 1;
         let check = &mut self.checks[ix];
-        // The next measured outcome is news whatever it says.
+        // The next measured result must be written, whatever its verdict.
         if let Some(probing) = check.probing_mut() {
             probing.measured = None;
         }
@@ -410,7 +408,7 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Tells the table of the slot that counts on a check, if that is news to it.
+    /// Publishes the verdict of the slot `reading` to the table, if that changes the entry.
     fn publish(&mut self, ix: CheckIx, reading: Option<AuthoredSlot>) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let members = self.roster.members();
@@ -424,7 +422,7 @@ impl Reconciler<'_, '_> {
         if let Some(until) = deserted.filter(|&until| until > now) {
             self.timers.set(now, ix, until);
         }
-        // Once nobody has been at it for long, what they found is known no more.
+        // The verdict expires once no member has probed the check for the grace period.
         let reading = reading.filter(|_| deserted.is_none_or(|until| until > now));
         let what = reading.map(|authored| {
             let value = authored.slot.value;
@@ -440,7 +438,7 @@ impl Reconciler<'_, '_> {
         self.tell_table(ix, what);
     }
 
-    /// Tells the table this, frozen if its owner is, unless it knows.
+    /// Sets the frozen flag of `what` from its owner's state, and publishes it if it has changed.
     fn tell_table(&mut self, ix: CheckIx, mut what: Option<Published>) {
         let check = &self.checks[ix];
         let (id, family) = (check.id, family_of(check.meta.network));
@@ -453,7 +451,7 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// What time alone makes of a check.
+    /// Handles the deadlines of `ix`: an overdue result, a long unmeasured streak, or a backoff.
     fn see_to_overdue(&mut self, ix: CheckIx) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let delayed_at = self.checks.load.delayed_at;
@@ -471,12 +469,12 @@ impl Reconciler<'_, '_> {
             probing.outcome_due = probing.outcome_due.max(delayed_at + period);
         }
         if now.since(probing.outcome_due) >= LATE && !probing.outcome_graced {
-            // This node had no time to look when it was due: it may lie unread.
+            // This node was stalled at the deadline, so the result may be waiting unread.
             probing.outcome_due = now + config.outcome_slack;
             probing.outcome_graced = true;
         } else if probing.outcome_due <= now {
             probing.outcome_due = now + period;
-            // Of many that measure nothing few are reported: the rest has the same reason.
+            // Only some probes of an unmeasured streak are reported. The rest have the same reason.
             let (reason, in_a_row) = probing
                 .unmeasured
                 .map_or((Unmeasured::Late.cause(), 0), |it| (it.reason, it.in_a_row));
@@ -494,14 +492,13 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// A probe measured nothing. This node gives the check up if others could
-    /// try: at once if it has never measured it, after a few times otherwise.
-    /// Where nobody is known to be at it, it says that it is, and that it cannot
-    /// tell.
+    /// Handles a probe that was not measured. If another member could probe the check, this node
+    /// gives it up: at once if it has never measured it, and otherwise after `unmeasured_limit`
+    /// probes. If it keeps the check and no other member measures it, it writes a weak slot.
     fn take_unmeasured(&mut self, ix: CheckIx, reason: Cause, in_a_row: u32) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let check = &mut self.checks[ix];
-        // A probe that was lost to this node's load says nothing about its route to the origin.
+        // A probe that was lost to this node's load is no evidence about its route to the origin.
         let is_excused = reason == Unmeasured::InFlightFull.cause()
             || self.ctx.load.late && reason == Unmeasured::Late.cause();
         let is_new_here = !check.measured_before && !is_excused;
@@ -535,8 +532,7 @@ impl Reconciler<'_, '_> {
         self.put_weak(ix, &standing, standing.verdict(), reason);
     }
 
-    /// Nobody has been able to measure a check for long: what was known of it
-    /// is known no more.
+    /// Sets the verdict of `ix` to Unknown, because no member could measure it for a long time.
     fn forget_verdict(&mut self, ix: CheckIx, reason: Cause) {
         let standing = self.standing(ix);
         let weak = standing.evidence == Some(self.ctx.me()) && standing.is_weak();
@@ -551,12 +547,12 @@ impl Reconciler<'_, '_> {
         self.put_weak(ix, &standing, Verdict::Unknown, reason);
     }
 
-    /// Declines a check for a while that grows with each time.
+    /// Stops probing `ix` and declines it for a backoff that grows with each repetition.
     fn give_up(&mut self, ix: CheckIx, standing: &Standing, reason: Cause, dissented: u8) {
         self.stop(ix, Release::Declined);
         let (now, config) = (self.ctx.now, self.ctx.config);
-        // A moment's lateness is soon over, and then each check given up for it moves
-        // back: early, while the POP is busy anyway, and not into the calm after it.
+        // After a brief overload, checks should move back early, while the POP is still busy, and
+        // not disturb the steady state later.
         let brief =
             reason == Unmeasured::Late.cause() && !self.lateness.lasts(now, self.ctx.load, config);
         let retry = if brief {
@@ -564,7 +560,7 @@ impl Reconciler<'_, '_> {
         } else {
             config.retry
         };
-        // It is taken back in the order of ranks, or all would at once, each as the first.
+        // Members retry in rank order. Otherwise all would retry at once, each as first candidate.
         let before = u32::try_from(self.case(ix, standing).place_among_all()).unwrap_or(u32::MAX);
         let check = &mut self.checks[ix];
         let turn = check

@@ -1,4 +1,4 @@
-//! One deadline per check in a heap: setting and firing cost the logarithm.
+//! A binary heap with one deadline per check. Setting and firing a timer take O(log n).
 
 use core::time::Duration;
 use std::cmp::Reverse;
@@ -10,12 +10,11 @@ use crate::compact;
 use crate::ownership::checks::CheckIx;
 use crate::prefetch::prefetch;
 
-/// The least time from one look at a check to the next.
+/// The minimum delay of a timer.
 const LEAST_WAIT: Duration = Duration::from_millis(1);
 
-/// The deadlines of all checks. An entry that its check no longer stands by is
-/// stale and skipped; when stale ones outnumber the checks several times the
-/// heap is rebuilt.
+/// The deadlines of all checks. A heap entry that differs from its check's entry in `due` is stale
+/// and is skipped. Stale entries are purged when they outnumber the checks several times.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<(Time, CheckIx)>>,
@@ -23,9 +22,8 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// The check wants to be looked at then, instead of at any earlier choice;
-    /// but not again at once: a rule that names a moment that has passed would
-    /// otherwise be asked for ever.
+    /// Replaces the deadline of `ix` with `at`, but no earlier than [`MIN_DELAY`] from `now`.
+    /// Without that minimum, a deadline in the past would fire in an endless loop.
     pub(super) fn set(&mut self, now: Time, ix: CheckIx, at: Time) {
         let at = at.max(now + LEAST_WAIT);
         let place = ix as usize;
@@ -44,24 +42,23 @@ impl Timers {
         }
     }
 
-    /// See [`prefetch`].
+    /// Loads the deadlines at `indices` into the CPU cache.
     pub(super) fn prefetch(&self, numbers: &[CheckIx]) {
         prefetch(numbers, |&ix| self.due.get(ix as usize).copied());
     }
 
-    /// The check wants nothing any more.
     pub(super) fn clear(&mut self, ix: CheckIx) {
         if let Some(due) = self.due.get_mut(ix as usize) {
             *due = Time::NEVER;
         }
     }
 
-    /// When the next deadline is; it may be a stale one, which costs a wake-up.
+    /// Returns the earliest deadline. It may be stale, which costs one needless wake-up.
     pub(super) fn next(&self) -> Time {
         self.heap.peek().map_or(Time::NEVER, |&Reverse((at, _))| at)
     }
 
-    /// Takes one check whose deadline has passed.
+    /// Removes and returns one check whose deadline has passed.
     pub(super) fn pop(&mut self, now: Time) -> Option<CheckIx> {
         while let Some(&Reverse((at, ix))) = self.heap.peek() {
             if at > now {
