@@ -1,4 +1,4 @@
-//! What this node probes: the one place that starts and stops the probe threads.
+//! Starts and stops the probing of checks. No other module sends those commands to the threads.
 
 use core::time::Duration;
 
@@ -10,37 +10,36 @@ use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
 use crate::ownership::context::Ctx;
 use crate::replica::AuthoredSlot;
 
-/// What this node probes, and what that costs.
+/// The number of checks that this node probes, and its budgets for backup and shadow probes.
 #[derive(Clone, Debug)]
 pub(crate) struct Assignments {
-    /// How many checks it probes.
     probing: usize,
     budgets: Budgets,
-    /// Before this no further check that was taken over is to be probed first.
+    /// The earliest time for the first probe of the next check that is taken over.
     catch_up_at: Time,
 }
 
-/// When the first probe after a start goes out.
+/// The timing of the first probe after this node starts to probe a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Beginning {
-    /// At the check's phase, as before.
+    /// The probe runs at the check's regular phase.
     AtPhase,
-    /// Shortly before the phase, so that the previous owner can skip its own probe.
+    /// The probe runs shortly before the phase, so that the previous owner can skip its own.
     BeforePhase,
-    /// Soon, for the phase may have passed unprobed.
+    /// The probe runs soon, because the check may have missed its last probe.
     CatchUp,
-    /// Within a window, for no verdict is known at all.
+    /// The probe runs within this window, because the check has no verdict yet.
     Within(Duration),
 }
 
-/// What others are told when this node stops.
+/// The kind of release that this node writes when it stops probing a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
-    /// Whoever comes next goes on.
+    /// The next candidate should take over the check.
     ToNext,
-    /// This one is at it.
+    /// The given member is already probing the check.
     To(NodeId),
-    /// This node will not take it back.
+    /// This node declines the check and will not take it back for now.
     Declined,
 }
 
@@ -53,17 +52,16 @@ impl Assignments {
         }
     }
 
-    /// How many checks this node probes.
     pub(crate) const fn probing(&self) -> usize {
         self.probing
     }
 
-    /// See [`Budgets::afforded_at`].
+    /// Returns when the budget allows one more probe, and when it allows one more start.
     pub(super) fn afforded_at(&self, now: Time, suspected: bool) -> (Time, Time) {
         self.budgets.afforded_at(now, suspected)
     }
 
-    /// Probing begins, with what the POP holds of the check.
+    /// Starts probing `check`. The probe thread inherits the verdict of the slot `winner`.
     pub(crate) fn start(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -103,7 +101,8 @@ impl Assignments {
         });
     }
 
-    /// Probing goes on, for this reason.
+    /// Continues probing `check` as `basis`. If `pays` is set, charges the next probe to the
+    /// budget.
     pub(crate) fn go_on(&mut self, now: Time, check: &mut Check, basis: Basis, pays: bool) {
         let interval = check.meta.interval;
         let Some(probing) = check.probing_mut() else {
@@ -118,8 +117,7 @@ impl Assignments {
             .account(now, interval, Some(before), Some(basis));
     }
 
-    /// Stops and starts the prober: what it knew of the check counts no more,
-    /// its phase stays.
+    /// Restarts the probing of `check`, which discards its previous results but keeps its phase.
     pub(crate) fn begin_anew(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -134,7 +132,7 @@ impl Assignments {
         self.start(ctx, check, winner, basis, Beginning::AtPhase);
     }
 
-    /// Probing ends, and the check is released to whoever goes on.
+    /// Stops probing `check`, and writes a release for its next owner.
     pub(crate) fn stop(&mut self, ctx: &mut Ctx<'_>, check: &mut Check, release: Release) {
         let Some(&probing) = check.probing() else {
             return;
@@ -156,7 +154,7 @@ impl Assignments {
         }
     }
 
-    /// The probe thread is to tell of the next outcome, whatever it is.
+    /// Requests the probe thread to report the next result of `check`, even if it is unchanged.
     pub(crate) fn attend(ctx: &mut Ctx<'_>, check: &mut Check) {
         let wait = check.meta.interval + check.meta.timeout;
         let (id, due) = (check.id, ctx.now + wait + ctx.config.outcome_slack);
@@ -191,8 +189,8 @@ impl Assignments {
         }
     }
 
-    /// When to probe a check whose phase may have passed: soon, but many at
-    /// once not much faster than this node probes anyway.
+    /// Returns the time for the first probe of a check that may have missed a probe. It is soon,
+    /// but many such probes are paced to little more than this node's regular probe rate.
     fn catch_up(&mut self, ctx: &Ctx<'_>, interval: Duration, part: u64) -> Time {
         let (now, config) = (ctx.now, ctx.config);
         let soon = now + share(config.spread, part);
@@ -207,7 +205,7 @@ impl Assignments {
     }
 }
 
-/// What a prober begins with: the verdict that stands, and how much spoke against it.
+/// Returns the verdict, and the count of contrary results, that a new prober starts from.
 fn inherited(authored: AuthoredSlot) -> Option<Inherit> {
     let value = authored.slot.value;
     (value.verdict != Verdict::Unknown).then_some(Inherit {
@@ -220,7 +218,7 @@ fn inherited(authored: AuthoredSlot) -> Option<Inherit> {
     })
 }
 
-/// A part of a window that differs from check to check.
+/// Returns the fraction `part` / 2^64 of `window`, which gives each check its own offset.
 fn share(window: Duration, part: u64) -> Duration {
     let offset_us = (u128::from(part) * window.as_micros()) >> 64;
     Duration::from_micros(u64::try_from(offset_us).unwrap_or(0))

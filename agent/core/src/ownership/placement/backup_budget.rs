@@ -1,10 +1,8 @@
-//! What a node may probe beyond what is its own: the backup bucket.
+//! Token buckets that limit the probes that a node sends as a backup or as a shadow.
 //!
-//! Probes by the second and third rank without evidence, and by shadows, are
-//! paid from one bucket per node. It fills at a share of the rate that the
-//! node's own checks ask for, so that over the POP all of them together stay
-//! below that share of what is wanted, whatever the number of nodes, and
-//! whatever keeps their slots from travelling.
+//! Each bucket fills at a fraction of the probe rate of the node's own checks. The extra probes of
+//! the whole POP therefore stay below that fraction of the configured rate, regardless of the
+//! number of nodes and of any fault that keeps slots from replicating.
 
 use core::time::Duration;
 
@@ -13,7 +11,7 @@ use watchfire_wire::Time;
 use crate::limits::{BACKUP_BURST, BACKUP_TENTHS, SHADOW_SAVED_US, SHADOW_TENTHS};
 use crate::ownership::checks::Basis;
 
-/// What a node may spend on checks that are not its own: by whom it stands in for.
+/// The token buckets for checks that this node probes without owning them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budgets {
     backup: Budget,
@@ -21,7 +19,7 @@ pub(crate) struct Budgets {
 }
 
 impl Budgets {
-    /// Nothing is owned, so that nothing is earned.
+    /// Creates empty buckets, which do not fill until this node owns a check.
     pub(crate) const fn new() -> Self {
         Self {
             backup: Budget::new(),
@@ -29,7 +27,8 @@ impl Budgets {
         }
     }
 
-    /// A check of this interval was probed for one reason and is for another.
+    /// Updates the refill rates after the basis for probing a check changed from `before` to
+    /// `after`.
     pub(super) fn account(
         &mut self,
         now: Time,
@@ -46,7 +45,7 @@ impl Budgets {
         act(&mut self.shadow, now, interval);
     }
 
-    /// Pays for so many probes, as far as there is something to pay with.
+    /// Deducts `probes` from the bucket for `basis`, if the bucket holds enough tokens.
     pub(super) fn pay(&mut self, now: Time, basis: Basis, probes: u64) {
         let budget = match basis {
             Basis::Shadow => &mut self.shadow,
@@ -55,8 +54,8 @@ impl Budgets {
         let _ = budget.take(now, probes);
     }
 
-    /// When one more probe can be paid for, and when another start: as the shadow of
-    /// somebody who is suspected, or as a backup.
+    /// Returns when the budget allows one more probe, and when it allows one more start. Uses the
+    /// shadow bucket if the owner is `suspected`, and the backup bucket otherwise.
     pub(super) fn afforded_at(&self, now: Time, suspected: bool) -> (Time, Time) {
         let (budget, start) = if suspected {
             (&self.shadow, SHADOW_START)
@@ -66,39 +65,37 @@ impl Budgets {
         (budget.next(now, 1), budget.next(now, start))
     }
 
-    /// What the own checks ask for, probes in a million seconds.
+    /// Returns the probe rate of the checks that this node owns, in probes per million seconds.
     pub(super) const fn own_rate(&self) -> u64 {
         self.backup.own_rate()
     }
 }
 
-/// One bucket, in millionths of a millionth of a probe.
+/// A token bucket. One probe costs [`TOKENS_PER_PROBE`] tokens.
 #[derive(Clone, Copy, Debug)]
 struct Budget {
     tokens: u64,
     refilled: Time,
-    /// What the own checks ask for, probes in a million seconds.
+    /// The probe rate of the checks that this node owns, in probes per million seconds.
     own_rate: u64,
-    /// For each ten of which so many are granted.
+    /// The refill rate, in tenths of `own_rate`.
     tenths: u64,
-    /// Beside the burst, so long a time of the own rate may be saved.
+    /// The bucket's capacity beyond the burst, in microseconds of probing at `own_rate`.
     saved_us: u64,
 }
 
-/// What a backup's start costs: the probe that goes out at once, and the one at
-/// the check's phase within the first interval.
+/// The cost of a backup's start: one immediate probe, and one at the check's next phase.
 pub(super) const BACKUP_START: u64 = 2;
 const _: () = assert!(BACKUP_START <= BACKUP_BURST);
 
-/// What a shadow's start costs: the probe that goes out at once, which is what
-/// it is for. The death, or the refutation, comes soon; until then it pays for
-/// more from half an interval on.
+/// The cost of a shadow's start: one immediate probe. The owner soon refutes the suspicion or is
+/// declared dead. Until then, the shadow pays for further probes after half an interval.
 pub(super) const SHADOW_START: u64 = 1;
 
 const PROBE: u64 = 1_000_000_000_000;
 
 impl Budget {
-    /// For those who start without evidence: nothing is saved for them.
+    /// Creates the bucket for backups, which saves no tokens beyond the burst.
     const fn new() -> Self {
         Self {
             tokens: 0,
@@ -109,8 +106,8 @@ impl Budget {
         }
     }
 
-    /// For shadows: the checks of a member that dies are shared by all others,
-    /// and all of them want their probe at once.
+    /// Creates the bucket for shadows. It saves more tokens, because all checks of a failed member
+    /// need a probe at once, shared among the other members.
     const fn of_shadows() -> Self {
         Self {
             tenths: SHADOW_TENTHS,
@@ -119,19 +116,17 @@ impl Budget {
         }
     }
 
-    /// A check of this interval is owned from now on.
     fn own(&mut self, now: Time, interval: Duration) {
         self.refill(now);
         self.own_rate += rate(interval);
     }
 
-    /// It is owned no more.
     fn disown(&mut self, now: Time, interval: Duration) {
         self.refill(now);
         self.own_rate = self.own_rate.saturating_sub(rate(interval));
     }
 
-    /// Pays for so many probes, if it can.
+    /// Deducts the cost of `probes` and returns `true`, unless there are too few tokens.
     fn take(&mut self, now: Time, probes: u64) -> bool {
         self.refill(now);
         let granted = self.tokens >= PROBE * probes;
@@ -141,7 +136,7 @@ impl Budget {
         granted
     }
 
-    /// When so many probes can be paid for, as far as can be said now.
+    /// Returns the time at which the bucket will cover `probes`, at the current refill rate.
     fn next(&self, now: Time, probes: u64) -> Time {
         let mut then = *self;
         then.refill(now);
@@ -156,7 +151,6 @@ impl Budget {
         now + Duration::from_micros(wanting.div_ceil(per_us))
     }
 
-    /// What the own checks ask for, probes in a million seconds.
     const fn own_rate(&self) -> u64 {
         self.own_rate
     }
@@ -175,7 +169,7 @@ impl Budget {
     }
 }
 
-/// Probes in a million seconds at this interval.
+/// Returns the number of probes per million seconds at `interval`.
 fn rate(interval: Duration) -> u64 {
     let us = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
     1_000_000_000_000 / us.max(1)
@@ -197,7 +191,7 @@ mod tests {
             now += Duration::from_micros(137);
             granted += u64::from(budget.take(now, 1));
         }
-        // 6 probes a second for 13.7 seconds, three tenths of them.
+        // The budget is three tenths of 6 probes per second, for 13.7 seconds.
         assert!((24..=25 + BACKUP_BURST).contains(&granted), "{granted}");
     }
 

@@ -1,5 +1,5 @@
-//! All that this node knows of one check at one moment: who could probe it, in which
-//! order, and how it passes from one to the next.
+//! Derives the inputs of the placement rules for one check: its candidates, this node's position
+//! among them, and the timing of a takeover.
 
 use core::time::Duration;
 
@@ -18,13 +18,12 @@ use crate::ownership::config::OwnershipConfig;
 use crate::ownership::context::Ctx;
 use crate::replica::AuthoredSlot;
 
-/// One check at one moment.
+/// A read-only view of all that this node knows about one check at one instant.
 #[derive(Clone, Copy)]
 pub(crate) struct Case<'a> {
     now: Time,
-    /// This node is late.
     late: bool,
-    /// See [`Store::own_seq_sent`](crate::replica::Store::own_seq_sent).
+    /// The highest sequence number of this node's log that has been sent to a peer.
     fetched: u64,
     config: &'a OwnershipConfig,
     roster: &'a Roster,
@@ -53,7 +52,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// What is to be decided on. `ready`: this node takes part in probing.
+    /// Returns the inputs of the placement rules. `ready` is whether this node may start probing.
     pub(crate) fn facts(&self, ready: bool, assignments: &Assignments) -> Facts {
         let &Self { now, check, .. } = self;
         let me = self.roster.me();
@@ -105,15 +104,15 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Somebody else could try.
+    /// Returns whether any other member is a candidate for the check.
     pub(crate) fn has_alternative(&self) -> bool {
         let me = self.roster.me();
         let could = |node| node != me && self.could(node);
         self.roster.ranks().best(self.check.ix, could).is_some()
     }
 
-    /// How many would rank above this node if all were well. That is the same order for
-    /// everybody, whatever news is on its way.
+    /// Returns the number of members that would rank above this node if all were healthy. All
+    /// members compute the same order, regardless of health updates that are still in transit.
     pub(crate) fn place_among_all(&self) -> usize {
         let members = self.roster.members();
         let score = |node| {
@@ -127,7 +126,7 @@ impl<'a> Case<'a> {
             .count()
     }
 
-    /// How this node is to begin.
+    /// Returns the timing of the first probe if this node starts probing as `basis`.
     pub(crate) fn beginning(&self, basis: Basis, overlap: bool) -> Beginning {
         match (&self.standing.winner, basis) {
             (_, Basis::Backup | Basis::Shadow) => Beginning::CatchUp,
@@ -140,13 +139,13 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Somebody was at it who does not hand it over.
+    /// Returns whether the check's last prober is dead or suspect, so there is no orderly handover.
     pub(crate) fn was_deserted(&self) -> bool {
         let last = self.standing.winner;
         last.is_some_and(|authored| !self.hands_over(&authored))
     }
 
-    /// Who is at it, by the winning slot.
+    /// Returns which member probes the check, according to the winning slot.
     fn evidence(&self) -> Evidence {
         let me = self.roster.me();
         match self.standing.evidence {
@@ -160,8 +159,8 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// When the check will have no reason to move again. One who ranks above and has given it up
-    /// will take it back, and each move costs the origin a probe.
+    /// Returns the time from which the check is not expected to move again. A higher-ranked member
+    /// that has declined the check will take it back, and each move costs the origin a probe.
     fn settled_at(&self) -> Time {
         let (me, ranks) = (self.roster.me(), self.roster.ranks());
         let comes_back = |&node: &NodeId| {
@@ -176,8 +175,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// How many that could probe the check rank above this node, and when more
-    /// may be known of that.
+    /// Returns the number of candidates that rank above this node, and when that may change.
     fn place(&self) -> (usize, Time) {
         if self.now < self.roster.back_at() {
             return (RANKS_WITHOUT_EVIDENCE, self.roster.back_at());
@@ -193,7 +191,7 @@ impl<'a> Case<'a> {
         if let Some(until) = self.check.rare().backoff.until {
             again = again.min(until);
         }
-        // Where all have declined that says nothing: the first of all goes on.
+        // If all members have declined the check, ignore that, so that the first rank continues.
         let ranks = self.roster.ranks();
         if ranks.best(self.check.ix, |node| self.could(node)).is_some() {
             return (RANKS_WITHOUT_EVIDENCE, again);
@@ -201,14 +199,14 @@ impl<'a> Case<'a> {
         (self.rank_among(|node| self.may_hold(node)), again)
     }
 
-    /// How many of these rank above this node. More than a few are not told apart.
+    /// Counts the members above this node that satisfy `counts`, up to `RANKS_WITHOUT_EVIDENCE`.
     fn rank_among(&self, counts: impl Fn(NodeId) -> bool) -> usize {
         let (ix, me) = (self.check.ix, self.roster.me());
         let ranks = self.roster.ranks();
         ranks.place(ix, me, RANKS_WITHOUT_EVIDENCE, counts)
     }
 
-    /// Could this member probe the check, as far as is known here?
+    /// Returns whether `node` may have the check configured and has not declined it.
     fn could(&self, node: NodeId) -> bool {
         if node == self.roster.me() {
             return self.check.is_probed() || !self.check.rare().backoff.lasts(self.now);
@@ -216,9 +214,9 @@ impl<'a> Case<'a> {
         !self.standing.declined.contains(&node) && self.may_hold(node)
     }
 
-    /// May this member configure the check? A reload reaches all members at
-    /// once and the news of it takes its time: whoever did not say so yet may
-    /// have learnt of the check when this node did.
+    /// Returns whether `node` may have the check configured. A reload reaches all members at once,
+    /// but their announcements take time, so a recently added check is assumed to be on all
+    /// members.
     fn may_hold(&self, node: NodeId) -> bool {
         let holdings = self.roster.holdings();
         if self.config.mutations.on(Mutation::SilenceIsANo) {
@@ -234,11 +232,11 @@ impl<'a> Case<'a> {
         self.roster.news_at(self.now, learnt_at, self.config)
     }
 
-    /// When the first of all may probe for the first time.
+    /// Returns the time that the first candidate may take to send its first probe.
     fn lead(&self) -> Duration {
         let meta = &self.check.meta;
-        // In a POP that is short of time the first learns of a new check seconds later than
-        // this node may have, and its slot takes as long.
+        // In an overloaded POP, the first candidate may learn of a new check seconds later than
+        // this node, and its slot takes as long to arrive.
         let behind = self.config.strained * u32::from(self.roster.is_strained(self.now));
         match &self.standing.winner {
             None if self.check.rare().carried.is_some() => meta.interval + behind,
@@ -253,8 +251,7 @@ impl<'a> Case<'a> {
         self.checks.first_within(interval, self.config)
     }
 
-    /// The last prober stopped because somebody else was at it, whose slot is
-    /// still on its way here.
+    /// Returns whether `authored` is a release that names a successor whose slot has yet to arrive.
     fn goes_on_elsewhere(&self, authored: &AuthoredSlot) -> bool {
         let successor = authored.slot.value.confirmed_by;
         authored.slot.hold == Hold::Released
@@ -265,7 +262,7 @@ impl<'a> Case<'a> {
             && !self.standing.declined.contains(&successor)
     }
 
-    /// The winner is a living member's that hands the check over.
+    /// Returns whether the author of `authored` is a live member that is not suspect.
     fn hands_over(&self, authored: &AuthoredSlot) -> bool {
         let members = self.roster.members();
         members.is_current(authored.actor) && !members.is_suspect(authored.actor.node)

@@ -1,24 +1,22 @@
-//! Rendezvous scores in integers: the same bits on every machine.
+//! Computes rendezvous hashing scores in integer arithmetic, identically on every machine.
 //!
-//! Weighted rendezvous hashing ranks nodes by weight / -ln(u) with u uniform in
-//! (0, 1) from a hash of node and check (Schindelhauer and Schomaker 2005). A
-//! floating-point logarithm differs between libraries in its last bits, and two
-//! nodes that rank differently both own a check or neither does; so the
-//! logarithm is a table with linear interpolation in fixed point. Its error is
-//! below 2^-22, far below what would show in anybody's share.
+//! Weighted rendezvous hashing ranks nodes by weight / -ln(u), where u is a hash of the node and
+//! the check, uniform in (0, 1) (Schindelhauer and Schomaker 2005). Floating-point logarithms
+//! differ between libraries in their last bits, and if two nodes rank differently, both or neither
+//! may own a check. The logarithm is therefore a fixed-point table with linear interpolation. Its
+//! error is below 2^-22, which does not measurably change any node's share.
 
 use watchfire_wire::{CheckId, NodeId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// A node's score for a check; the greater ranks first. 0 if the node's
-/// capacity is 0: it owns nothing.
+/// Returns the score of `node` for `check`, or 0 if `capacity` is 0. The highest score ranks first.
 #[must_use]
 pub fn score(node: NodeId, capacity: u16, check: CheckId) -> u64 {
     weight(capacity) / neg_log2(xxh3_64_with_seed(&check.0, node.0))
 }
 
-/// The same, if it is `least` or more. Of a large POP most are far below the first ranks,
-/// and that takes neither logarithm nor division to see: -log2(u) is above 1 - u.
+/// Returns the score of `node` for `check` if it is at least `least`. The bound -log2(u) > 1 - u
+/// rejects most nodes of a large POP without a logarithm or a division.
 #[inline]
 pub(super) fn score_from(least: u64, node: NodeId, capacity: u16, check: CheckId) -> Option<u64> {
     let hash = xxh3_64_with_seed(&check.0, node.0);
@@ -28,25 +26,25 @@ pub(super) fn score_from(least: u64, node: NodeId, capacity: u16, check: CheckId
     Some(weight(capacity) / neg_log2(hash)).filter(|&score| score >= least)
 }
 
-/// A score that about so many nodes reach, of many whose capacities have this sum: each does with
-/// a chance of its weight times ln 2 over the score.
+/// Returns a score that about `nodes` nodes reach if all capacities add up to `capacities`. Each
+/// node reaches a score with a probability of its weight times ln 2, divided by the score.
 pub(super) const fn reached_by(nodes: u64, capacities: u64) -> u64 {
     capacities * (weight(1) >> 32) * 7 / 10 / nodes
 }
 
-/// The weight fits above 47 bits, the logarithm below 39: their quotient keeps 24 significant
-/// bits or more where it matters, at the top.
+/// Scales `capacity` by 2^47. The logarithm fits in 39 bits, so the quotient of the two keeps at
+/// least 24 significant bits for the highest scores, where precision matters.
 const fn weight(capacity: u16) -> u64 {
     (capacity as u64) << 47
 }
 
-/// -log2((hash + 1/2) / 2^64) with 32 fractional bits, at least 1.
+/// Returns -log2((hash + 1/2) / 2^64) with 32 fractional bits. The result is at least 1.
 const fn neg_log2(hash: u64) -> u64 {
     if hash == 0 {
         return 65 << 32;
     }
     let zeros = hash.leading_zeros();
-    // The mantissa in [1, 2), its top bit at 63.
+    // Normalize the mantissa to [1, 2), with its top bit at position 63.
     let mantissa = hash << zeros;
     let cell = ((mantissa << 1) >> (64 - CELL_BITS)) as usize;
     let within = (mantissa << (1 + CELL_BITS)) >> 32;
@@ -60,7 +58,7 @@ const fn neg_log2(hash: u64) -> u64 {
 
 const CELL_BITS: u32 = 10;
 
-/// log2(1 + i / 1024) with 32 fractional bits.
+/// The table of log2(1 + i / 1024), with 32 fractional bits.
 const LOG2: [u64; (1 << CELL_BITS) + 1] = {
     let mut table = [0; (1 << CELL_BITS) + 1];
     let mut i = 0;
@@ -72,8 +70,7 @@ const LOG2: [u64; (1 << CELL_BITS) + 1] = {
     table
 };
 
-/// log2 of a number in [1, 2) given with 62 fractional bits: each squaring
-/// brings out one binary digit.
+/// Returns log2 of `x`, which is in [1, 2) with 62 fractional bits. Each squaring yields one bit.
 const fn log2_by_squaring(mut x: u64) -> u64 {
     let mut result = 0;
     let mut digit = 1 << 31;
@@ -126,7 +123,7 @@ mod tests {
 
     #[test]
     fn the_bits_are_the_same_everywhere() {
-        // Two machines that disagree here would both own a check, or neither.
+        // If two machines computed different scores, both or neither might own a check.
         let check = CheckId::of_canonical(b"tcp 192.0.2.1:80");
         let scores: Vec<u64> = [1, 100, 65_535]
             .map(|capacity| score(NodeId::of_name("edge-1"), capacity, check))

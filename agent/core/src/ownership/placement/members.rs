@@ -1,9 +1,7 @@
-//! What ownership knows of the members, and changes of it that wait to be
-//! looked at together.
+//! Keeps ownership's view of the members, and batches changes to it.
 //!
-//! A change of one member moves checks of all. A burst of them (a join of half
-//! the POP, a storm of suspicions) is gathered for a moment, so that ranks are
-//! taken once and not once for each.
+//! A change to one member affects the checks of all members. A burst of changes, such as a mass
+//! join or many suspicions, is therefore batched, so that the ranks are computed only once.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,47 +12,47 @@ use crate::limits::UNHEALTHY_PROBERS;
 use crate::node_map::NodeMap;
 use crate::ownership::config::OwnershipConfig;
 
-/// What ownership needs to know of a member.
+/// The state of a member that determines whether it can own checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidacy {
-    /// Its present life.
+    /// The member's current agent instance.
     pub actor: Actor,
-    /// It lives, suspected or not.
+    /// Whether the member is alive or suspect.
     pub living: bool,
-    /// It is suspected.
+    /// Whether the member is suspected of having failed.
     pub suspect: bool,
-    /// Its weight; 0 owns nothing.
+    /// The member's weight in rendezvous hashing. A member with capacity 0 owns no checks.
     pub capacity: u16,
-    /// It hands over and takes nothing.
+    /// Whether the member is handing over its checks and accepts no new ones.
     pub draining: bool,
-    /// Its probes can measure.
+    /// Whether the member is able to probe.
     pub healthy: bool,
-    /// It holds new Downs back: those of IPv4 addresses, and of IPv6.
+    /// Whether the member's brake is engaged, for IPv4 and for IPv6.
     pub braked: [bool; 2],
-    /// Hash of the set of checks that it configures.
+    /// The hash of the set of checks that the member has configured.
     pub checks: u64,
 }
 
 impl Candidacy {
-    /// That it is suspected, or is no more, is all that has changed about it.
+    /// Returns whether `self` equals `before` in all fields except, possibly, `suspect`.
     pub(super) fn differs_by_suspicion(self, before: Self) -> bool {
         let suspect = self.suspect;
         Self { suspect, ..before } == self
     }
 
-    /// That it holds Downs back, or does so no more, is all that has changed about it.
+    /// Returns whether `self` equals `before` in all fields except, possibly, `braked`.
     pub(super) fn differs_by_brake(self, before: Self) -> bool {
         let braked = self.braked;
         Self { braked, ..before } == self
     }
 
-    /// What it has written of an address of this family is kept, whatever it finds now.
+    /// Returns whether the member's verdicts for `family` stay unchanged despite new results.
     pub(crate) const fn is_frozen(&self, family: usize) -> bool {
         self.living && (!self.healthy || self.braked[family])
     }
 
-    /// The weight with which it takes part in the ranking. Who drains does as long as all
-    /// others drain, too: somebody has to probe.
+    /// Returns the member's weight in the ranking. A draining member keeps its weight if all
+    /// members are draining (`all_drain`), because some member has to probe.
     pub(crate) const fn weight(&self, all_drain: bool) -> u16 {
         if self.living && self.healthy && (all_drain || !self.draining) {
             self.capacity
@@ -64,37 +62,37 @@ impl Candidacy {
     }
 }
 
-/// The members as ownership sees them.
+/// The applied state of all members, and the changes that are waiting to be applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidates {
     views: NodeMap<Candidacy>,
-    /// How many of them live: every look at a check asks for it.
+    /// The number of alive or suspect members. It is cached because every reconciliation reads it.
     living: usize,
-    /// Those of them that are suspected, since when.
+    /// The suspect members, and the time since which each has been suspected.
     suspects: BTreeMap<NodeId, Time>,
-    /// What changed and is not counted in yet, and when it did.
+    /// The changes that have not been applied yet, and the time at which each arrived.
     waiting: BTreeMap<NodeId, (Option<Candidacy>, Time)>,
     due: Time,
-    /// When no member will have come for a while.
+    /// The time at which `settle` will have passed since the last join.
     settled_at: Time,
-    /// When a member last changed what it configures.
+    /// The last time that a member changed its set of checks.
     changed_at: Option<Time>,
-    /// Nobody is left who could probe and does not drain.
+    /// Whether all members that are able to probe are draining.
     all_drain: bool,
-    /// See [`Candidates::is_trouble_common`].
+    /// The time until which the inability to probe counts as a POP-wide problem.
     common_until: Time,
 }
 
-/// What has become of the members.
+/// One applied batch of membership changes.
 #[derive(Debug, Default)]
 pub(crate) struct MemberChanges {
-    /// Each that changed: what it was, and what it is.
+    /// Each changed member, with its previous and its new state.
     pub(crate) members: Vec<(NodeId, Option<Candidacy>, Option<Candidacy>)>,
-    /// The weights with which members take part in the ranking from now on.
+    /// The new ranking weights of the affected members.
     pub(super) weights: Vec<(NodeId, u16)>,
-    /// Somebody takes part no more.
+    /// Whether any member has stopped being eligible.
     pub(super) goes: bool,
-    /// Those that drain count from now on, or count no more.
+    /// Whether draining members have become eligible, or have stopped being eligible.
     pub(super) draining_counts: bool,
 }
 
@@ -136,7 +134,7 @@ impl Candidates {
         others > 1 && 2 * self.suspects() > others
     }
 
-    /// How many of the living others hold new Downs of a family back.
+    /// Returns the number of live members other than `me` whose brake is engaged for `family`.
     pub(crate) fn braked(&self, me: NodeId, family: usize) -> usize {
         let others = self.views.iter().filter(|&(node, _)| node != me);
         others
@@ -152,21 +150,21 @@ impl Candidates {
         self.suspects.get(&node).copied()
     }
 
-    /// Is this the present life of a living member?
+    /// Returns whether `actor` is the current instance of a live member.
     pub(crate) fn is_current(&self, actor: Actor) -> bool {
         self.views
             .get(actor.node)
             .is_some_and(|view| view.actor == actor && view.living)
     }
 
-    /// Whether another member could take over what this node probes.
+    /// Returns whether a member other than `me` could take over checks.
     pub(crate) fn has_successor(&self, me: NodeId) -> bool {
         let mut others = self.views.iter().filter(|&(node, _)| node != me);
         others.any(|(_, view)| view.weight(false) > 0)
     }
 
-    /// When members will have neither come nor changed for a while. A rollout
-    /// goes on for as long as somebody configures something else.
+    /// Returns the time from which joins and rollouts no longer delay handovers. A rollout is over
+    /// if all members have the same checks (`alike`).
     pub(super) fn settled_at(&self, alike: bool, config: &OwnershipConfig) -> Time {
         let wait = if alike {
             config.settle
@@ -177,8 +175,8 @@ impl Candidates {
         self.settled_at.max(rolled_out)
     }
 
-    /// Of late most members, or very many, could not measure. Who steps back then leaves what it can measure to
-    /// others who fare no better, or to nobody.
+    /// Returns whether most members, or very many, were recently unable to probe. A member that
+    /// gave up all its checks then would leave them to equally unhealthy members, or to none.
     pub(crate) fn is_trouble_common(&self, now: Time) -> bool {
         now < self.common_until
     }
@@ -187,12 +185,12 @@ impl Candidates {
         self.due
     }
 
-    /// What changed counts now, without waiting for more.
+    /// Makes the pending changes due at `now`, without waiting for further changes.
     pub(crate) const fn hurry(&mut self, now: Time) {
         self.due = now;
     }
 
-    /// Something of a member changed.
+    /// Queues the new state of `node`, to be applied after at most `gather`.
     pub(crate) fn note(
         &mut self,
         now: Time,
@@ -208,10 +206,10 @@ impl Candidates {
             return;
         }
         self.waiting.insert(node, (view, now));
-        // Who goes leaves checks that nobody probes.
+        // A member that stops being eligible leaves checks unprobed, so the change is urgent.
         let goes = latest.is_some_and(|view| view.weight(self.all_drain) > 0)
             && view.is_none_or(|view| view.weight(self.all_drain) == 0);
-        // Who is suspected may have left them too.
+        // A suspect member may have stopped probing too.
         let wavers = view.is_some_and(|view| view.suspect);
         let wait = match (goes, wavers) {
             (true, _) => Duration::ZERO,
@@ -221,7 +219,7 @@ impl Candidates {
         self.due = self.due.min(now + wait);
     }
 
-    /// Counts in what changed, if it is time to.
+    /// Applies and returns the pending changes, or returns `None` if they are not due yet.
     pub(crate) fn take_changes(
         &mut self,
         now: Time,
@@ -248,7 +246,7 @@ impl Candidates {
             let weighed = before.map_or(0, |view| view.weight(drained));
             changes.weights.push((node, weight));
             changes.goes |= weight == 0 && weighed > 0;
-            // What a member configures first comes with it.
+            // A member's first set of checks is part of its join, and not a rollout.
             let another = |before: Candidacy| {
                 before.checks != 0 && view.is_some_and(|view| view.checks != before.checks)
             };
@@ -274,7 +272,7 @@ impl Candidates {
         Some(changes)
     }
 
-    /// Whether nobody who could probe does not drain, once these are counted in.
+    /// Returns whether all members that can probe will be draining once `changes` are applied.
     fn will_all_drain(&self, changes: &BTreeMap<NodeId, (Option<Candidacy>, Time)>) -> bool {
         let unchanged = self.views.iter();
         let unchanged = unchanged.filter(|(node, _)| !changes.contains_key(node));
@@ -284,7 +282,7 @@ impl Candidates {
         !all.any(|view| view.weight(false) > 0)
     }
 
-    /// From now on this is what is known of it; returns what was.
+    /// Stores `view` as the state of `node`, and returns the previous state.
     fn replace(
         &mut self,
         node: NodeId,

@@ -1,4 +1,4 @@
-//! Which members must be ready to probe a check, and therefore keep its name resolved.
+//! Determines which members must be ready to probe a check, and so keep its host name resolved.
 
 use watchfire_wire::Time;
 use watchfire_wire::message::replica::Hold;

@@ -1,9 +1,8 @@
-//! Who ranks where for each check, kept up as members come and go.
+//! Maintains the ranking of the members for each check as members join and leave.
 //!
-//! The first few ranks of every check are remembered. A member that comes costs
-//! one score per check; one that goes costs a look at the remembered ranks, and
-//! a new ranking only where too few remain. Whether a member configures the
-//! check, or has declined it, is asked of whoever wants to know a place.
+//! The top few ranks of every check are cached. A join costs one score per check. A departure costs
+//! a scan of the cached ranks, and a full ranking only where too few remain. Callers pass a
+//! predicate to exclude members that lack a check or have declined it.
 
 use watchfire_wire::{CheckId, NodeId};
 
@@ -17,11 +16,11 @@ use crate::prefetch::prefetch;
 /// The ranks of all configured checks among the eligible members.
 #[derive(Clone, Debug, Default)]
 pub struct Ranks {
-    /// Places of nodes, never reused while a check remembers them.
+    /// The node table. An index is not reused while the cached ranks of a check refer to it.
     nodes: Vec<Node>,
-    /// Where the eligible nodes are.
+    /// The index in `nodes` of each eligible node.
     places: NodeMap<u16>,
-    /// The sum of their capacities.
+    /// The sum of the capacities of all eligible nodes.
     capacities: u64,
     free: Vec<u16>,
     checks: Vec<Top>,
@@ -31,11 +30,11 @@ pub struct Ranks {
 #[derive(Clone, Copy, Debug)]
 struct Node {
     id: NodeId,
-    /// 0: the place is empty or its node not eligible.
+    /// The node's weight, or 0 if the entry is free or the node is not eligible.
     capacity: u16,
 }
 
-/// The remembered first ranks of one check, best first. Their scores are recomputed when needed.
+/// The cached top ranks of one check, best first. Their scores are recomputed when needed.
 #[derive(Clone, Copy, Debug)]
 struct Top {
     nodes: [u16; RANKS],
@@ -50,7 +49,7 @@ const UNUSED: Top = Top {
 };
 
 impl Ranks {
-    /// A check is configured under this number, which is free.
+    /// Adds `check` at the free index `ix`, and ranks the eligible nodes for it.
     pub fn insert(&mut self, ix: CheckIx, check: CheckId) {
         let at = ix as usize;
         compact::extend_to_len(&mut self.checks, at + 1, UNUSED);
@@ -63,14 +62,14 @@ impl Ranks {
         self.rank_anew(at);
     }
 
-    /// A check is no longer configured.
+    /// Removes the check at `ix`.
     pub fn remove(&mut self, ix: CheckIx) {
         self.checks[ix as usize] = UNUSED;
     }
 
-    /// Nodes become eligible, change their capacities, or stop being eligible
-    /// (capacity 0), all in one pass. `moved` hears of every check among whose
-    /// first ranks one of them came or went, and who is the first of all now.
+    /// Sets the capacities of the nodes in `changes` in one pass. Capacity 0 makes a node
+    /// ineligible. Calls `moved` with each check whose top ranks have changed, and with its
+    /// first-ranked node.
     pub fn set(
         &mut self,
         changes: &[(NodeId, u16)],
@@ -99,8 +98,7 @@ impl Ranks {
         if gone.is_empty() && come.is_empty() {
             return;
         }
-        // Scores are taken with the new capacities, and a check that is ranked
-        // anew has all of them.
+        // Store all new capacities first, because a full ranking of a check must see all of them.
         for &(at, node) in &come {
             self.nodes[usize::from(at)] = node;
         }
@@ -115,36 +113,36 @@ impl Ranks {
             .extend(freed.filter(|&at| self.nodes[usize::from(at)].capacity == 0));
     }
 
-    /// See [`prefetch`].
+    /// Loads the cached ranks at `indices` into the CPU cache.
     pub(crate) fn prefetch(&self, numbers: &[CheckIx]) {
         prefetch(numbers, |&ix| self.checks[ix as usize].nodes);
     }
 
-    /// How many nodes are eligible.
+    /// Returns the number of eligible nodes.
     #[must_use]
     pub fn eligible(&self) -> usize {
         self.places.len()
     }
 
-    /// Is this node eligible?
+    /// Returns whether the node `id` takes part in the ranking.
     #[must_use]
     pub fn is_eligible(&self, id: NodeId) -> bool {
         self.capacity(id) > 0
     }
 
-    /// A node's score for a check, 0 if it is not eligible.
+    /// Returns the score of the node `id` for `check`, or 0 if the node is not eligible.
     #[must_use]
     pub fn score(&self, id: NodeId, check: CheckId) -> u64 {
         hrw::score(id, self.capacity(id), check)
     }
 
-    /// Does the first node rank above the second?
+    /// Returns whether `first` ranks above `second` for `check`.
     #[must_use]
     pub fn is_above(&self, first: NodeId, second: NodeId, check: CheckId) -> bool {
         (self.score(first, check), first) > (self.score(second, check), second)
     }
 
-    /// Is this node among the ranks that are remembered of a check?
+    /// Returns whether the node `id` is among the cached top ranks of the check at `ix`.
     #[must_use]
     pub fn is_near(&self, ix: CheckIx, id: NodeId) -> bool {
         let top = &self.checks[ix as usize];
@@ -152,7 +150,7 @@ impl Ranks {
         place.is_some_and(|place| top.nodes[..usize::from(top.len)].contains(&place))
     }
 
-    /// The first eligible node that passes.
+    /// Calls `passes` on the eligible nodes in rank order, and returns the first that it accepts.
     #[must_use]
     pub fn first(&self, ix: CheckIx, mut passes: impl FnMut(NodeId) -> bool) -> Option<NodeId> {
         let top = &self.checks[ix as usize];
@@ -173,7 +171,7 @@ impl Ranks {
         None
     }
 
-    /// The first of the eligible nodes for which this holds.
+    /// Returns the highest-ranked eligible node that satisfies `holds`, without sorting the nodes.
     #[must_use]
     pub fn best(&self, ix: CheckIx, holds: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let top = &self.checks[ix as usize];
@@ -193,8 +191,7 @@ impl Ranks {
             .map(|node| node.id)
     }
 
-    /// How many eligible nodes for which this holds rank above a node, counted
-    /// up to `most`.
+    /// Counts the eligible nodes that rank above `id` and satisfy `holds`, up to `most`.
     #[must_use]
     pub fn place(
         &self,
@@ -226,8 +223,7 @@ impl Ranks {
             .count()
     }
 
-    /// All eligible nodes in the order of their ranks. Costs a score each; for
-    /// rare questions.
+    /// Returns all eligible nodes in rank order. This scores every node, so call it rarely.
     #[must_use]
     pub fn order(&self, ix: CheckIx) -> Vec<NodeId> {
         let check = self.ids[ix as usize];
@@ -268,8 +264,7 @@ impl Ranks {
         at
     }
 
-    /// Takes nodes out of a check's remembered ranks and puts others in. Did
-    /// any of them matter?
+    /// Removes `gone` from a check's cached ranks and inserts `come`. Returns `true` on a change.
     fn move_in(&mut self, at: usize, gone: &[u16], come: &[(u16, Node)]) -> bool {
         let mut moved = false;
         let top = &mut self.checks[at];
@@ -290,7 +285,7 @@ impl Ranks {
         if come.is_empty() {
             return moved;
         }
-        // No lower score enters a full list.
+        // If the cache is full, a node must reach the score of the last entry to get in.
         let last = (usize::from(top.len) == RANKS).then_some(top.nodes[RANKS - 1]);
         let check = self.ids[at];
         let least = last.map_or(0, |last| self.sort_key(last, check).0);
@@ -302,8 +297,8 @@ impl Ranks {
         moved
     }
 
-    /// Puts a node among a check's remembered ranks, which are those of so many
-    /// others, if it belongs there.
+    /// Inserts `node` into a check's cached ranks if it belongs there, and returns whether it did.
+    /// `others` is the number of nodes that were ranked before this one.
     fn put_in(&mut self, at: usize, node: u16, score: u64, others: usize) -> bool {
         let key = (score, self.nodes[usize::from(node)].id);
         let (mut top, check) = (self.checks[at], self.ids[at]);
@@ -311,8 +306,7 @@ impl Ranks {
         let is_above = |&other: &u16| self.sort_key(other, check) > key;
         let last_above = top.nodes[..len].iter().rposition(is_above);
         let rank = last_above.map_or(0, |above| above + 1);
-        // If ranks are missing below the last remembered one, the newcomer's
-        // place among those is not known.
+        // If uncached nodes follow the last cached one, the new node's rank among them is unknown.
         if len > 0 && rank == len && (len == RANKS || len < others) {
             return false;
         }
@@ -324,14 +318,14 @@ impl Ranks {
         true
     }
 
-    /// Returns the value by which the node at `place` is ranked for `check`.
+    /// Returns the value by which the node at `node_index` is ranked for `check`.
     fn sort_key(&self, place: u16, check: CheckId) -> (u64, NodeId) {
         let node = self.nodes[usize::from(place)];
         (hrw::score(node.id, node.capacity, check), node.id)
     }
 
     fn rank_anew(&mut self, at: usize) {
-        // Only the few that reach a score which is guessed cost a logarithm and a division.
+        // Only the few nodes that reach the estimated threshold cost a logarithm and a division.
         let guess = hrw::reached_by(2 * RANKS as u64, self.capacities);
         let mut top = self.first_from(guess, self.ids[at]);
         if usize::from(top.len) < RANKS.min(self.eligible()) {
@@ -340,7 +334,7 @@ impl Ranks {
         self.checks[at] = top;
     }
 
-    /// The first ranks among those whose score is this or more.
+    /// Returns the top ranks for `check` among the nodes whose score is at least `least`.
     fn first_from(&self, mut least: u64, check: CheckId) -> Top {
         let mut top = Top {
             used: true,
@@ -376,7 +370,7 @@ impl Ranks {
     }
 }
 
-/// Fewer remembered ranks than this and the check is ranked anew.
+/// The number of cached ranks below which a check is ranked again from scratch.
 const ENOUGH: usize = 2;
 
 fn ix(at: usize) -> CheckIx {

@@ -1,5 +1,5 @@
-//! Who is there: the members, how they rank for each check, and what each of them
-//! configures. What changes of that says which checks are to be decided anew.
+//! Combines the members, their ranks and their configured checks, and determines which checks must
+//! be reconciled when any of these change.
 
 use core::time::Duration;
 
@@ -14,27 +14,26 @@ use crate::ownership::config::OwnershipConfig;
 use crate::ownership::context::Ctx;
 use crate::replica::Store;
 
-/// Who is there.
+/// The members, their ranks for each check, and the checks that each member has configured.
 #[derive(Clone, Debug)]
 pub(crate) struct Roster {
     me: NodeId,
     members: Candidates,
     ranks: Ranks,
     holdings: Holdings,
-    /// From when until when the POP counts as strained.
+    /// The start and the end of the latest period in which the POP counts as overloaded.
     strained: (Time, Time),
-    /// See [`Roster::back_at`].
     back_at: Time,
 }
 
-/// What is to be seen to after members changed.
+/// The work that results from a batch of membership changes.
 #[derive(Debug)]
 pub(crate) struct Affected {
-    /// These checks, in order.
+    /// The checks to reconcile, in index order.
     pub(crate) checks: Vec<CheckIx>,
-    /// Of these nothing is to be decided, but their owner brakes or has let go.
+    /// The checks that only need their frozen flag updated, because their owner's brake changed.
     pub(crate) flagged: Vec<CheckIx>,
-    /// Members that live no more.
+    /// The members that have died, left or been removed.
     pub(crate) gone: Vec<NodeId>,
 }
 
@@ -74,17 +73,15 @@ impl Roster {
         self.members.due().min(self.holdings.next_timeout())
     }
 
-    /// A check is configured here from now on.
     pub(crate) fn add_check(&mut self, ix: CheckIx, check: CheckId) {
         self.ranks.insert(ix, check);
     }
 
-    /// It is so no more.
     pub(crate) fn remove_check(&mut self, ix: CheckIx) {
         self.ranks.remove(ix);
     }
 
-    /// Something of a member changed, see [`take_changes`](Self::take_changes).
+    /// Queues the new state of `node`, to be applied after at most `gather`.
     pub(crate) fn note(
         &mut self,
         now: Time,
@@ -95,12 +92,12 @@ impl Roster {
         self.members.note(now, node, view, gather);
     }
 
-    /// All that changed counts now, without waiting for more.
+    /// Makes the pending membership changes due at `now`.
     pub(crate) const fn hurry(&mut self, now: Time) {
         self.members.hurry(now);
     }
 
-    /// Counts in what changed of members, if it is time to.
+    /// Applies the pending membership changes if they are due, and returns the resulting work.
     pub(crate) fn take_changes(&mut self, ctx: &mut Ctx<'_>, checks: &Checks) -> Option<Affected> {
         let changes = self.members.take_changes(ctx.now, ctx.config)?;
         let mut gone = Vec::new();
@@ -122,17 +119,16 @@ impl Roster {
             ctx.store.set_view_weight(node, weight.into());
         }
         let mut affected = self.spoken_of(ctx.store, checks, &changes);
-        // Who comes is not needed where somebody is at it, and relieves who is
-        // not. Who goes makes room for the next rank, which has to act if it is
-        // this node.
+        // A change of ranks requires action only if this node now ranks first for the check, or if
+        // it probes the check and may have to hand it over.
         let me = self.me;
         self.ranks.set(&changes.weights, |ix, first| {
             if first == Some(me) || checks[ix].is_probed() {
                 affected.push(ix);
             }
         });
-        // Nor need this node be the first of all: those above it may not
-        // configure a check that nobody is known to be at.
+        // After a departure, this node may have to start an unprobed check without ranking first,
+        // because the members above it may not have that check configured.
         if changes.goes {
             affected.extend(waiting(checks, |standby| {
                 matches!(standby, Standby::LostAt(_))
@@ -147,7 +143,7 @@ impl Roster {
         })
     }
 
-    /// The checks on which slots count for more or for less, or not at all.
+    /// Returns the checks whose slots may have gained or lost validity as evidence.
     fn spoken_of(&self, store: &Store, checks: &Checks, changes: &MemberChanges) -> Vec<CheckIx> {
         let mut affected = Vec::new();
         for &(node, before, view) in &changes.members {
@@ -162,7 +158,7 @@ impl Roster {
                 self.suspicion_changed(store, checks, view.actor, &mut affected);
                 continue;
             }
-            // What it had evidence on is to be judged anew, in both its lives.
+            // Re-evaluate the checks on which the member's old or new instance has a slot.
             let lives = [before, view].map(|view| view.map(|view| view.actor));
             let both = usize::from(lives[0] != lives[1]);
             for actor in lives.into_iter().flatten().take(1 + both) {
@@ -179,8 +175,8 @@ impl Roster {
         affected
     }
 
-    /// The checks of others of whom nothing has changed but their brake. When an uplink dies
-    /// these are all checks, on every member.
+    /// Returns the checks of other members whose only change is their brake state. After an uplink
+    /// failure, these are all checks, on every member.
     fn flagged(&self, store: &Store, checks: &Checks, changes: &MemberChanges) -> Vec<CheckIx> {
         let members = changes.members.iter();
         let actors = members.filter_map(|&(_, before, view)| self.only_brakes(before, view));
@@ -196,9 +192,8 @@ impl Roster {
         view.differs_by_brake(before?).then_some(view.actor)
     }
 
-    /// The checks about which it matters that this actor is suspected, or is no
-    /// more: those that it is at, where this node is at it as well or near enough
-    /// to be its shadow. In a storm of suspicions this is what each of them costs.
+    /// Appends the checks for which a change in the suspicion of `actor` matters: those that it
+    /// probes and that this node probes too or could shadow. This is the cost of each suspicion.
     fn suspicion_changed(
         &self,
         store: &Store,
@@ -206,7 +201,7 @@ impl Roster {
         actor: Actor,
         affected: &mut Vec<CheckIx>,
     ) {
-        // Where some may not configure a check, or do not count, anybody may be near.
+        // If sets of checks differ or most members are suspect, any member may become a shadow.
         let all = !self.holdings.are_all_sets_identical()
             || 2 * self.members.suspects() > self.members.living();
         let live = store
@@ -218,8 +213,8 @@ impl Roster {
         );
     }
 
-    /// The checks for which somebody turned out to be no candidate, behind those that
-    /// wait for the end of a rollout which has come.
+    /// Returns the checks that waited for a rollout that has just ended, followed by the checks for
+    /// which a member turned out not to be a candidate.
     pub(crate) fn take_moved(&mut self, checks: &Checks) -> Vec<CheckIx> {
         let mut moved = Vec::new();
         if self.holdings.take_became_identical() {
@@ -234,7 +229,7 @@ impl Roster {
         moved
     }
 
-    /// While this node is late, or many are suspected, news takes longer than its time.
+    /// Marks the POP as overloaded if this node is late or many members are suspect.
     pub(crate) fn note_strain(&mut self, ctx: &Ctx<'_>) {
         if ctx.load.late || 8 * self.members.suspects() > self.members.living() {
             if self.strained.1 <= ctx.now {
@@ -244,16 +239,17 @@ impl Roster {
         }
     }
 
-    /// News takes longer than its time.
+    /// Returns whether the POP counts as overloaded, so that updates propagate slowly.
     pub(super) fn is_strained(&self, now: Time) -> bool {
         now < self.strained.1
     }
 
-    /// When the news of who configures what this node learnt then is here.
+    /// Returns the time by which this node should know which members have a check that was added
+    /// here at `added_at`.
     pub(super) fn news_at(&self, now: Time, learnt_at: Time, config: &OwnershipConfig) -> Time {
         let (from, until) = self.strained;
         let in_time = learnt_at + config.news_grace;
-        // What was here before the strain began stays known.
+        // An overload does not extend a grace period that ended before the overload began.
         if from < in_time && until > now {
             learnt_at + config.strained_grace()
         } else {
@@ -261,32 +257,32 @@ impl Roster {
         }
     }
 
-    /// When members will have neither come nor changed for a while.
+    /// Returns the time from which joins and rollouts no longer delay handovers.
     pub(super) fn settled_at(&self, config: &OwnershipConfig) -> Time {
         self.members
             .settled_at(self.holdings.are_all_sets_identical(), config)
     }
 
-    /// Before this it begins with no check. After a trouble that most had they all come back at
-    /// once, and until they hear of each other each is the first of all.
+    /// Returns the time before which this node starts no check. After a POP-wide probing problem,
+    /// all members recover at once, and each ranks first until it learns of the others' recovery.
     pub(super) const fn back_at(&self) -> Time {
         self.back_at
     }
 
-    /// This node suspects most of the others, and is on time itself.
+    /// Returns whether this node seems partitioned: it suspects most members and is not `late`.
     pub(super) fn is_cut_off(&self, late: bool) -> bool {
         !late && self.members.suspects_most()
     }
 
-    /// Is this actor the present life of an eligible member? This node's own
-    /// slot is evidence to itself as long as it probes.
+    /// Returns whether `actor` is the current instance of an eligible member, so that its live
+    /// slots are evidence of probing. This also applies to this node's own slots.
     pub(super) fn is_evidence_of(&self, actor: Actor) -> bool {
         self.members.is_current(actor) && self.ranks.is_eligible(actor.node)
     }
 
-    /// Others that could probe a check, in the order of their ranks: so many, and none that
-    /// has declined it or was asked. Suspected members are among them only if there are not
-    /// enough others: a node that suspects everybody may be the one with the trouble.
+    /// Returns up to `room` peers to vote on the check at `ix`, in rank order. Skips peers that
+    /// have `declined` it or were already `asked`. Suspect peers are used only if there are too few
+    /// others, because a node that suspects all its peers may itself be the faulty one.
     pub(crate) fn to_ask(
         &self,
         ix: CheckIx,
@@ -314,7 +310,7 @@ impl Roster {
     }
 }
 
-/// The checks that this node does not probe, and of which it remembers this.
+/// Returns the checks that this node does not probe and whose standby state satisfies `what`.
 fn waiting(checks: &Checks, what: impl Fn(&Standby) -> bool) -> impl Iterator<Item = CheckIx> {
     let waits = move |role: &Role| matches!(role, Role::Standby(standby) if what(standby));
     let waiting = checks.iter().filter(move |check| waits(&check.role));

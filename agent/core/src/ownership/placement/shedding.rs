@@ -1,5 +1,4 @@
-//! What a node does about its own lateness: where others can, it gives checks up or away,
-//! a few at a time.
+//! Paces the rate at which an overloaded (late) node gives up checks to other members.
 
 use watchfire_wire::Time;
 
@@ -7,45 +6,46 @@ use crate::ownership::checks::CheckIx;
 use crate::ownership::config::OwnershipConfig;
 use crate::ownership::context::Load;
 
-/// How long this node has been late, and what it has given up for that.
+/// Tracks how long this node has been late, and when it may give up another check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lateness {
-    /// While it is late: from when on this is no moment's trouble.
+    /// The time from which the current overload counts as persistent, if this node is late.
     lasting_at: Option<Time>,
-    /// Before this it gives nothing more up.
+    /// The earliest time at which this node may give up another check while it is late.
     give_up_at: Time,
-    /// Where the search for the next check to give away begins.
+    /// The index after which the search for the next check to shed starts.
     last: CheckIx,
 }
 
 impl Lateness {
-    /// A late node looks after its lateness from time to time.
+    /// Returns the time at which a late node should next consider shedding a check.
     pub(crate) fn next_timeout(&self) -> Time {
         let at = self.lasting_at;
         at.map_or(Time::NEVER, |at| at.max(self.give_up_at))
     }
 
-    /// It has been late, without a break, for so long that this is no moment's trouble.
+    /// Returns whether this node has been late for `late_long` without interruption.
     pub(crate) fn lasts(&self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
         self.lasting_at(now, load, config)
             .is_some_and(|at| at <= now)
     }
 
-    /// This node is late, or not. True if it is to give a check away.
+    /// Records the current `load`. Returns `true` if this node should shed a check now.
     pub(crate) fn note(&mut self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
         self.lasting_at = self.lasting_at(now, load, config);
         self.lasts(now, load, config) && self.may_give_up(now, load.late, config)
     }
 
-    /// Nothing is noted while all is calm, so what was noted last may be of an earlier lateness.
+    /// Returns the time from which the overload counts as persistent. The stored time may belong to
+    /// an earlier episode, because nothing is recorded in the steady state.
     fn lasting_at(&self, now: Time, load: Load, config: &OwnershipConfig) -> Option<Time> {
         let noted = self.lasting_at.unwrap_or(now + config.late_long);
         load.late
             .then(|| noted.max(load.behind_since + config.late_long))
     }
 
-    /// A late node gives up little at a time: its lateness excuses the probes
-    /// that it hit.
+    /// Returns whether a check may be given up now. A `late` node may give up only one check per
+    /// `late_pace`, because its own delay explains the probes that it lost.
     pub(crate) fn may_give_up(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {
         if !late {
             return true;
@@ -57,7 +57,7 @@ impl Lateness {
         true
     }
 
-    /// The next of so many checks that might be given away, one after the other.
+    /// Advances the round-robin cursor over `many` checks, and returns the new index.
     pub(crate) const fn next(&mut self, many: CheckIx) -> CheckIx {
         self.last = (self.last + 1) % many;
         self.last

@@ -1,4 +1,4 @@
-//! What the slots on a check amount to.
+//! Summarizes the replicated slots of a check: its verdict, its prober, and who has declined it.
 
 use smallvec::SmallVec;
 use watchfire_wire::message::replica::Hold;
@@ -10,16 +10,16 @@ use crate::ownership::checks::Check;
 use crate::ownership::context::Ctx;
 use crate::replica::{AuthoredSlot, Store};
 
-/// What the slots on a check amount to.
+/// The summary of all members' slots for one check.
 pub(crate) struct Standing {
     pub(crate) winner: Option<AuthoredSlot>,
-    /// Who is at it, by the winning slot.
+    /// The member that probes the check, according to the winning slot.
     pub(crate) evidence: Option<NodeId>,
-    /// Who has said that it cannot or will not probe this check.
+    /// The members that have declined the check.
     pub(crate) declined: Declined,
 }
 
-/// Few do at a time.
+/// The members that have declined a check. There are usually few.
 pub(crate) type Declined = SmallVec<[NodeId; 4]>;
 
 impl Standing {
@@ -38,31 +38,31 @@ impl Standing {
         }
     }
 
-    /// What the POP holds of the check.
+    /// Returns the POP's current verdict on the check.
     pub(crate) fn verdict(&self) -> Verdict {
         self.winner
             .map_or(Verdict::Unknown, |authored| authored.slot.value.verdict)
     }
 
-    /// The winning slot says that its writer could not measure.
+    /// Returns whether the author of the winning slot was unable to measure the check.
     pub(crate) fn is_weak(&self) -> bool {
         self.winner.is_some_and(is_weak)
     }
 
-    /// Somebody else is at it and measures.
+    /// Returns whether a member other than `me` probes the check and is able to measure it.
     pub(crate) fn measured_by_other(&self, me: NodeId) -> bool {
         !self.is_weak() && self.evidence.is_some_and(|owner| owner != me)
     }
 }
 
-/// The slot on a check that counts here.
+/// Returns the slot that provides the verdict of `check` on this node.
 pub(crate) fn reading(check: &Check, store: &Store, roster: &Roster) -> Option<AuthoredSlot> {
     let lives = |actor| roster.members().is_current(actor);
     let reading = store.effective_slot(check.id, lives);
     reading.filter(|authored| !check.is_outdated(authored))
 }
 
-/// Who has said that it cannot or will not probe this check.
+/// Returns the live members that have declined `check`.
 pub(crate) fn declined(check: &Check, store: &Store, roster: &Roster) -> Declined {
     let decliners = store.declining_actors(check.id);
     decliners
@@ -71,7 +71,7 @@ pub(crate) fn declined(check: &Check, store: &Store, roster: &Roster) -> Decline
         .collect()
 }
 
-/// A weak slot keeps the verdict that stood and says why nobody can confirm it.
+/// Returns whether `authored` is weak, which means that its author could not measure the check.
 pub(crate) fn is_weak(authored: AuthoredSlot) -> bool {
     authored.slot.value.reason.unmeasured().is_some()
 }

@@ -1,5 +1,4 @@
-//! What this node writes of a check that it probes: when there is something to write, and
-//! what. Pure functions of what is known.
+//! Pure functions that decide whether this node writes a slot for a probed check, and its value.
 
 use watchfire_wire::message::replica::{Hold, Value};
 use watchfire_wire::{Cause, NodeId, Reason, Verdict};
@@ -9,44 +8,42 @@ use crate::io::Carried;
 use crate::ownership::checks::Measured;
 use crate::replica::AuthoredSlot;
 
-/// What is known of a check when there may be something to write.
+/// The inputs to the decision whether to write a slot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteFacts {
-    /// What the POP holds of it.
+    /// The POP's current verdict on the check.
     pub(crate) stood: Verdict,
-    /// This node's own slot is the winner; by its term, whatever became of others.
+    /// Whether this node's slot wins by its term, even against the slots of dead members.
     pub(crate) own_wins: bool,
     pub(crate) own: Option<AuthoredSlot>,
-    /// There is an outcome that was not used for a write yet.
+    /// Whether the last result has not been used for a write yet.
     pub(crate) fresh: bool,
 }
 
-/// Who writes, and when.
+/// The author and the wall-clock time of a write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
     pub(crate) me: NodeId,
     pub(crate) wall_ms: u64,
 }
 
-/// What is to be written.
+/// The decision whether to write a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Writing {
-    /// Nothing that is not known.
+    /// No write is needed, because this node's slot wins and is up to date.
     Nothing,
-    /// Nothing, and this prober must begin anew: its last outcome contradicts its own
-    /// verdict.
+    /// Probing must restart without a write, because the last result contradicts the local verdict.
     Muddled,
-    /// Something, with the next outcome.
+    /// A write is needed, but must wait for the next result.
     Later,
-    /// The verdict that was measured.
+    /// The measured verdict is written now.
     Verdict,
-    /// That the origin is Down, which the POP does not know yet.
+    /// The verdict changes to Down, which must be confirmed before it is written.
     Down,
 }
 
-/// Writes if there is something to say: no live slot of this node's, one
-/// that could not be measured, another verdict, that it is degraded or is so
-/// no more, or another's winner.
+/// Decides whether to write a slot for `measured`. A write is needed unless this node's slot wins,
+/// is live, is not weak, and has the same verdict and degraded state.
 pub(crate) fn writing(measured: &Measured, known: &WriteFacts) -> Writing {
     let same = known.own.is_some_and(|authored| {
         authored.slot.hold == Hold::Live
@@ -60,10 +57,9 @@ pub(crate) fn writing(measured: &Measured, known: &WriteFacts) -> Writing {
     let changes = known.stood != measured.verdict;
     let overturns = known.stood != Verdict::Unknown || measured.verdict == Verdict::Down;
     if measured.contrary > 0 && changes && overturns {
-        // The last outcome contradicts this prober's own verdict: it was
-        // stopped, cut off or could not measure, while others saw the
-        // change. That is no ground to overturn the POP's verdict, nor to call
-        // an origin Down that has just passed; it begins anew.
+        // The last result contradicts the local verdict: this node was stopped, partitioned or
+        // unable to measure while others saw the change. That does not justify overturning the
+        // POP's verdict, or marking an origin Down that has just passed.
         return Writing::Muddled;
     }
     if !known.fresh {
@@ -75,7 +71,7 @@ pub(crate) fn writing(measured: &Measured, known: &WriteFacts) -> Writing {
     Writing::Verdict
 }
 
-/// What this node measured. `votes`: how many agreed and dissented, if they were asked.
+/// Returns the slot value for `measured`. `votes` counts the agreeing and dissenting peers.
 pub(crate) fn measured(
     measured: &Measured,
     votes: (u8, u8),
@@ -103,8 +99,8 @@ pub(crate) fn measured(
     }
 }
 
-/// That this node is at it and cannot tell. The verdict that stood goes on standing, for
-/// that nobody measures now says nothing against it.
+/// Returns the value of a weak slot, which shows that this node probes but cannot measure. An
+/// unchanged verdict keeps its details, because a missing measurement does not contradict it.
 pub(crate) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: Stamp) -> Value {
     let stood = standing.winner.map(|authored| authored.slot.value);
     let kept = stood.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
@@ -120,7 +116,8 @@ pub(crate) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: 
     }
 }
 
-/// That this node has given the check up, for this reason and with so many who dissented.
+/// Returns the slot value with which this node declines a check, after `dissented` votes against
+/// it.
 pub(crate) fn given_up(reason: Cause, dissented: u8, standing: &Standing, stamp: Stamp) -> Value {
     let stood = standing.winner.map(|authored| authored.slot.value);
     Value {
@@ -135,8 +132,7 @@ pub(crate) fn given_up(reason: Cause, dissented: u8, standing: &Standing, stamp:
     }
 }
 
-/// Whether an outcome that agrees with the verdict says otherwise than the last
-/// slot whether the origin is degraded.
+/// Returns whether `measured` is a pass whose degraded state differs from the `written` reason.
 fn tells_degraded(measured: &Measured, said: Cause) -> bool {
     let degraded = |reason| reason == Reason::Degraded.cause();
     measured.contrary == 0
@@ -183,7 +179,7 @@ mod tests {
     fn each_row_of_when_something_is_written() {
         use Verdict::{Down, Unknown, Up};
         let rows = [
-            // Measured, how much speaks against it, the POP's verdict, this node's own.
+            // The local verdict, its contrary results, the POP's verdict, and this node's slot.
             (Up, 0, Up, Some(Up), Writing::Nothing),
             (Up, 0, Up, None, Writing::Verdict),
             (Up, 0, Down, Some(Down), Writing::Verdict),

@@ -1,24 +1,21 @@
-//! The rules of ownership: what shall this node do about a check now?
+//! The placement rules: a pure function that decides whether this node probes a check.
 //!
-//! One pure function of what is known. The *place* of a node is how many rank
-//! above it among those who could probe the check: eligible, configured as far
-//! as is known, and not declined. Suspected members count until they are dead,
-//! so that views that differ cannot let more than three start.
+//! A *candidate* is an eligible member that has not declined the check and is not known to lack it.
+//! A node's *position* is the number of candidates that rank above it. Suspect members count until
+//! they are dead, so that differing views cannot let more than three members start.
 //!
-//! 1. The first starts at once. The second and third start when there has been
-//!    no evidence for as long as their patience, on the backup budget, which
-//!    pays until others have fetched their slot. Nobody
-//!    else ever starts because time has passed: only because those above died,
-//!    left, fell ill, declined, or are known not to configure the check.
-//! 2. A slot that says that nothing could be measured is weak: it is evidence to
-//!    all but the first three, and stops nobody who measures.
-//! 3. Who becomes the first while somebody else is at it takes over once that
-//!    has lasted; or each step of a rollout would move each check.
-//! 4. Once the owner is suspected the first that is not probes
-//!    beside it, on the backup budget, unless this node is late itself.
-//!    A node that suspects most of the POP is cut off with few others: there it
-//!    waits for no place and no budget.
-//! 5. A prober stops when evidence ranks above it, and not before.
+//! 1. The first candidate starts at once. The second and third start as backups if there has been
+//!    no evidence for their waiting time, and pay from the backup budget until a peer has fetched
+//!    their slot. A timeout never starts any other member. Others only move up when members above
+//!    them die, leave, become unhealthy, decline the check or are known to lack it.
+//! 2. A slot whose author could not measure the check is weak. It is evidence to all members but
+//!    the first three candidates, and does not stop a member that can measure.
+//! 3. A node that becomes the first candidate while another member probes takes over only after a
+//!    delay. Otherwise, each step of a rollout would move each check.
+//! 4. If the owner is suspect, the first unsuspected candidate probes as its shadow, within the
+//!    budget, unless that candidate is late. A node that suspects most of the POP is in a minority
+//!    partition, where it ignores the positions of suspects and the budget.
+//! 5. A node stops probing when there is evidence from a higher-ranked member, and not before.
 
 use core::time::Duration;
 
@@ -29,92 +26,91 @@ use crate::mutations::{Mutation, Mutations};
 use crate::ownership::checks::{Basis, Probing, Role, Standby};
 use crate::ownership::config::OwnershipConfig;
 
-/// What is known about a check when something about it may have changed.
+/// The inputs of the placement rules for one check.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts {
     pub(crate) now: Time,
-    /// This node takes part in probing.
+    /// Whether this node has started to take part in probing, and is able to probe this check.
     pub(crate) ready: bool,
-    /// This node is among the ranked: healthy, not draining, with a capacity.
+    /// Whether this node is ranked: it is healthy, is not draining, and has a capacity.
     pub(crate) eligible: bool,
-    /// This node's probe threads can measure.
+    /// Whether this node is able to probe.
     pub(crate) healthy: bool,
-    /// This node comes late to what it has to do.
+    /// Whether this node is behind schedule because of overload.
     pub(crate) late: bool,
-    /// How many that could probe it rank above this node; from
-    /// [`RANKS_WITHOUT_EVIDENCE`] on, and if this node has given the check up,
-    /// not told apart.
+    /// The number of candidates that rank above this node. It is [`RANKS_WITHOUT_EVIDENCE`] if
+    /// there are more, or if this node has given up the check.
     pub(crate) place: usize,
-    /// When more may be known of who could.
+    /// The time at which `position` may change without any further event.
     pub(crate) place_at: Time,
-    /// This node has given the check up for a while.
+    /// Whether this node has given up the check, and its backoff is still running.
     pub(crate) given_up: bool,
     pub(crate) evidence: Evidence,
-    /// Somebody has fetched this node's slot, so that it is evidence to others.
+    /// Whether a peer has fetched this node's slot, so that the slot is evidence to others.
     pub(crate) told: bool,
-    /// This node suspects most of the POP and is on time itself: it, and few
-    /// others, are cut off, and nobody else probes on this side.
+    /// Whether this node suspects most of the POP without being late. It is then in a minority
+    /// partition, in which no other member may be probing the check.
     pub(crate) cut_off: bool,
-    /// While the owner is suspected, or this node is cut off: how many of those who could and are not
-    /// suspected rank above this node.
+    /// The position among unsuspected candidates, if the owner is suspect or `cut_off` is set.
     pub(crate) follows: Option<usize>,
-    /// When members will have neither come nor changed for a while; never while one that ranks
-    /// above is to take the check back.
+    /// The time from which joins and rollouts no longer delay a handover. It is `Time::NEVER` while
+    /// a higher-ranked member is expected to take the check back.
     pub(crate) settled_at: Time,
-    /// When the first of all may probe for the first time, from the loss on.
+    /// The time that the first candidate may take to send a probe after the evidence is lost.
     pub(crate) lead: Duration,
-    /// How long a probe and its slot may take, for each place.
+    /// The time that a probe and the replication of its slot may take. Each position waits this
+    /// long.
     pub(crate) patience: Duration,
-    /// When the backup budget affords another probe of what is probed.
+    /// The time at which the budget allows another probe of a check that is already probed.
     pub(crate) afforded_at: Time,
-    /// When it affords to start as a backup, if that is what is to be decided,
-    /// or as a shadow, if somebody is suspected.
+    /// The time at which the budget allows a start: as a shadow if the owner is suspect, and
+    /// otherwise as a backup.
     pub(crate) start_afforded_at: Time,
     pub(crate) interval: Duration,
     pub(crate) bugs: Mutations,
 }
 
-/// Who is at it, by the winning slot.
+/// The member that probes a check, according to the winning slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// Nobody.
+    /// No member is known to probe the check.
     None,
-    /// This node.
+    /// This node probes the check.
     Mine,
-    /// Somebody else who measures.
+    /// Another member probes the check and is able to measure it.
     Other {
-        /// It ranks above this node.
+        /// Whether that member ranks above this node.
         above: bool,
-        /// Since when it is suspected.
+        /// The time since which that member has been suspect.
         suspected: Option<Time>,
     },
-    /// Somebody else who cannot measure it either.
+    /// Another member probes the check but cannot measure it.
     Weak,
 }
 
-/// What to do.
+/// The decision of the placement rules for one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RoleChange {
-    /// Do not probe; remember this, and look again then.
+    /// This node does not probe. It stores `standby` and evaluates the check again at `until`.
     Rest { standby: Standby, until: Time },
-    /// Begin to probe.
+    /// This node starts probing.
     Start {
         basis: Basis,
-        /// Somebody else goes on until it hears of it.
+        /// Whether another member keeps probing until it receives this node's slot.
         overlap: bool,
     },
-    /// Probe on, for this reason; look again then.
+    /// This node keeps probing as `basis`, and evaluates the check again at `until`.
     GoOn {
         basis: Basis,
-        /// The next probe is paid for from the backup budget.
+        /// Whether the next probe is charged to the budget.
         pays: bool,
         until: Time,
     },
-    /// Stop and say so.
+    /// This node stops probing and releases the check.
     Stop,
 }
 
-/// What this node shall do about a check.
+/// Decides how this node's current `role` for a check changes, given `facts`.
 pub(crate) fn decide(facts: &Facts, role: &Role, config: &OwnershipConfig) -> RoleChange {
     match role {
         Role::Standby(standby) => stand_by(facts, standby, config),
@@ -174,7 +170,7 @@ fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleC
             };
             let standby = Standby::LostAt(lost_at);
             let open = facts.bugs.on(Mutation::WeakSlotOpensTheDoor) && !facts.given_up;
-            // On a side that was cut off those who are suspected do not count.
+            // In a minority partition, suspect members do not count towards the position.
             let place = facts
                 .follows
                 .filter(|_| facts.cut_off)
@@ -202,7 +198,7 @@ fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleC
     }
 }
 
-/// Starts beside others when it is due, if this node is well and can afford it.
+/// Starts a backup or shadow once `due` has passed, unless this node is late or lacks the budget.
 fn back_up(
     facts: &Facts,
     basis: Basis,
@@ -217,7 +213,7 @@ fn back_up(
         return rest(standby, facts.now + config.budget_retry);
     }
     if facts.start_afforded_at > facts.now && !facts.bugs.on(Mutation::BackupWithoutBudget) {
-        // What is earned changes with what is owned.
+        // The refill rate changes with the owned checks, so check the budget again periodically.
         let again = facts.now + config.budget_retry;
         return rest(standby, facts.start_afforded_at.min(again));
     }
@@ -250,12 +246,12 @@ fn go_on(facts: &Facts, probing: &Probing) -> RoleChange {
     );
     let mine = facts.evidence == Evidence::Mine;
     let basis = match probing.basis {
-        // Who hands over goes on as it was until others are at it.
+        // A node that is handing over keeps its basis until another member probes the check.
         basis if !facts.eligible => basis,
         _ if facts.place == 0 => Basis::Owner,
         Basis::Owner if mine => Basis::Owner,
-        // Nobody else is at it, nor will be while this slot stands: stopping
-        // would leave the check to nobody.
+        // No other member will probe while this slot wins, so a stop would leave the check
+        // unprobed.
         Basis::Backup if mine && facts.told => Basis::Owner,
         Basis::Shadow if suspected => Basis::Shadow,
         _ => Basis::Backup,
@@ -267,9 +263,9 @@ fn go_on(facts: &Facts, probing: &Probing) -> RoleChange {
             until: Time::NEVER,
         };
     }
-    // Three others could, and nobody has a slot of this node's: it is not
-    // needed. But who has only just come may not know enough to probe: while
-    // members come, whoever has begun pays and leaves its check to a slot.
+    // This node is not needed if three candidates rank above it and its slot does not win. But
+    // members that have just joined may not be ready to probe, so while members are joining, a node
+    // that has started keeps paying until another member's slot appears.
     let just_came = facts.evidence == Evidence::None && facts.settled_at > now;
     if facts.place >= RANKS_WITHOUT_EVIDENCE
         && !mine

@@ -1,4 +1,4 @@
-//! The rules, row by row.
+//! Tests each placement rule in isolation.
 
 use super::*;
 
@@ -6,7 +6,7 @@ const NOW: Time = Time::from_millis(100_000);
 const LONG_AGO: Time = Time::from_millis(1_000);
 const PATIENCE: Duration = Duration::from_millis(800);
 
-/// Rank 5 of a check that somebody above is at: nothing to do.
+/// Returns the facts of a low-ranked node for a check that a higher-ranked member probes.
 fn facts() -> Facts {
     Facts {
         now: NOW,
@@ -60,7 +60,7 @@ fn probing(basis: Basis, paid_until: Time) -> Role {
     Role::Probing(Box::new(Probing::new(basis, paid_until, Time::NEVER)))
 }
 
-/// What a decision comes to, for the table.
+/// A [`RoleChange`] without the details that the tests ignore.
 #[derive(Debug, PartialEq)]
 enum Is {
     Rest,
