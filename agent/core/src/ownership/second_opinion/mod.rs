@@ -1,5 +1,5 @@
-//! Second opinions: whether others see an origin fail, and whether this node can trust what
-//! it sees itself.
+//! Second opinions: before a check turns Down, peers probe its origin and vote. [`rounds`] collects
+//! the votes, [`self_doubt`] evaluates them, and [`responder`] votes for other members.
 
 pub(super) mod responder;
 pub(super) mod rounds;
@@ -21,14 +21,14 @@ use super::timeouts::excess;
 use crate::io::Event;
 use crate::swim::limits::ISOLATION_LINGER;
 
-/// The questions that are out, and this node's doubts.
+/// The second opinions that this node has requested, and its doubt about its own results.
 #[derive(Clone, Debug)]
 pub(crate) struct Opinions {
     asking: OpinionRounds,
     doubt: Doubt,
 }
 
-/// Who can be asked, and about what.
+/// The members and checks from which the voters and the subject of a round are taken.
 #[derive(Clone, Copy)]
 pub(crate) struct Panel<'a> {
     pub(crate) roster: &'a Roster,
@@ -36,7 +36,7 @@ pub(crate) struct Panel<'a> {
 }
 
 impl Opinions {
-    /// Questions are numbered from here on.
+    /// Creates the state, with request numbers that count up from `first`.
     pub(crate) fn numbered_from(first: u64) -> Self {
         Self {
             asking: OpinionRounds::numbered_from(first),
@@ -44,7 +44,6 @@ impl Opinions {
         }
     }
 
-    /// This node thinks that its own path to the origins is dead.
     pub(crate) const fn is_blind(&self) -> bool {
         self.doubt.is_blind()
     }
@@ -53,18 +52,16 @@ impl Opinions {
         self.asking.next_timeout().min(self.doubt.next_timeout())
     }
 
-    /// Questions wait to be sent.
     pub(crate) fn has_questions(&self) -> bool {
         self.asking.has_questions()
     }
 
-    /// The questions that are to be sent now, by peer.
     pub(crate) fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
         self.asking.take_questions()
     }
 
-    /// Requests second opinions on the Down of `ix`, unless a round is running. Returns `true` if
-    /// there is no peer to ask and this node may decide alone now.
+    /// Requests a second opinion on the Down of `ix`, unless a round is running. Returns `true` if
+    /// there is no peer to vote and this node may decide alone now.
     pub(crate) fn ask(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -86,12 +83,12 @@ impl Opinions {
         }
     }
 
-    /// The question is moot.
+    /// Cancels the round for `ix`, if one is running.
     pub(crate) fn drop_check(&mut self, ix: CheckIx) {
         self.asking.drop_check(ix);
     }
 
-    /// A peer answers. What the round came to, if that was the last one.
+    /// Records a vote from the peer `from`. Returns the round's result if the vote completes it.
     pub(crate) fn answer(
         &mut self,
         ctx: &Ctx<'_>,
@@ -105,7 +102,7 @@ impl Opinions {
         panel.with_terms(ctx, |terms| self.asking.answer(terms, from, opinion))
     }
 
-    /// A peer has gone. Which rounds are over by that.
+    /// Counts the departed `node` as abstaining, and returns the rounds that this completes.
     pub(crate) fn drop_peer(
         &mut self,
         ctx: &Ctx<'_>,
@@ -115,7 +112,7 @@ impl Opinions {
         panel.with_terms(ctx, |terms| self.asking.drop_peer(terms, node))
     }
 
-    /// Time has passed. Which rounds are over.
+    /// Resends unanswered requests, and returns the rounds that have ended.
     pub(crate) fn tick(&mut self, ctx: &Ctx<'_>, panel: Panel<'_>) -> Vec<RoundResult> {
         panel.with_terms(ctx, |terms| self.asking.tick(terms))
     }
@@ -144,31 +141,31 @@ impl Opinions {
         finding
     }
 
-    /// This node, which probes so many checks, was wrong about one. If it is about many it
-    /// is blind.
+    /// Records that peers overruled this node on `check`, and emits an event if that makes it
+    /// blind. `probing` is the number of checks that this node probes.
     pub(crate) fn was_wrong(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: usize) {
         if self.doubt.overruled(ctx.now, check, probing, ctx.config) {
             ctx.tell(Event::Blind(true));
         }
     }
 
-    /// The checks that a blind node was wrong about, if it is time to look at them again.
+    /// Returns the checks on which a blind node was overruled, if a self-test is due.
     pub(crate) fn recheck_due(&mut self, ctx: &Ctx<'_>) -> Option<Vec<CheckId>> {
         let wrong = self.doubt.recheck(ctx.now, ctx.config)?;
         Some(wrong.collect())
     }
 
-    /// Records that `checks` of them are being probed, and that the results are due by `until`.
+    /// Records that a self-test probes `checks` checks, and that the results are due by `until`.
     pub(crate) const fn rechecks(&mut self, checks: usize, until: Time) {
         self.doubt.rechecks(checks, until);
     }
 
-    /// One of those probes ended. True if this node sees again.
+    /// Records the result of a self-test probe. Returns `true` if the self-test has passed.
     pub(crate) fn saw(&mut self, answer: Vote) -> bool {
         self.doubt.saw(answer)
     }
 
-    /// This node trusts itself again.
+    /// Clears the blind state and all records of being overruled, and emits an event.
     pub(crate) fn end_doubt(&mut self, ctx: &mut Ctx<'_>) {
         self.doubt.end();
         ctx.tell(Event::Blind(false));
@@ -184,7 +181,7 @@ impl Opinions {
     ) -> Confirmation {
         let subject = panel.subject(round.ix, round.since);
         let members = panel.roster.members();
-        // Gossip that arrived just after the request shows nothing about the time since.
+        // Gossip that arrived just after the request is no evidence about the time since then.
         let isolated_after = (ctx.now.since(round.asked_at) / 2).max(ctx.config.patience);
         let signs = NetworkSigns {
             has_peers: members.living() > 1,
@@ -201,8 +198,8 @@ impl Opinions {
     }
 }
 
-/// Returns for how long no member was heard, counting a silence that ended so recently that it
-/// may have failed a probe with this `timeout`.
+/// Returns the time without a message from any member. An earlier silence counts if it ended so
+/// recently that it may have failed a probe with this `timeout`.
 fn silence_during(ctx: &Ctx<'_>, timeout: Duration) -> Duration {
     match ctx.last_silence {
         Some((ended, lasted)) if ctx.now.since(ended) < ISOLATION_LINGER + excess(timeout) => {
@@ -223,7 +220,7 @@ impl Panel<'_> {
         }
     }
 
-    /// Whom to ask about a check: the others that could probe it.
+    /// Calls `act` with a round context that selects voters among the check's other candidates.
     fn with_terms<T>(&self, ctx: &Ctx<'_>, act: impl FnOnce(RoundTerms<'_>) -> T) -> T {
         let peers = |ix: CheckIx, asked: &dyn Fn(NodeId) -> bool, room: usize| {
             let declined = declined(&self.checks[ix], ctx.store, self.roster);

@@ -1,4 +1,4 @@
-//! Giving second opinions: one probe for another's question.
+//! Answers other members' requests for a second opinion, with one probe per request.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -9,55 +9,51 @@ use watchfire_wire::{Actor, CheckId, NodeId, Time, Vote};
 use crate::limits;
 use crate::rate::TokenBucket;
 
-/// The questions that this node's probe threads work on, and those that they
-/// have answered: each origin is probed once for one question, however often
-/// the question comes. How many are probed in a second is bounded; beyond that
-/// the answer is silence.
+/// The vote requests that this node is probing or has answered. A request causes one probe, however
+/// often it is resent. Probes are rate-limited, and this node abstains beyond the limit.
 #[derive(Clone, Debug)]
 pub(crate) struct Answering {
     pending: BTreeMap<u64, Pending>,
-    /// With the answer, once there is one: the datagram that carried it may be
-    /// lost, and then the question comes again. A request may also arrive late,
-    /// so these outlive the question for a while.
+    /// The accepted requests, each with its vote once there is one. Entries outlive their request,
+    /// because a lost reply causes a retry and a request may arrive late.
     known: BTreeMap<(Actor, u64), Option<Vote>>,
-    /// Of each asker's present life the greatest question that has expired.
-    /// Lives number their questions upwards, so nothing up to it is news: it
-    /// came late, or somebody sent a captured datagram again.
+    /// The highest expired request number of each requester's current instance. Numbers increase,
+    /// so a request up to this number is late or replayed, and is ignored.
     spent: BTreeMap<NodeId, (Actor, u64)>,
-    /// Who asked what, until it expires.
+    /// The requester and request number for each probe ID, until the entry expires.
     askers: BTreeMap<u64, (Actor, u64)>,
     by_time: BTreeMap<(Time, u64), ()>,
     next: u64,
     rate: TokenBucket,
-    /// Answers to be sent, by asker.
+    /// The replies that are waiting to be sent, by requester.
     answers: BTreeMap<Actor, Vec<Opinion>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Pending {
-    /// Nobody: this node asks itself.
+    /// The requester and its request number, or `None` for a self-test.
     asker: Option<(Actor, u64)>,
     check: CheckId,
     expires: Time,
 }
 
-/// What became of a question.
+/// The way in which a vote request was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Intake {
-    /// Probe its check once, under this number.
+    /// The request was accepted, and its check must be probed once with this probe ID.
     Probe(u64),
-    /// It is being probed, was answered, or nobody waits for it.
+    /// The request is a duplicate or has expired, so it needs no probe.
     Known,
-    /// It was answered with silence.
+    /// The request was answered with an abstention.
     Refused,
 }
 
-/// Whose question a probe was for.
+/// The node that requested a one-off probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AskedBy {
-    /// A peer's, which has its answer.
+    /// A peer requested the probe for a second opinion.
     Peer,
-    /// This node's own.
+    /// This node requested the probe as a self-test.
     Me,
 }
 
@@ -83,8 +79,8 @@ impl Answering {
             .map_or(Time::NEVER, |(&(at, _), ())| at)
     }
 
-    /// A living member asks. `able` says that this node could probe the check,
-    /// `linger` how long the question is remembered after it expires.
+    /// Handles a vote request from the live member `from`. `able` is whether this node can probe
+    /// the check, and `linger` is how long the request is remembered after it expires.
     pub(crate) fn asked(
         &mut self,
         now: Time,
@@ -121,7 +117,7 @@ impl Answering {
         Intake::Probe(self.add(pending, linger))
     }
 
-    /// This node asks itself: the number of the probe.
+    /// Registers a self-test probe of `check`, and returns its probe ID.
     pub(crate) fn ask_self(&mut self, check: CheckId, expires: Time) -> u64 {
         let pending = Pending {
             asker: None,
@@ -131,13 +127,14 @@ impl Answering {
         self.add(pending, Duration::ZERO)
     }
 
-    /// What this probe is for another member, if it is.
+    /// Returns the check of the pending probe `id`, if a peer requested that probe.
     pub(crate) fn check_of(&self, id: u64) -> Option<CheckId> {
         let pending = self.pending.get(&id)?;
         pending.asker.map(|_| pending.check)
     }
 
-    /// A probe thread answers. Whose question that was, if anybody still waits.
+    /// Records the result of the probe `id`, and queues the reply if a peer requested it. Returns
+    /// the requester, or `None` if the request has expired.
     pub(crate) fn probed(&mut self, id: u64, answer: Vote) -> Option<AskedBy> {
         let pending = self.pending.remove(&id)?;
         let Some((asker, ask)) = pending.asker else {
@@ -148,22 +145,21 @@ impl Answering {
         Some(AskedBy::Peer)
     }
 
-    /// Answers wait to be sent.
     pub(crate) fn has_answers(&self) -> bool {
         !self.answers.is_empty()
     }
 
-    /// The answers that are to be sent now, by asker.
+    /// Removes and returns the queued votes, grouped by requester.
     pub(crate) fn take_answers(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
         core::mem::take(&mut self.answers)
     }
 
-    /// More askers are remembered than there may be members.
+    /// Returns whether more than [`limits::ASKERS`] requesters are remembered.
     pub(crate) fn is_crowded(&self) -> bool {
         self.spent.len() > limits::ASKERS
     }
 
-    /// Forgets questions that nobody waits for any more.
+    /// Removes the requests that have expired by `now`.
     pub(crate) fn tick(&mut self, now: Time) {
         while let Some((&(at, id), ())) = self.by_time.first_key_value() {
             if at > now {
@@ -178,7 +174,7 @@ impl Answering {
         }
     }
 
-    /// The question is of an age in which nobody waits for its answer.
+    /// Returns whether `ask` is at most the highest expired request number of `asker`.
     fn is_spent(&self, asker: Actor, ask: u64) -> bool {
         let spent = self.spent.get(&asker.node);
         spent.is_some_and(|&(actor, last)| actor == asker && ask <= last)
@@ -193,7 +189,7 @@ impl Answering {
         }
     }
 
-    /// Takes a question on; it is remembered for `linger` after it expired.
+    /// Registers `pending` and returns its probe ID. A peer's request is kept for `linger` longer.
     fn add(&mut self, pending: Pending, linger: Duration) -> u64 {
         self.next += 1;
         let id = self.next;
@@ -201,8 +197,7 @@ impl Answering {
         if let Some(asker) = pending.asker {
             self.known.insert(asker, None);
             self.askers.insert(id, asker);
-            // Its number is spent only when requests with lower numbers can no longer be on
-            // their way.
+            // The number may expire only when no request with a lower number can be in transit.
             until += linger;
         }
         self.by_time.insert((until, id), ());
@@ -210,7 +205,7 @@ impl Answering {
         id
     }
 
-    /// Forgets what was asked by nodes that are members no more.
+    /// Removes the expired request numbers of nodes that are no longer members.
     pub(crate) fn forget_non_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.spent.retain(|&node, _| is_member(node));
     }

@@ -1,11 +1,8 @@
-//! Asking for a second opinion: before a check turns Down, the next ranks probe
-//! it once.
+//! Runs second-opinion rounds: before a check turns Down, the next-ranked members probe it once.
 //!
-//! One round per check. A peer that cannot say makes room for the next rank,
-//! and peers that contradict each other call one more. The questions that are
-//! asked in a second are bounded; a round that may ask nobody waits, and then
-//! counts as one in which nobody answered. What a round comes to is not decided
-//! here.
+//! Each check has at most one round. A peer that abstains is replaced by the next rank, and a tie
+//! adds one more peer. Requests are rate-limited. A round that cannot send any request waits, and
+//! eventually counts as unanswered. The votes are evaluated in `self_doubt`.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -19,7 +16,7 @@ use crate::ownership::checks::CheckIx;
 use crate::ownership::config::OwnershipConfig;
 use crate::rate::TokenBucket;
 
-/// The rounds that are out.
+/// The second-opinion rounds that are in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct OpinionRounds {
     rounds: BTreeMap<CheckIx, Round>,
@@ -27,49 +24,49 @@ pub(crate) struct OpinionRounds {
     by_time: BTreeMap<(Time, CheckIx), ()>,
     next_ask: u64,
     rate: TokenBucket,
-    /// Questions to be sent, by peer.
+    /// The requests that are waiting to be sent, by peer.
     questions: BTreeMap<NodeId, Vec<Question>>,
 }
 
-/// What is asked about.
+/// The check that a round votes on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subject {
     pub(crate) ix: CheckIx,
     pub(crate) check: CheckId,
     pub(crate) timeout: Duration,
-    /// When it was first asked about, in this round or one that settled nothing.
+    /// The time of the first request for this Down, in this round or an earlier inconclusive one.
     pub(crate) since: Time,
 }
 
-/// What became of a question.
+/// The result of an attempt to start a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RoundStart {
-    /// It is out, now or since before.
+    /// A round for the check is in progress.
     Out {
-        /// It was not out before.
+        /// Whether this attempt started the round.
         new: bool,
     },
-    /// There is nobody to ask.
+    /// No peer is available to vote.
     Nobody,
 }
 
-/// What a round came to.
+/// The votes of a finished round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RoundResult {
     pub(crate) ix: CheckIx,
     pub(crate) agreed: u8,
     pub(crate) dissented: u8,
-    /// All who were asked answered.
+    /// Whether all requested peers replied.
     pub(super) complete: bool,
     pub(super) asked_at: Time,
-    /// See [`Subject::since`].
+    /// The time of the first request for this Down, in this round or an earlier inconclusive one.
     pub(crate) since: Time,
-    /// Who was asked, and what they said.
+    /// The requested peers, each with its vote if it replied.
     pub(crate) said: Vec<(NodeId, Option<Vote>)>,
 }
 
 impl RoundResult {
-    /// Returns the result of a round on `ix` that ends at once, because there is no peer to ask.
+    /// Returns the result of a round on `ix` that ends at once, because no peer can vote.
     pub(super) const fn without_peers(ix: CheckIx, now: Time) -> Self {
         Self {
             ix,
@@ -83,28 +80,28 @@ impl RoundResult {
     }
 }
 
-/// What a round goes by.
+/// The time, settings and voter selection with which rounds are run.
 #[derive(Clone, Copy)]
 pub(crate) struct RoundTerms<'a> {
     pub(crate) now: Time,
     pub(crate) config: &'a OwnershipConfig,
-    /// This node is late, and answers will be: they are waited for longer, and to ask again soon
-    /// only makes them later.
+    /// Whether this node is overloaded. Replies are then late too, so the round waits longer and
+    /// resends less often, because retries would add to the delay.
     pub(crate) late: bool,
     pub(crate) peers: Peers<'a>,
 }
 
-/// Gives further peers to ask about a check, in the order in which to ask them:
-/// none of those asked already, and at most so many.
+/// A function that selects further voters for a check, in order of preference. Its arguments are
+/// the check, a predicate for the peers that were already requested, and the maximum count.
 pub(crate) type Peers<'a> = &'a dyn Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) -> Vec<NodeId>;
 
 #[derive(Clone, Debug)]
 struct Round {
     subject: Subject,
-    /// All that were asked, and what they said.
+    /// The requested peers, each with its vote if it has replied.
     peers: SmallVec<[(NodeId, Option<Vote>); limits::PEERS_ASKED]>,
     /// The request number of each of `peers`. A peer ignores numbers below one that has expired
-    /// there, so a peer that is called late in a long round needs a new number.
+    /// there, so a peer that is added late in a long round needs a new number.
     asks: SmallVec<[u64; limits::PEERS_ASKED]>,
     asked_at: Time,
     ends: Time,
@@ -112,13 +109,12 @@ struct Round {
 }
 
 impl Round {
-    /// How many have answered so.
     fn count(&self, what: Vote) -> usize {
         let given = self.peers.iter().filter(|(_, given)| *given == Some(what));
         given.count()
     }
 
-    /// As many saw the origin fail as saw it pass.
+    /// Returns whether all peers have replied, and the fail and pass votes are tied.
     fn is_split(&self) -> bool {
         let (agreed, dissented) = (self.count(Vote::Fail), self.count(Vote::Pass));
         agreed > 0 && agreed == dissented && !self.waits()
@@ -142,13 +138,12 @@ impl Round {
     }
 }
 
-/// From one repetition to the next it is at most so many times
-/// [`opinion_repeat`](OwnershipConfig::opinion_repeat).
+/// The maximum time between retries, as a multiple of [`OwnershipConfig::opinion_repeat`].
 const REPEAT_SLOWER: u32 = 4;
 
 impl OpinionRounds {
-    /// Questions are numbered from here on: no two lives of any node share
-    /// numbers, so that an answer to one is none to another.
+    /// Creates the state, with request numbers that count up from `first`. Agent instances must use
+    /// distinct ranges, so that a reply to one instance is never accepted by another.
     pub(crate) const fn numbered_from(first: u64) -> Self {
         Self {
             rounds: BTreeMap::new(),
@@ -166,7 +161,7 @@ impl OpinionRounds {
             .map_or(Time::NEVER, |(&(at, _), ())| at)
     }
 
-    /// Asks about a check, unless that is being done.
+    /// Starts a round on `subject`, unless one is in progress.
     pub(crate) fn ask(&mut self, terms: RoundTerms<'_>, subject: Subject) -> RoundStart {
         if self.rounds.contains_key(&subject.ix) {
             return RoundStart::Out { new: false };
@@ -180,7 +175,7 @@ impl OpinionRounds {
         RoundStart::Out { new: true }
     }
 
-    /// Asks again in a moment: there was nobody, or nobody answered.
+    /// Schedules another round on `subject` shortly, after one that had too few votes.
     pub(super) fn ask_later(&mut self, now: Time, subject: Subject, config: &OwnershipConfig) {
         if !self.rounds.contains_key(&subject.ix) {
             let round = Self::empty(now, subject, config.opinion_repeat, config);
@@ -188,12 +183,12 @@ impl OpinionRounds {
         }
     }
 
-    /// The question is moot.
+    /// Cancels the round for `ix`, if one is running.
     pub(crate) fn drop_check(&mut self, ix: CheckIx) {
         let _ = self.take(ix);
     }
 
-    /// A peer answers. What the round came to, if that was the last one.
+    /// Records a vote from the peer `from`. Returns the round's result if the vote completes it.
     pub(crate) fn answer(
         &mut self,
         terms: RoundTerms<'_>,
@@ -207,7 +202,7 @@ impl OpinionRounds {
         self.take_vote(terms, ix, from, opinion.answer)
     }
 
-    /// A peer has gone: it will not answer.
+    /// Counts the departed `node` as abstaining, and returns the rounds that this completes.
     pub(crate) fn drop_peer(&mut self, terms: RoundTerms<'_>, node: NodeId) -> Vec<RoundResult> {
         let waits = |round: &Round| round.peers.contains(&(node, None));
         let rounds = self.rounds.iter().filter(|(_, round)| waits(round));
@@ -218,8 +213,7 @@ impl OpinionRounds {
             .collect()
     }
 
-    /// Time has passed: repeats what is unanswered, and says which rounds are
-    /// over.
+    /// Resends unanswered requests, and returns the rounds that have ended.
     pub(crate) fn tick(&mut self, terms: RoundTerms<'_>) -> Vec<RoundResult> {
         let RoundTerms { now, config, .. } = terms;
         let mut over = Vec::new();
@@ -249,8 +243,8 @@ impl OpinionRounds {
                 over.push(round.heard());
                 continue;
             }
-            // A probe that hangs answers when it has timed out: until then every
-            // repetition of a mass of questions is room that its slots lack.
+            // A hanging probe yields a vote only when it times out. Back off until then, because in
+            // a mass failure the retries would take bandwidth from slot replication.
             let asked_for = now.since(round.asked_at);
             let most = config.opinion_repeat * REPEAT_SLOWER;
             let wait = asked_for.clamp(config.opinion_repeat, most);
@@ -261,12 +255,11 @@ impl OpinionRounds {
         over
     }
 
-    /// Questions wait to be sent.
     pub(crate) fn has_questions(&self) -> bool {
         !self.questions.is_empty()
     }
 
-    /// The questions that are to be sent now, by peer.
+    /// Removes and returns the queued vote requests, grouped by peer.
     pub(crate) fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
         core::mem::take(&mut self.questions)
     }
@@ -298,8 +291,8 @@ impl OpinionRounds {
         self.rounds.insert(ix, round);
     }
 
-    /// Asks further peers until there are enough. False if there is nobody; if
-    /// this node has asked too much already the round waits.
+    /// Requests votes from further peers until `round` has enough. Returns `false` if no peer is
+    /// available. If the rate limit allows no request, the round waits.
     fn call(&mut self, terms: RoundTerms<'_>, round: &mut Round) -> bool {
         let RoundTerms {
             now,
@@ -341,7 +334,8 @@ impl OpinionRounds {
         true
     }
 
-    /// A peer has said what it will say.
+    /// Records the vote of `from`, and adds a peer after an abstention or a tie. Returns the
+    /// round's result if no vote is outstanding.
     fn take_vote(
         &mut self,
         terms: RoundTerms<'_>,
@@ -365,8 +359,7 @@ impl OpinionRounds {
         Some(round.heard())
     }
 
-    /// Puts the question to the peers from number `from` on that have not
-    /// answered.
+    /// Queues a request to each peer of `round` that has not replied, starting at index `from`.
     fn question(&mut self, now: Time, round: &Round, from: usize) {
         for (&(peer, given), &ask) in round.peers.iter().zip(&round.asks).skip(from) {
             if given.is_none() {
@@ -376,7 +369,7 @@ impl OpinionRounds {
                     wait_ms: to_ms(round.ends.since(now)),
                 };
                 let questions = self.questions.entry(peer).or_default();
-                // One that still waits is not put twice.
+                // Replace a queued copy of the request, so that it is not sent twice.
                 questions.retain(|other| other.ask != question.ask);
                 questions.push(question);
             }
@@ -519,7 +512,7 @@ mod tests {
             questions += repeats;
         }
         assert_eq!(over, 10_000);
-        // Each is repeated a few times within its half second.
+        // Each request is resent a few times within its timeout of half a second.
         assert!(
             questions < 8 * limits::QUESTIONS_BURST as usize,
             "{questions}"

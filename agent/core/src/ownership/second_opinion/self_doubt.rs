@@ -1,10 +1,8 @@
-//! Self-doubt: when others overrule this node, or it hears nobody, the fault may
-//! be its own path to the origins or to the POP.
+//! Evaluates the votes on a Down, allowing for a fault in this node's own network.
 //!
-//! A node that is overruled on many unrelated checks is *blind*. It stops
-//! probing, is not eligible, and says so. From time to time it probes a few of
-//! those checks for itself; when it sees what the others see, it takes part
-//! again.
+//! A node that peers overrule on many unrelated checks is *blind*. It stops probing and advertises
+//! that it is not eligible. It periodically probes a few of those checks as a self-test, and
+//! becomes eligible again when most of them pass.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -15,13 +13,13 @@ use super::rounds::RoundResult;
 use crate::ownership::config::OwnershipConfig;
 use crate::ownership::timeouts::excess;
 
-/// What this node knows of its own sight.
+/// The evidence on whether this node's own probe results can be trusted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Doubt {
     blind: bool,
-    /// Overruled checks, each once, oldest first; at most [`REMEMBERED`].
+    /// The distinct checks on which this node was overruled, oldest first.
     overruled: VecDeque<(Time, CheckId)>,
-    /// When to look again.
+    /// The time of the next self-test, if this node is blind.
     recheck_at: Option<Time>,
     seen: usize,
     rechecked: usize,
@@ -52,18 +50,18 @@ pub(crate) fn unconfirmed_wait(timeout: Duration, config: &OwnershipConfig) -> D
     ABSTAINED_WAIT + 2 * excess(timeout) + 2 * config.round_deadline(timeout)
 }
 
-/// What a second opinion means for a Down.
+/// The consequence of a second opinion for a pending Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confirmation {
-    /// It stands, with so many agreeing and dissenting.
+    /// The Down is confirmed, with these numbers of agreeing and dissenting votes.
     Confirmed((u8, u8)),
-    /// The others see the origin.
+    /// The Down is rejected, because this number of peers reached the origin.
     Overruled(u8),
     /// Too few peers voted, and this node has reason to doubt itself.
     Held,
 }
 
-/// Overruled checks that are remembered; the oldest gives way.
+/// The maximum number of overruled checks that are remembered. The oldest is evicted first.
 const REMEMBERED: usize = 256;
 
 /// The time for which a check must keep failing if all peers abstain and nearly all checks fail.
@@ -80,7 +78,7 @@ const MASS_AGREEMENTS: usize = 8;
 /// The period in which [`MASS_AGREEMENTS`] are counted.
 const MASS_WINDOW: Duration = Duration::from_secs(3);
 
-/// Checks probed in one look.
+/// The maximum number of checks that one self-test probes.
 pub(crate) const RECHECKS: usize = 5;
 
 impl Doubt {
@@ -92,8 +90,8 @@ impl Doubt {
         self.recheck_at.unwrap_or(Time::NEVER)
     }
 
-    /// This node, which probes so many checks, was overruled on one. True if it
-    /// is blind from now on.
+    /// Records that peers overruled this node on `check`. Returns `true` if that makes the node
+    /// blind. `probing` is the number of checks that this node probes.
     pub(crate) fn overruled(
         &mut self,
         now: Time,
@@ -191,7 +189,7 @@ impl Doubt {
             && self.agreements.back().is_some_and(|&at| at > asked_at)
     }
 
-    /// It is time to look again: the checks on which this node was overruled.
+    /// Starts a self-test if one is due, and returns the checks on which this node was overruled.
     pub(super) fn recheck(
         &mut self,
         now: Time,
@@ -206,19 +204,18 @@ impl Doubt {
         Some(self.overruled.iter().map(|&(_, check)| check))
     }
 
-    /// Records that `checks` of them are being probed, and that the results are due by `until`.
+    /// Records that a self-test probes `checks` checks, and that the results are due by `until`.
     pub(crate) const fn rechecks(&mut self, checks: usize, until: Time) {
         self.recheck_at = Some(until);
         self.rechecked = checks;
     }
 
-    /// One of those probes ended. True if this node sees again.
+    /// Records the result of a self-test probe. Returns `true` if most of the probes have passed.
     pub(crate) fn saw(&mut self, answer: Vote) -> bool {
         self.seen += usize::from(answer == Vote::Pass);
         self.blind && 2 * self.seen > self.rechecked
     }
 
-    /// Whatever there was to doubt is over.
     pub(crate) fn end(&mut self) {
         *self = Self::default();
     }
