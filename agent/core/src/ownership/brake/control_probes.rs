@@ -22,7 +22,7 @@ pub(crate) struct ControlProbes {
     answered_at: Option<Time>,
     /// The start of the last round of control probes.
     started_at: Option<Time>,
-    /// The last check that was selected. Checks take turns.
+    /// The last check that was selected. Checks are selected in round-robin order.
     last: CheckIx,
 }
 

@@ -1,18 +1,14 @@
-//! The brake: where so much fails at once that the POP's own uplink may be at
-//! fault, new Downs are held back.
+//! The brake holds back new Downs while so many checks fail that the POP's uplink may be the cause.
 //!
-//! A node sees the outcomes of its own probes, and hears of those of others
-//! while much fails ([`FailureShare`]). What counts is each check's first failure
-//! while it was good, weighed against all that were probed in the same time, so
-//! that the share is known before the first Down would be written. It is taken
-//! by checks and by networks: one tenant with many names, or one network with
-//! many origins, is no uplink.
+//! A node counts the results of its own probes, and exchanges these counts ([`FailureShare`]) with
+//! peers while many checks fail. The failure ratio compares the first failures of checks that are
+//! not Down with all probes in the same window, so it is known before the first Down is due. It is
+//! computed both by checks and by networks, so that one tenant with many names, or one network with
+//! many origins, is not mistaken for the uplink.
 //!
-//! IPv4 and IPv6 have ways of their own into the world, and one may die alone: what
-//! is known of a family of addresses is judged apart where that is enough to go by.
-//!
-//! Each node decides for itself; there is no vote. A held Down is not written,
-//! so tables need no filter.
+//! IPv4 and IPv6 can fail independently, so each address family is evaluated separately if its
+//! sample is large enough. Each node decides for itself, without a vote. A held Down is never
+//! written, so tables need no filter.
 
 mod control_probes;
 mod rules;
@@ -36,37 +32,37 @@ use super::config::BrakeConfig;
 use super::context::Ctx;
 use super::timeouts::brake_extension;
 
-/// What a node has heard of others' probes, and its own holds.
+/// The state of this node's brake, and the failure counts that it has received from peers.
 #[derive(Clone, Debug, Default)]
 pub struct Brake {
     holds: Families<Option<BrakeHold>>,
     heard: BTreeMap<NodeId, (Time, Families<FailureShare>)>,
-    /// When so much failed here last that others should hear of it.
+    /// The last time that this node's own failure ratio was high enough to report to peers.
     foul_at: Option<Time>,
     tell_at: Option<Time>,
     review_at: Option<Time>,
     free: Families<Option<Free>>,
-    /// What others are to be told of this node's probes.
+    /// This node's failure counts, if they are waiting to be sent to peers.
     telling: Option<Families<FailureShare>>,
     /// The cached result of [`Brake::path_signs`], and the time at which it was computed.
     signs: Option<(Time, Families<PathSigns>)>,
-    /// Until then it has yet to show that its own way is back, see [`Brake::begins_anew`].
+    /// The time until which this node's own path is distrusted. See [`Brake::distrust_path`].
     unproven_until: Families<Time>,
     pub(crate) controls: Families<ControlProbes>,
 }
 
-/// What the brake makes of a Down.
+/// The brake's decision on one pending Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Clearance {
-    /// It may go on.
+    /// The Down may proceed.
     Open,
-    /// It is evaluated again at this time, because the path loses packets.
+    /// The Down is evaluated again at this time, because the path loses packets.
     OpensAt(Time),
-    /// It waits, because too few checks have been probed to rule out an uplink failure.
+    /// The Down waits, because too few checks have been probed to rule out an uplink failure.
     Lacks(Missing),
-    /// It is held.
+    /// The Down is held, because the brake is engaged.
     Shut {
-        /// It is the first that is.
+        /// Whether this Down engaged the brake, which was released for both families before.
         first: bool,
     },
 }
@@ -74,32 +70,32 @@ pub(crate) enum Clearance {
 /// The evidence that a Down is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
-    /// More scheduled probes, because checks are failing in several networks.
+    /// The Down needs more scheduled probes, because checks are failing in several networks.
     Sample,
-    /// A response to any probe that started after the failure.
+    /// The Down needs a response to any probe that started after the failure.
     Response,
 }
 
-/// New Downs of a family of addresses are held.
+/// The state of the brake for an address family while it is engaged.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BrakeHold {
     pub(crate) since: Time,
-    /// The first failure of the check that engaged the brake.
+    /// The time of the first failure of the check that engaged the brake.
     failing_since: Time,
-    /// All references were Down meanwhile: what failed then says nothing now.
+    /// Whether all references were Down during the hold, which invalidates the held failures.
     pub(crate) was_dark: bool,
     /// Whether nearly all checks failed at some time during the hold. The longer wait for the
     /// references then still applies while the uplink recovers.
     was_widespread: bool,
 }
 
-/// That nothing was held at a moment.
+/// A cached decision that the brake need not engage.
 #[derive(Clone, Copy, Debug)]
 struct Free {
     at: Time,
-    /// For a check that had failed since then.
+    /// The time of the first failure of the check for which the decision was made.
     since: Option<Time>,
-    /// The path loses packets.
+    /// Whether the path was losing packets.
     lossy: bool,
     /// The gaps in the sample. They are computed only when a Down depends on them.
     sample: Option<SampleGaps>,
@@ -115,18 +111,18 @@ struct SampleGaps {
 }
 
 impl Brake {
-    /// The hold on a family of addresses, if there is one.
+    /// Returns the hold on `family`, or `None` if the brake is not engaged for it.
     pub(crate) const fn hold_on(&self, family: usize) -> Option<BrakeHold> {
         self.holds[family]
     }
 
-    /// Whether new Downs are held: those of IPv4 addresses, and of IPv6.
+    /// Returns whether the brake is engaged, for IPv4 and for IPv6.
     #[must_use]
     pub const fn is_held(&self) -> [bool; 2] {
         [self.holds[0].is_some(), self.holds[1].is_some()]
     }
 
-    /// For how long any have been.
+    /// Returns for how long the brake has been engaged, or `None` if it is released.
     #[must_use]
     pub fn held_for(&self, now: Time) -> Option<Duration> {
         self.held_since().map(|since| now.since(since))
@@ -136,19 +132,19 @@ impl Brake {
         self.holds.iter().flatten().map(|hold| hold.since).min()
     }
 
-    /// When something is to be told or looked at.
+    /// Returns the next time at which failure counts must be sent or a hold must be reviewed.
     pub(crate) fn next_timeout(&self) -> Time {
         let at = |time: Option<Time>| time.unwrap_or(Time::NEVER);
         at(self.tell_at).min(at(self.review_at))
     }
 
-    /// May this check be called Down? Asked before a second opinion is, and again
-    /// before the Down is written.
+    /// Decides whether `check` may turn Down, and engages the brake if necessary. It is called
+    /// before a second opinion is requested, and again before the Down is written.
     pub(crate) fn gate(&mut self, survey: &Survey<'_>, check: &Check) -> Clearance {
         let Some(path) = check.probing().map(|probing| &probing.path) else {
             return Clearance::Open;
         };
-        // Whatever answers has a path to it.
+        // References are exempt, as are origins that responded and failures accepted as real.
         if check.meta.reference || !path.failing || path.believed {
             return Clearance::Open;
         }
@@ -183,9 +179,9 @@ impl Brake {
         }
     }
 
-    /// That nothing is held, for a Down that has failed since then. It takes a
-    /// survey of all that is probed: in a mass event one serves the Downs of a
-    /// moment that began to fail together.
+    /// Returns the decision not to engage for a check that first failed at `since`, or `None` if
+    /// the brake must engage. The decision needs a scan of all probed checks, so it is cached for
+    /// checks that began to fail at about the same time.
     fn free(&mut self, survey: &Survey<'_>, family: usize, since: Option<Time>) -> Option<Free> {
         if let Some(free) = self.free[family]
             && let (Some(one), Some(other)) = (free.since, since)
@@ -224,7 +220,7 @@ impl Brake {
         }
     }
 
-    /// What to do now with what is held of a family.
+    /// Re-evaluates the hold on `family`. Returns `Hold`, meaning no change, if there is none.
     pub(crate) fn review(&mut self, survey: &Survey<'_>, family: usize) -> Ruling {
         let Some(mut hold) = self.holds[family] else {
             return Ruling::Hold;
@@ -265,7 +261,7 @@ impl Brake {
         [alone, world]
     }
 
-    /// Over which time this node's own probes count.
+    /// Returns the window in which this node's own probes are counted.
     fn span(
         &self,
         now: Time,
@@ -301,15 +297,16 @@ impl Brake {
         signs
     }
 
-    /// It lets go because much passes in the POP, and forgets what failed here. That may be
-    /// others' passes alone: until an origin answers this node, or until then, it sees nothing.
+    /// Treats this node's path to `family` as broken until an origin responds, or until `until`.
+    /// This follows a release for a low failure ratio, which may rest on other members' probes
+    /// alone.
     pub(crate) const fn begins_anew(&mut self, family: usize, until: Time) {
         self.unproven_until[family] = until;
     }
 
-    /// A member tells how its probes fare.
+    /// Records the failure counts that the member `from` has sent.
     pub(crate) fn hear(&mut self, now: Time, from: NodeId, failure_share: Families<FailureShare>) {
-        // No more fails than was probed, whoever says so.
+        // Do not trust a peer that reports more failures than probes.
         let failure_share = failure_share.map(|failure_share| FailureShare {
             failed: failure_share.failed.min(failure_share.probed),
             networks_failed: failure_share
@@ -327,7 +324,7 @@ impl Brake {
         self.heard.remove(&node);
     }
 
-    /// How far back the failures go of others that tell of many.
+    /// Returns the age of the oldest window among the peers that report many failures.
     fn longest_heard(&self, now: Time, config: &BrakeConfig) -> Duration {
         let others = self.recent(now, config).filter(|(_, w)| is_foul(w));
         let longest = others
@@ -349,7 +346,7 @@ impl Brake {
             .map(|(at, failure_share)| (*at, failure_share))
     }
 
-    /// What others said lately, added up.
+    /// Returns the sum of the unexpired failure counts of all peers.
     fn others(&self, now: Time, config: &BrakeConfig) -> Families<FailureShare> {
         let recent = self.recent(now, config);
         recent.fold(
@@ -358,15 +355,14 @@ impl Brake {
         )
     }
 
-    /// A probe of a good check failed: soon the others are to hear whether that
-    /// is all.
+    /// Schedules an evaluation of the failure counts, after a check that is not Down began to fail.
     pub(crate) fn failed(&mut self, now: Time, config: &BrakeConfig) {
         if self.tell_at.is_none() {
             self.tell_at = Some(now + config.telling / 2);
         }
     }
 
-    /// Looks at this node's own probes, and whether others are to hear of them now.
+    /// Computes this node's failure counts, and queues them if they are due to be sent.
     pub(crate) fn tell(&mut self, survey: &Survey<'_>) {
         let (now, config) = (survey.now, survey.config);
         let hold = (self.holds.into_iter().flatten()).min_by_key(|hold| hold.since);
@@ -376,12 +372,12 @@ impl Brake {
         }
     }
 
-    /// What a few members are to be told of this node's probes.
+    /// Removes and returns this node's failure counts, if they are waiting to be sent.
     pub(crate) const fn take_telling(&mut self) -> Option<Families<FailureShare>> {
         self.telling.take()
     }
 
-    /// Takes this node's own share of failures. True if others are to be told now.
+    /// Returns whether the counts `own` must be sent to peers now, and schedules the next send.
     fn tells(&mut self, now: Time, own: &Families<FailureShare>, config: &BrakeConfig) -> bool {
         if self.tell_at.is_none_or(|at| at > now) {
             return false;
@@ -405,7 +401,7 @@ impl Brake {
         foul
     }
 
-    /// It is time for a braked node to look again.
+    /// Returns whether a review of the engaged brake is due, and if so schedules the next one.
     pub(crate) fn reviews(&mut self, now: Time, config: &BrakeConfig) -> bool {
         let due = self.review_at.is_some_and(|at| at <= now);
         if due {
@@ -414,8 +410,7 @@ impl Brake {
         due
     }
 
-    /// From now on this node holds new Downs of a family. True if it held none of
-    /// any.
+    /// Engages the brake for `family`. Returns `true` if it was not engaged for any family before.
     fn hold(
         &mut self,
         now: Time,
@@ -436,7 +431,7 @@ impl Brake {
         first
     }
 
-    /// It holds those of a family no longer. True if it holds none of any.
+    /// Releases the brake for `family`. Returns `true` if it is now released for both families.
     pub(crate) fn let_go(&mut self, family: usize) -> bool {
         self.holds[family] = None;
         let last = self.held_since().is_none();

@@ -1,5 +1,5 @@
-//! When the brake holds and when it lets go: a pure function of what fails here and
-//! elsewhere, and of what the references say.
+//! Pure functions that decide when the brake engages and releases, from the failure counts of this
+//! node and its peers and from the verdicts of the reference addresses.
 
 use core::time::Duration;
 
@@ -7,45 +7,44 @@ use watchfire_wire::message::replica::FailureShare;
 
 use crate::ownership::config::BrakeConfig;
 
-/// Of IPv4, and of IPv6.
+/// One value per address family: IPv4 at index 0, and IPv6 at index 1.
 pub(crate) type Families<T> = [T; 2];
 
-/// Which family the addresses of a network belong to, by its number.
+/// Returns the index of the address family of `network`, which is the top bit of its ID.
 pub(crate) const fn family_of(network: u64) -> usize {
     (network >> 63) as usize
 }
 
-/// What the references say: checks of addresses that only a dead uplink, or a
-/// dead Internet, makes fail.
+/// The combined state of the reference checks, which fail only if the uplink or the Internet does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum References {
-    /// There are none, or none that ever answered.
+    /// No reference is configured, or none has ever been Up.
     #[default]
     None,
-    /// All that once answered are Down.
+    /// No reference is Up, although some have been.
     Dead,
-    /// Most are Up.
+    /// Most of the references that have ever been Up are Up.
     Living,
-    /// Anything between.
+    /// Some references are Up, but not a majority.
     Unsure,
 }
 
-/// All that a ruling rests on.
+/// The inputs of the brake rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BrakeFacts {
-    /// What this node saw.
+    /// The failure counts of this node's own probes.
     pub(crate) own: FailureShare,
-    /// What it heard, added up.
+    /// The sum of the failure counts that peers have sent.
     pub(crate) heard: FailureShare,
-    /// Living members beside this node, and how many of them are braked.
+    /// The number of other live members. `braked` counts those whose brake is engaged.
     pub(crate) members: usize,
     pub(crate) braked: usize,
     pub(crate) references: References,
-    /// By then references that died with the uplink would be Down.
+    /// The time that references need to turn Down after an uplink failure.
     pub(crate) reference_wait: Duration,
-    /// How much longer that takes if no peer can confirm it.
+    /// The additional time that references need to turn Down if no peer can confirm the failure.
     pub(crate) unconfirmed_wait: Duration,
-    /// For how long this node has been braked.
+    /// The time for which this node's brake has been engaged, if it is.
     pub(crate) held_for: Option<Duration>,
     /// Whether nearly all checks failed at some time during the hold.
     pub(crate) was_widespread: bool,
@@ -62,31 +61,30 @@ impl BrakeFacts {
     }
 }
 
-/// What to do with a new Down.
+/// The decision of the brake rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ruling {
-    /// It goes its way: a second opinion, then the tables.
+    /// New Downs proceed to their second opinion.
     Free(Freed),
-    /// It is held.
+    /// New Downs are held.
     Hold,
-    /// It is this node that does not see: nearly all fails here, and little
-    /// elsewhere.
+    /// The fault is local: nearly all checks fail on this node, and few fail on its peers.
     Blind,
 }
 
-/// Why nothing is held.
+/// The reason why the brake does not hold new Downs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freed {
-    /// Too little fails.
+    /// The failure ratio is below the threshold.
     Passing,
-    /// The references answer: the origins do fail.
+    /// The references are Up, so the failures of the origins are real.
     References,
-    /// It was held for as long as can be.
+    /// The brake has been engaged for the maximum duration.
     Bound,
 }
 
-/// What to do with a Down, by what is known of addresses of its family and of the
-/// whole world. The family decides where it can.
+/// Applies the brake rules to one address `family`. Falls back to `world`, the facts for both
+/// families together, if the family's own sample is not decisive.
 pub(crate) fn rule_of_family(
     family: &BrakeFacts,
     world: &BrakeFacts,
@@ -108,8 +106,8 @@ pub(crate) fn rule_of_family(
     }
 }
 
-/// How one family of addresses is judged while the other is well: nearly all of
-/// many must fail, in many networks, and what answers is the other family.
+/// Returns the stricter thresholds for a failure of one address family alone: nearly all of many
+/// checks must fail, in many networks. The shorter hold applies, as the other family responds.
 fn of_one_family(config: &BrakeConfig) -> BrakeConfig {
     BrakeConfig {
         share: config.share_of_few,
@@ -120,7 +118,7 @@ fn of_one_family(config: &BrakeConfig) -> BrakeConfig {
     }
 }
 
-/// The rules, in their order.
+/// Applies the brake rules to `evidence`, in order of precedence.
 pub(super) fn rule(evidence: &BrakeFacts, config: &BrakeConfig) -> Ruling {
     let BrakeFacts { own, heard, .. } = evidence;
     let pooled = evidence.pooled();
@@ -185,12 +183,12 @@ pub(super) fn is_conclusive(sample: &FailureShare, config: &BrakeConfig) -> bool
         }
 }
 
-/// Whole checks that were probed.
+/// Returns the number of probed checks in `failure_share`, rounded down.
 pub(super) const fn checks(failure_share: &FailureShare) -> u64 {
     (failure_share.probed / 1_000) as u64
 }
 
-/// Such a share fails, of the checks and of the networks.
+/// Returns whether at least `share` thousandths of both the checks and the networks have failed.
 fn fails(failure_share: &FailureShare, share: u64) -> bool {
     is_share(failure_share.failed, failure_share.probed, share)
         && is_share(
@@ -204,13 +202,12 @@ fn is_share(failed: u32, probed: u32, share: u64) -> bool {
     probed > 0 && u64::from(failed) * 1_000 >= u64::from(probed) * share
 }
 
-/// A twentieth of the networks, and of the checks, still answers.
+/// Returns whether more than 5% of both the networks and the checks still respond.
 fn passing_somewhere(pooled: &FailureShare) -> bool {
     !is_share(pooled.networks_failed, pooled.networks_probed, 950)
         && !is_share(pooled.failed, pooled.probed, 950)
 }
 
-/// Both together.
 pub(crate) const fn sum(one: &FailureShare, other: &FailureShare) -> FailureShare {
     FailureShare {
         window_ms: one.window_ms,
@@ -222,7 +219,7 @@ pub(crate) const fn sum(one: &FailureShare, other: &FailureShare) -> FailureShar
     }
 }
 
-/// So much fails that others should hear of it: in all, or of one family.
+/// Returns whether enough checks fail, overall or in one family, to send the counts to peers.
 pub(crate) fn is_foul(failure_share: &Families<FailureShare>) -> bool {
     let all = sum(&failure_share[0], &failure_share[1]);
     let several = all.failed >= 2_000 || all.probed < 6_000;

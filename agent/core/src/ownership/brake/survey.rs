@@ -1,5 +1,5 @@
-//! What this node's own probes, and the references, show of the paths to the origins. A
-//! survey looks at all that is probed, and changes nothing.
+//! Computes the brake's inputs from this node's probed checks and from the references. A survey
+//! scans all probed checks and changes no state.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,10 +18,10 @@ use crate::ownership::second_opinion::self_doubt::unconfirmed_wait;
 use crate::ownership::timeouts::{brake_extension, excess, timeout_period};
 use crate::replica::Store;
 
-/// So many answers say that this node's network lives.
+/// The minimum number of probes that can show that this node's network works.
 const REACHING_PROBES: u64 = 3;
 
-/// All that is probed, at one moment.
+/// A read-only view of all checks that this node probes, at one instant.
 #[derive(Clone, Copy)]
 pub(crate) struct Survey<'a> {
     pub(super) now: Time,
@@ -32,26 +32,25 @@ pub(crate) struct Survey<'a> {
     store: &'a Store,
 }
 
-/// Over which time probes count.
+/// The time window in which probes and first failures are counted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SurveyWindow {
-    /// What failed first since then.
+    /// The window since the given time.
     Since(Time),
-    /// What failed first in a window as long as anybody's failures go back; those of others
-    /// do for so long.
+    /// A window that covers this node's recent failures, and at least the peers' given window.
     Lately(Duration),
     /// The window since the failure that engaged the brake. Only ongoing failures count.
     Held(Time),
 }
 
-/// Those that fail and are held.
+/// The numbers of failing checks that the brake holds, and of their networks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Failing {
     pub(crate) checks: usize,
     pub(crate) networks: usize,
 }
 
-/// The path of one check, as far as it counts.
+/// A check that counts towards the failure ratio, with the state of its path.
 struct Seen<'a> {
     check: &'a Check,
     path: &'a PathState,
@@ -61,9 +60,9 @@ struct Seen<'a> {
 /// until then its probe is in flight, and must not count as a pass.
 #[derive(Clone, Copy, Debug)]
 struct ExpiredProbes {
-    /// The mean of their timeouts.
+    /// The mean timeout of these checks.
     timeout: Duration,
-    /// When the first of their probes started.
+    /// The start time of the earliest of the probes that timed out.
     since: Time,
 }
 
@@ -86,7 +85,7 @@ impl ExpiredProbes {
         })
     }
 
-    /// Returns how much later than these a check would show the same fault.
+    /// Returns how much later than the timed-out checks `sample` would show the same fault.
     fn lag(self, seen: &Seen<'_>) -> Duration {
         seen.check.meta.timeout.saturating_sub(self.timeout) * u32::from(!seen.path.failing)
     }
@@ -98,7 +97,7 @@ impl ExpiredProbes {
     }
 }
 
-/// What was probed in one network, and failed: thousandths of a check.
+/// The counts for one network. `probed` and `failed` are in thousandths of a check.
 #[derive(Clone, Copy, Debug, Default)]
 struct Network {
     checks: u64,
@@ -107,7 +106,7 @@ struct Network {
 }
 
 impl Network {
-    /// All of a family together: each counts one, however many checks lie in it.
+    /// Sums the `networks` of `family`. In the per-network counts, each network has weight one.
     fn sum(networks: &BTreeMap<u64, Self>, family: usize) -> FailureShare {
         let of_family = || (networks.iter()).filter(move |&(&id, _)| family_of(id) == family);
         let all = |part: fn(&Self) -> u64| {
@@ -131,7 +130,7 @@ const fn network_bit(network: u64) -> u64 {
     1 << (network.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58)
 }
 
-/// The chance, in thousandths, that a check is probed within a window.
+/// Returns the probability, in thousandths, that a check with `interval` is probed in `window`.
 fn part_of(window: Duration, interval: Duration) -> u64 {
     let part = window.as_micros() * 1_000 / interval.as_micros().max(1);
     u64::try_from(part).unwrap_or(u64::MAX).min(1_000)
@@ -149,19 +148,16 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Living members beside this node.
     pub(super) fn others(&self) -> usize {
         self.roster.members().living().saturating_sub(1)
     }
 
-    /// How many of them hold new Downs of a family back.
     pub(super) fn braked(&self, family: usize) -> usize {
         self.roster.members().braked(self.roster.me(), family)
     }
 
-    /// What this node's own probes show. Since passes are not
-    /// reported, what was probed is reckoned: a check is probed once in its
-    /// interval, which overload stretches.
+    /// Returns the failure counts of this node's probes in `span`. Passes are not reported, so the
+    /// number of probes is estimated from each check's interval, which overload stretches.
     pub(super) fn own(&self, span: SurveyWindow) -> Families<FailureShare> {
         let lasts = match span {
             SurveyWindow::Since(since) | SurveyWindow::Held(since) => self.now.since(since),
@@ -178,7 +174,7 @@ impl<'a> Survey<'a> {
             })
     }
 
-    /// When a check first failed, if that lies within the span.
+    /// Returns the time of the first failure of `sample`, if the schedule found it within `span`.
     fn first_failure(&self, span: SurveyWindow, seen: &Seen<'_>) -> Option<Time> {
         let path = seen.path;
         if self.is_triggered(seen) {
@@ -249,13 +245,13 @@ impl<'a> Survey<'a> {
         networks
     }
 
-    /// Failures that were none a moment later are too many for origins.
+    /// Returns whether the brake is enabled and transient failures indicate packet loss.
     pub(super) fn loses_packets(&self) -> bool {
         self.config.enabled && loses_packets(self.checks, self.now, self.config)
     }
 
-    /// By then references that died with the uplink are Down everywhere: two or
-    /// three failures in a row, and a second opinion.
+    /// Returns the time that references need to turn Down on all members after an uplink failure:
+    /// two or three consecutive failures, and a second opinion.
     pub(super) fn reference_wait(&self) -> Duration {
         let fails = self.checks.references().map(|check| {
             let timeout = check.meta.timeout;
@@ -270,7 +266,7 @@ impl<'a> Survey<'a> {
         unconfirmed_wait(timeouts.max().unwrap_or_default(), self.ownership)
     }
 
-    /// What they say, all or those of a family.
+    /// Returns the combined state of the references of `family`, or of all references for `None`.
     pub(super) fn references(&self, family: Option<usize>) -> References {
         let (mut up, mut all) = (0, 0);
         for check in self.checks.references() {
@@ -298,25 +294,24 @@ impl Seen<'_> {
         family_of(self.check.meta.network)
     }
 
-    /// Returns how long its first failing probe took, without this node's own stalls.
+    /// Returns the duration of the first failed probe, excluding this node's own stalls.
     fn took(&self) -> Duration {
         self.path.took.min(self.check.meta.timeout)
     }
 
-    /// Returns how much longer its first failure counts. Slow failures take longer to make a Down,
-    /// and the brake must still know of them then.
+    /// Returns the extra time for which the first failure counts. Slow failures take longer to
+    /// cause a Down, and must still be in the brake's window then.
     fn extension(&self) -> Duration {
         brake_extension(self.took()) * u32::from(self.path.failing)
     }
 }
 
-/// Of what this node has probed since then a few have answered, and most. Passes are
-/// not reported: a check that does not fail is reckoned to have been probed once in
-/// its interval.
+/// Returns whether at least a few probes have run after `since`, and most got a response. Passes
+/// are not reported, so each check is assumed to have been probed once per interval.
 pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
     let (mut probed, mut failed) = (0, 0);
     for Seen { check, path } in checks.own().filter_map(counts) {
-        // By then a probe that nobody answers has failed.
+        // Only probes that started at least one timeout ago are known to have ended.
         let ended = now.since(since).saturating_sub(check.meta.timeout);
         let part = part_of(ended, checks.interval(check));
         probed += part;
@@ -327,8 +322,8 @@ pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
     probed >= 1_000 * REACHING_PROBES && 2 * failed <= probed
 }
 
-/// Of each family of addresses: nearly nothing that this node probes answers, in several
-/// networks. What it sees fail then says nothing of an origin.
+/// Returns, for each address family, whether nearly all probed checks fail, in several networks. A
+/// failure on this node is then no evidence about the origin.
 pub(crate) fn sees_nothing(checks: &Checks, now: Time, config: &BrakeConfig) -> Families<bool> {
     let expired = ExpiredProbes::of(checks);
     let mut all = [0_u64; 2];
@@ -359,13 +354,13 @@ pub(super) fn loses_packets(checks: &Checks, now: Time, config: &BrakeConfig) ->
     recovered > 1 && recovered * 1_000 >= all * config.lossy
 }
 
-/// Some origin of this family of addresses answered this node's last probe of it.
+/// Returns whether any origin of `family` responded to this node's last probe of it.
 pub(super) fn any_answers(checks: &Checks, family: usize) -> bool {
     let mut all = checks.own().filter_map(counts);
     all.any(|seen| seen.family() == family && !seen.path.failing)
 }
 
-/// The checks that fail, are not Down, and are held as they are.
+/// Counts the failing checks that are not Down, in the families that are `held`.
 pub(crate) fn failing(checks: &Checks, held: Families<bool>) -> Failing {
     let failing = checks.own().filter_map(counts);
     let networks: Vec<u64> = failing
@@ -379,20 +374,20 @@ pub(crate) fn failing(checks: &Checks, held: Families<bool>) -> Failing {
     }
 }
 
-/// The path of this check counts, and fails.
+/// Returns whether `check` counts towards the failure ratio and its last probe got no response.
 pub(crate) fn fails(check: &Check) -> bool {
     counts(check).is_some_and(|seen| seen.path.failing)
 }
 
-/// It fails, or what was measured would be a Down if it were not held.
+/// Returns whether `check` counts towards the failure ratio, and is failing or has a pending Down.
 pub(crate) fn would_be_down(check: &Check) -> bool {
     let measured = check.probing().and_then(|probing| probing.measured);
     let down = measured.is_some_and(|it| it.verdict == Verdict::Down);
     counts(check).is_some_and(|seen| seen.path.failing || down)
 }
 
-/// A check that this node probes and that is not Down, nor known to fail: only of
-/// these may a failure be news. Where silence is well it says nothing of the path.
+/// Returns `check` as a sample for the failure ratio if it is measured here, is not Down, and has
+/// no accepted failure. A check that passes without a response does not test the path.
 fn counts(check: &Check) -> Option<Seen<'_>> {
     let probing = check.probing().filter(|it| !it.path.believed)?;
     (!check.is_down() && probing.measured.is_some() && !check.is_silent()).then_some(Seen {

@@ -12,8 +12,8 @@ fn failure_share(probed: u32, failed: u32, networks_failed: u32) -> FailureShare
     }
 }
 
-/// Rows: what was seen, and what is done with a new Down by a node that is
-/// free, and by one that has held for 20 s.
+/// Each row has the failure counts, the reference state, the number of braked peers, and the
+/// expected decisions of a released brake and of one that has been engaged for 20 s.
 #[test]
 fn each_row_of_the_rules() {
     use Freed::{Bound, Passing, References as ByReferences};
@@ -321,7 +321,7 @@ fn a_family_of_addresses_may_be_cut_off_alone() {
         let world = of(world, 0xff, none, held_s);
         assert_eq!(rule(family, world), expected, "{what}");
     }
-    // Nothing answers at all: the longer bound.
+    // If no origin of either family responds, the longer maximum hold applies.
     let world = of(failure_share(100, 100, 100), 0xff, none, 300);
     assert_eq!(rule(of(dead, 0xff, none, 300), world), Hold);
 }
