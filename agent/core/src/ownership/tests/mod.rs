@@ -1,4 +1,4 @@
-//! Ownership of one node, driven by hand.
+//! Tests the ownership state machine of one node, with scripted inputs and virtual time.
 
 mod long_timeouts;
 mod overload;
@@ -64,12 +64,12 @@ fn check(n: u32) -> CheckId {
 }
 
 impl Bench {
-    /// Node 1 of so many, which all configure these checks.
+    /// Returns a ready node 1 in a POP of `nodes` members that all have the same `checks` checks.
     fn new(nodes: u64, checks: u32) -> Self {
         Self::ready_after(Duration::from_secs(1), nodes, checks)
     }
 
-    /// The same, when it begins so long after it heard of the others.
+    /// Returns node 1 of `nodes`, which became ready `wait` after it learned of the other members.
     fn ready_after(wait: Duration, nodes: u64, checks: u32) -> Self {
         let mut bench = Self::joining(nodes, checks);
         bench.pass(wait);
@@ -121,13 +121,13 @@ impl Bench {
         }
     }
 
-    /// Lets time pass, with a turn at each moment at which one is due.
+    /// Advances the clock by `time`, and ticks at each timeout on the way.
     fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         while self.ownership.next_timeout() <= end {
             self.now = self.now.max(self.ownership.next_timeout());
             self.act(Ownership::tick);
-            // As a node does, which tells others in the same turn.
+            // A real node advertises its set of checks in the same turn.
             let _ = self.ownership.holdings_mut().advertised_hash(self.now);
         }
         self.now = end;
@@ -209,7 +209,7 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
     bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), Some(dead)));
     bench.act(Ownership::take_members);
     assert_eq!(shown(&bench), Some(Verdict::Up), "at once, by no probe");
-    // With the next outcome it is the winner by its term too.
+    // After the next result, this node's slot also has the highest term.
     bench.measured(0, Verdict::Up);
     let winner = bench.store.winning_slot(check(0)).expect("it is held");
     assert_eq!((winner.actor, winner.slot.term), (actor(1), lie.term + 1));
@@ -403,7 +403,7 @@ fn a_late_node_gives_up_little_at_a_time() {
         bench.tell(n, kind);
     }
     assert_eq!(bench.ownership.probing(), held - 1);
-    // Nothing is measured from here on, and it is given up at that pace.
+    // No further results arrive, so the node keeps giving up checks at the limited pace.
     bench.pass(Duration::from_secs(10));
     let left = bench.ownership.probing();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
@@ -471,8 +471,7 @@ fn an_outcome_that_does_not_come_is_one_that_measured_nothing() {
     let mut bench = Bench::new(6, 60);
     let started: Vec<CheckId> = bench.ownership.checks().probed().collect();
     assert!(!started.is_empty());
-    // The first probe is due within the interval; then the timeout and half a
-    // second.
+    // The first probe is due within the interval, and its result a timeout and 500 ms later.
     bench.pass(Duration::from_millis(900));
     assert!(
         started
@@ -488,7 +487,7 @@ fn an_outcome_that_does_not_come_is_one_that_measured_nothing() {
     assert!(bench.counters.outcomes_overdue as usize >= started.len());
 }
 
-/// Who lacks what a check needs goes by what others find, as long as somebody is at it.
+/// A node that cannot probe a check shows the replicated verdict only while some member probes it.
 #[test]
 fn what_nobody_can_probe_any_more_is_forgotten_after_a_while() {
     let mut bench = Bench::new(1, 1);
@@ -540,7 +539,7 @@ fn what_a_check_found_before_it_left_says_nothing_once_it_is_back() {
     bench.pass(Duration::from_secs(1));
     bench.measured(0, Verdict::Down);
     let shown = shown(&bench).expect("it was measured");
-    // It has been Down since before this definition.
+    // The Down time is carried over from the origin's previous check.
     assert_eq!((shown.verdict, shown.since_ms), (Verdict::Down, 7));
 }
 
@@ -549,7 +548,7 @@ fn an_origin_that_nobody_can_measure_says_why() {
     let mut bench = Bench::new(1, 1);
     bench.measured(0, Verdict::Up);
     let reason = Unmeasured::NetUnreachable.cause();
-    // The probe threads report the first few, and then ever fewer.
+    // The probe threads report the first few unmeasured probes, and then ever fewer.
     for in_a_row in 1..5 {
         bench.tell(0, ReportKind::Unmeasured { reason, in_a_row });
         bench.pass(Duration::from_secs(1));
@@ -576,7 +575,7 @@ fn who_drains_probes_when_nobody_else_is_left() {
     };
     let set = |bench: &mut Bench, view: Candidacy| {
         bench.act(|ownership, ctx| ownership.set_member(ctx, view.actor.node, Some(view)));
-        // What measures nothing for two seconds is given up.
+        // Stay below two seconds, after which a check without results is given up.
         bench.pass(Duration::from_millis(300));
     };
     set(&mut bench, drains(1));
@@ -596,7 +595,7 @@ fn who_drains_probes_when_nobody_else_is_left() {
         (10..60).contains(&share),
         "{share} of 60, the other has more"
     );
-    // One that comes back relieves both.
+    // When the healthy member returns, the draining members become ineligible again.
     set(&mut bench, view(3, told));
     assert!(!bench.ownership.ranks().is_eligible(NodeId(1)));
 }

@@ -5,7 +5,7 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 
 impl Bench {
-    /// Lets `seconds` pass with all intervals stretched fourfold.
+    /// Advances the clock by `seconds`, with all intervals stretched fourfold.
     fn pass_stretched(&mut self, seconds: u32) {
         let stretch = Stretch::from_delay(3 * SECOND, 4 * SECOND);
         for _ in 0..seconds {

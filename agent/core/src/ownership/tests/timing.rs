@@ -1,4 +1,4 @@
-//! Rules of timing that no oracle of the simulator observes.
+//! Tests the timing rules that no oracle of the simulator observes.
 
 use watchfire_wire::First;
 
@@ -72,7 +72,7 @@ impl Bench {
         delays
     }
 
-    /// Lets time pass until `is_done` holds, and returns the whole seconds that have passed.
+    /// Advances the clock until `is_done` holds, and returns the elapsed whole seconds.
     fn seconds_until(&mut self, is_done: impl Fn(&Self) -> bool) -> u64 {
         let started = self.now;
         while !is_done(self) {
