@@ -1,4 +1,4 @@
-//! What a node is told when it starts.
+//! The startup configuration of a node.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -12,78 +12,79 @@ use crate::ownership::OwnershipConfig;
 use crate::replica::ReplicaConfig;
 use crate::swim::SwimConfig;
 
-/// What a node is told when it starts. Begin with [`NodeConfig::new`] and set
-/// what differs.
+/// The startup configuration of a node. Start from [`NodeConfig::new`] and override fields.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Its configured name.
+    /// The node's name, which identifies it in the POP.
     pub name: String,
-    /// Where others reach it, UDP and TCP.
+    /// The UDP and TCP address at which other members reach this node.
     pub addr: SocketAddr,
-    /// 64 random bits of this start.
+    /// A random number that identifies this agent instance.
     pub boot: u64,
-    /// The epoch that an earlier start wrote to disk; 0 if there was none.
+    /// The epoch that the previous instance persisted, or 0 if there is none.
     pub persisted_epoch: u64,
-    /// The wall clock at the monotonic clock's zero, milliseconds since 1970.
+    /// The wall-clock time at which the monotonic clock was zero, in Unix milliseconds.
     pub wall_at_zero_ms: u64,
-    /// Something keeps the wall clock right.
+    /// Whether a time service, such as NTP, keeps the wall clock synchronized.
     pub wall_synchronised: bool,
-    /// The decisions that an earlier start wrote to disk.
+    /// The overrides that the previous instance persisted.
     pub overrides: KeptOverrides,
-    /// The addresses through which the node joins. A node without any is alone until others come.
+    /// The addresses through which the node joins. Without any, it is alone until others join it.
     pub seeds: Vec<SocketAddr>,
     /// More seeds will arrive in an `Input::Seeds`. Until then, a node without seeds waits for
     /// `join_patience` before it probes alone.
     pub awaits_seeds: bool,
-    /// Its weight in rendezvous hashing; 0 owns nothing.
+    /// The node's weight in rendezvous hashing. A node with capacity 0 owns no checks.
     pub capacity: u16,
-    /// How frames are sealed.
+    /// The keys with which gossip frames are encrypted and authenticated.
     pub keys: Sealing,
-    /// A node that nobody lets in probes alone after this.
+    /// The time after which a node that could not join the POP starts probing alone.
+    #[doc(alias = "join_timeout")]
     pub join_patience: Duration,
-    /// A node that was let in begins once no further member came for this long.
+    /// The time without a newly discovered member after which a joined node starts probing.
+    #[doc(alias = "join_settle_time")]
     pub join_calm: Duration,
-    /// Largest datagram that it sends, bytes.
+    /// The maximum size of a datagram that the node sends, in bytes.
     pub datagram_bytes: usize,
-    /// The seed of all its randomness; from the operating system in production.
+    /// The seed of the node's random number generator. Agents take it from the operating system.
     pub rng_seed: [u8; 32],
-    /// Lowest and highest protocol version that it understands.
+    /// The lowest and the highest protocol version that the node supports.
     pub protocol: (u8, u8),
-    /// Membership's knobs. Its datagram size and planted bugs are this one's.
+    /// The membership settings. `datagram_bytes` and `mutations` override the values in them.
     pub swim: SwimConfig,
-    /// Replication's knobs. Its datagram size is this one's.
+    /// The replication settings. `datagram_bytes` overrides the datagram size in them.
     pub replica: ReplicaConfig,
-    /// Ownership's knobs.
+    /// The settings of check ownership, second opinions and the brake.
     pub ownership: OwnershipConfig,
-    /// How long what nobody needs is kept.
+    /// The retention periods of obsolete replication data.
     pub retention: Retention,
-    /// Planted bugs.
+    /// The seeded bugs that are enabled, for simulator tests.
     pub mutations: Mutations,
 }
 
-/// How long what nobody needs any more is kept.
+/// The retention periods after which obsolete slots and replication logs are garbage-collected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// From one round of collection to the next.
+    /// The time between two rounds of garbage collection.
     pub every: Duration,
-    /// A release that no longer wins is kept this long, so that whoever still
-    /// lacks the winner is not left with nothing.
+    /// The time for which a release that no longer wins is kept, so that members that have not yet
+    /// received the winning slot still have a verdict.
     pub released: Duration,
-    /// Shortest time from one collection of own releases to the next: each is
-    /// told to all.
+    /// The minimum time between two collections of this node's own releases. Each collection must
+    /// be replicated to all members.
     pub between: Duration,
-    /// A node that writes nothing puts off collecting its releases until so
-    /// long after the last time: a collection has to be told like a write, and
-    /// one that comes with a write costs nothing.
+    /// The time between two collections of own releases while this node writes nothing. A
+    /// collection is replicated like a write, and costs nothing extra if it accompanies one.
     pub quiet: Duration,
-    /// A release that still wins is kept this long; then nobody configures the
-    /// check.
+    /// The time for which a release that still wins is kept. After that, the release is renewed if
+    /// this node has the check configured, and is dropped otherwise.
     pub orphan: Duration,
-    /// The log of an earlier life is kept this long if nothing of it wins.
+    /// The time for which the log of a replaced agent instance is kept if it provides no verdict.
     pub superseded: Duration,
-    /// The log of a dead one that was set aside for what it said is kept this long.
+    /// The time for which the log of a departed instance is kept if it sent implausible data.
+    #[doc(alias = "suspended")]
     pub lied: Duration,
-    /// The log of a node that is gone is kept this long in any case.
+    /// The longest time for which the log of a departed agent instance is kept.
     pub departed: Duration,
 }
 
@@ -103,7 +104,7 @@ impl Default for Retention {
 }
 
 impl NodeConfig {
-    /// The defaults for a node of this name, that others reach there.
+    /// Returns the default configuration for a node called `name` that is reachable at `addr`.
     #[must_use]
     pub fn new(name: String, addr: SocketAddr) -> Self {
         Self {
@@ -134,7 +135,7 @@ impl NodeConfig {
         }
     }
 
-    /// The same with another period of the failure detector.
+    /// Returns this configuration with the failure detector's protocol period set to `period`.
     #[must_use]
     pub fn with_period(mut self, period: Duration) -> Self {
         self.swim.period = period;

@@ -1,5 +1,4 @@
-//! Forgetting what nobody needs: releases that were overtaken, logs of lives
-//! that are over.
+//! Garbage-collects obsolete releases and the replication logs of former agent instances.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,16 +11,17 @@ use crate::ownership::Ownership;
 use crate::replica::{Collect, Replicator, Store};
 use crate::swim::Membership;
 
-/// What was kept since when.
+/// The garbage collector, which tracks the age of releases and of departed instances' logs.
 #[derive(Clone, Debug)]
 pub(super) struct Collector {
     config: Retention,
     next: Time,
-    /// How far this node's own log had grown, from time to time.
+    /// Periodic samples of the sequence number of this node's log, which give the age of a slot.
     marks: VecDeque<(Time, u64)>,
-    /// When this node last collected its own releases.
+    /// The time at which this node last collected its own releases.
     collected_at: Time,
-    /// Lives whose logs are held and that do not live, since when.
+    /// The departed instances whose logs are still stored, and when each was first seen as
+    /// departed.
     departed: BTreeMap<Actor, Time>,
 }
 
@@ -36,23 +36,23 @@ impl Collector {
         }
     }
 
-    /// When the next round of collection is due. Nobody is woken for it.
+    /// Returns the time at which the next collection is due. The node does not wake up for it.
     pub(super) const fn next(&self) -> Time {
         self.next
     }
 
-    /// This node left that life of its own behind.
+    /// Records that this node has replaced its own instance `actor` with a new one.
     pub(super) fn left_behind(&mut self, now: Time, actor: Actor) {
         self.departed.insert(actor, now);
         self.marks.clear();
     }
 
-    /// Nothing of this node is remembered.
+    /// Removes the departure times of all instances of `node`.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.departed.retain(|actor, _| actor.node != node);
     }
 
-    /// One round of collection. Gives how many logs it collected.
+    /// Runs one round of garbage collection, and returns the number of logs that it removed.
     pub(super) fn collect(
         &mut self,
         now: Time,
@@ -66,7 +66,7 @@ impl Collector {
         self.collect_departed(now, me, replicator, ownership, swim)
     }
 
-    /// Collects this node's own releases.
+    /// Drops or renews this node's own expired releases, if a collection is due.
     fn collect_released(&mut self, now: Time, me: Actor, store: &mut Store, ownership: &Ownership) {
         let config = &self.config;
         let own_seq = |store: &Store| store.log_seq_and_digest(me).map_or(0, |(seq, _)| seq);
@@ -80,7 +80,7 @@ impl Collector {
                 orphaned = seq;
             }
         }
-        // One mark older than every bound says as much as all before it.
+        // Of the samples that are older than both retention periods, only the newest is needed.
         while self.marks.get(1).is_some_and(|&(at, _)| {
             now.since(at) >= config.orphan && now.since(at) >= config.released
         }) {
@@ -109,11 +109,11 @@ impl Collector {
                 Collect::Keep
             }
         });
-        // The collection itself is no write that the next could go with.
+        // Sample again, so that the next round does not mistake this collection for a write.
         self.marks.push_back((now, own_seq(store)));
     }
 
-    /// Collects the logs of lives that are over.
+    /// Removes the expired logs of departed instances, and returns their number.
     fn collect_departed(
         &mut self,
         now: Time,
@@ -138,8 +138,8 @@ impl Collector {
         let mut held_back = None;
         let mut collected = 0;
         for actor in logs {
-            // A floor takes all earlier lives of its node with it, so they are
-            // looked at from the earliest on, up to the first that stays.
+            // Raising a floor removes all earlier instances of a node too, so instances are visited
+            // oldest first, up to the first one that must be kept.
             if held_back == Some(actor.node) {
                 continue;
             }
@@ -168,7 +168,7 @@ impl Collector {
             let present = swim.member(actor.node).map(|member| member.actor);
             actor.node == me.node || present.is_some_and(|present| present.epoch > actor.epoch)
         };
-        // Nobody misses what a liar said; it may be all that a name may have.
+        // A log with implausible data is not needed, and may use up the quota of its node's name.
         let lied = || replicator.was_suspended(actor) && gone >= self.config.lied;
         gone >= self.config.departed
             || lied()
