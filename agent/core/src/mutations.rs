@@ -203,7 +203,7 @@ impl Mutations {
     /// Returns `true` if `mutation` is enabled.
     #[cfg(any(test, feature = "mutations"))]
     #[must_use]
-    pub const fn on(self, mutation: Mutation) -> bool {
+    pub const fn is_enabled(self, mutation: Mutation) -> bool {
         self.bits & (1 << mutation as u8) != 0
     }
 
@@ -211,7 +211,7 @@ impl Mutations {
     #[cfg(not(any(test, feature = "mutations")))]
     #[inline(always)]
     #[must_use]
-    pub const fn on(self, mutation: Mutation) -> bool {
+    pub const fn is_enabled(self, mutation: Mutation) -> bool {
         let _ = mutation;
         false
     }

@@ -28,7 +28,7 @@ impl Node {
         self.swim
             .set_pop_time(now, self.overrides.clock().now_ms(now));
         let pop_ms = self.overrides.clock().now_or_local_ms(now);
-        let epoch_max = if self.config.mutations.on(Mutation::AnyEpoch) {
+        let epoch_max = if self.config.mutations.is_enabled(Mutation::AnyEpoch) {
             swim::limits::EPOCH_MAX
         } else {
             pop_ms.saturating_add(limits::EPOCH_AHEAD_MS)
@@ -67,7 +67,7 @@ impl Node {
         if self.swim.next_timeout() <= now {
             if let Some(since) = self.swim.unexplained_isolation_start(now)
                 && self.prober_healthy
-                && self.ownership.reaches_origins(now, since)
+                && self.ownership.can_reach_origins(now, since)
             {
                 self.swim.mark_origins_reachable();
             }
@@ -79,7 +79,7 @@ impl Node {
         if self.ownership.next_timeout() <= now {
             self.with_ownership(now, Ownership::tick);
         }
-        if self.collector.next() <= now {
+        if self.collector.next_round_at() <= now {
             self.collect_garbage(now);
         }
     }
@@ -88,13 +88,14 @@ impl Node {
     fn collect_garbage(&mut self, now: Time) {
         let me = self.own.actor;
         let (replicator, ownership) = (&mut self.replicator, &self.ownership);
-        let collected = (self.collector).collect(now, me, replicator, ownership, &self.swim);
+        let collected =
+            (self.collector).collect_garbage(now, me, replicator, ownership, &self.swim);
         self.counters.logs_collected += collected;
         // Remove the members that membership no longer knows from ownership.
         let known = |&node: &NodeId| node == me.node || self.swim.member(node).is_some();
         let forgotten: Vec<NodeId> = self
             .ownership
-            .members()
+            .member_ids()
             .filter(|node| !known(node))
             .collect();
         for node in forgotten {
@@ -119,14 +120,16 @@ impl Node {
             }
             let changed = self.replicator.store_mut().take_changed_checks();
             if !changed.is_empty() {
-                self.with_ownership(now, |ownership, ctx| ownership.changed(ctx, &changed));
+                self.with_ownership(now, |ownership, ctx| {
+                    ownership.on_slots_changed(ctx, &changed)
+                });
                 self.reset_report_backoff(&changed);
             }
             if self.ownership.next_timeout() <= now {
-                self.with_ownership(now, Ownership::take_members);
+                self.with_ownership(now, Ownership::apply_member_changes);
             }
-            let healthy = self.ownership.is_fit(now, self.prober_healthy);
-            let braked = self.ownership.brake().is_held();
+            let healthy = self.ownership.is_fit_to_probe(now, self.prober_healthy);
+            let braked = self.ownership.brake().engaged_families();
             let checks = self.ownership.holdings_mut().advertised_hash(now);
             let said = &self.own.profile;
             let same = healthy == said.prober_healthy && braked == said.braked;
@@ -201,7 +204,7 @@ impl Node {
             }
             Phase::HandingOver { until } => {
                 let nobody = !self.ownership.has_successor();
-                if self.ownership.probing() == 0 || nobody || until <= now {
+                if self.ownership.probed_count() == 0 || nobody || until <= now {
                     self.with_ownership(now, Ownership::release_all);
                     self.phase = Phase::Leaving;
                     // Announce the released slots before the departure, because peers ignore this
@@ -245,8 +248,8 @@ impl Node {
         let mut profile = self.own.profile.clone();
         profile.capacity = self.config.capacity;
         profile.draining = self.draining;
-        profile.prober_healthy = self.ownership.is_fit(now, self.prober_healthy);
-        profile.braked = self.ownership.brake().is_held();
+        profile.prober_healthy = self.ownership.is_fit_to_probe(now, self.prober_healthy);
+        profile.braked = self.ownership.brake().engaged_families();
         profile.checks = self.ownership.holdings_mut().advertised_hash(now);
         profile.keys = self.transport.gate.keys().key_ids();
         self.swim
@@ -389,7 +392,10 @@ impl Node {
     fn switch_to_higher_epoch(&mut self, now: Time, epoch: u64) {
         if epoch <= self.own.actor.epoch
             || epoch > swim::limits::EPOCH_MAX
-            || self.config.mutations.on(Mutation::EpochBelowFloorIgnored)
+            || self
+                .config
+                .mutations
+                .is_enabled(Mutation::EpochBelowFloorIgnored)
         {
             return;
         }
@@ -400,7 +406,7 @@ impl Node {
         self.own.incarnation = self.swim.incarnation();
         let me = self.own.actor;
         self.replicator.store_mut().switch_local_actor(me);
-        self.collector.left_behind(now, old);
+        self.collector.on_own_instance_replaced(now, old);
         self.own_seq = 0;
         self.counters.epochs_taken += 1;
         self.out.push_back(Output::PersistEpoch(me.epoch));
@@ -489,7 +495,7 @@ impl Node {
                     }
                     self.swim.ban_node(node, &mut self.swim_out);
                     self.replicator.block_node(node);
-                    self.collector.forget(node);
+                    self.collector.forget_node(node);
                     self.peers_changed = true;
                 }
                 BlockChange::Unblock(node) => {

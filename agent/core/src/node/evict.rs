@@ -133,7 +133,7 @@ impl Evictions {
                         .remove(&node)
                         .map(|_| BlockChange::Unblock(node)),
                 );
-            } else if !self.mutations.on(Mutation::EvictedIsHeard) {
+            } else if !self.mutations.is_enabled(Mutation::EvictedIsHeard) {
                 let addr = swim.member(node).map(|member| member.addr);
                 let bar = BlockedMember {
                     key,

@@ -91,7 +91,7 @@ impl Node {
                 let questions = rkyv::deserialize::<Vec<Question>, Failure>(questions);
                 self.with_ownership(now, |ownership, ctx| {
                     for question in questions.unwrap_or_default() {
-                        ownership.asked(ctx, peer.actor, question);
+                        ownership.on_vote_request(ctx, peer.actor, question);
                     }
                 });
             }
@@ -99,14 +99,14 @@ impl Node {
                 let opinions = rkyv::deserialize::<Vec<Opinion>, Failure>(opinions);
                 self.with_ownership(now, |ownership, ctx| {
                     for opinion in opinions.unwrap_or_default() {
-                        ownership.opinion(ctx, node, opinion);
+                        ownership.on_vote_received(ctx, node, opinion);
                     }
                 });
             }
             ArchivedReplica::Query { question } => {
                 if let Ok(question) = rkyv::deserialize::<Question, Failure>(question) {
                     let check = question.check;
-                    let able = self.prober_healthy && self.ownership.checks().is_able(check);
+                    let able = self.prober_healthy && self.ownership.checks().can_probe(check);
                     if let Some(ask) = self
                         .queries
                         .on_request_received(now, peer.actor, question, able)
@@ -131,7 +131,7 @@ impl Node {
                 let failure_share = rkyv::deserialize::<[FailureShare; 2], Failure>(failure_share);
                 if let Ok(failure_share) = failure_share {
                     self.with_ownership(now, |ownership, ctx| {
-                        ownership.hear_failures(ctx, node, failure_share);
+                        ownership.on_failure_counts(ctx, node, failure_share);
                     });
                 }
             }
@@ -154,7 +154,7 @@ impl Node {
                 let (last, differ) = (last.to_native(), differ.to_native());
                 let holdings = self.ownership.holdings_mut();
                 holdings.on_set_reply(now, set, from, last, differ, &prefixes);
-                self.with_ownership(now, Ownership::settle_holdings);
+                self.with_ownership(now, Ownership::apply_holdings_changes);
             }
             body => self
                 .replicator

@@ -140,7 +140,7 @@ impl Node {
             synchronised: config.wall_synchronised,
         };
         let mut kept = core::mem::take(&mut config.overrides);
-        if config.mutations.on(Mutation::OverrideLostAtRestart) {
+        if config.mutations.is_enabled(Mutation::OverrideLostAtRestart) {
             kept = KeptOverrides::default();
         }
         let overrides = Overrides::new(
@@ -222,7 +222,9 @@ impl Node {
                 self.ownership
                     .holdings_mut()
                     .set_more_changes_expected(now, more);
-                self.with_ownership(now, |ownership, ctx| ownership.change(ctx, add, remove));
+                self.with_ownership(now, |ownership, ctx| {
+                    ownership.update_checks(ctx, add, remove)
+                });
             }
             Input::Report(Report {
                 kind: ReportKind::Summary { ask, summary },
@@ -230,7 +232,9 @@ impl Node {
             }) => self.queries.on_probe_finished(ask, summary),
             Input::Report(report) => {
                 self.record_probe_result(now, &report);
-                self.with_ownership(now, |ownership, ctx| ownership.report(ctx, &report));
+                self.with_ownership(now, |ownership, ctx| {
+                    ownership.on_probe_report(ctx, &report)
+                });
             }
             Input::Failures(checks) => {
                 for &check in checks {
@@ -260,8 +264,8 @@ impl Node {
             Input::Tick => {
                 self.replicator
                     .serve_queued_pulls(now, &mut self.replica_out);
-                if self.ownership.backlog_due() <= now {
-                    self.with_ownership(now, Ownership::work_off);
+                if self.ownership.backlog_deadline() <= now {
+                    self.with_ownership(now, Ownership::process_backlog);
                 }
             }
         }
@@ -319,7 +323,7 @@ impl Node {
         let me = self.own.actor.node;
         let others = self.swim.living_ids().iter().copied();
         let (query, ask) = self.queries.start_query(now, check, timeout, me, others)?;
-        if self.ownership.checks().is_able(check) {
+        if self.ownership.checks().can_probe(check) {
             self.out.push_back(Output::Ask { check, ask });
         } else {
             self.queries
@@ -356,14 +360,14 @@ impl Node {
             .next_timeout()
             .min(self.replicator.next_timeout())
             .min(self.ownership.next_timeout())
-            .min(self.ownership.backlog_due())
+            .min(self.ownership.backlog_deadline())
             .min(self.overrides.next_timeout())
             .min(self.queries.next_timeout())
             .min(self.reports.next_timeout())
             .min(self.evictions.next_timeout())
             .min(self.next_phase_deadline())
             .min(self.replicator.next_reply_time())
-            .min(if self.ownership.has_questions() {
+            .min(if self.ownership.has_vote_messages() {
                 self.questions_open_at
             } else {
                 Time::NEVER
@@ -441,12 +445,12 @@ impl Node {
     /// Returns the number of checks that this node currently probes.
     #[must_use]
     pub const fn probed_check_count(&self) -> usize {
-        self.ownership.probing()
+        self.ownership.probed_count()
     }
 
     /// Iterates over the checks that this node currently probes.
     pub fn probed_checks(&self) -> impl Iterator<Item = CheckId> + '_ {
-        self.ownership.checks().probed()
+        self.ownership.checks().probed_ids()
     }
 
     /// Returns whether this node currently probes `check`.
@@ -465,7 +469,7 @@ impl Node {
     /// Returns the verdict that this node last published for `check`, or `None` if there is none.
     #[must_use]
     pub fn published_verdict(&self, check: CheckId) -> Option<Published> {
-        self.ownership.checks().published(check)
+        self.ownership.checks().published_verdict(check)
     }
 
     /// Returns the eligible members in order of their rank for `check`, or an empty list if it is
@@ -473,8 +477,8 @@ impl Node {
     #[must_use]
     pub fn ranked_members(&self, check: CheckId) -> Vec<NodeId> {
         (self.ownership.checks())
-            .ix(check)
-            .map(|ix| self.ownership.ranks().order(ix))
+            .index_of(check)
+            .map(|ix| self.ownership.ranks().ranked_nodes(ix))
             .unwrap_or_default()
     }
 
@@ -525,8 +529,8 @@ impl Node {
     /// Down verdict it withholds.
     #[must_use]
     pub fn brake_status(&self, now: Time) -> Option<(Duration, usize)> {
-        let lasts = self.ownership.brake().held_for(now)?;
-        Some((lasts, self.ownership.held()))
+        let lasts = self.ownership.brake().engaged_duration(now)?;
+        Some((lasts, self.ownership.held_check_count()))
     }
 
     /// Returns the SWIM membership state, for metrics and for the simulator's invariant checks.

@@ -51,7 +51,7 @@ impl MessageSender<'_> {
     /// Sends the queued second-opinion requests and votes, and sets `open_at` to the earliest time
     /// for the next batch. Before `open_at`, the messages stay queued.
     pub(super) fn send_second_opinions(&mut self, ownership: &mut Ownership, open_at: &mut Time) {
-        if self.now < *open_at || !ownership.has_questions() {
+        if self.now < *open_at || !ownership.has_vote_messages() {
             return;
         }
         let spare = self.transport.remaining_budget(self.now);
@@ -61,12 +61,12 @@ impl MessageSender<'_> {
             return;
         }
         let most = limits::questions_per_datagram(self.transport.datagram_bytes);
-        for (peer, questions) in ownership.take_questions() {
+        for (peer, questions) in ownership.take_vote_requests() {
             for questions in questions.chunks(most).map(<[_]>::to_vec) {
                 self.send_to_live_member(peer, Class::Opinion, Replica::Ask { questions });
             }
         }
-        for (asker, opinions) in ownership.take_answers() {
+        for (asker, opinions) in ownership.take_vote_replies() {
             for opinions in opinions.chunks(most).map(<[_]>::to_vec) {
                 self.send_to_live_member(asker.node, Class::Opinion, Replica::Opinion { opinions });
             }
@@ -103,7 +103,7 @@ impl MessageSender<'_> {
         members: usize,
         rng: &mut Rng,
     ) {
-        let Some(failure_share) = ownership.take_failures() else {
+        let Some(failure_share) = ownership.take_failure_counts() else {
             return;
         };
         let living = self.swim.living_ids();

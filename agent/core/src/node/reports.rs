@@ -90,7 +90,7 @@ impl Node {
         } else if !self.ownership.is_passing(check) {
             self.reports.counters.failing += 1;
         } else if self.reports.try_accept_probe_trigger(now, check, reporter) {
-            self.with_ownership(now, |ownership, ctx| ownership.expedite(ctx, check));
+            self.with_ownership(now, |ownership, ctx| ownership.expedite_probe(ctx, check));
         }
     }
 

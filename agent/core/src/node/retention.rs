@@ -20,8 +20,7 @@ pub(super) struct Collector {
     marks: VecDeque<(Time, u64)>,
     /// The time at which this node last collected its own releases.
     collected_at: Time,
-    /// The departed instances whose logs are still stored, and when each was first seen as
-    /// departed.
+    /// The departed instances whose logs are still stored, with the time of their departure.
     departed: BTreeMap<Actor, Time>,
 }
 
@@ -37,23 +36,23 @@ impl Collector {
     }
 
     /// Returns the time at which the next collection is due. The node does not wake up for it.
-    pub(super) const fn next(&self) -> Time {
+    pub(super) const fn next_round_at(&self) -> Time {
         self.next
     }
 
     /// Records that this node has replaced its own instance `actor` with a new one.
-    pub(super) fn left_behind(&mut self, now: Time, actor: Actor) {
+    pub(super) fn on_own_instance_replaced(&mut self, now: Time, actor: Actor) {
         self.departed.insert(actor, now);
         self.marks.clear();
     }
 
     /// Removes the departure times of all instances of `node`.
-    pub(super) fn forget(&mut self, node: NodeId) {
+    pub(super) fn forget_node(&mut self, node: NodeId) {
         self.departed.retain(|actor, _| actor.node != node);
     }
 
     /// Runs one round of garbage collection, and returns the number of logs that it removed.
-    pub(super) fn collect(
+    pub(super) fn collect_garbage(
         &mut self,
         now: Time,
         me: Actor,
@@ -70,14 +69,14 @@ impl Collector {
     fn collect_released(&mut self, now: Time, me: Actor, store: &mut Store, ownership: &Ownership) {
         let config = &self.config;
         let own_seq = |store: &Store| store.log_seq_and_digest(me).map_or(0, |(seq, _)| seq);
-        let mut overtaken = 0;
-        let mut orphaned = 0;
+        let mut superseded_seq = 0;
+        let mut orphaned_seq = 0;
         for &(at, seq) in &self.marks {
             if now.since(at) >= config.released {
-                overtaken = seq;
+                superseded_seq = seq;
             }
             if now.since(at) >= config.orphan {
-                orphaned = seq;
+                orphaned_seq = seq;
             }
         }
         // Of the samples that are older than both retention periods, only the newest is needed.
@@ -97,13 +96,13 @@ impl Collector {
         let checks = ownership.checks();
         store.garbage_collect_released(|slot, wins| {
             let wins = wins && !is_obsolete(slot, ownership);
-            if wins && slot.seq <= orphaned {
-                if checks.ix(slot.check).is_some() {
+            if wins && slot.seq <= orphaned_seq {
+                if checks.index_of(slot.check).is_some() {
                     Collect::Renew
                 } else {
                     Collect::Drop
                 }
-            } else if !wins && slot.seq <= overtaken {
+            } else if !wins && slot.seq <= superseded_seq {
                 Collect::Drop
             } else {
                 Collect::Keep
@@ -143,7 +142,7 @@ impl Collector {
             if held_back == Some(actor.node) {
                 continue;
             }
-            if is_crowded || self.may_go(now, actor, me, replicator, ownership, swim) {
+            if is_crowded || self.is_log_expired(now, actor, me, replicator, ownership, swim) {
                 collected += collect_log(replicator.store_mut(), actor);
                 self.departed.remove(&actor);
             } else {
@@ -153,7 +152,7 @@ impl Collector {
         collected
     }
 
-    fn may_go(
+    fn is_log_expired(
         &self,
         now: Time,
         actor: Actor,
@@ -169,9 +168,9 @@ impl Collector {
             actor.node == me.node || present.is_some_and(|present| present.epoch > actor.epoch)
         };
         // A log with implausible data is not needed, and may use up the quota of its node's name.
-        let lied = || replicator.was_suspended(actor) && gone >= self.config.lied;
+        let was_suspended = || replicator.was_suspended(actor) && gone >= self.config.lied;
         gone >= self.config.departed
-            || lied()
+            || was_suspended()
             || (gone >= self.config.superseded
                 && is_superseded()
                 && !provides_verdict(actor, replicator.store(), ownership))
@@ -182,7 +181,7 @@ impl Collector {
 fn is_obsolete(slot: Slot, ownership: &Ownership) -> bool {
     slot.hold != Hold::Live
         && ownership.holdings().are_all_sets_identical()
-        && ownership.checks().ix(slot.check).is_none()
+        && ownership.checks().index_of(slot.check).is_none()
 }
 
 /// Returns whether the log of `actor` has a winning slot that a member may still need.

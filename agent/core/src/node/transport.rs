@@ -58,7 +58,7 @@ impl SealedTransport {
 
     /// Returns the send budget that remains at `now`.
     pub(super) fn remaining_budget(&mut self, now: Time) -> Allowance {
-        if self.mutations.on(Mutation::UnboundedDatagrams) {
+        if self.mutations.is_enabled(Mutation::UnboundedDatagrams) {
             return Allowance::FULL;
         }
         self.budget.allowance(now)

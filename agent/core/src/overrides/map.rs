@@ -85,7 +85,7 @@ impl Map {
         let is_active = !decision.is_inactive(pop_ms);
         let was_held = self.entries.contains_key(name);
         self.remove(name);
-        if !is_active && self.mutations.on(Mutation::OverrideResurrected) {
+        if !is_active && self.mutations.is_enabled(Mutation::OverrideResurrected) {
             return if was_held {
                 MergeResult::Taken(None)
             } else {
@@ -132,7 +132,7 @@ impl Map {
             let decision = Arc::clone(&entry.decision);
             self.order.remove(&(true, decision.id, Arc::clone(&name)));
             self.order.insert((false, decision.id, Arc::clone(&name)));
-            if self.mutations.on(Mutation::OverrideResurrected) {
+            if self.mutations.is_enabled(Mutation::OverrideResurrected) {
                 self.remove(&name);
             }
             ended.push((name, decision));
@@ -210,7 +210,7 @@ impl Map {
     }
 
     fn supersedes(&self, new: &Arc<Decision>, held: &Arc<Decision>) -> bool {
-        if self.mutations.on(Mutation::OverridesDiverge) {
+        if self.mutations.is_enabled(Mutation::OverridesDiverge) {
             return new.id.counter > held.id.counter;
         }
         new > held

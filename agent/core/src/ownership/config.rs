@@ -24,6 +24,7 @@ pub struct OwnershipConfig {
     pub gather_joining: Duration,
     /// The time after a check is added here during which all members are assumed to have it
     /// configured, because the updates about a reload take time to propagate.
+    #[doc(alias = "propagation_grace")]
     pub news_grace: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `news_grace`")]
@@ -32,6 +33,7 @@ pub struct OwnershipConfig {
     pub strained: Duration,
     /// The minimum time for which this node must rank first for a check that another member probes
     /// before a handover starts. The handover also waits for `settle` and `settle_rollout`.
+    #[doc(alias = "handover_delay")]
     pub standing: Duration,
     /// The time after the last join before handovers start, so that a starting POP moves each check
     /// once and not with every join.
@@ -59,8 +61,10 @@ pub struct OwnershipConfig {
     pub budget_retry: Duration,
     /// The time by which the new owner's first probe in a handover precedes the check's phase. It
     /// is capped at a tenth of the interval.
+    #[doc(alias = "handover_lead")]
     pub aside: Duration,
     /// The time that backups wait for the slot of the successor that a release names.
+    #[doc(alias = "successor_timeout")]
     pub handover_news: Duration,
     /// The longest time that a draining or leaving node waits for others to take over its checks.
     pub handover_bound: Duration,
@@ -72,8 +76,7 @@ pub struct OwnershipConfig {
     pub unmeasured_limit: u32,
     /// The time after which the verdict of a check that no member can measure becomes Unknown.
     pub unknown_after: Duration,
-    /// The initial backoff before this node retries a check that it gave up. Each repeat doubles
-    /// it.
+    /// The initial backoff before this node retries a check that it gave up. It doubles each time.
     pub retry: Duration,
     /// The initial backoff for a check that this node gave up because of a brief overload.
     pub retry_late: Duration,
@@ -133,11 +136,11 @@ impl OwnershipConfig {
     /// Returns this configuration with the seeded bugs in `mutations` enabled.
     #[must_use]
     pub fn with_mutations(mut self, mutations: Mutations) -> Self {
-        if mutations.on(Mutation::BrakeHidesAThird) {
+        if mutations.is_enabled(Mutation::BrakeHidesAThird) {
             self.brake.share = 250;
             self.brake.share_to_let_go = 200;
         }
-        self.brake.enabled &= !mutations.on(Mutation::NoBrake);
+        self.brake.enabled &= !mutations.is_enabled(Mutation::NoBrake);
         self.mutations = mutations;
         self
     }
@@ -220,6 +223,7 @@ pub struct BrakeConfig {
     #[deprecated(note = "has no effect: derived from `telling`")]
     pub heard: Duration,
     /// The period at which this node sends its failure counts to peers while many checks fail.
+    #[doc(alias = "report_period")]
     pub telling: Duration,
     /// The number of peers that receive the failure counts in each period.
     pub peers: usize,
@@ -246,8 +250,7 @@ pub struct BrakeConfig {
 }
 
 impl BrakeConfig {
-    /// Returns the smallest number of probed checks from which a clear-cut failure ratio is
-    /// trusted.
+    /// Returns the number of probed checks from which a clear-cut failure ratio is trusted.
     pub(super) const fn min_clear_sample(&self) -> u64 {
         self.many / 2
     }

@@ -46,11 +46,11 @@ pub struct Load {
 }
 
 impl Ctx<'_> {
-    pub(super) const fn me(&self) -> NodeId {
+    pub(super) const fn local_id(&self) -> NodeId {
         self.store.local_actor().node
     }
 
-    pub(super) fn tell(&mut self, event: Event) {
+    pub(super) fn emit_event(&mut self, event: Event) {
         self.out.push_back(Output::Event(event));
     }
 }

@@ -24,6 +24,8 @@ mod placement;
 mod second_opinion;
 mod timeouts;
 
+pub(crate) use self::brake::Brake;
+pub(crate) use self::checks::Checks;
 pub use self::checks::Stretch;
 pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};

@@ -18,13 +18,13 @@ const PROBES_PER_ROUND: u32 = 3;
 const PROBES_PER_BRAKE_WINDOW: u32 = 5;
 
 /// Returns by how much `timeout` exceeds [`BASE_TIMEOUT`].
-pub(super) const fn excess(timeout: Duration) -> Duration {
+pub(super) const fn timeout_excess(timeout: Duration) -> Duration {
     timeout.saturating_sub(BASE_TIMEOUT)
 }
 
 /// Returns by how much the brake's windows grow for a check whose failing probes last `took`.
 pub(super) fn brake_extension(took: Duration) -> Duration {
-    excess(took) * PROBES_PER_BRAKE_WINDOW
+    timeout_excess(took) * PROBES_PER_BRAKE_WINDOW
 }
 
 /// Returns the time from the start of a probe that times out to the start of the next one.
@@ -41,7 +41,7 @@ impl OwnershipConfig {
     #[must_use]
     pub fn opinion_deadline(&self, timeout: Duration, late: bool) -> Duration {
         if late {
-            self.opinion_bound + excess(timeout)
+            self.opinion_bound + timeout_excess(timeout)
         } else {
             timeout + self.opinion_wait
         }
@@ -49,7 +49,7 @@ impl OwnershipConfig {
 
     /// Returns how long a second-opinion round may last, including replacements and tie-breakers.
     pub(super) fn round_deadline(&self, timeout: Duration) -> Duration {
-        self.opinion_bound + excess(timeout) * PROBES_PER_ROUND
+        self.opinion_bound + timeout_excess(timeout) * PROBES_PER_ROUND
     }
 }
 

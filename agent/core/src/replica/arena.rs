@@ -145,7 +145,7 @@ impl Arena {
     pub(super) fn precedence_key(&self, cell: u32) -> (u64, u64, Actor, u64) {
         let cell = &self.slots[cell];
         let actor = self.logs[cell.log].actor;
-        let priority = if self.mutations.on(Mutation::ViewPriority) {
+        let priority = if self.mutations.is_enabled(Mutation::ViewPriority) {
             let weight = self.view.get(&actor.node).copied().unwrap_or(0);
             weight.wrapping_mul(cell.priority | 1)
         } else {
@@ -189,7 +189,7 @@ impl Arena {
     /// Sets the local weight of `node`. Has no effect unless the seeded bug `ViewPriority` is
     /// enabled.
     pub(super) fn set_view_weight(&mut self, node: NodeId, weight: u64) {
-        if self.mutations.on(Mutation::ViewPriority) {
+        if self.mutations.is_enabled(Mutation::ViewPriority) {
             self.view.insert(node, weight);
         }
     }
@@ -244,7 +244,7 @@ impl Arena {
                 self.prune_release_queue(log);
             }
         }
-        if self.mutations.on(Mutation::TalkMerge) {
+        if self.mutations.is_enabled(Mutation::TalkMerge) {
             self.keep_one_slot_per_check(at, cell);
         }
         self.recompute_winner(at);

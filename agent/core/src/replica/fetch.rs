@@ -342,7 +342,7 @@ impl Fetcher {
     /// Returns the timeout for a pull's reply: four times the mean reply time, within the
     /// configured bounds.
     fn pull_timeout(&self, ctx: &Ctx<'_>) -> Duration {
-        if ctx.mutations.on(Mutation::LateAnswersDropped) {
+        if ctx.mutations.is_enabled(Mutation::LateAnswersDropped) {
             return Duration::from_millis(25);
         }
         let seen = self.answer_time.smoothed_rtt() * 4;
@@ -419,8 +419,8 @@ impl Fetcher {
         if open.conn.is_some() {
             open.deadline = ctx.now + ctx.config.bulk_timeout;
         }
-        let raise = ctx.mutations.on(Mutation::ClaimPerChunk);
-        if raise || ctx.mutations.on(Mutation::MergePerChunk) {
+        let raise = ctx.mutations.is_enabled(Mutation::ClaimPerChunk);
+        if raise || ctx.mutations.is_enabled(Mutation::MergePerChunk) {
             for delta in &deltas {
                 ctx.store.apply_partial_delta(delta, raise);
             }
@@ -453,7 +453,7 @@ impl Fetcher {
             return;
         };
         let overlong = open.logs_larger_than(ctx.store.slot_quota().max_slots_per_log());
-        if overlong.is_empty() || ctx.mutations.on(Mutation::ForeignWithoutShare) {
+        if overlong.is_empty() || ctx.mutations.is_enabled(Mutation::ForeignWithoutShare) {
             return;
         }
         open.discard_deltas_of(overlong.iter().map(|&(actor, _)| actor).collect());
@@ -566,7 +566,7 @@ impl Fetcher {
         let Some(pull) = self.pulls.open.get_mut(&id) else {
             return;
         };
-        if pull.conn.is_some() || ctx.mutations.on(Mutation::LateAnswersDropped) {
+        if pull.conn.is_some() || ctx.mutations.is_enabled(Mutation::LateAnswersDropped) {
             return self.abort_pull(ctx, id);
         }
         let peer = pull.peer;

@@ -103,7 +103,7 @@ fn rejection_reason(
         .slots
         .iter()
         .any(|slot| slot.term > merge_limits.term_max)
-        && !merge_limits.mutations.on(Mutation::AnyTerm)
+        && !merge_limits.mutations.is_enabled(Mutation::AnyTerm)
     {
         return Some(Applied::Implausible);
     }
@@ -116,7 +116,9 @@ fn rejection_reason(
         return Some(Applied::Gap);
     }
     if merge_limits.quota.is_exceeded_by(arena, known, delta)
-        && !merge_limits.mutations.on(Mutation::ForeignWithoutShare)
+        && !merge_limits
+            .mutations
+            .is_enabled(Mutation::ForeignWithoutShare)
     {
         return Some(Applied::Foreign);
     }

@@ -149,7 +149,7 @@ impl Store {
             return None;
         }
         let winner = arena.authored_slot(known.winner);
-        if is_live(winner.actor) || self.mutations.on(Mutation::DeadOutrankTheLiving) {
+        if is_live(winner.actor) || self.mutations.is_enabled(Mutation::DeadOutrankTheLiving) {
             return Some(winner);
         }
         let measures = |&at: &u32| {
@@ -225,7 +225,7 @@ impl Store {
             }
         };
         let mut value = value;
-        if self.mutations.on(Mutation::TalkMerge)
+        if self.mutations.is_enabled(Mutation::TalkMerge)
             && let Some(winner) = winner
         {
             // The seeded bug needs to know which write this one overwrote.
@@ -286,7 +286,7 @@ impl Store {
         slot.hold = hold;
         slot.value.contrary = contrary;
         slot.value.confirmed_by = successor.unwrap_or(self.me.node);
-        if self.mutations.on(Mutation::ReleaseWinsTerm) {
+        if self.mutations.is_enabled(Mutation::ReleaseWinsTerm) {
             slot.term = self
                 .winning_slot(check)
                 .map_or(0, |authored| authored.slot.term)
@@ -341,7 +341,7 @@ impl Store {
         if trim == 0 {
             return None;
         }
-        if self.mutations.on(Mutation::CollectWithoutTrim) {
+        if self.mutations.is_enabled(Mutation::CollectWithoutTrim) {
             arena.logs_mut().update_log(me, |_| {});
             return None;
         }

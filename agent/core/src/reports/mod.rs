@@ -86,8 +86,8 @@ pub struct FailureReports {
 
 impl FailureReports {
     pub(crate) fn new(mutations: Mutations) -> Self {
-        let backs_off = !mutations.on(Mutation::ReportsNeverBackOff);
-        let (forward, trigger) = if mutations.on(Mutation::ReportsNotDeduplicated) {
+        let backs_off = !mutations.is_enabled(Mutation::ReportsNeverBackOff);
+        let (forward, trigger) = if mutations.is_enabled(Mutation::ReportsNotDeduplicated) {
             (Duration::ZERO, Duration::ZERO)
         } else {
             (REPORT_FORWARD_HOLDOFF, REPORT_TRIGGER_HOLDOFF)

@@ -71,6 +71,8 @@ impl Shared {
     /// Returns `true` if the seeded bug is active that lets suspicions expire even though this node
     /// was stalled, overloaded or isolated.
     pub(crate) const fn is_stall_protection_disabled(&self) -> bool {
-        self.config.mutations.on(Mutation::SuspicionAfterStall)
+        self.config
+            .mutations
+            .is_enabled(Mutation::SuspicionAfterStall)
     }
 }

@@ -234,7 +234,13 @@ impl Router {
                 news,
                 ArchivedNews::Suspect { .. } | ArchivedNews::Dead { .. }
             );
-        if is_accusation && self.shared.config.mutations.on(Mutation::NoRefutation) {
+        if is_accusation
+            && self
+                .shared
+                .config
+                .mutations
+                .is_enabled(Mutation::NoRefutation)
+        {
             return;
         }
         let is_leaving = self.identity.presence != Presence::Active;
@@ -299,7 +305,7 @@ impl Router {
     /// this node's name. The same epoch is requested only once.
     fn request_higher_epoch(&mut self, remembered: u64, out: &mut Vec<Output>) {
         let mutations = self.shared.config.mutations;
-        if mutations.on(Mutation::EpochBelowFloorIgnored) {
+        if mutations.is_enabled(Mutation::EpochBelowFloorIgnored) {
             return;
         }
         if let Some(needed) = self.local.request_epoch_above(remembered) {

@@ -37,29 +37,24 @@ impl ControlProbes {
         self.answered_at >= Some(since)
     }
 
-    /// Starts a round for the Down of `failing`, and returns the checks to probe. They are passing,
+    /// Starts a round for the Down of `down`, and returns the checks to probe. They are passing,
     /// and each is in a different network. Returns none if the last round was too recent.
-    pub(crate) fn start_round(
-        &mut self,
-        now: Time,
-        checks: &Checks,
-        failing: &Check,
-    ) -> Vec<CheckIx> {
+    pub(crate) fn start_round(&mut self, now: Time, checks: &Checks, down: &Check) -> Vec<CheckIx> {
         let mut selected = Vec::new();
         if (self.started_at).is_some_and(|at| now.since(at) < CONTROL_PROBE_PERIOD) {
             return selected;
         }
         self.started_at = Some(now);
-        let (family, last) = (family_of(failing.meta.network), self.last);
-        let mut networks = vec![failing.meta.network];
-        let later = checks.own().filter(|check| check.ix > last);
-        for check in later.chain(checks.own().filter(|check| check.ix <= last)) {
+        let (family, last) = (family_of(down.meta.network), self.last);
+        let mut networks = vec![down.meta.network];
+        let later = checks.probed_checks().filter(|check| check.ix > last);
+        for check in later.chain(checks.probed_checks().filter(|check| check.ix <= last)) {
             let network = check.meta.network;
             let is_idle = check.probing().is_some_and(|it| !it.path.is_expedited(now));
             if family_of(network) != family || networks.contains(&network) {
                 continue;
             }
-            if is_idle && check.is_passing() && !check.is_silent() {
+            if is_idle && check.is_passing() && !check.is_silent_pass() {
                 networks.push(network);
                 selected.push(check.ix);
                 self.last = check.ix;

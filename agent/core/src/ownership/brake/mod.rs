@@ -7,8 +7,7 @@
 //! many origins, is not mistaken for the uplink.
 //!
 //! IPv4 and IPv6 can fail independently, so each address family is evaluated separately if its
-//! sample is large enough. Each node decides for itself, without a vote. A held Down is never
-//! written, so tables need no filter.
+//! sample is large enough. Each node decides alone. A held Down is never written to any table.
 
 mod control_probes;
 mod rules;
@@ -21,34 +20,41 @@ use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{NodeId, Time};
 
 use self::control_probes::ControlProbes;
-use self::rules::{BrakeFacts, References, checks, is_conclusive, is_foul, rule_of_family, sum};
-pub(crate) use self::rules::{Families, Freed, Ruling, family_of};
-pub(crate) use self::survey::{
-    Survey, failing, fails, reaches_origins, sees_nothing, would_be_down,
+pub(crate) use self::rules::{BrakeDecision, PerFamily, ReleaseCause, family_of};
+use self::rules::{
+    BrakeFacts, References, add_counts, checks_probed, decide_for_family, is_conclusive,
+    is_worth_reporting,
 };
-use self::survey::{SurveyWindow, any_answers, loses_packets};
+pub(crate) use self::survey::{
+    Survey, can_reach_origins, count_held_checks, find_dead_paths, is_failing_or_pending_down,
+    is_path_failing,
+};
+use self::survey::{SurveyWindow, has_any_response, loses_packets};
 use super::checks::{Check, CheckIx, Checks, PathSigns};
 use super::config::BrakeConfig;
 use super::context::Ctx;
 use super::timeouts::brake_extension;
 
+/// The failure counts of one node, for IPv4 and for IPv6.
+type FamilyCounts = PerFamily<FailureShare>;
+
 /// The state of this node's brake, and the failure counts that it has received from peers.
 #[derive(Clone, Debug, Default)]
 pub struct Brake {
-    holds: Families<Option<BrakeHold>>,
-    heard: BTreeMap<NodeId, (Time, Families<FailureShare>)>,
+    holds: PerFamily<Option<BrakeHold>>,
+    peers: BTreeMap<NodeId, (Time, FamilyCounts)>,
     /// The last time that this node's own failure ratio was high enough to report to peers.
-    foul_at: Option<Time>,
-    tell_at: Option<Time>,
+    many_failed_at: Option<Time>,
+    send_at: Option<Time>,
     review_at: Option<Time>,
-    free: Families<Option<Free>>,
+    cleared: PerFamily<Option<CachedClearance>>,
     /// This node's failure counts, if they are waiting to be sent to peers.
-    telling: Option<Families<FailureShare>>,
+    outgoing: Option<FamilyCounts>,
     /// The cached result of [`Brake::path_signs`], and the time at which it was computed.
-    signs: Option<(Time, Families<PathSigns>)>,
+    signs: Option<(Time, PerFamily<PathSigns>)>,
     /// The time until which this node's own path is distrusted. See [`Brake::distrust_path`].
-    unproven_until: Families<Time>,
-    pub(crate) controls: Families<ControlProbes>,
+    unproven_until: PerFamily<Time>,
+    pub(crate) controls: PerFamily<ControlProbes>,
 }
 
 /// The brake's decision on one pending Down.
@@ -57,11 +63,11 @@ pub(crate) enum Clearance {
     /// The Down may proceed.
     Open,
     /// The Down is evaluated again at this time, because the path loses packets.
-    OpensAt(Time),
+    RetryAt(Time),
     /// The Down waits, because too few checks have been probed to rule out an uplink failure.
-    Lacks(Missing),
+    NeedsEvidence(Missing),
     /// The Down is held, because the brake is engaged.
-    Shut {
+    Held {
         /// Whether this Down engaged the brake, which was released for both families before.
         first: bool,
     },
@@ -81,9 +87,9 @@ pub(crate) enum Missing {
 pub(crate) struct BrakeHold {
     pub(crate) since: Time,
     /// The time of the first failure of the check that engaged the brake.
-    failing_since: Time,
+    failed_at: Time,
     /// Whether all references were Down during the hold, which invalidates the held failures.
-    pub(crate) was_dark: bool,
+    pub(crate) lost_references: bool,
     /// Whether nearly all checks failed at some time during the hold. The longer wait for the
     /// references then still applies while the uplink recovers.
     was_widespread: bool,
@@ -91,7 +97,7 @@ pub(crate) struct BrakeHold {
 
 /// A cached decision that the brake need not engage.
 #[derive(Clone, Copy, Debug)]
-struct Free {
+struct CachedClearance {
     at: Time,
     /// The time of the first failure of the check for which the decision was made.
     since: Option<Time>,
@@ -112,68 +118,69 @@ struct SampleGaps {
 
 impl Brake {
     /// Returns the hold on `family`, or `None` if the brake is not engaged for it.
-    pub(crate) const fn hold_on(&self, family: usize) -> Option<BrakeHold> {
+    pub(crate) const fn current_hold(&self, family: usize) -> Option<BrakeHold> {
         self.holds[family]
     }
 
     /// Returns whether the brake is engaged, for IPv4 and for IPv6.
     #[must_use]
-    pub const fn is_held(&self) -> [bool; 2] {
+    pub const fn engaged_families(&self) -> [bool; 2] {
         [self.holds[0].is_some(), self.holds[1].is_some()]
     }
 
     /// Returns for how long the brake has been engaged, or `None` if it is released.
     #[must_use]
-    pub fn held_for(&self, now: Time) -> Option<Duration> {
-        self.held_since().map(|since| now.since(since))
+    pub fn engaged_duration(&self, now: Time) -> Option<Duration> {
+        self.engaged_since().map(|since| now.since(since))
     }
 
-    fn held_since(&self) -> Option<Time> {
+    fn engaged_since(&self) -> Option<Time> {
         self.holds.iter().flatten().map(|hold| hold.since).min()
     }
 
     /// Returns the next time at which failure counts must be sent or a hold must be reviewed.
     pub(crate) fn next_timeout(&self) -> Time {
         let at = |time: Option<Time>| time.unwrap_or(Time::NEVER);
-        at(self.tell_at).min(at(self.review_at))
+        at(self.send_at).min(at(self.review_at))
     }
 
     /// Decides whether `check` may turn Down, and engages the brake if necessary. It is called
     /// before a second opinion is requested, and again before the Down is written.
-    pub(crate) fn gate(&mut self, survey: &Survey<'_>, check: &Check) -> Clearance {
+    pub(crate) fn evaluate_down(&mut self, survey: &Survey<'_>, check: &Check) -> Clearance {
         let Some(path) = check.probing().map(|probing| &probing.path) else {
             return Clearance::Open;
         };
         // References are exempt, as are origins that responded and failures accepted as real.
-        if check.meta.reference || !path.failing || path.believed {
+        if check.meta.reference || !path.failing || path.is_accepted {
             return Clearance::Open;
         }
         let family = family_of(check.meta.network);
-        if self.hold_on(family).is_some() {
-            return Clearance::Shut { first: false };
+        if self.current_hold(family).is_some() {
+            return Clearance::Held { first: false };
         }
         let (now, since) = (survey.now, path.failed_at);
-        let Some(free) = self.free(survey, family, since) else {
-            let first = self.hold(now, since.unwrap_or(now), family, survey.config);
-            return Clearance::Shut { first };
+        let Some(cleared) = self.try_clear(survey, family, since) else {
+            let first = self.engage(now, since.unwrap_or(now), family, survey.config);
+            return Clearance::Held { first };
         };
         if let Some(since) = since.filter(|&since| survey.outruns_schedule(check, since)) {
-            let sample = (free.sample).unwrap_or_else(|| self.sample_gaps(survey, family, since));
-            self.free[family] = Some(Free {
+            let sample =
+                (cleared.sample).unwrap_or_else(|| self.sample_gaps(survey, family, since));
+            self.cleared[family] = Some(CachedClearance {
                 sample: Some(sample),
-                ..free
+                ..cleared
             });
             if sample.is_inconclusive {
-                return Clearance::Lacks(Missing::Sample);
+                return Clearance::NeedsEvidence(Missing::Sample);
             }
             if sample.needs_response && !self.controls[family].has_response(since) {
-                return Clearance::Lacks(Missing::Response);
+                return Clearance::NeedsEvidence(Missing::Response);
             }
         }
         let isolated = survey.config.isolated + brake_extension(path.took.min(check.meta.timeout));
         let until = since.map_or(now, |since| since + isolated);
-        if until > now && free.lossy {
-            Clearance::OpensAt(until)
+        if until > now && cleared.lossy {
+            Clearance::RetryAt(until)
         } else {
             Clearance::Open
         }
@@ -182,27 +189,32 @@ impl Brake {
     /// Returns the decision not to engage for a check that first failed at `since`, or `None` if
     /// the brake must engage. The decision needs a scan of all probed checks, so it is cached for
     /// checks that began to fail at about the same time.
-    fn free(&mut self, survey: &Survey<'_>, family: usize, since: Option<Time>) -> Option<Free> {
-        if let Some(free) = self.free[family]
-            && let (Some(one), Some(other)) = (free.since, since)
+    fn try_clear(
+        &mut self,
+        survey: &Survey<'_>,
+        family: usize,
+        since: Option<Time>,
+    ) -> Option<CachedClearance> {
+        if let Some(cleared) = self.cleared[family]
+            && let (Some(one), Some(other)) = (cleared.since, since)
         {
             let apart = one.since(other).max(other.since(one));
             let lasts = survey.config.survey_lasts;
-            if survey.now.since(free.at) < lasts && apart < lasts {
-                return Some(free);
+            if survey.now.since(cleared.at) < lasts && apart < lasts {
+                return Some(cleared);
             }
         }
-        let [alone, world] = self.facts(survey, family, since);
-        match rule_of_family(&alone, &world, survey.config) {
-            Ruling::Hold | Ruling::Blind => None,
-            Ruling::Free(_) => {
-                self.free[family] = Some(Free {
+        let [alone, world] = self.collect_facts(survey, family, since);
+        match decide_for_family(&alone, &world, survey.config) {
+            BrakeDecision::Hold | BrakeDecision::Blind => None,
+            BrakeDecision::Free(_) => {
+                self.cleared[family] = Some(CachedClearance {
                     at: survey.now,
                     since,
                     lossy: survey.loses_packets(),
                     sample: None,
                 });
-                self.free[family]
+                self.cleared[family]
             }
         }
     }
@@ -210,43 +222,51 @@ impl Brake {
     /// Returns the gaps in the sample of probes since `since`, for the address family `family`.
     fn sample_gaps(&self, survey: &Survey<'_>, family: usize, since: Time) -> SampleGaps {
         let config = survey.config;
-        let own = survey.own(SurveyWindow::Since(since));
-        let shares = own.into_iter().chain(self.others(survey.now, config));
-        let pooled = shares.fold(FailureShare::default(), |all, it| sum(&all, &it));
+        let own = survey.own_failure_counts(SurveyWindow::Since(since));
+        let shares = own
+            .into_iter()
+            .chain(self.sum_peer_counts(survey.now, config));
+        let pooled = shares.fold(FailureShare::default(), |all, it| add_counts(&all, &it));
         SampleGaps {
             is_inconclusive: pooled.networks.count_ones() >= config.networks
                 && !is_conclusive(&pooled, config),
-            needs_response: checks(&own[family]) < config.many && survey.has_networks(family),
+            needs_response: checks_probed(&own[family]) < config.many
+                && survey.has_enough_networks(family),
         }
     }
 
     /// Re-evaluates the hold on `family`. Returns `Hold`, meaning no change, if there is none.
-    pub(crate) fn review(&mut self, survey: &Survey<'_>, family: usize) -> Ruling {
+    pub(crate) fn review_hold(&mut self, survey: &Survey<'_>, family: usize) -> BrakeDecision {
         let Some(mut hold) = self.holds[family] else {
-            return Ruling::Hold;
+            return BrakeDecision::Hold;
         };
-        let [alone, world] = self.facts(survey, family, None);
-        let dark = [None, Some(family)].map(|of| survey.references(of) == References::Dead);
-        hold.was_dark |= dark.contains(&true);
+        let [alone, world] = self.collect_facts(survey, family, None);
+        let dark = [None, Some(family)].map(|of| survey.reference_state(of) == References::Dead);
+        hold.lost_references |= dark.contains(&true);
         hold.was_widespread = alone.is_widespread(survey.config);
         self.holds[family] = Some(hold);
-        rule_of_family(&alone, &world, survey.config)
+        decide_for_family(&alone, &world, survey.config)
     }
 
     /// Returns the inputs of the rules for `family` alone and for both families together. `since`
     /// is the first failure of the check in question, or `None` for a review of the hold.
-    fn facts(&self, survey: &Survey<'_>, family: usize, since: Option<Time>) -> [BrakeFacts; 2] {
+    fn collect_facts(
+        &self,
+        survey: &Survey<'_>,
+        family: usize,
+        since: Option<Time>,
+    ) -> [BrakeFacts; 2] {
         let (now, config) = (survey.now, survey.config);
-        let hold = self.hold_on(family);
+        let hold = self.current_hold(family);
         let held_for = hold.map(|hold| now.since(hold.since));
-        let own = survey.own(self.span(now, since, hold, config));
-        let heard = self.others(now, config);
+        let own = survey.own_failure_counts(self.survey_window(now, since, hold, config));
+        let peers = self.sum_peer_counts(now, config);
         let world = BrakeFacts {
-            own: sum(&own[0], &own[1]),
-            heard: sum(&heard[0], &heard[1]),
-            members: survey.others(),
-            braked: survey.braked(family),
-            references: survey.references(None),
+            own: add_counts(&own[0], &own[1]),
+            peers: add_counts(&peers[0], &peers[1]),
+            members: survey.peer_count(),
+            braked: survey.braked_peer_count(family),
+            references: survey.reference_state(None),
             reference_wait: survey.reference_wait(),
             unconfirmed_wait: survey.unconfirmed_wait(),
             held_for,
@@ -254,15 +274,15 @@ impl Brake {
         };
         let alone = BrakeFacts {
             own: own[family],
-            heard: heard[family],
-            references: survey.references(Some(family)),
+            peers: peers[family],
+            references: survey.reference_state(Some(family)),
             ..world
         };
         [alone, world]
     }
 
     /// Returns the window in which this node's own probes are counted.
-    fn span(
+    fn survey_window(
         &self,
         now: Time,
         since: Option<Time>,
@@ -270,9 +290,9 @@ impl Brake {
         config: &BrakeConfig,
     ) -> SurveyWindow {
         match (hold, since) {
-            (Some(hold), _) => SurveyWindow::Held(hold.failing_since),
+            (Some(hold), _) => SurveyWindow::Held(hold.failed_at),
             (None, Some(since)) => SurveyWindow::Since(since),
-            (None, None) => SurveyWindow::Lately(self.longest_heard(now, config)),
+            (None, None) => SurveyWindow::Recent(self.longest_peer_window(now, config)),
         }
     }
 
@@ -285,124 +305,123 @@ impl Brake {
             .filter(|(at, _)| now.since(*at) < config.survey_lasts);
         let (_, signs) = *self.signs.insert(cached.unwrap_or_else(|| {
             let loses_packets = loses_packets(checks, now, config);
-            let of_family = |sees_nothing| PathSigns {
-                sees_nothing,
+            let of_family = |is_path_dead| PathSigns {
+                is_path_dead,
                 loses_packets,
             };
-            (now, sees_nothing(checks, now, config).map(of_family))
+            (now, find_dead_paths(checks, now, config).map(of_family))
         }));
         let family = family_of(checks[ix].meta.network);
         let mut signs = signs[family];
-        signs.sees_nothing |= now < self.unproven_until[family] && !any_answers(checks, family);
+        signs.is_path_dead |=
+            now < self.unproven_until[family] && !has_any_response(checks, family);
         signs
     }
 
     /// Treats this node's path to `family` as broken until an origin responds, or until `until`.
-    /// This follows a release for a low failure ratio, which may rest on other members' probes
-    /// alone.
-    pub(crate) const fn begins_anew(&mut self, family: usize, until: Time) {
+    /// This follows a release for a low failure ratio, which may rest on peers' probes alone.
+    pub(crate) const fn distrust_path(&mut self, family: usize, until: Time) {
         self.unproven_until[family] = until;
     }
 
     /// Records the failure counts that the member `from` has sent.
-    pub(crate) fn hear(&mut self, now: Time, from: NodeId, failure_share: Families<FailureShare>) {
+    pub(crate) fn on_failure_counts(&mut self, now: Time, from: NodeId, counts: FamilyCounts) {
         // Do not trust a peer that reports more failures than probes.
-        let failure_share = failure_share.map(|failure_share| FailureShare {
-            failed: failure_share.failed.min(failure_share.probed),
-            networks_failed: failure_share
-                .networks_failed
-                .min(failure_share.networks_probed),
-            ..failure_share
+        let counts = counts.map(|counts| FailureShare {
+            failed: counts.failed.min(counts.probed),
+            networks_failed: counts.networks_failed.min(counts.networks_probed),
+            ..counts
         });
-        self.heard.insert(from, (now, failure_share));
-        if is_foul(&failure_share) && self.tell_at.is_none() {
-            self.tell_at = Some(now);
+        self.peers.insert(from, (now, counts));
+        if is_worth_reporting(&counts) && self.send_at.is_none() {
+            self.send_at = Some(now);
         }
     }
 
-    pub(crate) fn forget(&mut self, node: NodeId) {
-        self.heard.remove(&node);
+    pub(crate) fn forget_peer(&mut self, node: NodeId) {
+        self.peers.remove(&node);
     }
 
     /// Returns the age of the oldest window among the peers that report many failures.
-    fn longest_heard(&self, now: Time, config: &BrakeConfig) -> Duration {
-        let others = self.recent(now, config).filter(|(_, w)| is_foul(w));
+    fn longest_peer_window(&self, now: Time, config: &BrakeConfig) -> Duration {
+        let others = self
+            .recent_peer_counts(now, config)
+            .filter(|(_, w)| is_worth_reporting(w));
         let longest = others
-            .map(|(at, [failure_share, _])| {
-                Duration::from_millis(failure_share.window_ms.into()).saturating_add(now.since(at))
+            .map(|(at, [counts, _])| {
+                Duration::from_millis(counts.window_ms.into()).saturating_add(now.since(at))
             })
             .max();
         longest.unwrap_or_default()
     }
 
-    fn recent<'a>(
+    fn recent_peer_counts<'a>(
         &'a self,
         now: Time,
         config: &'a BrakeConfig,
-    ) -> impl Iterator<Item = (Time, &'a Families<FailureShare>)> {
-        self.heard
+    ) -> impl Iterator<Item = (Time, &'a FamilyCounts)> {
+        self.peers
             .values()
             .filter(move |(at, _)| now.since(*at) < config.peer_counts_ttl())
-            .map(|(at, failure_share)| (*at, failure_share))
+            .map(|(at, counts)| (*at, counts))
     }
 
     /// Returns the sum of the unexpired failure counts of all peers.
-    fn others(&self, now: Time, config: &BrakeConfig) -> Families<FailureShare> {
-        let recent = self.recent(now, config);
-        recent.fold(
-            Default::default(),
-            |[v4, v6]: Families<FailureShare>, (_, it)| [sum(&v4, &it[0]), sum(&v6, &it[1])],
-        )
+    fn sum_peer_counts(&self, now: Time, config: &BrakeConfig) -> FamilyCounts {
+        let recent = self.recent_peer_counts(now, config);
+        recent.fold(FamilyCounts::default(), |[v4, v6], (_, it)| {
+            [add_counts(&v4, &it[0]), add_counts(&v6, &it[1])]
+        })
     }
 
     /// Schedules an evaluation of the failure counts, after a check that is not Down began to fail.
-    pub(crate) fn failed(&mut self, now: Time, config: &BrakeConfig) {
-        if self.tell_at.is_none() {
-            self.tell_at = Some(now + config.telling / 2);
+    pub(crate) fn on_first_failure(&mut self, now: Time, config: &BrakeConfig) {
+        if self.send_at.is_none() {
+            self.send_at = Some(now + config.telling / 2);
         }
     }
 
     /// Computes this node's failure counts, and queues them if they are due to be sent.
-    pub(crate) fn tell(&mut self, survey: &Survey<'_>) {
+    pub(crate) fn queue_failure_counts(&mut self, survey: &Survey<'_>) {
         let (now, config) = (survey.now, survey.config);
         let hold = (self.holds.into_iter().flatten()).min_by_key(|hold| hold.since);
-        let own = survey.own(self.span(now, None, hold, config));
-        if self.tells(now, &own, config) {
-            self.telling = Some(own);
+        let own = survey.own_failure_counts(self.survey_window(now, None, hold, config));
+        if self.poll_send_due(now, &own, config) {
+            self.outgoing = Some(own);
         }
     }
 
     /// Removes and returns this node's failure counts, if they are waiting to be sent.
-    pub(crate) const fn take_telling(&mut self) -> Option<Families<FailureShare>> {
-        self.telling.take()
+    pub(crate) const fn take_failure_counts(&mut self) -> Option<FamilyCounts> {
+        self.outgoing.take()
     }
 
     /// Returns whether the counts `own` must be sent to peers now, and schedules the next send.
-    fn tells(&mut self, now: Time, own: &Families<FailureShare>, config: &BrakeConfig) -> bool {
-        if self.tell_at.is_none_or(|at| at > now) {
+    fn poll_send_due(&mut self, now: Time, own: &FamilyCounts, config: &BrakeConfig) -> bool {
+        if self.send_at.is_none_or(|at| at > now) {
             return false;
         }
-        self.heard
+        self.peers
             .retain(|_, (at, _)| now.since(*at) < config.peer_counts_ttl());
-        if is_foul(own) {
-            self.foul_at = Some(now);
+        if is_worth_reporting(own) {
+            self.many_failed_at = Some(now);
         }
         let lately = self
-            .foul_at
+            .many_failed_at
             .is_some_and(|at| now.since(at) < config.peer_counts_ttl());
         // Members that hold because others do can release only on the evidence of many checks.
-        let foul = lately
-            || self.held_since().is_some()
+        let should_send = lately
+            || self.engaged_since().is_some()
             || self
-                .heard
+                .peers
                 .values()
-                .any(|(_, failure_share)| is_foul(failure_share));
-        self.tell_at = foul.then(|| now + config.telling);
-        foul
+                .any(|(_, counts)| is_worth_reporting(counts));
+        self.send_at = should_send.then(|| now + config.telling);
+        should_send
     }
 
     /// Returns whether a review of the engaged brake is due, and if so schedules the next one.
-    pub(crate) fn reviews(&mut self, now: Time, config: &BrakeConfig) -> bool {
+    pub(crate) fn poll_review_due(&mut self, now: Time, config: &BrakeConfig) -> bool {
         let due = self.review_at.is_some_and(|at| at <= now);
         if due {
             self.review_at = Some(now + config.review_period());
@@ -411,30 +430,24 @@ impl Brake {
     }
 
     /// Engages the brake for `family`. Returns `true` if it was not engaged for any family before.
-    fn hold(
-        &mut self,
-        now: Time,
-        failing_since: Time,
-        family: usize,
-        config: &BrakeConfig,
-    ) -> bool {
-        let first = self.held_since().is_none();
+    fn engage(&mut self, now: Time, failed_at: Time, family: usize, config: &BrakeConfig) -> bool {
+        let first = self.engaged_since().is_none();
         if first {
             self.review_at = Some(now + config.review_period());
         }
         self.holds[family].get_or_insert(BrakeHold {
             since: now,
-            failing_since,
-            was_dark: false,
+            failed_at,
+            lost_references: false,
             was_widespread: false,
         });
         first
     }
 
     /// Releases the brake for `family`. Returns `true` if it is now released for both families.
-    pub(crate) fn let_go(&mut self, family: usize) -> bool {
+    pub(crate) fn release(&mut self, family: usize) -> bool {
         self.holds[family] = None;
-        let last = self.held_since().is_none();
+        let last = self.engaged_since().is_none();
         if last {
             self.review_at = None;
         }

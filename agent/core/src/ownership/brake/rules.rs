@@ -8,7 +8,7 @@ use watchfire_wire::message::replica::FailureShare;
 use crate::ownership::config::BrakeConfig;
 
 /// One value per address family: IPv4 at index 0, and IPv6 at index 1.
-pub(crate) type Families<T> = [T; 2];
+pub(crate) type PerFamily<T> = [T; 2];
 
 /// Returns the index of the address family of `network`, which is the top bit of its ID.
 pub(crate) const fn family_of(network: u64) -> usize {
@@ -35,7 +35,7 @@ pub(crate) struct BrakeFacts {
     /// The failure counts of this node's own probes.
     pub(crate) own: FailureShare,
     /// The sum of the failure counts that peers have sent.
-    pub(crate) heard: FailureShare,
+    pub(crate) peers: FailureShare,
     /// The number of other live members. `braked` counts those whose brake is engaged.
     pub(crate) members: usize,
     pub(crate) braked: usize,
@@ -51,21 +51,21 @@ pub(crate) struct BrakeFacts {
 }
 
 impl BrakeFacts {
-    const fn pooled(&self) -> FailureShare {
-        sum(&self.own, &self.heard)
+    const fn pooled_counts(&self) -> FailureShare {
+        add_counts(&self.own, &self.peers)
     }
 
     /// Returns whether nearly all checks in the POP are failing, or have been during the hold.
     pub(super) fn is_widespread(&self, config: &BrakeConfig) -> bool {
-        self.was_widespread || fails(&self.pooled(), config.share_of_few)
+        self.was_widespread || has_failure_ratio(&self.pooled_counts(), config.share_of_few)
     }
 }
 
 /// The decision of the brake rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ruling {
+pub(crate) enum BrakeDecision {
     /// New Downs proceed to their second opinion.
-    Free(Freed),
+    Free(ReleaseCause),
     /// New Downs are held.
     Hold,
     /// The fault is local: nearly all checks fail on this node, and few fail on its peers.
@@ -74,7 +74,7 @@ pub(crate) enum Ruling {
 
 /// The reason why the brake does not hold new Downs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Freed {
+pub(crate) enum ReleaseCause {
     /// The failure ratio is below the threshold.
     Passing,
     /// The references are Up, so the failures of the origins are real.
@@ -85,21 +85,22 @@ pub(crate) enum Freed {
 
 /// Applies the brake rules to one address `family`. Falls back to `world`, the facts for both
 /// families together, if the family's own sample is not decisive.
-pub(crate) fn rule_of_family(
+pub(crate) fn decide_for_family(
     family: &BrakeFacts,
     world: &BrakeFacts,
     config: &BrakeConfig,
-) -> Ruling {
-    let part = family.pooled();
-    if part.probed == world.pooled().probed {
-        return rule(world, config);
+) -> BrakeDecision {
+    let part = family.pooled_counts();
+    if part.probed == world.pooled_counts().probed {
+        return decide_brake(world, config);
     }
-    let alone = rule(family, &of_one_family(config));
-    let passes = checks(&part) >= config.many && !fails(&part, config.share_to_let_go);
+    let alone = decide_brake(family, &single_family_config(config));
+    let passes =
+        checks_probed(&part) >= config.many && !has_failure_ratio(&part, config.share_to_let_go);
     match alone {
-        Ruling::Free(Freed::Passing) if !passes => rule(world, config),
-        Ruling::Free(Freed::Bound) => match rule(world, config) {
-            Ruling::Free(_) => alone,
+        BrakeDecision::Free(ReleaseCause::Passing) if !passes => decide_brake(world, config),
+        BrakeDecision::Free(ReleaseCause::Bound) => match decide_brake(world, config) {
+            BrakeDecision::Free(_) => alone,
             held => held,
         },
         decided => decided,
@@ -108,7 +109,7 @@ pub(crate) fn rule_of_family(
 
 /// Returns the stricter thresholds for a failure of one address family alone: nearly all of many
 /// checks must fail, in many networks. The shorter hold applies, as the other family responds.
-fn of_one_family(config: &BrakeConfig) -> BrakeConfig {
+fn single_family_config(config: &BrakeConfig) -> BrakeConfig {
     BrakeConfig {
         share: config.share_of_few,
         few: config.many,
@@ -118,64 +119,67 @@ fn of_one_family(config: &BrakeConfig) -> BrakeConfig {
     }
 }
 
-/// Applies the brake rules to `evidence`, in order of precedence.
-pub(super) fn rule(evidence: &BrakeFacts, config: &BrakeConfig) -> Ruling {
-    let BrakeFacts { own, heard, .. } = evidence;
-    let pooled = evidence.pooled();
-    let bound = if passing_somewhere(&pooled) {
+/// Applies the brake rules to `facts`, in order of precedence.
+pub(super) fn decide_brake(facts: &BrakeFacts, config: &BrakeConfig) -> BrakeDecision {
+    let BrakeFacts { own, peers, .. } = facts;
+    let pooled = facts.pooled_counts();
+    let bound = if has_passing_networks(&pooled) {
         config.hold
     } else {
         config.hold_dark
     };
     if !config.enabled {
-        return Ruling::Free(Freed::Passing);
+        return BrakeDecision::Free(ReleaseCause::Passing);
     }
-    if evidence.held_for.is_some_and(|held| held >= bound) {
-        return Ruling::Free(Freed::Bound);
+    if facts.held_for.is_some_and(|held| held >= bound) {
+        return BrakeDecision::Free(ReleaseCause::Bound);
     }
-    if evidence.references == References::Dead {
-        return Ruling::Hold;
+    if facts.references == References::Dead {
+        return BrakeDecision::Hold;
     }
-    let far_apart =
-        |failure_share: &FailureShare| failure_share.networks.count_ones() >= config.networks;
+    let far_apart = |counts: &FailureShare| counts.networks.count_ones() >= config.networks;
     let alone = far_apart(own)
-        && checks(own) >= config.min_clear_sample()
-        && fails(own, config.share_of_few);
+        && checks_probed(own) >= config.min_clear_sample()
+        && has_failure_ratio(own, config.share_of_few);
     // Members that see nothing give no second opinion, so a dead reference still shows as Up.
-    let is_widespread = evidence.is_widespread(config);
-    let wait = evidence.reference_wait + evidence.unconfirmed_wait * u32::from(is_widespread);
-    let waited = evidence.held_for >= Some(wait);
-    if evidence.references == References::Living && waited {
-        return Ruling::Free(Freed::References);
+    let is_widespread = facts.is_widespread(config);
+    let wait = facts.reference_wait + facts.unconfirmed_wait * u32::from(is_widespread);
+    let waited = facts.held_for >= Some(wait);
+    if facts.references == References::Living && waited {
+        return BrakeDecision::Free(ReleaseCause::References);
     }
-    if alone && checks(heard) >= config.many && !fails(heard, config.share_to_let_go) {
-        return Ruling::Blind;
+    if alone
+        && checks_probed(peers) >= config.many
+        && !has_failure_ratio(peers, config.share_to_let_go)
+    {
+        return BrakeDecision::Blind;
     }
-    let let_go = checks(&pooled) >= config.few && !fails(&pooled, config.share_to_let_go);
-    let others = evidence.members > 1 && 2 * evidence.braked >= evidence.members;
-    if others && !(let_go && checks(&pooled) >= config.many) {
-        return Ruling::Hold;
+    let may_release =
+        checks_probed(&pooled) >= config.few && !has_failure_ratio(&pooled, config.share_to_let_go);
+    let others = facts.members > 1 && 2 * facts.braked >= facts.members;
+    if others && !(may_release && checks_probed(&pooled) >= config.many) {
+        return BrakeDecision::Hold;
     }
-    let holds = if evidence.held_for.is_some() {
-        checks(&pooled) >= config.few && !let_go
+    let holds = if facts.held_for.is_some() {
+        checks_probed(&pooled) >= config.few && !may_release
     } else if !far_apart(&pooled) {
         false
-    } else if checks(&pooled) >= config.many {
-        fails(&pooled, config.share)
+    } else if checks_probed(&pooled) >= config.many {
+        has_failure_ratio(&pooled, config.share)
     } else {
-        checks(&pooled) >= config.few && fails(&pooled, config.share_of_few)
+        checks_probed(&pooled) >= config.few && has_failure_ratio(&pooled, config.share_of_few)
     };
     if holds {
-        Ruling::Hold
+        BrakeDecision::Hold
     } else {
-        Ruling::Free(Freed::Passing)
+        BrakeDecision::Free(ReleaseCause::Passing)
     }
 }
 
 /// Returns whether `sample` is large enough to rule out an uplink failure or to show one.
 pub(super) fn is_conclusive(sample: &FailureShare, config: &BrakeConfig) -> bool {
-    let few_fail = !fails(sample, config.share_to_let_go);
-    checks(sample)
+    let few_fail = !has_failure_ratio(sample, config.share_to_let_go);
+    checks_probed(sample)
         >= if few_fail {
             config.min_clear_sample()
         } else {
@@ -183,32 +187,28 @@ pub(super) fn is_conclusive(sample: &FailureShare, config: &BrakeConfig) -> bool
         }
 }
 
-/// Returns the number of probed checks in `failure_share`, rounded down.
-pub(super) const fn checks(failure_share: &FailureShare) -> u64 {
-    (failure_share.probed / 1_000) as u64
+/// Returns the number of probed checks in `counts`, rounded down.
+pub(super) const fn checks_probed(counts: &FailureShare) -> u64 {
+    (counts.probed / 1_000) as u64
 }
 
 /// Returns whether at least `share` thousandths of both the checks and the networks have failed.
-fn fails(failure_share: &FailureShare, share: u64) -> bool {
-    is_share(failure_share.failed, failure_share.probed, share)
-        && is_share(
-            failure_share.networks_failed,
-            failure_share.networks_probed,
-            share,
-        )
+fn has_failure_ratio(counts: &FailureShare, share: u64) -> bool {
+    reaches_ratio(counts.failed, counts.probed, share)
+        && reaches_ratio(counts.networks_failed, counts.networks_probed, share)
 }
 
-fn is_share(failed: u32, probed: u32, share: u64) -> bool {
+fn reaches_ratio(failed: u32, probed: u32, share: u64) -> bool {
     probed > 0 && u64::from(failed) * 1_000 >= u64::from(probed) * share
 }
 
 /// Returns whether more than 5% of both the networks and the checks still respond.
-fn passing_somewhere(pooled: &FailureShare) -> bool {
-    !is_share(pooled.networks_failed, pooled.networks_probed, 950)
-        && !is_share(pooled.failed, pooled.probed, 950)
+fn has_passing_networks(pooled: &FailureShare) -> bool {
+    !reaches_ratio(pooled.networks_failed, pooled.networks_probed, 950)
+        && !reaches_ratio(pooled.failed, pooled.probed, 950)
 }
 
-pub(crate) const fn sum(one: &FailureShare, other: &FailureShare) -> FailureShare {
+pub(crate) const fn add_counts(one: &FailureShare, other: &FailureShare) -> FailureShare {
     FailureShare {
         window_ms: one.window_ms,
         probed: one.probed.saturating_add(other.probed),
@@ -220,10 +220,11 @@ pub(crate) const fn sum(one: &FailureShare, other: &FailureShare) -> FailureShar
 }
 
 /// Returns whether enough checks fail, overall or in one family, to send the counts to peers.
-pub(crate) fn is_foul(failure_share: &Families<FailureShare>) -> bool {
-    let all = sum(&failure_share[0], &failure_share[1]);
+pub(crate) fn is_worth_reporting(counts: &PerFamily<FailureShare>) -> bool {
+    let all = add_counts(&counts[0], &counts[1]);
     let several = all.failed >= 2_000 || all.probed < 6_000;
-    let foul = all.failed > 0 && several && is_share(all.failed, all.probed, 100);
-    let cut_off = |it: &FailureShare| it.failed >= 2_000 && is_share(it.failed, it.probed, 800);
-    foul || failure_share.iter().any(cut_off)
+    let is_high = all.failed > 0 && several && reaches_ratio(all.failed, all.probed, 100);
+    let cut_off =
+        |it: &FailureShare| it.failed >= 2_000 && reaches_ratio(it.failed, it.probed, 800);
+    is_high || counts.iter().any(cut_off)
 }

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{Time, Verdict};
 
-use super::rules::{Families, References, family_of};
+use super::rules::{PerFamily, References, family_of};
 use crate::mutations::Mutation;
 use crate::ownership::checks::{Check, Checks, PathState};
 use crate::ownership::config::{BrakeConfig, OwnershipConfig};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::roster::Roster;
-use crate::ownership::placement::slot_summary::reading;
+use crate::ownership::placement::slot_view::verdict_slot;
 use crate::ownership::second_opinion::self_doubt::unconfirmed_wait;
-use crate::ownership::timeouts::{brake_extension, excess, timeout_period};
+use crate::ownership::timeouts::{brake_extension, timeout_excess, timeout_period};
 use crate::replica::Store;
 
 /// The minimum number of probes that can show that this node's network works.
@@ -38,20 +38,20 @@ pub(crate) enum SurveyWindow {
     /// The window since the given time.
     Since(Time),
     /// A window that covers this node's recent failures, and at least the peers' given window.
-    Lately(Duration),
+    Recent(Duration),
     /// The window since the failure that engaged the brake. Only ongoing failures count.
     Held(Time),
 }
 
 /// The numbers of failing checks that the brake holds, and of their networks.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Failing {
+pub(crate) struct HeldChecks {
     pub(crate) checks: usize,
     pub(crate) networks: usize,
 }
 
 /// A check that counts towards the failure ratio, with the state of its path.
-struct Seen<'a> {
+struct Sample<'a> {
     check: &'a Check,
     path: &'a PathState,
 }
@@ -68,10 +68,10 @@ struct ExpiredProbes {
 
 impl ExpiredProbes {
     /// Returns `None` unless most failing checks time out.
-    fn of(checks: &Checks) -> Option<Self> {
+    fn from_checks(checks: &Checks) -> Option<Self> {
         let (mut failing, mut expired) = (0, 0);
         let (mut sum, mut since) = (Duration::ZERO, Time::NEVER);
-        for Seen { check, path } in checks.own().filter_map(counts) {
+        for Sample { check, path } in checks.probed_checks().filter_map(as_sample) {
             failing += u32::from(path.failing);
             if path.failing && path.took >= check.meta.timeout {
                 expired += 1;
@@ -86,14 +86,14 @@ impl ExpiredProbes {
     }
 
     /// Returns how much later than the timed-out checks `sample` would show the same fault.
-    fn lag(self, seen: &Seen<'_>) -> Duration {
-        seen.check.meta.timeout.saturating_sub(self.timeout) * u32::from(!seen.path.failing)
+    fn detection_lag(self, sample: &Sample<'_>) -> Duration {
+        sample.check.meta.timeout.saturating_sub(self.timeout) * u32::from(!sample.path.failing)
     }
 
     /// Returns `true` if a check cannot have shown the same fault by `now`.
-    fn is_pending(self, seen: &Seen<'_>, checks: &Checks, now: Time) -> bool {
-        let shows_within = checks.interval(seen.check) + seen.check.meta.timeout;
-        !self.lag(seen).is_zero() && now.since(self.since) < shows_within
+    fn is_pending(self, sample: &Sample<'_>, checks: &Checks, now: Time) -> bool {
+        let shows_within = checks.stretched_interval(sample.check) + sample.check.meta.timeout;
+        !self.detection_lag(sample).is_zero() && now.since(self.since) < shows_within
     }
 }
 
@@ -107,7 +107,7 @@ struct Network {
 
 impl Network {
     /// Sums the `networks` of `family`. In the per-network counts, each network has weight one.
-    fn sum(networks: &BTreeMap<u64, Self>, family: usize) -> FailureShare {
+    fn sum_family(networks: &BTreeMap<u64, Self>, family: usize) -> FailureShare {
         let of_family = || (networks.iter()).filter(move |&(&id, _)| family_of(id) == family);
         let all = |part: fn(&Self) -> u64| {
             let sum = of_family().map(|(_, network)| part(network)).sum::<u64>();
@@ -131,7 +131,7 @@ const fn network_bit(network: u64) -> u64 {
 }
 
 /// Returns the probability, in thousandths, that a check with `interval` is probed in `window`.
-fn part_of(window: Duration, interval: Duration) -> u64 {
+fn probe_probability(window: Duration, interval: Duration) -> u64 {
     let part = window.as_micros() * 1_000 / interval.as_micros().max(1);
     u64::try_from(part).unwrap_or(u64::MAX).min(1_000)
 }
@@ -148,24 +148,24 @@ impl<'a> Survey<'a> {
         }
     }
 
-    pub(super) fn others(&self) -> usize {
-        self.roster.members().living().saturating_sub(1)
+    pub(super) fn peer_count(&self) -> usize {
+        self.roster.members.live_count().saturating_sub(1)
     }
 
-    pub(super) fn braked(&self, family: usize) -> usize {
-        self.roster.members().braked(self.roster.me(), family)
+    pub(super) fn braked_peer_count(&self, family: usize) -> usize {
+        self.roster.members.braked_count(self.roster.me, family)
     }
 
     /// Returns the failure counts of this node's probes in `span`. Passes are not reported, so the
     /// number of probes is estimated from each check's interval, which overload stretches.
-    pub(super) fn own(&self, span: SurveyWindow) -> Families<FailureShare> {
+    pub(super) fn own_failure_counts(&self, span: SurveyWindow) -> PerFamily<FailureShare> {
         let lasts = match span {
             SurveyWindow::Since(since) | SurveyWindow::Held(since) => self.now.since(since),
-            SurveyWindow::Lately(heard) => self.recent_window(span, heard),
+            SurveyWindow::Recent(heard) => self.recent_window(span, heard),
         };
-        let networks = self.networks(span, lasts.max(self.config.telling / 2));
+        let networks = self.counts_by_network(span, lasts.max(self.config.telling / 2));
         [0, 1]
-            .map(|family| Network::sum(&networks, family))
+            .map(|family| Network::sum_family(&networks, family))
             .map(|sum| FailureShare {
                 window_ms: u32::try_from(lasts.as_millis()).unwrap_or(u32::MAX),
                 failed: sum.failed.min(sum.probed),
@@ -175,21 +175,22 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the time of the first failure of `sample`, if the schedule found it within `span`.
-    fn first_failure(&self, span: SurveyWindow, seen: &Seen<'_>) -> Option<Time> {
-        let path = seen.path;
-        if self.is_triggered(seen) {
+    fn first_failure(&self, span: SurveyWindow, sample: &Sample<'_>) -> Option<Time> {
+        let path = sample.path;
+        if self.is_triggered(sample) {
             return None;
         }
         let reach = match span {
             SurveyWindow::Since(since) | SurveyWindow::Held(since) => self.now.since(since),
-            SurveyWindow::Lately(_) => self.config.window + path.took + seen.extension(),
+            SurveyWindow::Recent(_) => self.config.window + path.took + sample.window_extension(),
         };
         path.failed_at.filter(|&at| self.now.since(at) <= reach)
     }
 
     /// Returns whether an early probe, and not the schedule, has revealed the last failure.
-    const fn is_triggered(&self, seen: &Seen<'_>) -> bool {
-        seen.path.was_triggered && !self.ownership.mutations.on(Mutation::ReportsBiasTheBrake)
+    const fn is_triggered(&self, sample: &Sample<'_>) -> bool {
+        let mutations = self.ownership.mutations;
+        sample.path.was_triggered && !mutations.is_enabled(Mutation::ReportsBiasTheBrake)
     }
 
     /// Returns whether `check`, which first failed at `since`, can have reached Down before the
@@ -198,47 +199,51 @@ impl<'a> Survey<'a> {
         let was_triggered = check.probing().is_some_and(|it| it.path.was_triggered);
         self.config.enabled
             && (was_triggered || check.meta.interval > self.config.window)
-            && self.now.since(since) < self.checks.interval(check)
+            && self.now.since(since) < self.checks.stretched_interval(check)
     }
 
     /// Returns whether this node's checks of `family` span enough networks to engage the brake.
-    pub(super) fn has_networks(&self, family: usize) -> bool {
-        let usable = (self.checks.own()).filter(|check| !check.is_down() && !check.is_silent());
+    pub(super) fn has_enough_networks(&self, family: usize) -> bool {
+        let usable = (self.checks.probed_checks())
+            .filter(|check| !check.is_down() && !check.is_silent_pass());
         let networks = usable.map(|check| check.meta.network);
         let networks = networks.filter(|&network| family_of(network) == family);
         let bits = networks.fold(0, |bits, network| bits | network_bit(network));
         bits.count_ones() >= self.config.networks
     }
 
-    /// Returns a window that covers this node's first failures in `span` and is at least `least`
-    /// long, within the configured limits.
+    /// Returns a window that covers `least` and the first failures in `span`, within the limits.
     fn recent_window(&self, span: SurveyWindow, least: Duration) -> Duration {
         let (mut longest, mut extension) = (least, Duration::ZERO);
-        for seen in self.checks.own().filter_map(counts) {
-            if let Some(at) = self.first_failure(span, &seen) {
+        for sample in self.checks.probed_checks().filter_map(as_sample) {
+            if let Some(at) = self.first_failure(span, &sample) {
                 longest = longest.max(self.now.since(at));
-                extension = extension.max(excess(seen.took()) + seen.extension());
+                extension = extension
+                    .max(timeout_excess(sample.failure_duration()) + sample.window_extension());
             }
         }
         longest.clamp(self.config.telling, self.config.window + extension)
     }
 
-    fn networks(&self, span: SurveyWindow, window: Duration) -> BTreeMap<u64, Network> {
-        let expired = ExpiredProbes::of(self.checks);
+    fn counts_by_network(&self, span: SurveyWindow, window: Duration) -> BTreeMap<u64, Network> {
+        let expired = ExpiredProbes::from_checks(self.checks);
         let mut networks: BTreeMap<u64, Network> = BTreeMap::new();
-        for seen in self.checks.own().filter_map(counts) {
-            let network = networks.entry(seen.check.meta.network).or_default();
-            let lag = expired.map_or(Duration::ZERO, |it| it.lag(&seen));
-            let part = part_of(window.saturating_sub(lag), self.checks.interval(seen.check));
+        for sample in self.checks.probed_checks().filter_map(as_sample) {
+            let network = networks.entry(sample.check.meta.network).or_default();
+            let lag = expired.map_or(Duration::ZERO, |it| it.detection_lag(&sample));
+            let part = probe_probability(
+                window.saturating_sub(lag),
+                self.checks.stretched_interval(sample.check),
+            );
             network.checks += 1;
             network.probed += part;
             // A failure counts in full only if the schedule found it within the window. An earlier
             // or triggered one counts with the probability that the schedule would have found it.
             let is_held = matches!(span, SurveyWindow::Held(_));
-            let is_first = self.first_failure(span, &seen).is_some();
-            if is_first && (seen.path.failing || !is_held) {
+            let is_first = self.first_failure(span, &sample).is_some();
+            if is_first && (sample.path.failing || !is_held) {
                 network.failed += 1_000;
-            } else if seen.path.failing && (is_held || self.is_triggered(&seen)) {
+            } else if sample.path.failing && (is_held || self.is_triggered(&sample)) {
                 network.failed += part;
             }
         }
@@ -253,27 +258,27 @@ impl<'a> Survey<'a> {
     /// Returns the time that references need to turn Down on all members after an uplink failure:
     /// two or three consecutive failures, and a second opinion.
     pub(super) fn reference_wait(&self) -> Duration {
-        let fails = self.checks.references().map(|check| {
+        let fails = self.checks.reference_checks().map(|check| {
             let timeout = check.meta.timeout;
-            4 * timeout_period(self.checks.interval(check), timeout) + timeout
+            4 * timeout_period(self.checks.stretched_interval(check), timeout) + timeout
         });
         fails.max().unwrap_or_default() + self.config.review_period()
     }
 
     /// Returns how much longer a reference takes to turn Down if no peer can confirm it.
     pub(super) fn unconfirmed_wait(&self) -> Duration {
-        let timeouts = self.checks.references().map(|check| check.meta.timeout);
+        let timeouts = self.checks.reference_checks().map(|it| it.meta.timeout);
         unconfirmed_wait(timeouts.max().unwrap_or_default(), self.ownership)
     }
 
     /// Returns the combined state of the references of `family`, or of all references for `None`.
-    pub(super) fn references(&self, family: Option<usize>) -> References {
+    pub(super) fn reference_state(&self, family: Option<usize>) -> References {
         let (mut up, mut all) = (0, 0);
-        for check in self.checks.references() {
+        for check in self.checks.reference_checks() {
             if family.is_some_and(|family| family_of(check.meta.network) != family) {
                 continue;
             }
-            let authored = reading(check, self.store, self.roster);
+            let authored = verdict_slot(check, self.store, self.roster);
             let verdict = authored.map(|authored| authored.slot.value.verdict);
             if verdict == Some(Verdict::Up) {
                 up += 1;
@@ -289,31 +294,31 @@ impl<'a> Survey<'a> {
     }
 }
 
-impl Seen<'_> {
+impl Sample<'_> {
     const fn family(&self) -> usize {
         family_of(self.check.meta.network)
     }
 
     /// Returns the duration of the first failed probe, excluding this node's own stalls.
-    fn took(&self) -> Duration {
+    fn failure_duration(&self) -> Duration {
         self.path.took.min(self.check.meta.timeout)
     }
 
     /// Returns the extra time for which the first failure counts. Slow failures take longer to
     /// cause a Down, and must still be in the brake's window then.
-    fn extension(&self) -> Duration {
-        brake_extension(self.took()) * u32::from(self.path.failing)
+    fn window_extension(&self) -> Duration {
+        brake_extension(self.failure_duration()) * u32::from(self.path.failing)
     }
 }
 
 /// Returns whether at least a few probes have run after `since`, and most got a response. Passes
 /// are not reported, so each check is assumed to have been probed once per interval.
-pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
+pub(crate) fn can_reach_origins(checks: &Checks, now: Time, since: Time) -> bool {
     let (mut probed, mut failed) = (0, 0);
-    for Seen { check, path } in checks.own().filter_map(counts) {
+    for Sample { check, path } in checks.probed_checks().filter_map(as_sample) {
         // Only probes that started at least one timeout ago are known to have ended.
         let ended = now.since(since).saturating_sub(check.meta.timeout);
-        let part = part_of(ended, checks.interval(check));
+        let part = probe_probability(ended, checks.stretched_interval(check));
         probed += part;
         let fails = path.failing && path.failed_at.is_some_and(|at| at >= since);
         let weight = if path.was_triggered { part } else { 1_000 };
@@ -324,15 +329,15 @@ pub(crate) fn reaches_origins(checks: &Checks, now: Time, since: Time) -> bool {
 
 /// Returns, for each address family, whether nearly all probed checks fail, in several networks. A
 /// failure on this node is then no evidence about the origin.
-pub(crate) fn sees_nothing(checks: &Checks, now: Time, config: &BrakeConfig) -> Families<bool> {
-    let expired = ExpiredProbes::of(checks);
+pub(crate) fn find_dead_paths(checks: &Checks, now: Time, config: &BrakeConfig) -> PerFamily<bool> {
+    let expired = ExpiredProbes::from_checks(checks);
     let mut all = [0_u64; 2];
-    let mut dark: Families<Vec<u64>> = Families::default();
-    for seen in checks.own().filter_map(counts) {
-        let is_pending = expired.is_some_and(|it| it.is_pending(&seen, checks, now));
-        all[seen.family()] += u64::from(!is_pending);
-        if seen.path.failing {
-            dark[seen.family()].push(seen.check.meta.network);
+    let mut dark: PerFamily<Vec<u64>> = PerFamily::default();
+    for sample in checks.probed_checks().filter_map(as_sample) {
+        let is_pending = expired.is_some_and(|it| it.is_pending(&sample, checks, now));
+        all[sample.family()] += u64::from(!is_pending);
+        if sample.path.failing {
+            dark[sample.family()].push(sample.check.meta.network);
         }
     }
     [0, 1].map(|family| {
@@ -342,55 +347,54 @@ pub(crate) fn sees_nothing(checks: &Checks, now: Time, config: &BrakeConfig) -> 
     })
 }
 
-/// Returns whether too many of `checks` have recently failed and recovered for the origins to be
-/// the likely cause.
+/// Returns whether enough `checks` have recently failed and recovered to indicate packet loss.
 pub(super) fn loses_packets(checks: &Checks, now: Time, config: &BrakeConfig) -> bool {
     let (mut all, mut recovered) = (0_u64, 0_u64);
-    for seen in checks.own().filter_map(counts) {
+    for sample in checks.probed_checks().filter_map(as_sample) {
         all += 1;
         let is_recent = |at: Time| now.since(at) < 2 * config.window;
-        recovered += u64::from(seen.path.recovered_at.is_some_and(is_recent));
+        recovered += u64::from(sample.path.recovered_at.is_some_and(is_recent));
     }
     recovered > 1 && recovered * 1_000 >= all * config.lossy
 }
 
 /// Returns whether any origin of `family` responded to this node's last probe of it.
-pub(super) fn any_answers(checks: &Checks, family: usize) -> bool {
-    let mut all = checks.own().filter_map(counts);
-    all.any(|seen| seen.family() == family && !seen.path.failing)
+pub(super) fn has_any_response(checks: &Checks, family: usize) -> bool {
+    let mut all = checks.probed_checks().filter_map(as_sample);
+    all.any(|sample| sample.family() == family && !sample.path.failing)
 }
 
 /// Counts the failing checks that are not Down, in the families that are `held`.
-pub(crate) fn failing(checks: &Checks, held: Families<bool>) -> Failing {
-    let failing = checks.own().filter_map(counts);
+pub(crate) fn count_held_checks(checks: &Checks, held: PerFamily<bool>) -> HeldChecks {
+    let failing = checks.probed_checks().filter_map(as_sample);
     let networks: Vec<u64> = failing
-        .filter(|seen| seen.path.failing && held[seen.family()])
-        .map(|seen| seen.check.meta.network)
+        .filter(|sample| sample.path.failing && held[sample.family()])
+        .map(|sample| sample.check.meta.network)
         .collect();
     let distinct: BTreeSet<_> = networks.iter().collect();
-    Failing {
+    HeldChecks {
         checks: networks.len(),
         networks: distinct.len(),
     }
 }
 
 /// Returns whether `check` counts towards the failure ratio and its last probe got no response.
-pub(crate) fn fails(check: &Check) -> bool {
-    counts(check).is_some_and(|seen| seen.path.failing)
+pub(crate) fn is_path_failing(check: &Check) -> bool {
+    as_sample(check).is_some_and(|sample| sample.path.failing)
 }
 
 /// Returns whether `check` counts towards the failure ratio, and is failing or has a pending Down.
-pub(crate) fn would_be_down(check: &Check) -> bool {
+pub(crate) fn is_failing_or_pending_down(check: &Check) -> bool {
     let measured = check.probing().and_then(|probing| probing.measured);
     let down = measured.is_some_and(|it| it.verdict == Verdict::Down);
-    counts(check).is_some_and(|seen| seen.path.failing || down)
+    as_sample(check).is_some_and(|sample| sample.path.failing || down)
 }
 
 /// Returns `check` as a sample for the failure ratio if it is measured here, is not Down, and has
 /// no accepted failure. A check that passes without a response does not test the path.
-fn counts(check: &Check) -> Option<Seen<'_>> {
-    let probing = check.probing().filter(|it| !it.path.believed)?;
-    (!check.is_down() && probing.measured.is_some() && !check.is_silent()).then_some(Seen {
+fn as_sample(check: &Check) -> Option<Sample<'_>> {
+    let probing = check.probing().filter(|it| !it.path.is_accepted)?;
+    (!check.is_down() && probing.measured.is_some() && !check.is_silent_pass()).then_some(Sample {
         check,
         path: &probing.path,
     })
@@ -410,7 +414,7 @@ mod tests {
             failed,
         };
         let networks = BTreeMap::from([(1, network(5_000, 5_000 * 400)), (2, network(2, 0))]);
-        let sum = Network::sum(&networks, 0);
+        let sum = Network::sum_family(&networks, 0);
         assert_eq!((sum.networks_probed, sum.networks_failed), (800, 400));
         assert_eq!((sum.probed, sum.failed), (2_000_800, 2_000_000));
         assert_eq!(sum.networks.count_ones(), 1);
@@ -420,18 +424,22 @@ mod tests {
     fn an_answer_is_no_failure_of_the_path_and_a_second_failure_no_first() {
         let now = Time::from_millis(10_000);
         let took = Duration::from_millis(500);
-        let see =
-            |path: &mut PathState, good, reason: Reason| path.see(now, good, reason.cause(), took);
+        let record = |path: &mut PathState, good, reason: Reason| {
+            path.on_probe(now, good, reason.cause(), took)
+        };
         let mut path = PathState::default();
-        assert!(!see(&mut path, true, Reason::BadStatus) && !path.failing);
-        assert!(see(&mut path, true, Reason::ConnectTimeout));
+        assert!(!record(&mut path, true, Reason::BadStatus) && !path.failing);
+        assert!(record(&mut path, true, Reason::ConnectTimeout));
         assert_eq!(path.failed_at, Some(Time::from_millis(9_500)));
-        assert!(!see(&mut path, true, Reason::ConnectTimeout));
-        assert!(!see(&mut path, true, Reason::Passed));
+        assert!(!record(&mut path, true, Reason::ConnectTimeout));
+        assert!(!record(&mut path, true, Reason::Passed));
         assert_eq!(path.recovered_at, Some(now));
-        assert!(!see(&mut path, false, Reason::ConnectTimeout), "it is Down");
+        assert!(
+            !record(&mut path, false, Reason::ConnectTimeout),
+            "it is Down"
+        );
         let mut path = PathState::default();
-        assert!(!see(&mut path, true, Reason::Silent));
+        assert!(!record(&mut path, true, Reason::Silent));
         assert!(!path.failing && path.recovered_at.is_none());
     }
 }

@@ -1,4 +1,4 @@
-use super::rules::rule;
+use super::rules::decide_brake;
 use super::*;
 
 fn failure_share(probed: u32, failed: u32, networks_failed: u32) -> FailureShare {
@@ -16,9 +16,9 @@ fn failure_share(probed: u32, failed: u32, networks_failed: u32) -> FailureShare
 /// expected decisions of a released brake and of one that has been engaged for 20 s.
 #[test]
 fn each_row_of_the_rules() {
-    use Freed::{Bound, Passing, References as ByReferences};
+    use BrakeDecision::{Free, Hold};
     use References::{Dead, Living, None, Unsure};
-    use Ruling::{Free, Hold};
+    use ReleaseCause::{Bound, Passing, References as ByReferences};
     let rows = [
         (
             "all fails",
@@ -127,9 +127,9 @@ fn each_row_of_the_rules() {
     ];
     let config = BrakeConfig::default();
     for (what, pooled, references, braked, free, held) in rows {
-        let mut evidence = BrakeFacts {
+        let mut facts = BrakeFacts {
             own: pooled,
-            heard: FailureShare::default(),
+            peers: FailureShare::default(),
             members: 10,
             braked,
             references,
@@ -137,48 +137,55 @@ fn each_row_of_the_rules() {
             unconfirmed_wait: Duration::from_secs(10),
             ..BrakeFacts::default()
         };
-        assert_eq!(rule(&evidence, &config), free, "{what}, free");
-        evidence.held_for = Some(Duration::from_secs(20));
-        assert_eq!(rule(&evidence, &config), held, "{what}, held");
-        evidence.held_for = Some(config.hold_dark);
-        assert_eq!(rule(&evidence, &config), Free(Bound), "{what}, too long");
+        assert_eq!(decide_brake(&facts, &config), free, "{what}, free");
+        facts.held_for = Some(Duration::from_secs(20));
+        assert_eq!(decide_brake(&facts, &config), held, "{what}, held");
+        facts.held_for = Some(config.hold_dark);
+        assert_eq!(
+            decide_brake(&facts, &config),
+            Free(Bound),
+            "{what}, too long"
+        );
         let off = BrakeConfig {
             enabled: false,
             ..config.clone()
         };
-        assert_eq!(rule(&evidence, &off), Free(Passing), "{what}, off");
+        assert_eq!(decide_brake(&facts, &off), Free(Passing), "{what}, off");
     }
 }
 
 #[test]
 fn who_sees_nothing_where_others_see_is_blind() {
     let config = BrakeConfig::default();
-    let of = |own, heard| {
-        let evidence = BrakeFacts {
+    let of = |own, peers| {
+        let facts = BrakeFacts {
             own,
-            heard,
+            peers,
             members: 10,
             ..BrakeFacts::default()
         };
-        rule(&evidence, &config)
+        decide_brake(&facts, &config)
     };
     let (nothing, well) = (failure_share(20, 20, 20), failure_share(80, 2, 2));
-    assert_eq!(of(nothing, well), Ruling::Blind);
-    assert_eq!(of(well, nothing), Ruling::Free(Freed::Passing));
+    assert_eq!(of(nothing, well), BrakeDecision::Blind);
+    assert_eq!(
+        of(well, nothing),
+        BrakeDecision::Free(ReleaseCause::Passing)
+    );
     assert_eq!(
         of(nothing, failure_share(80, 35, 35)),
-        Ruling::Hold,
+        BrakeDecision::Hold,
         "half does"
     );
     assert_eq!(
         of(nothing, failure_share(10, 0, 0)),
-        Ruling::Hold,
+        BrakeDecision::Hold,
         "not known yet"
     );
     let few = failure_share(8, 8, 8);
     assert_eq!(
         of(few, well),
-        Ruling::Free(Freed::Passing),
+        BrakeDecision::Free(ReleaseCause::Passing),
         "juries will say"
     );
 }
@@ -186,7 +193,7 @@ fn who_sees_nothing_where_others_see_is_blind() {
 #[test]
 fn a_recovering_uplink_does_not_shorten_the_wait_for_the_references() {
     let config = BrakeConfig::default();
-    let mut evidence = BrakeFacts {
+    let mut facts = BrakeFacts {
         own: failure_share(100, 60, 60),
         members: 10,
         references: References::Living,
@@ -195,23 +202,29 @@ fn a_recovering_uplink_does_not_shorten_the_wait_for_the_references() {
         held_for: Some(Duration::from_secs(15)),
         ..BrakeFacts::default()
     };
-    assert_eq!(rule(&evidence, &config), Ruling::Free(Freed::References));
-    evidence.was_widespread = true;
-    assert_eq!(rule(&evidence, &config), Ruling::Hold);
+    assert_eq!(
+        decide_brake(&facts, &config),
+        BrakeDecision::Free(ReleaseCause::References)
+    );
+    facts.was_widespread = true;
+    assert_eq!(decide_brake(&facts, &config), BrakeDecision::Hold);
 }
 
 #[test]
 fn the_bound_is_shorter_where_something_answers() {
     let config = BrakeConfig::default();
-    let mut evidence = BrakeFacts {
+    let mut facts = BrakeFacts {
         own: failure_share(100, 60, 60),
         members: 10,
         held_for: Some(config.hold),
         ..BrakeFacts::default()
     };
-    assert_eq!(rule(&evidence, &config), Ruling::Free(Freed::Bound));
-    evidence.own = failure_share(100, 100, 100);
-    assert_eq!(rule(&evidence, &config), Ruling::Hold);
+    assert_eq!(
+        decide_brake(&facts, &config),
+        BrakeDecision::Free(ReleaseCause::Bound)
+    );
+    facts.own = failure_share(100, 100, 100);
+    assert_eq!(decide_brake(&facts, &config), BrakeDecision::Hold);
 }
 
 #[test]
@@ -221,30 +234,30 @@ fn foul_weather_is_told_while_it_lasts_and_then_no_more() {
     let mut brake = Brake::default();
     let mut now = Time::from_millis(1_000);
     assert_eq!(brake.next_timeout(), Time::NEVER, "nothing in the calm");
-    brake.failed(now, &config);
+    brake.on_first_failure(now, &config);
     now = brake.next_timeout();
     assert!(
-        !brake.tells(now, &[failure_share(100, 1, 1), nothing], &config),
+        !brake.poll_send_due(now, &[failure_share(100, 1, 1), nothing], &config),
         "one of 100"
     );
     assert_eq!(brake.next_timeout(), Time::NEVER);
-    brake.hear(now, NodeId(2), [failure_share(100, 60, 60), nothing]);
+    brake.on_failure_counts(now, NodeId(2), [failure_share(100, 60, 60), nothing]);
     assert!(
-        brake.tells(now, &[failure_share(100, 0, 0), nothing], &config),
+        brake.poll_send_due(now, &[failure_share(100, 0, 0), nothing], &config),
         "it answers"
     );
     let mut told = 0;
     while brake.next_timeout() != Time::NEVER {
         now = brake.next_timeout();
-        told += u32::from(brake.tells(now, &[failure_share(100, 0, 0), nothing], &config));
+        told += u32::from(brake.poll_send_due(now, &[failure_share(100, 0, 0), nothing], &config));
         assert!(told < 20, "two that answer each other go on for ever");
     }
-    assert_eq!(brake.others(now, &config)[0], nothing, "it is old");
+    assert_eq!(brake.sum_peer_counts(now, &config)[0], nothing, "it is old");
 }
 
 #[test]
 fn a_family_of_addresses_may_be_cut_off_alone() {
-    use Ruling::{Free, Hold};
+    use BrakeDecision::{Free, Hold};
     let config = BrakeConfig::default();
     let of = |own: FailureShare, networks: u64, references, held_s: u64| BrakeFacts {
         own: FailureShare { networks, ..own },
@@ -255,10 +268,10 @@ fn a_family_of_addresses_may_be_cut_off_alone() {
         ..BrakeFacts::default()
     };
     let none = References::None;
-    let rule = |family: BrakeFacts, world: BrakeFacts| rule_of_family(&family, &world, &config);
+    let rule = |family: BrakeFacts, world: BrakeFacts| decide_for_family(&family, &world, &config);
     let (dead, half) = (failure_share(30, 30, 30), failure_share(30, 15, 15));
     let (third, most) = (failure_share(100, 30, 30), failure_share(100, 70, 70));
-    let free = Free(Freed::Passing);
+    let free = Free(ReleaseCause::Passing);
     let rows = [
         (
             "all of it, in many networks",
@@ -304,7 +317,7 @@ fn a_family_of_addresses_may_be_cut_off_alone() {
             References::Living,
             third,
             20,
-            Free(Freed::References),
+            Free(ReleaseCause::References),
         ),
         (
             "it was held for long",
@@ -313,7 +326,7 @@ fn a_family_of_addresses_may_be_cut_off_alone() {
             none,
             third,
             300,
-            Free(Freed::Bound),
+            Free(ReleaseCause::Bound),
         ),
     ];
     for (what, family, networks, references, world, held_s, expected) in rows {
@@ -331,12 +344,12 @@ fn each_family_is_held_and_let_go_alone() {
     let config = BrakeConfig::default();
     let mut brake = Brake::default();
     let now = Time::from_millis(1_000);
-    assert!(brake.hold(now, now, 1, &config), "the first");
-    assert!(!brake.hold(now + config.telling, now, 0, &config));
-    assert_eq!(brake.held_since(), Some(now));
-    assert!(!brake.reviews(now, &config));
-    assert!(brake.reviews(now + config.review_period(), &config));
-    assert!(!brake.let_go(1) && brake.is_held() == [true, false]);
-    assert!(brake.let_go(0), "the last");
+    assert!(brake.engage(now, now, 1, &config), "the first");
+    assert!(!brake.engage(now + config.telling, now, 0, &config));
+    assert_eq!(brake.engaged_since(), Some(now));
+    assert!(!brake.poll_review_due(now, &config));
+    assert!(brake.poll_review_due(now + config.review_period(), &config));
+    assert!(!brake.release(1) && brake.engaged_families() == [true, false]);
+    assert!(brake.release(0), "the last");
     assert_eq!(brake.next_timeout(), Time::NEVER);
 }

@@ -13,7 +13,7 @@ use watchfire_wire::{Actor, CheckId, Time, Verdict};
 pub(crate) use self::path::{PathSigns, PathState};
 pub use self::state::CheckIx;
 pub(crate) use self::state::{
-    Backoff, Basis, Check, Measured, Probing, Role, Standby, Unmeasurable,
+    Backoff, Basis, Check, Measured, Probing, Role, Standby, UnmeasuredStreak,
 };
 use self::state::{Meta, SharedMeta};
 pub(crate) use self::stretch::ProbeLoad;
@@ -36,7 +36,7 @@ pub struct Checks {
     /// The checks of reference addresses, which show whether the POP's uplink works.
     references: Vec<CheckIx>,
     /// The number of checks that have no published verdict.
-    unheard: usize,
+    unpublished: usize,
     /// The load of the threads that probe these checks.
     pub(crate) load: ProbeLoad,
 }
@@ -56,27 +56,27 @@ impl Checks {
 
     /// Returns the index of the check `id`, or `None` if it is not configured.
     #[must_use]
-    pub fn ix(&self, id: CheckId) -> Option<CheckIx> {
+    pub fn index_of(&self, id: CheckId) -> Option<CheckIx> {
         self.by_id.get(id, |ix| self[ix].id)
     }
 
     /// Returns the indices of the checks in `ids`, skipping those that are not configured.
-    pub(crate) fn numbers_of(&self, ids: &[CheckId]) -> Vec<CheckIx> {
-        let mut numbers = Vec::with_capacity(ids.len());
-        numbers.extend(ids.iter().filter_map(|&id| self.ix(id)));
-        numbers
+    pub(crate) fn indices_of(&self, ids: &[CheckId]) -> Vec<CheckIx> {
+        let mut indices = Vec::with_capacity(ids.len());
+        indices.extend(ids.iter().filter_map(|&id| self.index_of(id)));
+        indices
     }
 
     /// Loads the entries at `indices` into the CPU cache.
-    pub(crate) fn prefetch(&self, numbers: &[CheckIx]) {
-        prefetch(numbers, |&ix| {
+    pub(crate) fn prefetch(&self, indices: &[CheckIx]) {
+        prefetch(indices, |&ix| {
             let check = &self[ix];
             (
                 check.configured,
                 check.is_probed(),
                 check.is_down(),
                 check.meta.network,
-                check.learnt_at,
+                check.added_at,
             )
         });
     }
@@ -84,39 +84,39 @@ impl Checks {
     /// Returns the metadata of the check `id`, or `None` if it is not configured.
     #[must_use]
     pub fn meta(&self, id: CheckId) -> Option<CheckMeta> {
-        Some(self[self.ix(id)?].to_meta())
+        Some(self[self.index_of(id)?].to_meta())
     }
 
     /// Returns the verdict that was last published to the table for the check `id`.
     #[must_use]
-    pub fn published(&self, id: CheckId) -> Option<Published> {
-        self[self.ix(id)?].published
+    pub fn published_verdict(&self, id: CheckId) -> Option<Published> {
+        self[self.index_of(id)?].published
     }
 
     /// Returns whether the check `id` is configured and this node is able to probe it.
     #[must_use]
-    pub fn is_able(&self, id: CheckId) -> bool {
-        self.ix(id).is_some_and(|ix| self[ix].meta.able)
+    pub fn can_probe(&self, id: CheckId) -> bool {
+        self.index_of(id).is_some_and(|ix| self[ix].meta.able)
     }
 
     /// Returns whether this node currently probes the check `id`.
     #[must_use]
     pub fn is_probed(&self, id: CheckId) -> bool {
-        self.ix(id).is_some_and(|ix| self[ix].is_probed())
+        self.index_of(id).is_some_and(|ix| self[ix].is_probed())
     }
 
     /// Returns the IDs of the checks that this node probes, in index order.
-    pub fn probed(&self) -> impl Iterator<Item = CheckId> + '_ {
-        self.own().map(|check| check.id)
+    pub fn probed_ids(&self) -> impl Iterator<Item = CheckId> + '_ {
+        self.probed_checks().map(|check| check.id)
     }
 
     /// Returns the checks that this node probes, in index order.
-    pub(crate) fn own(&self) -> impl Iterator<Item = &Check> {
+    pub(crate) fn probed_checks(&self) -> impl Iterator<Item = &Check> {
         self.probed.iter().map(|&ix| &self[ix])
     }
 
     /// Returns the current time between two probes of `check`, if this node probes it.
-    pub(crate) fn interval(&self, check: &Check) -> Duration {
+    pub(crate) fn stretched_interval(&self, check: &Check) -> Duration {
         self.load.stretch.apply(check.meta.interval)
     }
 
@@ -131,8 +131,8 @@ impl Checks {
     }
 
     /// Returns all indices that were ever allocated, including free ones.
-    pub(crate) fn numbers(&self) -> Range<CheckIx> {
-        0..to_ix(self.all.len())
+    pub(crate) fn indices(&self) -> Range<CheckIx> {
+        0..to_check_index(self.all.len())
     }
 
     /// Returns all entries, including those of removed checks.
@@ -145,7 +145,7 @@ impl Checks {
         check.is_some_and(|check| check.configured)
     }
 
-    pub(crate) fn references(&self) -> impl Iterator<Item = &Check> {
+    pub(crate) fn reference_checks(&self) -> impl Iterator<Item = &Check> {
         self.references.iter().map(|&ix| &self[ix])
     }
 
@@ -159,9 +159,9 @@ impl Checks {
         outdated: Option<(Actor, u64)>,
     ) -> CheckIx {
         let free = self.free.pop();
-        let ix = free.unwrap_or_else(|| to_ix(self.all.len()));
+        let ix = free.unwrap_or_else(|| to_check_index(self.all.len()));
         let mut check = Check::new(id, ix, Meta::new(meta, &mut self.metas), now);
-        check.change_rare(|rare| (rare.carried, rare.outdated) = (meta.carried, outdated));
+        check.update_rare_state(|rare| (rare.carried, rare.outdated) = (meta.carried, outdated));
         if free.is_some() {
             check.generation = self[ix].generation;
             self[ix] = check;
@@ -172,13 +172,13 @@ impl Checks {
         if meta.reference {
             self.references.push(ix);
         }
-        self.unheard += 1;
+        self.unpublished += 1;
         ix
     }
 
     pub(crate) fn set_meta(&mut self, ix: CheckIx, meta: CheckMeta) {
         self[ix].meta = Meta::new(meta, &mut self.metas);
-        self[ix].change_rare(|rare| rare.carried = meta.carried);
+        self[ix].update_rare_state(|rare| rare.carried = meta.carried);
         self.references.retain(|&other| other != ix);
         if meta.reference {
             self.references.push(ix);
@@ -191,7 +191,7 @@ impl Checks {
         self.by_id.remove(check.id, ix);
         check.configured = false;
         if check.published.take().is_none() {
-            self.unheard -= 1;
+            self.unpublished -= 1;
         }
         check.role = Role::Standby(Standby::Idle);
         self.references.retain(|&other| other != ix);
@@ -199,22 +199,22 @@ impl Checks {
     }
 
     /// Records the published verdict of the check at `ix`. Returns `true` if it has changed.
-    pub(crate) fn publish(&mut self, ix: CheckIx, what: Option<Published>) -> bool {
+    pub(crate) fn set_published(&mut self, ix: CheckIx, what: Option<Published>) -> bool {
         let check = &mut self.all[ix as usize];
         if what.is_some() {
-            check.change_rare(|rare| rare.outdated = None);
+            check.update_rare_state(|rare| rare.outdated = None);
         }
         if what.is_some_and(|what| what.verdict != Verdict::Unknown) {
             // From here on, the check's own slots record since when the verdict has held.
-            check.change_rare(|rare| rare.carried = None);
+            check.update_rare_state(|rare| rare.carried = None);
         }
         if check.published == what {
             return false;
         }
         if check.published.is_none() {
-            self.unheard -= 1;
+            self.unpublished -= 1;
         } else if what.is_none() {
-            self.unheard += 1;
+            self.unpublished += 1;
         }
         check.published = what;
         check.was_up |= what.is_some_and(|what| what.verdict == Verdict::Up);
@@ -222,8 +222,8 @@ impl Checks {
     }
 
     /// Returns the window over which first probes of checks without a verdict are spread.
-    pub(crate) fn first_within(&self, interval: Duration, config: &OwnershipConfig) -> Duration {
-        let many = u32::try_from(self.unheard).unwrap_or(u32::MAX);
+    pub(crate) fn spread_window(&self, interval: Duration, config: &OwnershipConfig) -> Duration {
+        let many = u32::try_from(self.unpublished).unwrap_or(u32::MAX);
         let paced = config.pace.saturating_mul(many);
         interval.min(config.first_within.max(paced))
     }
@@ -243,6 +243,6 @@ impl IndexMut<CheckIx> for Checks {
     }
 }
 
-fn to_ix(at: usize) -> CheckIx {
+fn to_check_index(at: usize) -> CheckIx {
     CheckIx::try_from(at).expect("the limit on checks is below 2^32")
 }

@@ -8,7 +8,7 @@ use watchfire_wire::{Cause, Reason, Time};
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PathSigns {
     /// Nearly all checks are failing, in several networks.
-    pub(crate) sees_nothing: bool,
+    pub(crate) is_path_dead: bool,
     /// Several checks have recently failed and recovered before they became Down.
     pub(crate) loses_packets: bool,
 }
@@ -18,8 +18,7 @@ pub(crate) struct PathSigns {
 pub(crate) struct PathState {
     /// Whether the last probe failed without a response, so that the path may be the cause.
     pub(crate) failing: bool,
-    /// The start time of the probe that began the latest failure streak while the check was not
-    /// Down.
+    /// The start time of the latest failure streak that began while the check was not Down.
     pub(crate) failed_at: Option<Time>,
     /// The duration of the probe that started at `failed_at`.
     pub(crate) took: Duration,
@@ -27,7 +26,7 @@ pub(crate) struct PathState {
     pub(crate) recovered_at: Option<Time>,
     /// Whether the check failed throughout a brake hold whose failures were accepted as real. The
     /// brake then ignores the check until it gets a response again.
-    pub(crate) believed: bool,
+    pub(crate) is_accepted: bool,
     /// The time until which the next result is attributed to an expedited probe.
     pub(crate) expedited_until: Option<Time>,
     /// Whether a failure report, and not the brake, triggered the last expedited probe.
@@ -45,15 +44,15 @@ impl PathState {
 
     /// Records a measured probe. `good` is `false` if the check is already Down. Returns `true` if
     /// the probe begins a failure streak of a check that is not Down.
-    pub(crate) fn see(&mut self, now: Time, good: bool, reason: Cause, took: Duration) -> bool {
+    pub(crate) fn on_probe(&mut self, now: Time, good: bool, cause: Cause, took: Duration) -> bool {
         let is_triggered = self.is_expedited(now);
         self.expedited_until = None;
         self.deferred_at = None;
-        if reason == Reason::Silent.cause() {
+        if cause == Reason::Silent.cause() {
             self.failing = false;
             return false;
         }
-        let fails = !reason.reason().is_some_and(Reason::is_answer);
+        let fails = !cause.reason().is_some_and(Reason::is_answer);
         let first = fails && !self.failing && good;
         if first {
             self.failed_at = Some(now - took);
@@ -64,7 +63,7 @@ impl PathState {
             self.recovered_at = Some(now);
         }
         self.failing = fails;
-        self.believed &= fails;
+        self.is_accepted &= fails;
         first
     }
 }

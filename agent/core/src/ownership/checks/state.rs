@@ -26,7 +26,7 @@ pub struct Check {
     pub(crate) configured: bool,
     pub(crate) meta: Meta,
     /// The time at which the check was added on this node.
-    pub(crate) learnt_at: Time,
+    pub(crate) added_at: Time,
     pub(crate) role: Role,
     /// The number of the latest start of probing. Reports with another generation are stale.
     pub(crate) generation: u32,
@@ -37,7 +37,7 @@ pub struct Check {
     /// The verdict that was last published to the table.
     pub(crate) published: Option<Published>,
     /// The rarely used state, or `None` while it equals [`RareState::NONE`].
-    rare: Option<Box<Rare>>,
+    rare: Option<Box<RareState>>,
 }
 
 /// The per-check part of a [`CheckMeta`]. Dereferences to the part that checks share.
@@ -89,7 +89,7 @@ impl Deref for Meta {
 
 /// The state that few checks have, or only for a short time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rare {
+pub(crate) struct RareState {
     pub(crate) backoff: Backoff,
     /// The verdict carried over from the origin's previous check. See [`CheckMeta::carried`].
     pub(crate) carried: Option<Carried>,
@@ -97,10 +97,10 @@ pub(crate) struct Rare {
     /// member was probing the check then, so the slot's verdict is out of date.
     pub(crate) outdated: Option<(Actor, u64)>,
     /// The time since which no member has probed the check, if this node is unable to probe it.
-    deserted_at: Option<Time>,
+    abandoned_at: Option<Time>,
 }
 
-impl Rare {
+impl RareState {
     const NONE: Self = Self {
         backoff: Backoff {
             until: None,
@@ -109,7 +109,7 @@ impl Rare {
         },
         carried: None,
         outdated: None,
-        deserted_at: None,
+        abandoned_at: None,
     };
 }
 
@@ -142,16 +142,16 @@ pub(crate) struct Probing {
     /// The deadline for the probe thread to report a result.
     pub(crate) outcome_due: Time,
     /// Whether the deadline was extended once, because this node was late in checking it.
-    pub(crate) outcome_graced: bool,
+    pub(crate) deadline_extended: bool,
     /// The current streak of unmeasured probes, if the last probe was not measured.
-    pub(crate) unmeasured: Option<Unmeasurable>,
+    pub(crate) unmeasured: Option<UnmeasuredStreak>,
     /// The last measured result since probing started.
     pub(crate) measured: Option<Measured>,
     /// Whether `measured` has not been used for a write yet. Each result allows one write, so two
     /// nodes that both own a check overwrite each other once per probe and not once per datagram.
     pub(crate) fresh: bool,
     /// Whether the probe thread was requested to report the next result.
-    pub(crate) attended: bool,
+    pub(crate) report_requested: bool,
     /// The numbers of agreeing and dissenting votes, if a second opinion confirmed the Down.
     pub(crate) confirmed: Option<(u8, u8)>,
     /// The start of the overload episode because of which a Down is held back.
@@ -174,12 +174,12 @@ pub(crate) enum Basis {
 
 /// A streak of consecutive probes that were not measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unmeasurable {
+pub(crate) struct UnmeasuredStreak {
     pub(crate) since: Time,
     pub(crate) in_a_row: u32,
     pub(crate) reason: Cause,
     /// Whether the streak has lasted for `unknown_after`, and that expiry has been handled.
-    pub(crate) said: bool,
+    pub(crate) is_expired: bool,
 }
 
 /// A measured probe result, as the probe thread reported it.
@@ -208,7 +208,7 @@ impl Check {
     }
 
     /// Returns whether the last probe passed without a response, and so did not test the path.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent_pass(&self) -> bool {
         let measured = self.probing().and_then(|probing| probing.measured);
         measured.is_some_and(|it| it.reason == Reason::Silent.cause())
     }
@@ -226,7 +226,7 @@ impl Check {
             ix,
             configured: true,
             meta,
-            learnt_at: now,
+            added_at: now,
             role: Role::Standby(Standby::Idle),
             generation: 0,
             measured_before: false,
@@ -240,7 +240,7 @@ impl Check {
         CheckMeta {
             interval: self.meta.interval,
             timeout: self.meta.timeout,
-            carried: self.rare().carried,
+            carried: self.rare_state().carried,
             network: self.meta.network,
             reference: self.meta.reference,
             able: self.meta.able,
@@ -248,15 +248,15 @@ impl Check {
         }
     }
 
-    pub(crate) fn rare(&self) -> &Rare {
-        self.rare.as_deref().unwrap_or(&Rare::NONE)
+    pub(crate) fn rare_state(&self) -> &RareState {
+        self.rare.as_deref().unwrap_or(&RareState::NONE)
     }
 
-    pub(crate) fn change_rare<R>(&mut self, change: impl FnOnce(&mut Rare) -> R) -> R {
-        let mut rare = *self.rare();
+    pub(crate) fn update_rare_state<R>(&mut self, change: impl FnOnce(&mut RareState) -> R) -> R {
+        let mut rare = *self.rare_state();
         let result = change(&mut rare);
         match &mut self.rare {
-            stored if rare == Rare::NONE => *stored = None,
+            stored if rare == RareState::NONE => *stored = None,
             Some(stored) => **stored = rare,
             None => self.rare = Some(Box::new(rare)),
         }
@@ -266,7 +266,7 @@ impl Check {
     /// Returns whether `authored` is a declined slot that predates the check's addition here.
     pub(crate) fn is_outdated(&self, authored: &AuthoredSlot) -> bool {
         authored.slot.hold == Hold::Declined
-            && self.rare().outdated == Some((authored.actor, authored.slot.term))
+            && self.rare_state().outdated == Some((authored.actor, authored.slot.term))
     }
 
     pub(crate) const fn is_probed(&self) -> bool {
@@ -295,17 +295,12 @@ impl Check {
 
     /// Tracks whether a check that this node cannot probe has been abandoned by all members. If so,
     /// returns the time at which its verdict expires, which is `after` past the abandonment.
-    pub(crate) fn deserted_until(
-        &mut self,
-        now: Time,
-        is_held: bool,
-        after: Duration,
-    ) -> Option<Time> {
-        if self.meta.able || is_held {
-            self.change_rare(|rare| rare.deserted_at = None);
+    pub(crate) fn update_expiry(&mut self, now: Time, held: bool, after: Duration) -> Option<Time> {
+        if self.meta.able || held {
+            self.update_rare_state(|rare| rare.abandoned_at = None);
             return None;
         }
-        Some(self.change_rare(|rare| *rare.deserted_at.get_or_insert(now)) + after)
+        Some(self.update_rare_state(|rare| *rare.abandoned_at.get_or_insert(now)) + after)
     }
 }
 
@@ -315,11 +310,11 @@ impl Probing {
             basis,
             paid_until,
             outcome_due,
-            outcome_graced: false,
+            deadline_extended: false,
             unmeasured: None,
             measured: None,
             fresh: false,
-            attended: true,
+            report_requested: true,
             confirmed: None,
             held_since: None,
             waits_until: None,
@@ -328,7 +323,7 @@ impl Probing {
     }
 
     /// Returns the earliest deadline of this check, or `until` if that is earlier.
-    pub(crate) fn wake_at(&self, now: Time, until: Time, config: &OwnershipConfig) -> Time {
+    pub(crate) fn next_deadline(&self, now: Time, until: Time, config: &OwnershipConfig) -> Time {
         let mut at = until.min(self.outcome_due);
         let held_until = self.held_since.map(|since| since + LATE_HOLD);
         for until in [held_until, self.waits_until].into_iter().flatten() {
@@ -337,37 +332,36 @@ impl Probing {
             }
         }
         if let Some(unmeasured) = self.unmeasured
-            && !unmeasured.said
+            && !unmeasured.is_expired
         {
             at = at.min(unmeasured.since + config.unknown_after);
         }
         at
     }
 
-    pub(crate) const fn take_outcome(&mut self, measured: Measured) {
+    pub(crate) const fn record_result(&mut self, measured: Measured) {
         self.measured = Some(measured);
         self.fresh = true;
-        self.attended = false;
+        self.report_requested = false;
         self.outcome_due = Time::NEVER;
         self.unmeasured = None;
     }
 }
 
 impl Backoff {
-    pub(crate) fn lasts(&self, now: Time) -> bool {
+    pub(crate) fn is_active(&self, now: Time) -> bool {
         self.until.is_some_and(|until| until > now)
     }
 
-    /// Extends an expired backoff by `wait` if overload caused it. Call this while the node is
-    /// late.
-    pub(crate) fn late_again(&mut self, now: Time, wait: Duration) {
+    /// Extends an expired backoff by `wait` if overload caused it. Called while this node is late.
+    pub(crate) fn extend_if_late(&mut self, now: Time, wait: Duration) {
         if self.was_late && self.until.is_some_and(|until| until <= now) {
             self.until = Some(now + wait);
         }
     }
 
     /// Starts a backoff of `first`, doubled for each consecutive backoff and capped at `most`.
-    pub(crate) fn begin(&mut self, now: Time, first: Duration, most: Duration, was_late: bool) {
+    pub(crate) fn start(&mut self, now: Time, first: Duration, most: Duration, was_late: bool) {
         self.was_late = was_late;
         let wait = first * (1_u32 << self.times.min(8));
         self.until = Some(now + wait.min(most));

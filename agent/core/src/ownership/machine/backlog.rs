@@ -17,7 +17,7 @@ pub(super) struct Backlog {
 
 impl Backlog {
     /// Returns a time in the past if any check is queued, and `Time::NEVER` otherwise.
-    pub(super) fn due(&self) -> Time {
+    pub(super) fn deadline(&self) -> Time {
         if self.queue.is_empty() {
             Time::NEVER
         } else {
@@ -27,11 +27,11 @@ impl Backlog {
 
     pub(super) fn extend(&mut self, now: Time, checks: impl Iterator<Item = CheckIx>) {
         for ix in checks {
-            let place = ix as usize;
-            if self.queued.len() <= place {
-                self.queued.resize(place + 1, false);
+            let index = ix as usize;
+            if self.queued.len() <= index {
+                self.queued.resize(index + 1, false);
             }
-            if !core::mem::replace(&mut self.queued[place], true) {
+            if !core::mem::replace(&mut self.queued[index], true) {
                 self.queue.push_back(ix);
                 self.since = now;
             }
@@ -39,7 +39,7 @@ impl Backlog {
     }
 
     /// Removes and returns up to `most` checks, oldest first.
-    pub(super) fn take(&mut self, most: usize) -> Vec<CheckIx> {
+    pub(super) fn take_oldest(&mut self, most: usize) -> Vec<CheckIx> {
         let taken: Vec<CheckIx> = self.queue.drain(..most.min(self.queue.len())).collect();
         for &ix in &taken {
             self.queued[ix as usize] = false;
@@ -59,10 +59,10 @@ mod tests {
     fn each_waits_once_and_in_order_and_may_come_again() {
         let (mut backlog, now) = (Backlog::default(), Time::from_millis(7));
         backlog.extend(now, [5, 1, 5, 9].into_iter());
-        assert_eq!(backlog.take(2), [5, 1]);
+        assert_eq!(backlog.take_oldest(2), [5, 1]);
         backlog.extend(now, [5, 9].into_iter());
-        assert_eq!(backlog.due(), now);
-        assert_eq!(backlog.take(9), [9, 5]);
-        assert_eq!(backlog.due(), Time::NEVER);
+        assert_eq!(backlog.deadline(), now);
+        assert_eq!(backlog.take_oldest(9), [9, 5]);
+        assert_eq!(backlog.deadline(), Time::NEVER);
     }
 }

@@ -14,13 +14,14 @@ impl Ownership {
     /// For other checks, `fast_interval`, `down_interval` and the brake control the probe rate.
     #[must_use]
     pub fn is_passing(&self, check: CheckId) -> bool {
-        let is_held = |check: &Check| self.brake().is_held()[family_of(check.meta.network)];
-        (self.check(check)).is_some_and(|check| check.is_passing() && !is_held(check))
+        let is_held =
+            |check: &Check| self.brake().engaged_families()[family_of(check.meta.network)];
+        (self.find_check(check)).is_some_and(|check| check.is_passing() && !is_held(check))
     }
 
     /// Requests the next probe of `check` now, and marks its result as triggered by a report.
-    pub fn expedite(&mut self, ctx: &mut Ctx<'_>, check: CheckId) {
-        if let Some(ix) = self.checks.ix(check) {
+    pub fn expedite_probe(&mut self, ctx: &mut Ctx<'_>, check: CheckId) {
+        if let Some(ix) = self.checks.index_of(check) {
             request_probe(ctx, &mut self.checks[ix], true);
         }
     }
@@ -28,12 +29,12 @@ impl Ownership {
     /// Returns whether the result of a triggered probe of `check` is expected.
     #[must_use]
     pub fn is_expedited(&self, now: Time, check: CheckId) -> bool {
-        let probing = self.check(check).and_then(Check::probing);
+        let probing = self.find_check(check).and_then(Check::probing);
         probing.is_some_and(|it| it.path.is_reported && it.path.is_expedited(now))
     }
 
-    fn check(&self, id: CheckId) -> Option<&Check> {
-        Some(&self.checks[self.checks.ix(id)?])
+    fn find_check(&self, id: CheckId) -> Option<&Check> {
+        Some(&self.checks[self.checks.index_of(id)?])
     }
 }
 
@@ -57,7 +58,7 @@ impl Reconciler<'_, '_> {
     /// Repeats the failed probe of `ix` if its Down was deferred for long, and returns the deadline
     /// for the result. If an outage has ended meanwhile, second opinions would overrule this node
     /// on all such checks, and it would consider itself blind.
-    pub(super) fn refresh_failure(&mut self, ix: CheckIx) -> Option<Time> {
+    pub(super) fn reprobe_deferred_down(&mut self, ix: CheckIx) -> Option<Time> {
         let now = self.ctx.now;
         let deferred_at = self.checks[ix].probing_mut()?.path.deferred_at.take();
         if deferred_at.is_some_and(|at| now.since(at) >= self.ctx.config.brake.telling / 2) {

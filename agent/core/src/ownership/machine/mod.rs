@@ -14,23 +14,24 @@ use self::backlog::Backlog;
 use self::reconcile::Reconciler;
 use self::timers::Timers;
 use super::brake::{
-    Brake, Freed, Ruling, Survey, failing, fails, family_of, reaches_origins, would_be_down,
+    Brake, BrakeDecision, ReleaseCause, Survey, can_reach_origins, count_held_checks, family_of,
+    is_failing_or_pending_down, is_path_failing,
 };
 use super::checks::{Backoff, CheckIx, Checks, ProbeLoad, Stretch};
 use super::config::OwnershipConfig;
 use super::context::Ctx;
 use super::placement::assignments::{Assignments, Release};
 use super::placement::members::Candidacy;
-use super::placement::proximity;
+use super::placement::proximity::compute_proximity;
 use super::placement::ranks::Ranks;
 use super::placement::roster::Roster;
-use super::placement::shedding::Lateness;
-use super::placement::slot_summary::reading;
-use super::second_opinion::responder::{Answering, AskedBy, Intake};
+use super::placement::shedding::LoadShedder;
+use super::placement::slot_view::verdict_slot;
+use super::second_opinion::responder::{Intake, Requester, Responder};
 use super::second_opinion::rounds::RoundResult;
-use super::second_opinion::self_doubt::{Confirmation, RECHECKS};
-use super::second_opinion::{Opinions, Panel};
-use super::timeouts::excess;
+use super::second_opinion::self_doubt::{Confirmation, SELF_TEST_CHECKS};
+use super::second_opinion::{SecondOpinions, VoterPool};
+use super::timeouts::timeout_excess;
 use crate::holdings::Holdings;
 use crate::io::{BrakeReleaseReason, CheckMeta, Event, Output, Proximity, Report, ReportKind};
 use crate::limits;
@@ -48,12 +49,12 @@ pub struct Ownership {
     /// The checks that are waiting to be reconciled.
     backlog: Backlog,
     /// The checks whose frozen flag must be published, because their owner's brake has changed.
-    to_flag: Backlog,
+    flag_backlog: Backlog,
     assignments: Assignments,
-    opinions: Opinions,
-    answering: Answering,
+    opinions: SecondOpinions,
+    responder: Responder,
     brake: Brake,
-    lateness: Lateness,
+    shedder: LoadShedder,
 }
 
 impl Ownership {
@@ -66,13 +67,13 @@ impl Ownership {
             checks: Checks::default(),
             timers: Timers::default(),
             backlog: Backlog::default(),
-            to_flag: Backlog::default(),
+            flag_backlog: Backlog::default(),
             assignments: Assignments::new(),
             // The shift leaves half of the number range for counting upwards.
-            opinions: Opinions::numbered_from(me.boot >> 1),
-            answering: Answering::default(),
+            opinions: SecondOpinions::with_first_request_id(me.boot >> 1),
+            responder: Responder::default(),
             brake: Brake::default(),
-            lateness: Lateness::default(),
+            shedder: LoadShedder::default(),
         }
     }
 
@@ -84,25 +85,25 @@ impl Ownership {
 
     /// Returns the number of checks that this node probes.
     #[must_use]
-    pub const fn probing(&self) -> usize {
-        self.assignments.probing()
+    pub const fn probed_count(&self) -> usize {
+        self.assignments.probed_count()
     }
 
     /// Returns the IDs of all known members, including this node.
-    pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.roster.members().ids()
+    pub fn member_ids(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.roster.members.ids()
     }
 
     /// Returns whether another member could take over this node's checks.
     #[must_use]
     pub fn has_successor(&self) -> bool {
-        self.roster.members().has_successor(self.roster.me())
+        self.roster.members.has_successor(self.roster.me)
     }
 
     /// Returns the ranking of the members for each check.
     #[must_use]
     pub const fn ranks(&self) -> &Ranks {
-        self.roster.ranks()
+        &self.roster.ranks
     }
 
     /// Returns how close this node is to probing `check`, or `None` if it is not configured.
@@ -114,33 +115,33 @@ impl Ownership {
         store: &Store,
         config: &OwnershipConfig,
     ) -> Option<Proximity> {
-        let check = &self.checks[self.checks.ix(check)?];
-        Some(proximity::of(now, check, &self.roster, store, config))
+        let check = &self.checks[self.checks.index_of(check)?];
+        Some(compute_proximity(now, check, &self.roster, store, config))
     }
 
     /// Returns the record of which checks each member has configured.
     #[must_use]
     pub const fn holdings(&self) -> &Holdings {
-        self.roster.holdings()
+        &self.roster.holdings
     }
 
     /// Returns the holdings for handling their protocol messages. After a change, call
     /// [`apply_holdings_changes`](Self::apply_holdings_changes).
     pub const fn holdings_mut(&mut self) -> &mut Holdings {
-        self.roster.holdings_mut()
+        &mut self.roster.holdings
     }
 
     /// Returns whether this node has concluded that its own path to the origins is broken.
     #[must_use]
     pub const fn is_blind(&self) -> bool {
-        self.opinions.is_blind()
+        self.opinions.doubt.is_blind()
     }
 
     /// Returns whether this node should advertise that it can probe. A blind node should not. A
     /// node with unhealthy probe threads should only if that problem is POP-wide.
     #[must_use]
-    pub fn is_fit(&self, now: Time, prober_healthy: bool) -> bool {
-        (prober_healthy || self.roster.members().is_trouble_common(now)) && !self.is_blind()
+    pub fn is_fit_to_probe(&self, now: Time, prober_healthy: bool) -> bool {
+        (prober_healthy || self.roster.members.is_pop_wide_problem(now)) && !self.is_blind()
     }
 
     /// Records the stretch of the probe intervals, and when overload last delayed a probe.
@@ -159,41 +160,40 @@ impl Ownership {
 
     /// Returns the number of failing checks that the brake keeps from turning Down.
     #[must_use]
-    pub fn held(&self) -> usize {
-        failing(&self.checks, self.brake.is_held()).checks
+    pub fn held_check_count(&self) -> usize {
+        count_held_checks(&self.checks, self.brake.engaged_families()).checks
     }
 
     /// Returns whether at least a few probes have run after `since`, and most got a response.
     #[must_use]
-    pub fn reaches_origins(&self, now: Time, since: Time) -> bool {
-        reaches_origins(&self.checks, now, since)
+    pub fn can_reach_origins(&self, now: Time, since: Time) -> bool {
+        can_reach_origins(&self.checks, now, since)
     }
 
     /// Returns the time at which [`tick`](Self::tick) must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         self.timers
-            .next()
+            .next_deadline()
             .min(self.opinions.next_timeout())
-            .min(self.answering.next_timeout())
+            .min(self.responder.next_timeout())
             .min(self.brake.next_timeout())
             .min(self.roster.next_timeout())
-            .min(self.lateness.next_timeout())
+            .min(self.shedder.next_timeout())
     }
 
     /// Returns a time in the past if the backlog has work, and `Time::NEVER` otherwise.
     #[must_use]
-    pub fn backlog_due(&self) -> Time {
-        self.backlog.due().min(self.to_flag.due())
+    pub fn backlog_deadline(&self) -> Time {
+        self.backlog.deadline().min(self.flag_backlog.deadline())
     }
 
-    /// Reconciles up to [`limits::CHECKS_PER_TURN`] checks from the backlog, and updates the frozen
-    /// flags of up to the same number.
-    pub fn work_off(&mut self, ctx: &mut Ctx<'_>) {
-        let next = self.backlog.take(limits::CHECKS_PER_TURN);
+    /// Reconciles up to [`limits::CHECKS_PER_TURN`] queued checks, and as many frozen flags.
+    pub fn process_backlog(&mut self, ctx: &mut Ctx<'_>) {
+        let next = self.backlog.take_oldest(limits::CHECKS_PER_TURN);
         self.reconciler(ctx).reconcile_all(&next);
-        let next = self.to_flag.take(limits::CHECKS_PER_TURN);
-        self.reconciler(ctx).flag_anew(&next);
+        let next = self.flag_backlog.take_oldest(limits::CHECKS_PER_TURN);
+        self.reconciler(ctx).update_frozen_flags(&next);
     }
 
     /// Lets this node start probing, after it has joined the POP or the wait to join has timed out.
@@ -202,51 +202,57 @@ impl Ownership {
             return;
         }
         // Apply pending joins first, or this node would consider itself alone and start all checks.
-        self.roster.hurry(ctx.now);
-        self.take_members(ctx);
+        self.roster.members.make_changes_due(ctx.now);
+        self.apply_member_changes(ctx);
         self.ready = true;
-        self.reconcile(ctx, self.checks.numbers());
+        self.reconcile_or_defer(ctx, self.checks.indices());
     }
 
     /// Stops all probing and releases every check. This is the last step before the node leaves.
     pub fn release_all(&mut self, ctx: &mut Ctx<'_>) {
         self.ready = false;
-        for ix in self.checks.numbers() {
-            self.reconciler(ctx).stop(ix, Release::ToNext);
+        for ix in self.checks.indices() {
+            self.reconciler(ctx).stop_probing(ix, Release::ToNext);
         }
     }
 
     /// Handles all timers that have expired by `ctx.now`.
     pub fn tick(&mut self, ctx: &mut Ctx<'_>) {
-        self.roster.note_strain(ctx);
-        self.take_members(ctx);
-        self.roster.holdings_mut().tick(ctx.now);
-        self.settle_holdings(ctx);
-        self.reconciler(ctx).give_away();
-        let due: Vec<CheckIx> = core::iter::from_fn(|| self.timers.pop(ctx.now)).collect();
-        self.reconcile(ctx, due);
-        let over = self.opinions.tick(ctx, panel(&self.roster, &self.checks));
-        self.rounds_over(ctx, over);
-        self.answering.tick(ctx.now);
-        self.recheck_if_blind(ctx);
+        self.roster.record_overload(ctx);
+        self.apply_member_changes(ctx);
+        self.roster.holdings.tick(ctx.now);
+        self.apply_holdings_changes(ctx);
+        self.reconciler(ctx).shed_check_if_late();
+        let due: Vec<CheckIx> = core::iter::from_fn(|| self.timers.pop_expired(ctx.now)).collect();
+        self.reconcile_or_defer(ctx, due);
+        let pool = voter_pool(&self.roster, &self.checks);
+        let finished = self.opinions.tick(ctx, pool);
+        self.finish_rounds(ctx, finished);
+        self.responder.tick(ctx.now);
+        self.run_self_test_if_due(ctx);
         self.review_brake(ctx);
     }
 
     /// Removes the checks in `remove`, then adds or updates those in `add`. To change whether this
     /// node is able to probe a check, list the check in both.
-    pub fn change(&mut self, ctx: &mut Ctx<'_>, add: &[(CheckId, CheckMeta)], remove: &[CheckId]) {
+    pub fn update_checks(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        add: &[(CheckId, CheckMeta)],
+        remove: &[CheckId],
+    ) {
         let written = ctx.store.log_seq_and_digest(ctx.store.local_actor());
-        self.remove(ctx, remove);
-        self.add(ctx, add, written.map_or(0, |(seq, _)| seq));
+        self.remove_checks(ctx, remove);
+        self.add_checks(ctx, add, written.map_or(0, |(seq, _)| seq));
     }
 
     /// Adds or updates `checks`. Own slots with a sequence number above `written` were declined by
     /// the same update, so they are not treated as outdated.
-    fn add(&mut self, ctx: &mut Ctx<'_>, checks: &[(CheckId, CheckMeta)], written: u64) {
+    fn add_checks(&mut self, ctx: &mut Ctx<'_>, checks: &[(CheckId, CheckMeta)], written: u64) {
         let mut added = Vec::with_capacity(checks.len());
         let mut resolved = Vec::new();
         for &(id, meta) in checks {
-            if let Some(ix) = self.checks.ix(id) {
+            if let Some(ix) = self.checks.index_of(id) {
                 if self.checks[ix].meta.unresolved && !meta.unresolved {
                     resolved.push(ix);
                 }
@@ -266,51 +272,47 @@ impl Ownership {
             let outdated = left.map(|authored| (authored.actor, authored.slot.term));
             let ix = self.checks.insert(ctx.now, id, meta, outdated);
             ctx.store.set_check_configured(id, true);
-            self.roster.add_check(ix, id);
+            self.roster.ranks.insert(ix, id);
             added.push(ix);
         }
         let able = added.iter().map(|&ix| &self.checks[ix]);
         let able = able.filter(|check| check.meta.able);
         let able: Vec<CheckId> = able.map(|check| check.id).collect();
-        self.roster
-            .holdings_mut()
-            .update_own_checks(ctx.now, &able, &[]);
-        self.reconcile(ctx, added.into_iter().chain(resolved));
+        self.roster.holdings.update_own_checks(ctx.now, &able, &[]);
+        self.reconcile_or_defer(ctx, added.into_iter().chain(resolved));
     }
 
     /// Removes and releases `checks`, so that the next candidate that has them takes over.
-    fn remove(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
-        self.roster
-            .holdings_mut()
-            .update_own_checks(ctx.now, &[], checks);
+    fn remove_checks(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
+        self.roster.holdings.update_own_checks(ctx.now, &[], checks);
         for &id in checks {
-            let Some(ix) = self.checks.ix(id) else {
+            let Some(ix) = self.checks.index_of(id) else {
                 continue;
             };
             if self.checks[ix].is_probed() {
-                self.reconciler(ctx).stop(ix, Release::Declined);
+                self.reconciler(ctx).stop_probing(ix, Release::Declined);
             } else if ctx.store.release_check(id, 0, true, None).is_some() {
                 ctx.counters.releases += 1;
             }
             ctx.store.set_check_configured(id, false);
             self.checks.remove(ix);
-            self.opinions.drop_check(ix);
-            self.timers.clear(ix);
-            self.roster.remove_check(ix);
+            self.opinions.rounds.cancel_round(ix);
+            self.timers.cancel(ix);
+            self.roster.ranks.remove(ix);
         }
     }
 
     /// Reconciles `checks` after their replicated slots have changed.
-    pub fn changed(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
-        self.reconcile(ctx, self.checks.numbers_of(checks));
+    pub fn on_slots_changed(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
+        self.reconcile_or_defer(ctx, self.checks.indices_of(checks));
     }
 
     /// Handles a result from a probe thread.
-    pub fn report(&mut self, ctx: &mut Ctx<'_>, report: &Report) {
+    pub fn on_probe_report(&mut self, ctx: &mut Ctx<'_>, report: &Report) {
         if let ReportKind::Opinion { ask, answer } = report.kind {
-            self.probed_once(ctx, ask, answer);
+            self.on_one_off_result(ctx, ask, answer);
         } else {
-            self.reconciler(ctx).report(report);
+            self.reconciler(ctx).on_probe_report(report);
         }
     }
 
@@ -324,48 +326,52 @@ impl Ownership {
         } else {
             ctx.config.gather_joining
         };
-        self.roster.note(ctx.now, node, view, gather);
-        if node == self.roster.me() {
-            self.roster.hurry(ctx.now);
-            self.take_members(ctx);
+        self.roster
+            .members
+            .queue_change(ctx.now, node, view, gather);
+        if node == self.roster.me {
+            self.roster.members.make_changes_due(ctx.now);
+            self.apply_member_changes(ctx);
         }
     }
 
     /// Applies the batched membership changes if they are due, and reconciles the affected checks.
-    pub fn take_members(&mut self, ctx: &mut Ctx<'_>) {
-        let Some(affected) = self.roster.take_changes(ctx, &self.checks) else {
+    pub fn apply_member_changes(&mut self, ctx: &mut Ctx<'_>) {
+        let Some(affected) = self.roster.apply_changes(ctx, &self.checks) else {
             return;
         };
-        self.reconcile(ctx, affected.checks);
-        self.to_flag.extend(ctx.now, affected.flagged.into_iter());
-        self.settle_holdings(ctx);
+        self.reconcile_or_defer(ctx, affected.checks);
+        self.flag_backlog
+            .extend(ctx.now, affected.flagged.into_iter());
+        self.apply_holdings_changes(ctx);
         for node in affected.gone {
-            self.brake.forget(node);
-            let panel = panel(&self.roster, &self.checks);
-            let over = self.opinions.drop_peer(ctx, panel, node);
-            self.rounds_over(ctx, over);
+            self.brake.forget_peer(node);
+            let pool = voter_pool(&self.roster, &self.checks);
+            let finished = self.opinions.on_peer_departed(ctx, pool, node);
+            self.finish_rounds(ctx, finished);
         }
     }
 
     /// Reconciles the checks that are affected by new knowledge of which members have them.
-    pub fn settle_holdings(&mut self, ctx: &mut Ctx<'_>) {
-        let moved = self.roster.take_moved(&self.checks);
-        self.reconcile(ctx, moved);
+    pub fn apply_holdings_changes(&mut self, ctx: &mut Ctx<'_>) {
+        let moved = self.roster.take_checks_to_rerank(&self.checks);
+        self.reconcile_or_defer(ctx, moved);
     }
 
     /// Handles a request from the live member `from` for a vote in a second opinion.
-    pub fn asked(&mut self, ctx: &mut Ctx<'_>, from: Actor, question: Question) {
-        let members = self.roster.members();
-        if self.answering.is_crowded() {
-            self.answering
+    pub fn on_vote_request(&mut self, ctx: &mut Ctx<'_>, from: Actor, question: Question) {
+        let members = &self.roster.members;
+        if self.responder.has_too_many_requesters() {
+            self.responder
                 .forget_non_members(|node| members.get(node).is_some());
         }
-        let me = members.get(self.roster.me());
+        let me = members.get(self.roster.me);
         let healthy = me.is_some_and(|me| me.healthy);
         let check = question.check;
-        let able = self.ready && healthy && self.checks.is_able(check);
+        let able = self.ready && healthy && self.checks.can_probe(check);
         let linger = ctx.config.opinion_bound;
-        match self.answering.asked(ctx.now, from, question, able, linger) {
+        let responder = &mut self.responder;
+        match responder.on_vote_request(ctx.now, from, question, able, linger) {
             Intake::Probe(ask) => ctx.out.push_back(Output::Ask { check, ask }),
             Intake::Refused => ctx.counters.opinions_refused += 1,
             Intake::Known => {}
@@ -373,71 +379,68 @@ impl Ownership {
     }
 
     /// Handles the result of the one-off probe `ask`, which served a peer's request or a self-test.
-    fn probed_once(&mut self, ctx: &mut Ctx<'_>, ask: u64, answer: Vote) {
+    fn on_one_off_result(&mut self, ctx: &mut Ctx<'_>, ask: u64, answer: Vote) {
         // If all probes fail on this node, a failure is no evidence about the origin.
-        let of_other = self.answering.check_of(ask);
-        let ix = of_other.and_then(|check| self.checks.ix(check));
+        let of_other = self.responder.peer_requested_check(ask);
+        let ix = of_other.and_then(|check| self.checks.index_of(check));
         let fails = ix.filter(|_| answer == Vote::Fail);
         // A node that has just become blind has no probed checks left that could show this.
-        let sees_nothing =
-            |ix| self.is_blind() || self.brake.path_signs(ctx, &self.checks, ix).sees_nothing;
-        let answer = if fails.is_some_and(sees_nothing) {
+        let is_path_dead =
+            |ix| self.is_blind() || self.brake.path_signs(ctx, &self.checks, ix).is_path_dead;
+        let answer = if fails.is_some_and(is_path_dead) {
             Vote::Silent
         } else {
             answer
         };
-        match self.answering.probed(ask, answer) {
-            Some(AskedBy::Peer) => ctx.counters.opinions += 1,
-            Some(AskedBy::Me) if self.opinions.saw(answer) => self.see_again(ctx),
-            Some(AskedBy::Me) | None => {}
+        match self.responder.on_probe_result(ask, answer) {
+            Some(Requester::Peer) => ctx.counters.opinions += 1,
+            Some(Requester::Me) if self.opinions.doubt.record_self_test_result(answer) => {
+                self.end_blindness(ctx)
+            }
+            Some(Requester::Me) | None => {}
         }
     }
 
     /// Handles a vote that the peer `from` returned for one of this node's requests.
-    pub fn opinion(&mut self, ctx: &mut Ctx<'_>, from: NodeId, opinion: Opinion) {
-        let panel = panel(&self.roster, &self.checks);
-        let over = self.opinions.answer(ctx, panel, from, opinion);
-        self.rounds_over(ctx, over);
+    pub fn on_vote_received(&mut self, ctx: &mut Ctx<'_>, from: NodeId, opinion: Opinion) {
+        let pool = voter_pool(&self.roster, &self.checks);
+        let finished = self.opinions.on_vote_received(ctx, pool, from, opinion);
+        self.finish_rounds(ctx, finished);
     }
 
     /// Returns whether vote requests or replies are waiting to be sent.
     #[must_use]
-    pub fn has_questions(&self) -> bool {
-        self.opinions.has_questions() || self.answering.has_answers()
+    pub fn has_vote_messages(&self) -> bool {
+        self.opinions.rounds.has_requests() || self.responder.has_replies()
     }
 
     /// Removes and returns the queued vote requests, grouped by peer.
-    pub fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
-        self.opinions.take_questions()
+    pub fn take_vote_requests(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
+        self.opinions.rounds.take_requests()
     }
 
     /// Removes and returns the queued votes, grouped by requester.
-    pub fn take_answers(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
-        self.answering.take_answers()
+    pub fn take_vote_replies(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
+        self.responder.take_replies()
     }
 
     /// Records the IPv4 and IPv6 failure counts that the member `from` has sent.
-    pub fn hear_failures(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        from: NodeId,
-        failure_share: [FailureShare; 2],
-    ) {
-        self.brake.hear(ctx.now, from, failure_share);
+    pub fn on_failure_counts(&mut self, ctx: &mut Ctx<'_>, from: NodeId, share: [FailureShare; 2]) {
+        self.brake.on_failure_counts(ctx.now, from, share);
     }
 
     /// Removes and returns this node's failure counts, if they are due to be sent to peers.
-    pub const fn take_failures(&mut self) -> Option<[FailureShare; 2]> {
-        self.brake.take_telling()
+    pub const fn take_failure_counts(&mut self) -> Option<[FailureShare; 2]> {
+        self.brake.take_failure_counts()
     }
 
     /// Confirms, holds or discards the Down of each finished second-opinion round.
-    fn rounds_over(&mut self, ctx: &mut Ctx<'_>, over: impl IntoIterator<Item = RoundResult>) {
-        for heard in over {
-            let ix = heard.ix;
+    fn finish_rounds(&mut self, ctx: &mut Ctx<'_>, rounds: impl IntoIterator<Item = RoundResult>) {
+        for round in rounds {
+            let ix = round.ix;
             let path = self.brake.path_signs(ctx, &self.checks, ix);
-            let panel = panel(&self.roster, &self.checks);
-            match self.opinions.weigh(ctx, panel, heard, path) {
+            let pool = voter_pool(&self.roster, &self.checks);
+            match self.opinions.conclude_round(ctx, pool, round, path) {
                 Confirmation::Held => {}
                 Confirmation::Confirmed(votes) => {
                     if let Some(probing) = self.checks[ix].probing_mut() {
@@ -446,48 +449,52 @@ impl Ownership {
                     self.reconciler(ctx).reconcile(ix);
                 }
                 Confirmation::Overruled(dissented) => {
-                    self.reconciler(ctx).overruled(ix, dissented);
-                    let (id, probing) = (self.checks[ix].id, self.probing());
-                    self.opinions.was_wrong(ctx, id, probing);
+                    self.reconciler(ctx).on_overruled(ix, dissented);
+                    let (id, probing) = (self.checks[ix].id, self.probed_count());
+                    self.opinions.record_overruled(ctx, id, probing);
                 }
             }
         }
     }
 
     /// Starts a self-test if this node is blind and the test is due.
-    fn recheck_if_blind(&mut self, ctx: &mut Ctx<'_>) {
-        let Some(wrong) = self.opinions.recheck_due(ctx) else {
+    fn run_self_test_if_due(&mut self, ctx: &mut Ctx<'_>) {
+        let Some(wrong) = self.opinions.take_due_self_test(ctx) else {
             return;
         };
         let is_up = |&id: &CheckId| {
-            let check = self.checks.ix(id).map(|ix| &self.checks[ix]);
-            let authored = check.and_then(|check| reading(check, ctx.store, &self.roster));
+            let check = self.checks.index_of(id).map(|ix| &self.checks[ix]);
+            let authored = check.and_then(|check| verdict_slot(check, ctx.store, &self.roster));
             authored.is_some_and(|authored| authored.slot.value.verdict == Verdict::Up)
         };
-        let up: Vec<CheckId> = wrong.into_iter().filter(is_up).take(RECHECKS).collect();
+        let up = wrong.into_iter().filter(is_up);
+        let up: Vec<CheckId> = up.take(SELF_TEST_CHECKS).collect();
         if up.is_empty() {
             // None of the disputed checks is Up any more, so there is nothing left to test.
-            return self.see_again(ctx);
+            return self.end_blindness(ctx);
         }
-        let known = up.iter().filter_map(|&id| self.checks.ix(id));
+        let known = up.iter().filter_map(|&id| self.checks.index_of(id));
         let timeout = known.map(|ix| self.checks[ix].meta.timeout).max();
-        let expires = ctx.now + ctx.config.self_test_period() + excess(timeout.unwrap_or_default());
-        self.opinions.rechecks(up.len(), expires);
+        let expires =
+            ctx.now + ctx.config.self_test_period() + timeout_excess(timeout.unwrap_or_default());
+        self.opinions
+            .doubt
+            .expect_self_test_results(up.len(), expires);
         for check in up {
-            let ask = self.answering.ask_self(check, expires);
+            let ask = self.responder.register_self_test(check, expires);
             ctx.out.push_back(Output::Ask { check, ask });
         }
     }
 
-    fn see_again(&mut self, ctx: &mut Ctx<'_>) {
-        self.opinions.end_doubt(ctx);
+    fn end_blindness(&mut self, ctx: &mut Ctx<'_>) {
+        self.opinions.end_blindness(ctx);
         // Checks that were given up because of the blindness may be taken back.
-        let is_given_up = |&ix: &CheckIx| self.checks[ix].rare().backoff.until.is_some();
-        let given_up: Vec<CheckIx> = self.checks.numbers().filter(is_given_up).collect();
+        let is_given_up = |&ix: &CheckIx| self.checks[ix].rare_state().backoff.until.is_some();
+        let given_up: Vec<CheckIx> = self.checks.indices().filter(is_given_up).collect();
         for &ix in &given_up {
-            self.checks[ix].change_rare(|rare| rare.backoff = Backoff::default());
+            self.checks[ix].update_rare_state(|rare| rare.backoff = Backoff::default());
         }
-        self.reconcile(ctx, given_up);
+        self.reconcile_or_defer(ctx, given_up);
     }
 
     /// Queues this node's failure counts and re-evaluates an engaged brake, if either is due.
@@ -496,77 +503,77 @@ impl Ownership {
             return;
         }
         self.brake
-            .tell(&Survey::new(ctx, &self.roster, &self.checks));
-        if !self.brake.reviews(ctx.now, &ctx.config.brake)
-            || ctx.config.mutations.on(Mutation::BrakeNeverLetsGo)
+            .queue_failure_counts(&Survey::new(ctx, &self.roster, &self.checks));
+        if !self.brake.poll_review_due(ctx.now, &ctx.config.brake)
+            || ctx.config.mutations.is_enabled(Mutation::BrakeNeverLetsGo)
         {
             return;
         }
         for family in 0..2 {
             let survey = Survey::new(ctx, &self.roster, &self.checks);
-            match self.brake.review(&survey, family) {
-                Ruling::Free(freed) => self.let_go(ctx, family, freed),
-                Ruling::Blind => return self.turn_blind(ctx),
-                Ruling::Hold => {}
+            match self.brake.review_hold(&survey, family) {
+                BrakeDecision::Free(cause) => self.release_brake(ctx, family, cause),
+                BrakeDecision::Blind => return self.become_blind(ctx),
+                BrakeDecision::Hold => {}
             }
         }
     }
 
     /// Releases the brake and counts all failing checks as overruled, so that peers take them over.
-    fn turn_blind(&mut self, ctx: &mut Ctx<'_>) {
+    fn become_blind(&mut self, ctx: &mut Ctx<'_>) {
         for family in 0..2 {
-            self.brake.let_go(family);
+            self.brake.release(family);
         }
-        tell_released(ctx, BrakeReleaseReason::Blind);
-        for check in self.checks.own().filter(|check| fails(check)) {
+        emit_brake_released(ctx, BrakeReleaseReason::Blind);
+        for check in self.checks.probed_checks().filter(|it| is_path_failing(it)) {
             self.opinions
-                .was_wrong(ctx, check.id, self.assignments.probing());
+                .record_overruled(ctx, check.id, self.assignments.probed_count());
         }
     }
 
     /// Releases the brake for `family`. If the failures are real, each check that was probed again
     /// during the hold proceeds to its second opinion. All other failing checks restart at their
     /// regular phase and must fail again, which avoids a burst of Downs or of probes.
-    fn let_go(&mut self, ctx: &mut Ctx<'_>, family: usize, freed: Freed) {
-        let Some(hold) = self.brake.hold_on(family) else {
+    fn release_brake(&mut self, ctx: &mut Ctx<'_>, family: usize, cause: ReleaseCause) {
+        let Some(hold) = self.brake.current_hold(family) else {
             return;
         };
-        let (why, is_real) = match freed {
-            Freed::Passing => (BrakeReleaseReason::Passing, false),
-            Freed::References => (BrakeReleaseReason::References, !hold.was_dark),
-            Freed::Bound => (BrakeReleaseReason::Bound, true),
+        let (why, is_real) = match cause {
+            ReleaseCause::Passing => (BrakeReleaseReason::Passing, false),
+            ReleaseCause::References => (BrakeReleaseReason::References, !hold.lost_references),
+            ReleaseCause::Bound => (BrakeReleaseReason::Bound, true),
         };
-        if self.brake.let_go(family) {
-            tell_released(ctx, why);
+        if self.brake.release(family) {
+            emit_brake_released(ctx, why);
         }
-        if freed == Freed::Passing {
-            let timeout = self.checks.own().map(|check| check.meta.timeout).max();
-            let window = ctx.config.blind_window + excess(timeout.unwrap_or_default());
-            self.brake.begins_anew(family, ctx.now + window);
+        if cause == ReleaseCause::Passing {
+            let timeout = self.checks.probed_checks().map(|it| it.meta.timeout).max();
+            let window = ctx.config.blind_window + timeout_excess(timeout.unwrap_or_default());
+            self.brake.distrust_path(family, ctx.now + window);
         }
         let held_for = ctx.now.since(hold.since);
         let mut going_on = Vec::new();
-        for ix in self.checks.numbers() {
+        for ix in self.checks.indices() {
             let check = &self.checks[ix];
-            if family_of(check.meta.network) != family || !would_be_down(check) {
+            if family_of(check.meta.network) != family || !is_failing_or_pending_down(check) {
                 continue;
             }
-            let goes_on = is_real && self.checks.interval(check) <= held_for;
+            let goes_on = is_real && self.checks.stretched_interval(check) <= held_for;
             if !goes_on {
-                self.reconciler(ctx).begin_anew(ix);
+                self.reconciler(ctx).restart_probing(ix);
             }
             if let Some(probing) = self.checks[ix].probing_mut() {
-                probing.path.believed = is_real;
+                probing.path.is_accepted = is_real;
             }
             if goes_on {
                 going_on.push(ix);
             }
         }
-        self.reconcile(ctx, going_on);
+        self.reconcile_or_defer(ctx, going_on);
     }
 
     /// Reconciles one turn's worth of `checks` now, and appends the rest to the backlog.
-    fn reconcile(&mut self, ctx: &mut Ctx<'_>, checks: impl IntoIterator<Item = CheckIx>) {
+    fn reconcile_or_defer(&mut self, ctx: &mut Ctx<'_>, checks: impl IntoIterator<Item = CheckIx>) {
         let mut checks = checks.into_iter();
         let first: Vec<CheckIx> = checks.by_ref().take(limits::CHECKS_PER_TURN).collect();
         self.reconciler(ctx).reconcile_all(&first);
@@ -583,16 +590,16 @@ impl Ownership {
             assignments: &mut self.assignments,
             opinions: &mut self.opinions,
             brake: &mut self.brake,
-            lateness: &mut self.lateness,
+            shedder: &mut self.shedder,
         }
     }
 }
 
-const fn panel<'a>(roster: &'a Roster, checks: &'a Checks) -> Panel<'a> {
-    Panel { roster, checks }
+const fn voter_pool<'a>(roster: &'a Roster, checks: &'a Checks) -> VoterPool<'a> {
+    VoterPool { roster, checks }
 }
 
-fn tell_released(ctx: &mut Ctx<'_>, why: BrakeReleaseReason) {
+fn emit_brake_released(ctx: &mut Ctx<'_>, why: BrakeReleaseReason) {
     ctx.out.push_back(Output::Hurry(true));
-    ctx.tell(Event::Released(why));
+    ctx.emit_event(Event::Released(why));
 }

@@ -10,18 +10,20 @@ use super::timers::Timers;
 use crate::io::{Event, Output, Published, Report, ReportKind};
 use crate::limits::{LATE, LATE_HOLD};
 use crate::mutations::Mutation;
-use crate::ownership::brake::{Brake, Clearance, Survey, failing, family_of};
-use crate::ownership::checks::{Backoff, Basis, CheckIx, Checks, Measured, Role, Unmeasurable};
+use crate::ownership::brake::{Brake, Clearance, Survey, count_held_checks, family_of};
+use crate::ownership::checks::{Backoff, Basis, CheckIx, Checks, Measured, Role, UnmeasuredStreak};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::assignments::{Assignments, Release};
-use crate::ownership::placement::check_view::Case;
+use crate::ownership::placement::check_view::CheckView;
 use crate::ownership::placement::roster::Roster;
-use crate::ownership::placement::rules::{RoleChange, decide};
-use crate::ownership::placement::shedding::Lateness;
-use crate::ownership::placement::slot_summary::{Standing, reading};
-use crate::ownership::placement::slot_writes::{self, Stamp, WriteFacts, Writing, writing};
-use crate::ownership::second_opinion::{Opinions, Panel};
-use crate::ownership::timeouts::excess;
+use crate::ownership::placement::rules::{RoleChange, decide_role};
+use crate::ownership::placement::shedding::LoadShedder;
+use crate::ownership::placement::slot_view::{SlotView, verdict_slot};
+use crate::ownership::placement::slot_writes::{
+    self, Stamp, WriteDecision, WriteFacts, decide_write,
+};
+use crate::ownership::second_opinion::{SecondOpinions, VoterPool};
+use crate::ownership::timeouts::timeout_excess;
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
 
@@ -34,17 +36,17 @@ pub(super) struct Reconciler<'a, 'c> {
     pub(super) checks: &'a mut Checks,
     pub(super) timers: &'a mut Timers,
     pub(super) assignments: &'a mut Assignments,
-    pub(super) opinions: &'a mut Opinions,
+    pub(super) opinions: &'a mut SecondOpinions,
     pub(super) brake: &'a mut Brake,
-    pub(super) lateness: &'a mut Lateness,
+    pub(super) shedder: &'a mut LoadShedder,
 }
 
 impl Reconciler<'_, '_> {
     /// Handles the deadlines of the check at `ix`, updates its role, and publishes its verdict.
     pub(super) fn reconcile(&mut self, ix: CheckIx) {
         if self.checks.is_configured(ix) {
-            self.see_to_overdue(ix);
-            self.act_and_publish(ix);
+            self.handle_deadlines(ix);
+            self.update_role_and_publish(ix);
         }
     }
 
@@ -53,7 +55,7 @@ impl Reconciler<'_, '_> {
         for batch in all.chunks(BATCH) {
             self.checks.prefetch(batch);
             self.timers.prefetch(batch);
-            self.roster.ranks().prefetch(batch);
+            self.roster.ranks.prefetch(batch);
             self.ctx
                 .store
                 .prefetch_slots(batch.iter().map(|&ix| self.checks[ix].id));
@@ -64,20 +66,20 @@ impl Reconciler<'_, '_> {
     }
 
     /// Republishes the verdicts of the checks in `all` whose frozen flag has changed.
-    pub(super) fn flag_anew(&mut self, all: &[CheckIx]) {
+    pub(super) fn update_frozen_flags(&mut self, all: &[CheckIx]) {
         for batch in all.chunks(BATCH) {
             self.checks.prefetch(batch);
             for &ix in batch {
                 if self.checks.is_configured(ix) {
-                    self.tell_table(ix, self.checks[ix].published);
+                    self.publish_if_changed(ix, self.checks[ix].published);
                 }
             }
         }
     }
 
     /// Records the probe result in `report`, unless it is stale, and reconciles its check.
-    pub(super) fn report(&mut self, report: &Report) {
-        let Some(ix) = self.checks.ix(report.check) else {
+    pub(super) fn on_probe_report(&mut self, report: &Report) {
+        let Some(ix) = self.checks.index_of(report.check) else {
             return;
         };
         let now = self.ctx.now;
@@ -89,7 +91,7 @@ impl Reconciler<'_, '_> {
             self.ctx.counters.stale_reports += 1;
             return;
         };
-        probing.outcome_graced = false;
+        probing.deadline_extended = false;
         // A backup's start pays for its first probe, however long that takes, and for one more.
         probing.paid_until = probing.paid_until.min(now + interval);
         match report.kind {
@@ -100,13 +102,13 @@ impl Reconciler<'_, '_> {
                 latency_us,
             } => {
                 let took = Duration::from_micros(latency_us.into());
-                if probing.path.see(now, good, reason, took) {
-                    self.brake.failed(now, &self.ctx.config.brake);
+                if probing.path.on_probe(now, good, reason, took) {
+                    self.brake.on_first_failure(now, &self.ctx.config.brake);
                 }
                 if reason.reason().is_some_and(Reason::is_answer) {
                     self.brake.controls[family].record_response(now - took);
                 }
-                probing.take_outcome(Measured {
+                probing.record_result(Measured {
                     verdict,
                     reason,
                     contrary,
@@ -114,8 +116,8 @@ impl Reconciler<'_, '_> {
                 });
                 if verdict != Verdict::Down {
                     probing.confirmed = None;
-                    check.change_rare(|rare| rare.backoff = Backoff::default());
-                    self.opinions.drop_check(ix);
+                    check.update_rare_state(|rare| rare.backoff = Backoff::default());
+                    self.opinions.rounds.cancel_round(ix);
                 }
                 check.measured_before = true;
             }
@@ -123,7 +125,7 @@ impl Reconciler<'_, '_> {
                 if probing.outcome_due != Time::NEVER {
                     probing.outcome_due = now + interval + timeout + self.ctx.config.outcome_slack;
                 }
-                self.take_unmeasured(ix, reason, in_a_row);
+                self.on_unmeasured_probe(ix, reason, in_a_row);
             }
             ReportKind::Opinion { .. } | ReportKind::Summary { .. } => {}
         }
@@ -131,110 +133,117 @@ impl Reconciler<'_, '_> {
     }
 
     /// Restarts the probing of `ix`, which discards its previous results but keeps its phase.
-    pub(super) fn begin_anew(&mut self, ix: CheckIx) {
+    pub(super) fn restart_probing(&mut self, ix: CheckIx) {
         if !self.checks[ix].is_probed() {
             return;
         }
-        let winner = reading(&self.checks[ix], self.ctx.store, self.roster);
-        self.opinions.drop_check(ix);
+        let winner = verdict_slot(&self.checks[ix], self.ctx.store, self.roster);
+        self.opinions.rounds.cancel_round(ix);
         let check = &mut self.checks[ix];
-        self.assignments.begin_anew(self.ctx, check, winner);
+        self.assignments.restart_probing(self.ctx, check, winner);
         self.set_timer(ix, Time::NEVER);
     }
 
     /// Stops probing `ix` and releases it. Does nothing if this node does not probe the check.
-    pub(super) fn stop(&mut self, ix: CheckIx, release: Release) {
+    pub(super) fn stop_probing(&mut self, ix: CheckIx, release: Release) {
         if self.checks[ix].is_probed() {
-            self.opinions.drop_check(ix);
-            self.checks
-                .change_role(ix, |check| self.assignments.stop(self.ctx, check, release));
+            self.opinions.rounds.cancel_round(ix);
+            self.checks.change_role(ix, |check| {
+                self.assignments.stop_probing(self.ctx, check, release)
+            });
         }
     }
 
     /// Gives up `ix` because `dissented` peers reached its origin, so the failure is local.
-    pub(super) fn overruled(&mut self, ix: CheckIx, dissented: u8) {
-        let standing = self.standing(ix);
-        self.give_up(ix, &standing, Unmeasured::Blind.cause(), dissented);
+    pub(super) fn on_overruled(&mut self, ix: CheckIx, dissented: u8) {
+        let slots = self.slot_view(ix);
+        self.give_up_check(ix, &slots, Unmeasured::Blind.cause(), dissented);
     }
 
     /// Gives up one check that another member could probe, if this node is persistently overloaded.
-    pub(super) fn give_away(&mut self) {
+    pub(super) fn shed_check_if_late(&mut self) {
         let (now, load) = (self.ctx.now, self.ctx.load);
-        if !self.lateness.note(now, load, self.ctx.config) {
+        if !self.shedder.should_shed(now, load, self.ctx.config) {
             return;
         }
-        let many = self.checks.numbers().end;
+        let many = self.checks.indices().end;
         for _ in 0..many {
-            let ix = self.lateness.next(many);
+            let ix = self.shedder.advance_cursor(many);
             if !self.checks[ix].is_probed() {
                 continue;
             }
-            let standing = self.standing(ix);
-            if self.case(ix, &standing).has_alternative() {
+            let slots = self.slot_view(ix);
+            if self.check_view(ix, &slots).has_other_candidate() {
                 self.ctx.counters.given_away += 1;
-                self.give_up(ix, &standing, Unmeasured::Late.cause(), 0);
+                self.give_up_check(ix, &slots, Unmeasured::Late.cause(), 0);
                 return;
             }
         }
     }
 
-    fn standing(&self, ix: CheckIx) -> Standing {
-        Standing::of(&self.checks[ix], self.ctx, self.roster)
+    fn slot_view(&self, ix: CheckIx) -> SlotView {
+        SlotView::new(&self.checks[ix], self.ctx, self.roster)
     }
 
-    fn case<'b>(&'b self, ix: CheckIx, standing: &'b Standing) -> Case<'b> {
-        Case::new(self.ctx, self.roster, self.checks, ix, standing)
+    fn check_view<'b>(&'b self, ix: CheckIx, slots: &'b SlotView) -> CheckView<'b> {
+        CheckView::new(self.ctx, self.roster, self.checks, ix, slots)
     }
 
-    fn act_and_publish(&mut self, ix: CheckIx) {
+    fn update_role_and_publish(&mut self, ix: CheckIx) {
         // A node that is not ready decides nothing. It reconciles all checks when it becomes ready.
-        let reading = if self.ready || self.checks[ix].is_probed() {
-            self.act(ix)
+        let effective = if self.ready || self.checks[ix].is_probed() {
+            self.update_role(ix)
         } else {
-            reading(&self.checks[ix], self.ctx.store, self.roster)
+            verdict_slot(&self.checks[ix], self.ctx.store, self.roster)
         };
-        self.publish(ix, reading);
+        self.publish_slot(ix, effective);
     }
 
     /// Applies the placement rules to `ix`, and returns the slot that then provides its verdict.
-    fn act(&mut self, ix: CheckIx) -> Option<AuthoredSlot> {
+    fn update_role(&mut self, ix: CheckIx) -> Option<AuthoredSlot> {
         // After a stop, the rules run once more, because the node may have to start again later.
         for _ in 0..2 {
-            let standing = self.standing(ix);
-            let facts = self.case(ix, &standing).facts(self.ready, self.assignments);
+            let slots = self.slot_view(ix);
+            let facts = self
+                .check_view(ix, &slots)
+                .placement_facts(self.ready, self.assignments);
             let check = &mut self.checks[ix];
-            match decide(&facts, &check.role, self.ctx.config) {
-                RoleChange::Rest { standby, until } => {
+            match decide_role(&facts, &check.role, self.ctx.config) {
+                RoleChange::Wait { standby, until } => {
                     check.role = Role::Standby(standby);
-                    self.timers.set(self.ctx.now, ix, until);
-                    return standing.winner;
+                    self.timers.set_deadline(self.ctx.now, ix, until);
+                    return slots.winner;
                 }
                 RoleChange::Start { .. } if check.meta.unresolved => {
                     self.ctx.out.push_back(Output::Resolve { check: check.id });
-                    return standing.winner;
+                    return slots.winner;
                 }
                 RoleChange::Start { basis, overlap } => {
-                    self.start(ix, &standing, basis, overlap);
+                    self.start_probing(ix, &slots, basis, overlap);
                     break;
                 }
-                RoleChange::GoOn { basis, pays, until } => {
-                    self.assignments.go_on(self.ctx.now, check, basis, pays);
-                    self.write(ix, &standing);
+                RoleChange::Continue { basis, pays, until } => {
+                    self.assignments
+                        .keep_probing(self.ctx.now, check, basis, pays);
+                    self.write_slot_if_needed(ix, &slots);
                     self.set_timer(ix, until);
                     break;
                 }
                 RoleChange::Stop => {
-                    let other = standing.evidence.filter(|&owner| owner != self.ctx.me());
-                    self.stop(ix, other.map_or(Release::ToNext, Release::To));
+                    let other = slots.evidence.filter(|&owner| owner != self.ctx.local_id());
+                    self.stop_probing(ix, other.map_or(Release::ToNext, Release::To));
                 }
             }
         }
-        reading(&self.checks[ix], self.ctx.store, self.roster)
+        verdict_slot(&self.checks[ix], self.ctx.store, self.roster)
     }
 
-    fn start(&mut self, ix: CheckIx, standing: &Standing, basis: Basis, overlap: bool) {
-        let case = self.case(ix, standing);
-        let (beginning, deserted) = (case.beginning(basis, overlap), case.was_deserted());
+    fn start_probing(&mut self, ix: CheckIx, slots: &SlotView, basis: Basis, overlap: bool) {
+        let view = self.check_view(ix, slots);
+        let (timing, deserted) = (
+            view.first_probe_timing(basis, overlap),
+            view.was_abandoned(),
+        );
         let counters = &mut self.ctx.counters;
         counters.starts += 1;
         match basis {
@@ -244,7 +253,7 @@ impl Reconciler<'_, '_> {
             Basis::Owner => counters.takeovers += u64::from(deserted),
         }
         self.checks.change_role(ix, |check| {
-            (self.assignments).start(self.ctx, check, standing.winner, basis, beginning);
+            (self.assignments).start_probing(self.ctx, check, slots.winner, basis, timing);
         });
         self.set_timer(ix, Time::NEVER);
     }
@@ -253,17 +262,17 @@ impl Reconciler<'_, '_> {
     fn set_timer(&mut self, ix: CheckIx, until: Time) {
         let now = self.ctx.now;
         if let Some(probing) = self.checks[ix].probing() {
-            let at = probing.wake_at(now, until, self.ctx.config);
-            self.timers.set(now, ix, at);
+            let at = probing.next_deadline(now, until, self.ctx.config);
+            self.timers.set_deadline(now, ix, at);
         }
     }
 
     /// Writes a slot for `ix` if its last result needs to be replicated. If that result was already
     /// used for a write, requests the next result instead.
-    fn write(&mut self, ix: CheckIx, standing: &Standing) {
+    fn write_slot_if_needed(&mut self, ix: CheckIx, slots: &SlotView) {
         let me = self.ctx.store.local_actor();
         let check = &mut self.checks[ix];
-        let (id, carried) = (check.id, check.rare().carried);
+        let (id, carried) = (check.id, check.rare_state().carried);
         let Some(probing) = check.probing_mut() else {
             return;
         };
@@ -275,60 +284,60 @@ impl Reconciler<'_, '_> {
         let store = &self.ctx.store;
         let own = store.find_slot(me, id);
         let known = WriteFacts {
-            stood: standing.verdict(),
+            pop_verdict: slots.verdict(),
             // This node must also outrank the slot of a dead member. That slot is ignored now, but
             // would apply again if this node died.
             own_wins: store
                 .winning_slot(id)
                 .is_some_and(|authored| authored.actor == me),
             own: own.map(|slot| AuthoredSlot { actor: me, slot }),
-            fresh: probing.fresh || self.ctx.config.mutations.on(Mutation::WriteOnPull),
+            fresh: probing.fresh || self.ctx.config.mutations.is_enabled(Mutation::WriteOnPull),
         };
-        let votes = match writing(&measured, &known) {
-            Writing::Nothing => return,
-            Writing::Muddled => return self.begin_anew(ix),
-            Writing::Later => return Assignments::attend(self.ctx, check),
-            Writing::Verdict => (0, 0),
-            Writing::Down => match self.confirmed(ix, held_since) {
+        let votes = match decide_write(&measured, &known) {
+            WriteDecision::Nothing => return,
+            WriteDecision::Restart => return self.restart_probing(ix),
+            WriteDecision::Later => return Assignments::request_next_result(self.ctx, check),
+            WriteDecision::Verdict => (0, 0),
+            WriteDecision::Down => match self.try_confirm_down(ix, held_since) {
                 Some(votes) => votes,
                 None => return,
             },
         };
-        let value = slot_writes::measured(&measured, votes, standing, carried, self.stamp());
-        self.put(ix, value);
+        let value =
+            slot_writes::measured_value(&measured, votes, slots, carried, self.current_stamp());
+        self.write_slot(ix, value);
         if let Some(probing) = self.checks[ix].probing_mut() {
             probing.fresh = false;
             // A later Down needs its own second opinion.
             probing.confirmed = None;
         }
-        self.note_transition(id, known.stood, measured.verdict);
+        self.emit_transition(id, known.pop_verdict, measured.verdict);
     }
 
     /// Returns the agreeing and dissenting votes if the Down of `ix` may be written. That requires
     /// that neither overload nor the brake holds it, and a second opinion, which this call starts.
-    fn confirmed(&mut self, ix: CheckIx, held_since: Option<Time>) -> Option<(u8, u8)> {
-        if self.holds_back(ix, held_since) || self.is_braked(ix) {
+    fn try_confirm_down(&mut self, ix: CheckIx, held_since: Option<Time>) -> Option<(u8, u8)> {
+        if self.hold_down_if_late(ix, held_since) || self.hold_down_if_braked(ix) {
             return None;
         }
         let confirmed = self.checks[ix].probing()?.confirmed;
         if confirmed.is_some() {
             return confirmed;
         }
-        let panel = Panel {
+        let pool = VoterPool {
             roster: self.roster,
             checks: self.checks,
         };
-        let path = |ctx: &Ctx<'_>| self.brake.path_signs(ctx, panel.checks, ix);
+        let path = |ctx: &Ctx<'_>| self.brake.path_signs(ctx, pool.checks, ix);
         self.opinions
-            .ask(self.ctx, panel, ix, path)
+            .request_opinion(self.ctx, pool, ix, path)
             .then_some((0, 0))
     }
 
     /// Returns whether the Down of `ix` must wait because this node's own delay may have caused the
     /// failure. The wait ends after [`LATE_HOLD`], because lasting overload may be POP-wide while
-    /// the origin is really down. It does not apply if the origin responded or refused, or a peer
-    /// agreed.
-    fn holds_back(&mut self, ix: CheckIx, since: Option<Time>) -> bool {
+    /// the origin is really down. A response, a refusal or an agreeing peer rules out the wait.
+    fn hold_down_if_late(&mut self, ix: CheckIx, since: Option<Time>) -> bool {
         let is_definite = self.checks[ix].has_definite_failure();
         let Some(probing) = self.checks[ix].probing_mut() else {
             return false;
@@ -344,21 +353,21 @@ impl Reconciler<'_, '_> {
         holds
     }
 
-    fn is_braked(&mut self, ix: CheckIx) -> bool {
+    fn hold_down_if_braked(&mut self, ix: CheckIx) -> bool {
         let survey = Survey::new(self.ctx, self.roster, self.checks);
-        let waits_until = match self.brake.gate(&survey, &self.checks[ix]) {
-            Clearance::Open => match self.refresh_failure(ix) {
+        let waits_until = match self.brake.evaluate_down(&survey, &self.checks[ix]) {
+            Clearance::Open => match self.reprobe_deferred_down(ix) {
                 None => return false,
                 deadline => deadline,
             },
-            Clearance::OpensAt(until) => Some(until),
-            Clearance::Lacks(missing) => Some(self.defer_down(ix, missing)),
-            Clearance::Shut { first: false } => None,
-            Clearance::Shut { first: true } => {
-                let failing = failing(self.checks, self.brake.is_held());
+            Clearance::RetryAt(until) => Some(until),
+            Clearance::NeedsEvidence(missing) => Some(self.defer_down(ix, missing)),
+            Clearance::Held { first: false } => None,
+            Clearance::Held { first: true } => {
+                let failing = count_held_checks(self.checks, self.brake.engaged_families());
                 self.ctx.counters.brakes += 1;
                 self.ctx.out.push_back(Output::Hurry(false));
-                self.ctx.tell(Event::Braked {
+                self.ctx.emit_event(Event::Braked {
                     held: failing.checks,
                     networks: failing.networks,
                 });
@@ -371,18 +380,18 @@ impl Reconciler<'_, '_> {
         true
     }
 
-    fn put(&mut self, ix: CheckIx, value: Value) {
+    fn write_slot(&mut self, ix: CheckIx, value: Value) {
         let id = self.checks[ix].id;
-        let priority = self.roster.ranks().score(self.ctx.me(), id);
+        let priority = self.roster.ranks.score(self.ctx.local_id(), id);
         self.ctx.store.write_slot(id, priority, value);
         self.ctx.counters.writes += 1;
     }
 
     /// Writes a weak slot, which shows that this node probes `ix` but cannot measure it.
-    fn put_weak(&mut self, ix: CheckIx, standing: &Standing, verdict: Verdict, reason: Cause) {
-        self.put(
+    fn write_weak_slot(&mut self, ix: CheckIx, slots: &SlotView, verdict: Verdict, reason: Cause) {
+        self.write_slot(
             ix,
-            slot_writes::weak(verdict, reason, standing, self.stamp()),
+            slot_writes::weak_value(verdict, reason, slots, self.current_stamp()),
         );
         self.ctx.counters.weak_slots += 1;
         let check = &mut self.checks[ix];
@@ -390,41 +399,41 @@ impl Reconciler<'_, '_> {
         if let Some(probing) = check.probing_mut() {
             probing.measured = None;
         }
-        Assignments::attend(self.ctx, check);
+        Assignments::request_next_result(self.ctx, check);
         let id = check.id;
-        self.note_transition(id, standing.verdict(), verdict);
+        self.emit_transition(id, slots.verdict(), verdict);
     }
 
-    const fn stamp(&self) -> Stamp {
+    const fn current_stamp(&self) -> Stamp {
         Stamp {
-            me: self.ctx.me(),
+            me: self.ctx.local_id(),
             wall_ms: self.ctx.wall_ms,
         }
     }
 
-    fn note_transition(&mut self, check: CheckId, from: Verdict, to: Verdict) {
+    fn emit_transition(&mut self, check: CheckId, from: Verdict, to: Verdict) {
         if from != to {
-            self.ctx.tell(Event::Transition(check, from, to));
+            self.ctx.emit_event(Event::Transition(check, from, to));
         }
     }
 
-    /// Publishes the verdict of the slot `reading` to the table, if that changes the entry.
-    fn publish(&mut self, ix: CheckIx, reading: Option<AuthoredSlot>) {
+    /// Publishes the verdict of the slot `effective` to the table, if that changes the entry.
+    fn publish_slot(&mut self, ix: CheckIx, effective: Option<AuthoredSlot>) {
         let (now, config) = (self.ctx.now, self.ctx.config);
-        let members = self.roster.members();
-        let is_held = reading.is_some_and(|authored| {
-            authored.slot.hold == Hold::Live && members.is_current(authored.actor)
+        let members = &self.roster.members;
+        let is_held = effective.is_some_and(|authored| {
+            authored.slot.hold == Hold::Live && members.is_live_instance(authored.actor)
         });
         let check = &mut self.checks[ix];
         // The next owner writes its first slot only after a probe of its own.
-        let grace = config.unknown_after + excess(check.meta.timeout);
-        let deserted = check.deserted_until(now, is_held, grace);
+        let grace = config.unknown_after + timeout_excess(check.meta.timeout);
+        let deserted = check.update_expiry(now, is_held, grace);
         if let Some(until) = deserted.filter(|&until| until > now) {
-            self.timers.set(now, ix, until);
+            self.timers.set_deadline(now, ix, until);
         }
         // The verdict expires once no member has probed the check for the grace period.
-        let reading = reading.filter(|_| deserted.is_none_or(|until| until > now));
-        let what = reading.map(|authored| {
+        let effective = effective.filter(|_| deserted.is_none_or(|until| until > now));
+        let what = effective.map(|authored| {
             let value = authored.slot.value;
             Published {
                 verdict: value.verdict,
@@ -435,31 +444,31 @@ impl Reconciler<'_, '_> {
                 frozen: false,
             }
         });
-        self.tell_table(ix, what);
+        self.publish_if_changed(ix, what);
     }
 
     /// Sets the frozen flag of `what` from its owner's state, and publishes it if it has changed.
-    fn tell_table(&mut self, ix: CheckIx, mut what: Option<Published>) {
+    fn publish_if_changed(&mut self, ix: CheckIx, mut what: Option<Published>) {
         let check = &self.checks[ix];
         let (id, family) = (check.id, family_of(check.meta.network));
         if let Some(what) = &mut what {
-            let owner = self.roster.members().get(what.owner);
+            let owner = self.roster.members.get(what.owner);
             what.frozen = owner.is_some_and(|owner| owner.is_frozen(family));
         }
-        if self.checks.publish(ix, what) {
+        if self.checks.set_published(ix, what) {
             self.ctx.out.push_back(Output::Publish { check: id, what });
         }
     }
 
     /// Handles the deadlines of `ix`: an overdue result, a long unmeasured streak, or a backoff.
-    fn see_to_overdue(&mut self, ix: CheckIx) {
+    fn handle_deadlines(&mut self, ix: CheckIx) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let delayed_at = self.checks.load.delayed_at;
         let check = &mut self.checks[ix];
         let period = check.meta.interval + check.meta.timeout + config.outcome_slack;
         let Some(probing) = check.probing_mut() else {
             if self.ctx.load.late {
-                check.change_rare(|rare| rare.backoff.late_again(now, config.retry_late));
+                check.update_rare_state(|rare| rare.backoff.extend_if_late(now, config.retry_late));
             }
             return;
         };
@@ -468,10 +477,10 @@ impl Reconciler<'_, '_> {
             // period without overload.
             probing.outcome_due = probing.outcome_due.max(delayed_at + period);
         }
-        if now.since(probing.outcome_due) >= LATE && !probing.outcome_graced {
+        if now.since(probing.outcome_due) >= LATE && !probing.deadline_extended {
             // This node was stalled at the deadline, so the result may be waiting unread.
             probing.outcome_due = now + config.outcome_slack;
-            probing.outcome_graced = true;
+            probing.deadline_extended = true;
         } else if probing.outcome_due <= now {
             probing.outcome_due = now + period;
             // Only some probes of an unmeasured streak are reported. The rest have the same reason.
@@ -479,23 +488,23 @@ impl Reconciler<'_, '_> {
                 .unmeasured
                 .map_or((Unmeasured::Late.cause(), 0), |it| (it.reason, it.in_a_row));
             self.ctx.counters.outcomes_overdue += 1;
-            self.take_unmeasured(ix, reason, in_a_row + 1);
+            self.on_unmeasured_probe(ix, reason, in_a_row + 1);
         }
         if let Some(probing) = self.checks[ix].probing_mut()
             && let Some(unmeasured) = &mut probing.unmeasured
-            && !unmeasured.said
+            && !unmeasured.is_expired
             && now.since(unmeasured.since) >= config.unknown_after
         {
-            unmeasured.said = true;
+            unmeasured.is_expired = true;
             let reason = unmeasured.reason;
-            self.forget_verdict(ix, reason);
+            self.expire_verdict(ix, reason);
         }
     }
 
     /// Handles a probe that was not measured. If another member could probe the check, this node
     /// gives it up: at once if it has never measured it, and otherwise after `unmeasured_limit`
     /// probes. If it keeps the check and no other member measures it, it writes a weak slot.
-    fn take_unmeasured(&mut self, ix: CheckIx, reason: Cause, in_a_row: u32) {
+    fn on_unmeasured_probe(&mut self, ix: CheckIx, reason: Cause, in_a_row: u32) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let check = &mut self.checks[ix];
         // A probe that was lost to this node's load is no evidence about its route to the origin.
@@ -506,75 +515,78 @@ impl Reconciler<'_, '_> {
             return;
         };
         let before = probing.unmeasured;
-        probing.unmeasured = Some(Unmeasurable {
+        probing.unmeasured = Some(UnmeasuredStreak {
             since: before.map_or(now, |before| before.since),
             in_a_row,
             reason,
-            said: before.is_some_and(|before| before.said),
+            is_expired: before.is_some_and(|before| before.is_expired),
         });
-        let me = self.ctx.me();
-        let standing = self.standing(ix);
-        let elsewhere = standing.measured_by_other(me);
+        let me = self.ctx.local_id();
+        let slots = self.slot_view(ix);
+        let elsewhere = slots.is_measured_by_other(me);
         if (is_new_here || in_a_row >= config.unmeasured_limit)
-            && (elsewhere || self.case(ix, &standing).has_alternative())
-            && (self.lateness).may_give_up(now, self.ctx.load.late, config)
+            && (elsewhere || self.check_view(ix, &slots).has_other_candidate())
+            && (self.shedder).try_give_up(now, self.ctx.load.late, config)
         {
             self.ctx.counters.unmeasurable += 1;
-            self.give_up(ix, &standing, reason, 0);
+            self.give_up_check(ix, &slots, reason, 0);
             return;
         }
-        let mine = standing.evidence == Some(me);
-        let says_so = mine && (standing.is_weak() || in_a_row < config.unmeasured_limit);
-        if elsewhere || says_so {
+        let mine = slots.evidence == Some(me);
+        let is_slot_current = mine && (slots.is_weak() || in_a_row < config.unmeasured_limit);
+        if elsewhere || is_slot_current {
             return;
         }
         self.ctx.counters.unmeasurable += 1;
-        self.put_weak(ix, &standing, standing.verdict(), reason);
+        self.write_weak_slot(ix, &slots, slots.verdict(), reason);
     }
 
     /// Sets the verdict of `ix` to Unknown, because no member could measure it for a long time.
-    fn forget_verdict(&mut self, ix: CheckIx, reason: Cause) {
-        let standing = self.standing(ix);
-        let weak = standing.evidence == Some(self.ctx.me()) && standing.is_weak();
-        if !weak || standing.verdict() == Verdict::Unknown {
+    fn expire_verdict(&mut self, ix: CheckIx, reason: Cause) {
+        let slots = self.slot_view(ix);
+        let weak = slots.evidence == Some(self.ctx.local_id()) && slots.is_weak();
+        if !weak || slots.verdict() == Verdict::Unknown {
             return;
         }
-        let reason = if self.roster.ranks().eligible() > 1 {
+        let reason = if self.roster.ranks.eligible_count() > 1 {
             Unmeasured::Nobody.cause()
         } else {
             reason
         };
-        self.put_weak(ix, &standing, Verdict::Unknown, reason);
+        self.write_weak_slot(ix, &slots, Verdict::Unknown, reason);
     }
 
     /// Stops probing `ix` and declines it for a backoff that grows with each repetition.
-    fn give_up(&mut self, ix: CheckIx, standing: &Standing, reason: Cause, dissented: u8) {
-        self.stop(ix, Release::Declined);
+    fn give_up_check(&mut self, ix: CheckIx, slots: &SlotView, reason: Cause, dissented: u8) {
+        self.stop_probing(ix, Release::Declined);
         let (now, config) = (self.ctx.now, self.ctx.config);
         // After a brief overload, checks should move back early, while the POP is still busy, and
         // not disturb the steady state later.
-        let brief =
-            reason == Unmeasured::Late.cause() && !self.lateness.lasts(now, self.ctx.load, config);
+        let brief = reason == Unmeasured::Late.cause()
+            && !self.shedder.is_persistent(now, self.ctx.load, config);
         let retry = if brief {
             config.retry_late
         } else {
             config.retry
         };
         // Members retry in rank order. Otherwise all would retry at once, each as first candidate.
-        let before = u32::try_from(self.case(ix, standing).place_among_all()).unwrap_or(u32::MAX);
+        let before =
+            u32::try_from(self.check_view(ix, slots).position_if_all_healthy()).unwrap_or(u32::MAX);
         let check = &mut self.checks[ix];
         let turn = check
             .meta
             .interval
             .saturating_mul(before)
             .min(config.retry_max);
-        check.change_rare(|rare| (rare.backoff).begin(now + turn, retry, config.retry_max, brief));
+        check.update_rare_state(|rare| {
+            (rare.backoff).start(now + turn, retry, config.retry_max, brief)
+        });
         let id = check.id;
-        let priority = self.roster.ranks().score(self.ctx.me(), id);
-        let value = slot_writes::given_up(reason, dissented, standing, self.stamp());
+        let priority = self.roster.ranks.score(self.ctx.local_id(), id);
+        let value = slot_writes::decline_value(reason, dissented, slots, self.current_stamp());
         if self.ctx.store.decline_check(id, priority, value).is_some() {
             self.ctx.counters.releases += 1;
         }
-        self.act_and_publish(ix);
+        self.update_role_and_publish(ix);
     }
 }

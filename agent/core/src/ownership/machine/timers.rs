@@ -11,7 +11,7 @@ use crate::ownership::checks::CheckIx;
 use crate::prefetch::prefetch;
 
 /// The minimum delay of a timer.
-const LEAST_WAIT: Duration = Duration::from_millis(1);
+const MIN_DELAY: Duration = Duration::from_millis(1);
 
 /// The deadlines of all checks. A heap entry that differs from its check's entry in `due` is stale
 /// and is skipped. Stale entries are purged when they outnumber the checks several times.
@@ -24,14 +24,14 @@ pub(super) struct Timers {
 impl Timers {
     /// Replaces the deadline of `ix` with `at`, but no earlier than [`MIN_DELAY`] from `now`.
     /// Without that minimum, a deadline in the past would fire in an endless loop.
-    pub(super) fn set(&mut self, now: Time, ix: CheckIx, at: Time) {
-        let at = at.max(now + LEAST_WAIT);
-        let place = ix as usize;
-        compact::extend_to_len(&mut self.due, place + 1, Time::NEVER);
-        if self.due[place] == at {
+    pub(super) fn set_deadline(&mut self, now: Time, ix: CheckIx, at: Time) {
+        let at = at.max(now + MIN_DELAY);
+        let index = ix as usize;
+        compact::extend_to_len(&mut self.due, index + 1, Time::NEVER);
+        if self.due[index] == at {
             return;
         }
-        self.due[place] = at;
+        self.due[index] = at;
         if at != Time::NEVER {
             self.heap.push(Reverse((at, ix)));
             if self.heap.len() > 64 + 4 * self.due.len() {
@@ -43,23 +43,23 @@ impl Timers {
     }
 
     /// Loads the deadlines at `indices` into the CPU cache.
-    pub(super) fn prefetch(&self, numbers: &[CheckIx]) {
-        prefetch(numbers, |&ix| self.due.get(ix as usize).copied());
+    pub(super) fn prefetch(&self, indices: &[CheckIx]) {
+        prefetch(indices, |&ix| self.due.get(ix as usize).copied());
     }
 
-    pub(super) fn clear(&mut self, ix: CheckIx) {
+    pub(super) fn cancel(&mut self, ix: CheckIx) {
         if let Some(due) = self.due.get_mut(ix as usize) {
             *due = Time::NEVER;
         }
     }
 
     /// Returns the earliest deadline. It may be stale, which costs one needless wake-up.
-    pub(super) fn next(&self) -> Time {
+    pub(super) fn next_deadline(&self) -> Time {
         self.heap.peek().map_or(Time::NEVER, |&Reverse((at, _))| at)
     }
 
     /// Removes and returns one check whose deadline has passed.
-    pub(super) fn pop(&mut self, now: Time) -> Option<CheckIx> {
+    pub(super) fn pop_expired(&mut self, now: Time) -> Option<CheckIx> {
         while let Some(&Reverse((at, ix))) = self.heap.peek() {
             if at > now {
                 return None;
@@ -86,28 +86,28 @@ mod tests {
     fn a_moment_that_has_passed_is_not_looked_at_for_ever() {
         let mut timers = Timers::default();
         let mut now = Time::from_millis(10);
-        timers.set(now, 3, Time::from_millis(2));
-        assert_eq!(timers.pop(now), None);
-        now += LEAST_WAIT;
-        let mut looks = 0;
-        while let Some(ix) = timers.pop(now) {
-            timers.set(now, ix, Time::from_millis(2));
-            looks += 1;
+        timers.set_deadline(now, 3, Time::from_millis(2));
+        assert_eq!(timers.pop_expired(now), None);
+        now += MIN_DELAY;
+        let mut firings = 0;
+        while let Some(ix) = timers.pop_expired(now) {
+            timers.set_deadline(now, ix, Time::from_millis(2));
+            firings += 1;
         }
-        assert_eq!(looks, 1);
-        assert_eq!(timers.next(), now + LEAST_WAIT);
+        assert_eq!(firings, 1);
+        assert_eq!(timers.next_deadline(), now + MIN_DELAY);
     }
 
     #[test]
     fn the_last_choice_counts() {
         let mut timers = Timers::default();
         let now = Time::ZERO;
-        timers.set(now, 1, Time::from_millis(5));
-        timers.set(now, 1, Time::from_millis(9));
-        timers.set(now, 2, Time::from_millis(7));
-        timers.clear(2);
-        assert_eq!(timers.pop(Time::from_millis(8)), None);
-        assert_eq!(timers.pop(Time::from_millis(9)), Some(1));
-        assert_eq!(timers.pop(Time::from_millis(99)), None);
+        timers.set_deadline(now, 1, Time::from_millis(5));
+        timers.set_deadline(now, 1, Time::from_millis(9));
+        timers.set_deadline(now, 2, Time::from_millis(7));
+        timers.cancel(2);
+        assert_eq!(timers.pop_expired(Time::from_millis(8)), None);
+        assert_eq!(timers.pop_expired(Time::from_millis(9)), Some(1));
+        assert_eq!(timers.pop_expired(Time::from_millis(99)), None);
     }
 }

@@ -14,14 +14,14 @@ use crate::replica::AuthoredSlot;
 #[derive(Clone, Debug)]
 pub(crate) struct Assignments {
     probing: usize,
-    budgets: Budgets,
+    pub(super) budgets: Budgets,
     /// The earliest time for the first probe of the next check that is taken over.
     catch_up_at: Time,
 }
 
 /// The timing of the first probe after this node starts to probe a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Beginning {
+pub(crate) enum FirstProbe {
     /// The probe runs at the check's regular phase.
     AtPhase,
     /// The probe runs shortly before the phase, so that the previous owner can skip its own.
@@ -52,29 +52,25 @@ impl Assignments {
         }
     }
 
-    pub(crate) const fn probing(&self) -> usize {
+    pub(crate) const fn probed_count(&self) -> usize {
         self.probing
     }
 
-    /// Returns when the budget allows one more probe, and when it allows one more start.
-    pub(super) fn afforded_at(&self, now: Time, suspected: bool) -> (Time, Time) {
-        self.budgets.afforded_at(now, suspected)
-    }
-
     /// Starts probing `check`. The probe thread inherits the verdict of the slot `winner`.
-    pub(crate) fn start(
+    pub(crate) fn start_probing(
         &mut self,
         ctx: &mut Ctx<'_>,
         check: &mut Check,
         winner: Option<AuthoredSlot>,
         basis: Basis,
-        beginning: Beginning,
+        timing: FirstProbe,
     ) {
         let now = ctx.now;
         let meta = *check.meta;
-        let first = self.first(ctx, check, beginning);
+        let first = self.schedule_first_probe(ctx, check, timing);
         self.probing += 1;
-        self.budgets.account(now, meta.interval, None, Some(basis));
+        self.budgets
+            .update_refill_rates(now, meta.interval, None, Some(basis));
         let (cost, paid_for) = match basis {
             Basis::Owner => (0, Duration::ZERO),
             // Stopping before the first outcome would cancel the probe, and no slot would follow.
@@ -84,26 +80,25 @@ impl Assignments {
             Basis::Backup => (BACKUP_START, meta.interval),
             Basis::Shadow => (SHADOW_START, meta.interval / 2),
         };
-        self.budgets.pay(now, basis, cost);
+        self.budgets.charge_probes(now, basis, cost);
         let latest = match first {
             First::At(first) => first,
             First::Phase { .. } | First::AfterPhase(_) => now + meta.interval,
         };
         let outcome_due = latest + meta.timeout + ctx.config.outcome_slack;
         check.role = Role::Probing(Box::new(Probing::new(basis, now + paid_for, outcome_due)));
-        check.change_rare(|rare| rare.backoff.until = None);
+        check.update_rare_state(|rare| rare.backoff.until = None);
         check.generation = check.generation.wrapping_add(1);
         ctx.out.push_back(Output::Start {
             check: check.id,
             generation: check.generation,
-            inherit: winner.and_then(inherited),
+            inherit: winner.and_then(inherited_state),
             first,
         });
     }
 
-    /// Continues probing `check` as `basis`. If `pays` is set, charges the next probe to the
-    /// budget.
-    pub(crate) fn go_on(&mut self, now: Time, check: &mut Check, basis: Basis, pays: bool) {
+    /// Continues probing `check` as `basis`. If `pays` is set, the budget pays for the next probe.
+    pub(crate) fn keep_probing(&mut self, now: Time, check: &mut Check, basis: Basis, pays: bool) {
         let interval = check.meta.interval;
         let Some(probing) = check.probing_mut() else {
             return;
@@ -111,14 +106,14 @@ impl Assignments {
         let before = core::mem::replace(&mut probing.basis, basis);
         if pays {
             probing.paid_until = now + interval;
-            self.budgets.pay(now, basis, 1);
+            self.budgets.charge_probes(now, basis, 1);
         }
         self.budgets
-            .account(now, interval, Some(before), Some(basis));
+            .update_refill_rates(now, interval, Some(before), Some(basis));
     }
 
     /// Restarts the probing of `check`, which discards its previous results but keeps its phase.
-    pub(crate) fn begin_anew(
+    pub(crate) fn restart_probing(
         &mut self,
         ctx: &mut Ctx<'_>,
         check: &mut Check,
@@ -127,18 +122,18 @@ impl Assignments {
         let Some(&Probing { basis, .. }) = check.probing() else {
             return;
         };
-        self.cease(ctx, check, basis);
+        self.send_stop(ctx, check, basis);
         ctx.counters.starts += 1;
-        self.start(ctx, check, winner, basis, Beginning::AtPhase);
+        self.start_probing(ctx, check, winner, basis, FirstProbe::AtPhase);
     }
 
     /// Stops probing `check`, and writes a release for its next owner.
-    pub(crate) fn stop(&mut self, ctx: &mut Ctx<'_>, check: &mut Check, release: Release) {
+    pub(crate) fn stop_probing(&mut self, ctx: &mut Ctx<'_>, check: &mut Check, release: Release) {
         let Some(&probing) = check.probing() else {
             return;
         };
         check.role = Role::Standby(Standby::Idle);
-        self.cease(ctx, check, probing.basis);
+        self.send_stop(ctx, check, probing.basis);
         ctx.counters.stops += 1;
         let contrary = probing.measured.map_or(0, |measured| measured.contrary);
         let successor = match release {
@@ -155,58 +150,60 @@ impl Assignments {
     }
 
     /// Requests the probe thread to report the next result of `check`, even if it is unchanged.
-    pub(crate) fn attend(ctx: &mut Ctx<'_>, check: &mut Check) {
+    pub(crate) fn request_next_result(ctx: &mut Ctx<'_>, check: &mut Check) {
         let wait = check.meta.interval + check.meta.timeout;
         let (id, due) = (check.id, ctx.now + wait + ctx.config.outcome_slack);
         if let Some(probing) = check.probing_mut()
-            && !probing.attended
+            && !probing.report_requested
         {
-            probing.attended = true;
+            probing.report_requested = true;
             probing.outcome_due = due;
             ctx.out.push_back(Output::Attend { check: id });
         }
     }
 
-    fn cease(&mut self, ctx: &mut Ctx<'_>, check: &Check, basis: Basis) {
+    fn send_stop(&mut self, ctx: &mut Ctx<'_>, check: &Check, basis: Basis) {
         self.probing -= 1;
         self.budgets
-            .account(ctx.now, check.meta.interval, Some(basis), None);
+            .update_refill_rates(ctx.now, check.meta.interval, Some(basis), None);
         ctx.out.push_back(Output::Stop { check: check.id });
     }
 
-    fn first(&mut self, ctx: &Ctx<'_>, check: &Check, beginning: Beginning) -> First {
+    fn schedule_first_probe(&mut self, ctx: &Ctx<'_>, check: &Check, timing: FirstProbe) -> First {
         let interval = check.meta.interval;
-        match beginning {
-            Beginning::AtPhase => First::PHASE,
-            Beginning::BeforePhase => First::Phase {
+        match timing {
+            FirstProbe::AtPhase => First::PHASE,
+            FirstProbe::BeforePhase => First::Phase {
                 ahead: (interval / 10).min(ctx.config.aside),
             },
-            Beginning::Within(window) if window < interval => {
-                First::At(ctx.now + share(window, check.id.prefix()))
+            FirstProbe::Within(window) if window < interval => {
+                First::At(ctx.now + offset_in_window(window, check.id.prefix()))
             }
-            Beginning::Within(_) => First::PHASE,
-            Beginning::CatchUp => First::At(self.catch_up(ctx, interval, check.id.prefix())),
+            FirstProbe::Within(_) => First::PHASE,
+            FirstProbe::CatchUp => {
+                First::At(self.schedule_catch_up(ctx, interval, check.id.prefix()))
+            }
         }
     }
 
     /// Returns the time for the first probe of a check that may have missed a probe. It is soon,
     /// but many such probes are paced to little more than this node's regular probe rate.
-    fn catch_up(&mut self, ctx: &Ctx<'_>, interval: Duration, part: u64) -> Time {
+    fn schedule_catch_up(&mut self, ctx: &Ctx<'_>, interval: Duration, part: u64) -> Time {
         let (now, config) = (ctx.now, ctx.config);
-        let soon = now + share(config.spread, part);
+        let soon = now + offset_in_window(config.spread, part);
         let at = soon.max(self.catch_up_at);
         let last = now + config.catch_up_window().min(interval);
-        let per_second = 10 + self.budgets.own_rate() / 1_000_000;
+        let per_second = 10 + self.budgets.owned_probe_rate() / 1_000_000;
         self.catch_up_at = at.min(last) + Duration::from_micros(1_000_000 / per_second);
         if at > last {
-            return now + share(last.since(now), part);
+            return now + offset_in_window(last.since(now), part);
         }
         at
     }
 }
 
 /// Returns the verdict, and the count of contrary results, that a new prober starts from.
-fn inherited(authored: AuthoredSlot) -> Option<Inherit> {
+fn inherited_state(authored: AuthoredSlot) -> Option<Inherit> {
     let value = authored.slot.value;
     (value.verdict != Verdict::Unknown).then_some(Inherit {
         verdict: value.verdict,
@@ -219,7 +216,7 @@ fn inherited(authored: AuthoredSlot) -> Option<Inherit> {
 }
 
 /// Returns the fraction `part` / 2^64 of `window`, which gives each check its own offset.
-fn share(window: Duration, part: u64) -> Duration {
+fn offset_in_window(window: Duration, part: u64) -> Duration {
     let offset_us = (u128::from(part) * window.as_micros()) >> 64;
     Duration::from_micros(u64::try_from(offset_us).unwrap_or(0))
 }

@@ -23,13 +23,12 @@ impl Budgets {
     pub(crate) const fn new() -> Self {
         Self {
             backup: Budget::new(),
-            shadow: Budget::of_shadows(),
+            shadow: Budget::for_shadows(),
         }
     }
 
-    /// Updates the refill rates after the basis for probing a check changed from `before` to
-    /// `after`.
-    pub(super) fn account(
+    /// Updates the refill rates after a check's basis changed from `before` to `after`.
+    pub(super) fn update_refill_rates(
         &mut self,
         now: Time,
         interval: Duration,
@@ -37,8 +36,8 @@ impl Budgets {
         after: Option<Basis>,
     ) {
         let act = match (before == Some(Basis::Owner), after == Some(Basis::Owner)) {
-            (false, true) => Budget::own,
-            (true, false) => Budget::disown,
+            (false, true) => Budget::add_owned_check,
+            (true, false) => Budget::remove_owned_check,
             _ => return,
         };
         act(&mut self.backup, now, interval);
@@ -46,28 +45,31 @@ impl Budgets {
     }
 
     /// Deducts `probes` from the bucket for `basis`, if the bucket holds enough tokens.
-    pub(super) fn pay(&mut self, now: Time, basis: Basis, probes: u64) {
+    pub(super) fn charge_probes(&mut self, now: Time, basis: Basis, probes: u64) {
         let budget = match basis {
             Basis::Shadow => &mut self.shadow,
             Basis::Owner | Basis::Backup => &mut self.backup,
         };
-        let _ = budget.take(now, probes);
+        let _ = budget.try_spend(now, probes);
     }
 
     /// Returns when the budget allows one more probe, and when it allows one more start. Uses the
     /// shadow bucket if the owner is `suspected`, and the backup bucket otherwise.
-    pub(super) fn afforded_at(&self, now: Time, suspected: bool) -> (Time, Time) {
+    pub(super) fn next_affordable_times(&self, now: Time, suspected: bool) -> (Time, Time) {
         let (budget, start) = if suspected {
             (&self.shadow, SHADOW_START)
         } else {
             (&self.backup, BACKUP_START)
         };
-        (budget.next(now, 1), budget.next(now, start))
+        (
+            budget.next_affordable_time(now, 1),
+            budget.next_affordable_time(now, start),
+        )
     }
 
     /// Returns the probe rate of the checks that this node owns, in probes per million seconds.
-    pub(super) const fn own_rate(&self) -> u64 {
-        self.backup.own_rate()
+    pub(super) const fn owned_probe_rate(&self) -> u64 {
+        self.backup.own_rate
     }
 }
 
@@ -92,7 +94,7 @@ const _: () = assert!(BACKUP_START <= BACKUP_BURST);
 /// declared dead. Until then, the shadow pays for further probes after half an interval.
 pub(super) const SHADOW_START: u64 = 1;
 
-const PROBE: u64 = 1_000_000_000_000;
+const TOKENS_PER_PROBE: u64 = 1_000_000_000_000;
 
 impl Budget {
     /// Creates the bucket for backups, which saves no tokens beyond the burst.
@@ -108,7 +110,7 @@ impl Budget {
 
     /// Creates the bucket for shadows. It saves more tokens, because all checks of a failed member
     /// need a probe at once, shared among the other members.
-    const fn of_shadows() -> Self {
+    const fn for_shadows() -> Self {
         Self {
             tenths: SHADOW_TENTHS,
             saved_us: SHADOW_SAVED_US,
@@ -116,61 +118,57 @@ impl Budget {
         }
     }
 
-    fn own(&mut self, now: Time, interval: Duration) {
+    fn add_owned_check(&mut self, now: Time, interval: Duration) {
         self.refill(now);
-        self.own_rate += rate(interval);
+        self.own_rate += probe_rate(interval);
     }
 
-    fn disown(&mut self, now: Time, interval: Duration) {
+    fn remove_owned_check(&mut self, now: Time, interval: Duration) {
         self.refill(now);
-        self.own_rate = self.own_rate.saturating_sub(rate(interval));
+        self.own_rate = self.own_rate.saturating_sub(probe_rate(interval));
     }
 
     /// Deducts the cost of `probes` and returns `true`, unless there are too few tokens.
-    fn take(&mut self, now: Time, probes: u64) -> bool {
+    fn try_spend(&mut self, now: Time, probes: u64) -> bool {
         self.refill(now);
-        let granted = self.tokens >= PROBE * probes;
+        let granted = self.tokens >= TOKENS_PER_PROBE * probes;
         if granted {
-            self.tokens -= PROBE * probes;
+            self.tokens -= TOKENS_PER_PROBE * probes;
         }
         granted
     }
 
     /// Returns the time at which the bucket will cover `probes`, at the current refill rate.
-    fn next(&self, now: Time, probes: u64) -> Time {
+    fn next_affordable_time(&self, now: Time, probes: u64) -> Time {
         let mut then = *self;
         then.refill(now);
-        let wanting = (PROBE * probes).saturating_sub(then.tokens);
-        if wanting == 0 {
+        let missing = (TOKENS_PER_PROBE * probes).saturating_sub(then.tokens);
+        if missing == 0 {
             return now;
         }
-        let per_us = then.per_us();
+        let per_us = then.tokens_per_us();
         if per_us == 0 {
             return Time::NEVER;
         }
-        now + Duration::from_micros(wanting.div_ceil(per_us))
+        now + Duration::from_micros(missing.div_ceil(per_us))
     }
 
-    const fn own_rate(&self) -> u64 {
-        self.own_rate
-    }
-
-    const fn per_us(&self) -> u64 {
+    const fn tokens_per_us(&self) -> u64 {
         self.own_rate * self.tenths / 10
     }
 
     fn refill(&mut self, now: Time) {
         let us = u64::try_from(now.since(self.refilled).as_micros()).unwrap_or(u64::MAX);
-        let earned = self.per_us().saturating_mul(us);
+        let earned = self.tokens_per_us().saturating_mul(us);
         let saved = self.own_rate.saturating_mul(self.saved_us);
-        let most = saved.saturating_add(BACKUP_BURST * PROBE);
+        let most = saved.saturating_add(BACKUP_BURST * TOKENS_PER_PROBE);
         self.tokens = self.tokens.saturating_add(earned).min(most);
         self.refilled = self.refilled.max(now);
     }
 }
 
 /// Returns the number of probes per million seconds at `interval`.
-fn rate(interval: Duration) -> u64 {
+fn probe_rate(interval: Duration) -> u64 {
     let us = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
     1_000_000_000_000 / us.max(1)
 }
@@ -184,12 +182,12 @@ mod tests {
         let mut budget = Budget::new();
         let mut now = Time::from_millis(1_000);
         for _ in 0..30 {
-            budget.own(now, Duration::from_secs(5));
+            budget.add_owned_check(now, Duration::from_secs(5));
         }
         let mut granted = 0;
         for _ in 0..100_000 {
             now += Duration::from_micros(137);
-            granted += u64::from(budget.take(now, 1));
+            granted += u64::from(budget.try_spend(now, 1));
         }
         // The budget is three tenths of 6 probes per second, for 13.7 seconds.
         assert!((24..=25 + BACKUP_BURST).contains(&granted), "{granted}");
@@ -198,19 +196,22 @@ mod tests {
     #[test]
     fn a_rest_earns_no_more_than_the_burst_and_nothing_owned_earns_nothing() {
         let mut budget = Budget::new();
-        assert!(!budget.take(Time::from_millis(1_000), 1));
-        assert_eq!(budget.next(Time::from_millis(1_000), 1), Time::NEVER);
+        assert!(!budget.try_spend(Time::from_millis(1_000), 1));
+        assert_eq!(
+            budget.next_affordable_time(Time::from_millis(1_000), 1),
+            Time::NEVER
+        );
         let interval = Duration::from_secs(3_600);
-        budget.own(Time::from_millis(1_000), interval);
+        budget.add_owned_check(Time::from_millis(1_000), interval);
         let day = Time::from_millis(7 * 86_400_000);
         assert_eq!(
-            (0..10).filter(|_| budget.take(day, 1)).count() as u64,
+            (0..10).filter(|_| budget.try_spend(day, 1)).count() as u64,
             BACKUP_BURST
         );
-        let next = budget.next(day, 1);
+        let next = budget.next_affordable_time(day, 1);
         assert!(next > day && next <= day + interval * 4, "{next}");
-        assert!(budget.take(next, 1));
-        budget.disown(day, interval);
-        assert_eq!(budget.own_rate(), 0);
+        assert!(budget.try_spend(next, 1));
+        budget.remove_owned_check(day, interval);
+        assert_eq!(budget.own_rate, 0);
     }
 }

@@ -12,29 +12,29 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// Returns the score of `node` for `check`, or 0 if `capacity` is 0. The highest score ranks first.
 #[must_use]
 pub fn score(node: NodeId, capacity: u16, check: CheckId) -> u64 {
-    weight(capacity) / neg_log2(xxh3_64_with_seed(&check.0, node.0))
+    scaled_weight(capacity) / neg_log2(xxh3_64_with_seed(&check.0, node.0))
 }
 
-/// Returns the score of `node` for `check` if it is at least `least`. The bound -log2(u) > 1 - u
+/// Returns the score of `node` for `check` if it is at least `min`. The bound -log2(u) > 1 - u
 /// rejects most nodes of a large POP without a logarithm or a division.
 #[inline]
-pub(super) fn score_from(least: u64, node: NodeId, capacity: u16, check: CheckId) -> Option<u64> {
+pub(super) fn score_at_least(min: u64, node: NodeId, capacity: u16, check: CheckId) -> Option<u64> {
     let hash = xxh3_64_with_seed(&check.0, node.0);
-    if least.saturating_mul(!hash >> 32) > weight(capacity) {
+    if min.saturating_mul(!hash >> 32) > scaled_weight(capacity) {
         return None;
     }
-    Some(weight(capacity) / neg_log2(hash)).filter(|&score| score >= least)
+    Some(scaled_weight(capacity) / neg_log2(hash)).filter(|&score| score >= min)
 }
 
 /// Returns a score that about `nodes` nodes reach if all capacities add up to `capacities`. Each
 /// node reaches a score with a probability of its weight times ln 2, divided by the score.
-pub(super) const fn reached_by(nodes: u64, capacities: u64) -> u64 {
-    capacities * (weight(1) >> 32) * 7 / 10 / nodes
+pub(super) const fn estimate_score_threshold(nodes: u64, capacities: u64) -> u64 {
+    capacities * (scaled_weight(1) >> 32) * 7 / 10 / nodes
 }
 
 /// Scales `capacity` by 2^47. The logarithm fits in 39 bits, so the quotient of the two keeps at
 /// least 24 significant bits for the highest scores, where precision matters.
-const fn weight(capacity: u16) -> u64 {
+const fn scaled_weight(capacity: u16) -> u64 {
     (capacity as u64) << 47
 }
 
@@ -100,8 +100,8 @@ mod tests {
         let check = CheckId::of_canonical(b"any");
         for node in (0..100_000).map(NodeId) {
             let score = score(node, 100, check);
-            assert_eq!(score_from(score, node, 100, check), Some(score));
-            assert_eq!(score_from(score + 1, node, 100, check), None);
+            assert_eq!(score_at_least(score, node, 100, check), Some(score));
+            assert_eq!(score_at_least(score + 1, node, 100, check), None);
         }
     }
 

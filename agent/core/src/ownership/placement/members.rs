@@ -91,9 +91,9 @@ pub(crate) struct MemberChanges {
     /// The new ranking weights of the affected members.
     pub(super) weights: Vec<(NodeId, u16)>,
     /// Whether any member has stopped being eligible.
-    pub(super) goes: bool,
+    pub(super) has_departure: bool,
     /// Whether draining members have become eligible, or have stopped being eligible.
-    pub(super) draining_counts: bool,
+    pub(super) all_drain_changed: bool,
 }
 
 impl Candidates {
@@ -119,11 +119,11 @@ impl Candidates {
         self.views.ids().iter().copied()
     }
 
-    pub(crate) const fn living(&self) -> usize {
+    pub(crate) const fn live_count(&self) -> usize {
         self.living
     }
 
-    pub(super) fn suspects(&self) -> usize {
+    pub(super) fn suspect_count(&self) -> usize {
         self.suspects.len()
     }
 
@@ -131,11 +131,11 @@ impl Candidates {
     /// peer does not show which member is at fault, so the result is `false`.
     pub(crate) fn suspects_most(&self) -> bool {
         let others = self.living.saturating_sub(1);
-        others > 1 && 2 * self.suspects() > others
+        others > 1 && 2 * self.suspect_count() > others
     }
 
     /// Returns the number of live members other than `me` whose brake is engaged for `family`.
-    pub(crate) fn braked(&self, me: NodeId, family: usize) -> usize {
+    pub(crate) fn braked_count(&self, me: NodeId, family: usize) -> usize {
         let others = self.views.iter().filter(|&(node, _)| node != me);
         others
             .filter(|(_, view)| view.living && view.braked[family])
@@ -151,7 +151,7 @@ impl Candidates {
     }
 
     /// Returns whether `actor` is the current instance of a live member.
-    pub(crate) fn is_current(&self, actor: Actor) -> bool {
+    pub(crate) fn is_live_instance(&self, actor: Actor) -> bool {
         self.views
             .get(actor.node)
             .is_some_and(|view| view.actor == actor && view.living)
@@ -177,21 +177,21 @@ impl Candidates {
 
     /// Returns whether most members, or very many, were recently unable to probe. A member that
     /// gave up all its checks then would leave them to equally unhealthy members, or to none.
-    pub(crate) fn is_trouble_common(&self, now: Time) -> bool {
+    pub(crate) fn is_pop_wide_problem(&self, now: Time) -> bool {
         now < self.common_until
     }
 
-    pub(crate) const fn due(&self) -> Time {
+    pub(crate) const fn next_timeout(&self) -> Time {
         self.due
     }
 
     /// Makes the pending changes due at `now`, without waiting for further changes.
-    pub(crate) const fn hurry(&mut self, now: Time) {
+    pub(crate) const fn make_changes_due(&mut self, now: Time) {
         self.due = now;
     }
 
     /// Queues the new state of `node`, to be applied after at most `gather`.
-    pub(crate) fn note(
+    pub(crate) fn queue_change(
         &mut self,
         now: Time,
         node: NodeId,
@@ -207,11 +207,11 @@ impl Candidates {
         }
         self.waiting.insert(node, (view, now));
         // A member that stops being eligible leaves checks unprobed, so the change is urgent.
-        let goes = latest.is_some_and(|view| view.weight(self.all_drain) > 0)
+        let has_departure = latest.is_some_and(|view| view.weight(self.all_drain) > 0)
             && view.is_none_or(|view| view.weight(self.all_drain) == 0);
         // A suspect member may have stopped probing too.
-        let wavers = view.is_some_and(|view| view.suspect);
-        let wait = match (goes, wavers) {
+        let is_suspect = view.is_some_and(|view| view.suspect);
+        let wait = match (has_departure, is_suspect) {
             (true, _) => Duration::ZERO,
             (false, true) => gather / 10,
             (false, false) => gather,
@@ -233,11 +233,11 @@ impl Candidates {
         let drains = self.will_all_drain(&waiting);
         let drained = core::mem::replace(&mut self.all_drain, drains);
         let mut changes = MemberChanges {
-            draining_counts: drained != drains,
+            all_drain_changed: drained != drains,
             ..MemberChanges::default()
         };
         for (node, (view, noted_at)) in waiting {
-            let before = self.replace(node, view, noted_at);
+            let before = self.set_view(node, view, noted_at);
             if before == view {
                 continue;
             }
@@ -245,7 +245,7 @@ impl Candidates {
             let weight = view.map_or(0, |view| view.weight(drains));
             let weighed = before.map_or(0, |view| view.weight(drained));
             changes.weights.push((node, weight));
-            changes.goes |= weight == 0 && weighed > 0;
+            changes.has_departure |= weight == 0 && weighed > 0;
             // A member's first set of checks is part of its join, and not a rollout.
             let another = |before: Candidacy| {
                 before.checks != 0 && view.is_some_and(|view| view.checks != before.checks)
@@ -257,7 +257,7 @@ impl Candidates {
                 self.settled_at = now + config.settle;
             }
         }
-        if changes.draining_counts {
+        if changes.all_drain_changed {
             let changed: BTreeSet<_> = changes.weights.iter().map(|&(node, _)| node).collect();
             let others = self.views.iter();
             let others = others.filter(|(node, _)| !changed.contains(node));
@@ -265,8 +265,8 @@ impl Candidates {
                 .weights
                 .extend(others.map(|(node, view)| (node, view.weight(drains))));
         }
-        let ailing = self.views.iter().filter(|(_, it)| it.living && !it.healthy);
-        if ailing.count() > (self.living / 2).clamp(1, UNHEALTHY_PROBERS) {
+        let unhealthy = self.views.iter().filter(|(_, it)| it.living && !it.healthy);
+        if unhealthy.count() > (self.living / 2).clamp(1, UNHEALTHY_PROBERS) {
             self.common_until = now + config.common_trouble;
         }
         Some(changes)
@@ -283,12 +283,7 @@ impl Candidates {
     }
 
     /// Stores `view` as the state of `node`, and returns the previous state.
-    fn replace(
-        &mut self,
-        node: NodeId,
-        view: Option<Candidacy>,
-        noted_at: Time,
-    ) -> Option<Candidacy> {
+    fn set_view(&mut self, node: NodeId, view: Option<Candidacy>, at: Time) -> Option<Candidacy> {
         let before = match view {
             Some(view) => self.views.insert(node, view),
             None => self.views.remove(node),
@@ -299,7 +294,7 @@ impl Candidates {
         let lives = |view: Option<Candidacy>| usize::from(view.is_some_and(|view| view.living));
         self.living = self.living + lives(view) - lives(before);
         if view.is_some_and(|view| view.suspect) {
-            self.suspects.entry(node).or_insert(noted_at);
+            self.suspects.entry(node).or_insert(at);
         } else {
             self.suspects.remove(&node);
         }

@@ -1,7 +1,7 @@
 //! Decides which member probes which check, including takeovers and handovers.
 //!
 //! Start with [`rules`], which holds the decision. [`check_view`] collects its inputs from the
-//! [`roster`] and the [`slot_summary`], and [`assignments`] starts and stops the probing.
+//! [`roster`] and the [`slot_view`], and [`assignments`] starts and stops the probing.
 
 pub(super) mod assignments;
 mod backup_budget;
@@ -13,5 +13,5 @@ pub mod ranks;
 pub(super) mod roster;
 pub(super) mod rules;
 pub(super) mod shedding;
-pub(super) mod slot_summary;
+pub(super) mod slot_view;
 pub(super) mod slot_writes;

@@ -11,21 +11,22 @@ use crate::ownership::config::OwnershipConfig;
 use crate::replica::Store;
 
 /// Returns how close this node is to probing `check`.
-pub(crate) fn of(
+pub(crate) fn compute_proximity(
     now: Time,
     check: &Check,
     roster: &Roster,
     store: &Store,
     config: &OwnershipConfig,
 ) -> Proximity {
-    let (ranks, holdings) = (roster.ranks(), roster.holdings());
+    let (ranks, holdings) = (&roster.ranks, &roster.holdings);
     let rank_among = |counts: &dyn Fn(_) -> bool| {
-        ranks.place(check.ix, roster.me(), RANKS_WITHOUT_EVIDENCE, counts)
+        ranks.count_ranked_above(check.ix, roster.me, RANKS_WITHOUT_EVIDENCE, counts)
     };
     if rank_among(&|_| true) < RANKS_WITHOUT_EVIDENCE {
         return Proximity::Ranked;
     }
-    if holdings.are_all_sets_identical() || now < roster.news_at(now, check.learnt_at, config) {
+    if holdings.are_all_sets_identical() || now < roster.grace_deadline(now, check.added_at, config)
+    {
         return Proximity::Distant;
     }
     let holds = |node| holdings.may_have_check(node, check.id);
@@ -34,10 +35,10 @@ pub(crate) fn of(
     }
     // If the name does not resolve on the first ranks, all members try at once. Three at a time
     // would leave their sets of checks different for minutes in a large POP.
-    let first_holder = ranks.best(check.ix, holds);
-    let above = |node| ranks.place(check.ix, node, RANKS_WITHOUT_EVIDENCE, |_| true);
+    let first_holder = ranks.highest_ranked(check.ix, holds);
+    let above = |node| ranks.count_ranked_above(check.ix, node, RANKS_WITHOUT_EVIDENCE, |_| true);
     let is_probed = store.winning_slot(check.id).is_some_and(|winner| {
-        winner.slot.hold == Hold::Live && roster.is_evidence_of(winner.actor)
+        winner.slot.hold == Hold::Live && roster.is_eligible_instance(winner.actor)
     });
     if !is_probed && first_holder.is_none_or(|node| above(node) >= RANKS_WITHOUT_EVIDENCE) {
         Proximity::Fallback

@@ -19,11 +19,11 @@ pub struct Ranks {
     /// The node table. An index is not reused while the cached ranks of a check refer to it.
     nodes: Vec<Node>,
     /// The index in `nodes` of each eligible node.
-    places: NodeMap<u16>,
+    node_indices: NodeMap<u16>,
     /// The sum of the capacities of all eligible nodes.
     capacities: u64,
     free: Vec<u16>,
-    checks: Vec<Top>,
+    checks: Vec<TopRanks>,
     ids: Vec<CheckId>,
 }
 
@@ -36,13 +36,13 @@ struct Node {
 
 /// The cached top ranks of one check, best first. Their scores are recomputed when needed.
 #[derive(Clone, Copy, Debug)]
-struct Top {
+struct TopRanks {
     nodes: [u16; RANKS],
     len: u8,
     used: bool,
 }
 
-const UNUSED: Top = Top {
+const UNUSED: TopRanks = TopRanks {
     nodes: [0; RANKS],
     len: 0,
     used: false,
@@ -55,11 +55,11 @@ impl Ranks {
         compact::extend_to_len(&mut self.checks, at + 1, UNUSED);
         compact::extend_to_len(&mut self.ids, at + 1, check);
         self.ids[at] = check;
-        self.checks[at] = Top {
+        self.checks[at] = TopRanks {
             used: true,
             ..UNUSED
         };
-        self.rank_anew(at);
+        self.recompute_top_ranks(at);
     }
 
     /// Removes the check at `ix`.
@@ -67,10 +67,9 @@ impl Ranks {
         self.checks[ix as usize] = UNUSED;
     }
 
-    /// Sets the capacities of the nodes in `changes` in one pass. Capacity 0 makes a node
-    /// ineligible. Calls `moved` with each check whose top ranks have changed, and with its
-    /// first-ranked node.
-    pub fn set(
+    /// Sets the capacities in `changes` in one pass. Capacity 0 makes a node ineligible. Calls
+    /// `moved` with each check whose top ranks have changed, and with its first-ranked node.
+    pub fn update_capacities(
         &mut self,
         changes: &[(NodeId, u16)],
         mut moved: impl FnMut(CheckIx, Option<NodeId>),
@@ -78,7 +77,7 @@ impl Ranks {
         let mut gone = Vec::new();
         let mut come = Vec::new();
         for &(id, capacity) in changes {
-            let known = self.place_of(id);
+            let known = self.node_index_of(id);
             let before = known.map_or(0, |at| self.nodes[usize::from(at)].capacity);
             if before == capacity {
                 continue;
@@ -87,11 +86,11 @@ impl Ranks {
                 self.nodes[usize::from(at)].capacity = 0;
                 gone.push(at);
                 if capacity == 0 {
-                    self.places.remove(id);
+                    self.node_indices.remove(id);
                 }
             }
             if capacity > 0 {
-                let at = known.unwrap_or_else(|| self.new_place(id));
+                let at = known.unwrap_or_else(|| self.allocate_node_index(id));
                 come.push((at, Node { id, capacity }));
             }
         }
@@ -104,8 +103,8 @@ impl Ranks {
         }
         self.capacities = self.nodes.iter().map(|it| u64::from(it.capacity)).sum();
         for at in 0..self.checks.len() {
-            if self.checks[at].used && self.move_in(at, &gone, &come) {
-                moved(ix(at), self.remembered_first(at));
+            if self.checks[at].used && self.update_top_ranks(at, &gone, &come) {
+                moved(to_check_index(at), self.cached_first_node(at));
             }
         }
         let freed = gone.into_iter();
@@ -114,14 +113,14 @@ impl Ranks {
     }
 
     /// Loads the cached ranks at `indices` into the CPU cache.
-    pub(crate) fn prefetch(&self, numbers: &[CheckIx]) {
-        prefetch(numbers, |&ix| self.checks[ix as usize].nodes);
+    pub(crate) fn prefetch(&self, indices: &[CheckIx]) {
+        prefetch(indices, |&ix| self.checks[ix as usize].nodes);
     }
 
     /// Returns the number of eligible nodes.
     #[must_use]
-    pub fn eligible(&self) -> usize {
-        self.places.len()
+    pub fn eligible_count(&self) -> usize {
+        self.node_indices.len()
     }
 
     /// Returns whether the node `id` takes part in the ranking.
@@ -138,49 +137,49 @@ impl Ranks {
 
     /// Returns whether `first` ranks above `second` for `check`.
     #[must_use]
-    pub fn is_above(&self, first: NodeId, second: NodeId, check: CheckId) -> bool {
+    pub fn outranks(&self, first: NodeId, second: NodeId, check: CheckId) -> bool {
         (self.score(first, check), first) > (self.score(second, check), second)
     }
 
     /// Returns whether the node `id` is among the cached top ranks of the check at `ix`.
     #[must_use]
-    pub fn is_near(&self, ix: CheckIx, id: NodeId) -> bool {
+    pub fn is_in_top_ranks(&self, ix: CheckIx, id: NodeId) -> bool {
         let top = &self.checks[ix as usize];
-        let place = self.place_of(id);
-        place.is_some_and(|place| top.nodes[..usize::from(top.len)].contains(&place))
+        let node_index = self.node_index_of(id);
+        node_index.is_some_and(|node_index| top.nodes[..usize::from(top.len)].contains(&node_index))
     }
 
     /// Calls `passes` on the eligible nodes in rank order, and returns the first that it accepts.
     #[must_use]
-    pub fn first(&self, ix: CheckIx, mut passes: impl FnMut(NodeId) -> bool) -> Option<NodeId> {
+    pub fn find_first(&self, ix: CheckIx, mut pred: impl FnMut(NodeId) -> bool) -> Option<NodeId> {
         let top = &self.checks[ix as usize];
-        let remembered = usize::from(top.len);
-        for &at in &top.nodes[..remembered] {
+        let cached = usize::from(top.len);
+        for &at in &top.nodes[..cached] {
             let id = self.nodes[usize::from(at)].id;
-            if passes(id) {
+            if pred(id) {
                 return Some(id);
             }
         }
-        if remembered < self.eligible().min(RANKS) || remembered == RANKS {
+        if cached < self.eligible_count().min(RANKS) || cached == RANKS {
             return self
-                .order(ix)
+                .ranked_nodes(ix)
                 .into_iter()
-                .skip(remembered)
-                .find(|&id| passes(id));
+                .skip(cached)
+                .find(|&id| pred(id));
         }
         None
     }
 
     /// Returns the highest-ranked eligible node that satisfies `holds`, without sorting the nodes.
     #[must_use]
-    pub fn best(&self, ix: CheckIx, holds: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub fn highest_ranked(&self, ix: CheckIx, holds: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let top = &self.checks[ix as usize];
-        let mut remembered = top.nodes[..usize::from(top.len)].iter();
-        let first = remembered.find_map(|&at| {
+        let mut cached = top.nodes[..usize::from(top.len)].iter();
+        let first = cached.find_map(|&at| {
             let id = self.nodes[usize::from(at)].id;
             holds(id).then_some(id)
         });
-        if first.is_some() || usize::from(top.len) == self.eligible() {
+        if first.is_some() || usize::from(top.len) == self.eligible_count() {
             return first;
         }
         let check = self.ids[ix as usize];
@@ -193,7 +192,7 @@ impl Ranks {
 
     /// Counts the eligible nodes that rank above `id` and satisfy `holds`, up to `most`.
     #[must_use]
-    pub fn place(
+    pub fn count_ranked_above(
         &self,
         ix: CheckIx,
         id: NodeId,
@@ -201,15 +200,15 @@ impl Ranks {
         holds: impl Fn(NodeId) -> bool,
     ) -> usize {
         let top = &self.checks[ix as usize];
-        let mut place = 0;
+        let mut count = 0;
         for &at in &top.nodes[..usize::from(top.len)] {
             let other = self.nodes[usize::from(at)].id;
-            if other == id || place == most {
-                return place;
+            if other == id || count == most {
+                return count;
             }
-            place += usize::from(holds(other));
+            count += usize::from(holds(other));
         }
-        if place >= most {
+        if count >= most {
             return most;
         }
         let check = self.ids[ix as usize];
@@ -225,7 +224,7 @@ impl Ranks {
 
     /// Returns all eligible nodes in rank order. This scores every node, so call it rarely.
     #[must_use]
-    pub fn order(&self, ix: CheckIx) -> Vec<NodeId> {
+    pub fn ranked_nodes(&self, ix: CheckIx) -> Vec<NodeId> {
         let check = self.ids[ix as usize];
         let mut order: Vec<(u64, NodeId)> = self
             .nodes
@@ -237,21 +236,21 @@ impl Ranks {
         order.into_iter().map(|(_, id)| id).collect()
     }
 
-    fn remembered_first(&self, at: usize) -> Option<NodeId> {
+    fn cached_first_node(&self, at: usize) -> Option<NodeId> {
         let top = &self.checks[at];
         (top.len > 0).then(|| self.nodes[usize::from(top.nodes[0])].id)
     }
 
     fn capacity(&self, id: NodeId) -> u16 {
-        self.place_of(id)
+        self.node_index_of(id)
             .map_or(0, |at| self.nodes[usize::from(at)].capacity)
     }
 
-    fn place_of(&self, id: NodeId) -> Option<u16> {
-        self.places.get(id).copied()
+    fn node_index_of(&self, id: NodeId) -> Option<u16> {
+        self.node_indices.get(id).copied()
     }
 
-    fn new_place(&mut self, id: NodeId) -> u16 {
+    fn allocate_node_index(&mut self, id: NodeId) -> u16 {
         let node = Node { id, capacity: 0 };
         let at = if let Some(at) = self.free.pop() {
             self.nodes[usize::from(at)] = node;
@@ -260,12 +259,12 @@ impl Ranks {
             self.nodes.push(node);
             u16::try_from(self.nodes.len() - 1).expect("the limit on members is below 2^16")
         };
-        self.places.insert(id, at);
+        self.node_indices.insert(id, at);
         at
     }
 
     /// Removes `gone` from a check's cached ranks and inserts `come`. Returns `true` on a change.
-    fn move_in(&mut self, at: usize, gone: &[u16], come: &[(u16, Node)]) -> bool {
+    fn update_top_ranks(&mut self, at: usize, gone: &[u16], come: &[(u16, Node)]) -> bool {
         let mut moved = false;
         let top = &mut self.checks[at];
         for &node in gone {
@@ -277,9 +276,10 @@ impl Ranks {
             top.len -= 1;
             moved = true;
         }
-        let others = self.places.len() - come.len();
-        if usize::from(top.len) < others.min(ENOUGH) || come.len() > others.max(2 * RANKS) {
-            self.rank_anew(at);
+        let others = self.node_indices.len() - come.len();
+        if usize::from(top.len) < others.min(MIN_CACHED_RANKS) || come.len() > others.max(2 * RANKS)
+        {
+            self.recompute_top_ranks(at);
             return true;
         }
         if come.is_empty() {
@@ -289,9 +289,9 @@ impl Ranks {
         let last = (usize::from(top.len) == RANKS).then_some(top.nodes[RANKS - 1]);
         let check = self.ids[at];
         let least = last.map_or(0, |last| self.sort_key(last, check).0);
-        for (so_far, &(place, node)) in come.iter().enumerate() {
-            if let Some(score) = hrw::score_from(least, node.id, node.capacity, check) {
-                moved |= self.put_in(at, place, score, others + so_far);
+        for (so_far, &(node_index, node)) in come.iter().enumerate() {
+            if let Some(score) = hrw::score_at_least(least, node.id, node.capacity, check) {
+                moved |= self.insert_into_top_ranks(at, node_index, score, others + so_far);
             }
         }
         moved
@@ -299,7 +299,7 @@ impl Ranks {
 
     /// Inserts `node` into a check's cached ranks if it belongs there, and returns whether it did.
     /// `others` is the number of nodes that were ranked before this one.
-    fn put_in(&mut self, at: usize, node: u16, score: u64, others: usize) -> bool {
+    fn insert_into_top_ranks(&mut self, at: usize, node: u16, score: u64, others: usize) -> bool {
         let key = (score, self.nodes[usize::from(node)].id);
         let (mut top, check) = (self.checks[at], self.ids[at]);
         let len = usize::from(top.len);
@@ -319,33 +319,33 @@ impl Ranks {
     }
 
     /// Returns the value by which the node at `node_index` is ranked for `check`.
-    fn sort_key(&self, place: u16, check: CheckId) -> (u64, NodeId) {
-        let node = self.nodes[usize::from(place)];
+    fn sort_key(&self, node_index: u16, check: CheckId) -> (u64, NodeId) {
+        let node = self.nodes[usize::from(node_index)];
         (hrw::score(node.id, node.capacity, check), node.id)
     }
 
-    fn rank_anew(&mut self, at: usize) {
+    fn recompute_top_ranks(&mut self, at: usize) {
         // Only the few nodes that reach the estimated threshold cost a logarithm and a division.
-        let guess = hrw::reached_by(2 * RANKS as u64, self.capacities);
-        let mut top = self.first_from(guess, self.ids[at]);
-        if usize::from(top.len) < RANKS.min(self.eligible()) {
-            top = self.first_from(0, self.ids[at]);
+        let guess = hrw::estimate_score_threshold(2 * RANKS as u64, self.capacities);
+        let mut top = self.compute_top_ranks(guess, self.ids[at]);
+        if usize::from(top.len) < RANKS.min(self.eligible_count()) {
+            top = self.compute_top_ranks(0, self.ids[at]);
         }
         self.checks[at] = top;
     }
 
     /// Returns the top ranks for `check` among the nodes whose score is at least `least`.
-    fn first_from(&self, mut least: u64, check: CheckId) -> Top {
-        let mut top = Top {
+    fn compute_top_ranks(&self, mut least: u64, check: CheckId) -> TopRanks {
+        let mut top = TopRanks {
             used: true,
             ..UNUSED
         };
         let mut scores = [0; RANKS];
-        for (place, node) in self.nodes.iter().enumerate() {
+        for (node_index, node) in self.nodes.iter().enumerate() {
             if node.capacity == 0 {
                 continue;
             }
-            let Some(score) = hrw::score_from(least, node.id, node.capacity, check) else {
+            let Some(score) = hrw::score_at_least(least, node.id, node.capacity, check) else {
                 continue;
             };
             let len = usize::from(top.len);
@@ -361,7 +361,8 @@ impl Ranks {
             let end = (len + 1).min(RANKS);
             top.nodes.copy_within(rank..end - 1, rank + 1);
             scores.copy_within(rank..end - 1, rank + 1);
-            top.nodes[rank] = u16::try_from(place).expect("the limit on members is below 2^16");
+            top.nodes[rank] =
+                u16::try_from(node_index).expect("the limit on members is below 2^16");
             scores[rank] = score;
             top.len = u8::try_from(end).expect("RANKS is small");
             least = least.max(scores[RANKS - 1]);
@@ -371,9 +372,9 @@ impl Ranks {
 }
 
 /// The number of cached ranks below which a check is ranked again from scratch.
-const ENOUGH: usize = 2;
+const MIN_CACHED_RANKS: usize = 2;
 
-fn ix(at: usize) -> CheckIx {
+fn to_check_index(at: usize) -> CheckIx {
     CheckIx::try_from(at).expect("the limit on checks is below 2^32")
 }
 
@@ -390,7 +391,7 @@ mod tests {
             .map(|n| CheckId::of_canonical(&n.to_le_bytes()))
             .collect();
         for (at, &check) in checks.iter().enumerate() {
-            ranks.insert(ix(at), check);
+            ranks.insert(to_check_index(at), check);
         }
         for _ in 0..600 {
             let node = NodeId(rng.random_below(24) as u64);
@@ -400,34 +401,40 @@ mod tests {
                 100 + 50 * u16::try_from(rng.random_below(3)).unwrap()
             };
             let before: Vec<Option<NodeId>> = (0..checks.len())
-                .map(|at| ranks.first(ix(at), |_| true))
+                .map(|at| ranks.find_first(to_check_index(at), |_| true))
                 .collect();
             let mut moved = Vec::new();
             let other = (NodeId(rng.random_below(24) as u64), 100);
             let changes = [(node, capacity), other];
             let alone = usize::from(other.0 != node && rng.random_below(2) == 0);
-            ranks.set(&changes[..=alone], |ix, first| moved.push((ix, first)));
+            ranks.update_capacities(&changes[..=alone], |ix, first| moved.push((ix, first)));
             for (at, &first_before) in before.iter().enumerate() {
-                let order = ranks.order(ix(at));
-                let first = ranks.first(ix(at), |_| true);
+                let order = ranks.ranked_nodes(to_check_index(at));
+                let first = ranks.find_first(to_check_index(at), |_| true);
                 assert_eq!(first, order.first().copied());
                 if first != first_before {
-                    assert!(moved.contains(&(ix(at), first)));
+                    assert!(moved.contains(&(to_check_index(at), first)));
                 }
                 for (rank, &id) in order.iter().enumerate() {
-                    assert_eq!(ranks.place(ix(at), id, 24, |_| true), rank);
+                    assert_eq!(
+                        ranks.count_ranked_above(to_check_index(at), id, 24, |_| true),
+                        rank
+                    );
                     let even = |node: NodeId| node.0.is_multiple_of(2);
                     let above = order[..rank].iter().filter(|&&id| even(id)).count();
-                    assert_eq!(ranks.place(ix(at), id, 3, even), above.min(3));
+                    assert_eq!(
+                        ranks.count_ranked_above(to_check_index(at), id, 3, even),
+                        above.min(3)
+                    );
                 }
                 let skip = order.first().copied();
                 assert_eq!(
-                    ranks.first(ix(at), |id| Some(id) != skip),
+                    ranks.find_first(to_check_index(at), |id| Some(id) != skip),
                     order.get(1).copied()
                 );
                 let odd = |node: NodeId| node.0 % 2 == 1;
                 let best = order.iter().copied().find(|&id| odd(id));
-                assert_eq!(ranks.best(ix(at), odd), best);
+                assert_eq!(ranks.highest_ranked(to_check_index(at), odd), best);
             }
         }
     }

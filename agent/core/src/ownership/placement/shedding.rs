@@ -8,45 +8,45 @@ use crate::ownership::context::Load;
 
 /// Tracks how long this node has been late, and when it may give up another check.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Lateness {
+pub(crate) struct LoadShedder {
     /// The time from which the current overload counts as persistent, if this node is late.
-    lasting_at: Option<Time>,
+    persistent_from: Option<Time>,
     /// The earliest time at which this node may give up another check while it is late.
     give_up_at: Time,
     /// The index after which the search for the next check to shed starts.
     last: CheckIx,
 }
 
-impl Lateness {
+impl LoadShedder {
     /// Returns the time at which a late node should next consider shedding a check.
     pub(crate) fn next_timeout(&self) -> Time {
-        let at = self.lasting_at;
+        let at = self.persistent_from;
         at.map_or(Time::NEVER, |at| at.max(self.give_up_at))
     }
 
     /// Returns whether this node has been late for `late_long` without interruption.
-    pub(crate) fn lasts(&self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
-        self.lasting_at(now, load, config)
+    pub(crate) fn is_persistent(&self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
+        self.persistent_from(now, load, config)
             .is_some_and(|at| at <= now)
     }
 
     /// Records the current `load`. Returns `true` if this node should shed a check now.
-    pub(crate) fn note(&mut self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
-        self.lasting_at = self.lasting_at(now, load, config);
-        self.lasts(now, load, config) && self.may_give_up(now, load.late, config)
+    pub(crate) fn should_shed(&mut self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
+        self.persistent_from = self.persistent_from(now, load, config);
+        self.is_persistent(now, load, config) && self.try_give_up(now, load.late, config)
     }
 
     /// Returns the time from which the overload counts as persistent. The stored time may belong to
     /// an earlier episode, because nothing is recorded in the steady state.
-    fn lasting_at(&self, now: Time, load: Load, config: &OwnershipConfig) -> Option<Time> {
-        let noted = self.lasting_at.unwrap_or(now + config.late_long);
+    fn persistent_from(&self, now: Time, load: Load, config: &OwnershipConfig) -> Option<Time> {
+        let noted = self.persistent_from.unwrap_or(now + config.late_long);
         load.late
             .then(|| noted.max(load.behind_since + config.late_long))
     }
 
     /// Returns whether a check may be given up now. A `late` node may give up only one check per
     /// `late_pace`, because its own delay explains the probes that it lost.
-    pub(crate) fn may_give_up(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {
+    pub(crate) fn try_give_up(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {
         if !late {
             return true;
         }
@@ -58,7 +58,7 @@ impl Lateness {
     }
 
     /// Advances the round-robin cursor over `many` checks, and returns the new index.
-    pub(crate) const fn next(&mut self, many: CheckIx) -> CheckIx {
+    pub(crate) const fn advance_cursor(&mut self, many: CheckIx) -> CheckIx {
         self.last = (self.last + 1) % many;
         self.last
     }

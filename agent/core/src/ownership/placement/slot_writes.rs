@@ -3,7 +3,7 @@
 use watchfire_wire::message::replica::{Hold, Value};
 use watchfire_wire::{Cause, NodeId, Reason, Verdict};
 
-use super::slot_summary::{Standing, is_weak};
+use super::slot_view::{SlotView, is_weak};
 use crate::io::Carried;
 use crate::ownership::checks::Measured;
 use crate::replica::AuthoredSlot;
@@ -12,7 +12,7 @@ use crate::replica::AuthoredSlot;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteFacts {
     /// The POP's current verdict on the check.
-    pub(crate) stood: Verdict,
+    pub(crate) pop_verdict: Verdict,
     /// Whether this node's slot wins by its term, even against the slots of dead members.
     pub(crate) own_wins: bool,
     pub(crate) own: Option<AuthoredSlot>,
@@ -29,11 +29,11 @@ pub(crate) struct Stamp {
 
 /// The decision whether to write a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Writing {
+pub(crate) enum WriteDecision {
     /// No write is needed, because this node's slot wins and is up to date.
     Nothing,
     /// Probing must restart without a write, because the last result contradicts the local verdict.
-    Muddled,
+    Restart,
     /// A write is needed, but must wait for the next result.
     Later,
     /// The measured verdict is written now.
@@ -44,42 +44,42 @@ pub(crate) enum Writing {
 
 /// Decides whether to write a slot for `measured`. A write is needed unless this node's slot wins,
 /// is live, is not weak, and has the same verdict and degraded state.
-pub(crate) fn writing(measured: &Measured, known: &WriteFacts) -> Writing {
+pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDecision {
     let same = known.own.is_some_and(|authored| {
         authored.slot.hold == Hold::Live
             && authored.slot.value.verdict == measured.verdict
-            && !tells_degraded(measured, authored.slot.value.reason)
+            && !changes_degraded_state(measured, authored.slot.value.reason)
             && !is_weak(authored)
     });
     if known.own_wins && same {
-        return Writing::Nothing;
+        return WriteDecision::Nothing;
     }
-    let changes = known.stood != measured.verdict;
-    let overturns = known.stood != Verdict::Unknown || measured.verdict == Verdict::Down;
+    let changes = known.pop_verdict != measured.verdict;
+    let overturns = known.pop_verdict != Verdict::Unknown || measured.verdict == Verdict::Down;
     if measured.contrary > 0 && changes && overturns {
         // The last result contradicts the local verdict: this node was stopped, partitioned or
         // unable to measure while others saw the change. That does not justify overturning the
         // POP's verdict, or marking an origin Down that has just passed.
-        return Writing::Muddled;
+        return WriteDecision::Restart;
     }
     if !known.fresh {
-        return Writing::Later;
+        return WriteDecision::Later;
     }
     if measured.verdict == Verdict::Down && changes {
-        return Writing::Down;
+        return WriteDecision::Down;
     }
-    Writing::Verdict
+    WriteDecision::Verdict
 }
 
 /// Returns the slot value for `measured`. `votes` counts the agreeing and dissenting peers.
-pub(crate) fn measured(
+pub(crate) fn measured_value(
     measured: &Measured,
     votes: (u8, u8),
-    standing: &Standing,
+    slots: &SlotView,
     carried: Option<Carried>,
     stamp: Stamp,
 ) -> Value {
-    let before = standing.winner.map(|authored| authored.slot.value);
+    let before = slots.winner.map(|authored| authored.slot.value);
     let kept = before.filter(|value| value.verdict == measured.verdict);
     let carried = carried.filter(|it| it.verdict == measured.verdict);
     let decided = before.filter(|value| value.verdict != Verdict::Unknown);
@@ -101,9 +101,9 @@ pub(crate) fn measured(
 
 /// Returns the value of a weak slot, which shows that this node probes but cannot measure. An
 /// unchanged verdict keeps its details, because a missing measurement does not contradict it.
-pub(crate) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: Stamp) -> Value {
-    let stood = standing.winner.map(|authored| authored.slot.value);
-    let kept = stood.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
+pub(crate) fn weak_value(verdict: Verdict, reason: Cause, slots: &SlotView, stamp: Stamp) -> Value {
+    let before = slots.winner.map(|authored| authored.slot.value);
+    let kept = before.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
     Value {
         verdict,
         reason,
@@ -116,28 +116,27 @@ pub(crate) fn weak(verdict: Verdict, reason: Cause, standing: &Standing, stamp: 
     }
 }
 
-/// Returns the slot value with which this node declines a check, after `dissented` votes against
-/// it.
-pub(crate) fn given_up(reason: Cause, dissented: u8, standing: &Standing, stamp: Stamp) -> Value {
-    let stood = standing.winner.map(|authored| authored.slot.value);
+/// Returns the slot value with which this node declines a check. `dissented` counts pass votes.
+pub(crate) fn decline_value(reason: Cause, dissented: u8, slots: &SlotView, stamp: Stamp) -> Value {
+    let before = slots.winner.map(|authored| authored.slot.value);
     Value {
-        verdict: standing.verdict(),
-        reason: stood.map_or(reason, |value| value.reason),
+        verdict: slots.verdict(),
+        reason: before.map_or(reason, |value| value.reason),
         contrary: 0,
         agreed: 0,
         dissented,
         latency_us: 0,
-        since_ms: stood.map_or(stamp.wall_ms, |value| value.since_ms),
+        since_ms: before.map_or(stamp.wall_ms, |value| value.since_ms),
         confirmed_by: stamp.me,
     }
 }
 
 /// Returns whether `measured` is a pass whose degraded state differs from the `written` reason.
-fn tells_degraded(measured: &Measured, said: Cause) -> bool {
+fn changes_degraded_state(measured: &Measured, written: Cause) -> bool {
     let degraded = |reason| reason == Reason::Degraded.cause();
     measured.contrary == 0
         && measured.verdict == Verdict::Up
-        && degraded(measured.reason) != degraded(said)
+        && degraded(measured.reason) != degraded(written)
 }
 
 #[cfg(test)]
@@ -147,7 +146,7 @@ mod tests {
 
     use super::*;
 
-    fn own(verdict: Verdict) -> AuthoredSlot {
+    fn own_slot(verdict: Verdict) -> AuthoredSlot {
         let me = NodeId(1);
         AuthoredSlot {
             actor: Actor {
@@ -180,17 +179,17 @@ mod tests {
         use Verdict::{Down, Unknown, Up};
         let rows = [
             // The local verdict, its contrary results, the POP's verdict, and this node's slot.
-            (Up, 0, Up, Some(Up), Writing::Nothing),
-            (Up, 0, Up, None, Writing::Verdict),
-            (Up, 0, Down, Some(Down), Writing::Verdict),
-            (Down, 0, Up, Some(Up), Writing::Down),
-            (Down, 0, Unknown, None, Writing::Down),
-            (Down, 0, Down, None, Writing::Verdict),
-            (Up, 1, Down, None, Writing::Muddled),
-            (Up, 1, Unknown, None, Writing::Verdict),
-            (Down, 1, Unknown, None, Writing::Muddled),
+            (Up, 0, Up, Some(Up), WriteDecision::Nothing),
+            (Up, 0, Up, None, WriteDecision::Verdict),
+            (Up, 0, Down, Some(Down), WriteDecision::Verdict),
+            (Down, 0, Up, Some(Up), WriteDecision::Down),
+            (Down, 0, Unknown, None, WriteDecision::Down),
+            (Down, 0, Down, None, WriteDecision::Verdict),
+            (Up, 1, Down, None, WriteDecision::Restart),
+            (Up, 1, Unknown, None, WriteDecision::Verdict),
+            (Down, 1, Unknown, None, WriteDecision::Restart),
         ];
-        for (verdict, contrary, stood, said, expected) in rows {
+        for (verdict, contrary, pop_verdict, written, expected) in rows {
             let measured = Measured {
                 verdict,
                 reason: Cause::PASSED,
@@ -198,20 +197,24 @@ mod tests {
                 latency_us: 1,
             };
             let known = WriteFacts {
-                stood,
-                own_wins: said.is_some(),
-                own: said.map(own),
+                pop_verdict,
+                own_wins: written.is_some(),
+                own: written.map(own_slot),
                 fresh: true,
             };
-            let what = format!("{measured:?}, {stood:?}, {said:?}");
-            assert_eq!(writing(&measured, &known), expected, "{what}");
+            let what = format!("{measured:?}, {pop_verdict:?}, {written:?}");
+            assert_eq!(decide_write(&measured, &known), expected, "{what}");
             let used = WriteFacts {
                 fresh: false,
                 ..known
             };
-            let waits = matches!(expected, Writing::Verdict | Writing::Down);
-            let later = if waits { Writing::Later } else { expected };
-            assert_eq!(writing(&measured, &used), later, "{what}, used");
+            let waits = matches!(expected, WriteDecision::Verdict | WriteDecision::Down);
+            let later = if waits {
+                WriteDecision::Later
+            } else {
+                expected
+            };
+            assert_eq!(decide_write(&measured, &used), later, "{what}, used");
         }
     }
 }

@@ -6,133 +6,115 @@ pub(super) mod rounds;
 pub(super) mod self_doubt;
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::message::replica::Opinion;
 use watchfire_wire::{CheckId, NodeId, Time, Vote};
 
-use self::rounds::{OpinionRounds, RoundResult, RoundStart, RoundTerms, Subject};
-use self::self_doubt::{Confirmation, Doubt, NetworkSigns};
+use self::rounds::{OpinionRounds, RoundEnv, RoundResult, RoundStart, Subject};
+use self::self_doubt::{Confirmation, NetworkSigns, SelfDoubt};
 use super::checks::{CheckIx, Checks, PathSigns};
 use super::context::Ctx;
 use super::placement::roster::Roster;
-use super::placement::slot_summary::declined;
-use super::timeouts::excess;
+use super::placement::slot_view::declining_members;
+use super::timeouts::timeout_excess;
 use crate::io::Event;
 use crate::swim::limits::ISOLATION_LINGER;
 
 /// The second opinions that this node has requested, and its doubt about its own results.
 #[derive(Clone, Debug)]
-pub(crate) struct Opinions {
-    asking: OpinionRounds,
-    doubt: Doubt,
+pub(crate) struct SecondOpinions {
+    pub(crate) rounds: OpinionRounds,
+    pub(crate) doubt: SelfDoubt,
 }
 
 /// The members and checks from which the voters and the subject of a round are taken.
 #[derive(Clone, Copy)]
-pub(crate) struct Panel<'a> {
+pub(crate) struct VoterPool<'a> {
     pub(crate) roster: &'a Roster,
     pub(crate) checks: &'a Checks,
 }
 
-impl Opinions {
+impl SecondOpinions {
     /// Creates the state, with request numbers that count up from `first`.
-    pub(crate) fn numbered_from(first: u64) -> Self {
+    pub(crate) fn with_first_request_id(first: u64) -> Self {
         Self {
-            asking: OpinionRounds::numbered_from(first),
-            doubt: Doubt::default(),
+            rounds: OpinionRounds::with_first_request_id(first),
+            doubt: SelfDoubt::default(),
         }
     }
 
-    pub(crate) const fn is_blind(&self) -> bool {
-        self.doubt.is_blind()
-    }
-
     pub(crate) fn next_timeout(&self) -> Time {
-        self.asking.next_timeout().min(self.doubt.next_timeout())
-    }
-
-    pub(crate) fn has_questions(&self) -> bool {
-        self.asking.has_questions()
-    }
-
-    pub(crate) fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
-        self.asking.take_questions()
+        self.rounds.next_timeout().min(self.doubt.next_timeout())
     }
 
     /// Requests a second opinion on the Down of `ix`, unless a round is running. Returns `true` if
     /// there is no peer to vote and this node may decide alone now.
-    pub(crate) fn ask(
+    pub(crate) fn request_opinion(
         &mut self,
         ctx: &mut Ctx<'_>,
-        panel: Panel<'_>,
+        pool: VoterPool<'_>,
         ix: CheckIx,
         path: impl FnOnce(&Ctx<'_>) -> PathSigns,
     ) -> bool {
-        let subject = panel.subject(ix, ctx.now);
-        let ask = |terms: RoundTerms<'_>| self.asking.ask(terms, subject);
-        match panel.with_terms(ctx, ask) {
-            RoundStart::Out { new } => {
+        let subject = pool.round_subject(ix, ctx.now);
+        let ask = |env: RoundEnv<'_>| self.rounds.start_round(env, subject);
+        match pool.with_round_env(ctx, ask) {
+            RoundStart::Running { new } => {
                 ctx.counters.second_opinions += u64::from(new);
                 false
             }
-            RoundStart::Nobody => {
+            RoundStart::NoPeers => {
                 let round = RoundResult::without_peers(ix, ctx.now);
-                self.judge(ctx, panel, &round, path(ctx)) != Confirmation::Held
+                self.decide_down(ctx, pool, &round, path(ctx)) != Confirmation::Held
             }
         }
     }
 
-    /// Cancels the round for `ix`, if one is running.
-    pub(crate) fn drop_check(&mut self, ix: CheckIx) {
-        self.asking.drop_check(ix);
-    }
-
     /// Records a vote from the peer `from`. Returns the round's result if the vote completes it.
-    pub(crate) fn answer(
+    pub(crate) fn on_vote_received(
         &mut self,
         ctx: &Ctx<'_>,
-        panel: Panel<'_>,
+        pool: VoterPool<'_>,
         from: NodeId,
         opinion: Opinion,
     ) -> Option<RoundResult> {
         if opinion.answer == Vote::Pass {
-            self.doubt.contradicted(ctx.now);
+            self.doubt.record_pass_vote(ctx.now);
         }
-        panel.with_terms(ctx, |terms| self.asking.answer(terms, from, opinion))
+        pool.with_round_env(ctx, |env| self.rounds.on_vote_received(env, from, opinion))
     }
 
     /// Counts the departed `node` as abstaining, and returns the rounds that this completes.
-    pub(crate) fn drop_peer(
+    pub(crate) fn on_peer_departed(
         &mut self,
         ctx: &Ctx<'_>,
-        panel: Panel<'_>,
+        pool: VoterPool<'_>,
         node: NodeId,
     ) -> Vec<RoundResult> {
-        panel.with_terms(ctx, |terms| self.asking.drop_peer(terms, node))
+        pool.with_round_env(ctx, |env| self.rounds.on_peer_departed(env, node))
     }
 
     /// Resends unanswered requests, and returns the rounds that have ended.
-    pub(crate) fn tick(&mut self, ctx: &Ctx<'_>, panel: Panel<'_>) -> Vec<RoundResult> {
-        panel.with_terms(ctx, |terms| self.asking.tick(terms))
+    pub(crate) fn tick(&mut self, ctx: &Ctx<'_>, pool: VoterPool<'_>) -> Vec<RoundResult> {
+        pool.with_round_env(ctx, |env| self.rounds.tick(env))
     }
 
     /// Reports a finished `round`, and returns its consequence for the check's Down.
-    pub(crate) fn weigh(
+    pub(crate) fn conclude_round(
         &mut self,
         ctx: &mut Ctx<'_>,
-        panel: Panel<'_>,
+        pool: VoterPool<'_>,
         mut round: RoundResult,
         path: PathSigns,
     ) -> Confirmation {
-        let check = panel.checks[round.ix].id;
-        ctx.tell(Event::Opinions(check, core::mem::take(&mut round.said)));
+        let check = pool.checks[round.ix].id;
+        ctx.emit_event(Event::Opinions(check, core::mem::take(&mut round.votes)));
         if round.dissented > 0 {
-            ctx.tell(Event::Dissent(check));
+            ctx.emit_event(Event::Dissent(check));
         } else if round.agreed == 0 {
             ctx.counters.second_opinions_silent += 1;
         }
-        let finding = self.judge(ctx, panel, &round, path);
+        let finding = self.decide_down(ctx, pool, &round, path);
         match finding {
             Confirmation::Held => ctx.counters.downs_held += 1,
             Confirmation::Overruled(_) => ctx.counters.overruled += 1,
@@ -143,56 +125,46 @@ impl Opinions {
 
     /// Records that peers overruled this node on `check`, and emits an event if that makes it
     /// blind. `probing` is the number of checks that this node probes.
-    pub(crate) fn was_wrong(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: usize) {
-        if self.doubt.overruled(ctx.now, check, probing, ctx.config) {
-            ctx.tell(Event::Blind(true));
+    pub(crate) fn record_overruled(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: usize) {
+        if self.doubt.on_overruled(ctx.now, check, probing, ctx.config) {
+            ctx.emit_event(Event::Blind(true));
         }
     }
 
     /// Returns the checks on which a blind node was overruled, if a self-test is due.
-    pub(crate) fn recheck_due(&mut self, ctx: &Ctx<'_>) -> Option<Vec<CheckId>> {
-        let wrong = self.doubt.recheck(ctx.now, ctx.config)?;
+    pub(crate) fn take_due_self_test(&mut self, ctx: &Ctx<'_>) -> Option<Vec<CheckId>> {
+        let wrong = self.doubt.take_due_self_test(ctx.now, ctx.config)?;
         Some(wrong.collect())
     }
 
-    /// Records that a self-test probes `checks` checks, and that the results are due by `until`.
-    pub(crate) const fn rechecks(&mut self, checks: usize, until: Time) {
-        self.doubt.rechecks(checks, until);
-    }
-
-    /// Records the result of a self-test probe. Returns `true` if the self-test has passed.
-    pub(crate) fn saw(&mut self, answer: Vote) -> bool {
-        self.doubt.saw(answer)
-    }
-
     /// Clears the blind state and all records of being overruled, and emits an event.
-    pub(crate) fn end_doubt(&mut self, ctx: &mut Ctx<'_>) {
-        self.doubt.end();
-        ctx.tell(Event::Blind(false));
+    pub(crate) fn end_blindness(&mut self, ctx: &mut Ctx<'_>) {
+        self.doubt.reset();
+        ctx.emit_event(Event::Blind(false));
     }
 
     /// Decides the Down of `round`, and schedules another round if the Down is held.
-    fn judge(
+    fn decide_down(
         &mut self,
         ctx: &Ctx<'_>,
-        panel: Panel<'_>,
+        pool: VoterPool<'_>,
         round: &RoundResult,
         path: PathSigns,
     ) -> Confirmation {
-        let subject = panel.subject(round.ix, round.since);
-        let members = panel.roster.members();
+        let subject = pool.round_subject(round.ix, round.since);
+        let members = &pool.roster.members;
         // Gossip that arrived just after the request is no evidence about the time since then.
         let isolated_after = (ctx.now.since(round.asked_at) / 2).max(ctx.config.patience);
         let signs = NetworkSigns {
-            has_peers: members.living() > 1,
+            has_peers: members.live_count() > 1,
             suspects_most: members.suspects_most(),
-            was_isolated: silence_during(ctx, subject.timeout) >= isolated_after,
-            sees_nothing: path.sees_nothing || self.is_blind(),
-            loses_packets: path.loses_packets && !panel.checks[round.ix].has_definite_failure(),
+            was_isolated: recent_silence(ctx, subject.timeout) >= isolated_after,
+            is_path_dead: path.is_path_dead || self.doubt.is_blind(),
+            loses_packets: path.loses_packets && !pool.checks[round.ix].has_definite_failure(),
         };
-        let finding = (self.doubt).judge(ctx.now, round, signs, subject.timeout, ctx.config);
+        let finding = (self.doubt).decide_down(ctx.now, round, signs, subject.timeout, ctx.config);
         if finding == Confirmation::Held {
-            self.asking.ask_later(ctx.now, subject, ctx.config);
+            self.rounds.schedule_retry(ctx.now, subject, ctx.config);
         }
         finding
     }
@@ -200,17 +172,19 @@ impl Opinions {
 
 /// Returns the time without a message from any member. An earlier silence counts if it ended so
 /// recently that it may have failed a probe with this `timeout`.
-fn silence_during(ctx: &Ctx<'_>, timeout: Duration) -> Duration {
+fn recent_silence(ctx: &Ctx<'_>, timeout: Duration) -> Duration {
     match ctx.last_silence {
-        Some((ended, lasted)) if ctx.now.since(ended) < ISOLATION_LINGER + excess(timeout) => {
+        Some((ended, lasted))
+            if ctx.now.since(ended) < ISOLATION_LINGER + timeout_excess(timeout) =>
+        {
             ctx.silence.max(lasted)
         }
         _ => ctx.silence,
     }
 }
 
-impl Panel<'_> {
-    fn subject(&self, ix: CheckIx, since: Time) -> Subject {
+impl VoterPool<'_> {
+    fn round_subject(&self, ix: CheckIx, since: Time) -> Subject {
         let check = &self.checks[ix];
         Subject {
             ix,
@@ -221,12 +195,12 @@ impl Panel<'_> {
     }
 
     /// Calls `act` with a round context that selects voters among the check's other candidates.
-    fn with_terms<T>(&self, ctx: &Ctx<'_>, act: impl FnOnce(RoundTerms<'_>) -> T) -> T {
+    fn with_round_env<T>(&self, ctx: &Ctx<'_>, act: impl FnOnce(RoundEnv<'_>) -> T) -> T {
         let peers = |ix: CheckIx, asked: &dyn Fn(NodeId) -> bool, room: usize| {
-            let declined = declined(&self.checks[ix], ctx.store, self.roster);
-            self.roster.to_ask(ix, &declined, asked, room)
+            let declined = declining_members(&self.checks[ix], ctx.store, self.roster);
+            self.roster.select_voters(ix, &declined, asked, room)
         };
-        act(RoundTerms {
+        act(RoundEnv {
             now: ctx.now,
             config: ctx.config,
             late: ctx.load.late,

@@ -12,14 +12,14 @@ use crate::rate::TokenBucket;
 /// The vote requests that this node is probing or has answered. A request causes one probe, however
 /// often it is resent. Probes are rate-limited, and this node abstains beyond the limit.
 #[derive(Clone, Debug)]
-pub(crate) struct Answering {
+pub(crate) struct Responder {
     pending: BTreeMap<u64, Pending>,
     /// The accepted requests, each with its vote once there is one. Entries outlive their request,
     /// because a lost reply causes a retry and a request may arrive late.
     known: BTreeMap<(Actor, u64), Option<Vote>>,
     /// The highest expired request number of each requester's current instance. Numbers increase,
     /// so a request up to this number is late or replayed, and is ignored.
-    spent: BTreeMap<NodeId, (Actor, u64)>,
+    expired: BTreeMap<NodeId, (Actor, u64)>,
     /// The requester and request number for each probe ID, until the entry expires.
     askers: BTreeMap<u64, (Actor, u64)>,
     by_time: BTreeMap<(Time, u64), ()>,
@@ -37,7 +37,7 @@ struct Pending {
     expires: Time,
 }
 
-/// The way in which a vote request was handled.
+/// The result of handling a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Intake {
     /// The request was accepted, and its check must be probed once with this probe ID.
@@ -50,19 +50,19 @@ pub(crate) enum Intake {
 
 /// The node that requested a one-off probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AskedBy {
+pub(crate) enum Requester {
     /// A peer requested the probe for a second opinion.
     Peer,
     /// This node requested the probe as a self-test.
     Me,
 }
 
-impl Default for Answering {
+impl Default for Responder {
     fn default() -> Self {
         Self {
             pending: BTreeMap::new(),
             known: BTreeMap::new(),
-            spent: BTreeMap::new(),
+            expired: BTreeMap::new(),
             askers: BTreeMap::new(),
             by_time: BTreeMap::new(),
             next: 0,
@@ -72,7 +72,7 @@ impl Default for Answering {
     }
 }
 
-impl Answering {
+impl Responder {
     pub(crate) fn next_timeout(&self) -> Time {
         self.by_time
             .first_key_value()
@@ -81,7 +81,7 @@ impl Answering {
 
     /// Handles a vote request from the live member `from`. `able` is whether this node can probe
     /// the check, and `linger` is how long the request is remembered after it expires.
-    pub(crate) fn asked(
+    pub(crate) fn on_vote_request(
         &mut self,
         now: Time,
         from: Actor,
@@ -97,16 +97,16 @@ impl Answering {
         match self.known.get(&(from, ask)) {
             Some(Some(answer)) => {
                 let answer = *answer;
-                self.answer(from, ask, check, answer);
+                self.queue_reply(from, ask, check, answer);
                 return Intake::Known;
             }
             Some(None) => return Intake::Known,
-            None if self.is_spent(from, ask) => return Intake::Known,
+            None if self.is_expired(from, ask) => return Intake::Known,
             None => {}
         }
         let full = self.by_time.len() >= limits::OPINIONS;
         if !able || full || !self.rate.try_acquire(now) {
-            self.answer(from, ask, check, Vote::Silent);
+            self.queue_reply(from, ask, check, Vote::Silent);
             return Intake::Refused;
         }
         let pending = Pending {
@@ -114,49 +114,49 @@ impl Answering {
             check,
             expires: now + Duration::from_millis(u64::from(wait_ms)),
         };
-        Intake::Probe(self.add(pending, linger))
+        Intake::Probe(self.register_probe(pending, linger))
     }
 
     /// Registers a self-test probe of `check`, and returns its probe ID.
-    pub(crate) fn ask_self(&mut self, check: CheckId, expires: Time) -> u64 {
+    pub(crate) fn register_self_test(&mut self, check: CheckId, expires: Time) -> u64 {
         let pending = Pending {
             asker: None,
             check,
             expires,
         };
-        self.add(pending, Duration::ZERO)
+        self.register_probe(pending, Duration::ZERO)
     }
 
     /// Returns the check of the pending probe `id`, if a peer requested that probe.
-    pub(crate) fn check_of(&self, id: u64) -> Option<CheckId> {
+    pub(crate) fn peer_requested_check(&self, id: u64) -> Option<CheckId> {
         let pending = self.pending.get(&id)?;
         pending.asker.map(|_| pending.check)
     }
 
     /// Records the result of the probe `id`, and queues the reply if a peer requested it. Returns
     /// the requester, or `None` if the request has expired.
-    pub(crate) fn probed(&mut self, id: u64, answer: Vote) -> Option<AskedBy> {
+    pub(crate) fn on_probe_result(&mut self, id: u64, answer: Vote) -> Option<Requester> {
         let pending = self.pending.remove(&id)?;
         let Some((asker, ask)) = pending.asker else {
-            return Some(AskedBy::Me);
+            return Some(Requester::Me);
         };
         self.known.insert((asker, ask), Some(answer));
-        self.answer(asker, ask, pending.check, answer);
-        Some(AskedBy::Peer)
+        self.queue_reply(asker, ask, pending.check, answer);
+        Some(Requester::Peer)
     }
 
-    pub(crate) fn has_answers(&self) -> bool {
+    pub(crate) fn has_replies(&self) -> bool {
         !self.answers.is_empty()
     }
 
     /// Removes and returns the queued votes, grouped by requester.
-    pub(crate) fn take_answers(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
+    pub(crate) fn take_replies(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
         core::mem::take(&mut self.answers)
     }
 
     /// Returns whether more than [`limits::ASKERS`] requesters are remembered.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.spent.len() > limits::ASKERS
+    pub(crate) fn has_too_many_requesters(&self) -> bool {
+        self.expired.len() > limits::ASKERS
     }
 
     /// Removes the requests that have expired by `now`.
@@ -169,28 +169,28 @@ impl Answering {
             self.pending.remove(&id);
             if let Some((asker, ask)) = self.askers.remove(&id) {
                 self.known.remove(&(asker, ask));
-                self.spend(asker, ask);
+                self.mark_expired(asker, ask);
             }
         }
     }
 
     /// Returns whether `ask` is at most the highest expired request number of `asker`.
-    fn is_spent(&self, asker: Actor, ask: u64) -> bool {
-        let spent = self.spent.get(&asker.node);
-        spent.is_some_and(|&(actor, last)| actor == asker && ask <= last)
+    fn is_expired(&self, asker: Actor, ask: u64) -> bool {
+        let expired = self.expired.get(&asker.node);
+        expired.is_some_and(|&(actor, last)| actor == asker && ask <= last)
     }
 
-    fn spend(&mut self, asker: Actor, ask: u64) {
-        let spent = self.spent.entry(asker.node).or_insert((asker, ask));
-        if spent.0 == asker {
-            spent.1 = spent.1.max(ask);
+    fn mark_expired(&mut self, asker: Actor, ask: u64) {
+        let expired = self.expired.entry(asker.node).or_insert((asker, ask));
+        if expired.0 == asker {
+            expired.1 = expired.1.max(ask);
         } else {
-            *spent = (asker, ask);
+            *expired = (asker, ask);
         }
     }
 
     /// Registers `pending` and returns its probe ID. A peer's request is kept for `linger` longer.
-    fn add(&mut self, pending: Pending, linger: Duration) -> u64 {
+    fn register_probe(&mut self, pending: Pending, linger: Duration) -> u64 {
         self.next += 1;
         let id = self.next;
         let mut until = pending.expires;
@@ -207,10 +207,10 @@ impl Answering {
 
     /// Removes the expired request numbers of nodes that are no longer members.
     pub(crate) fn forget_non_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
-        self.spent.retain(|&node, _| is_member(node));
+        self.expired.retain(|&node, _| is_member(node));
     }
 
-    fn answer(&mut self, to: Actor, ask: u64, check: CheckId, answer: Vote) {
+    fn queue_reply(&mut self, to: Actor, ask: u64, check: CheckId, answer: Vote) {
         let opinion = Opinion { ask, check, answer };
         self.answers.entry(to).or_default().push(opinion);
     }
@@ -231,7 +231,7 @@ mod tests {
         }
     }
 
-    const fn question(ask: u64) -> Question {
+    const fn vote_request(ask: u64) -> Question {
         Question {
             ask,
             check: CHECK,
@@ -241,38 +241,44 @@ mod tests {
 
     #[test]
     fn a_question_that_comes_again_is_probed_once() {
-        let mut answering = Answering::default();
+        let mut responder = Responder::default();
         let mut probes = Vec::new();
         let mut answered = Vec::new();
         for at_ms in [0, 100, 300, 499, 600, 5_000] {
             let now = Time::from_millis(at_ms);
-            answering.tick(now);
-            if let Intake::Probe(id) = answering.asked(now, actor(2), question(7), true, LINGER) {
+            responder.tick(now);
+            if let Intake::Probe(id) =
+                responder.on_vote_request(now, actor(2), vote_request(7), true, LINGER)
+            {
                 probes.push(at_ms);
-                assert_eq!(answering.probed(id, Vote::Pass), Some(AskedBy::Peer));
+                assert_eq!(
+                    responder.on_probe_result(id, Vote::Pass),
+                    Some(Requester::Peer)
+                );
             }
-            if !answering.take_answers().is_empty() {
+            if !responder.take_replies().is_empty() {
                 answered.push(at_ms);
             }
         }
         assert_eq!(probes, [0], "one probe");
         assert_eq!(answered, [0, 100, 300, 499, 600], "an answer may be lost");
         let now = Time::from_millis(6_000);
-        let taken = answering.asked(now, actor(2), question(8), true, LINGER);
+        let taken = responder.on_vote_request(now, actor(2), vote_request(8), true, LINGER);
         assert!(matches!(taken, Intake::Probe(_)));
     }
 
     #[test]
     fn who_is_not_able_or_asked_too_much_is_silent() {
-        let mut answering = Answering::default();
+        let mut responder = Responder::default();
         let now = Time::from_millis(1_000);
-        let taken = answering.asked(now, actor(2), question(1), false, LINGER);
+        let taken = responder.on_vote_request(now, actor(2), vote_request(1), false, LINGER);
         assert_eq!(taken, Intake::Refused);
-        let answers = answering.take_answers();
+        let answers = responder.take_replies();
         assert_eq!(answers[&actor(2)][0].answer, Vote::Silent);
         let probes = (2..5_000)
             .filter(|&ask| {
-                let taken = answering.asked(now, actor(2), question(ask), true, LINGER);
+                let taken =
+                    responder.on_vote_request(now, actor(2), vote_request(ask), true, LINGER);
                 matches!(taken, Intake::Probe(_))
             })
             .count();

@@ -42,12 +42,12 @@ pub(crate) struct Subject {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RoundStart {
     /// A round for the check is in progress.
-    Out {
+    Running {
         /// Whether this attempt started the round.
         new: bool,
     },
     /// No peer is available to vote.
-    Nobody,
+    NoPeers,
 }
 
 /// The votes of a finished round.
@@ -62,7 +62,7 @@ pub(crate) struct RoundResult {
     /// The time of the first request for this Down, in this round or an earlier inconclusive one.
     pub(crate) since: Time,
     /// The requested peers, each with its vote if it replied.
-    pub(crate) said: Vec<(NodeId, Option<Vote>)>,
+    pub(crate) votes: Vec<(NodeId, Option<Vote>)>,
 }
 
 impl RoundResult {
@@ -75,14 +75,14 @@ impl RoundResult {
             complete: true,
             asked_at: now,
             since: now,
-            said: Vec::new(),
+            votes: Vec::new(),
         }
     }
 }
 
 /// The time, settings and voter selection with which rounds are run.
 #[derive(Clone, Copy)]
-pub(crate) struct RoundTerms<'a> {
+pub(crate) struct RoundEnv<'a> {
     pub(crate) now: Time,
     pub(crate) config: &'a OwnershipConfig,
     /// Whether this node is overloaded. Replies are then late too, so the round waits longer and
@@ -109,42 +109,42 @@ struct Round {
 }
 
 impl Round {
-    fn count(&self, what: Vote) -> usize {
+    fn count_votes(&self, what: Vote) -> usize {
         let given = self.peers.iter().filter(|(_, given)| *given == Some(what));
         given.count()
     }
 
     /// Returns whether all peers have replied, and the fail and pass votes are tied.
-    fn is_split(&self) -> bool {
-        let (agreed, dissented) = (self.count(Vote::Fail), self.count(Vote::Pass));
-        agreed > 0 && agreed == dissented && !self.waits()
+    fn is_tied(&self) -> bool {
+        let (agreed, dissented) = (self.count_votes(Vote::Fail), self.count_votes(Vote::Pass));
+        agreed > 0 && agreed == dissented && !self.awaits_votes()
     }
 
-    fn waits(&self) -> bool {
+    fn awaits_votes(&self) -> bool {
         self.peers.iter().any(|(_, given)| given.is_none())
     }
 
-    fn heard(&self) -> RoundResult {
-        let count = |what| u8::try_from(self.count(what)).unwrap_or(u8::MAX);
+    fn to_result(&self) -> RoundResult {
+        let count = |what| u8::try_from(self.count_votes(what)).unwrap_or(u8::MAX);
         RoundResult {
             ix: self.subject.ix,
             agreed: count(Vote::Fail),
             dissented: count(Vote::Pass),
-            complete: !self.waits(),
+            complete: !self.awaits_votes(),
             asked_at: self.asked_at,
             since: self.subject.since,
-            said: self.peers.to_vec(),
+            votes: self.peers.to_vec(),
         }
     }
 }
 
 /// The maximum time between retries, as a multiple of [`OwnershipConfig::opinion_repeat`].
-const REPEAT_SLOWER: u32 = 4;
+const MAX_RETRY_FACTOR: u32 = 4;
 
 impl OpinionRounds {
     /// Creates the state, with request numbers that count up from `first`. Agent instances must use
     /// distinct ranges, so that a reply to one instance is never accepted by another.
-    pub(crate) const fn numbered_from(first: u64) -> Self {
+    pub(crate) const fn with_first_request_id(first: u64) -> Self {
         Self {
             rounds: BTreeMap::new(),
             by_ask: BTreeMap::new(),
@@ -162,36 +162,36 @@ impl OpinionRounds {
     }
 
     /// Starts a round on `subject`, unless one is in progress.
-    pub(crate) fn ask(&mut self, terms: RoundTerms<'_>, subject: Subject) -> RoundStart {
+    pub(crate) fn start_round(&mut self, env: RoundEnv<'_>, subject: Subject) -> RoundStart {
         if self.rounds.contains_key(&subject.ix) {
-            return RoundStart::Out { new: false };
+            return RoundStart::Running { new: false };
         }
-        let RoundTerms { now, config, .. } = terms;
-        let mut round = Self::empty(now, subject, config.opinion_bound, config);
-        if !self.call(terms, &mut round) {
-            return RoundStart::Nobody;
+        let RoundEnv { now, config, .. } = env;
+        let mut round = Self::new_round(now, subject, config.opinion_bound, config);
+        if !self.add_voters(env, &mut round) {
+            return RoundStart::NoPeers;
         }
-        self.put(round);
-        RoundStart::Out { new: true }
+        self.insert_round(round);
+        RoundStart::Running { new: true }
     }
 
     /// Schedules another round on `subject` shortly, after one that had too few votes.
-    pub(super) fn ask_later(&mut self, now: Time, subject: Subject, config: &OwnershipConfig) {
+    pub(super) fn schedule_retry(&mut self, now: Time, subject: Subject, config: &OwnershipConfig) {
         if !self.rounds.contains_key(&subject.ix) {
-            let round = Self::empty(now, subject, config.opinion_repeat, config);
-            self.put(round);
+            let round = Self::new_round(now, subject, config.opinion_repeat, config);
+            self.insert_round(round);
         }
     }
 
     /// Cancels the round for `ix`, if one is running.
-    pub(crate) fn drop_check(&mut self, ix: CheckIx) {
-        let _ = self.take(ix);
+    pub(crate) fn cancel_round(&mut self, ix: CheckIx) {
+        let _ = self.remove_round(ix);
     }
 
     /// Records a vote from the peer `from`. Returns the round's result if the vote completes it.
-    pub(crate) fn answer(
+    pub(crate) fn on_vote_received(
         &mut self,
-        terms: RoundTerms<'_>,
+        env: RoundEnv<'_>,
         from: NodeId,
         opinion: Opinion,
     ) -> Option<RoundResult> {
@@ -199,72 +199,72 @@ impl OpinionRounds {
         if self.rounds.get(&ix)?.subject.check != opinion.check {
             return None;
         }
-        self.take_vote(terms, ix, from, opinion.answer)
+        self.record_vote(env, ix, from, opinion.answer)
     }
 
     /// Counts the departed `node` as abstaining, and returns the rounds that this completes.
-    pub(crate) fn drop_peer(&mut self, terms: RoundTerms<'_>, node: NodeId) -> Vec<RoundResult> {
+    pub(crate) fn on_peer_departed(&mut self, env: RoundEnv<'_>, node: NodeId) -> Vec<RoundResult> {
         let waits = |round: &Round| round.peers.contains(&(node, None));
         let rounds = self.rounds.iter().filter(|(_, round)| waits(round));
         let waiting: Vec<CheckIx> = rounds.map(|(&ix, _)| ix).collect();
         waiting
             .into_iter()
-            .filter_map(|ix| self.take_vote(terms, ix, node, Vote::Silent))
+            .filter_map(|ix| self.record_vote(env, ix, node, Vote::Silent))
             .collect()
     }
 
     /// Resends unanswered requests, and returns the rounds that have ended.
-    pub(crate) fn tick(&mut self, terms: RoundTerms<'_>) -> Vec<RoundResult> {
-        let RoundTerms { now, config, .. } = terms;
+    pub(crate) fn tick(&mut self, env: RoundEnv<'_>) -> Vec<RoundResult> {
+        let RoundEnv { now, config, .. } = env;
         let mut over = Vec::new();
         while let Some((&(at, ix), ())) = self.by_time.first_key_value() {
             if at > now {
                 break;
             }
-            let Some(mut round) = self.take(ix) else {
+            let Some(mut round) = self.remove_round(ix) else {
                 self.by_time.remove(&(at, ix));
                 continue;
             };
             if round.peers.is_empty() {
-                let found = self.call(terms, &mut round);
+                let found = self.add_voters(env, &mut round);
                 if !found || round.peers.is_empty() && round.ends <= now {
                     // A round in which the rate limit allowed no request counts as unanswered.
                     let complete = !found;
                     over.push(RoundResult {
                         complete,
-                        ..round.heard()
+                        ..round.to_result()
                     });
                 } else {
-                    self.put(round);
+                    self.insert_round(round);
                 }
                 continue;
             }
-            if round.ends <= now || !round.waits() {
-                over.push(round.heard());
+            if round.ends <= now || !round.awaits_votes() {
+                over.push(round.to_result());
                 continue;
             }
             // A hanging probe yields a vote only when it times out. Back off until then, because in
             // a mass failure the retries would take bandwidth from slot replication.
             let asked_for = now.since(round.asked_at);
-            let most = config.opinion_repeat * REPEAT_SLOWER;
+            let most = config.opinion_repeat * MAX_RETRY_FACTOR;
             let wait = asked_for.clamp(config.opinion_repeat, most);
             round.due = round.ends.min(now + wait);
-            self.question(now, &round, 0);
-            self.put(round);
+            self.queue_requests(now, &round, 0);
+            self.insert_round(round);
         }
         over
     }
 
-    pub(crate) fn has_questions(&self) -> bool {
+    pub(crate) fn has_requests(&self) -> bool {
         !self.questions.is_empty()
     }
 
     /// Removes and returns the queued vote requests, grouped by peer.
-    pub(crate) fn take_questions(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
+    pub(crate) fn take_requests(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
         core::mem::take(&mut self.questions)
     }
 
-    fn empty(now: Time, subject: Subject, lasts: Duration, config: &OwnershipConfig) -> Round {
+    fn new_round(now: Time, subject: Subject, lasts: Duration, config: &OwnershipConfig) -> Round {
         Round {
             subject,
             asks: SmallVec::new(),
@@ -275,7 +275,7 @@ impl OpinionRounds {
         }
     }
 
-    fn take(&mut self, ix: CheckIx) -> Option<Round> {
+    fn remove_round(&mut self, ix: CheckIx) -> Option<Round> {
         let round = self.rounds.remove(&ix)?;
         for ask in &round.asks {
             self.by_ask.remove(ask);
@@ -284,7 +284,7 @@ impl OpinionRounds {
         Some(round)
     }
 
-    fn put(&mut self, round: Round) {
+    fn insert_round(&mut self, round: Round) {
         let ix = round.subject.ix;
         self.by_ask.extend(round.asks.iter().map(|&ask| (ask, ix)));
         self.by_time.insert((round.due, ix), ());
@@ -293,16 +293,16 @@ impl OpinionRounds {
 
     /// Requests votes from further peers until `round` has enough. Returns `false` if no peer is
     /// available. If the rate limit allows no request, the round waits.
-    fn call(&mut self, terms: RoundTerms<'_>, round: &mut Round) -> bool {
-        let RoundTerms {
+    fn add_voters(&mut self, env: RoundEnv<'_>, round: &mut Round) -> bool {
+        let RoundEnv {
             now,
             config,
             peers,
             late,
-        } = terms;
-        let wanted = config.opinions.min(limits::PEERS_ASKED) + usize::from(round.is_split());
+        } = env;
+        let wanted = config.opinions.min(limits::PEERS_ASKED) + usize::from(round.is_tied());
         let before = round.peers.len();
-        let silent = round.count(Vote::Silent);
+        let silent = round.count_votes(Vote::Silent);
         let room = wanted
             .saturating_sub(before - silent)
             .min(limits::PEERS_CALLED - before);
@@ -328,45 +328,45 @@ impl OpinionRounds {
         let timeout = round.subject.timeout;
         round.ends = (now + config.opinion_deadline(timeout, late))
             .min(round.asked_at + config.round_deadline(timeout));
-        let times = if late { REPEAT_SLOWER } else { 1 };
+        let times = if late { MAX_RETRY_FACTOR } else { 1 };
         round.due = (now + config.opinion_repeat * times).min(round.ends);
-        self.question(now, round, before);
+        self.queue_requests(now, round, before);
         true
     }
 
     /// Records the vote of `from`, and adds a peer after an abstention or a tie. Returns the
     /// round's result if no vote is outstanding.
-    fn take_vote(
+    fn record_vote(
         &mut self,
-        terms: RoundTerms<'_>,
+        env: RoundEnv<'_>,
         ix: CheckIx,
         from: NodeId,
         answer: Vote,
     ) -> Option<RoundResult> {
-        let mut round = self.take(ix)?;
+        let mut round = self.remove_round(ix)?;
         for (peer, given) in &mut round.peers {
             if *peer == from && given.is_none() {
                 *given = Some(answer);
             }
         }
-        if answer == Vote::Silent || round.is_split() {
-            let _ = self.call(terms, &mut round);
+        if answer == Vote::Silent || round.is_tied() {
+            let _ = self.add_voters(env, &mut round);
         }
-        if round.waits() {
-            self.put(round);
+        if round.awaits_votes() {
+            self.insert_round(round);
             return None;
         }
-        Some(round.heard())
+        Some(round.to_result())
     }
 
     /// Queues a request to each peer of `round` that has not replied, starting at index `from`.
-    fn question(&mut self, now: Time, round: &Round, from: usize) {
+    fn queue_requests(&mut self, now: Time, round: &Round, from: usize) {
         for (&(peer, given), &ask) in round.peers.iter().zip(&round.asks).skip(from) {
             if given.is_none() {
                 let question = Question {
                     ask,
                     check: round.subject.check,
-                    wait_ms: to_ms(round.ends.since(now)),
+                    wait_ms: saturating_millis(round.ends.since(now)),
                 };
                 let questions = self.questions.entry(peer).or_default();
                 // Replace a queued copy of the request, so that it is not sent twice.
@@ -377,7 +377,7 @@ impl OpinionRounds {
     }
 }
 
-fn to_ms(duration: Duration) -> u32 {
+fn saturating_millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
@@ -392,15 +392,19 @@ mod tests {
         since: Time::ZERO,
     };
 
-    fn peers(of: u64) -> impl Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) -> Vec<NodeId> {
+    fn peer_selector(of: u64) -> impl Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) -> Vec<NodeId> {
         move |_, asked, room| {
             let all = (1..=of).map(NodeId);
             all.filter(|&node| !asked(node)).take(room).collect()
         }
     }
 
-    const fn terms<'a>(now: Time, config: &'a OwnershipConfig, peers: Peers<'a>) -> RoundTerms<'a> {
-        RoundTerms {
+    const fn round_env<'a>(
+        now: Time,
+        config: &'a OwnershipConfig,
+        peers: Peers<'a>,
+    ) -> RoundEnv<'a> {
+        RoundEnv {
             now,
             config,
             late: false,
@@ -408,9 +412,9 @@ mod tests {
         }
     }
 
-    fn opinion(asking: &OpinionRounds, answer: Vote) -> Opinion {
+    fn latest_reply(rounds: &OpinionRounds, answer: Vote) -> Opinion {
         Opinion {
-            ask: asking.next_ask,
+            ask: rounds.next_ask,
             check: SUBJECT.check,
             answer,
         }
@@ -419,35 +423,32 @@ mod tests {
     #[test]
     fn who_cannot_say_makes_room_and_who_contradicts_calls_one_more() {
         let config = OwnershipConfig::default();
-        let mut asking = OpinionRounds::numbered_from(0);
+        let mut rounds = OpinionRounds::with_first_request_id(0);
         let now = Time::from_millis(1_000);
-        let peers = peers(5);
-        let take_vote = |asking: &mut OpinionRounds, node, answer| {
-            let opinion = opinion(asking, answer);
-            let heard = asking.answer(terms(now, &config, &peers), NodeId(node), opinion);
-            let asked: Vec<u64> = asking.take_questions().keys().map(|node| node.0).collect();
-            (heard, asked)
+        let peers = peer_selector(5);
+        let take_vote = |rounds: &mut OpinionRounds, node, answer| {
+            let opinion = latest_reply(rounds, answer);
+            let result =
+                rounds.on_vote_received(round_env(now, &config, &peers), NodeId(node), opinion);
+            let asked: Vec<u64> = rounds.take_requests().keys().map(|node| node.0).collect();
+            (result, asked)
         };
-        let asked = asking.ask(terms(now, &config, &peers_of(5)), SUBJECT);
-        assert_eq!(asked, RoundStart::Out { new: true });
-        let first: Vec<u64> = asking.take_questions().keys().map(|node| node.0).collect();
+        let asked = rounds.start_round(round_env(now, &config, &peers), SUBJECT);
+        assert_eq!(asked, RoundStart::Running { new: true });
+        let first: Vec<u64> = rounds.take_requests().keys().map(|node| node.0).collect();
         assert_eq!(first, [1, 2]);
-        assert_eq!(take_vote(&mut asking, 1, Vote::Silent), (None, vec![3]));
-        assert_eq!(take_vote(&mut asking, 2, Vote::Fail), (None, vec![]));
-        assert_eq!(take_vote(&mut asking, 3, Vote::Pass), (None, vec![4]));
-        let (heard, _) = take_vote(&mut asking, 4, Vote::Fail);
-        let heard = heard.expect("all have said what they will");
-        assert_eq!((heard.agreed, heard.dissented), (2, 1));
-        assert_eq!(asking.next_timeout(), Time::NEVER);
-    }
-
-    fn peers_of(of: u64) -> impl Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) -> Vec<NodeId> {
-        peers(of)
+        assert_eq!(take_vote(&mut rounds, 1, Vote::Silent), (None, vec![3]));
+        assert_eq!(take_vote(&mut rounds, 2, Vote::Fail), (None, vec![]));
+        assert_eq!(take_vote(&mut rounds, 3, Vote::Pass), (None, vec![4]));
+        let (result, _) = take_vote(&mut rounds, 4, Vote::Fail);
+        let result = result.expect("all have said what they will");
+        assert_eq!((result.agreed, result.dissented), (2, 1));
+        assert_eq!(rounds.next_timeout(), Time::NEVER);
     }
 
     #[test]
     fn a_late_node_waits_for_late_answers() {
-        let (config, peers) = (OwnershipConfig::default(), peers(5));
+        let (config, peers) = (OwnershipConfig::default(), peer_selector(5));
         for (timeout_ms, late, waits_ms) in [
             (500, false, 650),
             (500, true, 2_000),
@@ -455,14 +456,14 @@ mod tests {
             (10_000, true, 11_500),
         ] {
             let timeout = Duration::from_millis(timeout_ms);
-            let terms = |now| RoundTerms {
+            let env_at = |now| RoundEnv {
                 late,
-                ..terms(now, &config, &peers)
+                ..round_env(now, &config, &peers)
             };
-            let (mut asking, mut now) = (OpinionRounds::numbered_from(0), Time::ZERO);
-            asking.ask(terms(now), Subject { timeout, ..SUBJECT });
-            while asking.tick(terms(now)).is_empty() {
-                now = asking.next_timeout();
+            let (mut rounds, mut now) = (OpinionRounds::with_first_request_id(0), Time::ZERO);
+            rounds.start_round(env_at(now), Subject { timeout, ..SUBJECT });
+            while rounds.tick(env_at(now)).is_empty() {
+                now = rounds.next_timeout();
             }
             assert_eq!(now, Time::from_millis(waits_ms));
         }
@@ -470,45 +471,50 @@ mod tests {
 
     #[test]
     fn a_tie_breaker_gets_a_whole_timeout_and_a_number_that_has_not_expired() {
-        let (config, peers) = (OwnershipConfig::default(), peers(5));
-        let at = |ms| terms(Time::from_millis(ms), &config, &peers);
+        let (config, peers) = (OwnershipConfig::default(), peer_selector(5));
+        let at = |ms| round_env(Time::from_millis(ms), &config, &peers);
         let timeout = Duration::from_secs(10);
-        let mut asking = OpinionRounds::numbered_from(0);
-        asking.ask(at(0), Subject { timeout, ..SUBJECT });
-        let (pass, fail) = (opinion(&asking, Vote::Pass), opinion(&asking, Vote::Fail));
-        asking.ask(at(1), Subject { ix: 8, ..SUBJECT });
-        let short_round = asking.next_ask;
-        assert_eq!(asking.answer(at(5), NodeId(1), pass), None);
-        assert_eq!(asking.answer(at(10_000), NodeId(2), fail), None);
-        let question = asking.take_questions()[&NodeId(3)][0];
+        let mut rounds = OpinionRounds::with_first_request_id(0);
+        rounds.start_round(at(0), Subject { timeout, ..SUBJECT });
+        let (pass, fail) = (
+            latest_reply(&rounds, Vote::Pass),
+            latest_reply(&rounds, Vote::Fail),
+        );
+        rounds.start_round(at(1), Subject { ix: 8, ..SUBJECT });
+        let short_round = rounds.next_ask;
+        assert_eq!(rounds.on_vote_received(at(5), NodeId(1), pass), None);
+        assert_eq!(rounds.on_vote_received(at(10_000), NodeId(2), fail), None);
+        let question = rounds.take_requests()[&NodeId(3)][0];
         assert_eq!(question.wait_ms, 10_150);
         assert!(question.ask > short_round);
-        let last = opinion(&asking, Vote::Pass);
-        let heard = asking.answer(at(19_000), NodeId(3), last).unwrap();
-        assert_eq!((heard.agreed, heard.dissented), (1, 2));
+        let last = latest_reply(&rounds, Vote::Pass);
+        let result = rounds
+            .on_vote_received(at(19_000), NodeId(3), last)
+            .unwrap();
+        assert_eq!((result.agreed, result.dissented), (1, 2));
     }
 
     #[test]
     fn too_many_questions_wait_and_then_count_as_unanswered() {
         let config = OwnershipConfig::default();
-        let mut asking = OpinionRounds::numbered_from(0);
+        let mut rounds = OpinionRounds::with_first_request_id(0);
         let mut now = Time::from_millis(1_000);
-        let peers = peers(5);
+        let peers = peer_selector(5);
         for ix in 0..10_000 {
             let subject = Subject { ix, ..SUBJECT };
             assert_eq!(
-                asking.ask(terms(now, &config, &peers), subject),
-                RoundStart::Out { new: true }
+                rounds.start_round(round_env(now, &config, &peers), subject),
+                RoundStart::Running { new: true }
             );
         }
-        let questions: usize = asking.take_questions().values().map(Vec::len).sum();
+        let questions: usize = rounds.take_requests().values().map(Vec::len).sum();
         assert_eq!(questions, limits::QUESTIONS_BURST as usize);
         let mut over = 0;
         let mut questions = 0;
-        while asking.next_timeout() <= Time::from_millis(8_000) {
-            now = asking.next_timeout();
-            over += asking.tick(terms(now, &config, &peers)).len();
-            let repeats: usize = asking.take_questions().values().map(Vec::len).sum();
+        while rounds.next_timeout() <= Time::from_millis(8_000) {
+            now = rounds.next_timeout();
+            over += rounds.tick(round_env(now, &config, &peers)).len();
+            let repeats: usize = rounds.take_requests().values().map(Vec::len).sum();
             questions += repeats;
         }
         assert_eq!(over, 10_000);
@@ -522,17 +528,17 @@ mod tests {
     #[test]
     fn with_nobody_to_ask_it_says_so() {
         let config = OwnershipConfig::default();
-        let mut asking = OpinionRounds::numbered_from(0);
+        let mut rounds = OpinionRounds::with_first_request_id(0);
         let now = Time::from_millis(1_000);
         assert_eq!(
-            asking.ask(terms(now, &config, &peers(0)), SUBJECT),
-            RoundStart::Nobody
+            rounds.start_round(round_env(now, &config, &peer_selector(0)), SUBJECT),
+            RoundStart::NoPeers
         );
-        asking.ask_later(now, SUBJECT, &config);
-        let later = asking.next_timeout();
+        rounds.schedule_retry(now, SUBJECT, &config);
+        let later = rounds.next_timeout();
         assert_eq!(later, now + config.opinion_repeat);
-        let heard = asking.tick(terms(later, &config, &peers(0)));
-        assert_eq!(heard.len(), 1);
-        assert!(heard[0].said.is_empty());
+        let result = rounds.tick(round_env(later, &config, &peer_selector(0)));
+        assert_eq!(result.len(), 1);
+        assert!(result[0].votes.is_empty());
     }
 }

@@ -11,18 +11,18 @@ use watchfire_wire::{CheckId, Time, Vote};
 
 use super::rounds::RoundResult;
 use crate::ownership::config::OwnershipConfig;
-use crate::ownership::timeouts::excess;
+use crate::ownership::timeouts::timeout_excess;
 
 /// The evidence on whether this node's own probe results can be trusted.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Doubt {
+pub(crate) struct SelfDoubt {
     blind: bool,
     /// The distinct checks on which this node was overruled, oldest first.
     overruled: VecDeque<(Time, CheckId)>,
     /// The time of the next self-test, if this node is blind.
-    recheck_at: Option<Time>,
-    seen: usize,
-    rechecked: usize,
+    self_test_at: Option<Time>,
+    self_tests_passed: usize,
+    self_tests_sent: usize,
     /// The time at which a peer last voted that an origin passes, even if its round had ended.
     contradicted_at: Time,
     /// The times of the last [`MASS_AGREEMENTS`] Downs that peers confirmed, oldest first.
@@ -39,7 +39,7 @@ pub(crate) struct NetworkSigns {
     /// This node received no gossip during the failed probes or for much of the round.
     pub(super) was_isolated: bool,
     /// Nearly all of this node's checks are failing, in several networks.
-    pub(crate) sees_nothing: bool,
+    pub(crate) is_path_dead: bool,
     /// The probe timed out, and other checks of this node have recently failed and recovered.
     pub(crate) loses_packets: bool,
 }
@@ -47,7 +47,7 @@ pub(crate) struct NetworkSigns {
 /// Returns the longest time from the first request for a second opinion until a node decides
 /// alone, if its peers are reachable but have no opinion.
 pub(crate) fn unconfirmed_wait(timeout: Duration, config: &OwnershipConfig) -> Duration {
-    ABSTAINED_WAIT + 2 * excess(timeout) + 2 * config.round_deadline(timeout)
+    ABSTAINED_WAIT + 2 * timeout_excess(timeout) + 2 * config.round_deadline(timeout)
 }
 
 /// The consequence of a second opinion for a pending Down.
@@ -62,7 +62,7 @@ pub(crate) enum Confirmation {
 }
 
 /// The maximum number of overruled checks that are remembered. The oldest is evicted first.
-const REMEMBERED: usize = 256;
+const MAX_OVERRULED: usize = 256;
 
 /// The time for which a check must keep failing if all peers abstain and nearly all checks fail.
 const ABSTAINED_WAIT: Duration = Duration::from_secs(6);
@@ -79,20 +79,20 @@ const MASS_AGREEMENTS: usize = 8;
 const MASS_WINDOW: Duration = Duration::from_secs(3);
 
 /// The maximum number of checks that one self-test probes.
-pub(crate) const RECHECKS: usize = 5;
+pub(crate) const SELF_TEST_CHECKS: usize = 5;
 
-impl Doubt {
+impl SelfDoubt {
     pub(crate) const fn is_blind(&self) -> bool {
         self.blind
     }
 
     pub(crate) fn next_timeout(&self) -> Time {
-        self.recheck_at.unwrap_or(Time::NEVER)
+        self.self_test_at.unwrap_or(Time::NEVER)
     }
 
     /// Records that peers overruled this node on `check`. Returns `true` if that makes the node
     /// blind. `probing` is the number of checks that this node probes.
-    pub(crate) fn overruled(
+    pub(crate) fn on_overruled(
         &mut self,
         now: Time,
         check: CheckId,
@@ -101,22 +101,24 @@ impl Doubt {
     ) -> bool {
         self.overruled
             .retain(|&(at, other)| now.since(at) < config.blind_window && other != check);
-        if self.overruled.len() >= REMEMBERED {
+        if self.overruled.len() >= MAX_OVERRULED {
             self.overruled.pop_front();
         }
         self.overruled.push_back((now, check));
-        let many = config.blind_checks.max((probing / 10).min(REMEMBERED / 2));
+        let many = config
+            .blind_checks
+            .max((probing / 10).min(MAX_OVERRULED / 2));
         if self.blind || self.overruled.len() < many {
             return false;
         }
         self.blind = true;
-        self.recheck_at = Some(now + config.self_test_period());
+        self.self_test_at = Some(now + config.self_test_period());
         true
     }
 
     /// Records that a peer has voted that an origin passes. The vote may have missed its round,
     /// so every Down that waits for a vote starts its wait again.
-    pub(super) const fn contradicted(&mut self, now: Time) {
+    pub(super) const fn record_pass_vote(&mut self, now: Time) {
         self.contradicted_at = now;
     }
 
@@ -124,7 +126,7 @@ impl Doubt {
     ///
     /// The majority decides, and a tie leaves the verdict unchanged. This node's own result counts
     /// as a vote unless this node was recently overruled or suspects most members.
-    pub(super) fn judge(
+    pub(super) fn decide_down(
         &mut self,
         now: Time,
         round: &RoundResult,
@@ -139,7 +141,7 @@ impl Doubt {
             self.agreements.push_back(now);
         }
         // Each window has room for two rounds, so that one round starts after an outage has ended.
-        let extension = 2 * excess(timeout);
+        let extension = 2 * timeout_excess(timeout);
         let is_recent = |&(at, _): &(Time, _)| now.since(at) < config.blind_window + extension;
         let was_overruled = self.overruled.iter().any(is_recent);
         let own = u8::from(!was_overruled && !signs.suspects_most);
@@ -147,7 +149,7 @@ impl Doubt {
             return Confirmation::Overruled(round.dissented);
         }
         let waited = now.since(round.since.max(self.contradicted_at));
-        let wait = self.required_wait(now, round, signs);
+        let wait = self.down_delay(now, round, signs);
         if was_overruled && round.agreed == 0 || wait.is_some_and(|it| waited < it + extension) {
             return Confirmation::Held;
         }
@@ -159,17 +161,12 @@ impl Doubt {
     ///
     /// The wait is counted for each check. If one wait covered all checks, then after its end a
     /// brief stall would suffice to mark any healthy origin Down.
-    fn required_wait(
-        &self,
-        now: Time,
-        round: &RoundResult,
-        signs: NetworkSigns,
-    ) -> Option<Duration> {
+    fn down_delay(&self, now: Time, round: &RoundResult, signs: NetworkSigns) -> Option<Duration> {
         if !signs.has_peers || round.agreed > 1 || self.is_mass_failure(now, round.since) {
             return None;
         }
         // A single vote may come from a peer whose network is stalling too.
-        if signs.loses_packets && !signs.sees_nothing {
+        if signs.loses_packets && !signs.is_path_dead {
             return Some(UNCONFIRMED_WAIT);
         }
         if round.agreed > 0 {
@@ -177,7 +174,7 @@ impl Doubt {
         } else if !round.complete || signs.was_isolated || signs.suspects_most {
             Some(UNCONFIRMED_WAIT)
         } else {
-            signs.sees_nothing.then_some(ABSTAINED_WAIT)
+            signs.is_path_dead.then_some(ABSTAINED_WAIT)
         }
     }
 
@@ -190,33 +187,33 @@ impl Doubt {
     }
 
     /// Starts a self-test if one is due, and returns the checks on which this node was overruled.
-    pub(super) fn recheck(
+    pub(super) fn take_due_self_test(
         &mut self,
         now: Time,
         config: &OwnershipConfig,
     ) -> Option<impl Iterator<Item = CheckId> + '_> {
-        if self.recheck_at.is_none_or(|at| at > now) {
+        if self.self_test_at.is_none_or(|at| at > now) {
             return None;
         }
-        self.recheck_at = Some(now + config.self_test_period());
-        self.seen = 0;
-        self.rechecked = 0;
+        self.self_test_at = Some(now + config.self_test_period());
+        self.self_tests_passed = 0;
+        self.self_tests_sent = 0;
         Some(self.overruled.iter().map(|&(_, check)| check))
     }
 
     /// Records that a self-test probes `checks` checks, and that the results are due by `until`.
-    pub(crate) const fn rechecks(&mut self, checks: usize, until: Time) {
-        self.recheck_at = Some(until);
-        self.rechecked = checks;
+    pub(crate) const fn expect_self_test_results(&mut self, checks: usize, until: Time) {
+        self.self_test_at = Some(until);
+        self.self_tests_sent = checks;
     }
 
     /// Records the result of a self-test probe. Returns `true` if most of the probes have passed.
-    pub(crate) fn saw(&mut self, answer: Vote) -> bool {
-        self.seen += usize::from(answer == Vote::Pass);
-        self.blind && 2 * self.seen > self.rechecked
+    pub(crate) fn record_self_test_result(&mut self, answer: Vote) -> bool {
+        self.self_tests_passed += usize::from(answer == Vote::Pass);
+        self.blind && 2 * self.self_tests_passed > self.self_tests_sent
     }
 
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self::default();
     }
 }
@@ -231,12 +228,12 @@ mod tests {
         has_peers: true,
         suspects_most: false,
         was_isolated: false,
-        sees_nothing: false,
+        is_path_dead: false,
         loses_packets: false,
     };
 
     /// Returns a round for a Down that was first requested at `since_ms`.
-    fn round(agreed: u8, dissented: u8, complete: bool, since_ms: u64) -> RoundResult {
+    fn round_result(agreed: u8, dissented: u8, complete: bool, since_ms: u64) -> RoundResult {
         let since = Time::from_millis(since_ms);
         RoundResult {
             ix: 0,
@@ -245,24 +242,25 @@ mod tests {
             complete,
             asked_at: since,
             since,
-            said: Vec::new(),
+            votes: Vec::new(),
         }
     }
 
-    fn judge(
-        doubt: &mut Doubt,
+    fn decide_down(
+        doubt: &mut SelfDoubt,
         at_ms: u64,
         round: &RoundResult,
         signs: NetworkSigns,
     ) -> Confirmation {
         let config = OwnershipConfig::default();
-        doubt.judge(Time::from_millis(at_ms), round, signs, TIMEOUT, &config)
+        doubt.decide_down(Time::from_millis(at_ms), round, signs, TIMEOUT, &config)
     }
 
     /// Returns the whole seconds for which the Down of `round` is held.
-    fn held_s(round: &RoundResult, signs: NetworkSigns) -> usize {
-        let is_held =
-            |s: &u64| judge(&mut Doubt::default(), s * 1_000, round, signs) == Confirmation::Held;
+    fn secs_held(round: &RoundResult, signs: NetworkSigns) -> usize {
+        let is_held = |s: &u64| {
+            decide_down(&mut SelfDoubt::default(), s * 1_000, round, signs) == Confirmation::Held
+        };
         (0..60).take_while(is_held).count()
     }
 
@@ -271,8 +269,8 @@ mod tests {
         let (config, timeout) = (OwnershipConfig::default(), Duration::from_secs(30));
         let is_held = [1, 2, 3].map(|rounds| {
             let now = Time::ZERO + config.opinion_deadline(timeout, false) * rounds;
-            let unanswered = round(0, 0, false, 0);
-            Doubt::default().judge(now, &unanswered, HEALTHY, timeout, &config)
+            let unanswered = round_result(0, 0, false, 0);
+            SelfDoubt::default().decide_down(now, &unanswered, HEALTHY, timeout, &config)
                 == Confirmation::Held
         });
         assert_eq!(is_held, [true, true, false]);
@@ -291,44 +289,53 @@ mod tests {
             (2, 1, true, Confirmation::Confirmed((2, 1))),
         ];
         for row @ (agreed, dissented, was_overruled, expected) in rows {
-            let mut doubt = Doubt::default();
+            let mut doubt = SelfDoubt::default();
             if was_overruled {
-                doubt.overruled(
+                doubt.on_overruled(
                     Time::ZERO,
                     CheckId([1; 16]),
                     20,
                     &OwnershipConfig::default(),
                 );
             }
-            let votes = round(agreed, dissented, true, 0);
-            assert_eq!(judge(&mut doubt, 0, &votes, HEALTHY), expected, "{row:?}");
+            let votes = round_result(agreed, dissented, true, 0);
+            assert_eq!(
+                decide_down(&mut doubt, 0, &votes, HEALTHY),
+                expected,
+                "{row:?}"
+            );
         }
     }
 
     #[test]
     fn repeated_overruling_makes_a_node_blind_until_its_test_probes_pass() {
         let config = OwnershipConfig::default();
-        let mut doubt = Doubt::default();
+        let mut doubt = SelfDoubt::default();
         let now = Time::from_millis(1_000);
-        let is_held = |doubt: &mut Doubt| {
-            judge(doubt, 1_000, &round(0, 0, true, 0), HEALTHY) == Confirmation::Held
+        let is_held = |doubt: &mut SelfDoubt| {
+            decide_down(doubt, 1_000, &round_result(0, 0, true, 0), HEALTHY) == Confirmation::Held
         };
         assert!(!is_held(&mut doubt));
         for n in 1..config.blind_checks {
             let check = CheckId([u8::try_from(n).unwrap(); 16]);
-            assert!(!doubt.overruled(now, check, 20, &config));
-            assert!(!doubt.overruled(now, check, 20, &config), "it counts once");
+            assert!(!doubt.on_overruled(now, check, 20, &config));
+            assert!(
+                !doubt.on_overruled(now, check, 20, &config),
+                "it counts once"
+            );
         }
         assert!(is_held(&mut doubt));
-        assert!(doubt.overruled(now, CheckId([9; 16]), 20, &config));
+        assert!(doubt.on_overruled(now, CheckId([9; 16]), 20, &config));
         let later = doubt.next_timeout();
-        let checks = doubt.recheck(later, &config).map(Iterator::count);
+        let checks = doubt
+            .take_due_self_test(later, &config)
+            .map(Iterator::count);
         assert_eq!(checks, Some(config.blind_checks));
-        doubt.rechecks(3, later + config.self_test_period());
-        assert!(!doubt.saw(Vote::Pass));
-        assert!(!doubt.saw(Vote::Fail));
-        assert!(doubt.saw(Vote::Pass));
-        doubt.end();
+        doubt.expect_self_test_results(3, later + config.self_test_period());
+        assert!(!doubt.record_self_test_result(Vote::Pass));
+        assert!(!doubt.record_self_test_result(Vote::Fail));
+        assert!(doubt.record_self_test_result(Vote::Pass));
+        doubt.reset();
         assert!(!doubt.is_blind());
         assert!(!is_held(&mut doubt));
     }
@@ -336,11 +343,11 @@ mod tests {
     #[test]
     fn a_late_pass_vote_restarts_the_wait() {
         for is_contradicted in [false, true] {
-            let mut doubt = Doubt::default();
+            let mut doubt = SelfDoubt::default();
             if is_contradicted {
-                doubt.contradicted(Time::from_millis(5_000));
+                doubt.record_pass_vote(Time::from_millis(5_000));
             }
-            let finding = judge(&mut doubt, 12_000, &round(0, 0, false, 0), HEALTHY);
+            let finding = decide_down(&mut doubt, 12_000, &round_result(0, 0, false, 0), HEALTHY);
             assert_eq!(finding == Confirmation::Held, is_contradicted);
         }
     }
@@ -356,11 +363,16 @@ mod tests {
             (MASS_AGREEMENTS, 6_500, 10_000, true),
         ];
         for row @ (confirmed, asked_ms, over_ms, is_held) in rows {
-            let mut doubt = Doubt::default();
+            let mut doubt = SelfDoubt::default();
             for _ in 0..confirmed {
-                judge(&mut doubt, 7_000, &round(2, 0, true, 6_000), HEALTHY);
+                decide_down(&mut doubt, 7_000, &round_result(2, 0, true, 6_000), HEALTHY);
             }
-            let finding = judge(&mut doubt, over_ms, &round(0, 0, false, asked_ms), HEALTHY);
+            let finding = decide_down(
+                &mut doubt,
+                over_ms,
+                &round_result(0, 0, false, asked_ms),
+                HEALTHY,
+            );
             assert_eq!(finding == Confirmation::Held, is_held, "{row:?}");
         }
     }
@@ -372,25 +384,33 @@ mod tests {
             set(&mut signs);
             signs
         };
-        let (abstained, unanswered) = (round(0, 0, true, 0), round(0, 0, false, 0));
+        let (abstained, unanswered) = (round_result(0, 0, true, 0), round_result(0, 0, false, 0));
         let lossy = with(|it| it.loses_packets = true);
-        assert_eq!(held_s(&abstained, HEALTHY), 0);
-        assert_eq!(held_s(&unanswered, HEALTHY), 12);
-        assert_eq!(held_s(&unanswered, with(|it| it.has_peers = false)), 0);
-        assert_eq!(held_s(&abstained, with(|it| it.was_isolated = true)), 12);
-        assert_eq!(held_s(&abstained, with(|it| it.suspects_most = true)), 12);
-        assert_eq!(held_s(&abstained, with(|it| it.sees_nothing = true)), 6);
-        assert_eq!(held_s(&abstained, lossy), 12);
-        assert_eq!(held_s(&round(1, 0, true, 0), lossy), 12);
-        assert_eq!(held_s(&round(2, 0, true, 0), lossy), 0);
+        assert_eq!(secs_held(&abstained, HEALTHY), 0);
+        assert_eq!(secs_held(&unanswered, HEALTHY), 12);
+        assert_eq!(secs_held(&unanswered, with(|it| it.has_peers = false)), 0);
+        assert_eq!(secs_held(&abstained, with(|it| it.was_isolated = true)), 12);
+        assert_eq!(
+            secs_held(&abstained, with(|it| it.suspects_most = true)),
+            12
+        );
+        assert_eq!(secs_held(&abstained, with(|it| it.is_path_dead = true)), 6);
+        assert_eq!(secs_held(&abstained, lossy), 12);
+        assert_eq!(secs_held(&round_result(1, 0, true, 0), lossy), 12);
+        assert_eq!(secs_held(&round_result(2, 0, true, 0), lossy), 0);
     }
 
     #[test]
     fn the_wait_of_one_check_does_not_count_for_another() {
-        let mut doubt = Doubt::default();
-        let first = judge(&mut doubt, 13_000, &round(0, 0, false, 0), HEALTHY);
+        let mut doubt = SelfDoubt::default();
+        let first = decide_down(&mut doubt, 13_000, &round_result(0, 0, false, 0), HEALTHY);
         assert_eq!(first, Confirmation::Confirmed((0, 0)));
-        let second = judge(&mut doubt, 13_000, &round(0, 0, false, 12_000), HEALTHY);
+        let second = decide_down(
+            &mut doubt,
+            13_000,
+            &round_result(0, 0, false, 12_000),
+            HEALTHY,
+        );
         assert_eq!(second, Confirmation::Held);
     }
 }

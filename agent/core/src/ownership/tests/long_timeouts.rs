@@ -17,7 +17,7 @@ fn with_two_checks() -> (Bench, u32, u32) {
     let other = (0..40).find(|n| !is_first(n)).unwrap();
     let mut bench = Bench::new(3, 0);
     let both = [mine, other].map(|n| (check(n), meta));
-    bench.act(|ownership, ctx| ownership.change(ctx, &both, &[]));
+    bench.act(|ownership, ctx| ownership.update_checks(ctx, &both, &[]));
     let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
     for node in 2..=3 {
         bench.act(|it, ctx| it.set_member(ctx, NodeId(node), Some(view(node, told))));
@@ -35,7 +35,7 @@ fn a_backup_on_a_small_budget_finishes_its_first_probe() {
         bench.pass(Duration::from_millis(100));
     }
     bench.pass(LONG / 2);
-    bench.act(|ownership, ctx| ownership.changed(ctx, &[check(other)]));
+    bench.act(|ownership, ctx| ownership.on_slots_changed(ctx, &[check(other)]));
     assert_eq!(bench.counters.stops, 0);
     bench.measured(other, Verdict::Up);
     assert_eq!(bench.authored(other), Some((Verdict::Up, Hold::Live)));
@@ -52,13 +52,13 @@ fn a_silence_during_the_failed_probe_holds_the_down() {
         bench.act(|ownership, ctx| {
             let ended = ctx.now - Duration::from_secs(ended_s_ago);
             ctx.last_silence = Some((ended, Duration::from_secs(5)));
-            for (peer, questions) in ownership.take_questions() {
+            for (peer, questions) in ownership.take_vote_requests() {
                 let opinion = Opinion {
                     ask: questions[0].ask,
                     check: check(n),
                     answer: Vote::Silent,
                 };
-                ownership.opinion(ctx, peer, opinion);
+                ownership.on_vote_received(ctx, peer, opinion);
             }
         });
         assert_eq!(bench.authored(n), Some((verdict, Hold::Live)));

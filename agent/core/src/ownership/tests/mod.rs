@@ -89,7 +89,7 @@ impl Bench {
             late_since: None,
         };
         let all: Vec<_> = (0..checks).map(|n| (check(n), META)).collect();
-        bench.act(|ownership, ctx| ownership.change(ctx, &all, &[]));
+        bench.act(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
         let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
         for node in 1..=nodes {
             bench.act(|ownership, ctx| {
@@ -116,8 +116,8 @@ impl Bench {
             counters: &mut self.counters,
         };
         act(&mut self.ownership, &mut ctx);
-        while self.ownership.backlog_due() <= ctx.now {
-            self.ownership.work_off(&mut ctx);
+        while self.ownership.backlog_deadline() <= ctx.now {
+            self.ownership.process_backlog(&mut ctx);
         }
     }
 
@@ -137,7 +137,7 @@ impl Bench {
         let ix = self
             .ownership
             .checks()
-            .ix(check(n))
+            .index_of(check(n))
             .expect("it is configured");
         let generation = self.ownership.checks()[ix].generation;
         let report = Report {
@@ -145,7 +145,7 @@ impl Bench {
             generation,
             kind,
         };
-        self.act(|ownership, ctx| ownership.report(ctx, &report));
+        self.act(|ownership, ctx| ownership.on_probe_report(ctx, &report));
     }
 
     fn measured(&mut self, n: u32, verdict: Verdict) {
@@ -192,12 +192,12 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
         slots: vec![lie],
     });
     assert_eq!(applied, crate::replica::Applied::New);
-    bench.act(|ownership, ctx| ownership.changed(ctx, &[check(0)]));
+    bench.act(|ownership, ctx| ownership.on_slots_changed(ctx, &[check(0)]));
     let shown = |bench: &Bench| {
         bench
             .ownership
             .checks()
-            .published(check(0))
+            .published_verdict(check(0))
             .map(|it| it.verdict)
     };
     assert_eq!(shown(&bench), Some(Verdict::Down), "while its author lives");
@@ -207,7 +207,7 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
         ..view(2, told)
     };
     bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), Some(dead)));
-    bench.act(Ownership::take_members);
+    bench.act(Ownership::apply_member_changes);
     assert_eq!(shown(&bench), Some(Verdict::Up), "at once, by no probe");
     // After the next result, this node's slot also has the highest term.
     bench.measured(0, Verdict::Up);
@@ -269,13 +269,13 @@ fn a_node_that_was_deaf_waits_where_peers_cannot_say_and_not_for_ever() {
             bench.measured(mine, Verdict::Down);
             bench.act(|ownership, ctx| {
                 ctx.silence = Duration::from_secs(silence);
-                for (peer, questions) in ownership.take_questions() {
+                for (peer, questions) in ownership.take_vote_requests() {
                     let opinion = Opinion {
                         ask: questions[0].ask,
                         check: check(mine),
                         answer: Vote::Silent,
                     };
-                    ownership.opinion(ctx, peer, opinion);
+                    ownership.on_vote_received(ctx, peer, opinion);
                 }
             });
             bench.pass(Duration::from_millis(100));
@@ -293,32 +293,32 @@ fn a_late_node_asks_nobody_and_does_when_it_is_late_no_more() {
     bench.late_since = Some(bench.now);
     bench.measured(mine[0], Verdict::Up);
     bench.measured(mine[0], Verdict::Down);
-    assert!(bench.ownership.take_questions().is_empty());
+    assert!(bench.ownership.take_vote_requests().is_empty());
     bench.pass(Duration::from_millis(900));
-    assert!(bench.ownership.take_questions().is_empty());
+    assert!(bench.ownership.take_vote_requests().is_empty());
     bench.late_since = None;
     bench.measured(mine[0], Verdict::Down);
-    assert_eq!(bench.ownership.take_questions().len(), 2);
+    assert_eq!(bench.ownership.take_vote_requests().len(), 2);
 }
 
 #[test]
 fn who_begins_as_it_hears_of_the_others_begins_with_its_own_share() {
     let bench = Bench::ready_after(Duration::ZERO, 10, 1_000);
-    let share = bench.ownership.probing();
+    let share = bench.ownership.probed_count();
     assert!((50..200).contains(&share), "{share} of 1,000");
 }
 
 #[test]
 fn what_concerns_all_checks_is_done_a_turn_at_a_time() {
     let mut bench = Bench::new(2, 4_000);
-    let own = bench.ownership.probing();
+    let own = bench.ownership.probed_count();
     bench.act(|ownership, ctx| {
         ownership.set_member(ctx, NodeId(2), None);
-        ownership.take_members(ctx);
-        let begun = ownership.probing() - own;
+        ownership.apply_member_changes(ctx);
+        let begun = ownership.probed_count() - own;
         assert!((1..=2 * CHECKS_PER_TURN).contains(&begun), "{begun}");
     });
-    assert_eq!(bench.ownership.probing(), 4_000);
+    assert_eq!(bench.ownership.probed_count(), 4_000);
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn verdicts_are_frozen_a_turn_at_a_time_and_removed_ones_not_at_all() {
         snapshot: true,
         slots: slots.collect(),
     });
-    bench.act(|ownership, ctx| ownership.changed(ctx, &theirs));
+    bench.act(|ownership, ctx| ownership.on_slots_changed(ctx, &theirs));
     let frozen = |out: &VecDeque<Output>| {
         let is_frozen =
             |it: &&Output| matches!(it, Output::Publish { what: Some(what), .. } if what.frozen);
@@ -351,9 +351,9 @@ fn verdicts_are_frozen_a_turn_at_a_time_and_removed_ones_not_at_all() {
     bench.act(|ownership, ctx| {
         ownership.set_member(ctx, NodeId(2), Some(peer));
         ctx.now += ctx.config.gather;
-        ownership.take_members(ctx);
-        ownership.change(ctx, &[], &theirs[theirs.len() - 1..]);
-        ownership.work_off(ctx);
+        ownership.apply_member_changes(ctx);
+        ownership.update_checks(ctx, &[], &theirs[theirs.len() - 1..]);
+        ownership.process_backlog(ctx);
         assert!((1..=CHECKS_PER_TURN).contains(&frozen(ctx.out)));
     });
     assert_eq!(frozen(&bench.out), theirs.len() - 1);
@@ -393,7 +393,7 @@ fn a_late_node_gives_up_little_at_a_time() {
         bench.measured(n, Verdict::Up);
     }
     bench.late_since = Some(bench.now);
-    let held = bench.ownership.probing();
+    let held = bench.ownership.probed_count();
     for &n in &mine {
         let reason = Unmeasured::Late.cause();
         let kind = ReportKind::Unmeasured {
@@ -402,10 +402,10 @@ fn a_late_node_gives_up_little_at_a_time() {
         };
         bench.tell(n, kind);
     }
-    assert_eq!(bench.ownership.probing(), held - 1);
+    assert_eq!(bench.ownership.probed_count(), held - 1);
     // No further results arrive, so the node keeps giving up checks at the limited pace.
     bench.pass(Duration::from_secs(10));
-    let left = bench.ownership.probing();
+    let left = bench.ownership.probed_count();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
 }
 
@@ -439,13 +439,13 @@ fn a_node_that_stays_late_gives_checks_away() {
     for &n in &mine {
         bench.measured(n, Verdict::Up);
     }
-    let held = bench.ownership.probing();
+    let held = bench.ownership.probed_count();
     bench.late_since = Some(bench.now);
     bench.act(Ownership::tick);
     bench.pass(Duration::from_secs(29));
-    assert_eq!(bench.ownership.probing(), held);
+    assert_eq!(bench.ownership.probed_count(), held);
     bench.pass(Duration::from_secs(11));
-    let left = bench.ownership.probing();
+    let left = bench.ownership.probed_count();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
     assert!(bench.counters.given_away >= 4);
 }
@@ -469,7 +469,7 @@ fn two_moments_of_lateness_are_not_one_that_lasts() {
 #[test]
 fn an_outcome_that_does_not_come_is_one_that_measured_nothing() {
     let mut bench = Bench::new(6, 60);
-    let started: Vec<CheckId> = bench.ownership.checks().probed().collect();
+    let started: Vec<CheckId> = bench.ownership.checks().probed_ids().collect();
     assert!(!started.is_empty());
     // The first probe is due within the interval, and its result a timeout and 500 ms later.
     bench.pass(Duration::from_millis(900));
@@ -495,18 +495,18 @@ fn what_nobody_can_probe_any_more_is_forgotten_after_a_while() {
     let ix = bench
         .ownership
         .checks()
-        .ix(check(0))
+        .index_of(check(0))
         .expect("it is configured");
     let meta = CheckMeta {
         able: false,
         ..bench.ownership.checks()[ix].to_meta()
     };
-    bench.act(|ownership, ctx| ownership.change(ctx, &[(check(0), meta)], &[check(0)]));
+    bench.act(|ownership, ctx| ownership.update_checks(ctx, &[(check(0), meta)], &[check(0)]));
     let shown = |bench: &Bench| {
         bench
             .ownership
             .checks()
-            .published(check(0))
+            .published_verdict(check(0))
             .map(|it| it.verdict)
     };
     assert_eq!(shown(&bench), Some(Verdict::Up));
@@ -524,17 +524,17 @@ fn what_a_check_found_before_it_left_says_nothing_once_it_is_back() {
     let ix = bench
         .ownership
         .checks()
-        .ix(check(0))
+        .index_of(check(0))
         .expect("it is configured");
     let mut meta = bench.ownership.checks()[ix].to_meta();
-    bench.act(|ownership, ctx| ownership.change(ctx, &[], &[check(0)]));
+    bench.act(|ownership, ctx| ownership.update_checks(ctx, &[], &[check(0)]));
     bench.pass(Duration::from_secs(20));
     meta.carried = Some(Carried {
         verdict: Verdict::Down,
         since_ms: 7,
     });
-    bench.act(|ownership, ctx| ownership.change(ctx, &[(check(0), meta)], &[]));
-    let shown = |bench: &Bench| bench.ownership.checks().published(check(0));
+    bench.act(|ownership, ctx| ownership.update_checks(ctx, &[(check(0), meta)], &[]));
+    let shown = |bench: &Bench| bench.ownership.checks().published_verdict(check(0));
     assert_eq!(shown(&bench), None);
     bench.pass(Duration::from_secs(1));
     bench.measured(0, Verdict::Down);
@@ -557,7 +557,7 @@ fn an_origin_that_nobody_can_measure_says_why() {
     let authored = bench
         .ownership
         .checks()
-        .published(check(0))
+        .published_verdict(check(0))
         .expect("it says so");
     assert_eq!(
         (authored.verdict, authored.reason),
@@ -590,7 +590,7 @@ fn who_drains_probes_when_nobody_else_is_left() {
     let ranks = bench.ownership.ranks();
     assert!(ranks.is_eligible(NodeId(1)) && ranks.is_eligible(NodeId(2)));
     assert!(!bench.ownership.has_successor(), "who leaves need not wait");
-    let share = bench.ownership.probing();
+    let share = bench.ownership.probed_count();
     assert!(
         (10..60).contains(&share),
         "{share} of 60, the other has more"
@@ -605,17 +605,17 @@ fn who_goes_is_looked_at_at_once_and_others_together() {
     let mut bench = Bench::new(6, 60);
     let mut gone = view(2, 0);
     gone.living = false;
-    let before = bench.ownership.probing();
+    let before = bench.ownership.probed_count();
     bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), Some(gone)));
     assert!(bench.ownership.next_timeout() <= bench.now);
-    bench.act(Ownership::take_members);
-    assert!(bench.ownership.probing() > before);
+    bench.act(Ownership::apply_member_changes);
+    assert!(bench.ownership.probed_count() > before);
     for node in 7..20 {
         let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
         bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(node), Some(view(node, told))));
     }
-    bench.act(Ownership::take_members);
-    assert_eq!(bench.ownership.members().count(), 6);
+    bench.act(Ownership::apply_member_changes);
+    assert_eq!(bench.ownership.member_ids().count(), 6);
     bench.pass(Duration::from_millis(150));
-    assert_eq!(bench.ownership.members().count(), 19);
+    assert_eq!(bench.ownership.member_ids().count(), 19);
 }

@@ -49,7 +49,7 @@ fn the_brake_compares_failures_with_the_real_probe_rate() {
             (check(n), CheckMeta { network, ..meta })
         };
         let checks: Vec<_> = (0..400).map(in_own_network).collect();
-        bench.act(|ownership, ctx| ownership.change(ctx, &checks, &[]));
+        bench.act(|ownership, ctx| ownership.update_checks(ctx, &checks, &[]));
         for n in 0..400 {
             bench.measured(n, Verdict::Up);
         }

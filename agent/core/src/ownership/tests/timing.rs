@@ -36,7 +36,7 @@ impl Bench {
             snapshot: true,
             slots: slots.collect(),
         });
-        self.act(|ownership, ctx| ownership.changed(ctx, checks));
+        self.act(|ownership, ctx| ownership.on_slots_changed(ctx, checks));
     }
 
     fn set_view(&mut self, view: Candidacy) {
@@ -138,7 +138,7 @@ fn a_joining_node_does_not_rank_its_checks_again_for_each_join() {
     let mut bench = Bench::joining(1, 1);
     bench.set_view(view(2, 0));
     assert_eq!(
-        bench.seconds_until(|it| it.ownership.members().count() == 2),
+        bench.seconds_until(|it| it.ownership.member_ids().count() == 2),
         5
     );
 }
@@ -153,7 +153,7 @@ fn first_probes_of_new_checks_are_spread() {
             ..META
         };
         let all: Vec<_> = (0..checks).map(|n| (check(n), meta)).collect();
-        bench.act(|ownership, ctx| ownership.change(ctx, &all, &[]));
+        bench.act(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
         bench
     };
     for (checks, last_s) in [(100, 4), (1_000, 19)] {
@@ -172,7 +172,7 @@ fn first_probes_after_a_takeover_are_spread_over_half_a_second() {
     bench.replicate(&others, Hold::Live, 2);
     bench.out.clear();
     bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), None));
-    bench.act(Ownership::take_members);
+    bench.act(Ownership::apply_member_changes);
     let delays = bench.take_first_delays();
     assert_eq!(delays.len(), others.len());
     assert!(delays[others.len() / 2] > SECOND / 10);
@@ -211,9 +211,9 @@ fn an_unanswered_request_for_a_vote_is_repeated() {
     let others = bench.measure_own(40);
     let own = (0..40).find(|&n| !others.contains(&check(n))).unwrap();
     bench.measured(own, Verdict::Down);
-    assert_eq!(bench.ownership.take_questions().len(), 2);
+    assert_eq!(bench.ownership.take_vote_requests().len(), 2);
     bench.pass(SECOND / 10);
-    assert_eq!(bench.ownership.take_questions().len(), 2);
+    assert_eq!(bench.ownership.take_vote_requests().len(), 2);
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn failures_from_while_the_references_were_down_are_discarded() {
         ..META
     };
     let all: Vec<_> = (0..30).map(|n| (check(n), meta(n))).collect();
-    bench.act(|ownership, ctx| ownership.change(ctx, &all, &[]));
+    bench.act(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
     bench.measure_own(30);
     (0..30).for_each(|n| bench.fail_once(n));
     bench.pass(2 * SECOND);
@@ -248,6 +248,6 @@ fn failures_from_while_the_references_were_down_are_discarded() {
     assert!(bench.is_down(0));
     bench.measured(0, Verdict::Up);
     bench.pass(SECOND);
-    assert_eq!(bench.ownership.brake().is_held(), [false; 2]);
+    assert_eq!(bench.ownership.brake().engaged_families(), [false; 2]);
     assert!(!(0..30).any(|n| bench.is_down(n)));
 }

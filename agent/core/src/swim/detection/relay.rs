@@ -77,7 +77,7 @@ impl Relays {
         // requester's remaining time and not from this node's period.
         let window = Duration::from_micros(u64::from(request.window_us))
             .min(shared.config.period * (HEALTH_MAX + 1));
-        let share = if shared.config.mutations.on(Mutation::LateNack) {
+        let share = if shared.config.mutations.is_enabled(Mutation::LateNack) {
             1.5
         } else {
             0.8

@@ -40,34 +40,38 @@ pub(crate) struct Facts {
     pub(crate) late: bool,
     /// The number of candidates that rank above this node. It is [`RANKS_WITHOUT_EVIDENCE`] if
     /// there are more, or if this node has given up the check.
-    pub(crate) place: usize,
+    pub(crate) position: usize,
     /// The time at which `position` may change without any further event.
-    pub(crate) place_at: Time,
+    pub(crate) position_due: Time,
     /// Whether this node has given up the check, and its backoff is still running.
     pub(crate) given_up: bool,
     pub(crate) evidence: Evidence,
     /// Whether a peer has fetched this node's slot, so that the slot is evidence to others.
-    pub(crate) told: bool,
+    pub(crate) is_replicated: bool,
     /// Whether this node suspects most of the POP without being late. It is then in a minority
     /// partition, in which no other member may be probing the check.
     pub(crate) cut_off: bool,
     /// The position among unsuspected candidates, if the owner is suspect or `cut_off` is set.
-    pub(crate) follows: Option<usize>,
+    pub(crate) shadow_rank: Option<usize>,
     /// The time from which joins and rollouts no longer delay a handover. It is `Time::NEVER` while
     /// a higher-ranked member is expected to take the check back.
     pub(crate) settled_at: Time,
     /// The time that the first candidate may take to send a probe after the evidence is lost.
-    pub(crate) lead: Duration,
-    /// The time that a probe and the replication of its slot may take. Each position waits this
-    /// long.
-    pub(crate) patience: Duration,
+    pub(crate) first_probe_delay: Duration,
+    /// The wait per position, which covers one probe and the replication of its slot.
+    pub(crate) rank_delay: Duration,
     /// The time at which the budget allows another probe of a check that is already probed.
     pub(crate) afforded_at: Time,
-    /// The time at which the budget allows a start: as a shadow if the owner is suspect, and
-    /// otherwise as a backup.
+    /// The time at which the budget allows a start as a backup, or as a suspect owner's shadow.
     pub(crate) start_afforded_at: Time,
     pub(crate) interval: Duration,
-    pub(crate) bugs: Mutations,
+    pub(crate) mutations: Mutations,
+}
+
+impl Facts {
+    const fn has_bug(&self, mutation: Mutation) -> bool {
+        self.mutations.is_enabled(mutation)
+    }
 }
 
 /// The member that probes a check, according to the winning slot.
@@ -92,7 +96,7 @@ pub(crate) enum Evidence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RoleChange {
     /// This node does not probe. It stores `standby` and evaluates the check again at `until`.
-    Rest { standby: Standby, until: Time },
+    Wait { standby: Standby, until: Time },
     /// This node starts probing.
     Start {
         basis: Basis,
@@ -100,7 +104,7 @@ pub(crate) enum RoleChange {
         overlap: bool,
     },
     /// This node keeps probing as `basis`, and evaluates the check again at `until`.
-    GoOn {
+    Continue {
         basis: Basis,
         /// Whether the next probe is charged to the budget.
         pays: bool,
@@ -111,24 +115,24 @@ pub(crate) enum RoleChange {
 }
 
 /// Decides how this node's current `role` for a check changes, given `facts`.
-pub(crate) fn decide(facts: &Facts, role: &Role, config: &OwnershipConfig) -> RoleChange {
+pub(crate) fn decide_role(facts: &Facts, role: &Role, config: &OwnershipConfig) -> RoleChange {
     match role {
-        Role::Standby(standby) => stand_by(facts, standby, config),
-        Role::Probing(probing) => go_on(facts, probing),
+        Role::Standby(standby) => decide_on_standby(facts, standby, config),
+        Role::Probing(probing) => decide_while_probing(facts, probing),
     }
 }
 
-fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleChange {
+fn decide_on_standby(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleChange {
     let now = facts.now;
     if !facts.ready || !facts.eligible {
-        return rest(Standby::Idle, Time::NEVER);
+        return wait_until(Standby::Idle, Time::NEVER);
     }
     match facts.evidence {
         Evidence::Other {
             suspected: None, ..
         } => {
-            if facts.place > 0 {
-                return rest(Standby::Idle, facts.place_at);
+            if facts.position > 0 {
+                return wait_until(Standby::Idle, facts.position_due);
             }
             let since = match *standby {
                 Standby::FirstSince(since) => since,
@@ -137,7 +141,7 @@ fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleC
             let settled = facts.settled_at.min(since + config.standing_max);
             let due = (since + config.standing).max(settled);
             if due > now {
-                return rest(Standby::FirstSince(since), due);
+                return wait_until(Standby::FirstSince(since), due);
             }
             RoleChange::Start {
                 basis: Basis::Owner,
@@ -148,16 +152,16 @@ fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleC
             suspected: Some(since),
             ..
         } => {
-            let behind = facts.follows.filter(|&n| n < RANKS_WITHOUT_EVIDENCE);
-            let near = facts.place < RANKS_WITHOUT_EVIDENCE || facts.cut_off;
+            let behind = facts.shadow_rank.filter(|&n| n < RANKS_WITHOUT_EVIDENCE);
+            let near = facts.position < RANKS_WITHOUT_EVIDENCE || facts.cut_off;
             let Some(behind) = behind.filter(|_| near) else {
-                return rest(Standby::Idle, facts.place_at);
+                return wait_until(Standby::Idle, facts.position_due);
             };
             let behind = u32::try_from(behind).unwrap_or(u32::MAX).min(8);
-            back_up(
+            start_backup_if_due(
                 facts,
                 Basis::Shadow,
-                since + facts.patience * behind,
+                since + facts.rank_delay * behind,
                 Standby::Idle,
                 config,
             )
@@ -169,28 +173,28 @@ fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleC
                 _ => now,
             };
             let standby = Standby::LostAt(lost_at);
-            let open = facts.bugs.on(Mutation::WeakSlotOpensTheDoor) && !facts.given_up;
+            let open = facts.has_bug(Mutation::WeakSlotOpensTheDoor) && !facts.given_up;
             // In a minority partition, suspect members do not count towards the position.
-            let place = facts
-                .follows
+            let position = facts
+                .shadow_rank
                 .filter(|_| facts.cut_off)
-                .unwrap_or(facts.place);
-            if weak && open || place == 0 {
+                .unwrap_or(facts.position);
+            if weak && open || position == 0 {
                 return RoleChange::Start {
                     basis: Basis::Owner,
                     overlap: weak,
                 };
             }
-            if place >= RANKS_WITHOUT_EVIDENCE
-                && !facts.bugs.on(Mutation::EveryRankProbesWithoutEvidence)
+            if position >= RANKS_WITHOUT_EVIDENCE
+                && !facts.has_bug(Mutation::EveryRankProbesWithoutEvidence)
             {
-                return rest(standby, facts.place_at);
+                return wait_until(standby, facts.position_due);
             }
-            let place = u32::try_from(place).unwrap_or(u32::MAX).min(8);
-            back_up(
+            let position = u32::try_from(position).unwrap_or(u32::MAX).min(8);
+            start_backup_if_due(
                 facts,
                 Basis::Backup,
-                lost_at + facts.lead + facts.patience * place,
+                lost_at + facts.first_probe_delay + facts.rank_delay * position,
                 standby,
                 config,
             )
@@ -199,7 +203,7 @@ fn stand_by(facts: &Facts, standby: &Standby, config: &OwnershipConfig) -> RoleC
 }
 
 /// Starts a backup or shadow once `due` has passed, unless this node is late or lacks the budget.
-fn back_up(
+fn start_backup_if_due(
     facts: &Facts,
     basis: Basis,
     due: Time,
@@ -207,15 +211,15 @@ fn back_up(
     config: &OwnershipConfig,
 ) -> RoleChange {
     if due > facts.now {
-        return rest(standby, due.min(facts.place_at));
+        return wait_until(standby, due.min(facts.position_due));
     }
     if facts.late {
-        return rest(standby, facts.now + config.budget_retry);
+        return wait_until(standby, facts.now + config.budget_retry);
     }
-    if facts.start_afforded_at > facts.now && !facts.bugs.on(Mutation::BackupWithoutBudget) {
+    if facts.start_afforded_at > facts.now && !facts.has_bug(Mutation::BackupWithoutBudget) {
         // The refill rate changes with the owned checks, so check the budget again periodically.
         let again = facts.now + config.budget_retry;
-        return rest(standby, facts.start_afforded_at.min(again));
+        return wait_until(standby, facts.start_afforded_at.min(again));
     }
     RoleChange::Start {
         basis,
@@ -223,7 +227,7 @@ fn back_up(
     }
 }
 
-fn go_on(facts: &Facts, probing: &Probing) -> RoleChange {
+fn decide_while_probing(facts: &Facts, probing: &Probing) -> RoleChange {
     let now = facts.now;
     if !facts.healthy {
         return RoleChange::Stop;
@@ -233,7 +237,7 @@ fn go_on(facts: &Facts, probing: &Probing) -> RoleChange {
         suspected: None,
     } = facts.evidence
         && (above || !facts.eligible)
-        && !facts.bugs.on(Mutation::TakeoverNeverStops)
+        && !facts.has_bug(Mutation::TakeoverNeverStops)
     {
         return RoleChange::Stop;
     }
@@ -248,16 +252,15 @@ fn go_on(facts: &Facts, probing: &Probing) -> RoleChange {
     let basis = match probing.basis {
         // A node that is handing over keeps its basis until another member probes the check.
         basis if !facts.eligible => basis,
-        _ if facts.place == 0 => Basis::Owner,
+        _ if facts.position == 0 => Basis::Owner,
         Basis::Owner if mine => Basis::Owner,
-        // No other member will probe while this slot wins, so a stop would leave the check
-        // unprobed.
-        Basis::Backup if mine && facts.told => Basis::Owner,
+        // No other member will probe while this slot wins, so this node must not stop.
+        Basis::Backup if mine && facts.is_replicated => Basis::Owner,
         Basis::Shadow if suspected => Basis::Shadow,
         _ => Basis::Backup,
     };
-    if basis == Basis::Owner || !facts.eligible || facts.bugs.on(Mutation::BackupWithoutBudget) {
-        return RoleChange::GoOn {
+    if basis == Basis::Owner || !facts.eligible || facts.has_bug(Mutation::BackupWithoutBudget) {
+        return RoleChange::Continue {
             basis,
             pays: false,
             until: Time::NEVER,
@@ -267,17 +270,17 @@ fn go_on(facts: &Facts, probing: &Probing) -> RoleChange {
     // members that have just joined may not be ready to probe, so while members are joining, a node
     // that has started keeps paying until another member's slot appears.
     let just_came = facts.evidence == Evidence::None && facts.settled_at > now;
-    if facts.place >= RANKS_WITHOUT_EVIDENCE
+    if facts.position >= RANKS_WITHOUT_EVIDENCE
         && !mine
         && !just_came
         && !facts.cut_off
-        && !facts.bugs.on(Mutation::EveryRankProbesWithoutEvidence)
-        && !facts.bugs.on(Mutation::WeakSlotOpensTheDoor)
+        && !facts.has_bug(Mutation::EveryRankProbesWithoutEvidence)
+        && !facts.has_bug(Mutation::WeakSlotOpensTheDoor)
     {
         return RoleChange::Stop;
     }
     if probing.paid_until > now {
-        return RoleChange::GoOn {
+        return RoleChange::Continue {
             basis,
             pays: false,
             until: probing.paid_until,
@@ -286,15 +289,15 @@ fn go_on(facts: &Facts, probing: &Probing) -> RoleChange {
     if facts.afforded_at > now {
         return RoleChange::Stop;
     }
-    RoleChange::GoOn {
+    RoleChange::Continue {
         basis,
         pays: true,
         until: now + facts.interval,
     }
 }
 
-const fn rest(standby: Standby, until: Time) -> RoleChange {
-    RoleChange::Rest { standby, until }
+const fn wait_until(standby: Standby, until: Time) -> RoleChange {
+    RoleChange::Wait { standby, until }
 }
 
 #[cfg(test)]

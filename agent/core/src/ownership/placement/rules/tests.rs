@@ -14,20 +14,20 @@ fn facts() -> Facts {
         eligible: true,
         healthy: true,
         late: false,
-        place: RANKS_WITHOUT_EVIDENCE,
-        place_at: Time::NEVER,
+        position: RANKS_WITHOUT_EVIDENCE,
+        position_due: Time::NEVER,
         given_up: false,
         evidence: OTHER,
-        told: false,
-        follows: None,
+        is_replicated: false,
+        shadow_rank: None,
         cut_off: false,
         settled_at: Time::ZERO,
-        lead: Duration::ZERO,
-        patience: PATIENCE,
+        first_probe_delay: Duration::ZERO,
+        rank_delay: PATIENCE,
         afforded_at: NOW,
         start_afforded_at: NOW,
         interval: Duration::from_secs(5),
-        bugs: Mutations::NONE,
+        mutations: Mutations::NONE,
     }
 }
 
@@ -63,25 +63,25 @@ fn probing(basis: Basis, paid_until: Time) -> Role {
 /// A [`RoleChange`] without the details that the tests ignore.
 #[derive(Debug, PartialEq)]
 enum Is {
-    Rest,
+    Wait,
     RestUntil(Time),
     Start(Basis),
     Overlap,
-    GoOn(Basis),
+    Continue(Basis),
     Pay(Basis),
     Stop,
 }
 
 fn is(decision: RoleChange) -> Is {
     match decision {
-        RoleChange::Rest { until, .. } if until == Time::NEVER => Is::Rest,
-        RoleChange::Rest { until, .. } => Is::RestUntil(until),
+        RoleChange::Wait { until, .. } if until == Time::NEVER => Is::Wait,
+        RoleChange::Wait { until, .. } => Is::RestUntil(until),
         RoleChange::Start { overlap: true, .. } => Is::Overlap,
         RoleChange::Start { basis, .. } => Is::Start(basis),
-        RoleChange::GoOn {
+        RoleChange::Continue {
             basis, pays: true, ..
         } => Is::Pay(basis),
-        RoleChange::GoOn { basis, .. } => Is::GoOn(basis),
+        RoleChange::Continue { basis, .. } => Is::Continue(basis),
         RoleChange::Stop => Is::Stop,
     }
 }
@@ -92,30 +92,30 @@ fn the_rules_row_by_row() {
     let config = OwnershipConfig::default();
     let ago = |ms: u64| Time::from_millis(100_000 - ms);
     let soon = |ms: u64| Time::from_millis(100_000 + ms);
-    let none = |place| Facts {
+    let none = |position| Facts {
         evidence: Evidence::None,
-        place,
+        position,
         ..facts()
     };
-    let weak = |place| Facts {
+    let weak = |position| Facts {
         evidence: Evidence::Weak,
-        place,
+        position,
         ..facts()
     };
-    let mine = |place| Facts {
+    let mine = |position| Facts {
         evidence: Evidence::Mine,
-        place,
+        position,
         ..facts()
     };
-    let suspect = |place, follows: bool| Facts {
+    let suspect = |position, shadow_rank: bool| Facts {
         evidence: SUSPECT,
-        place,
-        follows: follows.then_some(0),
+        position,
+        shadow_rank: shadow_rank.then_some(0),
         ..facts()
     };
     let first_of = |evidence| Facts {
         evidence,
-        place: 0,
+        position: 0,
         ..facts()
     };
     let unsettled = |ms: u64| Facts {
@@ -144,9 +144,9 @@ fn the_rules_row_by_row() {
                 ..none(0)
             },
             standby(),
-            Is::Rest,
+            Is::Wait,
         ),
-        ("not eligible", ineligible(none(0)), standby(), Is::Rest),
+        ("not eligible", ineligible(none(0)), standby(), Is::Wait),
         // Without evidence.
         (
             "the first starts at once",
@@ -205,11 +205,11 @@ fn the_rules_row_by_row() {
             lost(ago(800)),
             Is::RestUntil(soon(1_000)),
         ),
-        ("the fourth never starts", none(3), lost(LONG_AGO), Is::Rest),
+        ("the fourth never starts", none(3), lost(LONG_AGO), Is::Wait),
         (
             "the first may take its time",
             Facts {
-                lead: Duration::from_secs(5),
+                first_probe_delay: Duration::from_secs(5),
                 ..none(1)
             },
             lost(ago(800)),
@@ -218,14 +218,14 @@ fn the_rules_row_by_row() {
         (
             "more may be known before that",
             Facts {
-                place_at: soon(100),
+                position_due: soon(100),
                 ..none(1)
             },
             standby(),
             Is::RestUntil(soon(100)),
         ),
         // Somebody is at it.
-        ("somebody is at it", facts(), lost(LONG_AGO), Is::Rest),
+        ("somebody is at it", facts(), lost(LONG_AGO), Is::Wait),
         (
             "who becomes the first waits",
             first_of(BELOW),
@@ -254,7 +254,7 @@ fn the_rules_row_by_row() {
             "who is the first no longer forgets",
             facts(),
             first(LONG_AGO),
-            Is::Rest,
+            Is::Wait,
         ),
         // Somebody is at it and cannot measure.
         ("the first tries too", weak(0), standby(), Is::Overlap),
@@ -265,7 +265,7 @@ fn the_rules_row_by_row() {
             Is::RestUntil(soon(800)),
         ),
         ("and tries", weak(1), lost(ago(800)), Is::Start(Backup)),
-        ("the fourth does not", weak(3), lost(LONG_AGO), Is::Rest),
+        ("the fourth does not", weak(3), lost(LONG_AGO), Is::Wait),
         // The owner is suspected.
         (
             "the next one shadows",
@@ -280,7 +280,7 @@ fn the_rules_row_by_row() {
                     above: true,
                     suspected: Some(ago(150)),
                 },
-                follows: Some(1),
+                shadow_rank: Some(1),
                 ..suspect(2, true)
             },
             standby(),
@@ -298,12 +298,12 @@ fn the_rules_row_by_row() {
             standby(),
             Is::RestUntil(soon(400)),
         ),
-        ("only the next one", suspect(2, false), standby(), Is::Rest),
+        ("only the next one", suspect(2, false), standby(), Is::Wait),
         (
             "not past three suspects",
             suspect(3, true),
             standby(),
-            Is::Rest,
+            Is::Wait,
         ),
         // Probing: when to stop.
         (
@@ -320,7 +320,7 @@ fn the_rules_row_by_row() {
             "below is at it",
             first_of(BELOW),
             probing(Owner, NOW),
-            Is::GoOn(Owner),
+            Is::Continue(Owner),
         ),
         (
             "somebody is at it as this one drains",
@@ -335,13 +335,13 @@ fn the_rules_row_by_row() {
             "nobody is at it as this one drains",
             ineligible(none(3)),
             probing(Owner, NOW),
-            Is::GoOn(Owner),
+            Is::Continue(Owner),
         ),
         (
             "a weak word stops nobody",
             weak(1),
             probing(Backup, soon(1)),
-            Is::GoOn(Backup),
+            Is::Continue(Backup),
         ),
         (
             "three others could",
@@ -362,20 +362,20 @@ fn the_rules_row_by_row() {
             "three others could, and this one's word stands",
             mine(3),
             probing(Owner, NOW),
-            Is::GoOn(Owner),
+            Is::Continue(Owner),
         ),
         // Probing: for which reason, and who pays.
         (
             "the first owns",
             none(0),
             probing(Backup, NOW),
-            Is::GoOn(Owner),
+            Is::Continue(Owner),
         ),
         (
             "a shadow owns after a death",
             none(0),
             probing(Shadow, NOW),
-            Is::GoOn(Owner),
+            Is::Continue(Owner),
         ),
         (
             "a shadow pays",
@@ -399,17 +399,17 @@ fn the_rules_row_by_row() {
         (
             "and owns it then",
             Facts {
-                told: true,
+                is_replicated: true,
                 ..poor(mine(1))
             },
             probing(Backup, NOW),
-            Is::GoOn(Owner),
+            Is::Continue(Owner),
         ),
         (
             "what is paid is paid",
             poor(none(1)),
             probing(Backup, soon(1)),
-            Is::GoOn(Backup),
+            Is::Continue(Backup),
         ),
         (
             "who is the first no longer pays",
@@ -421,12 +421,12 @@ fn the_rules_row_by_row() {
             "unless its word stands",
             poor(mine(1)),
             probing(Owner, NOW),
-            Is::GoOn(Owner),
+            Is::Continue(Owner),
         ),
     ];
     for (name, facts, role, expected) in rows {
         assert_eq!(
-            is(decide(facts, role, &config)),
+            is(decide_role(facts, role, &config)),
             *expected,
             "{name}: {facts:?} {role:?}"
         );
@@ -436,8 +436,8 @@ fn the_rules_row_by_row() {
 #[test]
 fn since_when_is_remembered_and_forgotten() {
     let config = OwnershipConfig::default();
-    let remembered = |facts: &Facts, role: &Role| match decide(facts, role, &config) {
-        RoleChange::Rest { standby, .. } => standby,
+    let remembered = |facts: &Facts, role: &Role| match decide_role(facts, role, &config) {
+        RoleChange::Wait { standby, .. } => standby,
         other => panic!("{other:?}"),
     };
     let mut facts = Facts {
@@ -451,8 +451,8 @@ fn since_when_is_remembered_and_forgotten() {
     );
     facts.evidence = OTHER;
     assert_eq!(remembered(&facts, &lost(LONG_AGO)), Standby::Idle);
-    facts.place = 0;
+    facts.position = 0;
     assert_eq!(remembered(&facts, &standby()), Standby::FirstSince(NOW));
-    facts.place = 1;
+    facts.position = 1;
     assert_eq!(remembered(&facts, &first(NOW)), Standby::Idle);
 }

@@ -11,7 +11,7 @@ use crate::ownership::context::Ctx;
 use crate::replica::{AuthoredSlot, Store};
 
 /// The summary of all members' slots for one check.
-pub(crate) struct Standing {
+pub(crate) struct SlotView {
     pub(crate) winner: Option<AuthoredSlot>,
     /// The member that probes the check, according to the winning slot.
     pub(crate) evidence: Option<NodeId>,
@@ -22,19 +22,20 @@ pub(crate) struct Standing {
 /// The members that have declined a check. There are usually few.
 pub(crate) type Declined = SmallVec<[NodeId; 4]>;
 
-impl Standing {
-    pub(crate) fn of(check: &Check, ctx: &Ctx<'_>, roster: &Roster) -> Self {
-        let stale_counts = ctx.config.mutations.on(Mutation::StaleSlotIsEvidence);
-        let winner = reading(check, ctx.store, roster);
+impl SlotView {
+    pub(crate) fn new(check: &Check, ctx: &Ctx<'_>, roster: &Roster) -> Self {
+        let mutations = ctx.config.mutations;
+        let stale_counts = mutations.is_enabled(Mutation::StaleSlotIsEvidence);
+        let winner = verdict_slot(check, ctx.store, roster);
         let evidence = winner
             .filter(|authored| authored.slot.hold == Hold::Live)
             .map(|authored| authored.actor)
-            .filter(|&actor| stale_counts || roster.is_evidence_of(actor))
+            .filter(|&actor| stale_counts || roster.is_eligible_instance(actor))
             .map(|actor| actor.node);
         Self {
             winner,
             evidence,
-            declined: declined(check, ctx.store, roster),
+            declined: declining_members(check, ctx.store, roster),
         }
     }
 
@@ -50,23 +51,23 @@ impl Standing {
     }
 
     /// Returns whether a member other than `me` probes the check and is able to measure it.
-    pub(crate) fn measured_by_other(&self, me: NodeId) -> bool {
+    pub(crate) fn is_measured_by_other(&self, me: NodeId) -> bool {
         !self.is_weak() && self.evidence.is_some_and(|owner| owner != me)
     }
 }
 
 /// Returns the slot that provides the verdict of `check` on this node.
-pub(crate) fn reading(check: &Check, store: &Store, roster: &Roster) -> Option<AuthoredSlot> {
-    let lives = |actor| roster.members().is_current(actor);
-    let reading = store.effective_slot(check.id, lives);
-    reading.filter(|authored| !check.is_outdated(authored))
+pub(crate) fn verdict_slot(check: &Check, store: &Store, roster: &Roster) -> Option<AuthoredSlot> {
+    let lives = |actor| roster.members.is_live_instance(actor);
+    let slot = store.effective_slot(check.id, lives);
+    slot.filter(|authored| !check.is_outdated(authored))
 }
 
 /// Returns the live members that have declined `check`.
-pub(crate) fn declined(check: &Check, store: &Store, roster: &Roster) -> Declined {
+pub(crate) fn declining_members(check: &Check, store: &Store, roster: &Roster) -> Declined {
     let decliners = store.declining_actors(check.id);
     decliners
-        .filter(|&actor| roster.members().is_current(actor))
+        .filter(|&actor| roster.members.is_live_instance(actor))
         .map(|actor| actor.node)
         .collect()
 }
