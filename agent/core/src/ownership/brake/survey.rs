@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_network_counts_one_and_no_less() {
+    fn each_network_has_weight_one_regardless_of_its_size() {
         let network = |checks, failed| Network {
             checks,
             probed: checks * 400,
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_no_failure_of_the_path_and_a_second_failure_no_first() {
+    fn only_the_first_probe_without_a_response_starts_a_failure_streak() {
         let now = Time::from_millis(10_000);
         let took = Duration::from_millis(500);
         let record = |path: &mut PathState, good, reason: Reason| {
@@ -434,10 +434,7 @@ mod tests {
         assert!(!record(&mut path, true, Reason::ConnectTimeout));
         assert!(!record(&mut path, true, Reason::Passed));
         assert_eq!(path.recovered_at, Some(now));
-        assert!(
-            !record(&mut path, false, Reason::ConnectTimeout),
-            "it is Down"
-        );
+        assert!(!record(&mut path, false, Reason::ConnectTimeout), "is Down");
         let mut path = PathState::default();
         assert!(!record(&mut path, true, Reason::Silent));
         assert!(!path.failing && path.recovered_at.is_none());

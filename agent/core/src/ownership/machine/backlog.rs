@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_waits_once_and_in_order_and_may_come_again() {
+    fn the_backlog_is_fifo_without_duplicates() {
         let (mut backlog, now) = (Backlog::default(), Time::from_millis(7));
         backlog.extend(now, [5, 1, 5, 9].into_iter());
         assert_eq!(backlog.take_oldest(2), [5, 1]);

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_that_has_passed_is_not_looked_at_for_ever() {
+    fn a_deadline_in_the_past_does_not_fire_in_a_loop() {
         let mut timers = Timers::default();
         let mut now = Time::from_millis(10);
         timers.set_deadline(now, 3, Time::from_millis(2));
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_choice_counts() {
+    fn a_new_deadline_replaces_the_previous_one() {
         let mut timers = Timers::default();
         let now = Time::ZERO;
         timers.set_deadline(now, 1, Time::from_millis(5));

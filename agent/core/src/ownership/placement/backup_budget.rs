@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_of_the_own_rate_is_granted_and_no_more() {
+    fn the_budget_grants_a_fixed_share_of_the_owned_probe_rate() {
         let mut budget = Budget::new();
         let mut now = Time::from_millis(1_000);
         for _ in 0..30 {
@@ -194,15 +194,13 @@ mod tests {
     }
 
     #[test]
-    fn a_rest_earns_no_more_than_the_burst_and_nothing_owned_earns_nothing() {
+    fn the_budget_is_capped_at_the_burst_and_refills_only_with_owned_checks() {
         let mut budget = Budget::new();
-        assert!(!budget.try_spend(Time::from_millis(1_000), 1));
-        assert_eq!(
-            budget.next_affordable_time(Time::from_millis(1_000), 1),
-            Time::NEVER
-        );
+        let now = Time::from_millis(1_000);
+        assert!(!budget.try_spend(now, 1));
+        assert_eq!(budget.next_affordable_time(now, 1), Time::NEVER);
         let interval = Duration::from_secs(3_600);
-        budget.add_owned_check(Time::from_millis(1_000), interval);
+        budget.add_owned_check(now, interval);
         let day = Time::from_millis(7 * 86_400_000);
         assert_eq!(
             (0..10).filter(|_| budget.try_spend(day, 1)).count() as u64,

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_short_cut_passes_over_no_score_that_counts() {
+    fn the_fast_rejection_never_drops_a_qualifying_score() {
         for shift in 0..64 {
             let hash = !(0x9e37_79b9_7f4a_7c15_u64 >> shift);
             assert!(neg_log2(hash) >= !hash >> 32, "{hash:x}");
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_logarithm_is_right_and_never_decreases() {
+    fn the_logarithm_is_accurate_and_monotonic() {
         let mut last = 0;
         for step in 0..=200_000_u64 {
             let hash = u64::MAX - step * (u64::MAX / 200_000);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bits_are_the_same_everywhere() {
+    fn scores_match_the_values_fixed_by_the_protocol() {
         // If two machines computed different scores, both or neither might own a check.
         let check = CheckId::of_canonical(b"tcp 192.0.2.1:80");
         let scores: Vec<u64> = [1, 100, 65_535]

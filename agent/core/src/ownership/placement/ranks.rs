@@ -384,7 +384,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn remembered_ranks_equal_a_full_ranking_through_any_changes() {
+    fn cached_ranks_equal_a_full_ranking_after_any_change() {
         let mut rng = Rng::from_seed([3; 32]);
         let mut ranks = Ranks::default();
         let checks: Vec<CheckId> = (0..200_u32)
@@ -409,32 +409,27 @@ mod tests {
             let alone = usize::from(other.0 != node && rng.random_below(2) == 0);
             ranks.update_capacities(&changes[..=alone], |ix, first| moved.push((ix, first)));
             for (at, &first_before) in before.iter().enumerate() {
-                let order = ranks.ranked_nodes(to_check_index(at));
-                let first = ranks.find_first(to_check_index(at), |_| true);
+                let ix = to_check_index(at);
+                let order = ranks.ranked_nodes(ix);
+                let first = ranks.find_first(ix, |_| true);
                 assert_eq!(first, order.first().copied());
                 if first != first_before {
-                    assert!(moved.contains(&(to_check_index(at), first)));
+                    assert!(moved.contains(&(ix, first)));
                 }
                 for (rank, &id) in order.iter().enumerate() {
-                    assert_eq!(
-                        ranks.count_ranked_above(to_check_index(at), id, 24, |_| true),
-                        rank
-                    );
+                    assert_eq!(ranks.count_ranked_above(ix, id, 24, |_| true), rank);
                     let even = |node: NodeId| node.0.is_multiple_of(2);
                     let above = order[..rank].iter().filter(|&&id| even(id)).count();
-                    assert_eq!(
-                        ranks.count_ranked_above(to_check_index(at), id, 3, even),
-                        above.min(3)
-                    );
+                    assert_eq!(ranks.count_ranked_above(ix, id, 3, even), above.min(3));
                 }
                 let skip = order.first().copied();
                 assert_eq!(
-                    ranks.find_first(to_check_index(at), |id| Some(id) != skip),
+                    ranks.find_first(ix, |id| Some(id) != skip),
                     order.get(1).copied()
                 );
                 let odd = |node: NodeId| node.0 % 2 == 1;
                 let best = order.iter().copied().find(|&id| odd(id));
-                assert_eq!(ranks.highest_ranked(to_check_index(at), odd), best);
+                assert_eq!(ranks.highest_ranked(ix, odd), best);
             }
         }
     }

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn each_row_of_when_something_is_written() {
+    fn write_decisions_match_the_table() {
         use Verdict::{Down, Unknown, Up};
         let rows = [
             // The local verdict, its contrary results, the POP's verdict, and this node's slot.

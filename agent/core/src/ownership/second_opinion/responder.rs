@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_that_comes_again_is_probed_once() {
+    fn a_repeated_request_is_probed_once() {
         let mut responder = Responder::default();
         let mut probes = Vec::new();
         let mut answered = Vec::new();
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_able_or_asked_too_much_is_silent() {
+    fn a_node_abstains_if_it_cannot_probe_or_is_rate_limited() {
         let mut responder = Responder::default();
         let now = Time::from_millis(1_000);
         let taken = responder.on_vote_request(now, actor(2), vote_request(1), false, LINGER);

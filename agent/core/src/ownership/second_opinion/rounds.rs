@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_say_makes_room_and_who_contradicts_calls_one_more() {
+    fn an_abstention_or_a_tie_adds_another_voter() {
         let config = OwnershipConfig::default();
         let mut rounds = OpinionRounds::with_first_request_id(0);
         let now = Time::from_millis(1_000);
@@ -441,7 +441,7 @@ mod tests {
         assert_eq!(take_vote(&mut rounds, 2, Vote::Fail), (None, vec![]));
         assert_eq!(take_vote(&mut rounds, 3, Vote::Pass), (None, vec![4]));
         let (result, _) = take_vote(&mut rounds, 4, Vote::Fail);
-        let result = result.expect("all have said what they will");
+        let result = result.expect("all peers have voted");
         assert_eq!((result.agreed, result.dissented), (2, 1));
         assert_eq!(rounds.next_timeout(), Time::NEVER);
     }
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_questions_wait_and_then_count_as_unanswered() {
+    fn rate_limited_rounds_wait_and_then_count_as_unanswered() {
         let config = OwnershipConfig::default();
         let mut rounds = OpinionRounds::with_first_request_id(0);
         let mut now = Time::from_millis(1_000);
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn with_nobody_to_ask_it_says_so() {
+    fn a_round_without_peers_ends_without_votes() {
         let config = OwnershipConfig::default();
         let mut rounds = OpinionRounds::with_first_request_id(0);
         let now = Time::from_millis(1_000);

@@ -233,7 +233,7 @@ mod tests {
     };
 
     /// Returns a round for a Down that was first requested at `since_ms`.
-    fn round_result(agreed: u8, dissented: u8, complete: bool, since_ms: u64) -> RoundResult {
+    fn round_of(agreed: u8, dissented: u8, complete: bool, since_ms: u64) -> RoundResult {
         let since = Time::from_millis(since_ms);
         RoundResult {
             ix: 0,
@@ -269,7 +269,7 @@ mod tests {
         let (config, timeout) = (OwnershipConfig::default(), Duration::from_secs(30));
         let is_held = [1, 2, 3].map(|rounds| {
             let now = Time::ZERO + config.opinion_deadline(timeout, false) * rounds;
-            let unanswered = round_result(0, 0, false, 0);
+            let unanswered = round_of(0, 0, false, 0);
             SelfDoubt::default().decide_down(now, &unanswered, HEALTHY, timeout, &config)
                 == Confirmation::Held
         });
@@ -298,7 +298,7 @@ mod tests {
                     &OwnershipConfig::default(),
                 );
             }
-            let votes = round_result(agreed, dissented, true, 0);
+            let votes = round_of(agreed, dissented, true, 0);
             assert_eq!(
                 decide_down(&mut doubt, 0, &votes, HEALTHY),
                 expected,
@@ -313,16 +313,13 @@ mod tests {
         let mut doubt = SelfDoubt::default();
         let now = Time::from_millis(1_000);
         let is_held = |doubt: &mut SelfDoubt| {
-            decide_down(doubt, 1_000, &round_result(0, 0, true, 0), HEALTHY) == Confirmation::Held
+            decide_down(doubt, 1_000, &round_of(0, 0, true, 0), HEALTHY) == Confirmation::Held
         };
         assert!(!is_held(&mut doubt));
         for n in 1..config.blind_checks {
             let check = CheckId([u8::try_from(n).unwrap(); 16]);
             assert!(!doubt.on_overruled(now, check, 20, &config));
-            assert!(
-                !doubt.on_overruled(now, check, 20, &config),
-                "it counts once"
-            );
+            assert!(!doubt.on_overruled(now, check, 20, &config), "counts once");
         }
         assert!(is_held(&mut doubt));
         assert!(doubt.on_overruled(now, CheckId([9; 16]), 20, &config));
@@ -347,7 +344,7 @@ mod tests {
             if is_contradicted {
                 doubt.record_pass_vote(Time::from_millis(5_000));
             }
-            let finding = decide_down(&mut doubt, 12_000, &round_result(0, 0, false, 0), HEALTHY);
+            let finding = decide_down(&mut doubt, 12_000, &round_of(0, 0, false, 0), HEALTHY);
             assert_eq!(finding == Confirmation::Held, is_contradicted);
         }
     }
@@ -365,12 +362,12 @@ mod tests {
         for row @ (confirmed, asked_ms, over_ms, is_held) in rows {
             let mut doubt = SelfDoubt::default();
             for _ in 0..confirmed {
-                decide_down(&mut doubt, 7_000, &round_result(2, 0, true, 6_000), HEALTHY);
+                decide_down(&mut doubt, 7_000, &round_of(2, 0, true, 6_000), HEALTHY);
             }
             let finding = decide_down(
                 &mut doubt,
                 over_ms,
-                &round_result(0, 0, false, asked_ms),
+                &round_of(0, 0, false, asked_ms),
                 HEALTHY,
             );
             assert_eq!(finding == Confirmation::Held, is_held, "{row:?}");
@@ -384,33 +381,26 @@ mod tests {
             set(&mut signs);
             signs
         };
-        let (abstained, unanswered) = (round_result(0, 0, true, 0), round_result(0, 0, false, 0));
+        let (abstained, unanswered) = (round_of(0, 0, true, 0), round_of(0, 0, false, 0));
+        let cut_off = with(|it| it.suspects_most = true);
         let lossy = with(|it| it.loses_packets = true);
         assert_eq!(secs_held(&abstained, HEALTHY), 0);
         assert_eq!(secs_held(&unanswered, HEALTHY), 12);
         assert_eq!(secs_held(&unanswered, with(|it| it.has_peers = false)), 0);
         assert_eq!(secs_held(&abstained, with(|it| it.was_isolated = true)), 12);
-        assert_eq!(
-            secs_held(&abstained, with(|it| it.suspects_most = true)),
-            12
-        );
+        assert_eq!(secs_held(&abstained, cut_off), 12);
         assert_eq!(secs_held(&abstained, with(|it| it.is_path_dead = true)), 6);
         assert_eq!(secs_held(&abstained, lossy), 12);
-        assert_eq!(secs_held(&round_result(1, 0, true, 0), lossy), 12);
-        assert_eq!(secs_held(&round_result(2, 0, true, 0), lossy), 0);
+        assert_eq!(secs_held(&round_of(1, 0, true, 0), lossy), 12);
+        assert_eq!(secs_held(&round_of(2, 0, true, 0), lossy), 0);
     }
 
     #[test]
     fn the_wait_of_one_check_does_not_count_for_another() {
         let mut doubt = SelfDoubt::default();
-        let first = decide_down(&mut doubt, 13_000, &round_result(0, 0, false, 0), HEALTHY);
+        let first = decide_down(&mut doubt, 13_000, &round_of(0, 0, false, 0), HEALTHY);
         assert_eq!(first, Confirmation::Confirmed((0, 0)));
-        let second = decide_down(
-            &mut doubt,
-            13_000,
-            &round_result(0, 0, false, 12_000),
-            HEALTHY,
-        );
+        let second = decide_down(&mut doubt, 13_000, &round_of(0, 0, false, 12_000), HEALTHY);
         assert_eq!(second, Confirmation::Held);
     }
 }

@@ -28,6 +28,7 @@ const META: CheckMeta = CheckMeta {
     unresolved: false,
 };
 
+/// The ownership state of node 1, with a store and a virtual clock.
 struct Bench {
     ownership: Ownership,
     config: OwnershipConfig,
@@ -46,7 +47,7 @@ fn actor(node: u64) -> Actor {
     }
 }
 
-fn view(node: u64, checks: u64) -> Candidacy {
+fn healthy_member(node: u64, checks: u64) -> Candidacy {
     Candidacy {
         actor: actor(node),
         living: true,
@@ -59,26 +60,34 @@ fn view(node: u64, checks: u64) -> Candidacy {
     }
 }
 
-fn check(n: u32) -> CheckId {
+fn check_id(n: u32) -> CheckId {
     CheckId::of_canonical(&n.to_le_bytes())
+}
+
+/// Answers the first queued vote request to each peer with an abstention.
+fn abstain_from_all_requests(ownership: &mut Ownership, ctx: &mut Ctx<'_>) {
+    for (peer, questions) in ownership.take_vote_requests() {
+        let (ask, check, answer) = (questions[0].ask, questions[0].check, Vote::Silent);
+        ownership.on_vote_received(ctx, peer, Opinion { ask, check, answer });
+    }
 }
 
 impl Bench {
     /// Returns a ready node 1 in a POP of `nodes` members that all have the same `checks` checks.
     fn new(nodes: u64, checks: u32) -> Self {
-        Self::ready_after(Duration::from_secs(1), nodes, checks)
+        Self::new_ready_after(Duration::from_secs(1), nodes, checks)
     }
 
     /// Returns node 1 of `nodes`, which became ready `wait` after it learned of the other members.
-    fn ready_after(wait: Duration, nodes: u64, checks: u32) -> Self {
-        let mut bench = Self::joining(nodes, checks);
-        bench.pass(wait);
-        bench.act(Ownership::set_ready);
+    fn new_ready_after(wait: Duration, nodes: u64, checks: u32) -> Self {
+        let mut bench = Self::new_joining(nodes, checks);
+        bench.advance(wait);
+        bench.with_context(Ownership::set_ready);
         bench
     }
 
     /// Returns node 1 of `nodes` before it has started to probe.
-    fn joining(nodes: u64, checks: u32) -> Self {
+    fn new_joining(nodes: u64, checks: u32) -> Self {
         let mut bench = Self {
             ownership: Ownership::new(actor(1)),
             config: OwnershipConfig::default(),
@@ -88,18 +97,16 @@ impl Bench {
             now: Time::from_millis(10_000),
             late_since: None,
         };
-        let all: Vec<_> = (0..checks).map(|n| (check(n), META)).collect();
-        bench.act(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
-        let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
+        let all: Vec<_> = (0..checks).map(|n| (check_id(n), META)).collect();
+        bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
+        let digest = bench.advertised_hash();
         for node in 1..=nodes {
-            bench.act(|ownership, ctx| {
-                ownership.set_member(ctx, NodeId(node), Some(view(node, told)))
-            });
+            bench.set_view(healthy_member(node, digest));
         }
         bench
     }
 
-    fn act(&mut self, act: impl FnOnce(&mut Ownership, &mut Ctx<'_>)) {
+    fn with_context(&mut self, act: impl FnOnce(&mut Ownership, &mut Ctx<'_>)) {
         let mut ctx = Ctx {
             now: self.now,
             wall_ms: self.now.as_millis(),
@@ -122,58 +129,88 @@ impl Bench {
     }
 
     /// Advances the clock by `time`, and ticks at each timeout on the way.
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         while self.ownership.next_timeout() <= end {
             self.now = self.now.max(self.ownership.next_timeout());
-            self.act(Ownership::tick);
+            self.with_context(Ownership::tick);
             // A real node advertises its set of checks in the same turn.
-            let _ = self.ownership.holdings_mut().advertised_hash(self.now);
+            self.advertised_hash();
         }
         self.now = end;
     }
 
-    fn tell(&mut self, n: u32, kind: ReportKind) {
-        let ix = self
-            .ownership
-            .checks()
-            .index_of(check(n))
-            .expect("it is configured");
-        let generation = self.ownership.checks()[ix].generation;
+    fn send_report(&mut self, n: u32, kind: ReportKind) {
+        let checks = self.ownership.checks();
+        let ix = checks.index_of(check_id(n)).expect("a configured check");
+        let generation = checks[ix].generation;
         let report = Report {
-            check: check(n),
+            check: check_id(n),
             generation,
             kind,
         };
-        self.act(|ownership, ctx| ownership.on_probe_report(ctx, &report));
+        self.with_context(|ownership, ctx| ownership.on_probe_report(ctx, &report));
     }
 
-    fn measured(&mut self, n: u32, verdict: Verdict) {
-        self.tell(
-            n,
-            ReportKind::Measured {
-                verdict,
-                reason: match verdict {
-                    Verdict::Down => Reason::ConnectTimeout.cause(),
-                    _ => Cause::PASSED,
-                },
-                contrary: 0,
-                latency_us: 1,
-            },
-        );
+    fn report_result(&mut self, n: u32, verdict: Verdict, reason: Cause, contrary: u8) {
+        let kind = ReportKind::Measured {
+            verdict,
+            reason,
+            contrary,
+            latency_us: 1,
+        };
+        self.send_report(n, kind);
     }
 
-    fn authored(&self, n: u32) -> Option<(Verdict, Hold)> {
-        let slot = self.store.find_slot(actor(1), check(n))?;
+    fn report_verdict(&mut self, n: u32, verdict: Verdict) {
+        let reason = match verdict {
+            Verdict::Down => Reason::ConnectTimeout.cause(),
+            _ => Cause::PASSED,
+        };
+        self.report_result(n, verdict, reason, 0);
+    }
+
+    /// Reports a timeout that leaves check `n` Up.
+    fn report_one_failure(&mut self, n: u32) {
+        self.report_result(n, Verdict::Up, Reason::ConnectTimeout.cause(), 1);
+    }
+
+    fn set_view(&mut self, view: Candidacy) {
+        self.with_context(|ownership, ctx| ownership.set_member(ctx, view.actor.node, Some(view)));
+    }
+
+    fn advertised_hash(&mut self) -> u64 {
+        self.ownership.holdings_mut().advertised_hash(self.now)
+    }
+
+    fn is_probing(&self, n: u32) -> bool {
+        self.ownership.checks().is_probed(check_id(n))
+    }
+
+    /// Returns the numbers of the checks below `checks` that this node probes.
+    fn probed_numbers(&self, checks: u32) -> Vec<u32> {
+        (0..checks).filter(|&n| self.is_probing(n)).collect()
+    }
+
+    fn table_verdict(&self, n: u32) -> Option<Verdict> {
+        let checks = self.ownership.checks();
+        Some(checks.published_verdict(check_id(n))?.verdict)
+    }
+
+    fn own_slot(&self, n: u32) -> Option<(Verdict, Hold)> {
+        let slot = self.store.find_slot(actor(1), check_id(n))?;
         Some((slot.value.verdict, slot.hold))
     }
 }
 
 #[test]
-fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
+fn a_live_members_slot_overrides_a_dead_members_higher_term() {
     let mut bench = Bench::new(2, 1);
-    bench.measured(0, Verdict::Up);
-    let own = bench.store.find_slot(actor(1), check(0)).expect("it wrote");
+    bench.report_verdict(0, Verdict::Up);
+    let own = bench
+        .store
+        .find_slot(actor(1), check_id(0))
+        .expect("the node has written a slot");
     let lie = Slot {
         seq: 1,
         term: own.term + 1_000,
@@ -192,127 +229,107 @@ fn a_dead_ones_word_counts_for_less_than_a_living_ones_measurement() {
         slots: vec![lie],
     });
     assert_eq!(applied, crate::replica::Applied::New);
-    bench.act(|ownership, ctx| ownership.on_slots_changed(ctx, &[check(0)]));
-    let shown = |bench: &Bench| {
-        bench
-            .ownership
-            .checks()
-            .published_verdict(check(0))
-            .map(|it| it.verdict)
-    };
-    assert_eq!(shown(&bench), Some(Verdict::Down), "while its author lives");
-    let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
+    bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check_id(0)]));
+    assert_eq!(bench.table_verdict(0), Some(Verdict::Down), "author alive");
+    let digest = bench.advertised_hash();
     let dead = Candidacy {
         living: false,
-        ..view(2, told)
+        ..healthy_member(2, digest)
     };
-    bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), Some(dead)));
-    bench.act(Ownership::apply_member_changes);
-    assert_eq!(shown(&bench), Some(Verdict::Up), "at once, by no probe");
+    bench.set_view(dead);
+    bench.with_context(Ownership::apply_member_changes);
+    assert_eq!(bench.table_verdict(0), Some(Verdict::Up), "author dead");
     // After the next result, this node's slot also has the highest term.
-    bench.measured(0, Verdict::Up);
-    let winner = bench.store.winning_slot(check(0)).expect("it is held");
+    bench.report_verdict(0, Verdict::Up);
+    let winner = bench
+        .store
+        .winning_slot(check_id(0))
+        .expect("a slot exists");
     assert_eq!((winner.actor, winner.slot.term), (actor(1), lie.term + 1));
 }
 
 #[test]
-fn a_late_node_holds_a_down_back_and_not_for_ever() {
+fn a_late_node_holds_a_down_for_a_limited_time() {
     let mut bench = Bench::new(1, 1);
-    bench.measured(0, Verdict::Up);
-    assert_eq!(bench.authored(0), Some((Verdict::Up, Hold::Live)));
+    bench.report_verdict(0, Verdict::Up);
+    assert_eq!(bench.own_slot(0), Some((Verdict::Up, Hold::Live)));
     bench.late_since = Some(bench.now);
-    bench.measured(0, Verdict::Down);
-    bench.pass(Duration::from_millis(900));
-    assert_eq!(bench.authored(0), Some((Verdict::Up, Hold::Live)));
+    bench.report_verdict(0, Verdict::Down);
+    bench.advance(Duration::from_millis(900));
+    assert_eq!(bench.own_slot(0), Some((Verdict::Up, Hold::Live)));
     assert_eq!(bench.counters.downs_held, 1);
-    bench.pass(Duration::from_millis(200));
-    assert_eq!(bench.authored(0), Some((Verdict::Down, Hold::Live)));
+    bench.advance(Duration::from_millis(200));
+    assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
 }
 
 #[test]
-fn lateness_that_has_lasted_holds_no_down() {
+fn lasting_overload_does_not_hold_a_down() {
     let mut bench = Bench::new(1, 1);
-    bench.measured(0, Verdict::Up);
+    bench.report_verdict(0, Verdict::Up);
     bench.late_since = Some(bench.now);
-    bench.pass(Duration::from_secs(1));
-    bench.measured(0, Verdict::Down);
-    assert_eq!(bench.authored(0), Some((Verdict::Down, Hold::Live)));
+    bench.advance(Duration::from_secs(1));
+    bench.report_verdict(0, Verdict::Down);
+    assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
 }
 
 #[test]
-fn lateness_is_no_excuse_for_an_origin_that_answered_or_refused() {
+fn overload_does_not_hold_the_down_of_an_origin_that_responded_or_refused() {
     for reason in [Reason::BadStatus, Reason::ConnectRefused] {
         let mut bench = Bench::new(1, 1);
-        bench.measured(0, Verdict::Up);
+        bench.report_verdict(0, Verdict::Up);
         bench.late_since = Some(bench.now);
-        let failed = ReportKind::Measured {
-            verdict: Verdict::Down,
-            reason: reason.cause(),
-            contrary: 0,
-            latency_us: 1,
-        };
-        bench.tell(0, failed);
-        assert_eq!(bench.authored(0), Some((Verdict::Down, Hold::Live)));
+        bench.report_result(0, Verdict::Down, reason.cause(), 0);
+        assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
     }
 }
 
 #[test]
-fn a_node_that_was_deaf_waits_where_peers_cannot_say_and_not_for_ever() {
+fn an_isolated_node_waits_for_a_limited_time_if_peers_abstain() {
     for (silence, expected) in [(0, 0..1), (1, 12..14)] {
         let mut bench = Bench::new(3, 40);
-        let mine = (0..40).find(|&n| bench.ownership.checks().is_probed(check(n)));
-        let mine = mine.expect("it has a share");
-        bench.measured(mine, Verdict::Up);
+        let mine = bench.probed_numbers(40)[0];
+        bench.report_verdict(mine, Verdict::Up);
         let began = bench.now;
-        while bench.authored(mine) != Some((Verdict::Down, Hold::Live)) {
+        while bench.own_slot(mine) != Some((Verdict::Down, Hold::Live)) {
             assert!(bench.now.since(began).as_secs() < expected.end);
-            bench.measured(mine, Verdict::Down);
-            bench.act(|ownership, ctx| {
+            bench.report_verdict(mine, Verdict::Down);
+            bench.with_context(|ownership, ctx| {
                 ctx.silence = Duration::from_secs(silence);
-                for (peer, questions) in ownership.take_vote_requests() {
-                    let opinion = Opinion {
-                        ask: questions[0].ask,
-                        check: check(mine),
-                        answer: Vote::Silent,
-                    };
-                    ownership.on_vote_received(ctx, peer, opinion);
-                }
+                abstain_from_all_requests(ownership, ctx);
             });
-            bench.pass(Duration::from_millis(100));
+            bench.advance(Duration::from_millis(100));
         }
         assert!(expected.contains(&bench.now.since(began).as_secs()));
     }
 }
 
 #[test]
-fn a_late_node_asks_nobody_and_does_when_it_is_late_no_more() {
+fn a_late_node_requests_votes_only_after_it_has_caught_up() {
     let mut bench = Bench::new(6, 40);
-    let mine: Vec<u32> = (0..40)
-        .filter(|&n| bench.ownership.checks().is_probed(check(n)))
-        .collect();
+    let mine = bench.probed_numbers(40);
     bench.late_since = Some(bench.now);
-    bench.measured(mine[0], Verdict::Up);
-    bench.measured(mine[0], Verdict::Down);
+    bench.report_verdict(mine[0], Verdict::Up);
+    bench.report_verdict(mine[0], Verdict::Down);
     assert!(bench.ownership.take_vote_requests().is_empty());
-    bench.pass(Duration::from_millis(900));
+    bench.advance(Duration::from_millis(900));
     assert!(bench.ownership.take_vote_requests().is_empty());
     bench.late_since = None;
-    bench.measured(mine[0], Verdict::Down);
+    bench.report_verdict(mine[0], Verdict::Down);
     assert_eq!(bench.ownership.take_vote_requests().len(), 2);
 }
 
 #[test]
-fn who_begins_as_it_hears_of_the_others_begins_with_its_own_share() {
-    let bench = Bench::ready_after(Duration::ZERO, 10, 1_000);
+fn a_node_that_is_ready_right_after_joining_starts_only_its_share() {
+    let bench = Bench::new_ready_after(Duration::ZERO, 10, 1_000);
     let share = bench.ownership.probed_count();
     assert!((50..200).contains(&share), "{share} of 1,000");
 }
 
 #[test]
-fn what_concerns_all_checks_is_done_a_turn_at_a_time() {
+fn a_mass_takeover_is_spread_over_several_turns() {
     let mut bench = Bench::new(2, 4_000);
     let own = bench.ownership.probed_count();
-    bench.act(|ownership, ctx| {
+    bench.with_context(|ownership, ctx| {
         ownership.set_member(ctx, NodeId(2), None);
         ownership.apply_member_changes(ctx);
         let begun = ownership.probed_count() - own;
@@ -322,12 +339,15 @@ fn what_concerns_all_checks_is_done_a_turn_at_a_time() {
 }
 
 #[test]
-fn verdicts_are_frozen_a_turn_at_a_time_and_removed_ones_not_at_all() {
+fn frozen_flags_are_published_in_batches_and_skip_removed_checks() {
     let mut bench = Bench::new(2, 4_000);
-    bench.measured(0, Verdict::Up);
-    let own = bench.store.find_slot(actor(1), check(0)).expect("it wrote");
+    bench.report_verdict(0, Verdict::Up);
+    let own = bench
+        .store
+        .find_slot(actor(1), check_id(0))
+        .expect("the node has written a slot");
     let is_theirs = |&id: &CheckId| !bench.ownership.checks().is_probed(id);
-    let theirs: Vec<CheckId> = (0..4_000).map(check).filter(is_theirs).collect();
+    let theirs: Vec<CheckId> = (0..4_000).map(check_id).filter(is_theirs).collect();
     let slots = theirs
         .iter()
         .zip(1..)
@@ -340,15 +360,15 @@ fn verdicts_are_frozen_a_turn_at_a_time_and_removed_ones_not_at_all() {
         snapshot: true,
         slots: slots.collect(),
     });
-    bench.act(|ownership, ctx| ownership.on_slots_changed(ctx, &theirs));
+    bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &theirs));
     let frozen = |out: &VecDeque<Output>| {
         let is_frozen =
             |it: &&Output| matches!(it, Output::Publish { what: Some(what), .. } if what.frozen);
         out.iter().filter(is_frozen).count()
     };
-    let mut peer = view(2, bench.ownership.holdings_mut().advertised_hash(bench.now));
+    let mut peer = healthy_member(2, bench.advertised_hash());
     peer.braked = [true; 2];
-    bench.act(|ownership, ctx| {
+    bench.with_context(|ownership, ctx| {
         ownership.set_member(ctx, NodeId(2), Some(peer));
         ctx.now += ctx.config.gather;
         ownership.apply_member_changes(ctx);
@@ -360,37 +380,33 @@ fn verdicts_are_frozen_a_turn_at_a_time_and_removed_ones_not_at_all() {
 }
 
 #[test]
-fn what_was_never_measured_is_given_up_at_once_and_what_was_at_the_third() {
+fn a_new_check_is_given_up_after_one_unmeasured_probe_and_others_after_three() {
     let mut bench = Bench::new(6, 60);
-    let mine: Vec<u32> = (0..60)
-        .filter(|&n| bench.ownership.checks().is_probed(check(n)))
-        .collect();
+    let mine = bench.probed_numbers(60);
     let late = |in_a_row| ReportKind::Unmeasured {
         reason: Unmeasured::Late.cause(),
         in_a_row,
     };
-    bench.tell(mine[0], late(1));
+    bench.send_report(mine[0], late(1));
     assert_eq!(
-        bench.authored(mine[0]),
+        bench.own_slot(mine[0]),
         Some((Verdict::Unknown, Hold::Declined))
     );
-    assert!(!bench.ownership.checks().is_probed(check(mine[0])));
-    bench.measured(mine[1], Verdict::Up);
-    bench.tell(mine[1], late(1));
-    bench.tell(mine[1], late(2));
-    assert_eq!(bench.authored(mine[1]), Some((Verdict::Up, Hold::Live)));
-    bench.tell(mine[1], late(3));
-    assert_eq!(bench.authored(mine[1]), Some((Verdict::Up, Hold::Declined)));
+    assert!(!bench.is_probing(mine[0]));
+    bench.report_verdict(mine[1], Verdict::Up);
+    bench.send_report(mine[1], late(1));
+    bench.send_report(mine[1], late(2));
+    assert_eq!(bench.own_slot(mine[1]), Some((Verdict::Up, Hold::Live)));
+    bench.send_report(mine[1], late(3));
+    assert_eq!(bench.own_slot(mine[1]), Some((Verdict::Up, Hold::Declined)));
 }
 
 #[test]
-fn a_late_node_gives_up_little_at_a_time() {
+fn a_late_node_gives_up_checks_at_a_limited_rate() {
     let mut bench = Bench::new(6, 200);
-    let mine: Vec<u32> = (0..200)
-        .filter(|&n| bench.ownership.checks().is_probed(check(n)))
-        .collect();
+    let mine = bench.probed_numbers(200);
     for &n in &mine {
-        bench.measured(n, Verdict::Up);
+        bench.report_verdict(n, Verdict::Up);
     }
     bench.late_since = Some(bench.now);
     let held = bench.ownership.probed_count();
@@ -400,183 +416,149 @@ fn a_late_node_gives_up_little_at_a_time() {
             reason,
             in_a_row: 3,
         };
-        bench.tell(n, kind);
+        bench.send_report(n, kind);
     }
     assert_eq!(bench.ownership.probed_count(), held - 1);
     // No further results arrive, so the node keeps giving up checks at the limited pace.
-    bench.pass(Duration::from_secs(10));
+    bench.advance(Duration::from_secs(10));
     let left = bench.ownership.probed_count();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
 }
 
 #[test]
-fn what_a_moment_of_lateness_took_comes_back_soon_after_it() {
+fn a_check_given_up_in_a_brief_overload_is_taken_back_soon() {
     let mut bench = Bench::new(6, 60);
-    let mine = (0..60)
-        .find(|&n| bench.ownership.checks().is_probed(check(n)))
-        .unwrap();
-    let probes = |bench: &Bench| bench.ownership.checks().is_probed(check(mine));
+    let mine = bench.probed_numbers(60)[0];
     bench.late_since = Some(bench.now);
     let reason = Unmeasured::Late.cause();
     for in_a_row in 1..=3 {
-        assert!(probes(&bench), "lateness excuses the probes that it hit");
-        bench.tell(mine, ReportKind::Unmeasured { reason, in_a_row });
+        assert!(bench.is_probing(mine), "overload excuses the lost probes");
+        bench.send_report(mine, ReportKind::Unmeasured { reason, in_a_row });
     }
-    assert!(!probes(&bench));
-    bench.pass(Duration::from_secs(8));
-    assert!(!probes(&bench), "it is late still");
+    assert!(!bench.is_probing(mine));
+    bench.advance(Duration::from_secs(8));
+    assert!(!bench.is_probing(mine), "the node is still late");
     bench.late_since = None;
-    bench.pass(Duration::from_secs(5));
-    assert!(probes(&bench));
+    bench.advance(Duration::from_secs(5));
+    assert!(bench.is_probing(mine));
 }
 
 #[test]
-fn a_node_that_stays_late_gives_checks_away() {
+fn a_persistently_late_node_sheds_checks() {
     let mut bench = Bench::new(6, 200);
-    let mine: Vec<u32> = (0..200)
-        .filter(|&n| bench.ownership.checks().is_probed(check(n)))
-        .collect();
+    let mine = bench.probed_numbers(200);
     for &n in &mine {
-        bench.measured(n, Verdict::Up);
+        bench.report_verdict(n, Verdict::Up);
     }
     let held = bench.ownership.probed_count();
     bench.late_since = Some(bench.now);
-    bench.act(Ownership::tick);
-    bench.pass(Duration::from_secs(29));
+    bench.with_context(Ownership::tick);
+    bench.advance(Duration::from_secs(29));
     assert_eq!(bench.ownership.probed_count(), held);
-    bench.pass(Duration::from_secs(11));
+    bench.advance(Duration::from_secs(11));
     let left = bench.ownership.probed_count();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
     assert!(bench.counters.given_away >= 4);
 }
 
 #[test]
-fn two_moments_of_lateness_are_not_one_that_lasts() {
+fn two_brief_overloads_do_not_count_as_a_persistent_one() {
     let mut bench = Bench::new(2, 1);
-    bench.measured(0, Verdict::Up);
-    bench.pass(Duration::from_secs(10));
+    bench.report_verdict(0, Verdict::Up);
+    bench.advance(Duration::from_secs(10));
     bench.late_since = Some(bench.now);
-    bench.act(Ownership::tick);
+    bench.with_context(Ownership::tick);
     bench.late_since = None;
-    bench.pass(Duration::from_secs(25));
+    bench.advance(Duration::from_secs(25));
     bench.late_since = Some(bench.now);
-    bench.pass(Duration::from_secs(29));
+    bench.advance(Duration::from_secs(29));
     assert_eq!(bench.counters.given_away, 0);
-    bench.pass(Duration::from_secs(2));
+    bench.advance(Duration::from_secs(2));
     assert_eq!(bench.counters.given_away, 1);
 }
 
 #[test]
-fn an_outcome_that_does_not_come_is_one_that_measured_nothing() {
+fn an_overdue_result_counts_as_not_measured() {
     let mut bench = Bench::new(6, 60);
-    let started: Vec<CheckId> = bench.ownership.checks().probed_ids().collect();
+    let started = bench.probed_numbers(60);
     assert!(!started.is_empty());
     // The first probe is due within the interval, and its result a timeout and 500 ms later.
-    bench.pass(Duration::from_millis(900));
-    assert!(
-        started
-            .iter()
-            .all(|&check| bench.ownership.checks().is_probed(check))
-    );
-    bench.pass(Duration::from_millis(1_200));
-    assert!(
-        !started
-            .iter()
-            .any(|&check| bench.ownership.checks().is_probed(check))
-    );
+    bench.advance(Duration::from_millis(900));
+    assert!(started.iter().all(|&n| bench.is_probing(n)));
+    bench.advance(Duration::from_millis(1_200));
+    assert!(!started.iter().any(|&n| bench.is_probing(n)));
     assert!(bench.counters.outcomes_overdue as usize >= started.len());
 }
 
 /// A node that cannot probe a check shows the replicated verdict only while some member probes it.
 #[test]
-fn what_nobody_can_probe_any_more_is_forgotten_after_a_while() {
+fn the_verdict_of_a_check_that_no_member_can_probe_expires() {
     let mut bench = Bench::new(1, 1);
-    bench.measured(0, Verdict::Up);
-    let ix = bench
-        .ownership
-        .checks()
-        .index_of(check(0))
-        .expect("it is configured");
+    bench.report_verdict(0, Verdict::Up);
     let meta = CheckMeta {
         able: false,
-        ..bench.ownership.checks()[ix].to_meta()
+        ..bench.ownership.checks().meta(check_id(0)).unwrap()
     };
-    bench.act(|ownership, ctx| ownership.update_checks(ctx, &[(check(0), meta)], &[check(0)]));
-    let shown = |bench: &Bench| {
-        bench
-            .ownership
-            .checks()
-            .published_verdict(check(0))
-            .map(|it| it.verdict)
-    };
-    assert_eq!(shown(&bench), Some(Verdict::Up));
-    bench.pass(Duration::from_secs(9));
-    assert_eq!(shown(&bench), Some(Verdict::Up), "somebody may come");
-    bench.pass(Duration::from_secs(2));
-    assert_eq!(shown(&bench), None);
-    assert!(!bench.ownership.checks().is_probed(check(0)));
+    bench.with_context(|ownership, ctx| {
+        ownership.update_checks(ctx, &[(check_id(0), meta)], &[check_id(0)])
+    });
+    assert_eq!(bench.table_verdict(0), Some(Verdict::Up));
+    bench.advance(Duration::from_secs(9));
+    assert_eq!(bench.table_verdict(0), Some(Verdict::Up), "grace period");
+    bench.advance(Duration::from_secs(2));
+    assert_eq!(bench.table_verdict(0), None);
+    assert!(!bench.is_probing(0));
 }
 
 #[test]
-fn what_a_check_found_before_it_left_says_nothing_once_it_is_back() {
+fn a_check_that_is_added_again_ignores_its_old_verdict() {
     let mut bench = Bench::new(1, 1);
-    bench.measured(0, Verdict::Up);
-    let ix = bench
-        .ownership
-        .checks()
-        .index_of(check(0))
-        .expect("it is configured");
-    let mut meta = bench.ownership.checks()[ix].to_meta();
-    bench.act(|ownership, ctx| ownership.update_checks(ctx, &[], &[check(0)]));
-    bench.pass(Duration::from_secs(20));
+    bench.report_verdict(0, Verdict::Up);
+    let mut meta = bench.ownership.checks().meta(check_id(0)).unwrap();
+    bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &[], &[check_id(0)]));
+    bench.advance(Duration::from_secs(20));
     meta.carried = Some(Carried {
         verdict: Verdict::Down,
         since_ms: 7,
     });
-    bench.act(|ownership, ctx| ownership.update_checks(ctx, &[(check(0), meta)], &[]));
-    let shown = |bench: &Bench| bench.ownership.checks().published_verdict(check(0));
+    bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &[(check_id(0), meta)], &[]));
+    let shown = |bench: &Bench| bench.ownership.checks().published_verdict(check_id(0));
     assert_eq!(shown(&bench), None);
-    bench.pass(Duration::from_secs(1));
-    bench.measured(0, Verdict::Down);
-    let shown = shown(&bench).expect("it was measured");
+    bench.advance(Duration::from_secs(1));
+    bench.report_verdict(0, Verdict::Down);
+    let shown = shown(&bench).expect("a verdict is published");
     // The Down time is carried over from the origin's previous check.
     assert_eq!((shown.verdict, shown.since_ms), (Verdict::Down, 7));
 }
 
 #[test]
-fn an_origin_that_nobody_can_measure_says_why() {
+fn an_unmeasurable_origin_becomes_unknown_with_the_reason() {
     let mut bench = Bench::new(1, 1);
-    bench.measured(0, Verdict::Up);
+    bench.report_verdict(0, Verdict::Up);
     let reason = Unmeasured::NetUnreachable.cause();
     // The probe threads report the first few unmeasured probes, and then ever fewer.
     for in_a_row in 1..5 {
-        bench.tell(0, ReportKind::Unmeasured { reason, in_a_row });
-        bench.pass(Duration::from_secs(1));
+        bench.send_report(0, ReportKind::Unmeasured { reason, in_a_row });
+        bench.advance(Duration::from_secs(1));
     }
-    bench.pass(Duration::from_secs(8));
-    let authored = bench
-        .ownership
-        .checks()
-        .published_verdict(check(0))
-        .expect("it says so");
-    assert_eq!(
-        (authored.verdict, authored.reason),
-        (Verdict::Unknown, reason)
-    );
+    bench.advance(Duration::from_secs(8));
+    let shown = bench.ownership.checks().published_verdict(check_id(0));
+    let shown = shown.expect("a verdict is published");
+    assert_eq!((shown.verdict, shown.reason), (Verdict::Unknown, reason));
 }
 
 #[test]
-fn who_drains_probes_when_nobody_else_is_left() {
+fn draining_members_probe_if_no_other_member_is_left() {
     let mut bench = Bench::new(3, 60);
-    let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
+    let digest = bench.advertised_hash();
     let drains = |node| Candidacy {
         draining: true,
-        ..view(node, told)
+        ..healthy_member(node, digest)
     };
     let set = |bench: &mut Bench, view: Candidacy| {
-        bench.act(|ownership, ctx| ownership.set_member(ctx, view.actor.node, Some(view)));
+        bench.set_view(view);
         // Stay below two seconds, after which a check without results is given up.
-        bench.pass(Duration::from_millis(300));
+        bench.advance(Duration::from_millis(300));
     };
     set(&mut bench, drains(1));
     set(&mut bench, drains(2));
@@ -584,38 +566,35 @@ fn who_drains_probes_when_nobody_else_is_left() {
     assert!(bench.ownership.has_successor());
     let dead = Candidacy {
         living: false,
-        ..view(3, told)
+        ..healthy_member(3, digest)
     };
     set(&mut bench, dead);
     let ranks = bench.ownership.ranks();
     assert!(ranks.is_eligible(NodeId(1)) && ranks.is_eligible(NodeId(2)));
-    assert!(!bench.ownership.has_successor(), "who leaves need not wait");
+    assert!(!bench.ownership.has_successor(), "all members drain");
     let share = bench.ownership.probed_count();
-    assert!(
-        (10..60).contains(&share),
-        "{share} of 60, the other has more"
-    );
+    assert!((10..60).contains(&share), "{share} of 60");
     // When the healthy member returns, the draining members become ineligible again.
-    set(&mut bench, view(3, told));
+    set(&mut bench, healthy_member(3, digest));
     assert!(!bench.ownership.ranks().is_eligible(NodeId(1)));
 }
 
 #[test]
-fn who_goes_is_looked_at_at_once_and_others_together() {
+fn departures_apply_at_once_and_joins_are_batched() {
     let mut bench = Bench::new(6, 60);
-    let mut gone = view(2, 0);
+    let mut gone = healthy_member(2, 0);
     gone.living = false;
     let before = bench.ownership.probed_count();
-    bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), Some(gone)));
+    bench.set_view(gone);
     assert!(bench.ownership.next_timeout() <= bench.now);
-    bench.act(Ownership::apply_member_changes);
+    bench.with_context(Ownership::apply_member_changes);
     assert!(bench.ownership.probed_count() > before);
     for node in 7..20 {
-        let told = bench.ownership.holdings_mut().advertised_hash(bench.now);
-        bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(node), Some(view(node, told))));
+        let digest = bench.advertised_hash();
+        bench.set_view(healthy_member(node, digest));
     }
-    bench.act(Ownership::apply_member_changes);
+    bench.with_context(Ownership::apply_member_changes);
     assert_eq!(bench.ownership.member_ids().count(), 6);
-    bench.pass(Duration::from_millis(150));
+    bench.advance(Duration::from_millis(150));
     assert_eq!(bench.ownership.member_ids().count(), 19);
 }

@@ -6,11 +6,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 impl Bench {
     /// Advances the clock by `seconds`, with all intervals stretched fourfold.
-    fn pass_stretched(&mut self, seconds: u32) {
+    fn advance_stretched(&mut self, seconds: u32) {
         let stretch = Stretch::from_delay(3 * SECOND, 4 * SECOND);
         for _ in 0..seconds {
             self.ownership.set_probe_load(stretch, Some(self.now));
-            self.pass(SECOND);
+            self.advance(SECOND);
         }
     }
 }
@@ -18,22 +18,21 @@ impl Bench {
 #[test]
 fn a_result_is_overdue_only_after_a_whole_period_on_schedule() {
     let mut bench = Bench::new(3, 40);
-    bench.pass_stretched(60);
+    bench.advance_stretched(60);
     assert_eq!(bench.counters.outcomes_overdue, 0);
     assert_eq!(bench.counters.unmeasurable, 0);
-    bench.pass(2 * SECOND);
+    bench.advance(2 * SECOND);
     assert!(bench.counters.outcomes_overdue > 0);
 }
 
 #[test]
 fn one_probe_without_a_slot_does_not_move_a_new_check() {
     let mut bench = Bench::new(3, 40);
-    let is_probed = |bench: &Bench, n| bench.ownership.checks().is_probed(check(n));
-    let n = (0..40).find(|&n| is_probed(&bench, n)).unwrap();
+    let n = bench.probed_numbers(40)[0];
     let reason = Unmeasured::InFlightFull.cause();
     for (in_a_row, stays) in [(1, true), (2, true), (3, false)] {
-        bench.tell(n, ReportKind::Unmeasured { reason, in_a_row });
-        assert_eq!(is_probed(&bench, n), stays, "{in_a_row}");
+        bench.send_report(n, ReportKind::Unmeasured { reason, in_a_row });
+        assert_eq!(bench.is_probing(n), stays, "{in_a_row}");
     }
 }
 
@@ -44,27 +43,21 @@ fn the_brake_compares_failures_with_the_real_probe_rate() {
     for (is_stretched, brakes) in [(false, 0), (true, 1)] {
         let mut bench = Bench::new(1, 400);
         let in_own_network = |n: u32| {
-            let meta = bench.ownership.checks().meta(check(n)).unwrap();
+            let meta = bench.ownership.checks().meta(check_id(n)).unwrap();
             let network = n.into();
-            (check(n), CheckMeta { network, ..meta })
+            (check_id(n), CheckMeta { network, ..meta })
         };
         let checks: Vec<_> = (0..400).map(in_own_network).collect();
-        bench.act(|ownership, ctx| ownership.update_checks(ctx, &checks, &[]));
+        bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &checks, &[]));
         for n in 0..400 {
-            bench.measured(n, Verdict::Up);
+            bench.report_verdict(n, Verdict::Up);
         }
-        bench.pass_stretched(u32::from(is_stretched));
+        bench.advance_stretched(u32::from(is_stretched));
         for n in 0..100 {
-            let first_failure = ReportKind::Measured {
-                verdict: Verdict::Up,
-                reason: Reason::ConnectTimeout.cause(),
-                contrary: 1,
-                latency_us: 1,
-            };
-            bench.tell(n, first_failure);
-            bench.pass(SECOND / 100);
+            bench.report_one_failure(n);
+            bench.advance(SECOND / 100);
         }
-        bench.measured(0, Verdict::Down);
+        bench.report_verdict(0, Verdict::Down);
         assert_eq!(bench.counters.brakes, brakes, "{is_stretched}");
     }
 }

@@ -8,7 +8,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 impl Bench {
     /// Applies a snapshot in which member 2 has one slot for each of `checks`.
-    fn replicate(&mut self, checks: &[CheckId], hold: Hold, successor: u64) {
+    fn apply_peer_slots(&mut self, checks: &[CheckId], hold: Hold, successor: u64) {
         let value = Value {
             verdict: Verdict::Up,
             reason: Cause::PASSED,
@@ -36,19 +36,16 @@ impl Bench {
             snapshot: true,
             slots: slots.collect(),
         });
-        self.act(|ownership, ctx| ownership.on_slots_changed(ctx, checks));
-    }
-
-    fn set_view(&mut self, view: Candidacy) {
-        self.act(|ownership, ctx| ownership.set_member(ctx, view.actor.node, Some(view)));
+        self.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, checks));
     }
 
     /// Reports a pass for each owned check below `checks`, and returns the other checks.
-    fn measure_own(&mut self, checks: u32) -> Vec<CheckId> {
-        let is_own = |&n: &u32| self.ownership.checks().is_probed(check(n));
+    fn pass_owned_checks(&mut self, checks: u32) -> Vec<CheckId> {
+        let is_own = |&n: &u32| self.ownership.checks().is_probed(check_id(n));
         let (own, others): (Vec<u32>, Vec<u32>) = (0..checks).partition(is_own);
-        own.into_iter().for_each(|n| self.measured(n, Verdict::Up));
-        others.into_iter().map(check).collect()
+        own.into_iter()
+            .for_each(|n| self.report_verdict(n, Verdict::Up));
+        others.into_iter().map(check_id).collect()
     }
 
     /// Removes all outputs, and returns the time of the first probe of each started check.
@@ -77,46 +74,31 @@ impl Bench {
         let started = self.now;
         while !is_done(self) {
             assert!(self.now.since(started) < 60 * SECOND);
-            self.pass(SECOND / 100);
+            self.advance(SECOND / 100);
         }
         self.now.since(started).as_secs()
     }
 
-    /// Reports a timeout that leaves check `n` Up.
-    fn fail_once(&mut self, n: u32) {
-        let (verdict, reason) = (Verdict::Up, Reason::ConnectTimeout.cause());
-        let (contrary, latency_us) = (1, 1);
-        self.tell(
-            n,
-            ReportKind::Measured {
-                verdict,
-                reason,
-                contrary,
-                latency_us,
-            },
-        );
-    }
-
     fn is_down(&self, n: u32) -> bool {
-        self.authored(n) == Some((Verdict::Down, Hold::Live))
+        self.own_slot(n) == Some((Verdict::Down, Hold::Live))
     }
 }
 
 /// Returns a ready node 1 of 2 whose 60 checks are all probed by member 2, and their digest.
-fn newcomer() -> (Bench, u64) {
-    let mut bench = Bench::joining(2, 60);
-    bench.replicate(&(0..60).map(check).collect::<Vec<_>>(), Hold::Live, 2);
-    bench.act(Ownership::set_ready);
-    let digest = bench.ownership.holdings_mut().advertised_hash(bench.now);
+fn newly_joined_bench() -> (Bench, u64) {
+    let mut bench = Bench::new_joining(2, 60);
+    bench.apply_peer_slots(&(0..60).map(check_id).collect::<Vec<_>>(), Hold::Live, 2);
+    bench.with_context(Ownership::set_ready);
+    let digest = bench.advertised_hash();
     (bench, digest)
 }
 
 #[test]
 fn a_handover_waits_for_joins_and_probes_before_the_phase() {
-    let (mut bench, digest) = newcomer();
+    let (mut bench, digest) = newly_joined_bench();
     for node in 3..8 {
-        bench.set_view(view(node, digest));
-        bench.pass(SECOND);
+        bench.set_view(healthy_member(node, digest));
+        bench.advance(SECOND);
     }
     assert_eq!(bench.counters.starts, 0);
     assert_eq!(bench.seconds_until(|it| it.counters.starts > 0), 0);
@@ -128,15 +110,15 @@ fn a_handover_waits_for_joins_and_probes_before_the_phase() {
 
 #[test]
 fn a_handover_waits_for_a_rollout() {
-    let (mut bench, digest) = newcomer();
-    bench.set_view(view(2, digest ^ 1));
+    let (mut bench, digest) = newly_joined_bench();
+    bench.set_view(healthy_member(2, digest ^ 1));
     assert_eq!(bench.seconds_until(|it| it.counters.starts > 0), 10);
 }
 
 #[test]
 fn a_joining_node_does_not_rank_its_checks_again_for_each_join() {
-    let mut bench = Bench::joining(1, 1);
-    bench.set_view(view(2, 0));
+    let mut bench = Bench::new_joining(1, 1);
+    bench.set_view(healthy_member(2, 0));
     assert_eq!(
         bench.seconds_until(|it| it.ownership.member_ids().count() == 2),
         5
@@ -152,8 +134,8 @@ fn first_probes_of_new_checks_are_spread() {
             carried,
             ..META
         };
-        let all: Vec<_> = (0..checks).map(|n| (check(n), meta)).collect();
-        bench.act(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
+        let all: Vec<_> = (0..checks).map(|n| (check_id(n), meta)).collect();
+        bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
         bench
     };
     for (checks, last_s) in [(100, 4), (1_000, 19)] {
@@ -168,11 +150,11 @@ fn first_probes_of_new_checks_are_spread() {
 #[test]
 fn first_probes_after_a_takeover_are_spread_over_half_a_second() {
     let mut bench = Bench::new(2, 400);
-    let others = bench.measure_own(400);
-    bench.replicate(&others, Hold::Live, 2);
+    let others = bench.pass_owned_checks(400);
+    bench.apply_peer_slots(&others, Hold::Live, 2);
     bench.out.clear();
-    bench.act(|ownership, ctx| ownership.set_member(ctx, NodeId(2), None));
-    bench.act(Ownership::apply_member_changes);
+    bench.with_context(|ownership, ctx| ownership.set_member(ctx, NodeId(2), None));
+    bench.with_context(Ownership::apply_member_changes);
     let delays = bench.take_first_delays();
     assert_eq!(delays.len(), others.len());
     assert!(delays[others.len() / 2] > SECOND / 10);
@@ -183,13 +165,13 @@ fn first_probes_after_a_takeover_are_spread_over_half_a_second() {
 fn a_backup_waits_longer_for_a_named_successor_or_an_overloaded_owner() {
     let wait_s = |prepare: fn(&mut Bench, &[CheckId])| {
         let mut bench = Bench::new(3, 40);
-        let others = bench.measure_own(40);
+        let others = bench.pass_owned_checks(40);
         prepare(&mut bench, &others);
         bench.seconds_until(|it| it.counters.backups > 0)
     };
     assert_eq!(wait_s(|_, _| {}), 1);
     assert_eq!(
-        wait_s(|bench, others| bench.replicate(others, Hold::Released, 3)),
+        wait_s(|bench, others| bench.apply_peer_slots(others, Hold::Released, 3)),
         5
     );
     let stretch: fn(&mut Bench, &[CheckId]) = |bench, _| {
@@ -199,7 +181,7 @@ fn a_backup_waits_longer_for_a_named_successor_or_an_overloaded_owner() {
     assert_eq!(wait_s(stretch), 4);
     let strain: fn(&mut Bench, &[CheckId]) = |bench, _| {
         bench.late_since = Some(bench.now);
-        bench.act(Ownership::tick);
+        bench.with_context(Ownership::tick);
         bench.late_since = None;
     };
     assert_eq!(wait_s(strain), 11);
@@ -208,11 +190,11 @@ fn a_backup_waits_longer_for_a_named_successor_or_an_overloaded_owner() {
 #[test]
 fn an_unanswered_request_for_a_vote_is_repeated() {
     let mut bench = Bench::new(3, 40);
-    let others = bench.measure_own(40);
-    let own = (0..40).find(|&n| !others.contains(&check(n))).unwrap();
-    bench.measured(own, Verdict::Down);
+    let others = bench.pass_owned_checks(40);
+    let own = (0..40).find(|&n| !others.contains(&check_id(n))).unwrap();
+    bench.report_verdict(own, Verdict::Down);
     assert_eq!(bench.ownership.take_vote_requests().len(), 2);
-    bench.pass(SECOND / 10);
+    bench.advance(SECOND / 10);
     assert_eq!(bench.ownership.take_vote_requests().len(), 2);
 }
 
@@ -220,12 +202,12 @@ fn an_unanswered_request_for_a_vote_is_repeated() {
 fn packet_loss_delays_a_down_by_four_seconds() {
     for (transient_failures, wait_s) in [(1, 0), (2, 4)] {
         let mut bench = Bench::new(1, 20);
-        bench.measure_own(20);
+        bench.pass_owned_checks(20);
         for n in 1..=transient_failures {
-            bench.fail_once(n);
-            bench.measured(n, Verdict::Up);
+            bench.report_one_failure(n);
+            bench.report_verdict(n, Verdict::Up);
         }
-        bench.measured(0, Verdict::Down);
+        bench.report_verdict(0, Verdict::Down);
         assert_eq!(bench.seconds_until(|it| it.is_down(0)), wait_s);
     }
 }
@@ -238,16 +220,16 @@ fn failures_from_while_the_references_were_down_are_discarded() {
         reference: n == 0,
         ..META
     };
-    let all: Vec<_> = (0..30).map(|n| (check(n), meta(n))).collect();
-    bench.act(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
-    bench.measure_own(30);
-    (0..30).for_each(|n| bench.fail_once(n));
-    bench.pass(2 * SECOND);
-    (0..30).for_each(|n| bench.measured(n, Verdict::Down));
-    bench.pass(30 * SECOND);
+    let all: Vec<_> = (0..30).map(|n| (check_id(n), meta(n))).collect();
+    bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
+    bench.pass_owned_checks(30);
+    (0..30).for_each(|n| bench.report_one_failure(n));
+    bench.advance(2 * SECOND);
+    (0..30).for_each(|n| bench.report_verdict(n, Verdict::Down));
+    bench.advance(30 * SECOND);
     assert!(bench.is_down(0));
-    bench.measured(0, Verdict::Up);
-    bench.pass(SECOND);
+    bench.report_verdict(0, Verdict::Up);
+    bench.advance(SECOND);
     assert_eq!(bench.ownership.brake().engaged_families(), [false; 2]);
     assert!(!(0..30).any(|n| bench.is_down(n)));
 }

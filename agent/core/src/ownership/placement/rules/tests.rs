@@ -7,7 +7,7 @@ const LONG_AGO: Time = Time::from_millis(1_000);
 const PATIENCE: Duration = Duration::from_millis(800);
 
 /// Returns the facts of a low-ranked node for a check that a higher-ranked member probes.
-fn facts() -> Facts {
+fn default_facts() -> Facts {
     Facts {
         now: NOW,
         ready: true,
@@ -44,27 +44,27 @@ const SUSPECT: Evidence = Evidence::Other {
     suspected: Some(LONG_AGO),
 };
 
-fn standby() -> Role {
+fn idle_role() -> Role {
     Role::Standby(Standby::Idle)
 }
 
-fn lost(at: Time) -> Role {
+fn lost_role(at: Time) -> Role {
     Role::Standby(Standby::LostAt(at))
 }
 
-fn first(at: Time) -> Role {
+fn first_role(at: Time) -> Role {
     Role::Standby(Standby::FirstSince(at))
 }
 
-fn probing(basis: Basis, paid_until: Time) -> Role {
+fn probing_role(basis: Basis, paid_until: Time) -> Role {
     Role::Probing(Box::new(Probing::new(basis, paid_until, Time::NEVER)))
 }
 
 /// A [`RoleChange`] without the details that the tests ignore.
 #[derive(Debug, PartialEq)]
-enum Is {
+enum Want {
     Wait,
-    RestUntil(Time),
+    WaitUntil(Time),
     Start(Basis),
     Overlap,
     Continue(Basis),
@@ -72,57 +72,48 @@ enum Is {
     Stop,
 }
 
-fn is(decision: RoleChange) -> Is {
-    match decision {
-        RoleChange::Wait { until, .. } if until == Time::NEVER => Is::Wait,
-        RoleChange::Wait { until, .. } => Is::RestUntil(until),
-        RoleChange::Start { overlap: true, .. } => Is::Overlap,
-        RoleChange::Start { basis, .. } => Is::Start(basis),
+#[track_caller]
+fn assert_rule(facts: Facts, role: Role, expected: Want) {
+    let actual = match decide_role(&facts, &role, &OwnershipConfig::default()) {
+        RoleChange::Wait { until, .. } if until == Time::NEVER => Want::Wait,
+        RoleChange::Wait { until, .. } => Want::WaitUntil(until),
+        RoleChange::Start { overlap: true, .. } => Want::Overlap,
+        RoleChange::Start { basis, .. } => Want::Start(basis),
         RoleChange::Continue {
             basis, pays: true, ..
-        } => Is::Pay(basis),
-        RoleChange::Continue { basis, .. } => Is::Continue(basis),
-        RoleChange::Stop => Is::Stop,
-    }
+        } => Want::Pay(basis),
+        RoleChange::Continue { basis, .. } => Want::Continue(basis),
+        RoleChange::Stop => Want::Stop,
+    };
+    assert_eq!(actual, expected, "{facts:?} {role:?}");
 }
 
 #[test]
-fn the_rules_row_by_row() {
+fn each_placement_rule_gives_the_expected_role() {
     use Basis::{Backup, Owner, Shadow};
-    let config = OwnershipConfig::default();
+    use Want::{Continue, Overlap, Pay, Start, Stop, Wait, WaitUntil};
     let ago = |ms: u64| Time::from_millis(100_000 - ms);
     let soon = |ms: u64| Time::from_millis(100_000 + ms);
-    let none = |position| Facts {
-        evidence: Evidence::None,
+    let facts_with = |evidence, position| Facts {
+        evidence,
         position,
-        ..facts()
+        ..default_facts()
     };
-    let weak = |position| Facts {
-        evidence: Evidence::Weak,
-        position,
-        ..facts()
-    };
-    let mine = |position| Facts {
-        evidence: Evidence::Mine,
-        position,
-        ..facts()
-    };
-    let suspect = |position, shadow_rank: bool| Facts {
+    let none = |position| facts_with(Evidence::None, position);
+    let weak = |position| facts_with(Evidence::Weak, position);
+    let mine = |position| facts_with(Evidence::Mine, position);
+    let suspect = |position, is_next: bool| Facts {
         evidence: SUSPECT,
         position,
-        shadow_rank: shadow_rank.then_some(0),
-        ..facts()
+        shadow_rank: is_next.then_some(0),
+        ..default_facts()
     };
-    let first_of = |evidence| Facts {
-        evidence,
-        position: 0,
-        ..facts()
-    };
+    let first_of = |evidence| facts_with(evidence, 0);
     let unsettled = |ms: u64| Facts {
         settled_at: soon(ms),
         ..first_of(BELOW)
     };
-    let poor = |facts| Facts {
+    let no_budget = |facts| Facts {
         afforded_at: soon(400),
         start_afforded_at: soon(400),
         ..facts
@@ -135,306 +126,172 @@ fn the_rules_row_by_row() {
         eligible: false,
         ..facts
     };
-    let rows: &[(&str, Facts, Role, Is)] = &[
-        // Whoever takes no part does nothing.
-        (
-            "not ready",
-            Facts {
-                ready: false,
-                ..none(0)
-            },
-            standby(),
-            Is::Wait,
-        ),
-        ("not eligible", ineligible(none(0)), standby(), Is::Wait),
-        // Without evidence.
-        (
-            "the first starts at once",
-            none(0),
-            standby(),
-            Is::Start(Owner),
-        ),
-        (
-            "even when it is late",
-            late(none(0)),
-            standby(),
-            Is::Start(Owner),
-        ),
-        (
-            "the second waits",
-            none(1),
-            standby(),
-            Is::RestUntil(soon(800)),
-        ),
-        (
-            "the second has waited",
-            none(1),
-            lost(ago(800)),
-            Is::Start(Backup),
-        ),
-        (
-            "the third waits longer",
-            none(2),
-            lost(ago(800)),
-            Is::RestUntil(soon(800)),
-        ),
-        (
-            "the third has waited",
-            none(2),
-            lost(ago(1_600)),
-            Is::Start(Backup),
-        ),
-        (
-            "not if it is late",
-            late(none(1)),
-            lost(ago(800)),
-            Is::RestUntil(soon(1_000)),
-        ),
-        (
-            "not if it cannot afford it",
-            poor(none(1)),
-            lost(ago(800)),
-            Is::RestUntil(soon(400)),
-        ),
-        (
-            "a backup without income checks its budget again",
-            Facts {
-                start_afforded_at: Time::NEVER,
-                ..none(1)
-            },
-            lost(ago(800)),
-            Is::RestUntil(soon(1_000)),
-        ),
-        ("the fourth never starts", none(3), lost(LONG_AGO), Is::Wait),
-        (
-            "the first may take its time",
-            Facts {
-                first_probe_delay: Duration::from_secs(5),
-                ..none(1)
-            },
-            lost(ago(800)),
-            Is::RestUntil(soon(5_000)),
-        ),
-        (
-            "more may be known before that",
-            Facts {
-                position_due: soon(100),
-                ..none(1)
-            },
-            standby(),
-            Is::RestUntil(soon(100)),
-        ),
-        // Somebody is at it.
-        ("somebody is at it", facts(), lost(LONG_AGO), Is::Wait),
-        (
-            "who becomes the first waits",
-            first_of(BELOW),
-            standby(),
-            Is::RestUntil(soon(1_000)),
-        ),
-        (
-            "and takes over",
-            first_of(BELOW),
-            first(ago(1_000)),
-            Is::Overlap,
-        ),
-        (
-            "but not while members come",
-            unsettled(30_000),
-            first(ago(10_000)),
-            Is::RestUntil(soon(30_000)),
-        ),
-        (
-            "though they may not come for ever",
-            unsettled(300_000),
-            first(ago(60_000)),
-            Is::Overlap,
-        ),
-        (
-            "who is the first no longer forgets",
-            facts(),
-            first(LONG_AGO),
-            Is::Wait,
-        ),
-        // Somebody is at it and cannot measure.
-        ("the first tries too", weak(0), standby(), Is::Overlap),
-        (
-            "the second waits for it",
-            weak(1),
-            standby(),
-            Is::RestUntil(soon(800)),
-        ),
-        ("and tries", weak(1), lost(ago(800)), Is::Start(Backup)),
-        ("the fourth does not", weak(3), lost(LONG_AGO), Is::Wait),
-        // The owner is suspected.
-        (
-            "the next one shadows",
-            suspect(1, true),
-            standby(),
-            Is::Start(Shadow),
-        ),
-        (
-            "a second shadow waits for the first",
-            Facts {
-                evidence: Evidence::Other {
-                    above: true,
-                    suspected: Some(ago(150)),
-                },
-                shadow_rank: Some(1),
-                ..suspect(2, true)
-            },
-            standby(),
-            Is::RestUntil(soon(650)),
-        ),
-        (
-            "not if it is late",
-            late(suspect(1, true)),
-            standby(),
-            Is::RestUntil(soon(1_000)),
-        ),
-        (
-            "not if it cannot afford it",
-            poor(suspect(1, true)),
-            standby(),
-            Is::RestUntil(soon(400)),
-        ),
-        ("only the next one", suspect(2, false), standby(), Is::Wait),
-        (
-            "not past three suspects",
-            suspect(3, true),
-            standby(),
-            Is::Wait,
-        ),
-        // Probing: when to stop.
-        (
-            "ill",
-            Facts {
-                healthy: false,
-                ..mine(0)
-            },
-            probing(Owner, NOW),
-            Is::Stop,
-        ),
-        ("above is at it", facts(), probing(Owner, NOW), Is::Stop),
-        (
-            "below is at it",
-            first_of(BELOW),
-            probing(Owner, NOW),
-            Is::Continue(Owner),
-        ),
-        (
-            "somebody is at it as this one drains",
-            ineligible(Facts {
-                evidence: BELOW,
-                ..facts()
-            }),
-            probing(Owner, NOW),
-            Is::Stop,
-        ),
-        (
-            "nobody is at it as this one drains",
-            ineligible(none(3)),
-            probing(Owner, NOW),
-            Is::Continue(Owner),
-        ),
-        (
-            "a weak word stops nobody",
-            weak(1),
-            probing(Backup, soon(1)),
-            Is::Continue(Backup),
-        ),
-        (
-            "three others could",
-            none(3),
-            probing(Owner, soon(1)),
-            Is::Stop,
-        ),
-        (
-            "three others could, but they may have come only just now",
-            Facts {
-                settled_at: soon(1),
-                ..none(3)
-            },
-            probing(Owner, NOW),
-            Is::Pay(Backup),
-        ),
-        (
-            "three others could, and this one's word stands",
-            mine(3),
-            probing(Owner, NOW),
-            Is::Continue(Owner),
-        ),
-        // Probing: for which reason, and who pays.
-        (
-            "the first owns",
-            none(0),
-            probing(Backup, NOW),
-            Is::Continue(Owner),
-        ),
-        (
-            "a shadow owns after a death",
-            none(0),
-            probing(Shadow, NOW),
-            Is::Continue(Owner),
-        ),
-        (
-            "a shadow pays",
-            suspect(1, true),
-            probing(Shadow, NOW),
-            Is::Pay(Shadow),
-        ),
-        (
-            "a backup pays",
-            none(1),
-            probing(Backup, NOW),
-            Is::Pay(Backup),
-        ),
-        (
-            "as long as nobody has fetched its word",
-            mine(1),
-            probing(Backup, NOW),
-            Is::Pay(Backup),
-        ),
-        ("or stops", poor(mine(1)), probing(Backup, NOW), Is::Stop),
-        (
-            "and owns it then",
-            Facts {
-                is_replicated: true,
-                ..poor(mine(1))
-            },
-            probing(Backup, NOW),
-            Is::Continue(Owner),
-        ),
-        (
-            "what is paid is paid",
-            poor(none(1)),
-            probing(Backup, soon(1)),
-            Is::Continue(Backup),
-        ),
-        (
-            "who is the first no longer pays",
-            none(1),
-            probing(Owner, NOW),
-            Is::Pay(Backup),
-        ),
-        (
-            "unless its word stands",
-            poor(mine(1)),
-            probing(Owner, NOW),
-            Is::Continue(Owner),
-        ),
-    ];
-    for (name, facts, role, expected) in rows {
-        assert_eq!(
-            is(decide_role(facts, role, &config)),
-            *expected,
-            "{name}: {facts:?} {role:?}"
-        );
-    }
+    // A node that is not ready does not start.
+    let facts = Facts {
+        ready: false,
+        ..none(0)
+    };
+    assert_rule(facts, idle_role(), Wait);
+    // An ineligible node does not start.
+    assert_rule(ineligible(none(0)), idle_role(), Wait);
+    // Without evidence, the first candidate starts at once.
+    assert_rule(none(0), idle_role(), Start(Owner));
+    // The first candidate starts even if it is late.
+    assert_rule(late(none(0)), idle_role(), Start(Owner));
+    // The second candidate waits for one rank delay.
+    assert_rule(none(1), idle_role(), WaitUntil(soon(800)));
+    // The second candidate starts after its wait.
+    assert_rule(none(1), lost_role(ago(800)), Start(Backup));
+    // The third candidate waits for two rank delays.
+    assert_rule(none(2), lost_role(ago(800)), WaitUntil(soon(800)));
+    // The third candidate starts after its wait.
+    assert_rule(none(2), lost_role(ago(1_600)), Start(Backup));
+    // A late node does not start as a backup.
+    assert_rule(late(none(1)), lost_role(ago(800)), WaitUntil(soon(1_000)));
+    // A backup does not start without budget.
+    assert_rule(
+        no_budget(none(1)),
+        lost_role(ago(800)),
+        WaitUntil(soon(400)),
+    );
+    // A backup whose budget does not refill checks it again periodically.
+    let facts = Facts {
+        start_afforded_at: Time::NEVER,
+        ..none(1)
+    };
+    assert_rule(facts, lost_role(ago(800)), WaitUntil(soon(1_000)));
+    // The fourth candidate never starts.
+    assert_rule(none(3), lost_role(LONG_AGO), Wait);
+    // A backup allows for the delay of the first candidate's first probe.
+    let facts = Facts {
+        first_probe_delay: Duration::from_secs(5),
+        ..none(1)
+    };
+    assert_rule(facts, lost_role(ago(800)), WaitUntil(soon(5_000)));
+    // A backup evaluates the check again earlier if its position may change.
+    let facts = Facts {
+        position_due: soon(100),
+        ..none(1)
+    };
+    assert_rule(facts, idle_role(), WaitUntil(soon(100)));
+    // A node does not start while a higher-ranked member probes.
+    assert_rule(default_facts(), lost_role(LONG_AGO), Wait);
+    // A node that becomes the first candidate waits before a handover.
+    assert_rule(first_of(BELOW), idle_role(), WaitUntil(soon(1_000)));
+    // The handover starts after that wait.
+    assert_rule(first_of(BELOW), first_role(ago(1_000)), Overlap);
+    // A handover waits while members are joining.
+    assert_rule(
+        unsettled(30_000),
+        first_role(ago(10_000)),
+        WaitUntil(soon(30_000)),
+    );
+    // Joins delay a handover only up to a limit.
+    assert_rule(unsettled(300_000), first_role(ago(60_000)), Overlap);
+    // A node that is no longer the first candidate cancels its handover.
+    assert_rule(default_facts(), first_role(LONG_AGO), Wait);
+    // With weak evidence, the first candidate probes as well.
+    assert_rule(weak(0), idle_role(), Overlap);
+    // With weak evidence, the second candidate waits.
+    assert_rule(weak(1), idle_role(), WaitUntil(soon(800)));
+    // With weak evidence, the second candidate starts after its wait.
+    assert_rule(weak(1), lost_role(ago(800)), Start(Backup));
+    // With weak evidence, the fourth candidate does not start.
+    assert_rule(weak(3), lost_role(LONG_AGO), Wait);
+    // If the owner is suspect, the next candidate starts as a shadow.
+    assert_rule(suspect(1, true), idle_role(), Start(Shadow));
+    // A second shadow waits for the first.
+    let facts = Facts {
+        evidence: Evidence::Other {
+            above: true,
+            suspected: Some(ago(150)),
+        },
+        shadow_rank: Some(1),
+        ..suspect(2, true)
+    };
+    assert_rule(facts, idle_role(), WaitUntil(soon(650)));
+    // A late node does not start as a shadow.
+    assert_rule(late(suspect(1, true)), idle_role(), WaitUntil(soon(1_000)));
+    // A shadow does not start without budget.
+    assert_rule(
+        no_budget(suspect(1, true)),
+        idle_role(),
+        WaitUntil(soon(400)),
+    );
+    // A node without a shadow position does not start.
+    assert_rule(suspect(2, false), idle_role(), Wait);
+    // A node below three suspect candidates does not start.
+    assert_rule(suspect(3, true), idle_role(), Wait);
+    // An unhealthy node stops.
+    let facts = Facts {
+        healthy: false,
+        ..mine(0)
+    };
+    assert_rule(facts, probing_role(Owner, NOW), Stop);
+    // An owner stops if a higher-ranked member probes.
+    assert_rule(default_facts(), probing_role(Owner, NOW), Stop);
+    // An owner continues if a lower-ranked member probes.
+    assert_rule(first_of(BELOW), probing_role(Owner, NOW), Continue(Owner));
+    // A draining node stops if any other member probes.
+    let facts = Facts {
+        evidence: BELOW,
+        ..default_facts()
+    };
+    assert_rule(ineligible(facts), probing_role(Owner, NOW), Stop);
+    // A draining node continues if no other member probes.
+    assert_rule(
+        ineligible(none(3)),
+        probing_role(Owner, NOW),
+        Continue(Owner),
+    );
+    // Weak evidence does not stop a backup.
+    assert_rule(weak(1), probing_role(Backup, soon(1)), Continue(Backup));
+    // A node stops if three candidates rank above it.
+    assert_rule(none(3), probing_role(Owner, soon(1)), Stop);
+    // A node continues as a backup if those three candidates may have just joined.
+    let facts = Facts {
+        settled_at: soon(1),
+        ..none(3)
+    };
+    assert_rule(facts, probing_role(Owner, NOW), Pay(Backup));
+    // A node continues below three candidates if its slot wins.
+    assert_rule(mine(3), probing_role(Owner, NOW), Continue(Owner));
+    // A backup that becomes the first candidate becomes the owner.
+    assert_rule(none(0), probing_role(Backup, NOW), Continue(Owner));
+    // A shadow becomes the owner when the suspect owner dies.
+    assert_rule(none(0), probing_role(Shadow, NOW), Continue(Owner));
+    // A shadow pays for its probes.
+    assert_rule(suspect(1, true), probing_role(Shadow, NOW), Pay(Shadow));
+    // A backup pays for its probes.
+    assert_rule(none(1), probing_role(Backup, NOW), Pay(Backup));
+    // A backup keeps paying until a peer has fetched its slot.
+    assert_rule(mine(1), probing_role(Backup, NOW), Pay(Backup));
+    // A backup stops when its budget is exhausted.
+    assert_rule(no_budget(mine(1)), probing_role(Backup, NOW), Stop);
+    // A backup becomes the owner once a peer has fetched its slot.
+    let facts = Facts {
+        is_replicated: true,
+        ..no_budget(mine(1))
+    };
+    assert_rule(facts, probing_role(Backup, NOW), Continue(Owner));
+    // A backup continues while its probes are already paid for.
+    assert_rule(
+        no_budget(none(1)),
+        probing_role(Backup, soon(1)),
+        Continue(Backup),
+    );
+    // An owner that is no longer the first candidate pays as a backup.
+    assert_rule(none(1), probing_role(Owner, NOW), Pay(Backup));
+    // Such an owner does not pay if its slot wins.
+    assert_rule(
+        no_budget(mine(1)),
+        probing_role(Owner, NOW),
+        Continue(Owner),
+    );
 }
 
 #[test]
-fn since_when_is_remembered_and_forgotten() {
+fn standby_timestamps_are_kept_until_their_condition_ends() {
     let config = OwnershipConfig::default();
     let remembered = |facts: &Facts, role: &Role| match decide_role(facts, role, &config) {
         RoleChange::Wait { standby, .. } => standby,
@@ -442,17 +299,17 @@ fn since_when_is_remembered_and_forgotten() {
     };
     let mut facts = Facts {
         evidence: Evidence::None,
-        ..facts()
+        ..default_facts()
     };
-    assert_eq!(remembered(&facts, &standby()), Standby::LostAt(NOW));
+    assert_eq!(remembered(&facts, &idle_role()), Standby::LostAt(NOW));
     assert_eq!(
-        remembered(&facts, &lost(LONG_AGO)),
+        remembered(&facts, &lost_role(LONG_AGO)),
         Standby::LostAt(LONG_AGO)
     );
     facts.evidence = OTHER;
-    assert_eq!(remembered(&facts, &lost(LONG_AGO)), Standby::Idle);
+    assert_eq!(remembered(&facts, &lost_role(LONG_AGO)), Standby::Idle);
     facts.position = 0;
-    assert_eq!(remembered(&facts, &standby()), Standby::FirstSince(NOW));
+    assert_eq!(remembered(&facts, &idle_role()), Standby::FirstSince(NOW));
     facts.position = 1;
-    assert_eq!(remembered(&facts, &first(NOW)), Standby::Idle);
+    assert_eq!(remembered(&facts, &first_role(NOW)), Standby::Idle);
 }
