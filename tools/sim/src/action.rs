@@ -1,5 +1,5 @@
-//! What shall happen in a run, and when: plain data, which [plans](crate::workload) lay out
-//! and [`course`](crate::course) carries out.
+//! The actions that make up a run. The [workload](crate::workload) module schedules them, and the
+//! [driver](crate::course) executes them. Traces contain their `Debug` output.
 
 use watchfire_core::overrides::Op;
 
@@ -7,48 +7,48 @@ use crate::faults::Fault;
 use crate::uplink::Uplink;
 use crate::world::origin::OriginHealth;
 
-/// Actions in order of time, microseconds.
+/// A list of actions with their virtual times in microseconds, sorted by time.
 pub(crate) type Plan = Vec<(u64, Action)>;
 
-/// Something that shall happen.
+/// A scheduled step of a run, such as a fault, a configuration change or an oracle check.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
-    /// A process starts.
+    /// Starts the agent on `host`.
     Boot { host: usize },
-    /// A process starts with its disk lost and its wall clock set back.
+    /// Restarts the agent on `host` without its persisted epoch and with its wall clock set back.
     BootAmnesic { host: usize },
-    /// A process is killed.
+    /// Kills the agent on `host`, and counts an occurrence of the fault `why`.
     Kill { host: usize, why: Fault },
-    /// A process is told to say goodbye.
+    /// Makes the agent on `host` leave the POP gracefully.
     Leave { host: usize },
-    /// A node hands over its checks, or takes part again.
+    /// Starts or stops draining the agent on `host`.
     Drain { host: usize, on: bool },
-    /// A node's weight changes.
+    /// Sets the capacity of `host`, which is its weight in the assignment of checks.
     Weigh { host: usize, capacity: u16 },
-    /// A process is stopped for so long.
+    /// Pauses the agent process on `host` for `for_us`.
     Stall {
         host: usize,
         for_us: u64,
         why: Fault,
     },
-    /// What a node sends and what reaches it is held back for so long, while
-    /// its timers go on.
+    /// Delays all traffic to and from `host` for `for_us`. The agent's timers keep running.
     Hold { host: usize, for_us: u64 },
-    /// A monotonic clock leaps forward.
+    /// Advances the monotonic clock of `host` by `by_us`.
     Leap { host: usize, by_us: u64 },
-    /// The hosts named are cut from all others.
+    /// Partitions `hosts` from all other hosts. If `one_way` is set, only the traffic that `hosts`
+    /// send across the partition is dropped.
     Cut { hosts: Vec<usize>, one_way: bool },
-    /// The cut is healed.
+    /// Ends the network partition.
     Heal,
-    /// The configuration of a node gains these checks.
+    /// Adds `checks` to the configuration of `host`.
     Give {
         host: usize,
         checks: Vec<u32>,
         why: Fault,
     },
-    /// It loses them.
+    /// Removes `checks` from the configuration of `host`.
     Take { host: usize, checks: Vec<u32> },
-    /// Origins change.
+    /// Sets the health of the origins of `checks`.
     Origins {
         checks: Vec<u32>,
         health: OriginHealth,
@@ -56,90 +56,90 @@ pub(crate) enum Action {
     },
     /// A host's proxy reports failed requests to the origins of these checks.
     ProxyReports { host: usize, checks: Vec<u32> },
-    /// A node's path to the origins dies or comes back.
+    /// Breaks or restores the route from `host` to the origins.
     Blind { host: usize, on: bool },
-    /// The way to the origins changes for the whole POP, or is as it was.
+    /// Starts an uplink outage for the whole POP, or ends the outage if the value is `None`.
     Uplink(Option<Uplink>),
-    /// These are the hosts that reach nothing where half of the POP does.
+    /// Selects the hosts that lose their uplink during [`Uplink::HalfOfPop`].
     WithoutUplink(Vec<usize>),
-    /// Whatever is Down died, and whatever died is Down.
+    /// Verifies that exactly the failed origins are Down in every table.
     JudgeDowns,
-    /// The return of the uplink is no herd.
+    /// Verifies that the recovery of the uplink has not caused a burst of probes.
     JudgeReturn,
-    /// A node runs out of local ports for every second check, or has them back.
+    /// Starts or ends local port exhaustion on `host`, which affects every second check.
     Unmeasurable { host: usize, on: bool },
-    /// All nodes do.
+    /// Starts or ends local port exhaustion on all hosts.
     NobodyMeasures(bool),
-    /// No pull arrives, by datagram or stream; or they do again.
+    /// Starts or stops dropping all replication pulls and refusing all bulk streams.
     LosePulls(bool),
-    /// One way through the network takes so long.
+    /// Sets the one-way network delay.
     Delay { us: u64 },
-    /// A node's probe threads as a whole fall ill, or recover.
+    /// Makes all probes of `host` fail with local errors, or ends that fault.
     Sick { host: usize, on: bool },
-    /// The processors of these hosts do everything so many times slower.
+    /// Multiplies the CPU cost of all work on `hosts` by `times`.
     Slow { hosts: Vec<usize>, times: f64 },
-    /// Threads that belong to no node keep the cores busy for so long.
+    /// Runs busy-looping threads that compete with the agents for the cores for `for_us`.
     Hog { for_us: u64 },
-    /// All definitions of a host change at once.
+    /// Removes the checks in `take` from `host` and adds those in `give`, in a single reload.
     Reload {
         host: usize,
         take: Vec<u32>,
         give: Vec<u32>,
     },
-    /// A load that tried the POP begins or ends.
+    /// Marks the start or the end of an overload period, for the bound on recovery time.
     Load { on: bool },
-    /// Outsiders and recordings trouble a node.
+    /// Injects an invalid datagram or replays a captured one, depending on the enabled faults.
     Mischief,
-    /// An operator decides about a name, by its number.
+    /// Submits an override on `host`. `name` is an index into the workload's list of targets.
     Decide {
         host: usize,
         name: usize,
         op: Op,
         for_ms: Option<u64>,
     },
-    /// A wall clock is wrong from the next start on.
+    /// Sets the offset of the wall clock of `host`, which takes effect when its agent next starts.
     WallOff { host: usize, by_ms: i64 },
-    /// All resolvers die, or live again.
+    /// Makes all DNS resolvers fail or recover.
     Resolvers { dead: bool },
-    /// All origins move to other addresses for good.
+    /// Moves all origins to new addresses permanently.
     Move,
-    /// All processes are killed and start at once.
+    /// Kills and restarts all running agents at once.
     RestartAll,
-    /// A member begins to lie.
+    /// Makes `host` a malicious member, which sends forged state.
     Lie { host: usize },
-    /// It says something to everybody.
+    /// Makes the malicious member send one round of forged messages to all members.
     LieOn,
-    /// It dies, or is put out of the POP.
+    /// Evicts the malicious member if `evict` is set, and kills it otherwise.
     EndLies { evict: bool },
-    /// Nobody goes by a dead liar's slot against a living one's.
+    /// Verifies that no agent prefers a slot of the dead malicious member to a live member's slot.
     JudgeDead,
-    /// Nothing of it is left.
+    /// Verifies that no forged state remains on any agent.
     JudgeLies,
-    /// A phase begins.
+    /// Ends the current phase and starts the given one.
     Phase(Phase),
 }
 
-/// The parts of a run.
+/// A phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Processes start and find each other.
+    /// The agents start and discover each other.
     Settle,
-    /// Faults happen.
+    /// The scheduled faults occur.
     Turmoil,
-    /// No more faults but those of the network.
+    /// The POP recovers from the scheduled faults. Network impairments such as loss continue.
     Calm,
-    /// One origin turns bad and good again.
+    /// One origin fails and recovers.
     Single,
-    /// Half of the origins turn bad and good again.
+    /// Half of the origins fail and recover.
     Mass,
-    /// One process is killed.
+    /// One agent is killed.
     Crash,
-    /// It starts again.
+    /// The killed agent restarts.
     Restart,
-    /// Nothing happens for a minute.
+    /// The POP is idle, by default for a minute.
     Quiet,
-    /// The network is perfect: everything must fall into place.
+    /// The network has no impairments, and the POP must converge.
     Rest,
-    /// The run is over.
+    /// The run ends with the final oracle checks.
     End,
 }

@@ -1,5 +1,4 @@
-//! The production host, as the simulator starts it and looks into it. The only
-//! file that knows how one is made.
+//! Wraps the production [`Host`] for the simulator. No other module constructs a `Host`.
 
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -19,68 +18,68 @@ use watchfire_table::{Condition, Entry, HeapHome, HeapReader, Writer, WriterOpti
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
 use watchfire_wire::{Actor, Time};
 
-/// What a process knows when it starts.
+/// The configuration and the persisted state with which an agent starts.
 #[derive(Clone, Debug)]
-pub struct Boot {
-    /// Its configured name.
+pub struct AgentConfig {
+    /// The member's node name.
     pub name: String,
-    /// Where others reach it.
+    /// The gossip address at which other members reach the agent.
     pub addr: SocketAddr,
-    /// 64 random bits of this start.
+    /// A random ID that identifies this agent instance.
     pub boot: u64,
-    /// The epoch on its disk; 0 if there is none.
+    /// The epoch in the state directory, or 0 if none is stored.
     pub persisted_epoch: u64,
-    /// The decisions of operators on its disk.
+    /// The overrides in the state directory.
     pub overrides: KeptOverrides,
-    /// The wall clock at monotonic zero, milliseconds since 1970.
+    /// The wall-clock time at which the monotonic clock was zero, in Unix milliseconds.
     pub wall_at_zero_ms: u64,
-    /// Where to join.
+    /// The addresses of the members through which the agent joins the POP.
     pub seeds: Vec<SocketAddr>,
-    /// Its table: what an earlier process left there is adopted.
+    /// The storage for the table. The agent adopts the entries that a previous instance left there.
     pub table: HeapHome,
-    /// Names to make room for in it.
+    /// The capacity of the table, in origin names.
     pub names: usize,
-    /// Seed of its own randomness.
+    /// The seed of the agent's random number generator.
     pub rng_seed: [u8; 32],
-    /// Seal frames with a real key.
+    /// Whether the agent encrypts gossip frames with a real key.
     pub sealed: bool,
-    /// The highest protocol version that it understands.
+    /// The highest protocol version that the agent supports.
     pub protocol_max: u8,
-    /// Slots on checks that nobody configures that it takes of one name; as many
-    /// as ever unless said.
+    /// The per-member quota of slots for checks that no member has configured. `None` selects the
+    /// production default.
     pub foreign_least: Option<usize>,
-    /// A bug to be found.
+    /// The deliberate bug to enable, if any.
     pub mutation: Option<Mutation>,
-    /// It holds Downs back when much fails at once.
+    /// Whether the brake is enabled, which suspends Down verdicts when many origins fail at once.
     pub brake: bool,
 }
 
-/// The keys of all agents.
+/// Returns the key ring that all simulated agents share, or no encryption if `sealed` is `false`.
 #[must_use]
-pub fn keys(sealed: bool) -> Sealing {
+pub fn shared_keys(sealed: bool) -> Sealing {
     if !sealed {
         return Sealing::Insecure;
     }
-    let id = KeyId::new(1).expect("1 is a key's id");
+    let id = KeyId::new(1).expect("1 is a valid key ID");
     Sealing::Sealed(KeyRing::of(id, Key::from_bytes(&[7; 32])))
 }
 
-/// Whether this build can plant bugs.
+/// Checks that this build supports mutations.
 ///
 /// # Errors
-/// It cannot, and what to do.
-pub const fn can_plant() -> Result<(), &'static str> {
+/// Returns a message with the remedy if the Cargo feature `mutations` is disabled.
+pub const fn ensure_mutations_supported() -> Result<(), &'static str> {
     if cfg!(feature = "mutations") {
         return Ok(());
     }
     Err("this simulator has no seeded bugs; build it with `--features mutations`")
 }
 
-fn planted(mutation: Mutation) -> Mutations {
+fn enable_mutation(mutation: Mutation) -> Mutations {
     #[cfg(feature = "mutations")]
     return Mutations::only(mutation);
     #[cfg(not(feature = "mutations"))]
-    panic!("{}: {:?}", mutation.as_str(), can_plant());
+    panic!("{}: {:?}", mutation.as_str(), ensure_mutations_supported());
 }
 
 /// A running agent: the production host, with its table on the heap.
@@ -91,9 +90,9 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// A process starts.
+    /// Starts an agent instance with the configuration and the persisted state in `boot`.
     #[must_use]
-    pub fn start(boot: &Boot, now: Time) -> Self {
+    pub fn start(boot: &AgentConfig, now: Time) -> Self {
         let mut config = NodeConfig::new(boot.name.clone(), boot.addr);
         config.boot = boot.boot;
         config.persisted_epoch = boot.persisted_epoch;
@@ -103,8 +102,8 @@ impl Agent {
         config.rng_seed = boot.rng_seed;
         config.protocol.1 = boot.protocol_max;
         config.ownership.brake.enabled = boot.brake;
-        config.mutations = boot.mutation.map_or(Mutations::NONE, planted);
-        config.keys = keys(boot.sealed);
+        config.mutations = boot.mutation.map_or(Mutations::NONE, enable_mutation);
+        config.keys = shared_keys(boot.sealed);
         if let Some(least) = boot.foreign_least {
             config.replica.foreign_least = least;
         }
@@ -122,27 +121,28 @@ impl Agent {
         }
     }
 
-    /// See [`Host::handle`].
-    pub fn handle(&mut self, now: Time, input: Input<'_>) {
+    /// Passes `input` to the agent. See [`Host::handle`].
+    pub fn handle_input(&mut self, now: Time, input: Input<'_>) {
         self.host.handle(now, input);
     }
 
-    /// See [`Host::report`].
-    pub fn report(&mut self, now: Time, report: Report) {
+    /// Passes a probe result to the agent. See [`Host::handle_probe_report`].
+    pub fn handle_probe_report(&mut self, now: Time, report: Report) {
         self.host.handle_probe_report(now, report);
     }
 
-    /// See [`Host::report_failures`].
+    /// Passes a proxy's failure reports for `names` to the agent. See [`Host::report_failures`].
     pub fn report_failures<'a>(&mut self, now: Time, names: impl IntoIterator<Item = &'a str>) {
         self.host.report_failures(now, names);
     }
 
-    /// See [`Host::configure`].
-    pub fn configure(&mut self, now: Time, change: &OriginChange) {
+    /// Applies `change` to the agent's origins. See [`Host::configure_origins`].
+    pub fn configure_origins(&mut self, now: Time, change: &OriginChange) {
         self.host.configure_origins(now, change);
     }
 
-    /// See [`Host::poll_name_demand`].
+    /// Returns the checks whose need for DNS resolution has changed. See
+    /// [`Host::poll_name_demand`].
     pub fn poll_name_demand(
         &mut self,
         now: Time,
@@ -150,11 +150,11 @@ impl Agent {
         self.host.poll_name_demand(now)
     }
 
-    /// See [`Host::decide`].
+    /// Submits an operator's override. See [`Host::submit_override`].
     ///
     /// # Errors
-    /// What cannot be decided.
-    pub fn decide(
+    /// Returns an error if the agent rejects `request`.
+    pub fn submit_override(
         &mut self,
         now: Time,
         request: DecisionRequest,
@@ -162,9 +162,10 @@ impl Agent {
         self.host.submit_override(now, request)
     }
 
-    /// The decision of operators about a name, or about the POP, that is in force.
+    /// Returns the active override for the origin `name`, or the active freeze if `name` is
+    /// [`POP`].
     #[must_use]
-    pub fn override_of(&self, name: &str) -> Option<&Arc<Decision>> {
+    pub fn active_override(&self, name: &str) -> Option<&Arc<Decision>> {
         if name == POP {
             self.host.active_freeze()
         } else {
@@ -172,9 +173,9 @@ impl Agent {
         }
     }
 
-    /// How the POP is by the header of its table.
+    /// Returns the POP's condition as shown in the header of the agent's table.
     #[must_use]
-    pub fn condition(&self) -> Condition {
+    pub fn pop_condition(&self) -> Condition {
         let reader = HeapReader::open(&self.table);
         reader.map_or_else(
             |_| Condition::default(),
@@ -182,56 +183,57 @@ impl Agent {
         )
     }
 
-    /// See [`Host::prober_healthy`].
-    pub fn prober_healthy(&mut self, now: Time, healthy: bool) -> bool {
+    /// Sets the health of the probe threads, and returns whether it has changed.
+    pub fn set_prober_healthy(&mut self, now: Time, healthy: bool) -> bool {
         self.host.set_prober_healthy(now, healthy)
     }
 
-    /// See [`Host::observe_probe_load`].
+    /// Reports the probe thread's scheduling delay. See [`Host::observe_probe_load`].
     pub fn observe_probe_load(&mut self, now: Time, delay: std::time::Duration) {
         self.host.observe_probe_load(now, delay, false);
     }
 
-    /// See [`Host::heartbeat`].
-    pub fn heartbeat(&mut self, now: Time) {
+    /// Updates the table's heartbeat. See [`Host::write_heartbeat`].
+    pub fn write_heartbeat(&mut self, now: Time) {
         self.host.write_heartbeat(now.0.saturating_mul(1_000));
     }
 
-    /// See [`Host::poll_effect`].
+    /// Returns the next effect that the simulator must execute. See [`Host::poll_effect`].
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.host.poll_effect()
     }
 
-    /// See [`Host::next_timeout`].
+    /// Returns the time at which the agent needs its next tick. See [`Host::next_timeout`].
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         self.host.next_timeout()
     }
 
-    /// What its table says of an origin, as a reader finds it.
+    /// Looks up the origin `name` in the agent's table, as a proxy would.
     #[must_use]
-    pub fn shown(&self, name: &str, now: Time) -> Option<Entry> {
+    pub fn table_entry(&self, name: &str, now: Time) -> Option<Entry> {
         let mut reader = HeapReader::open(&self.table).ok()?;
         reader
             .get(name.as_bytes(), now.0.saturating_mul(1_000))
             .entry()
     }
 
-    /// The node in it, for those who look into it.
+    /// Returns the protocol state machine, which the oracles inspect.
     #[must_use]
     pub fn node(&self) -> &Node {
         self.host.node()
     }
 
-    /// Who this is, in its present life.
+    /// Returns the ID of this agent instance.
     #[must_use]
     pub fn actor(&self) -> Actor {
         self.node().membership().actor()
     }
 
-    /// The last sequence number that it wrote in its present life.
+    /// Returns the last sequence number in this instance's own replication log, or 0 if it is
+    /// empty.
     #[must_use]
-    pub fn written(&self) -> u64 {
+    pub fn last_written_seq(&self) -> u64 {
         let me = self.actor();
         self.node()
             .log_claims()
@@ -239,9 +241,9 @@ impl Agent {
             .map_or(0, |(_, seq, _)| seq)
     }
 
-    /// How many members it holds for alive, itself included.
+    /// Returns the number of members that the agent considers alive, including itself.
     #[must_use]
-    pub fn living_members(&self) -> usize {
+    pub fn alive_member_count(&self) -> usize {
         self.node()
             .members()
             .filter(|member| member.state == State::Alive)

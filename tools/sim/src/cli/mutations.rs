@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
 use serde_json::json;
-use watchfire_sim::agent::{Mutation, can_plant};
+use watchfire_sim::agent::{Mutation, ensure_mutations_supported};
 use watchfire_sim::{mutate, run};
 
 use super::progress;
@@ -27,7 +27,7 @@ pub(crate) struct MutationsVerb {
 
 impl MutationsVerb {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
-        can_plant().map_err(anyhow::Error::msg)?;
+        ensure_mutations_supported().map_err(anyhow::Error::msg)?;
         let wanted: Vec<Mutation> = Mutation::ALL
             .iter()
             .copied()

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::Context;
 use clap::Args;
-use watchfire_sim::agent::{Mutation, can_plant};
+use watchfire_sim::agent::{Mutation, ensure_mutations_supported};
 use watchfire_sim::cpu::Cores;
 use watchfire_sim::faults::{Fault, FaultSet};
 use watchfire_sim::measure::Measures;
@@ -281,7 +281,7 @@ fn share(text: &str) -> Result<f64, String> {
 }
 
 pub(super) fn mutation(name: &str) -> Result<Mutation, String> {
-    can_plant()?;
+    ensure_mutations_supported()?;
     Mutation::ALL
         .iter()
         .copied()

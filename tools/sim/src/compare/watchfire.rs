@@ -7,7 +7,7 @@ use watchfire_testkit::SeededRng;
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::net::{ContestMember, PeerEffect};
-use crate::agent::{Agent, Boot};
+use crate::agent::{Agent, AgentConfig};
 use crate::world::places::{Party, host_addr};
 
 /// Seeds that every member joins through.
@@ -31,7 +31,7 @@ pub fn maker(n: usize) -> impl Fn(usize, usize, SeededRng) -> WatchfirePeer {
         (0..n).map(|i| (NodeId::of_name(&name(i)), i)).collect();
     let numbers = std::sync::Arc::new(numbers);
     move |me, n, mut rng| {
-        let boot = Boot {
+        let boot = AgentConfig {
             name: name(me),
             addr: host_addr(me),
             boot: rng.bits(),
@@ -113,7 +113,7 @@ impl ContestMember for WatchfirePeer {
         self.buffer.clear();
         self.buffer.extend_from_slice(&bytes);
         let from = host_addr(from);
-        self.agent.handle(
+        self.agent.handle_input(
             Time(now_us),
             Input::Datagram {
                 from,
@@ -125,7 +125,7 @@ impl ContestMember for WatchfirePeer {
     }
 
     fn wake(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Vec<u8>>>) {
-        self.agent.handle(Time(now_us), Input::Tick);
+        self.agent.handle_input(Time(now_us), Input::Tick);
         self.drain(out);
     }
 

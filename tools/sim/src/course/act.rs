@@ -3,7 +3,7 @@
 use watchfire_core::io::Input;
 
 use crate::action::Action;
-use crate::agent::keys;
+use crate::agent::shared_keys;
 use crate::course::probing::is_unmeasurable;
 use crate::course::{command, feed, lying, operators, phases, process, proxies};
 use crate::cpu::{ProcessCommand, gossip_of, probes_of};
@@ -389,7 +389,7 @@ fn lie(world: &mut World, host: usize) {
         .map(|agent| agent.node().store().len())
         .max()
         .unwrap_or(0);
-    let keys = keys(world.options.sealed);
+    let keys = shared_keys(world.options.sealed);
     let rng = world.rng.fork(0x11a2);
     world.liar = Some(Liar::new(host, actor, keys, rng, slots_before));
 }

@@ -9,7 +9,7 @@ use watchfire_host::OriginChange;
 use watchfire_probe_core::schedule::Schedule;
 use watchfire_wire::Time;
 
-use crate::agent::{Agent, Boot};
+use crate::agent::{Agent, AgentConfig};
 use crate::course::{feed, names};
 use crate::cpu::{GossipThread, ProbeThread, ProcessCommand, gossip_of, probes_of};
 use crate::faults::Fault;
@@ -45,7 +45,7 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     it.tick_due_us = u64::MAX;
     it.stalled_until_us = 0;
     it.table.verdicts.fill(None);
-    let boot = Boot {
+    let boot = AgentConfig {
         name: it.name.clone(),
         addr: it.addr,
         boot: boot_id,
@@ -182,5 +182,5 @@ fn feed_checks(world: &mut World, host: usize, add: &[u32], remove: &[u32], more
         references: (0..world.options.references()).map(id).collect(),
         ..OriginChange::default()
     };
-    feed::with(world, host, |agent, now| agent.configure(now, &change));
+    feed::with(world, host, |agent, now| agent.configure_origins(now, &change));
 }

@@ -20,7 +20,7 @@ use crate::world::places::Party;
 
 /// Gives an input to a node and carries out all that it wants.
 pub(crate) fn input(world: &mut World, host: usize, input: Input<'_>) {
-    with(world, host, |agent, now| agent.handle(now, input));
+    with(world, host, |agent, now| agent.handle_input(now, input));
 }
 
 /// Tells a process something and carries out all that it wants.
@@ -175,7 +175,7 @@ pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
         .trace
         .mix(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
     world.log(host, || format!("reports of check {check}: {kind:?}"));
-    with(world, host, |agent, now| agent.report(now, report));
+    with(world, host, |agent, now| agent.handle_probe_report(now, report));
 }
 
 /// Charges the input itself, and what shows in the node's counters only.

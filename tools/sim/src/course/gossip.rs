@@ -112,7 +112,7 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
             let used = Duration::from_nanos(world.cpu.used(gossip_of(host)));
             gossip.cpu.charge_cpu_time(Time::from_micros(now_us), used);
             world.cpu.spend(costs.heartbeat_us);
-            feed::with(world, host, |agent, now| agent.heartbeat(now));
+            feed::with(world, host, |agent, now| agent.write_heartbeat(now));
             watch_prober(world, host);
         }
     }
@@ -171,7 +171,7 @@ fn watch_prober(world: &mut World, host: usize) {
     let mut is_news = false;
     feed::with(world, host, |agent, now| {
         agent.observe_probe_load(now, delay);
-        is_news = agent.prober_healthy(now, healthy)
+        is_news = agent.set_prober_healthy(now, healthy)
     });
     if is_news {
         world.cpu.spend(world.cpu.gossip_costs().log_us);

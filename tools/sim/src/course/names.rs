@@ -53,7 +53,7 @@ pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u
         .names
         .set_names(&wanted, |name| resolving.book.resolution(name));
     let change = OriginChange::between((!first).then_some(&old), &resolving.origins);
-    feed::with(world, host, |agent, now| agent.configure(now, &change));
+    feed::with(world, host, |agent, now| agent.configure_origins(now, &change));
     ask(world, host);
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn resolved(world: &mut World, host: usize, question: &DnsQuestion) {
 
 fn change_addresses(world: &mut World, host: usize, change: OriginChange) {
     if world.options.mutation != Some(Mutation::NewAddressIsNewCheck) {
-        return feed::with(world, host, |agent, now| agent.configure(now, &change));
+        return feed::with(world, host, |agent, now| agent.configure_origins(now, &change));
     }
     // As if the address were part of what a check is.
     let moved = change
@@ -143,7 +143,7 @@ fn change_addresses(world: &mut World, host: usize, change: OriginChange) {
             checks_added: spec.into_iter().cloned().collect(),
             ..OriginChange::default()
         };
-        feed::with(world, host, |agent, now| agent.configure(now, &gone));
-        feed::with(world, host, |agent, now| agent.configure(now, &back));
+        feed::with(world, host, |agent, now| agent.configure_origins(now, &gone));
+        feed::with(world, host, |agent, now| agent.configure_origins(now, &back));
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms
     };
     let mut answer = None;
     feed::with(world, host, |agent, now| {
-        answer = Some(agent.decide(now, request))
+        answer = Some(agent.submit_override(now, request))
     });
     let Some(Ok(decided)) = answer else {
         world.violate(Some(host), "overrides", || {
@@ -71,7 +71,7 @@ fn ask_about(world: &mut World, op: Op, member: usize, why: &str) {
         why: why.into(),
     };
     feed::with(world, at, |agent, now| {
-        let decided = agent.decide(now, request);
+        let decided = agent.submit_override(now, request);
         assert!(decided.is_ok() || op != Op::Evict, "it can be put out");
     });
 }

@@ -30,7 +30,7 @@ pub(crate) fn enter(world: &mut World, phase: Phase) {
         }
         Phase::Quiet => {
             reset_traffic(world);
-            world.oracles.written_before = world.agents().map(|agent| agent.written()).sum();
+            world.oracles.written_before = world.agents().map(|agent| agent.last_written_seq()).sum();
         }
         Phase::Mass => reset_traffic(world),
         Phase::Rest => {

@@ -8,7 +8,7 @@ use crate::world::World;
 pub(crate) fn kill(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
     let Some(agent) = it.agent.take() else { return };
-    world.oracles.written_by_dead += agent.written();
+    world.oracles.written_by_dead += agent.last_written_seq();
     world.log(host, || "ends".to_owned());
     let it = &mut world.hosts[host];
     it.boots += 1;

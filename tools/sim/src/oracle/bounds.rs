@@ -98,7 +98,7 @@ fn note_held_apart(world: &mut World) {
         if it
             .agent
             .as_ref()
-            .is_some_and(|agent| 2 * agent.living_members() < nodes)
+            .is_some_and(|agent| 2 * agent.alive_member_count() < nodes)
         {
             it.held_apart_us = Some(now_us);
         }
@@ -169,7 +169,7 @@ fn judge_calm(world: &mut World) {
     let formed = all_came
         && world
             .agents()
-            .all(|agent| agent.node().is_ready() && agent.living_members() == nodes);
+            .all(|agent| agent.node().is_ready() && agent.alive_member_count() == nodes);
     let suspected = world.load.suspected;
     let nobody = std::mem::replace(&mut world.load.calm.suspected, suspected) == suspected;
     let now_us = world.now_us;

@@ -154,7 +154,7 @@ pub(crate) fn judge_agreement(world: &mut World) {
     };
     for &host in &living {
         let agent = world.hosts[host].agent.as_ref().expect("it lives");
-        let knows = agent.living_members();
+        let knows = agent.alive_member_count();
         if knows != living.len() {
             world.violate(Some(host), "membership", || {
                 format!("knows {knows} living members of {}", living.len())

@@ -50,7 +50,7 @@ pub(crate) fn judge_overrides(world: &mut World) {
             let Some(agent) = it.agent.as_ref().filter(|_| since(it.started_us) > CALM_US) else {
                 continue;
             };
-            let says = agent.override_of(name);
+            let says = agent.active_override(name);
             let now = it.clock.local(now_us);
             let (shows, shows_it) = if name == POP {
                 shows_freeze(agent, expected.is_some(), now)
@@ -77,7 +77,7 @@ fn shows_override(
     expected: Option<&Arc<Decision>>,
     now: Time,
 ) -> (String, bool) {
-    let shown = agent.shown(name, now);
+    let shown = agent.table_entry(name, now);
     let forced = shown.filter(|shown| shown.flags.contains(Flags::FORCED));
     let shows = forced.map(|shown| shown.verdict);
     let shows_it = match expected {
@@ -91,9 +91,9 @@ fn shows_override(
 /// The same of a freeze: the header says so, and so does each verdict that is not
 /// forced.
 fn shows_freeze(agent: &Agent, expected: bool, now: Time) -> (String, bool) {
-    let says = agent.condition();
+    let says = agent.pop_condition();
     let kept = |name: &&str| {
-        let flags = agent.shown(name, now).map(|shown| shown.flags);
+        let flags = agent.table_entry(name, now).map(|shown| shown.flags);
         flags.is_none_or(|flags| flags.contains(Flags::FROZEN) || flags.contains(Flags::FORCED))
     };
     let keeps = NAMES.iter().filter(|&&name| name != POP).all(kept);

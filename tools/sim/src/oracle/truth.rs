@@ -47,17 +47,17 @@ pub(crate) fn judge_shown(world: &mut World) {
     for host in world.living().collect::<Vec<_>>() {
         let it = &world.hosts[host];
         let now = it.clock.local(world.now_us);
-        let frozen = |agent: &&Agent| agent.override_of(POP).is_some();
+        let frozen = |agent: &&Agent| agent.active_override(POP).is_some();
         let Some(agent) = it.agent.as_ref().filter(|agent| !frozen(agent)) else {
             continue;
         };
         let wrong = (0..world.options.checks).find_map(|check| {
             let held = it.table.verdicts[check].filter(|_| it.config[check])?;
             let name = world.catalog.name(check as u32);
-            if agent.override_of(name).is_some() {
+            if agent.active_override(name).is_some() {
                 return None;
             }
-            let shown = agent.shown(name, now).map(|entry| entry.verdict);
+            let shown = agent.table_entry(name, now).map(|entry| entry.verdict);
             // What was measured and is not decided leaves what was there.
             let decided = held.verdict != Verdict::Unknown;
             (decided && shown != Some(held.verdict.into())).then_some((check, held, shown))

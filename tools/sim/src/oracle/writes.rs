@@ -49,7 +49,7 @@ pub(crate) fn judge_writes(world: &mut World) {
     if !world.options.faults.iter().all(gentle) {
         return;
     }
-    let written: u64 = world.agents().map(|agent| agent.written()).sum();
+    let written: u64 = world.agents().map(|agent| agent.last_written_seq()).sum();
     let writes = world.oracles.written_by_dead + written;
     let reasons = world.oracles.reasons_to_write;
     let collections = limits::COLLECTIONS_PER_NODE * world.hosts.len() as u64;
@@ -63,7 +63,7 @@ pub(crate) fn judge_writes(world: &mut World) {
 
 /// Probing alone writes nothing: only changes do.
 pub(crate) fn judge_quiet_writes(world: &mut World) {
-    let written: u64 = world.agents().map(|agent| agent.written()).sum();
+    let written: u64 = world.agents().map(|agent| agent.last_written_seq()).sum();
     let writes = written.saturating_sub(world.oracles.written_before);
     let checks = world.options.checks as u64;
     let limit = checks * world.options.quiet_s / limits::QUIET_S_PER_WRITE;
