@@ -1,18 +1,18 @@
-//! A host's clocks: a monotonic one that may run fast or slow and leap forward,
-//! and a wall clock that may be wrong by hours.
+//! Simulates a host's clocks. The monotonic clock can drift and jump forward, and the wall clock
+//! can have an arbitrary offset.
 
 use watchfire_wire::Time;
 
-/// One second, in the simulation's unit.
+/// One second in microseconds, which are the unit of virtual time.
 pub const SECOND_US: u64 = 1_000_000;
 
-/// Millionths.
+/// The denominator of a rate in parts per million.
 const MILLION: i128 = 1_000_000;
 
-/// One host's clocks, as a function of the simulation's own time.
+/// The monotonic clock and the wall clock of one host, as functions of virtual time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// When the rate last changed: simulation time and local time.
+    /// The virtual time of the last rate change. `local_us` is the monotonic time at that moment.
     base_us: u64,
     local_us: u64,
     rate_ppm: i32,
@@ -20,7 +20,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that shows `local_us` at the beginning of time.
+    /// Creates a clock that reads `local_us` at virtual time zero and drifts by `rate_ppm`.
     #[must_use]
     pub const fn new(local_us: u64, rate_ppm: i32) -> Self {
         Self {
@@ -31,18 +31,18 @@ impl Clock {
         }
     }
 
-    /// What the monotonic clock shows.
+    /// Returns the reading of the monotonic clock at the virtual time `now_us`.
     #[must_use]
-    pub fn local(&self, now_us: u64) -> Time {
+    pub fn monotonic_time(&self, now_us: u64) -> Time {
         let passed = i128::from(now_us.saturating_sub(self.base_us));
         let run = passed * (MILLION + i128::from(self.rate_ppm)) / MILLION;
         Time(self.local_us + u64::try_from(run).expect("clocks run forward"))
     }
 
-    /// The first simulation time at which the monotonic clock shows `local` or
-    /// more; `u64::MAX` for never.
+    /// Returns the earliest virtual time at which the monotonic clock reads at least `monotonic_time`, or
+    /// `u64::MAX` if `monotonic_time` is [`Time::NEVER`].
     #[must_use]
-    pub fn when_us(&self, local: Time) -> u64 {
+    pub fn virtual_time_us(&self, local: Time) -> u64 {
         if local == Time::NEVER {
             return u64::MAX;
         }
@@ -53,34 +53,34 @@ impl Clock {
             .saturating_add(u64::try_from(wait).unwrap_or(u64::MAX))
     }
 
-    /// The wall clock at the monotonic clock's zero, milliseconds since 1970,
-    /// as a process would work it out now.
+    /// Returns the wall-clock time at which the monotonic clock was zero, in Unix milliseconds, as
+    /// a process would calculate it at `now_us`.
     #[must_use]
     pub fn wall_at_zero_ms(&self, now_us: u64) -> u64 {
         let wall_ms = WALL_START_MS + (now_us / 1_000) as i64 + self.wall_offset_ms;
-        u64::try_from(wall_ms - self.local(now_us).as_millis() as i64).unwrap_or(0)
+        u64::try_from(wall_ms - self.monotonic_time(now_us).as_millis() as i64).unwrap_or(0)
     }
 
-    /// Changes the rate from now on.
+    /// Sets the drift of the monotonic clock to `rate_ppm`, starting at `now_us`.
     pub fn set_rate(&mut self, now_us: u64, rate_ppm: i32) {
-        self.local_us = self.local(now_us).0;
+        self.local_us = self.monotonic_time(now_us).0;
         self.base_us = now_us;
         self.rate_ppm = rate_ppm;
     }
 
-    /// The monotonic clock leaps forward.
-    pub fn leap(&mut self, by_us: u64) {
+    /// Advances the monotonic clock by `by_us`.
+    pub fn jump_forward(&mut self, by_us: u64) {
         self.local_us += by_us;
     }
 
-    /// Sets the wall clock wrong by this much, for processes that start later.
+    /// Sets the error of the wall clock. An agent reads the wall clock when it starts.
     pub fn set_wall_offset_ms(&mut self, offset_ms: i64) {
         self.wall_offset_ms = offset_ms;
     }
 }
 
-/// The wall clock when a simulation begins, milliseconds since 1970: a Tuesday
-/// in 2027, and a multiple of every usual interval.
+/// The wall-clock time at the start of a simulation, in Unix milliseconds. The value lies in 2027
+/// and is a multiple of every common check interval.
 pub(crate) const WALL_START_MS: i64 = 1_800_000_000_000;
 
 #[cfg(test)]
@@ -88,22 +88,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_reached_and_not_passed() {
+    fn virtual_time_is_the_earliest_at_which_the_clock_reaches_a_reading() {
         for rate_ppm in [-50_000, -100, 0, 100, 50_000] {
             let mut clock = Clock::new(77_000_123, rate_ppm);
             clock.set_rate(1_000_000, rate_ppm / 2);
-            clock.leap(333);
+            clock.jump_forward(333);
             for local in (78_100_000..79_000_000).step_by(33_331).map(Time) {
-                let at_us = clock.when_us(local);
-                assert!(clock.local(at_us) >= local);
-                assert!(clock.local(at_us - 1) < local);
+                let at_us = clock.virtual_time_us(local);
+                assert!(clock.monotonic_time(at_us) >= local);
+                assert!(clock.monotonic_time(at_us - 1) < local);
             }
         }
-        assert_eq!(Clock::new(0, 0).when_us(Time::NEVER), u64::MAX);
+        assert_eq!(Clock::new(0, 0).virtual_time_us(Time::NEVER), u64::MAX);
     }
 
     #[test]
-    fn the_wall_clock_stands_beside_the_monotonic_one() {
+    fn wall_clock_offset_shifts_the_wall_time_at_zero() {
         let mut clock = Clock::new(5_000_000, 0);
         let honest = clock.wall_at_zero_ms(2_000_000);
         assert_eq!(honest, WALL_START_MS as u64 - 5_000);

@@ -1,15 +1,14 @@
-//! The faults that a run can be asked for: their names, and how often each one
-//! really happened. A fault that was asked for and never fired proves nothing,
-//! so the run that asked for it fails.
+//! Defines the faults that a run can inject, and counts how often each one occurs. A run fails if a
+//! requested fault never occurs, because the run then proves nothing about that fault.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// Declares the faults: name on the command line, what happens.
+/// Declares [`Fault`] from a list of variants with their command-line names and descriptions.
 macro_rules! faults {
     ($($variant:ident = $key:literal, $words:literal;)*) => {
-        /// One kind of fault.
+        /// A kind of fault that the simulator can inject.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         pub enum Fault {
@@ -17,18 +16,18 @@ macro_rules! faults {
         }
 
         impl Fault {
-            /// Every fault.
+            /// All faults, in the order of their declaration.
             pub const ALL: &'static [Self] = &[$(Self::$variant),*];
 
-            /// Its name on the command line and in reports.
+            /// Returns the fault's name, as used on the command line and in reports.
             #[must_use]
-            pub const fn key(self) -> &'static str {
+            pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $key,)* }
             }
 
-            /// What happens, in words.
+            /// Returns the one-line description of the fault that `--help` prints.
             #[must_use]
-            pub const fn words(self) -> &'static str {
+            pub const fn description(self) -> &'static str {
                 match self { $(Self::$variant => $words,)* }
             }
         }
@@ -36,10 +35,10 @@ macro_rules! faults {
 }
 
 impl Fault {
-    /// Whether it is an event of the turmoil rather than a property of the
-    /// network that lasts.
+    /// Returns whether the fault is a scheduled event, as opposed to a condition that lasts for the
+    /// whole run.
     #[must_use]
-    pub(crate) const fn happens_in_turmoil(self) -> bool {
+    pub(crate) const fn is_scheduled_event(self) -> bool {
         !matches!(
             self,
             Self::Loss
@@ -90,7 +89,7 @@ faults! {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.key())
+        f.write_str(self.as_str())
     }
 }
 
@@ -99,41 +98,41 @@ impl fmt::Display for Fault {
 pub struct FaultSet(u64);
 
 impl FaultSet {
-    /// No fault.
+    /// The empty set.
     pub const NONE: Self = Self(0);
-    /// Every fault but [`Fault::Liar`].
+    /// The set of all faults except [`Fault::Liar`].
     pub const ALL: Self = Self(((1 << Fault::ALL.len()) - 1) & !(1 << Fault::Liar as u8));
 
-    /// Whether this one is in it.
+    /// Returns whether the set contains `fault`.
     #[must_use]
-    pub const fn has(self, fault: Fault) -> bool {
+    pub const fn contains(self, fault: Fault) -> bool {
         self.0 & (1 << fault as u8) != 0
     }
 
-    /// With this one.
+    /// Returns a copy of the set with `fault` added.
     #[must_use]
     pub const fn with(self, fault: Fault) -> Self {
         Self(self.0 | 1 << fault as u8)
     }
 
-    /// Without this one.
+    /// Returns a copy of the set with `fault` removed.
     #[must_use]
     pub const fn without(self, fault: Fault) -> Self {
         Self(self.0 & !(1 << fault as u8))
     }
 
-    /// Whether there is none.
+    /// Returns whether the set contains no fault.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Its members.
+    /// Returns an iterator over the faults in the set.
     pub fn iter(self) -> impl Iterator<Item = Fault> {
         Fault::ALL
             .iter()
             .copied()
-            .filter(move |&fault| self.has(fault))
+            .filter(move |&fault| self.contains(fault))
     }
 }
 
@@ -148,21 +147,21 @@ impl fmt::Display for FaultSet {
         match *self {
             Self::NONE => f.write_str("none"),
             Self::ALL => f.write_str("all"),
-            _ => f.write_str(&self.iter().map(Fault::key).collect::<Vec<_>>().join(",")),
+            _ => f.write_str(&self.iter().map(Fault::as_str).collect::<Vec<_>>().join(",")),
         }
     }
 }
 
-/// A name that is no fault's.
+/// The error for a name that matches no fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no fault named {0:?}; say all, none, or some of: {known}", known = FaultSet::ALL.iter().map(Fault::key).collect::<Vec<_>>().join(","))]
+#[error("there is no fault named {0:?}; say all, none, or some of: {known}", known = FaultSet::ALL.iter().map(Fault::as_str).collect::<Vec<_>>().join(","))]
 pub struct UnknownFault(String);
 
 impl FromStr for FaultSet {
     type Err = UnknownFault;
 
-    /// `all`, `none`, or names with commas between them; a name with a minus
-    /// before it takes that one away again.
+    /// Parses `all`, `none` or a comma-separated list of fault names. A name with a leading `-`
+    /// removes that fault from the set.
     fn from_str(text: &str) -> Result<Self, UnknownFault> {
         let mut set = Self::NONE;
         for name in text
@@ -171,7 +170,7 @@ impl FromStr for FaultSet {
             .filter(|name| !name.is_empty())
         {
             let find = |name: &str| {
-                let found = Fault::ALL.iter().copied().find(|fault| fault.key() == name);
+                let found = Fault::ALL.iter().copied().find(|fault| fault.as_str() == name);
                 found.ok_or_else(|| UnknownFault(name.to_owned()))
             };
             set = match name {
@@ -187,50 +186,50 @@ impl FromStr for FaultSet {
     }
 }
 
-/// How often each fault happened.
+/// The number of occurrences of each fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fired([u64; Fault::ALL.len()]);
+pub struct FaultCounts([u64; Fault::ALL.len()]);
 
-impl Default for Fired {
+impl Default for FaultCounts {
     fn default() -> Self {
         Self([0; Fault::ALL.len()])
     }
 }
 
-impl Fired {
-    /// It happened once more.
-    pub fn count(&mut self, fault: Fault) {
+impl FaultCounts {
+    /// Counts one occurrence of `fault`.
+    pub fn record(&mut self, fault: Fault) {
         self.0[fault as usize] += 1;
     }
 
-    /// How often it happened.
+    /// Returns how often `fault` has occurred.
     #[must_use]
-    pub fn times(&self, fault: Fault) -> u64 {
+    pub fn occurrences(&self, fault: Fault) -> u64 {
         self.0[fault as usize]
     }
 
-    /// Adds another run's.
-    pub fn add(&mut self, other: &Self) {
+    /// Adds the counts of `other` to these counts.
+    pub fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine += theirs;
         }
     }
 
-    /// Those of a set that never happened.
+    /// Returns the faults in `requested` that have never occurred.
     #[must_use]
-    pub fn silent(&self, asked: FaultSet) -> FaultSet {
-        asked
+    pub fn never_occurred(&self, requested: FaultSet) -> FaultSet {
+        requested
             .iter()
-            .filter(|&fault| self.times(fault) == 0)
+            .filter(|&fault| self.occurrences(fault) == 0)
             .collect()
     }
 
-    /// Name to count, of those that happened.
+    /// Returns the count of each fault that has occurred, keyed by the fault's name.
     #[must_use]
-    pub fn by_name(&self) -> BTreeMap<&'static str, u64> {
+    pub fn counts_by_name(&self) -> BTreeMap<&'static str, u64> {
         let all = Fault::ALL
             .iter()
-            .map(|&fault| (fault.key(), self.times(fault)));
+            .map(|&fault| (fault.as_str(), self.occurrences(fault)));
         all.filter(|&(_, times)| times > 0).collect()
     }
 }
@@ -240,24 +239,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back() {
+    fn fault_names_round_trip() {
         for &fault in Fault::ALL {
-            assert_eq!(fault.key().parse(), Ok(FaultSet::NONE.with(fault)));
+            assert_eq!(fault.as_str().parse(), Ok(FaultSet::NONE.with(fault)));
         }
         assert_eq!("all".parse(), Ok(FaultSet::ALL));
         assert_eq!("none".parse(), Ok(FaultSet::NONE));
         let most: FaultSet = "all,-loss".parse().unwrap();
-        assert!(!most.has(Fault::Loss) && most.has(Fault::Junk));
+        assert!(!most.contains(Fault::Loss) && most.contains(Fault::Junk));
         assert_eq!(most.to_string().parse(), Ok(most));
         assert!("all,frogs".parse::<FaultSet>().is_err());
     }
 
     #[test]
-    fn silence_is_noticed() {
-        let mut fired = Fired::default();
-        fired.count(Fault::Loss);
-        let asked = [Fault::Loss, Fault::Junk].into_iter().collect();
-        assert_eq!(fired.silent(asked), FaultSet::NONE.with(Fault::Junk));
-        assert_eq!(fired.by_name(), BTreeMap::from([("loss", 1)]));
+    fn requested_faults_that_never_occurred_are_reported() {
+        let mut fired = FaultCounts::default();
+        fired.record(Fault::Loss);
+        let requested = [Fault::Loss, Fault::Junk].into_iter().collect();
+        assert_eq!(fired.never_occurred(requested), FaultSet::NONE.with(Fault::Junk));
+        assert_eq!(fired.counts_by_name(), BTreeMap::from([("loss", 1)]));
     }
 }

@@ -1,49 +1,50 @@
-//! Every bound that the simulator holds the core to, and its own limits.
+//! The bounds that the oracles enforce on the protocol, and the simulator's own limits.
 
 use watchfire_core::limits as core;
 
-/// The oracles sweep over all checks and nodes this often, microseconds.
+/// The period at which the oracles sweep over all checks and nodes, in microseconds.
 pub const SWEEP_US: u64 = 250_000;
 
-/// Winners that one sweep reads, over all nodes; the next sweep reads others.
+/// The number of winning slots that one sweep reads across all nodes. Successive sweeps read
+/// different checks.
 pub const WINNERS_PER_SWEEP: usize = 5_000;
 
-/// Beyond its period (the interval and the ticks that a timeout skips), no check goes unprobed
-/// for longer than this after one fault on a network that delivers, microseconds.
+/// The longest time that a check may go unprobed after a single fault on a lossless network, in
+/// microseconds. The time is in addition to the probe period (the interval plus the ticks that a
+/// timeout skips).
 pub const TAKEOVER_BOUND_US: u64 = 4_000_000;
 
-/// The same while faults overlap: the successor may be the next to die, and
-/// what should tell of it may be lost. Of 400 seeds with all faults one comes
-/// above 13 s: replays keep an owner on the other side of a split alive.
-pub const TAKEOVER_BOUND_ROUGH_US: u64 = 14_000_000;
+/// The equivalent of [`TAKEOVER_BOUND_US`] for overlapping faults, where the successor may crash
+/// too and notifications may be lost. With all faults, one of 400 seeds exceeds 13 s, because
+/// replayed datagrams make an owner on the other side of a partition appear alive.
+pub const TAKEOVER_BOUND_MULTI_FAULT_US: u64 = 14_000_000;
 
-/// A small component that is cut off must find out about each of the others;
-/// for each one that falls to each of its nodes it may take this long,
-/// microseconds.
+/// The time allowed for each failure that a member of a small partition must detect, in
+/// microseconds. The members of the partition share the detection of all unreachable members.
 pub const MINORITY_US_PER_OTHER: u64 = 3_000_000;
 
-/// A node takes part at the latest so long after its start, microseconds.
+/// The maximum time from the start of an agent until it participates, in microseconds.
 pub const JOIN_BOUND_US: u64 = 8_000_000;
 
-/// All replicas agree at the latest so long after the last fault, and every
-/// check has exactly one prober, microseconds.
+/// The maximum time from the last fault until all replicas agree and exactly one agent probes each
+/// check, in microseconds.
 pub const CONVERGENCE_BOUND_US: u64 = 15_000_000;
 
-/// So long after all nodes began at once they may still write side by side,
-/// since some have not heard of each other, and hand over to those that came
-/// last: 168 of them with 5,000 checks take some 32 seconds, microseconds.
+/// The time after a simultaneous start of all agents during which concurrent writes are allowed, in
+/// microseconds. Agents that have not discovered each other write concurrently, and then hand
+/// checks over to the last to join. 168 agents with 5,000 checks need about 32 s.
 pub const FORMING_US: u64 = 40_000_000;
 
-/// A verdict on which no newer slot has come is in every table that can be
-/// reached at the latest so long after it was written, microseconds.
+/// The maximum time from the write of a verdict until it is in every reachable table, in
+/// microseconds. The bound does not apply if a newer slot supersedes the verdict.
 pub const SPREAD_BOUND_US: u64 = 10_000_000;
 
-/// A Down (or Up) is excused if the origin was bad (or good) within so many
-/// periods before it was written: probing to fall, a second opinion, and a
-/// writer that was stopped in between.
+/// A verdict counts as correct if the origin was in that state within this many probe periods
+/// before the write. The window covers the failure threshold, a second opinion and a pause of the
+/// writer.
 pub const TRUTH_INTERVALS: u64 = 8;
 
-/// In a quiet minute at most this share of probes may be a second one of their
+/// The maximum fraction of probes in the idle phase that may duplicate another probe in the same
 /// interval.
 pub const QUIET_DUPLICATES: f64 = 0.001;
 
@@ -51,89 +52,88 @@ pub const QUIET_DUPLICATES: f64 = 0.001;
 /// receives the new owner's first outcome.
 pub const HANDOVER_INTERVALS: u64 = 2;
 
-/// In the quiet minute a check is written at most once in so many seconds: a
-/// false suspicion or a lost probe may cost a write, steady probing none.
+/// The minimum average time between writes of a check in the idle phase, in seconds. A false
+/// suspicion or a lost probe may cause a write, but steady probing must not.
 pub const QUIET_S_PER_WRITE: u64 = 5;
 
-/// Collections of a node's own releases in a gentle run; each takes a sequence
-/// number, as a write does.
+/// The number of times that a node may garbage-collect its own releases in a run without disruptive
+/// faults. Each collection consumes a sequence number, as a write does.
 pub const COLLECTIONS_PER_NODE: u64 = 8;
 
-/// One write in so many may have another reason: two nodes that begin at once
-/// may both write.
+/// The oracle tolerates one extra write per this many expected writes, because two nodes that start
+/// probing at the same time may both write.
 pub const EXCESS_WRITES_DIVISOR: u64 = 10;
 
-/// A member that runs, and one that holds it for dead, count as healthy once
-/// nobody has been stopped or held back for this long, microseconds: before
-/// that, somebody's wrong slot may still be on its way.
+/// Declaring a running member dead is a violation only if no host has been paused or delayed for
+/// this time, in microseconds. Until then, an incorrect record may still be propagating.
 pub const HEALTHY_AFTER_US: u64 = 10_000_000;
 
-/// Highest local health score of a node when a peer is really dead, on a
-/// network that loses nothing: that a peer is silent is no sign that one's own
-/// ears are bad.
-pub const HEALTH_SCORE: u32 = 1;
+/// The highest local health score that a node may reach on a lossless network when a peer has
+/// crashed. An unresponsive peer is no evidence of a local problem.
+pub const HEALTH_SCORE_MAX: u32 = 1;
 
-/// Bytes that an address which is no member's may draw beyond what it sent.
+/// The number of bytes that a non-member may receive in excess of the bytes that it has sent.
 pub const OUTSIDER_EXCESS_BYTES: u64 = 0;
 
-/// Datagrams that wait in the socket of a stopped process. At the limit newer
-/// ones are lost, as the kernel would lose them.
+/// The capacity of a paused process's socket, in datagrams. Further datagrams are dropped, as they
+/// would be by the kernel.
 pub const SOCKET_DATAGRAMS: usize = 2_000;
 
-/// Nothing of a liar is left so long after its end, microseconds.
-pub const LIES_END_US: u64 = 30_000_000;
+/// The maximum time from the death or eviction of a malicious member until all of its forged state
+/// is gone, in microseconds.
+pub const FORGED_STATE_BOUND_US: u64 = 30_000_000;
 
-/// Slots on checks that nobody configures, of one name, that agents take where
-/// somebody lies.
+/// The per-member quota of slots for unconfigured checks in runs with a malicious member.
 pub const FOREIGN_LEAST: usize = 100;
 
-/// Violations that one run reports. It ends at the limit.
-pub const VIOLATIONS: usize = 8;
+/// The maximum number of violations that a run reports. The run ends when it reaches the limit.
+pub const VIOLATIONS_MAX: usize = 8;
 
-/// Outputs that a node may give for one input. More is a runaway.
+/// The maximum number of effects that one input may produce. More effects indicate an endless loop.
 pub const OUTPUTS_PER_INPUT: usize = 200_000;
 
-/// Clocks run at different rates: a node's second may be so much shorter.
+/// The factor by which rate limits are relaxed, because a node's clock may run fast.
 pub const SECOND_SLACK: f64 = 1.01;
 
-/// Datagrams that an agent may send per second on average.
+/// The maximum average number of datagrams that an agent may send per second.
 pub const DATAGRAMS_PER_S: f64 = core::DATAGRAMS_PER_SECOND as f64 * SECOND_SLACK;
-/// How many more in a burst, what acks may overdraw included.
+/// The burst allowance for datagrams, including the debt that acks may incur.
 pub const DATAGRAM_BURST: f64 = (core::DATAGRAM_BURST + core::ACK_DEBT + 1) as f64;
 
-/// Bytes of datagrams that an agent may send per second on average.
+/// The maximum average number of datagram bytes that an agent may send per second.
 pub const DATAGRAM_BYTES_PER_S: f64 =
     DATAGRAMS_PER_S * core::DATAGRAM_COST_BYTES as f64 * SECOND_SLACK;
-/// How many more in a burst.
+/// The burst allowance for datagram bytes.
 pub const DATAGRAM_BYTES_BURST: f64 = DATAGRAM_BURST * core::DATAGRAM_COST_BYTES as f64;
 
-/// Bytes on bulk streams that an agent may send per second on average.
+/// The maximum average number of bytes that an agent may send on bulk streams per second.
 pub const BULK_BYTES_PER_S: f64 = core::BULK_BYTES_PER_SECOND as f64 * SECOND_SLACK;
-/// How many more in a burst: a frame is not cut, and what asks for one is not
-/// counted.
+/// The burst allowance for bulk streams, in bytes. It exceeds the agent's own allowance, because
+/// the agent does not split a frame and does not count the request for one.
 pub const BULK_BYTES_BURST: f64 = (core::BULK_BURST + 2 * core::BULK_FRAME_BYTES as u64) as f64;
 
-/// In any ten seconds at most so many times the probes that the checks want
-/// are started, second opinions apart.
+/// The maximum ratio of started probes to scheduled probes in any window of 10 s. Second opinions
+/// are not counted.
 pub const PROBE_RATIO: f64 = 1.5;
 
-/// The first so many seconds of a POP are excepted from it.
+/// The time after the start of a POP during which [`PROBE_RATIO`] does not apply, in seconds.
 pub const PROBE_GRACE_S: u64 = 10;
 
-/// Nodes that may probe one check at a time for longer than it takes to notice
-/// each other.
-pub const PROBERS: usize = 3;
+/// The maximum number of nodes that may probe one check for longer than [`PROBERS_NOTICE_US`].
+pub const PROBERS_MAX: usize = 3;
 
-/// That time, microseconds: in a mass event a slot takes nine rounds through 168 members.
+/// The time that nodes have to notice that they probe the same check, in microseconds. During a
+/// mass failure, a slot needs nine gossip rounds to reach 168 members.
 pub const PROBERS_NOTICE_US: u64 = 2_000_000;
 
-/// However late agents are, a dead origin is called Down so long after the first probe that meets
-/// it, microseconds; from there [`SPREAD_BOUND_US`] holds.
+/// The maximum time from the first probe of a failed origin until its Down verdict, in
+/// microseconds, even under overload. [`SPREAD_BOUND_US`] then applies to the propagation.
 pub const DOWN_BOUND_US: u64 = 10_000_000;
 
-/// That is asked while at most one origin in so many is dead; more may be the uplink's doing.
+/// [`DOWN_BOUND_US`] applies only while at most one in this many origins has failed. More failures
+/// could indicate an uplink outage.
 pub const FEW_DEAD_DIVISOR: usize = 10;
 
-/// After the end of a load everything is calm at the latest after this,
+/// The maximum time from the end of an overload until the POP is in the steady state, in
 /// microseconds.
-pub const CALM_BOUND_US: u64 = 10_000_000;
+pub const RECOVERY_BOUND_US: u64 = 10_000_000;

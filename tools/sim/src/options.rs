@@ -1,4 +1,4 @@
-//! What a run is asked for.
+//! The parameters of a simulation run.
 
 use watchfire_wire::message::PROTOCOL;
 use watchfire_wire::message::reports::PROTOCOL_REPORTS;
@@ -12,47 +12,46 @@ use crate::faults::{Fault, FaultSet};
 use crate::reports::{ReportOptions, ReportScenario};
 use crate::uplink::Uplink;
 
-/// What a run is asked for.
+/// The parameters of a simulation run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Options {
-    /// Nodes of the POP.
+    /// The number of agents in the POP.
     pub nodes: usize,
-    /// Checks, each with an origin of its own.
+    /// The number of checks. Each check has its own origin.
     pub checks: usize,
-    /// The faults.
+    /// The faults to inject.
     pub faults: FaultSet,
-    /// The share of datagrams lost under [`Fault::Loss`].
+    /// The fraction of datagrams that [`Fault::Loss`] drops.
     pub loss: f64,
-    /// From one probe of a check to the next, microseconds.
+    /// The check interval, in microseconds.
     pub interval_us: u64,
-    /// The length of the quiet minute, seconds.
+    /// The duration of the idle phase, in seconds.
     pub quiet_s: u64,
-    /// Frames are sealed with a real key instead of a checksum.
+    /// Whether gossip frames are encrypted with a real key instead of carrying a checksum.
     pub sealed: bool,
-    /// A bug to be found.
+    /// The deliberate bug to enable, if any.
     pub mutation: Option<Mutation>,
-    /// The longest that a probe may take, microseconds; half of the interval
-    /// unless said.
+    /// The probe timeout, in microseconds. The default is half of the interval.
     pub timeout_us: Option<u64>,
     /// Every fifth check has a timeout of 500 ms, or `timeout_us` if that is shorter.
     pub mixed_timeouts: bool,
-    /// The interval of checks in doubt, microseconds.
+    /// The check interval while a verdict is about to change, in microseconds.
     pub fast_us: Option<u64>,
-    /// What processors cost; nothing unless said.
+    /// The CPU model. With `None`, work takes no virtual time.
     pub cpu: Option<CpuOptions>,
-    /// Origin names; as many as checks unless said. Check n belongs to the name
-    /// n modulo this.
+    /// The number of origin names, which defaults to the number of checks. Check `n` belongs to the
+    /// name with the index `n % names`.
     pub names: Option<usize>,
-    /// What happens to the way to the origins. With it they lie in many
-    /// networks, and nodes hold Downs back; without, in few, and they do not.
+    /// The uplink scenario, if any. With a scenario, the origins are spread over many networks, so
+    /// that the brake can engage.
     pub uplink: Option<Uplink>,
-    /// How many outages [`Uplink::Series`] has.
+    /// The number of outages in [`Uplink::Series`].
     pub outages: u32,
-    /// Threads that belong to no node and may keep shared cores busy.
+    /// The number of busy-looping threads that can compete with the agents for shared cores.
     pub hogs: usize,
-    /// Operators decide about origins, and one wall clock is an hour off.
+    /// Whether operators set overrides during the run. One wall clock is then wrong by an hour.
     pub overrides: bool,
-    /// Origins have names, whose addresses change.
+    /// Whether origins are addressed by DNS names, whose addresses change during the run.
     pub by_name: bool,
     /// A scenario with failure reports, which replaces the standard workload.
     pub reports: Option<ReportOptions>,
@@ -74,15 +73,15 @@ impl Options {
         }
     }
 
-    /// Origin names.
+    /// Returns the number of origin names, which is at least 1.
     #[must_use]
-    pub fn names(&self) -> usize {
+    pub fn name_count(&self) -> usize {
         self.names.unwrap_or(self.checks).max(1)
     }
 
     /// Returns the highest protocol version that the agent on `host` supports.
     pub(crate) const fn protocol_max(&self, host: usize) -> u8 {
-        let supports_reports = if self.faults.has(Fault::MixedVersions) {
+        let supports_reports = if self.faults.contains(Fault::MixedVersions) {
             host.is_multiple_of(2)
         } else {
             self.reports.is_some()
@@ -109,19 +108,19 @@ impl Options {
         self.uplink == Some(Uplink::Ipv6)
     }
 
-    /// How many of the first checks are references.
-    pub(crate) fn references(&self) -> u32 {
-        self.uplink.map_or(0, Uplink::references)
+    /// Returns the number of reference addresses, which occupy the first check indices.
+    pub(crate) fn reference_count(&self) -> u32 {
+        self.uplink.map_or(0, Uplink::reference_count)
     }
 
-    /// The longest that a probe may take, microseconds.
+    /// Returns the probe timeout, in microseconds.
     #[must_use]
     pub fn timeout_us(&self) -> u64 {
         self.timeout_us.unwrap_or(self.interval_us / 2)
     }
 
     /// Returns the timeout of `check`, in microseconds.
-    pub(crate) fn timeout_us_of(&self, check: u32) -> u64 {
+    pub(crate) fn check_timeout_us(&self, check: u32) -> u64 {
         if self.mixed_timeouts && check.is_multiple_of(5) {
             self.timeout_us().min(SECOND_US / 2)
         } else {
@@ -131,7 +130,7 @@ impl Options {
 
     /// Returns the longest time between the starts of two probes of a check, in microseconds:
     /// the interval, plus the ticks that fall inside a probe that times out.
-    pub(crate) fn period_us(&self) -> u64 {
+    pub(crate) fn probe_period_us(&self) -> u64 {
         (self.timeout_us() / self.interval_us + 1) * self.interval_us
     }
 }
@@ -162,21 +161,21 @@ impl Default for Options {
     }
 }
 
-/// How a run's processors are.
+/// The parameters of the CPU model.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct CpuOptions {
-    /// Who shares which.
+    /// The assignment of cores to agents.
     pub cores: Cores,
-    /// What work costs.
+    /// The CPU cost of each operation.
     pub costs: Costs,
-    /// What comes first in a turn of the gossip thread.
+    /// The order in which the gossip thread's event loop handles its inputs.
     pub order: TurnOrder,
 }
 
 impl CpuOptions {
-    /// Such cores, with the costs that the simulator comes with.
+    /// Returns the options for `cores` with the built-in costs and the production event order.
     #[must_use]
-    pub fn of(cores: Cores) -> Self {
+    pub fn with_cores(cores: Cores) -> Self {
         Self {
             cores,
             costs: Costs::default(),

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 use crate::clock::SECOND_US;
 
-/// What the proxies report, and what has really happened.
+/// A scenario that defines which origins fail and which origins the proxies report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ReportScenario {
     /// Ten origins start to refuse connections, one after the other. Each must be Down in all
@@ -37,7 +37,7 @@ impl ReportScenario {
 
 impl fmt::Display for ReportScenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.to_possible_value().expect("none is hidden");
+        let name = self.to_possible_value().expect("no variant is skipped");
         f.write_str(name.get_name())
     }
 }
@@ -45,7 +45,7 @@ impl fmt::Display for ReportScenario {
 /// The parameters of a run with failure reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReportOptions {
-    /// The scenario.
+    /// The scenario to run.
     pub scenario: ReportScenario,
     /// The percentage of origins that the proxies report during an uplink outage or during faults.
     pub reported_percent: u32,

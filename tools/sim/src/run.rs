@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use watchfire_testkit::SeededRng;
 
-use crate::faults::Fired;
+use crate::faults::FaultCounts;
 use crate::measure::Measures;
 use crate::options::Options;
 use crate::oracle::Violation;
@@ -26,7 +26,7 @@ pub struct SeedResult {
     /// The figures.
     pub measures: Measures,
     /// The faults that happened.
-    pub fired: Fired,
+    pub fired: FaultCounts,
     /// Of the whole history: equal for equal seeds.
     pub fingerprint: u64,
 }
@@ -114,7 +114,7 @@ pub struct Summary {
     /// All figures.
     pub measures: Measures,
     /// All faults.
-    pub fired: Fired,
+    pub fired: FaultCounts,
     /// Seeds with violations, and their first one.
     pub failed: Vec<(u64, Violation)>,
     /// Violations in total.
@@ -130,14 +130,14 @@ impl Summary {
         let mut summary = Self {
             seeds: verdicts.len(),
             measures: Measures::default(),
-            fired: Fired::default(),
+            fired: FaultCounts::default(),
             failed: Vec::new(),
             violations: 0,
             replay: None,
         };
         for verdict in verdicts {
             summary.measures.add(&verdict.measures);
-            summary.fired.add(&verdict.fired);
+            summary.fired.merge(&verdict.fired);
             summary.violations += verdict.violations.len();
             if let Some(first) = verdict.violations.first() {
                 summary.failed.push((verdict.seed, first.clone()));
@@ -175,7 +175,7 @@ impl Summary {
             "isolated_downs": m.isolated_downs,
             "duplicate_probe_ratio": m.duplicate_ratio(),
             "idle_bytes_per_node_s": round(m.idle_bytes_per_node_s()),
-            "faults_fired": self.fired.by_name(),
+            "faults_fired": self.fired.counts_by_name(),
             "replay": self.replay,
         })
     }

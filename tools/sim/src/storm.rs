@@ -176,7 +176,7 @@ impl Storm {
                 fast_us: Some(SECOND_US),
                 ..Options::default()
             },
-            cpu: CpuOptions::of(cores),
+            cpu: CpuOptions::with_cores(cores),
             start_within_us,
             at_s,
             until_s: at_s + scenario.watched_s(),

@@ -1,11 +1,10 @@
-//! The POP's way to the world fails, or many origins really do: what the brake
-//! must tell apart.
+//! Scenarios for the brake, which must distinguish an uplink outage from a mass failure of origins.
 
 use std::fmt;
 
 use clap::ValueEnum;
 
-/// What happens to the way to the origins.
+/// A scenario in which the POP's uplink or many of its origins fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Uplink {
     /// No outage occurs, so the run measures the overhead of the brake. `--overrides` adds a fixed
@@ -44,21 +43,21 @@ pub enum Uplink {
 }
 
 impl Uplink {
-    /// The origins really die.
-    pub(crate) const fn is_real(self) -> bool {
+    /// Returns whether origins fail in this scenario, as opposed to only the uplink.
+    pub(crate) const fn has_origin_failures(self) -> bool {
         matches!(
             self,
             Self::Third | Self::Networks | Self::Half | Self::HalfUnknown
         )
     }
 
-    /// Nothing fails.
-    pub(crate) const fn is_calm(self) -> bool {
+    /// Returns whether this scenario has no outage.
+    pub(crate) const fn has_no_outage(self) -> bool {
         matches!(self, Self::Calm | Self::CalmWithoutBrake)
     }
 
-    /// How many of the first checks are references.
-    pub(crate) const fn references(self) -> u32 {
+    /// Returns the number of reference addresses, which occupy the first check indices.
+    pub(crate) const fn reference_count(self) -> u32 {
         match self {
             Self::Half => 3,
             _ => 0,
@@ -68,7 +67,7 @@ impl Uplink {
 
 impl fmt::Display for Uplink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.to_possible_value().expect("none is hidden");
+        let name = self.to_possible_value().expect("no variant is skipped");
         f.write_str(name.get_name())
     }
 }

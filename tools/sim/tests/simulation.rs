@@ -72,7 +72,7 @@ fn each_fault_fires_and_is_survived() {
             ..small()
         };
         let verdict = expect_peace(options, 4);
-        assert!(verdict.fired.times(fault) > 0, "{fault} did not fire");
+        assert!(verdict.fired.occurrences(fault) > 0, "{fault} did not fire");
     }
 }
 

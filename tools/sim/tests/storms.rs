@@ -16,7 +16,7 @@ fn storm(scenario: Trial, cores: Cores) -> Storm {
             fast_us: Some(1_000_000),
             ..Options::default()
         },
-        cpu: CpuOptions::of(cores),
+        cpu: CpuOptions::with_cores(cores),
         start_within_us: 400_000,
         at_s: 15,
         // What was given up is taken back after half a minute or a whole one.

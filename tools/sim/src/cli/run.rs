@@ -139,7 +139,7 @@ impl RunVerb {
             outages: self.outages,
             overrides: self.overrides,
             by_name: self.by_name,
-            cpu: self.cores.map(CpuOptions::of),
+            cpu: self.cores.map(CpuOptions::with_cores),
             ..Options::default()
         };
         let verdicts = match &self.trace {
@@ -213,7 +213,7 @@ fn show(options: &Options, summary: &Summary) {
         show_workload(options, m);
     }
     if !options.faults.is_empty() {
-        println!("  faults fired: {:?}", summary.fired.by_name());
+        println!("  faults fired: {:?}", summary.fired.counts_by_name());
     }
     match &summary.replay {
         None => println!("no violation in {} events", m.steps),
@@ -298,6 +298,6 @@ pub(super) fn mutation(name: &str) -> Result<Mutation, String> {
 fn faults_help() -> String {
     let lines = Fault::ALL
         .iter()
-        .map(|fault| format!("  {:<16} {}\n", fault.key(), fault.words()));
+        .map(|fault| format!("  {:<16} {}\n", fault.as_str(), fault.description()));
     format!("Faults:\n{}", lines.collect::<String>())
 }

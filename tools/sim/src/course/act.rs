@@ -40,7 +40,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
         Action::Cut { hosts, one_way } => cut(world, hosts, one_way),
         Action::Heal => heal(world),
         Action::Give { host, checks, why } => {
-            world.fired.count(why);
+            world.fired.record(why);
             reconfigure(world, host, checks, true);
         }
         Action::Take { host, checks } => reconfigure(world, host, checks, false),
@@ -98,7 +98,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
 
 fn boot_amnesic(world: &mut World, host: usize) {
     process::kill(world, host);
-    world.fired.count(Fault::EpochReuse);
+    world.fired.record(Fault::EpochReuse);
     world.hosts[host].disk_epoch = 0;
     world.hosts[host].clock.set_wall_offset_ms(AMNESIA_MS);
     command::boot(world, host);
@@ -106,7 +106,7 @@ fn boot_amnesic(world: &mut World, host: usize) {
 
 fn kill(world: &mut World, host: usize, why: Fault) {
     if world.hosts[host].agent.is_some() {
-        world.fired.count(why);
+        world.fired.record(why);
         phases::watch_crash(world, host);
         process::kill(world, host);
     }
@@ -132,14 +132,14 @@ fn restart_all(world: &mut World) {
 fn weigh(world: &mut World, host: usize, capacity: u16) {
     world.hosts[host].capacity = capacity;
     if world.hosts[host].agent.is_some() {
-        world.fired.count(Fault::Capacity);
+        world.fired.record(Fault::Capacity);
         command::give(world, host, ProcessCommand::Capacity(capacity));
     }
 }
 
 fn drain(world: &mut World, host: usize, on: bool) {
     let host = world.living_from(host);
-    world.fired.count(Fault::Drain);
+    world.fired.record(Fault::Drain);
     world.excuse_host(host);
     command::give(world, host, ProcessCommand::Drain(on));
 }
@@ -147,7 +147,7 @@ fn drain(world: &mut World, host: usize, on: bool) {
 fn stall(world: &mut World, host: usize, for_us: u64, why: Fault) {
     let host = world.living_from(host);
     if world.hosts[host].agent.is_some() {
-        world.fired.count(why);
+        world.fired.record(why);
         world.excuse_host(host);
         let until_us = (world.now_us + for_us).max(world.hosts[host].stalled_until_us);
         world.hosts[host].stalled_until_us = until_us;
@@ -156,7 +156,7 @@ fn stall(world: &mut World, host: usize, for_us: u64, why: Fault) {
 }
 
 fn hold(world: &mut World, host: usize, for_us: u64) {
-    world.fired.count(Fault::Slow);
+    world.fired.record(Fault::Slow);
     world.excuse_host(host);
     let it = &mut world.hosts[host];
     it.held_until_us = it.held_until_us.max(world.now_us + for_us);
@@ -179,7 +179,7 @@ fn heal(world: &mut World) {
 
 fn turn_origins(world: &mut World, checks: &[u32], health: OriginHealth, why: Option<Fault>) {
     if let Some(why) = why {
-        world.fired.count(why);
+        world.fired.record(why);
     }
     for &check in checks {
         world.origins.set(world.now_us, check, health);
@@ -218,7 +218,7 @@ const fn lose_pulls(world: &mut World, on: bool) {
 
 fn fall_ill(world: &mut World, host: usize) {
     let host = world.living_from(host);
-    world.fired.count(Fault::ProberSick);
+    world.fired.record(Fault::ProberSick);
     world.excuse_host(host);
     world.hosts[host].sick = true;
     command::give(world, host, ProcessCommand::Healthy(false));
@@ -300,12 +300,12 @@ fn leap(world: &mut World, host: usize, by_us: u64) {
     if world.hosts[host].agent.is_none() {
         return;
     }
-    world.fired.count(Fault::ClockJump);
+    world.fired.record(Fault::ClockJump);
     world.excuse_host(host);
     // By its own clock it has sent nothing for that long.
     world.load.refill(host);
     let it = &mut world.hosts[host];
-    it.clock.leap(by_us);
+    it.clock.jump_forward(by_us);
     // All timers are due earlier now.
     it.tick_due_us = u64::MAX;
     world.wake(gossip_of(host));
@@ -329,7 +329,7 @@ fn mischief(world: &mut World) {
         return;
     }
     let outsider = Party::Outsider(world.rng.below(8) as u16);
-    if world.options.faults.has(Fault::Junk) {
+    if world.options.faults.contains(Fault::Junk) {
         let host = living[world.rng.index(living.len())];
         let mut junk: Vec<u8> = (0..world.rng.index(600))
             .map(|_| world.rng.bits() as u8)
@@ -341,7 +341,7 @@ fn mischief(world: &mut World) {
                 *last ^= 0x55;
             }
         }
-        world.fired.count(Fault::Junk);
+        world.fired.record(Fault::Junk);
         // Whatever is due by now is not the junk's doing.
         feed::input(world, host, Input::Tick);
         let before = digest(world, host);
@@ -353,10 +353,10 @@ fn mischief(world: &mut World) {
             });
         }
     }
-    if world.options.faults.has(Fault::Replay)
+    if world.options.faults.contains(Fault::Replay)
         && let Some(recorded) = world.net.recorded()
     {
-        world.fired.count(Fault::Replay);
+        world.fired.record(Fault::Replay);
         let honest = world.rng.chance(0.5);
         let from = if honest {
             Party::Host(recorded.from)

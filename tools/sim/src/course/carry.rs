@@ -35,7 +35,7 @@ pub(crate) fn out(world: &mut World, host: usize, effect: Effect) {
         Effect::PersistEpoch(epoch) => world.hosts[host].disk_epoch = epoch,
         Effect::KeepOverrides(kept) => world.hosts[host].disk_overrides = kept,
         Effect::Left => {
-            world.fired.count(Fault::Leave);
+            world.fired.record(Fault::Leave);
             process::kill(world, host);
         }
         Effect::Conflict { addr, actor } => {

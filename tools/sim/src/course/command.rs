@@ -34,7 +34,7 @@ pub(crate) fn boot(world: &mut World, host: usize) {
         .filter(|&seed| seed != host)
         .map(host_addr)
         .collect();
-    let mixed = world.options.faults.has(Fault::MixedVersions);
+    let mixed = world.options.faults.contains(Fault::MixedVersions);
     let boot_id = world.rng.bits();
     let rng_seed = world.rng.seed_bytes();
     let it = &mut world.hosts[host];
@@ -54,16 +54,16 @@ pub(crate) fn boot(world: &mut World, host: usize) {
         wall_at_zero_ms,
         seeds,
         table: it.shown.clone(),
-        names: world.options.names(),
+        names: world.options.name_count(),
         rng_seed,
         sealed: world.options.sealed,
         protocol_max: world.options.protocol_max(host),
         brake: world.options.has_many_networks()
             && world.options.uplink != Some(Uplink::CalmWithoutBrake),
-        foreign_least: (world.options.faults.has(Fault::Liar)).then_some(limits::FOREIGN_LEAST),
+        foreign_least: (world.options.faults.contains(Fault::Liar)).then_some(limits::FOREIGN_LEAST),
         mutation: world.options.mutation,
     };
-    let now = it.clock.local(world.now_us);
+    let now = it.clock.monotonic_time(world.now_us);
     it.agent = Some(Agent::start(&boot, now));
     it.probes = Some(Box::new(ProbeThread::new(schedule, now)));
     world.load.refill(host);
@@ -73,11 +73,11 @@ pub(crate) fn boot(world: &mut World, host: usize) {
         world.wake(gossip_of(host));
     }
     world.wake(probes_of(host));
-    if world.options.faults.has(Fault::ClockRate) {
-        world.fired.count(Fault::ClockRate);
+    if world.options.faults.contains(Fault::ClockRate) {
+        world.fired.record(Fault::ClockRate);
     }
     if mixed && host.is_multiple_of(2) {
-        world.fired.count(Fault::MixedVersions);
+        world.fired.record(Fault::MixedVersions);
     }
     world.log(host, || "starts".to_owned());
     let checks = (0..world.options.checks as u32)
@@ -152,7 +152,7 @@ pub(crate) fn obey(world: &mut World, host: usize, command: ProcessCommand) {
 
 /// Tells a process which definitions are new to it, and which are gone.
 fn feed_checks(world: &mut World, host: usize, add: &[u32], remove: &[u32], more: bool) {
-    let names = world.options.names();
+    let names = world.options.name_count();
     let name = |check: u32| Arc::clone(world.catalog.name(check));
     let id = |check: u32| world.catalog.id(check);
     let it = &mut world.hosts[host];
@@ -179,7 +179,7 @@ fn feed_checks(world: &mut World, host: usize, add: &[u32], remove: &[u32], more
             .map(|&check| (id(check), Arc::clone(&world.catalog.specs[check as usize])))
             .collect(),
         checks_removed: remove.iter().map(|&check| id(check)).collect(),
-        references: (0..world.options.references()).map(id).collect(),
+        references: (0..world.options.reference_count()).map(id).collect(),
         ..OriginChange::default()
     };
     feed::with(world, host, |agent, now| agent.configure_origins(now, &change));

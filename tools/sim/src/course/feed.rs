@@ -27,7 +27,7 @@ pub(crate) fn input(world: &mut World, host: usize, input: Input<'_>) {
 pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent, Time)) {
     let it = &mut world.hosts[host];
     let Some(agent) = &mut it.agent else { return };
-    let now = it.clock.local(world.now_us);
+    let now = it.clock.monotonic_time(world.now_us);
     tell(agent, now);
     let mut effects = std::mem::take(&mut world.effects);
     while let Some(effect) = agent.poll_effect() {
@@ -66,7 +66,7 @@ pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent,
 /// Passes the host's demand for names to its resolver.
 fn update_name_demand(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
-    let now = it.clock.local(world.now_us);
+    let now = it.clock.monotonic_time(world.now_us);
     let (Some(resolving), Some(agent)) = (&mut it.resolving, &mut it.agent) else {
         return;
     };
@@ -88,7 +88,7 @@ pub(crate) fn arm(world: &mut World, host: usize) {
     let Some(agent) = it.agent.as_ref().filter(|_| it.gossip.is_none()) else {
         return;
     };
-    let due_us = it.clock.when_us(agent.next_timeout()).max(world.now_us);
+    let due_us = it.clock.virtual_time_us(agent.next_timeout()).max(world.now_us);
     if due_us < it.tick_due_us {
         it.tick_due_us = due_us;
         world.queue.push(due_us, WorldEvent::Tick { host });

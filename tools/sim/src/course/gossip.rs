@@ -129,7 +129,7 @@ fn ready(world: &World, host: usize) -> Ready {
         streams_wait: world.now_us < gossip.cpu.next_bulk_time().0,
         reports: gossip.reports.len(),
         commands: gossip.commands.len(),
-        tick: agent.next_timeout() <= it.clock.local(world.now_us),
+        tick: agent.next_timeout() <= it.clock.monotonic_time(world.now_us),
         heartbeat: gossip.last_heartbeat_us + HEARTBEAT_US <= world.now_us,
         now_us: world.now_us,
     }
@@ -141,7 +141,7 @@ fn sleep(world: &mut World, host: usize) {
     let (Some(gossip), Some(agent)) = (&mut it.gossip, &it.agent) else {
         return;
     };
-    let node_us = it.clock.when_us(agent.next_timeout());
+    let node_us = it.clock.virtual_time_us(agent.next_timeout());
     let streams_us = if gossip.streams.is_empty() {
         u64::MAX
     } else {
@@ -160,7 +160,7 @@ fn sleep(world: &mut World, host: usize) {
 
 /// Tells the node when its probe threads fall ill or recover.
 fn watch_prober(world: &mut World, host: usize) {
-    let now = world.local(host);
+    let now = world.monotonic_time(host);
     let it = &mut world.hosts[host];
     let Some(probes) = &mut it.probes else {
         return;

@@ -16,7 +16,7 @@ pub(crate) fn go_on(world: &mut World) {
     };
     let lives = world.is_current(liar.host, liar.actor);
     if lives {
-        world.fired.count(Fault::Liar);
+        world.fired.record(Fault::Liar);
         if !liar.is_out {
             excuse(world);
         }

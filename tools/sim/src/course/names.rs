@@ -76,7 +76,7 @@ fn apply_changes(world: &mut World, host: usize) {
 pub(crate) fn ask(world: &mut World, host: usize) {
     apply_changes(world, host);
     let it = &mut world.hosts[host];
-    let (now, boots) = (it.clock.local(world.now_us), it.boots);
+    let (now, boots) = (it.clock.monotonic_time(world.now_us), it.boots);
     let Some(resolving) = it.resolving.as_mut().filter(|_| it.agent.is_some()) else {
         return;
     };
@@ -87,7 +87,7 @@ pub(crate) fn ask(world: &mut World, host: usize) {
         world.queue.push(world.now_us + took_us, event);
     }
     let due = resolving.names.next_timeout();
-    let due_us = it.clock.when_us(due).max(world.now_us + 1);
+    let due_us = it.clock.virtual_time_us(due).max(world.now_us + 1);
     let is_awaited = it.names_due_us > world.now_us && it.names_due_us <= due_us;
     if due != Time::NEVER && !is_awaited {
         it.names_due_us = due_us;
@@ -100,7 +100,7 @@ pub(crate) fn resolved(world: &mut World, host: usize, question: &DnsQuestion) {
     let (Some(dns), it) = (&world.dns, &mut world.hosts[host]) else {
         return;
     };
-    let now = it.clock.local(world.now_us);
+    let now = it.clock.monotonic_time(world.now_us);
     let Some(resolving) = &mut it.resolving else {
         return;
     };

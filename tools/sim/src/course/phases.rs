@@ -86,7 +86,7 @@ fn reset_traffic(world: &mut World) {
 
 fn impairment_of(world: &World) -> Impairment {
     let share = |fault, share| {
-        if world.options.faults.has(fault) {
+        if world.options.faults.contains(fault) {
             share
         } else {
             0.0

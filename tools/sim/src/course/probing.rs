@@ -57,16 +57,16 @@ pub(crate) fn note_address(world: &mut World, host: usize, check: u32, spec: &Ch
 /// What a probe that starts now finds, and how long that takes.
 pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, u64) {
     let it = &world.hosts[host];
-    let timeout_us = world.options.timeout_us_of(check);
+    let timeout_us = world.options.check_timeout_us(check);
     if it.sick {
         return (SimOutcome::NotMeasured(Unmeasured::OutOfFiles), 10);
     }
     if it.unmeasurable && is_unmeasurable(check) {
-        world.fired.count(Fault::Unmeasurable);
+        world.fired.record(Fault::Unmeasurable);
         return (SimOutcome::NotMeasured(Unmeasured::OutOfPorts), 10);
     }
     if it.blind {
-        world.fired.count(Fault::Blind);
+        world.fired.record(Fault::Blind);
         return (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us);
     }
     if let Some(outcome) = through_uplink(world, host, check) {
@@ -81,10 +81,10 @@ pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, 
         OriginHealth::Good => {
             // Not while a node is blind: peers that are asked then must be
             // able to tell, and they have three voices only.
-            let asked = world.options.faults.has(Fault::LostProbe)
+            let asked = world.options.faults.contains(Fault::LostProbe)
                 && !world.hosts.iter().any(|host| host.blind);
             if asked && world.phase < Phase::Rest && world.rng.chance(LOST_PROBES) {
-                world.fired.count(Fault::LostProbe);
+                world.fired.record(Fault::LostProbe);
                 return (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us);
             }
             (SimOutcome::Pass, took_us)

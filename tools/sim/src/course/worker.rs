@@ -29,7 +29,7 @@ const RESPONSE_US: u64 = 3_000;
 /// A turn of a probe thread, if there is reason for one; otherwise it goes
 /// to sleep.
 pub(crate) fn work(world: &mut World, host: usize) -> bool {
-    let now = world.local(host);
+    let now = world.monotonic_time(host);
     let it = &mut world.hosts[host];
     let Some(probes) = &mut it.probes else {
         return false;
@@ -58,7 +58,7 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
         probes.slept = true;
         if until < probes.armed || probes.armed <= now {
             probes.armed = until;
-            let at_us = it.clock.when_us(until);
+            let at_us = it.clock.virtual_time_us(until);
             let (task, boots) = (probes_of(host), it.boots);
             world.queue.push(at_us, WorldEvent::Wake { task, boots });
         }

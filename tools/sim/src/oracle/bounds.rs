@@ -142,7 +142,7 @@ fn judge_crowds(world: &mut World) {
     let whole = world.net.is_whole() && (world.healed_us == 0 || now_us > calm_us);
     let mut worst = 0;
     for (check, &count) in probers.iter().enumerate() {
-        if usize::from(count) <= limits::PROBERS || !whole {
+        if usize::from(count) <= limits::PROBERS_MAX || !whole {
             world.load.crowded.remove(&(check as u32));
             continue;
         }
@@ -182,7 +182,7 @@ fn judge_calm(world: &mut World) {
     } else {
         world.load.calm.since_us = None;
         if let Some((_, Some(ended_us))) = world.load.loaded
-            && now_us > ended_us + limits::CALM_BOUND_US
+            && now_us > ended_us + limits::RECOVERY_BOUND_US
         {
             let late_s = (now_us - ended_us) as f64 / SECOND_US as f64;
             world

@@ -48,13 +48,13 @@ fn unprobed_limit_us(world: &World, component: usize) -> u64 {
         .count();
     let others_each = (world.hosts.len() / here.max(1)) as u64;
     let takeover_us = if is_forming_in_turns(world) {
-        limits::TAKEOVER_BOUND_ROUGH_US
+        limits::TAKEOVER_BOUND_MULTI_FAULT_US
     } else {
         takeover_bound_us(&world.options)
     };
     // An early probe replaces the scheduled one if that is due within an eighth of the interval.
     let replaced_us = (world.options.reports).map_or(0, |_| world.options.interval_us / 8);
-    let gap_us = world.options.period_us() + replaced_us;
+    let gap_us = world.options.probe_period_us() + replaced_us;
     gap_us + takeover_us.max(others_each * limits::MINORITY_US_PER_OTHER)
 }
 
@@ -62,7 +62,7 @@ fn unprobed_limit_us(world: &World, component: usize) -> u64 {
 /// for its first probes. Each start is an event that moves checks, and they overlap.
 fn is_forming_in_turns(world: &World) -> bool {
     let is_shared = world.options.cpu.is_some_and(|cpu| cpu.cores != Cores::Own);
-    let first_probes_us = world.options.period_us() + limits::TAKEOVER_BOUND_US;
+    let first_probes_us = world.options.probe_period_us() + limits::TAKEOVER_BOUND_US;
     let formed_us = world.load.calm.formed_us;
     is_shared && formed_us.is_none_or(|at_us| world.now_us < at_us + first_probes_us)
 }
@@ -84,7 +84,7 @@ pub(crate) fn judge_single_prober(world: &mut World) {
         }
         let now_us = world.now_us;
         let since_us = *world.oracles.overlaps.entry(check).or_insert(now_us);
-        if now_us - since_us > limits::HANDOVER_INTERVALS * world.options.period_us() {
+        if now_us - since_us > limits::HANDOVER_INTERVALS * world.options.probe_period_us() {
             let probing: Vec<usize> = world.probing(check).collect();
             world.violate(Some(probing[0]), "budget", || {
                 format!("check {check} is probed by nodes {probing:?} long after calm")
@@ -108,7 +108,7 @@ pub(crate) fn judge_budget(world: &mut World) {
 /// Running nodes of a component that have had the time to join and can
 /// measure a check.
 fn able(world: &World, check: u32, component: usize) -> impl Iterator<Item = usize> + '_ {
-    let limit_us = world.options.period_us() + takeover_bound_us(&world.options);
+    let limit_us = world.options.probe_period_us() + takeover_bound_us(&world.options);
     let long_ago = move |at_us: u64| at_us + limits::JOIN_BOUND_US + limit_us < world.now_us;
     let resolves = (world.dns.as_ref()).is_none_or(|dns| !dns.is_dead && long_ago(dns.changed_us));
     world.living().filter(move |&host| {
@@ -138,11 +138,11 @@ fn takeover_bound_us(options: &Options) -> u64 {
     let events = options
         .faults
         .iter()
-        .filter(|fault| fault.happens_in_turmoil())
+        .filter(|fault| fault.is_scheduled_event())
         .count();
     if delivers && events <= 1 {
         limits::TAKEOVER_BOUND_US
     } else {
-        limits::TAKEOVER_BOUND_ROUGH_US
+        limits::TAKEOVER_BOUND_MULTI_FAULT_US
     }
 }

@@ -25,8 +25,8 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
     world.oracles.reasons_to_write += 1;
     let check = world.catalog.number(id);
     // A reference that is Down speaks of the uplink.
-    if new == Verdict::Down && check >= world.options.references() {
-        let reach_us = limits::TRUTH_INTERVALS * world.options.period_us();
+    if new == Verdict::Down && check >= world.options.reference_count() {
+        let reach_us = limits::TRUTH_INTERVALS * world.options.probe_period_us();
         let since_us = world.now_us.saturating_sub(reach_us);
         if !world.origins.was_bad_since(check, since_us) {
             world.load.false_downs += 1;

@@ -34,7 +34,7 @@ pub(crate) fn judge_lies(world: &mut World, liar: &Liar) {
         world.violate(Some(host), "lies", || {
             format!(
                 "{} s after the liar's end ({tale:?}): {words}",
-                limits::LIES_END_US / SECOND_US
+                limits::FORGED_STATE_BOUND_US / SECOND_US
             )
         });
     }

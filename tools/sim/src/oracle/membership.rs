@@ -62,7 +62,7 @@ fn judge_death_after_stall(world: &mut World, observer: usize, subject: usize, i
     let well_since_us = it.started_us.max(it.stalled_until_us).max(it.held_until_us);
     let is_well = is_running && well_since_us + WELL_US < now_us;
     let first_to_say = previous_us + HEARSAY_US < now_us;
-    let delivers = !world.options.faults.has(Fault::Loss) && world.net.is_whole();
+    let delivers = !world.options.faults.contains(Fault::Loss) && world.net.is_whole();
     let healed = world.healed_us + HEARSAY_US < now_us;
     if just_resumed && is_well && first_to_say && delivers && healed {
         world.violate(Some(observer), "membership", || {
@@ -97,7 +97,7 @@ pub(crate) fn judge_health(world: &mut World) {
             ))
         })
         .max();
-    if let Some((score, host)) = worst.filter(|worst| worst.0 > limits::HEALTH_SCORE) {
+    if let Some((score, host)) = worst.filter(|worst| worst.0 > limits::HEALTH_SCORE_MAX) {
         world.violate(Some(host), "membership", || {
             format!("its health score is {score} because a peer is dead")
         });

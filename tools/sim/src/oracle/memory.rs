@@ -93,7 +93,7 @@ impl Oracles {
 
     /// Whether so much is broken that a run ends.
     pub(crate) fn is_full(&self) -> bool {
-        !self.goes_on && self.violations.len() >= limits::VIOLATIONS
+        !self.goes_on && self.violations.len() >= limits::VIOLATIONS_MAX
     }
 
     /// An invariant does not hold.
@@ -105,7 +105,7 @@ impl Oracles {
         words: impl FnOnce() -> String,
     ) {
         *self.broken.entry(invariant).or_default() += 1;
-        if self.violations.len() < limits::VIOLATIONS {
+        if self.violations.len() < limits::VIOLATIONS_MAX {
             self.violations.push(Violation {
                 at_us,
                 node,

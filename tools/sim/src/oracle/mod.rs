@@ -50,7 +50,7 @@ pub(crate) fn final_judgement(world: &mut World) {
     judge_rest(world);
     overrides::judge_overrides(world);
     bounds::judge_bounds(world);
-    let silent = world.fired.silent(world.options.faults);
+    let silent = world.fired.never_occurred(world.options.faults);
     if !silent.is_empty() {
         world.violate(None, "faults", || {
             format!("asked for and never happened: {silent}")

@@ -51,7 +51,7 @@ pub(crate) fn judge_overrides(world: &mut World) {
                 continue;
             };
             let says = agent.active_override(name);
-            let now = it.clock.local(now_us);
+            let now = it.clock.monotonic_time(now_us);
             let (shows, shows_it) = if name == POP {
                 shows_freeze(agent, expected.is_some(), now)
             } else {

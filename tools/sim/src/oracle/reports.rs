@@ -89,7 +89,7 @@ impl Process {
 
 /// Checks the bounds when `host` brings the next probe of `check` forward.
 pub(crate) fn judge_early_probe(world: &mut World, host: usize, check: u32) {
-    let (now, id) = (world.local(host), world.catalog.id(check));
+    let (now, id) = (world.monotonic_time(host), world.catalog.id(check));
     let Some(agent) = &world.hosts[host].agent else {
         return;
     };
@@ -130,7 +130,7 @@ pub(crate) fn judge_datagram(world: &mut World, host: usize, target: usize, byte
     if world.options.reports.is_none() {
         return;
     }
-    let (now_us, is_report) = (world.local(host).0, protocol == PROTOCOL_REPORTS);
+    let (now_us, is_report) = (world.monotonic_time(host).0, protocol == PROTOCOL_REPORTS);
     world.measures.report_datagrams += u64::from(is_report);
     let process = Process::of(world, host);
     let all = process.datagrams.take(now_us, 1.0).map(|_| "datagrams");

@@ -46,7 +46,7 @@ pub(crate) fn judge_spread(world: &mut World) {
 pub(crate) fn judge_shown(world: &mut World) {
     for host in world.living().collect::<Vec<_>>() {
         let it = &world.hosts[host];
-        let now = it.clock.local(world.now_us);
+        let now = it.clock.monotonic_time(world.now_us);
         let frozen = |agent: &&Agent| agent.active_override(POP).is_some();
         let Some(agent) = it.agent.as_ref().filter(|agent| !frozen(agent)) else {
             continue;
@@ -110,7 +110,7 @@ pub(crate) fn judge_kept(
     ];
     let faults = &world.options.faults;
     if world.dns.is_none()
-        || lies.iter().any(|fault| faults.has(*fault))
+        || lies.iter().any(|fault| faults.contains(*fault))
         || world.origins.was_bad_since(check, 0)
     {
         return;

@@ -13,7 +13,7 @@ const RETURN_RATE: f64 = 1.5;
 /// Whatever is Down died, and whatever died is Down. References say how the uplink
 /// is.
 pub(crate) fn judge_downs(world: &mut World) {
-    let first = world.options.references();
+    let first = world.options.reference_count();
     let (mut false_downs, mut missed) = (0, 0);
     let mut example = None;
     for host in world.living().collect::<Vec<_>>() {

@@ -17,7 +17,7 @@ pub(super) fn plan(nodes: usize, rng: &mut SeededRng, from_us: u64, end_us: u64)
     let mut at_us = from_us + SECOND_US;
     // One that was put out goes on for as long as it likes.
     let stops_us = if evict {
-        dies_us + limits::LIES_END_US
+        dies_us + limits::FORGED_STATE_BOUND_US
     } else {
         dies_us
     };
@@ -29,10 +29,10 @@ pub(super) fn plan(nodes: usize, rng: &mut SeededRng, from_us: u64, end_us: u64)
     if !evict {
         plan.push((dies_us + 6 * SECOND_US, Action::JudgeDead));
     }
-    plan.push((dies_us + limits::LIES_END_US, Action::JudgeLies));
+    plan.push((dies_us + limits::FORGED_STATE_BOUND_US, Action::JudgeLies));
     // Its name comes back when it has been forgotten.
     plan.push((
-        dies_us + limits::LIES_END_US + 12 * SECOND_US,
+        dies_us + limits::FORGED_STATE_BOUND_US + 12 * SECOND_US,
         Action::Boot { host },
     ));
     plan

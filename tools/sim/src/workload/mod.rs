@@ -30,7 +30,7 @@ pub(crate) fn plan(options: &Options, rng: &mut SeededRng) -> Plan {
     let mut plan = Plan::new();
     let mut at_us = settle(options, rng, &mut plan);
     let settled_us = at_us;
-    if options.faults.iter().any(Fault::happens_in_turmoil) {
+    if options.faults.iter().any(Fault::is_scheduled_event) {
         plan.push((at_us, Action::Phase(Phase::Turmoil)));
         let end_us = at_us + TURMOIL_S * SECOND_US;
         Turmoil {
@@ -54,7 +54,7 @@ pub(crate) fn plan(options: &Options, rng: &mut SeededRng) -> Plan {
         (None, Some(uplink)) => uplink::plan(options, uplink, at_us, &mut plan),
         (None, None) => standard(options, rng, at_us, &mut plan),
     }
-    if options.overrides && options.uplink.is_some_and(Uplink::is_calm) {
+    if options.overrides && options.uplink.is_some_and(Uplink::has_no_outage) {
         overrides::plan_some(settled_us, &mut plan);
     } else if options.overrides && options.uplink != Some(Uplink::Series) {
         let mut rng = rng.fork(0x0f);
@@ -69,7 +69,7 @@ fn settle(options: &Options, rng: &mut SeededRng, plan: &mut Plan) -> u64 {
     plan.push((0, Action::Phase(Phase::Settle)));
     for host in 0..options.nodes {
         let at_us = rng.below(500_000);
-        if options.faults.has(Fault::LateConfig) && rng.chance(0.5) {
+        if options.faults.contains(Fault::LateConfig) && rng.chance(0.5) {
             let late = some_checks(rng, options.checks, 0.5);
             plan.push((
                 at_us,

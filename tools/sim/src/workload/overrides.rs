@@ -25,7 +25,7 @@ pub(super) fn plan(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &
     }
     // Whoever was told a moment ago dies with all others; but not where origins die, and
     // must be Down in time.
-    let origins_die = options.uplink.is_some_and(Uplink::is_real);
+    let origins_die = options.uplink.is_some_and(Uplink::has_origin_failures);
     if options.faults.is_empty() && !origins_die {
         plan.push((from_us + FOR_US / 2, Action::RestartAll));
     }

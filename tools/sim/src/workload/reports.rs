@@ -53,7 +53,7 @@ pub(super) fn plan(
         }
     };
     // A Down origin needs two passing probes, and a check that has moved needs a handover.
-    let rest_us = end_us + 2 * options.period_us();
+    let rest_us = end_us + 2 * options.probe_period_us();
     plan.push((rest_us, Action::Phase(Phase::Rest)));
     plan.push((rest_us + 20 * SECOND_US, Action::Phase(Phase::End)));
 }
@@ -100,7 +100,7 @@ impl Planner<'_> {
         let delay_us = self.reports.delay_us;
         self.report(&checks, from_us + delay_us..end_us + delay_us);
         // Afterwards, a real failure must be detected as usual.
-        let at_us = end_us + 3 * self.options.period_us();
+        let at_us = end_us + 3 * self.options.probe_period_us();
         let dead = self.choose(1);
         let down_us = self.fail(&dead, at_us, SECOND_US) + SINGLE_DOWN_WITHIN_US;
         self.plan.push((down_us, Action::JudgeDowns));

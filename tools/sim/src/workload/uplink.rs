@@ -18,7 +18,7 @@ const DOWN_WITHIN_US: u64 = 8 * SECOND_US;
 pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut Plan) {
     let mut at_us = from_us;
     let lasts_us = LASTS_US.max(down_within_us(options) + SECOND_US);
-    if uplink.is_calm() {
+    if uplink.has_no_outage() {
         at_us += 10 * SECOND_US;
         plan.push((at_us, Action::Phase(Phase::Quiet)));
         at_us += options.quiet_s * SECOND_US;
@@ -28,13 +28,13 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
     plan.push((at_us, Action::Phase(Phase::Single)));
     at_us += 12 * options.interval_us.max(SECOND_US);
     plan.push((at_us, Action::Uplink(Some(uplink))));
-    if uplink.is_real() {
+    if uplink.has_origin_failures() {
         let dead = (0..options.checks as u32).filter(|&check| match uplink {
             Uplink::Networks => network(check, options).is_multiple_of(5),
             Uplink::Half | Uplink::HalfUnknown => check % 2 == 0,
             _ => check % 3 == 0,
         });
-        let dead = dead.filter(|&check| check >= uplink.references());
+        let dead = dead.filter(|&check| check >= uplink.reference_count());
         let checks: Vec<u32> = dead.collect();
         let held_us = held_us(uplink, options);
         let down_us = at_us + held_us + down_within_us(options);
@@ -70,7 +70,7 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
         plan.push((at_us, Action::JudgeReturn));
     }
     // Afterwards all is as it was: who dies now is Down.
-    let few: Vec<u32> = (uplink.references()..options.checks as u32)
+    let few: Vec<u32> = (uplink.reference_count()..options.checks as u32)
         .step_by(20)
         .collect();
     let down_us = down_within_us(options);
@@ -93,13 +93,13 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
 
 /// From an origin's death until it is Down in all tables, at most.
 pub(super) fn down_within_us(options: &Options) -> u64 {
-    3 * options.period_us() + 2 * options.timeout_us() + DOWN_WITHIN_US
+    3 * options.probe_period_us() + 2 * options.timeout_us() + DOWN_WITHIN_US
 }
 
 /// How long so many Downs are held at most.
 fn held_us(uplink: Uplink, options: &Options) -> u64 {
     match uplink {
-        Uplink::Half => 4 * options.period_us() + options.timeout_us() + 2 * SECOND_US,
+        Uplink::Half => 4 * options.probe_period_us() + options.timeout_us() + 2 * SECOND_US,
         Uplink::HalfUnknown => 301 * SECOND_US,
         _ => 0,
     }

@@ -41,7 +41,7 @@ impl Catalog {
                 by_name: false,
                 ..*options
             }),
-            names: (0..options.names()).map(|i| origin(i).into()).collect(),
+            names: (0..options.name_count()).map(|i| origin(i).into()).collect(),
         }
     }
 
@@ -71,7 +71,7 @@ fn specs(options: &Options) -> Vec<Arc<CheckSpec>> {
             CheckDraft::tcp(target)
         };
         spec.interval = Duration::from_micros(options.interval_us);
-        spec.timeout = Duration::from_micros(options.timeout_us_of(check as u32));
+        spec.timeout = Duration::from_micros(options.check_timeout_us(check as u32));
         spec.fast_interval = options.fast_us.map(Duration::from_micros);
         if options.by_name {
             spec.name = Some(dns::name(check as u32));

@@ -101,7 +101,7 @@ impl SimHost {
         rng: &mut SeededRng,
     ) -> Self {
         let boot_us = rng.below(1 << 40);
-        let rate_ppm = if options.faults.has(Fault::ClockRate) {
+        let rate_ppm = if options.faults.contains(Fault::ClockRate) {
             rng.below(4_001) as i32 - 2_000
         } else {
             0

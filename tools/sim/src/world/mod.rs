@@ -26,7 +26,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 use crate::action::Phase;
 use crate::agent::Agent;
 use crate::cpu::{Processors, Task, probes_of};
-use crate::faults::{Fault, Fired};
+use crate::faults::{Fault, FaultCounts};
 use crate::load::LoadWatch;
 use crate::measure::Measures;
 use crate::options::Options;
@@ -61,7 +61,7 @@ pub(crate) struct World {
     /// When the network was last made whole.
     pub(crate) healed_us: u64,
     pub(crate) rng: SeededRng,
-    pub(crate) fired: Fired,
+    pub(crate) fired: FaultCounts,
     pub(crate) oracles: Oracles,
     pub(crate) measures: Measures,
     pub(crate) trace: History,
@@ -90,7 +90,7 @@ impl World {
             .map(|i| SimHost::new(&options, name(i), host_addr(i), &mut rng))
             .collect();
         let mut net = Net::new(options.nodes, root.fork(3));
-        net.set_recording(options.faults.has(Fault::Replay));
+        net.set_recording(options.faults.contains(Fault::Replay));
         Self {
             now_us: 0,
             queue: EventQueue::default(),
@@ -105,7 +105,7 @@ impl World {
             phase: Phase::Settle,
             healed_us: 0,
             rng,
-            fired: Fired::default(),
+            fired: FaultCounts::default(),
             oracles: Oracles::new(&options),
             measures: Measures::default(),
             trace,
@@ -184,14 +184,14 @@ impl World {
     }
 
     /// What a host's monotonic clock shows.
-    pub(crate) fn local(&self, host: usize) -> Time {
-        self.hosts[host].clock.local(self.now_us)
+    pub(crate) fn monotonic_time(&self, host: usize) -> Time {
+        self.hosts[host].clock.monotonic_time(self.now_us)
     }
 
     /// What its wall clock shows, milliseconds since 1970.
     pub(crate) fn wall_ms(&self, host: usize) -> u64 {
         let clock = &self.hosts[host].clock;
-        clock.wall_at_zero_ms(self.now_us) + clock.local(self.now_us).as_millis()
+        clock.wall_at_zero_ms(self.now_us) + clock.monotonic_time(self.now_us).as_millis()
     }
 
     /// Something does not hold.

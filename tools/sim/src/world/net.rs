@@ -4,7 +4,7 @@
 use watchfire_core::limits::BULK_RECONNECTS;
 use watchfire_testkit::SeededRng;
 
-use crate::faults::{Fault, Fired};
+use crate::faults::{Fault, FaultCounts};
 
 /// A segment whose loss nothing shows comes this much later, microseconds:
 /// Linux's smallest retransmission time-out, doubled with each further loss of
@@ -126,10 +126,10 @@ impl Net {
         from: usize,
         to: usize,
         mut bytes: Vec<u8>,
-        fired: &mut Fired,
+        fired: &mut FaultCounts,
     ) -> [Option<Arrival>; 2] {
         if self.is_cut(from, to) {
-            fired.count(if self.one_way {
+            fired.record(if self.one_way {
                 Fault::OneWay
             } else {
                 Fault::Partition
@@ -142,20 +142,20 @@ impl Net {
         }
         let impairment = self.impairment;
         if self.rng.chance(impairment.loss) {
-            fired.count(Fault::Loss);
+            fired.record(Fault::Loss);
             return [None, None];
         }
         let mut after_us = self.delay_us();
         if self.rng.chance(impairment.reordering) {
-            fired.count(Fault::Reordering);
+            fired.record(Fault::Reordering);
             after_us += self.rng.range(200, 5_000);
         }
         if self.rng.chance(impairment.late) {
-            fired.count(Fault::Delay);
+            fired.record(Fault::Delay);
             after_us += 10_000 + self.rng.exponential(30_000.0) as u64;
         }
         let copy = if self.rng.chance(impairment.duplication) {
-            fired.count(Fault::Duplication);
+            fired.record(Fault::Duplication);
             let after_us = after_us + self.rng.below(2_000);
             Some(Arrival {
                 after_us,
@@ -165,11 +165,11 @@ impl Net {
             None
         };
         if self.rng.chance(impairment.truncation) && !bytes.is_empty() {
-            fired.count(Fault::Truncation);
+            fired.record(Fault::Truncation);
             bytes.truncate(self.rng.index(bytes.len()));
         }
         if self.rng.chance(impairment.bit_flips) && !bytes.is_empty() {
-            fired.count(Fault::BitFlips);
+            fired.record(Fault::BitFlips);
             for _ in 0..=self.rng.index(3) {
                 let at = self.rng.index(bytes.len());
                 bytes[at] ^= 1 << self.rng.below(8);
@@ -186,7 +186,7 @@ impl Net {
         to: usize,
         bytes: usize,
         first: bool,
-        fired: &mut Fired,
+        fired: &mut FaultCounts,
     ) -> Option<u64> {
         if self.is_cut(from, to) || self.is_cut(to, from) {
             return None;
@@ -212,7 +212,7 @@ impl Net {
     }
 
     /// The SYN and its answer, by as many attempts as an agent makes and then by the kernel's.
-    fn handshake_us(&mut self, fired: &mut Fired) -> u64 {
+    fn handshake_us(&mut self, fired: &mut FaultCounts) -> u64 {
         let mut waits = BULK_RECONNECTS.iter().map(|wait| wait.as_micros() as u64);
         let mut waited_us = 0;
         loop {
@@ -228,13 +228,13 @@ impl Net {
 
     /// What one segment's losses cost: the first is made good after
     /// `noticed_us`, the next after `retry_us`, and twice that each further time.
-    fn lost_us(&mut self, noticed_us: u64, retry_us: u64, fired: &mut Fired) -> u64 {
+    fn lost_us(&mut self, noticed_us: u64, retry_us: u64, fired: &mut FaultCounts) -> u64 {
         let mut cost_us = 0;
         for tries in 0..STREAM_TRIES {
             if !self.rng.chance(self.impairment.loss) {
                 break;
             }
-            fired.count(Fault::Loss);
+            fired.record(Fault::Loss);
             cost_us += match tries {
                 0 => noticed_us,
                 _ => retry_us << (tries - 1),
@@ -323,7 +323,7 @@ impl Net {
 mod tests {
     use super::*;
 
-    fn arrivals(net: &mut Net, fired: &mut Fired, from: usize, to: usize) -> usize {
+    fn arrivals(net: &mut Net, fired: &mut FaultCounts, from: usize, to: usize) -> usize {
         let arrivals = net.carry(from, to, vec![7; 100], fired);
         arrivals.iter().flatten().count()
     }
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn a_cut_holds_in_the_directions_it_was_made_for() {
         let mut net = Net::new(3, SeededRng::new(1));
-        let mut fired = Fired::default();
+        let mut fired = FaultCounts::default();
         net.cut(&[2], false);
         assert_eq!(arrivals(&mut net, &mut fired, 0, 1), 1);
         assert_eq!(arrivals(&mut net, &mut fired, 0, 2), 0);
@@ -343,7 +343,7 @@ mod tests {
         net.heal();
         assert_eq!(arrivals(&mut net, &mut fired, 2, 0), 1);
         assert_eq!(
-            (fired.times(Fault::Partition), fired.times(Fault::OneWay)),
+            (fired.occurrences(Fault::Partition), fired.occurrences(Fault::OneWay)),
             (2, 1)
         );
     }
@@ -351,7 +351,7 @@ mod tests {
     #[test]
     fn each_kind_of_weather_falls() {
         let mut net = Net::new(2, SeededRng::new(1));
-        let mut fired = Fired::default();
+        let mut fired = FaultCounts::default();
         net.impairment = Impairment {
             loss: 0.1,
             duplication: 0.1,
@@ -372,7 +372,7 @@ mod tests {
             Fault::Truncation,
             Fault::BitFlips,
         ] {
-            assert!((50..200).contains(&fired.times(fault)), "{fault}");
+            assert!((50..200).contains(&fired.occurrences(fault)), "{fault}");
         }
     }
 }
