@@ -1,15 +1,15 @@
-//! A deterministic simulator over Watchfire's production core.
+//! A deterministic simulator for Watchfire's production protocol code.
 //!
-//! The code that runs in the agent runs here, unchanged, on virtual time, in
-//! one thread, from one seed: nodes, their network, their probers and the
-//! origins, with faults that are named and counted and invariants that are
-//! checked while they happen. It opens no socket and reads no clock.
+//! The agent's code runs unchanged, in virtual time and on one thread, and all randomness comes
+//! from one seed. The simulator models the hosts, the network, the probe threads and the origins.
+//! It injects and counts faults, and checks invariants while the faults occur. A simulation opens
+//! no socket and reads no real clock.
 //!
-//! From the top down: `run` plays seeds, and `course` one of them, from a plan (`workload`) and a
-//! queue of events; between them the `oracle`s look. All of that happens to the `world`, which is
-//! state alone and does nothing.
+//! The `run` module runs seeds. For each seed, `workload` builds a plan of actions, and `driver`
+//! executes the plan together with a queue of events. The checks in `oracle` run between events.
+//! All state is in `world`, which has no behaviour of its own.
 //!
-//! [`options::Options`] say what a run is, and [`run::SeedResult`] what became of it:
+//! [`options::Options`] describes a run, and [`run::SeedResult`] holds its outcome:
 //!
 //! ```
 //! use watchfire_sim::options::Options;
@@ -17,9 +17,9 @@
 //! use watchfire_sim::trace::History;
 //!
 //! let options = Options { nodes: 4, checks: 12, quiet_s: 5, ..Options::default() };
-//! let [first, again] = [7, 7].map(|seed| run::one(options, seed, History::default()).0);
+//! let [first, again] = [7, 7].map(|seed| run::run_seed(options, seed, History::default()).0);
 //! assert!(first.violations.is_empty());
-//! assert_eq!(first.fingerprint, again.fingerprint, "one seed is one history");
+//! assert_eq!(first.fingerprint, again.fingerprint, "a seed is deterministic");
 //! ```
 
 #![forbid(unsafe_code)]

@@ -1,47 +1,45 @@
-//! What a run is measured by: how soon a crash is known and made good, how soon
-//! a transition is everywhere, what idleness costs, and what was wrong.
-//!
-//! It watches and never interferes.
+//! The measurements of a run: crash detection and takeover times, propagation delays, idle traffic
+//! and incorrect results. Measuring does not affect the run.
 
 use crate::stats::Sample;
 
-/// The figures of one run, or of many added up.
+/// The measurements of one run, or the combined measurements of several runs.
 #[derive(Clone, Debug, Default)]
 pub struct Measures {
-    /// From a crash to the first member that held it for dead, milliseconds.
+    /// The time from a crash until the first member declares it, in milliseconds.
     pub detect_first_ms: Sample,
-    /// To the last living member, milliseconds.
+    /// The time from a crash until the last live member declares it, in milliseconds.
     pub detect_all_ms: Sample,
-    /// Last probe before a crash to the first after it, less the interval.
+    /// The time from the last probe before a crash to the first probe after it, minus the interval,
+    /// in milliseconds.
     pub takeover_gap_ms: Sample,
-    /// From the write of a lone transition until every living table has it.
+    /// The time from the write of a single transition until it is in the table of every running
+    /// agent, in milliseconds.
     pub spread_ms: Sample,
-    /// The same for each transition of a mass event.
+    /// The propagation time of each transition during the mass failure, in milliseconds.
     pub mass_spread_ms: Sample,
-    /// Living, running and reachable members that were held for dead, counted
-    /// at each member that did.
+    /// The number of times that a member declared a running, reachable member dead.
     pub false_positives: u64,
-    /// Writes of Down for an origin that had not been bad.
+    /// The number of Down verdicts that were written for healthy origins.
     pub false_downs: u64,
     /// Down verdicts for healthy origins that a member wrote while it was cut off from both the
     /// origins and the other members. They are not counted in `false_downs`.
     pub isolated_downs: u64,
-    /// Probes in the quiet minute, and those that were a second one of their
-    /// interval.
+    /// The number of probes in the idle phase.
     pub quiet_probes: u64,
-    /// See [`Measures::quiet_probes`].
+    /// The number of probes in the idle phase that duplicated another probe in the same interval.
     pub quiet_duplicates: u64,
-    /// Bytes sent in the quiet minute, headers counted.
+    /// The bytes sent in the idle phase, including headers.
     pub quiet_bytes: u64,
-    /// Packets sent in the quiet minute.
+    /// The packets sent in the idle phase.
     pub quiet_packets: u64,
-    /// Seconds of quiet, times nodes.
+    /// The duration of the idle phase in seconds, multiplied by the number of nodes.
     pub quiet_node_s: u64,
-    /// Bytes sent during the mass event, headers counted.
+    /// The bytes sent during the mass failure, including headers.
     pub mass_bytes: u64,
-    /// Transitions written during it.
+    /// The number of transitions written during the mass failure.
     pub mass_transitions: u64,
-    /// Seconds that it lasted, times nodes.
+    /// The duration of the mass failure in seconds, multiplied by the number of nodes.
     pub mass_node_s: u64,
     /// Failure reports that agents received from their proxies.
     pub proxy_reports: u64,
@@ -55,13 +53,13 @@ pub struct Measures {
     pub report_to_down_ms: Sample,
     /// The time from an origin's first report to each later probe of it, in milliseconds.
     pub report_to_probe_ms: Sample,
-    /// Events that the simulator carried out.
+    /// The number of events that the simulator processed.
     pub steps: u64,
 }
 
 impl Measures {
-    /// Adds another run's figures.
-    pub fn add(&mut self, other: &Self) {
+    /// Adds the measurements of `other` to these measurements.
+    pub fn merge(&mut self, other: &Self) {
         self.detect_first_ms.extend(&other.detect_first_ms);
         self.detect_all_ms.extend(&other.detect_all_ms);
         self.takeover_gap_ms.extend(&other.takeover_gap_ms);
@@ -87,73 +85,73 @@ impl Measures {
         self.steps += other.steps;
     }
 
-    /// Share of the quiet minute's probes that were a second one of their
-    /// interval.
+    /// Returns the fraction of probes in the idle phase that were duplicates.
     #[must_use]
     pub fn duplicate_ratio(&self) -> f64 {
-        ratio(self.quiet_duplicates as f64, self.quiet_probes as f64)
+        divide_or_zero(self.quiet_duplicates as f64, self.quiet_probes as f64)
     }
 
-    /// Bytes per second that an idle node sends.
+    /// Returns the bytes per second that an idle node sends.
     #[must_use]
     pub fn idle_bytes_per_node_s(&self) -> f64 {
-        ratio(self.quiet_bytes as f64, self.quiet_node_s as f64)
+        divide_or_zero(self.quiet_bytes as f64, self.quiet_node_s as f64)
     }
 
-    /// Packets per second that an idle node sends.
+    /// Returns the packets per second that an idle node sends.
     #[must_use]
     pub fn idle_packets_per_node_s(&self) -> f64 {
-        ratio(self.quiet_packets as f64, self.quiet_node_s as f64)
+        divide_or_zero(self.quiet_packets as f64, self.quiet_node_s as f64)
     }
 
-    /// What a mass event cost beyond idleness, in bytes per transition and
-    /// replica.
+    /// Returns the traffic of the mass failure in excess of idle traffic, in bytes per transition
+    /// and replica.
     #[must_use]
     pub fn mass_bytes_per_slot(&self, nodes: usize) -> f64 {
         let idle = self.idle_bytes_per_node_s() * self.mass_node_s as f64;
         let slots = self.mass_transitions as f64 * nodes.saturating_sub(1) as f64;
-        ratio(self.mass_bytes as f64 - idle, slots)
+        divide_or_zero(self.mass_bytes as f64 - idle, slots)
     }
 }
 
-fn ratio(a: f64, b: f64) -> f64 {
+fn divide_or_zero(a: f64, b: f64) -> f64 {
     if b > 0.0 { a / b } else { 0.0 }
 }
 
-/// A crash whose consequences are being watched.
+/// Tracks the detection of a crash and the takeover of the crashed agent's checks.
 #[derive(Debug)]
 pub struct CrashWatch {
-    /// When, microseconds.
+    /// The virtual time of the crash, in microseconds.
     pub at_us: u64,
-    /// Whose.
+    /// The index of the host that crashed.
     pub victim: usize,
-    /// Who has not learnt of it yet.
+    /// For each host, whether it has yet to detect the crash.
+    #[doc(alias = "undetected")]
     pub untold: Vec<bool>,
-    /// Whether somebody has.
+    /// Whether at least one host has detected the crash.
+    #[doc(alias = "first_detected")]
     pub first_told: bool,
-    /// Check to the time of its last probe, of those that only the dead node
-    /// probed.
+    /// The time of the last probe of each check that only the crashed agent was probing.
     pub orphans: std::collections::BTreeMap<u32, u64>,
 }
 
-/// A transition on its way.
+/// Tracks the propagation of a transition to all tables.
 #[derive(Clone, Debug)]
 pub struct SpreadWatch {
-    /// When it was written, microseconds.
+    /// The virtual time at which the transition was written, in microseconds.
     pub at_us: u64,
-    /// What it turned to.
+    /// The verdict after the transition.
     pub verdict: watchfire_wire::Verdict,
-    /// Part of a mass event.
+    /// Whether the transition is part of the mass failure.
     pub mass: bool,
-    /// Hosts whose tables lack it, as a set of bits.
+    /// A bit set of the hosts whose tables do not show the verdict yet.
     pub missing: Vec<u64>,
-    /// How many bits are set.
+    /// The number of bits that are set in `missing`.
     pub missing_hosts: u32,
 }
 
 impl SpreadWatch {
-    /// This host has it now; whether it was the last.
-    pub fn seen_by(&mut self, host: usize) -> bool {
+    /// Records that `host` has the verdict. Returns `true` if no host is missing it any more.
+    pub fn mark_seen(&mut self, host: usize) -> bool {
         let bit = 1 << (host % 64);
         let word = &mut self.missing[host / 64];
         if *word & bit != 0 {

@@ -207,7 +207,7 @@ fn find_in_runs(hunt: &Hunt) -> Option<(u64, String)> {
     };
     (0..hunt.seeds).find_map(|seed| {
         let words = given_away(hunt.options, seed)?;
-        let (control, _) = run::one(healthy, seed, History::default());
+        let (control, _) = run::run_seed(healthy, seed, History::default());
         control.violations.is_empty().then_some((seed + 1, words))
     })
 }
@@ -215,10 +215,10 @@ fn find_in_runs(hunt: &Hunt) -> Option<(u64, String)> {
 /// What gives a bug away in one run: a broken invariant, or an assertion of the core's own,
 /// where those are built in.
 fn given_away(options: Options, seed: u64) -> Option<String> {
-    let run = || run::one(options, seed, History::default()).0;
+    let run = || run::run_seed(options, seed, History::default()).0;
     match catch_unwind(AssertUnwindSafe(run)) {
-        Ok(verdict) => {
-            let first = verdict.violations.into_iter().next()?;
+        Ok(result) => {
+            let first = result.violations.into_iter().next()?;
             Some(format!("{}: {}", first.invariant, first.words))
         }
         Err(panic) => {

@@ -156,8 +156,8 @@ impl Report<'_> {
     }
 
     fn summary(&self, options: &Options, seeds: u64) -> Summary {
-        let verdicts = run::many(*options, 0..seeds, self.scale.threads, &|_| true);
-        Summary::of(options, &verdicts)
+        let results = run::run_seeds(*options, 0..seeds, self.scale.threads, &|_| true);
+        Summary::from_results(options, &results)
     }
 
     fn workload(&mut self) -> Result<(), ReportError> {

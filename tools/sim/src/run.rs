@@ -1,4 +1,4 @@
-//! Many seeds, on all cores, and what they add up to.
+//! Runs seeds in parallel and aggregates their results.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -16,63 +16,63 @@ use crate::trace::History;
 use crate::world::World;
 use crate::{course, workload};
 
-/// What one seed came to.
+/// The result of running one seed.
 #[derive(Clone, Debug)]
 pub struct SeedResult {
-    /// The seed.
+    /// The seed from which the run drew its random numbers.
     pub seed: u64,
-    /// What did not hold.
+    /// The invariant violations that the oracles found.
     pub violations: Vec<Violation>,
-    /// The figures.
+    /// The measurements of the run.
     pub measures: Measures,
-    /// The faults that happened.
+    /// The number of occurrences of each fault.
     pub fired: FaultCounts,
-    /// Of the whole history: equal for equal seeds.
+    /// A hash of the run's events. Runs with the same options and seed have the same fingerprint.
     pub fingerprint: u64,
 }
 
-/// Runs one seed to its end.
+/// Runs `seed` to completion, and returns its result together with `trace`.
 #[must_use]
-pub fn one(options: Options, seed: u64, trace: History) -> (SeedResult, History) {
+pub fn run_seed(options: Options, seed: u64, trace: History) -> (SeedResult, History) {
     let plan = workload::plan(&options, &mut SeededRng::new(seed).fork(2));
     let mut world = World::new(options, seed, trace);
     course::run(&mut world, plan);
-    let verdict = SeedResult {
+    let result = SeedResult {
         seed,
         violations: world.oracles.violations,
         measures: world.measures,
         fired: world.fired,
         fingerprint: world.trace.fingerprint(),
     };
-    (verdict, world.trace)
+    (result, world.trace)
 }
 
-/// Runs many seeds on `threads` threads, in no particular order; the verdicts
-/// come back in order. `done` hears of each one as it ends; when it says
-/// false, no further seed is begun.
-pub fn many(
+/// Runs `seeds` on `threads` threads, and returns the results in seed order. Calls `done` as each
+/// seed finishes. If `done` returns `false`, no further seed is started.
+pub fn run_seeds(
     options: Options,
     seeds: std::ops::Range<u64>,
     threads: usize,
     done: &(dyn Fn(&SeedResult) -> bool + Sync),
 ) -> Vec<SeedResult> {
-    side_by_side(
+    run_in_parallel(
         seeds,
         threads,
-        &|seed| one(options, seed, History::default()).0,
+        &|seed| run_seed(options, seed, History::default()).0,
         done,
     )
 }
 
-/// The same for any kind of run.
-pub fn side_by_side<T: Send>(
+/// Calls `run` for each of `seeds` on `threads` threads, and returns the results in seed order.
+/// Calls `done` with each result. If `done` returns `false`, no further seed is started.
+pub fn run_in_parallel<T: Send>(
     seeds: std::ops::Range<u64>,
     threads: usize,
     run: &(dyn Fn(u64) -> T + Sync),
     done: &(dyn Fn(&T) -> bool + Sync),
 ) -> Vec<T> {
     let next = AtomicU64::new(seeds.start);
-    let verdicts = Mutex::new(Vec::new());
+    let results = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
@@ -81,80 +81,80 @@ pub fn side_by_side<T: Send>(
                     if seed >= seeds.end {
                         return;
                     }
-                    let verdict = run(seed);
-                    if !done(&verdict) {
+                    let result = run(seed);
+                    if !done(&result) {
                         next.store(seeds.end, Ordering::Relaxed);
                     }
-                    verdicts
+                    results
                         .lock()
                         .unwrap_or_else(PoisonError::into_inner)
-                        .push((seed, verdict));
+                        .push((seed, result));
                 }
             });
         }
     });
-    let mut verdicts = verdicts
+    let mut results = results
         .into_inner()
         .unwrap_or_else(PoisonError::into_inner);
-    verdicts.sort_by_key(|&(seed, _)| seed);
-    verdicts.into_iter().map(|(_, verdict)| verdict).collect()
+    results.sort_by_key(|&(seed, _)| seed);
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// As many threads as there are processors.
+/// Returns the number of available CPUs, which is the default number of worker threads.
 #[must_use]
-pub fn all_threads() -> usize {
+pub fn default_thread_count() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
-/// What many seeds add up to.
+/// The aggregated results of several seeds.
 #[derive(Clone, Debug)]
 pub struct Summary {
-    /// How many seeds ran.
+    /// The number of seeds that ran.
     pub seeds: usize,
-    /// All figures.
+    /// The combined measurements of all seeds.
     pub measures: Measures,
-    /// All faults.
+    /// The combined fault counts of all seeds.
     pub fired: FaultCounts,
-    /// Seeds with violations, and their first one.
+    /// The seeds that violated an invariant, each with its first violation.
     pub failed: Vec<(u64, Violation)>,
-    /// Violations in total.
+    /// The total number of violations.
     pub violations: usize,
     /// The command that replays the first failing seed.
     pub replay: Option<String>,
 }
 
 impl Summary {
-    /// Adds up.
+    /// Aggregates `results`. The replay command is built from `options`.
     #[must_use]
-    pub fn of(options: &Options, verdicts: &[SeedResult]) -> Self {
+    pub fn from_results(options: &Options, results: &[SeedResult]) -> Self {
         let mut summary = Self {
-            seeds: verdicts.len(),
+            seeds: results.len(),
             measures: Measures::default(),
             fired: FaultCounts::default(),
             failed: Vec::new(),
             violations: 0,
             replay: None,
         };
-        for verdict in verdicts {
-            summary.measures.add(&verdict.measures);
-            summary.fired.merge(&verdict.fired);
-            summary.violations += verdict.violations.len();
-            if let Some(first) = verdict.violations.first() {
-                summary.failed.push((verdict.seed, first.clone()));
+        for result in results {
+            summary.measures.merge(&result.measures);
+            summary.fired.merge(&result.fired);
+            summary.violations += result.violations.len();
+            if let Some(first) = result.violations.first() {
+                summary.failed.push((result.seed, first.clone()));
             }
         }
         summary.replay = summary
             .failed
             .first()
-            .map(|(seed, _)| replay(options, *seed));
+            .map(|(seed, _)| replay_command(options, *seed));
         summary
     }
 
-    /// The object that tools read.
+    /// Returns the summary as the JSON object that `--json` prints.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let m = &self.measures;
-        let at = |sample: &Sample, share| sample.percentile(share).map(round);
+        let at = |sample: &Sample, share| sample.percentile(share).map(round_to_thousandths);
         json!({
             "seeds": self.seeds,
             "violations": self.violations,
@@ -174,16 +174,16 @@ impl Summary {
             "false_downs": m.false_downs,
             "isolated_downs": m.isolated_downs,
             "duplicate_probe_ratio": m.duplicate_ratio(),
-            "idle_bytes_per_node_s": round(m.idle_bytes_per_node_s()),
+            "idle_bytes_per_node_s": round_to_thousandths(m.idle_bytes_per_node_s()),
             "faults_fired": self.fired.counts_by_name(),
             "replay": self.replay,
         })
     }
 }
 
-/// The command that replays one seed and writes its history.
+/// Returns the shell command that replays `seed` and writes its trace to `history.txt`.
 #[must_use]
-pub fn replay(options: &Options, seed: u64) -> String {
+pub fn replay_command(options: &Options, seed: u64) -> String {
     let defaults = Options::default();
     let features = options.mutation.map_or("", |_| " --features mutations");
     let mut command = format!(
@@ -245,7 +245,7 @@ pub fn replay(options: &Options, seed: u64) -> String {
     command
 }
 
-fn round(value: f64) -> f64 {
+fn round_to_thousandths(value: f64) -> f64 {
     (value * 1_000.0).round() / 1_000.0
 }
 
@@ -263,7 +263,7 @@ mod tests {
             uplink: Some(Uplink::HalfOfPop),
             ..Options::default()
         };
-        let command = replay(&options, 17);
+        let command = replay_command(&options, 17);
         assert!(
             command
                 .contains("--first-seed 17 --faults all --loss 0.2 --uplink half-of-pop --trace"),

@@ -1,40 +1,40 @@
-//! Percentiles of small samples. Exact: a simulator has no excuse to estimate.
+//! Computes exact percentiles of small samples.
 
-/// Values, sorted when they are asked about.
+/// A list of measured values. Each percentile query sorts a copy of the list.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Sample(Vec<f64>);
 
 impl Sample {
-    /// Adds one value.
+    /// Adds `value` to the sample.
     pub fn push(&mut self, value: f64) {
         self.0.push(value);
     }
 
-    /// Adds all values of another sample.
+    /// Adds all values of `other` to the sample.
     pub fn extend(&mut self, other: &Self) {
         self.0.extend_from_slice(&other.0);
     }
 
-    /// How many values there are.
+    /// Returns the number of values.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is no value.
+    /// Returns whether the sample has no values.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The values in the order in which they came.
+    /// Returns the values in insertion order.
     #[must_use]
     pub fn values(&self) -> &[f64] {
         &self.0
     }
 
-    /// The smallest value with at least this share of all values at or below
-    /// it (`share` in 0 to 1); nothing without values.
+    /// Returns the nearest-rank percentile for `share` (from 0 to 1), or `None` if the sample is
+    /// empty.
     #[must_use]
     pub fn percentile(&self, share: f64) -> Option<f64> {
         let mut sorted = self.0.clone();
@@ -43,19 +43,19 @@ impl Sample {
         sorted.get(rank.max(1) - 1).copied()
     }
 
-    /// The median.
+    /// Returns the median, or `None` if the sample is empty.
     #[must_use]
     pub fn median(&self) -> Option<f64> {
         self.percentile(0.5)
     }
 
-    /// The largest value.
+    /// Returns the largest value, or `None` if the sample is empty.
     #[must_use]
     pub fn max(&self) -> Option<f64> {
         self.percentile(1.0)
     }
 
-    /// The arithmetic mean.
+    /// Returns the arithmetic mean, or `None` if the sample is empty.
     #[must_use]
     pub fn mean(&self) -> Option<f64> {
         (!self.0.is_empty()).then(|| self.0.iter().sum::<f64>() / self.0.len() as f64)

@@ -1,10 +1,10 @@
-//! A readable history of a run, and a fingerprint of it: two runs of one seed
-//! must give the same fingerprint, event by event.
+//! Records a readable trace of a run and a fingerprint of its events. Two runs of the same seed
+//! must produce the same fingerprint.
 
 use std::fmt;
 use std::io::{self, Write};
 
-/// Where a run's history goes.
+/// The fingerprint of a run, and an optional writer for its trace.
 pub struct History {
     sink: Option<Box<dyn Write + Send>>,
     failed: Option<io::Error>,
@@ -30,51 +30,51 @@ impl Default for History {
 }
 
 impl History {
-    /// A trace that writes every line.
+    /// Creates a history that writes every trace line to `sink`.
     #[must_use]
-    pub fn to(sink: Box<dyn Write + Send>) -> Self {
+    pub fn with_sink(sink: Box<dyn Write + Send>) -> Self {
         Self {
             sink: Some(sink),
             ..Self::default()
         }
     }
 
-    /// Whether lines are wanted, so that nobody formats them in vain.
+    /// Returns whether trace lines are written. Callers can skip formatting if they are not.
     #[must_use]
-    pub const fn is_on(&self) -> bool {
+    pub const fn is_enabled(&self) -> bool {
         self.sink.is_some()
     }
 
-    /// Writes one line: time in milliseconds, node, words.
-    pub fn line(&mut self, now_us: u64, node: Option<usize>, words: fmt::Arguments<'_>) {
+    /// Writes a trace line with the time in milliseconds, the index `node` and `message`.
+    pub fn write_line(&mut self, now_us: u64, node: Option<usize>, message: fmt::Arguments<'_>) {
         let Some(sink) = &mut self.sink else { return };
         let at_ms = now_us as f64 / 1e3;
         let written = match node {
-            Some(node) => writeln!(sink, "{at_ms:>13.3} n{node:<4} {words}"),
-            None => writeln!(sink, "{at_ms:>13.3} -     {words}"),
+            Some(node) => writeln!(sink, "{at_ms:>13.3} n{node:<4} {message}"),
+            None => writeln!(sink, "{at_ms:>13.3} -     {message}"),
         };
         if let Err(error) = written {
             self.failed.get_or_insert(error);
         }
     }
 
-    /// Mixes an event into the fingerprint.
-    pub fn mix(&mut self, a: u64, b: u64) {
+    /// Mixes the values `a` and `b`, which describe an event, into the fingerprint.
+    pub fn update_fingerprint(&mut self, a: u64, b: u64) {
         let mixed = (self.fingerprint.rotate_left(5) ^ a).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.fingerprint = (mixed.rotate_left(23) ^ b).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     }
 
-    /// All that was mixed in, in order.
+    /// Returns the order-dependent hash of all events so far.
     #[must_use]
     pub const fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// Writes out what is buffered.
+    /// Flushes the trace.
     ///
     /// # Errors
     ///
-    /// If that, or any line before it, could not be written.
+    /// Returns an error if the flush or any earlier write failed.
     pub fn finish(mut self) -> io::Result<()> {
         if let Some(error) = self.failed {
             return Err(error);

@@ -15,12 +15,12 @@ fn measure(options: Options) -> Measures {
 }
 
 fn measure_seed(options: Options, seed: u64) -> Measures {
-    let (result, _) = run::one(options, seed, History::default());
+    let (result, _) = run::run_seed(options, seed, History::default());
     assert!(
         result.violations.is_empty(),
         "{:#?}\n{}",
         result.violations,
-        run::replay(&options, seed)
+        run::replay_command(&options, seed)
     );
     result.measures
 }

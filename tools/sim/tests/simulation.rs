@@ -17,7 +17,7 @@ fn small() -> Options {
 }
 
 fn run(options: Options, seed: u64) -> SeedResult {
-    run::one(options, seed, History::default()).0
+    run::run_seed(options, seed, History::default()).0
 }
 
 /// Fails with what went wrong and how to see it again.
@@ -27,7 +27,7 @@ fn expect_peace(options: Options, seed: u64) -> SeedResult {
         verdict.violations.is_empty(),
         "seed {seed}: {:#?}\n{}",
         verdict.violations,
-        run::replay(&options, seed)
+        run::replay_command(&options, seed)
     );
     verdict
 }
@@ -46,11 +46,11 @@ fn a_seed_is_one_history() {
 #[test]
 fn threads_do_not_change_a_history() {
     let options = small();
-    let alone: Vec<u64> = run::many(options, 0..3, 1, &|_| true)
+    let alone: Vec<u64> = run::run_seeds(options, 0..3, 1, &|_| true)
         .iter()
         .map(|verdict| verdict.fingerprint)
         .collect();
-    let together = run::many(options, 0..3, 3, &|_| true);
+    let together = run::run_seeds(options, 0..3, 3, &|_| true);
     assert!(together.iter().map(|verdict| verdict.fingerprint).eq(alone));
 }
 

@@ -17,8 +17,8 @@ fn the_demos_pop_meets_its_timing_bounds_in_every_sample() {
         ..Options::default()
     };
     for seed in 1..=4 {
-        let (result, _) = run::one(options, seed, History::default());
-        let replay = run::replay(&options, seed);
+        let (result, _) = run::run_seed(options, seed, History::default());
+        let replay = run::replay_command(&options, seed);
         assert!(result.violations.is_empty(), "{replay}");
         let measures = result.measures;
 

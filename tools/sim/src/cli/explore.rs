@@ -103,13 +103,13 @@ impl ExploreArgs {
         eprintln!("running seeds from {first_seed} for {limit}");
         let (started, totals) = (Instant::now(), Mutex::new(Totals::default()));
         let run_seed = |seed| {
-            let (result, _) = run::one(options, seed, History::default());
+            let (result, _) = run::run_seed(options, seed, History::default());
             let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
             totals.record(&options, &result, started.elapsed());
         };
         let seeds = first_seed..first_seed.saturating_add(self.seeds.unwrap_or(u64::MAX));
-        let threads = self.threads.unwrap_or_else(run::all_threads);
-        run::side_by_side(seeds, threads, &run_seed, &|()| {
+        let threads = self.threads.unwrap_or_else(run::default_thread_count);
+        run::run_in_parallel(seeds, threads, &run_seed, &|()| {
             started.elapsed() < self.duration
         });
 
@@ -119,7 +119,7 @@ impl ExploreArgs {
         let replays = totals
             .failed
             .iter()
-            .map(|&seed| run::replay(&options, seed));
+            .map(|&seed| run::replay_command(&options, seed));
         let replays: Vec<String> = replays.collect();
         if self.json {
             let result = json!({

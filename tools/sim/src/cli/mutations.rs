@@ -37,7 +37,7 @@ impl MutationsVerb {
         let next = AtomicUsize::new(0);
         let catches = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
-            for _ in 0..self.threads.unwrap_or_else(run::all_threads).max(1) {
+            for _ in 0..self.threads.unwrap_or_else(run::default_thread_count).max(1) {
                 scope.spawn(|| {
                     while let Some(&mutation) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
                         let caught = mutate::find(mutation);

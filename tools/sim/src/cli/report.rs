@@ -25,7 +25,7 @@ impl ReportVerb {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         std::fs::create_dir_all(&self.into)
             .with_context(|| format!("failed to create the directory {}", self.into.display()))?;
-        let threads = run::all_threads();
+        let threads = run::default_thread_count();
         let mut scale = if self.quick {
             Scale::quick(threads)
         } else {

@@ -142,11 +142,11 @@ impl RunVerb {
             cpu: self.cores.map(CpuOptions::with_cores),
             ..Options::default()
         };
-        let verdicts = match &self.trace {
+        let results = match &self.trace {
             Some(path) => vec![traced(options, self.first_seed, path)?],
             None => self.all(options),
         };
-        let summary = Summary::of(&options, &verdicts);
+        let summary = Summary::from_results(&options, &results);
         if self.json {
             println!("{}", summary.to_json());
         } else {
@@ -159,33 +159,33 @@ impl RunVerb {
         let seeds = self.first_seed..self.first_seed.saturating_add(self.seeds);
         let bar = progress::bar(self.seeds, "seeds");
         let failed = AtomicUsize::new(0);
-        let done = |verdict: &SeedResult| {
+        let done = |result: &SeedResult| {
             bar.inc(1);
-            for violation in verdict.violations.iter().take(1) {
+            for violation in result.violations.iter().take(1) {
                 let failed = failed.fetch_add(1, Ordering::Relaxed) + 1;
                 bar.set_prefix(format!("{failed} failed"));
-                bar.suspend(|| describe(&options, verdict.seed, violation));
+                bar.suspend(|| describe(&options, result.seed, violation));
             }
             true
         };
-        let threads = self.threads.unwrap_or_else(run::all_threads);
-        let verdicts = run::many(options, seeds, threads, &done);
+        let threads = self.threads.unwrap_or_else(run::default_thread_count);
+        let results = run::run_seeds(options, seeds, threads, &done);
         bar.finish_and_clear();
-        verdicts
+        results
     }
 }
 
 fn traced(options: Options, seed: u64, path: &PathBuf) -> anyhow::Result<SeedResult> {
     let file = File::create(path)
         .with_context(|| format!("cannot write the history to {}", path.display()))?;
-    let (verdict, trace) = run::one(options, seed, History::to(Box::new(BufWriter::new(file))));
+    let (result, trace) = run::run_seed(options, seed, History::with_sink(Box::new(BufWriter::new(file))));
     trace
         .finish()
         .with_context(|| format!("cannot write the history to {}", path.display()))?;
-    for violation in &verdict.violations {
+    for violation in &result.violations {
         describe(&options, seed, violation);
     }
-    Ok(verdict)
+    Ok(result)
 }
 
 pub(super) fn describe(options: &Options, seed: u64, violation: &watchfire_sim::oracle::Violation) {
@@ -197,7 +197,7 @@ pub(super) fn describe(options: &Options, seed: u64, violation: &watchfire_sim::
         "seed {seed} at {at_s:.3} s{node}: {}: {}\n  {}",
         violation.invariant,
         violation.words,
-        run::replay(options, seed)
+        run::replay_command(options, seed)
     );
 }
 

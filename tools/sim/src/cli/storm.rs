@@ -110,7 +110,7 @@ impl StormVerb {
             Some(path) => {
                 let file = File::create(path)
                     .with_context(|| format!("cannot write the history to {}", path.display()))?;
-                History::to(Box::new(BufWriter::new(file)))
+                History::with_sink(Box::new(BufWriter::new(file)))
             }
             None => History::default(),
         };

@@ -67,8 +67,8 @@ impl StormsVerb {
             true
         };
         let seeds = self.first_seed..self.first_seed.saturating_add(self.seeds);
-        let threads = self.threads.unwrap_or_else(run::all_threads);
-        let all = run::side_by_side(seeds, threads, &play, &done);
+        let threads = self.threads.unwrap_or_else(run::default_thread_count);
+        let all = run::run_in_parallel(seeds, threads, &play, &done);
         bar.finish_and_clear();
         let failed = all.iter().filter(|it| !it.result.is_well());
         let failed: Vec<String> = failed.map(Played::replay).collect();

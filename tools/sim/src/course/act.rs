@@ -20,10 +20,10 @@ const AMNESIA_MS: i64 = -3_600_000;
 
 /// Lets something happen.
 pub(crate) fn act(world: &mut World, action: Action) {
-    if world.trace.is_on() && !matches!(action, Action::Mischief | Action::LieOn) {
+    if world.trace.is_enabled() && !matches!(action, Action::Mischief | Action::LieOn) {
         world
             .trace
-            .line(world.now_us, None, format_args!("{action:?}"));
+            .write_line(world.now_us, None, format_args!("{action:?}"));
     }
     match action {
         Action::Boot { host } => command::boot(world, host),

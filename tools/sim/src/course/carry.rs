@@ -189,7 +189,7 @@ fn publish(world: &mut World, host: usize, id: CheckId, what: Option<Published>)
     }
     if let Some(watch) = world.oracles.spreading.get_mut(&check)
         && watch.verdict == new.verdict
-        && watch.seen_by(host)
+        && watch.mark_seen(host)
     {
         let took_ms = (now_us - watch.at_us) as f64 / 1e3;
         let mass = watch.mass;

@@ -100,7 +100,7 @@ pub(crate) fn receive(world: &mut World, host: usize, from: Party, bytes: &[u8],
     if world.hosts[host].agent.is_none() || lying::answer(world, host, from, bytes) {
         return;
     }
-    world.trace.mix(
+    world.trace.update_fingerprint(
         2,
         world.now_us ^ (host as u64) << 48 ^ (bytes.len() as u64) << 32,
     );
@@ -173,7 +173,7 @@ pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
     }
     world
         .trace
-        .mix(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
+        .update_fingerprint(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
     world.log(host, || format!("reports of check {check}: {kind:?}"));
     with(world, host, |agent, now| agent.handle_probe_report(now, report));
 }

@@ -131,8 +131,8 @@ pub(crate) fn note(world: &mut World, host: usize, check: u32) {
     let now_us = world.now_us;
     world
         .trace
-        .mix(5, now_us ^ (host as u64) << 48 ^ u64::from(check));
-    if world.trace.is_on() {
+        .update_fingerprint(5, now_us ^ (host as u64) << 48 ^ u64::from(check));
+    if world.trace.is_enabled() {
         world.log(host, || format!("probes check {check}"));
     }
     let is_second = world.oracles.coverage.probed(check, component, now_us);

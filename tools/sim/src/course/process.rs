@@ -28,7 +28,7 @@ pub(crate) fn kill(world: &mut World, host: usize) {
     }
     bulk::close_all(world, host);
     for watch in world.oracles.spreading.values_mut() {
-        watch.seen_by(host);
+        watch.mark_seen(host);
     }
 }
 

@@ -102,7 +102,7 @@ fn tick(world: &mut World, host: usize) {
         return;
     }
     world.hosts[host].tick_due_us = u64::MAX;
-    world.trace.mix(1, world.now_us ^ (host as u64) << 48);
+    world.trace.update_fingerprint(1, world.now_us ^ (host as u64) << 48);
     if world.has_cpu() {
         world.wake(gossip_of(host));
     } else {
@@ -143,7 +143,7 @@ fn hear_stream(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u
     if world.hosts[host].agent.is_none() {
         return;
     }
-    world.trace.mix(3, world.now_us ^ (host as u64) << 48);
+    world.trace.update_fingerprint(3, world.now_us ^ (host as u64) << 48);
     match &mut world.hosts[host].gossip {
         Some(gossip) => {
             gossip.streams.push_back((conn, frame));

@@ -206,9 +206,9 @@ impl World {
 
     /// A line of the history, if one is written.
     pub(crate) fn log(&mut self, host: usize, words: impl FnOnce() -> String) {
-        if self.trace.is_on() {
+        if self.trace.is_enabled() {
             self.trace
-                .line(self.now_us, Some(host), format_args!("{}", words()));
+                .write_line(self.now_us, Some(host), format_args!("{}", words()));
         }
     }
 
