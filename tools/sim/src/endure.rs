@@ -1,5 +1,5 @@
-//! Endurance: one node restarts thousands of times, and the others remember no
-//! more of it than at the beginning.
+//! An endurance test, which restarts one node thousands of times and measures whether the state of
+//! its peers grows.
 
 use watchfire_core::node::Node;
 
@@ -11,27 +11,27 @@ use crate::options::Options;
 use crate::trace::History;
 use crate::world::World;
 
-/// From one start to the next, microseconds: long enough to join and to write.
-const LIFE_US: u64 = 2_500_000;
-/// How long each of these lives lasts.
+/// The time between two restarts, in microseconds. It is long enough to join and to write.
+const RESTART_PERIOD_US: u64 = 2_500_000;
+/// The time for which each instance of the restarted agent runs, in microseconds.
 const UP_US: u64 = 2_000_000;
-/// After the last restart, time for what is kept for a while to go.
-const FADE_US: u64 = 60_000_000;
+/// The time after the last restart in which retained state can expire, in microseconds.
+const EXPIRY_US: u64 = 60_000_000;
 
-/// What so many restarts left behind.
+/// The size of the peers' state during and after a series of restarts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endurance {
-    /// Restarts.
+    /// The number of restarts.
     pub restarts: u64,
-    /// What the other nodes remember, by name; the largest of them.
+    /// The size of each named collection at the end of the run, as the maximum over all peers.
     pub after: Vec<(&'static str, usize)>,
-    /// The same while it went on, at its worst.
+    /// The peak size of each named collection during the run, as the maximum over all peers.
     pub worst: Vec<(&'static str, usize)>,
 }
 
-/// Restarts one of four nodes so many times.
+/// Restarts one of four nodes `restarts` times, and measures the state of the other three.
 #[must_use]
-pub fn restarts(restarts: u64, seed: u64) -> Endurance {
+pub fn measure_restarts(restarts: u64, seed: u64) -> Endurance {
     let options = Options {
         nodes: 4,
         checks: 20,
@@ -50,16 +50,16 @@ pub fn restarts(restarts: u64, seed: u64) -> Endurance {
                 why: Fault::Crash,
             },
         ));
-        plan.push((at_us + LIFE_US - UP_US, Action::Boot { host: 3 }));
-        at_us += LIFE_US;
+        plan.push((at_us + RESTART_PERIOD_US - UP_US, Action::Boot { host: 3 }));
+        at_us += RESTART_PERIOD_US;
     }
-    plan.push((at_us + FADE_US, Action::Phase(Phase::Turmoil)));
+    plan.push((at_us + EXPIRY_US, Action::Phase(Phase::Turmoil)));
     let mut world = World::new(options, seed, History::default());
     let mut worst = Vec::new();
     let mut after = Vec::new();
     course::run_watched(&mut world, plan, &mut |world| {
-        after = largest(world.agents().take(3));
-        worst = merge(&worst, &after);
+        after = max_state_sizes(world.agents().take(3));
+        worst = elementwise_max(&worst, &after);
     });
     Endurance {
         restarts,
@@ -68,12 +68,12 @@ pub fn restarts(restarts: u64, seed: u64) -> Endurance {
     }
 }
 
-fn largest<'a>(agents: impl Iterator<Item = &'a Agent>) -> Vec<(&'static str, usize)> {
-    agents.fold(Vec::new(), |most, agent| merge(&most, &sizes(agent.node())))
+fn max_state_sizes<'a>(agents: impl Iterator<Item = &'a Agent>) -> Vec<(&'static str, usize)> {
+    agents.fold(Vec::new(), |most, agent| elementwise_max(&most, &state_sizes(agent.node())))
 }
 
-/// The sizes of what a node remembers, by name.
-fn sizes(node: &Node) -> Vec<(&'static str, usize)> {
+/// Returns the name and the size of each collection of `node` that could grow with restarts.
+fn state_sizes(node: &Node) -> Vec<(&'static str, usize)> {
     vec![
         ("members", node.members().count()),
         ("claims", node.log_claims().count()),
@@ -81,7 +81,7 @@ fn sizes(node: &Node) -> Vec<(&'static str, usize)> {
     ]
 }
 
-fn merge(a: &[(&'static str, usize)], b: &[(&'static str, usize)]) -> Vec<(&'static str, usize)> {
+fn elementwise_max(a: &[(&'static str, usize)], b: &[(&'static str, usize)]) -> Vec<(&'static str, usize)> {
     if a.is_empty() {
         return b.to_vec();
     }
@@ -96,9 +96,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_restarts_leave_no_more_than_few() {
-        let few = restarts(20, 1);
-        let many = restarts(120, 1);
+    fn peer_state_does_not_grow_with_restarts() {
+        let few = measure_restarts(20, 1);
+        let many = measure_restarts(120, 1);
         assert_eq!(few.after, many.after);
         for ((name, few), (_, many)) in few.worst.iter().zip(&many.worst) {
             assert!(

@@ -1,5 +1,5 @@
-//! Planted bugs, and the runs that must find them. A bug that survives its seeds
-//! is a failure of the simulator.
+//! Mutation testing: defines the runs that must detect each deliberate bug. A mutation that
+//! survives all of its seeds reveals a gap in the simulator.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -10,37 +10,39 @@ use crate::faults::{Fault, FaultSet};
 use crate::options::{CpuOptions, Options};
 use crate::reports::{ReportOptions, ReportScenario};
 use crate::run;
-use crate::storm::{self, Storm, Trial};
+use crate::storm::{self, Storm, StormScenario};
 use crate::trace::History;
 use crate::uplink::Uplink;
 
-/// How a bug is looked for.
+/// The runs that must detect a mutation.
 #[derive(Clone, Copy, Debug)]
-pub struct Hunt {
-    /// The runs.
+pub struct MutationTest {
+    /// The options of each run.
     pub options: Options,
-    /// It must be found within so many of them.
+    /// The number of seeds within which the mutation must be detected.
     pub seeds: u64,
 }
 
-/// What a hunt came to.
+/// The result of testing one mutation.
 #[derive(Clone, Debug)]
-pub struct Catch {
-    /// The bug.
+pub struct MutationResult {
+    /// The mutation that was tested.
     pub mutation: Mutation,
-    /// Seeds needed, the last one included; nothing if it survived.
+    /// The number of seeds up to and including the one that detected the mutation, or `None` if the
+    /// mutation survived.
     pub seeds: Option<u64>,
-    /// What gave it away.
+    /// The violation or assertion that revealed the mutation.
+    #[doc(alias = "message")]
     pub words: Option<String>,
 }
 
-/// Most bugs show within a few seeds of these runs.
+/// The number of seeds per mutation. Most mutations are detected within the first few.
 const SEEDS: u64 = 20;
 
-/// How this bug is looked for: a small POP, and the faults in whose presence
-/// the rule that it breaks matters.
+/// Returns the runs that test `mutation`. They use a small POP and the faults under which the
+/// disabled rule matters.
 #[must_use]
-pub fn hunt(mutation: Mutation) -> Hunt {
+pub fn standard_test_for(mutation: Mutation) -> MutationTest {
     let small = Options {
         nodes: 8,
         checks: 60,
@@ -51,7 +53,7 @@ pub fn hunt(mutation: Mutation) -> Hunt {
         faults: faults.iter().copied().collect(),
         ..small
     };
-    let beyond = |uplink| Options {
+    let with_uplink = |uplink| Options {
         uplink: Some(uplink),
         checks: 240,
         ..small
@@ -65,8 +67,8 @@ pub fn hunt(mutation: Mutation) -> Hunt {
         Mutation::ReportsNotDeduplicated => reported(ReportScenario::Burst),
         Mutation::ReportsNeverBackOff => reported(ReportScenario::Healthy),
         Mutation::ReportsBiasTheBrake => reported(ReportScenario::Mass),
-        Mutation::NoBrake | Mutation::BrakeNeverLetsGo => beyond(Uplink::Dead),
-        Mutation::BrakeHidesAThird => beyond(Uplink::Third),
+        Mutation::NoBrake | Mutation::BrakeNeverLetsGo => with_uplink(Uplink::Dead),
+        Mutation::BrakeHidesAThird => with_uplink(Uplink::Third),
         Mutation::NewAddressIsNewCheck | Mutation::DeadResolverIsNoAddress => Options {
             by_name: true,
             ..small
@@ -83,26 +85,26 @@ pub fn hunt(mutation: Mutation) -> Hunt {
             with(&[Fault::Liar])
         }
         Mutation::EvictedIsHeard => with(&[Fault::Liar]),
-        // Who measures seldom is overtaken for long.
+        // With a long interval, a forged slot outranks the honest owner's slot for longer.
         Mutation::DeadOutrankTheLiving => Options {
             interval_us: 20_000_000,
             ..with(&[Fault::Liar])
         },
-        // What they cost shows best where nothing else happens.
+        // The effect is easiest to see without other faults.
         Mutation::LateNack => small,
         Mutation::ReleaseWinsTerm => with(&[Fault::Drain, Fault::Capacity]),
         Mutation::SuspicionAfterStall => with(&[Fault::Stall]),
         Mutation::NoRefutation => with(&[Fault::Stall, Fault::Slow]),
         Mutation::EpochBelowFloorIgnored => with(&[Fault::EpochReuse]),
-        // It shows while its author is neither suspected nor dead: among other
-        // faults somebody is sure to suspect it, and the shadows cover for it.
+        // The bug shows only while the slot's author is neither suspected nor dead. With other
+        // faults, some member would suspect the author, and shadows would probe its checks.
         Mutation::StaleSlotIsEvidence => with(&[Fault::ConfigSkew]),
         _ => Options {
             faults: FaultSet::ALL,
             ..small
         },
     };
-    Hunt {
+    MutationTest {
         options: Options {
             mutation: Some(mutation),
             ..options
@@ -111,19 +113,19 @@ pub fn hunt(mutation: Mutation) -> Hunt {
     }
 }
 
-/// The bugs that only show where processors cost time: each kept a POP from
-/// ever being calm.
+/// Returns the overload scenario for a mutation that shows only when work costs CPU time, or `None`
+/// for other mutations. Each of these mutations keeps a POP from converging.
 #[must_use]
-pub fn storm(mutation: Mutation) -> Option<Storm> {
-    // Each in the trial in which the rule that it breaks is the only one that holds the POP.
+pub fn storm_for(mutation: Mutation) -> Option<Storm> {
+    // Each mutation runs in the scenario in which only the disabled rule protects the POP.
     let (scenario, nodes, checks, until_s) = match mutation {
-        Mutation::UnboundedDatagrams => (Trial::ColdStart, 24, 480, 25),
-        Mutation::LateAnswersDropped => (Trial::SlowNetwork, 16, 320, 25),
-        Mutation::SocketsFirst => (Trial::Reload, 8, 6_000, 35),
+        Mutation::UnboundedDatagrams => (StormScenario::ColdStart, 24, 480, 25),
+        Mutation::LateAnswersDropped => (StormScenario::SlowNetwork, 16, 320, 25),
+        Mutation::SocketsFirst => (StormScenario::Reload, 8, 6_000, 35),
         Mutation::EveryRankProbesWithoutEvidence
         | Mutation::SilenceIsANo
-        | Mutation::BackupWithoutBudget => (Trial::PullsLost, 16, 320, 60),
-        Mutation::WeakSlotOpensTheDoor => (Trial::NoPorts, 16, 320, 120),
+        | Mutation::BackupWithoutBudget => (StormScenario::PullsLost, 16, 320, 60),
+        Mutation::WeakSlotOpensTheDoor => (StormScenario::NoPorts, 16, 320, 120),
         _ => return None,
     };
     Some(Storm {
@@ -152,46 +154,46 @@ pub fn storm(mutation: Mutation) -> Option<Storm> {
     })
 }
 
-/// How many storms a bug has to show itself in.
+/// The number of overload runs within which a mutation must be detected.
 const STORMS: u64 = 3;
 
-/// In how many runs a bug is looked for.
+/// Returns the maximum number of seeds that are run to detect `mutation`.
 #[must_use]
-pub fn runs(mutation: Mutation) -> u64 {
-    if storm(mutation).is_some() {
+pub fn seed_limit(mutation: Mutation) -> u64 {
+    if storm_for(mutation).is_some() {
         STORMS
     } else {
-        hunt(mutation).seeds
+        standard_test_for(mutation).seeds
     }
 }
 
-/// Looks for one bug.
+/// Runs seeds with `mutation` enabled until one detects it or none is left.
 #[must_use]
-pub fn find(mutation: Mutation) -> Catch {
-    let found = match storm(mutation) {
-        Some(sick) => find_in_storms(&sick, STORMS),
-        None => find_in_runs(&hunt(mutation)),
+pub fn test_mutation(mutation: Mutation) -> MutationResult {
+    let found = match storm_for(mutation) {
+        Some(mutated) => detect_in_storms(&mutated, STORMS),
+        None => detect_in_standard_runs(&standard_test_for(mutation)),
     };
     let (seeds, words) = found.unzip();
-    Catch {
+    MutationResult {
         mutation,
         seeds,
         words,
     }
 }
 
-/// The POP must be well without the bug, and not with it. Gives the seeds needed, and what
-/// gave it away.
-fn find_in_storms(sick: &Storm, seeds: u64) -> Option<(u64, String)> {
-    let mut healthy = *sick;
+/// Searches for a seed for which the storm fails with the mutation and passes without it. Returns
+/// the number of seeds needed and a description of the failure.
+fn detect_in_storms(mutated: &Storm, seeds: u64) -> Option<(u64, String)> {
+    let mut healthy = *mutated;
     healthy.options.mutation = None;
     healthy.cpu.order = TurnOrder::default();
     (0..seeds).find_map(|seed| {
-        let (weathered, _) = storm::run(sick, seed, History::default());
-        if weathered.is_well() || !storm::run(&healthy, seed, History::default()).0.is_well() {
+        let (result, _) = storm::run_storm(mutated, seed, History::default());
+        if result.has_passed() || !storm::run_storm(&healthy, seed, History::default()).0.has_passed() {
             return None;
         }
-        let words = match weathered.broken.first() {
+        let words = match result.broken.first() {
             Some(broken) => format!("bounds: {}, at worst {:.1}", broken.bound, broken.worst),
             None => "it never becomes calm".to_owned(),
         };
@@ -199,22 +201,23 @@ fn find_in_storms(sick: &Storm, seeds: u64) -> Option<(u64, String)> {
     })
 }
 
-/// The same in ordinary runs: a seed counts only if it passes without the bug.
-fn find_in_runs(hunt: &Hunt) -> Option<(u64, String)> {
+/// Searches for a seed for which a standard run fails with the mutation and passes without it.
+/// Returns the number of seeds needed and a description of the failure.
+fn detect_in_standard_runs(test: &MutationTest) -> Option<(u64, String)> {
     let healthy = Options {
         mutation: None,
-        ..hunt.options
+        ..test.options
     };
-    (0..hunt.seeds).find_map(|seed| {
-        let words = given_away(hunt.options, seed)?;
+    (0..test.seeds).find_map(|seed| {
+        let words = describe_first_failure(test.options, seed)?;
         let (control, _) = run::run_seed(healthy, seed, History::default());
         control.violations.is_empty().then_some((seed + 1, words))
     })
 }
 
-/// What gives a bug away in one run: a broken invariant, or an assertion of the core's own,
-/// where those are built in.
-fn given_away(options: Options, seed: u64) -> Option<String> {
+/// Runs `seed`, and describes its first violation or the failed assertion of the core. Returns
+/// `None` if the run passes.
+fn describe_first_failure(options: Options, seed: u64) -> Option<String> {
     let run = || run::run_seed(options, seed, History::default()).0;
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(result) => {

@@ -38,7 +38,7 @@ pub struct SlotHistory {
 impl SlotHistory {
     /// Returns the most slots that an agent stored at the end of any minute.
     #[must_use]
-    pub fn peak(&self) -> usize {
+    pub fn peak_slots(&self) -> usize {
         self.slots.iter().copied().max().unwrap_or(0)
     }
 
@@ -60,7 +60,7 @@ impl SlotHistory {
 
 /// Injects faults for `fault_minutes`, and then leaves the POP idle for [`IDLE_MINUTES`].
 #[must_use]
-pub fn run(options: Options, fault_minutes: u64, seed: u64) -> SlotHistory {
+pub fn measure_retention(options: Options, fault_minutes: u64, seed: u64) -> SlotHistory {
     let plan = plan_faults(&options, fault_minutes, &mut SeededRng::new(seed).fork(2));
     // Each origin has two definitions, of which one is configured at a time.
     let both = Options {

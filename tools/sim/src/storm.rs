@@ -1,9 +1,9 @@
-//! Loads that once kept themselves alive: a POP on processors that cost time,
-//! tried in one way, and what became of it.
+//! Overload scenarios (storms), which test that a POP recovers instead of sustaining its own
+//! overload. All work costs simulated CPU time.
 //!
-//! Each scenario starts a POP, lets it become calm if it can, tries it, and
-//! watches what it sends, probes and spends until the end. Nothing ends it
-//! early: a storm is to be seen.
+//! Each scenario starts a POP, gives it time to converge, applies a disturbance, and records the
+//! traffic, probes and CPU use until the end. Violations do not end the run early, so that the
+//! whole course of an overload is visible.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -26,40 +26,40 @@ use crate::world::origin::OriginHealth;
 
 use crate::world::World;
 
-/// How a POP is tried.
+/// The disturbance that an overload scenario applies to the POP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trial {
-    /// Not at all: agents start one after another, as a script starts them.
+pub enum StormScenario {
+    /// The agents start one after another, as from a script, and nothing else happens.
     Start,
     /// All agents start within a tenth of a second.
     ColdStart,
-    /// Everybody does everything ten times slower for five seconds.
+    /// All agents run ten times slower for five seconds.
     SlowAll,
-    /// Half of all agents do.
+    /// Half of the agents run ten times slower for five seconds.
     SlowHalf,
-    /// One does.
+    /// One agent runs ten times slower for five seconds.
     SlowOne,
-    /// Busy loops share the cores for twenty seconds.
+    /// Busy loops compete for the cores for twenty seconds.
     Hogs,
-    /// All are killed and started at once.
+    /// All agents are killed and restarted at once.
     RestartAll,
-    /// All definitions change on all at once.
+    /// All check definitions change on all agents at once.
     Reload,
-    /// A third of all agents is killed.
+    /// A third of the agents are killed.
     KillThird,
-    /// Half of all origins refuse for twenty seconds.
+    /// Half of the origins refuse connections for twenty seconds.
     HalfDown,
-    /// All definitions change, and for twenty seconds no pull arrives: members live, and
-    /// nobody learns who probes what.
+    /// All check definitions change, and all pulls are lost for twenty seconds. The members stay
+    /// alive, but cannot learn which member probes which check.
     PullsLost,
-    /// For twenty seconds nobody can measure half of the checks.
+    /// All agents lack local ports for half of the checks for twenty seconds.
     NoPorts,
-    /// Agents start on a network whose round trip takes 60 ms.
+    /// The agents start on a network with a round-trip time of 60 ms.
     SlowNetwork,
 }
 
-impl Trial {
-    /// All of them.
+impl StormScenario {
+    /// All scenarios, in the order in which seeds select them.
     pub const ALL: [Self; 13] = [
         Self::Start,
         Self::ColdStart,
@@ -76,22 +76,23 @@ impl Trial {
         Self::SlowNetwork,
     ];
 
-    const fn reloads(self) -> bool {
+    const fn has_reload(self) -> bool {
         matches!(self, Self::Reload | Self::PullsLost)
     }
 
-    /// For how long it is watched, seconds: until calm is due, and a little more.
-    const fn watched_s(self) -> u64 {
+    /// Returns how long the run continues after the disturbance starts, in seconds. The time
+    /// slightly exceeds the deadline for recovery.
+    const fn observation_period_s(self) -> u64 {
         match self {
             Self::Start | Self::ColdStart | Self::SlowNetwork => 5,
             Self::SlowAll | Self::SlowHalf | Self::SlowOne | Self::Reload | Self::KillThird => 20,
             Self::Hogs | Self::RestartAll | Self::HalfDown | Self::PullsLost => 35,
-            // What was given up is taken back after half a minute or a whole one.
+            // An agent resumes a check that it gave up after 30 or 60 s.
             Self::NoPorts => 100,
         }
     }
 
-    /// Its name.
+    /// Returns the scenario's name on the command line.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -112,13 +113,13 @@ impl Trial {
     }
 }
 
-impl fmt::Display for Trial {
+impl fmt::Display for StormScenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-impl FromStr for Trial {
+impl FromStr for StormScenario {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -130,30 +131,30 @@ impl FromStr for Trial {
     }
 }
 
-/// What is asked for.
+/// The parameters of one overload run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Storm {
-    /// How the POP is tried.
-    pub scenario: Trial,
-    /// Nodes, checks, interval, fast interval, timeout.
+    /// The disturbance to apply.
+    pub scenario: StormScenario,
+    /// The size of the POP and the timing of its checks.
     pub options: Options,
-    /// How the processors are.
+    /// The parameters of the CPU model.
     pub cpu: CpuOptions,
-    /// From the first start to the last in [`Trial::Start`] and before
-    /// every other trial, microseconds.
+    /// The time between the starts of the first and the last agent, in microseconds.
+    /// [`StormScenario::ColdStart`] ignores this value.
     pub start_within_us: u64,
-    /// When the trial begins, seconds.
+    /// The virtual time at which the disturbance begins, in seconds.
     pub at_s: u64,
-    /// When all ends, seconds.
+    /// The virtual time at which the run ends, in seconds.
     pub until_s: u64,
 }
 
 impl Storm {
-    /// The storm of a seed, in a POP of one of these sizes: 26 seeds in a row are every trial
-    /// on cores of their own and on two that all share. Each doubling of the size is as likely
-    /// as any other.
+    /// Derives the parameters of a run from `seed`. The POP size is drawn log-uniformly from
+    /// `nodes`. Any 26 consecutive seeds cover every scenario, both with dedicated cores and with
+    /// two shared cores.
     #[must_use]
-    pub fn drawn(seed: u64, nodes: RangeInclusive<usize>, checks_each: usize) -> Self {
+    pub fn from_seed(seed: u64, nodes: RangeInclusive<usize>, checks_each: usize) -> Self {
         let mut rng = SeededRng::new(seed).fork(3);
         let (least, most) = (*nodes.start(), *nodes.end());
         let nodes = loop {
@@ -162,7 +163,7 @@ impl Storm {
                 break nodes;
             }
         };
-        let scenario = Trial::ALL[(seed % Trial::ALL.len() as u64) as usize];
+        let scenario = StormScenario::ALL[(seed % StormScenario::ALL.len() as u64) as usize];
         let cores = [Cores::Own, Cores::Shared(2)][(seed % 2) as usize];
         let start_within_us = START_APART_US * nodes as u64;
         let at_s = start_within_us.div_ceil(SECOND_US) + FORMING_S;
@@ -179,71 +180,70 @@ impl Storm {
             cpu: CpuOptions::with_cores(cores),
             start_within_us,
             at_s,
-            until_s: at_s + scenario.watched_s(),
+            until_s: at_s + scenario.observation_period_s(),
         }
     }
 }
 
-/// From one start of an agent to the next, as a script takes.
+/// The time between the starts of two agents, which is typical of a script, in microseconds.
 pub const START_APART_US: u64 = 50_000;
-/// From the last start to a drawn trial, seconds.
+/// The time from the start of the last agent to the disturbance of a random storm, in seconds.
 const FORMING_S: u64 = 20;
-/// How many times slower the slow are, and for how long.
-const SLOW_TIMES: f64 = 10.0;
+/// The factor by which the `slow-*` scenarios slow agents down.
+const SLOWDOWN_FACTOR: f64 = 10.0;
 const SLOW_US: u64 = 5 * SECOND_US;
-/// How long busy loops run, and how many there are.
+/// The time for which the busy loops run.
 const HOG_US: u64 = 20 * SECOND_US;
-/// How many there are.
+/// The number of busy-looping threads in [`StormScenario::Hogs`].
 pub const HOGS: usize = 100;
-/// While agents are slow or beside busy loops, one origin in so many dies.
-const DYING_DIVISOR: usize = 200;
-/// One way through a slow network.
+/// One in this many origins fails while agents are slow or compete with busy loops.
+const FAILING_DIVISOR: usize = 200;
+/// The one-way delay in [`StormScenario::SlowNetwork`].
 const SLOW_DELAY_US: u64 = 30_000;
-/// How long origins are down, pulls lost, or ports used up.
-const TROUBLE_US: u64 = 20 * SECOND_US;
+/// The time for which origins are down, pulls are lost or ports are exhausted.
+const FAULT_US: u64 = 20 * SECOND_US;
 
-/// What became of it.
+/// The result of one overload run.
 #[derive(Clone, Debug, Serialize)]
 pub struct StormResult {
-    /// When everybody knew everybody, seconds after the first start.
+    /// The time at which all members first knew each other, in seconds since the first start.
     pub formed_s: Option<f64>,
-    /// Since when all is calm, to the end: nobody suspected, one prober per
-    /// check.
+    /// The start of the steady state that lasted until the end of the run, in seconds. In the
+    /// steady state, no member is suspected and exactly one agent probes each check.
     pub calm_since_s: Option<f64>,
-    /// When the trial ended, if there was one.
+    /// The time at which the disturbance ended, in seconds, if there was one.
     pub trial_ended_s: Option<f64>,
-    /// From the first probe of an origin that died under load to its Down in every table,
-    /// seconds at most.
+    /// The longest time from the first probe of an origin that failed under load until it was Down
+    /// in every table, in seconds.
     pub down_within_s: Option<f64>,
-    /// Windows of ten seconds.
+    /// The statistics of each window of 10 s.
     pub rows: Vec<Row>,
-    /// Bounds that did not hold.
+    /// The load bounds that were exceeded.
     pub broken: Vec<BrokenBound>,
-    /// Other invariants that did not hold, how often each, and the first of
-    /// them.
+    /// The names of the other invariants that were violated, each with its number of violations.
     pub violations: Vec<(String, u64)>,
-    /// See [`StormResult::violations`].
+    /// The details of the first violations that [`StormResult::violations`] counts.
     pub first_violations: Vec<Violation>,
-    /// Datagrams of each kind, per agent and second over the whole run.
+    /// The datagrams of each message kind per agent and second, averaged over the run.
     pub kinds: Vec<(&'static str, f64)>,
-    /// The node's counters with the greatest sums over all agents, at the end.
+    /// The nodes' counters at the end of the run, summed over all agents.
     pub counters: Vec<(&'static str, u64)>,
-    /// Events that the simulator carried out.
+    /// The number of events that the simulator processed.
     pub steps: u64,
-    /// Of the whole history.
+    /// A hash of the run's events.
     pub fingerprint: u64,
 }
 
 impl StormResult {
-    /// No bound was broken, and all was calm in the end.
+    /// Returns whether all bounds and invariants held and the run ended in the steady state.
     #[must_use]
-    pub fn is_well(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         self.broken.is_empty() && self.violations.is_empty() && self.calm_since_s.is_some()
     }
 
-    /// What is not well, a line each.
+    /// Returns one message for each reason why the run failed.
     #[must_use]
-    pub fn complaints(&self) -> Vec<String> {
+    pub fn failure_messages(&self) -> Vec<String> {
         let bounds = self.broken.iter().map(|it| {
             format!(
                 "bound broken: {} ({} times, first at {:.1} s, worst {:.1})",
@@ -258,38 +258,38 @@ impl StormResult {
             let words = first.map_or("", |first| first.words.as_str());
             format!("invariant broken: {invariant} ({times} times): {words}")
         });
-        let restless = self
+        let not_converged = self
             .calm_since_s
             .is_none()
             .then(|| "not calm at the end".to_owned());
-        bounds.chain(invariants).chain(restless).collect()
+        bounds.chain(invariants).chain(not_converged).collect()
     }
 }
 
-/// Runs one.
+/// Runs `storm` with `seed`, and returns its result together with `trace`.
 #[must_use]
-pub fn run(storm: &Storm, seed: u64, trace: History) -> (StormResult, History) {
+pub fn run_storm(storm: &Storm, seed: u64, trace: History) -> (StormResult, History) {
     let options = Options {
         cpu: Some(storm.cpu),
-        hogs: if storm.scenario == Trial::Hogs {
+        hogs: if storm.scenario == StormScenario::Hogs {
             HOGS
         } else {
             0
         },
-        // The old definitions and the new ones.
-        checks: storm.options.checks * (1 + usize::from(storm.scenario.reloads())),
+        // A reload needs an old and a new definition for each origin.
+        checks: storm.options.checks * (1 + usize::from(storm.scenario.has_reload())),
         names: Some(storm.options.checks),
         ..storm.options
     };
-    let plan = plan(storm, &mut SeededRng::new(seed).fork(2));
+    let plan = plan_storm(storm, &mut SeededRng::new(seed).fork(2));
     let mut world = World::new(options, seed, trace);
     world.oracles.goes_on = true;
     course::run(&mut world, plan);
     oracle::judge_rest(&mut world);
-    weathered(world, storm)
+    collect_result(world, storm)
 }
 
-fn weathered(world: World, storm: &Storm) -> (StormResult, History) {
+fn collect_result(world: World, storm: &Storm) -> (StormResult, History) {
     let seconds = |us: u64| us as f64 / SECOND_US as f64;
     let load = &world.load;
     let agent_s = storm.until_s as f64 * storm.options.nodes as f64;
@@ -305,7 +305,7 @@ fn weathered(world: World, storm: &Storm) -> (StormResult, History) {
         "bulk_paced",
         threads.map(|it| it.cpu.throttled_count()).sum(),
     );
-    let weathered = StormResult {
+    let result = StormResult {
         formed_s: load.calm.formed_us.map(seconds),
         calm_since_s: load.calm.since_us.map(seconds),
         trial_ended_s: load.loaded.and_then(|(_, ended)| ended).map(seconds),
@@ -326,19 +326,19 @@ fn weathered(world: World, storm: &Storm) -> (StormResult, History) {
         steps: world.measures.steps,
         fingerprint: world.trace.fingerprint(),
     };
-    (weathered, world.trace)
+    (result, world.trace)
 }
 
-fn plan(storm: &Storm, rng: &mut SeededRng) -> Plan {
+fn plan_storm(storm: &Storm, rng: &mut SeededRng) -> Plan {
     let nodes = storm.options.nodes;
     let mut plan = vec![(0, Action::Phase(Phase::Settle))];
     let within_us = match storm.scenario {
-        Trial::ColdStart => SECOND_US / 10,
+        StormScenario::ColdStart => SECOND_US / 10,
         _ => storm.start_within_us,
     };
     let checks = storm.options.checks as u32;
     for host in 0..nodes {
-        if storm.scenario.reloads() {
+        if storm.scenario.has_reload() {
             let take = (checks..2 * checks).collect();
             let give = Vec::new();
             plan.push((0, Action::Reload { host, take, give }));
@@ -346,43 +346,43 @@ fn plan(storm: &Storm, rng: &mut SeededRng) -> Plan {
         let boot_us = host as u64 * within_us / nodes as u64 + rng.below(2_000);
         plan.push((boot_us, Action::Boot { host }));
     }
-    try_pop(storm, rng, &mut plan);
+    plan_disturbance(storm, rng, &mut plan);
     plan.push((storm.until_s * SECOND_US, Action::Phase(Phase::Turmoil)));
     plan.sort_by_key(|(at_us, _)| *at_us);
     plan
 }
 
-/// Lays out what the POP is tried by.
-fn try_pop(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
+/// Appends the actions of the scenario's disturbance to `plan`.
+fn plan_disturbance(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
     let nodes = storm.options.nodes;
     let at_us = storm.at_s * SECOND_US;
-    let mut trial = |from_us: u64, to_us: u64| {
+    let mut mark_overload = |from_us: u64, to_us: u64| {
         plan.push((from_us, Action::Load { on: true }));
         plan.push((to_us, Action::Load { on: false }));
     };
     match storm.scenario {
-        Trial::Start | Trial::ColdStart => {}
-        Trial::SlowAll | Trial::SlowHalf | Trial::SlowOne => {
-            trial(at_us, at_us + SLOW_US);
+        StormScenario::Start | StormScenario::ColdStart => {}
+        StormScenario::SlowAll | StormScenario::SlowHalf | StormScenario::SlowOne => {
+            mark_overload(at_us, at_us + SLOW_US);
             let hosts: Vec<usize> = match storm.scenario {
-                Trial::SlowAll => (0..nodes).collect(),
-                Trial::SlowHalf => rng.sample(nodes, nodes / 2),
+                StormScenario::SlowAll => (0..nodes).collect(),
+                StormScenario::SlowHalf => rng.sample(nodes, nodes / 2),
                 _ => vec![rng.index(nodes)],
             };
-            for (at_us, times) in [(at_us, SLOW_TIMES), (at_us + SLOW_US, 1.0)] {
+            for (at_us, times) in [(at_us, SLOWDOWN_FACTOR), (at_us + SLOW_US, 1.0)] {
                 let hosts = hosts.clone();
                 plan.push((at_us, Action::Slow { hosts, times }));
             }
-            kill_few(storm, rng, plan);
+            plan_few_origin_failures(storm, rng, plan);
         }
-        Trial::Hogs => {
-            trial(at_us, at_us + HOG_US);
+        StormScenario::Hogs => {
+            mark_overload(at_us, at_us + HOG_US);
             plan.push((at_us, Action::Hog { for_us: HOG_US }));
-            kill_few(storm, rng, plan);
+            plan_few_origin_failures(storm, rng, plan);
         }
-        Trial::RestartAll => {
-            // Fifteen seconds are for the joining.
-            trial(at_us, at_us + 15 * SECOND_US);
+        StormScenario::RestartAll => {
+            // The agents have 15 s to rejoin.
+            mark_overload(at_us, at_us + 15 * SECOND_US);
             for host in 0..nodes {
                 let why = Fault::PopRestart;
                 let down_us = at_us + rng.below(100_000);
@@ -391,41 +391,42 @@ fn try_pop(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
                 plan.push((up_us, Action::Boot { host }));
             }
         }
-        Trial::Reload => {
-            trial(at_us, at_us + 100_000);
-            reload(storm, rng, plan);
+        StormScenario::Reload => {
+            mark_overload(at_us, at_us + 100_000);
+            plan_reload(storm, rng, plan);
         }
-        Trial::PullsLost => {
-            trial(at_us, at_us + TROUBLE_US);
+        StormScenario::PullsLost => {
+            mark_overload(at_us, at_us + FAULT_US);
             plan.push((at_us, Action::LosePulls(true)));
-            plan.push((at_us + TROUBLE_US, Action::LosePulls(false)));
-            reload(storm, rng, plan);
+            plan.push((at_us + FAULT_US, Action::LosePulls(false)));
+            plan_reload(storm, rng, plan);
         }
-        // No bound on calm: who gave a check up takes it back half a minute later.
-        Trial::NoPorts => {
+        // The recovery bound does not apply, because an agent resumes a check that it gave up only
+        // after 30 s.
+        StormScenario::NoPorts => {
             plan.push((at_us, Action::NobodyMeasures(true)));
-            plan.push((at_us + TROUBLE_US, Action::NobodyMeasures(false)));
+            plan.push((at_us + FAULT_US, Action::NobodyMeasures(false)));
         }
-        Trial::SlowNetwork => {
-            trial(0, storm.start_within_us + storm.options.interval_us);
+        StormScenario::SlowNetwork => {
+            mark_overload(0, storm.start_within_us + storm.options.interval_us);
             plan.push((0, Action::Delay { us: SLOW_DELAY_US }));
         }
-        Trial::KillThird => {
-            trial(at_us, at_us + 5 * SECOND_US);
+        StormScenario::KillThird => {
+            mark_overload(at_us, at_us + 5 * SECOND_US);
             for host in rng.sample(nodes, nodes / 3) {
                 let why = Fault::Crash;
                 plan.push((at_us, Action::Kill { host, why }));
             }
         }
-        Trial::HalfDown => {
-            trial(at_us, at_us + TROUBLE_US);
-            turn_half(storm, rng, plan);
+        StormScenario::HalfDown => {
+            mark_overload(at_us, at_us + FAULT_US);
+            plan_mass_failure(storm, rng, plan);
         }
     }
 }
 
-/// All definitions change on all, within a tenth of a second.
-fn reload(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
+/// Schedules a change of all check definitions on all hosts within 100 ms.
+fn plan_reload(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
     let (checks, at_us) = (storm.options.checks as u32, storm.at_s * SECOND_US);
     for host in 0..storm.options.nodes {
         let take = (0..checks).collect();
@@ -435,12 +436,13 @@ fn reload(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
     }
 }
 
-/// One origin in [`DYING_DIVISOR`] dies as the load begins; every other one of them hangs.
-fn kill_few(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
+/// Schedules the failure of one in [`FAILING_DIVISOR`] origins at the start of the disturbance. The
+/// failed origins alternate between hanging and refusing connections.
+fn plan_few_origin_failures(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
     let checks = storm.options.checks;
-    let dying = rng.sample(checks, checks.div_ceil(DYING_DIVISOR));
-    let ways = [OriginHealth::Hanging, OriginHealth::Refusing];
-    for (check, health) in dying.into_iter().zip(ways.into_iter().cycle()) {
+    let dying = rng.sample(checks, checks.div_ceil(FAILING_DIVISOR));
+    let failure_modes = [OriginHealth::Hanging, OriginHealth::Refusing];
+    for (check, health) in dying.into_iter().zip(failure_modes.into_iter().cycle()) {
         let (checks, why) = (vec![check as u32], None);
         let action = Action::Origins {
             checks,
@@ -451,13 +453,13 @@ fn kill_few(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
     }
 }
 
-/// Half of all origins refuse for a while.
-fn turn_half(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
+/// Schedules a period in which half of the origins refuse connections.
+fn plan_mass_failure(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
     let (checks, at_us) = (storm.options.checks as u32, storm.at_s * SECOND_US);
     let half: Vec<u32> = (0..checks).filter(|_| rng.chance(0.5)).collect();
     let states = [
         (at_us, OriginHealth::Refusing),
-        (at_us + TROUBLE_US, OriginHealth::Good),
+        (at_us + FAULT_US, OriginHealth::Good),
     ];
     for (at_us, health) in states {
         let (checks, why) = (half.clone(), None);

@@ -124,10 +124,10 @@ fn the_replicated_state_returns_to_one_slot_per_check_after_faults() {
         checks: 20,
         ..Options::default()
     };
-    let result = retention::run(options, 5, 1);
+    let result = retention::measure_retention(options, 5, 1);
     assert!(result.violations.is_empty(), "{:#?}", result.violations);
     assert!(
-        result.peak() > 3 * options.checks,
+        result.peak_slots() > 3 * options.checks,
         "the faults left too few slots behind"
     );
     assert!(result.is_bounded(), "{result:?}");

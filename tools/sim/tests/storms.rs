@@ -2,10 +2,10 @@
 
 use watchfire_sim::cpu::{Cores, Costs};
 use watchfire_sim::options::{CpuOptions, Options};
-use watchfire_sim::storm::{self, Storm, StormResult, Trial};
+use watchfire_sim::storm::{self, Storm, StormResult, StormScenario};
 use watchfire_sim::trace::History;
 
-fn storm(scenario: Trial, cores: Cores) -> Storm {
+fn storm(scenario: StormScenario, cores: Cores) -> Storm {
     Storm {
         scenario,
         options: Options {
@@ -20,20 +20,20 @@ fn storm(scenario: Trial, cores: Cores) -> Storm {
         start_within_us: 400_000,
         at_s: 15,
         // What was given up is taken back after half a minute or a whole one.
-        until_s: if scenario == Trial::NoPorts { 120 } else { 50 },
+        until_s: if scenario == StormScenario::NoPorts { 120 } else { 50 },
     }
 }
 
 fn run(storm: &Storm) -> StormResult {
-    storm::run(storm, 1, History::default()).0
+    storm::run_storm(storm, 1, History::default()).0
 }
 
 #[test]
 fn a_small_pop_rides_out_every_trial() {
-    for scenario in Trial::ALL {
+    for scenario in StormScenario::ALL {
         for cores in [Cores::Own, Cores::Shared(2)] {
-            let weathered = run(&storm(scenario, cores));
-            let complaints = weathered.complaints();
+            let result = run(&storm(scenario, cores));
+            let complaints = result.failure_messages();
             assert!(
                 complaints.is_empty(),
                 "{scenario} on {cores}: {complaints:#?}"
@@ -44,33 +44,33 @@ fn a_small_pop_rides_out_every_trial() {
 
 #[test]
 fn a_storm_is_one_history() {
-    let trial = storm(Trial::SlowHalf, Cores::Shared(2));
+    let trial = storm(StormScenario::SlowHalf, Cores::Shared(2));
     assert_eq!(run(&trial).fingerprint, run(&trial).fingerprint);
 }
 
 #[test]
 fn a_processor_that_cannot_keep_up_shows() {
-    let mut trial = storm(Trial::Start, Cores::Shared(1));
+    let mut trial = storm(StormScenario::Start, Cores::Shared(1));
     let mut costs = Costs::default();
     costs.machine.shared_times = 60.0;
     trial.cpu.costs = costs;
-    let weathered = run(&trial);
-    let last = weathered.rows.last().expect("it ran for 50 s");
+    let result = run(&trial);
+    let last = result.rows.last().expect("it ran for 50 s");
     assert!(last.busy_percent > 80.0, "{last:?}");
-    assert!(weathered.calm_since_s.is_none());
+    assert!(result.calm_since_s.is_none());
     assert!(last.oldest_ms > 100.0, "{last:?}");
 }
 
 #[test]
 fn threads_that_have_no_cpu_time_left_still_get_all_verdicts() {
     let paced = |heartbeat_us| {
-        let mut trial = storm(Trial::Reload, Cores::Own);
+        let mut trial = storm(StormScenario::Reload, Cores::Own);
         trial.options.checks = 800;
         trial.cpu.costs.gossip.heartbeat_us = heartbeat_us;
         (trial.at_s, trial.until_s) = (30, 50);
-        let weathered = run(&trial);
-        assert_eq!(weathered.complaints(), [""; 0]);
-        let mut counters = weathered.counters.into_iter();
+        let result = run(&trial);
+        assert_eq!(result.failure_messages(), [""; 0]);
+        let mut counters = result.counters.into_iter();
         counters.find_map(|(name, count)| (name == "bulk_paced").then_some(count))
     };
     assert_eq!(paced(5.0), Some(0));
@@ -82,9 +82,9 @@ fn threads_that_have_no_cpu_time_left_still_get_all_verdicts() {
 #[test]
 fn storms_that_once_broke_a_bound_do_not() {
     for seed in [869, 993] {
-        let drawn = Storm::drawn(seed, 24..=168, 30);
-        let (weathered, _) = storm::run(&drawn, seed, History::default());
-        assert!(weathered.is_well(), "{seed}: {:?}", weathered.complaints());
+        let drawn = Storm::from_seed(seed, 24..=168, 30);
+        let (result, _) = storm::run_storm(&drawn, seed, History::default());
+        assert!(result.has_passed(), "{seed}: {:?}", result.failure_messages());
     }
 }
 
@@ -92,7 +92,7 @@ fn storms_that_once_broke_a_bound_do_not() {
 /// probe rate assume the configured interval, so only those for verdicts apply.
 #[test]
 fn overloaded_agents_keep_their_checks_and_their_verdicts() {
-    for scenario in [Trial::Start, Trial::KillThird] {
+    for scenario in [StormScenario::Start, StormScenario::KillThird] {
         let mut trial = storm(scenario, Cores::Own);
         trial.options.nodes = 4;
         trial.options.checks = 8_000;
@@ -101,8 +101,8 @@ fn overloaded_agents_keep_their_checks_and_their_verdicts() {
         trial.options.fast_us = None;
         trial.cpu.costs.probe.start_us = 485.0;
         (trial.at_s, trial.until_s) = (20, 60);
-        let weathered = run(&trial);
-        let counter = |name| weathered.counters.iter().find(|it| it.0 == name).unwrap().1;
+        let result = run(&trial);
+        let counter = |name| result.counters.iter().find(|it| it.0 == name).unwrap().1;
         for name in [
             "checks_unmeasurable",
             "checks_given_away",
@@ -111,12 +111,12 @@ fn overloaded_agents_keep_their_checks_and_their_verdicts() {
         ] {
             assert_eq!(counter(name), 0, "{scenario}: {name}");
         }
-        assert!(weathered.calm_since_s.is_some(), "{scenario}");
-        let mut violated = weathered.violations.iter().map(|it| it.0.as_str());
+        assert!(result.calm_since_s.is_some(), "{scenario}");
+        let mut violated = result.violations.iter().map(|it| it.0.as_str());
         assert!(
             violated.all(|name| name == "coverage"),
             "{:?}",
-            weathered.complaints()
+            result.failure_messages()
         );
     }
 }

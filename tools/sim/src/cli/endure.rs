@@ -20,8 +20,8 @@ pub(crate) struct Endure {
 
 impl Endure {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
-        let few = endure::restarts(self.restarts.min(100), self.seed);
-        let many = endure::restarts(self.restarts, self.seed);
+        let few = endure::measure_restarts(self.restarts.min(100), self.seed);
+        let many = endure::measure_restarts(self.restarts, self.seed);
         let well = few.after == many.after;
         if self.json {
             let sizes = |of: &[(&'static str, usize)]| -> serde_json::Map<_, _> {

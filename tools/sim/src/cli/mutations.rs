@@ -40,7 +40,7 @@ impl MutationsVerb {
             for _ in 0..self.threads.unwrap_or_else(run::default_thread_count).max(1) {
                 scope.spawn(|| {
                     while let Some(&mutation) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        let caught = mutate::find(mutation);
+                        let caught = mutate::test_mutation(mutation);
                         bar.inc(1);
                         bar.suspend(|| describe(&caught));
                         catches.lock().expect("no holder panics").push(caught);
@@ -76,13 +76,13 @@ impl MutationsVerb {
     }
 }
 
-fn describe(caught: &mutate::Catch) {
+fn describe(caught: &mutate::MutationResult) {
     let name = caught.mutation.as_str();
     match (&caught.seeds, &caught.words) {
         (Some(seeds), Some(words)) => eprintln!("{name:<26} found after {seeds} seeds: {words}"),
         _ => eprintln!(
             "{name:<26} SURVIVED {} seeds",
-            mutate::runs(caught.mutation)
+            mutate::seed_limit(caught.mutation)
         ),
     }
 }

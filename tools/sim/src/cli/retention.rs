@@ -37,7 +37,7 @@ impl RetentionArgs {
             "simulating {} minutes of faults and {IDLE_MINUTES} idle minutes",
             self.minutes
         );
-        let history = retention::run(options, self.minutes, self.seed);
+        let history = retention::measure_retention(options, self.minutes, self.seed);
         for violation in &history.violations {
             let at_s = violation.at_us as f64 / 1e6;
             eprintln!(
@@ -57,7 +57,7 @@ impl RetentionArgs {
             println!("slots after each minute: {:?}", history.slots);
             println!(
                 "peak: {:.1} slots per check",
-                history.peak() as f64 / history.checks as f64
+                history.peak_slots() as f64 / history.checks as f64
             );
             match history.recovery_minutes() {
                 Some(minutes) => {

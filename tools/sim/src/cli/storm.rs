@@ -13,7 +13,7 @@ use watchfire_sim::cpu::turn::TurnOrder;
 use watchfire_sim::cpu::{Cores, Costs};
 use watchfire_sim::load::Row;
 use watchfire_sim::options::{CpuOptions, Options};
-use watchfire_sim::storm::{self, StormResult, Trial};
+use watchfire_sim::storm::{self, StormResult, StormScenario};
 use watchfire_sim::trace::History;
 
 /// Options of `storm`.
@@ -22,7 +22,7 @@ pub(crate) struct StormVerb {
     /// Scenario to run: start, cold-start, slow-all, slow-half, slow-one, hogs, restart-all,
     /// reload, kill-third, half-down, pulls-lost, no-ports or slow-network.
     #[arg(long, default_value = "start")]
-    scenario: Trial,
+    scenario: StormScenario,
     /// Number of agents in the POP.
     #[arg(long, default_value_t = 96, value_parser = clap::value_parser!(u16).range(2..=1_024))]
     nodes: u16,
@@ -114,14 +114,14 @@ impl StormVerb {
             }
             None => History::default(),
         };
-        let (weathered, trace) = storm::run(&storm, self.seed, trace);
+        let (result, trace) = storm::run_storm(&storm, self.seed, trace);
         trace.finish().context("cannot write the history")?;
         let took_s = began.elapsed().as_secs_f64();
         if self.json {
-            let mut all = serde_json::to_value(&weathered)?;
+            let mut all = serde_json::to_value(&result)?;
             let about = json!({
                 "scenario": self.scenario.as_str(), "nodes": self.nodes, "checks": self.checks,
-                "cores": self.cores.to_string(), "seed": self.seed, "well": weathered.is_well(),
+                "cores": self.cores.to_string(), "seed": self.seed, "well": result.has_passed(),
                 "took_s": took_s,
             });
             if let (Some(all), Some(about)) = (all.as_object_mut(), about.as_object()) {
@@ -137,15 +137,15 @@ impl StormVerb {
                 self.cores,
                 self.scenario,
                 self.seed,
-                weathered.steps,
+                result.steps,
             );
-            show(&weathered);
+            show(&result);
         }
-        Ok(weathered.is_well())
+        Ok(result.has_passed())
     }
 }
 
-fn show(weathered: &StormResult) {
+fn show(result: &StormResult) {
     println!(
         "{:>5} {:>6} {:>6} {:>7} {:>6} {:>6} {:>6} {:>5} {:>12} {:>6} {:>6} {:>5} {:>5} {:>6} {:>5} {:>6} {:>10} {:>6} {:>12}",
         "until",
@@ -168,35 +168,35 @@ fn show(weathered: &StormResult) {
         "drop",
         "turn/cpu ms"
     );
-    for row in &weathered.rows {
+    for row in &result.rows {
         show_row(row);
     }
-    let kinds = weathered.kinds.iter().filter(|(_, rate)| *rate >= 0.05);
+    let kinds = result.kinds.iter().filter(|(_, rate)| *rate >= 0.05);
     let kinds: Vec<String> = kinds
         .map(|(kind, rate)| format!("{kind} {rate:.1}"))
         .collect();
     println!("datagrams per agent and second: {}", kinds.join(", "));
     let at = |at: Option<f64>| at.map_or("never".to_owned(), |at| format!("at {at:.1} s"));
-    println!("formed: {}", at(weathered.formed_s));
+    println!("formed: {}", at(result.formed_s));
     println!(
         "calm to the end: {}",
-        match weathered.calm_since_s {
+        match result.calm_since_s {
             Some(since_s) => format!("since {since_s:.1} s"),
             None => "never".to_owned(),
         }
     );
-    if let Some(ended_s) = weathered.trial_ended_s {
+    if let Some(ended_s) = result.trial_ended_s {
         println!("the trial ended: at {ended_s:.1} s");
     }
-    if let Some(within_s) = weathered.down_within_s {
+    if let Some(within_s) = result.down_within_s {
         println!("dead origins Down in all tables: within {within_s:.1} s of their first probe");
     }
-    for complaint in weathered.complaints() {
+    for complaint in result.failure_messages() {
         println!("{complaint}");
     }
     println!(
         "{}",
-        if weathered.is_well() {
+        if result.has_passed() {
             "all is well"
         } else {
             "not well"

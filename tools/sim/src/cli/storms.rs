@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use watchfire_sim::run;
-use watchfire_sim::storm::{self, Storm, StormResult, Trial};
+use watchfire_sim::storm::{self, Storm, StormResult, StormScenario};
 use watchfire_sim::trace::History;
 
 use super::progress;
@@ -49,8 +49,8 @@ impl StormsVerb {
             "--least-nodes is above --most-nodes: lower it"
         );
         let play = |seed| {
-            let storm = Storm::drawn(seed, nodes.clone(), self.checks_each.into());
-            let (result, _) = storm::run(&storm, seed, History::default());
+            let storm = Storm::from_seed(seed, nodes.clone(), self.checks_each.into());
+            let (result, _) = storm::run_storm(&storm, seed, History::default());
             Played {
                 seed,
                 storm,
@@ -60,8 +60,8 @@ impl StormsVerb {
         let bar = progress::bar(self.seeds, "storms");
         let done = |played: &Played| {
             bar.inc(1);
-            if !played.result.is_well() {
-                let complaints = played.result.complaints().join("\n  ");
+            if !played.result.has_passed() {
+                let complaints = played.result.failure_messages().join("\n  ");
                 bar.suspend(|| eprintln!("{}\n  {complaints}", played.replay()));
             }
             true
@@ -70,7 +70,7 @@ impl StormsVerb {
         let threads = self.threads.unwrap_or_else(run::default_thread_count);
         let all = run::run_in_parallel(seeds, threads, &play, &done);
         bar.finish_and_clear();
-        let failed = all.iter().filter(|it| !it.result.is_well());
+        let failed = all.iter().filter(|it| !it.result.has_passed());
         let failed: Vec<String> = failed.map(Played::replay).collect();
         if self.json {
             println!("{}", json!({ "seeds": all.len(), "failed": failed }));
@@ -113,7 +113,7 @@ fn show(all: &[Played]) {
     println!(
         "| ------------ | -----: | -------: | ---------: | ------------------: | ----------: |"
     );
-    for trial in Trial::ALL {
+    for trial in StormScenario::ALL {
         let played = || all.iter().filter(|it| it.storm.scenario == trial);
         let nodes = || played().map(|it| it.storm.options.nodes);
         let (Some(least), Some(most)) = (nodes().min(), nodes().max()) else {
@@ -126,7 +126,7 @@ fn show(all: &[Played]) {
             "| {:<12} | {:>6} | {:>8} | {least:>3} to {most:>3} | {:>17.1} s | {down:>11} |",
             trial.as_str(),
             played().count(),
-            played().filter(|it| !it.result.is_well()).count(),
+            played().filter(|it| !it.result.has_passed()).count(),
             played()
                 .filter_map(Played::calm_after_s)
                 .fold(0.0, f64::max),
