@@ -1,42 +1,42 @@
-//! Line charts as SVG files, for the report.
+//! Draws the report's line charts as SVG files.
 
 use std::path::{Path, PathBuf};
 
 use plotters::prelude::*;
 
-/// A chart's words and scales.
+/// The labels and the scale of a chart.
 #[derive(Clone, Copy, Debug)]
 pub struct Chart<'a> {
-    /// Above it.
+    /// The title above the chart.
     pub title: &'a str,
-    /// Below it.
+    /// The label of the horizontal axis.
     pub x_label: &'a str,
-    /// Beside it.
+    /// The label of the vertical axis.
     pub y_label: &'a str,
-    /// The horizontal scale is logarithmic; all x are above 0 then.
+    /// Whether the horizontal axis is logarithmic, which requires positive x values.
     pub log_x: bool,
 }
 
 /// One line of a chart.
 #[derive(Clone, Debug)]
 pub struct Series {
-    /// Its name in the legend.
+    /// The name of the line in the legend.
     pub name: String,
-    /// Its points, by x.
+    /// The points of the line, sorted by x.
     pub points: Vec<(f64, f64)>,
 }
 
-/// A chart that could not be written.
+/// The error for a chart that could not be written.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot draw {}: {words}; check that its folder exists and can be written", path.display())]
+#[error("cannot draw {}: {message}; check that its folder exists and can be written", path.display())]
 pub struct PlotError {
     path: PathBuf,
-    words: String,
+    message: String,
 }
 
-/// What share of a sample lies at or below each of its values.
+/// Returns the empirical cumulative distribution of `values` as a series called `name`.
 #[must_use]
-pub fn distribution(name: &str, values: &[f64]) -> Series {
+pub fn cumulative_distribution(name: &str, values: &[f64]) -> Series {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let n = sorted.len() as f64;
@@ -50,15 +50,15 @@ pub fn distribution(name: &str, values: &[f64]) -> Series {
     }
 }
 
-/// Draws a chart.
+/// Draws `series` as a line chart and writes it to the SVG file `path`.
 ///
 /// # Errors
 ///
-/// If the file cannot be written.
-pub fn lines(path: &Path, chart: Chart<'_>, series: &[Series]) -> Result<(), PlotError> {
-    draw(path, chart, series).map_err(|error| PlotError {
+/// Returns an error if the file cannot be written.
+pub fn write_line_chart(path: &Path, chart: Chart<'_>, series: &[Series]) -> Result<(), PlotError> {
+    draw_chart(path, chart, series).map_err(|error| PlotError {
         path: path.to_owned(),
-        words: error.to_string(),
+        message: error.to_string(),
     })
 }
 
@@ -71,7 +71,7 @@ const COLOURS: [RGBColor; 6] = [
     RGBColor(0xc2, 0x9b, 0x0c),
 ];
 
-fn draw(
+fn draw_chart(
     path: &Path,
     chart: Chart<'_>,
     series: &[Series],
@@ -88,7 +88,7 @@ fn draw(
         .margin(12)
         .x_label_area_size(44)
         .y_label_area_size(64);
-    // Two kinds of scale are two types; what is drawn on them is the same.
+    // Linear and logarithmic axes have different types, so a macro shares the drawing code.
     macro_rules! draw_on {
         ($x:expr) => {{
             let mut area = builder.build_cartesian_2d($x, 0.0..y_max)?;
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_distribution_rises_to_one() {
-        let series = distribution("d", &[3.0, 1.0, 2.0, 4.0]);
+        let series = cumulative_distribution("d", &[3.0, 1.0, 2.0, 4.0]);
         assert_eq!(
             series.points,
             [(1.0, 0.25), (2.0, 0.5), (3.0, 0.75), (4.0, 1.0)]
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_not_there_is_named() {
+    fn the_error_names_the_path_in_a_missing_directory() {
         let chart = Chart {
             title: "t",
             x_label: "x",
@@ -148,7 +148,7 @@ mod tests {
             log_x: false,
         };
         let path = Path::new("no-such-folder/chart.svg");
-        let error = lines(path, chart, &[distribution("d", &[1.0])]).unwrap_err();
+        let error = write_line_chart(path, chart, &[cumulative_distribution("d", &[1.0])]).unwrap_err();
         assert!(error.to_string().contains("no-such-folder/chart.svg"));
     }
 }

@@ -9,42 +9,42 @@ use crate::compare::scenario::Slowness;
 use crate::compare::{Contestant, change, scenario};
 use crate::faults::{Fault, FaultSet};
 use crate::options::Options;
-use crate::plot::{self, Chart, PlotError, Series, distribution};
+use crate::plot::{self, Chart, PlotError, Series, cumulative_distribution};
 use crate::run::{self, Summary};
 use crate::stats::Sample;
 
-/// How much is run.
+/// The sizes and the numbers of the simulations in a report.
 #[derive(Clone, Debug)]
 pub struct Scale {
-    /// Nodes and checks of the main runs.
+    /// The numbers of nodes and checks in the main runs.
     pub main: (usize, usize),
-    /// Seeds of each of them.
+    /// The number of seeds for each main run.
     pub main_seeds: u64,
-    /// Checks of the one large run; 0 for none.
+    /// The number of checks in the additional large run, or 0 to skip that run.
     pub large_checks: usize,
-    /// Sizes for "against N".
+    /// The POP sizes for the section on scaling.
     pub sizes: Vec<usize>,
-    /// Sizes for idleness.
+    /// The POP sizes for the section on idle traffic.
     pub idle_sizes: Vec<usize>,
-    /// Seeds for each size.
+    /// The number of seeds for each entry of [`Scale::sizes`].
     pub size_seeds: u64,
-    /// Crashes per contestant.
+    /// The number of crashes for each compared implementation.
     pub crashes: u64,
-    /// Numbers of slow members, among [`Scale::mistakes_nodes`].
+    /// The numbers of slow members to test, out of [`Scale::mistakes_nodes`].
     pub slow: Vec<usize>,
-    /// Members of the runs with slow members and losses.
+    /// The POP size for the runs with slow members or packet loss.
     pub mistakes_nodes: usize,
-    /// Their length, seconds.
+    /// The duration of the runs with slow members or packet loss, in seconds.
     pub mistakes_s: u64,
-    /// Changes that are spread beside chitchat.
+    /// The number of changes in the comparison with chitchat.
     pub changes: usize,
-    /// Threads.
+    /// The number of worker threads.
     pub threads: usize,
 }
 
 impl Scale {
-    /// What the committed report was made with: some minutes of two cores,
-    /// without the one large run.
+    /// Returns the scale of the published benchmarks, without the large run. The report then takes
+    /// several minutes on two cores.
     #[must_use]
     pub fn full(threads: usize) -> Self {
         Self {
@@ -63,7 +63,7 @@ impl Scale {
         }
     }
 
-    /// A glance, to see that the report can be made.
+    /// Returns a small scale, which only tests that the report can be generated.
     #[must_use]
     pub fn quick(threads: usize) -> Self {
         Self {
@@ -83,49 +83,49 @@ impl Scale {
     }
 }
 
-/// A report that could not be written.
+/// The error for a report that could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum ReportError {
-    /// A chart.
+    /// A chart could not be written.
     #[error(transparent)]
     Plot(#[from] PlotError),
-    /// The text.
+    /// The Markdown file could not be written.
     #[error("cannot write {}: {source}; check that its folder exists and can be written", path.display())]
     Text {
-        /// Where.
+        /// The path of the Markdown file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// Another's library did not start.
+    /// The chitchat cluster for the comparison failed to start.
     #[error("chitchat did not start: {0}")]
     Peer(anyhow::Error),
 }
 
-/// How slow a slow member of the report is: the harshest setting in which
-/// Lifeguard's authors ran theirs for this long (arXiv 1707.00788).
+/// The times for which a slow member is blocked and then runs, in microseconds. This is the
+/// harshest setting that the Lifeguard paper (arXiv 1707.00788) ran for this duration.
 pub const SLOW: (u64, u64) = (8_192_000, 64_000);
 
-/// Runs everything and writes `simulation.md` and its charts into `folder`;
-/// `step` hears what is being done.
+/// Runs all simulations, and writes `simulation.md` and its charts into `folder`. Calls `step` with
+/// a progress message before each simulation.
 ///
 /// # Errors
 ///
-/// If a file cannot be written.
-pub fn write(folder: &Path, scale: &Scale, step: &dyn Fn(&str)) -> Result<(), ReportError> {
+/// Returns an error if a file cannot be written or chitchat fails to start.
+pub fn write_report(folder: &Path, scale: &Scale, step: &dyn Fn(&str)) -> Result<(), ReportError> {
     let mut report = Report {
         folder,
         scale,
         step,
         text: String::new(),
     };
-    report.opening();
-    report.workload()?;
-    report.against_n()?;
-    report.idle()?;
-    report.contest()?;
-    report.mistakes()?;
-    report.changes()?;
+    report.append_introduction();
+    report.append_workload_section()?;
+    report.append_scaling_section()?;
+    report.append_idle_traffic_section()?;
+    report.append_crash_detection_section()?;
+    report.append_false_positives_section()?;
+    report.append_replication_section()?;
     let path = folder.join("simulation.md");
     std::fs::write(&path, &report.text).map_err(|source| ReportError::Text { path, source })
 }
@@ -138,43 +138,43 @@ struct Report<'a> {
 }
 
 impl Report<'_> {
-    fn line(&mut self, line: &str) {
+    fn append_line(&mut self, line: &str) {
         self.text.push_str(line);
         self.text.push('\n');
     }
 
-    fn chart(&mut self, file: &str, chart: Chart<'_>, series: &[Series]) -> Result<(), PlotError> {
-        plot::lines(&self.folder.join(file), chart, series)?;
-        self.line(&format!("\n![{}]({file})\n", chart.title));
+    fn append_chart(&mut self, file: &str, chart: Chart<'_>, series: &[Series]) -> Result<(), PlotError> {
+        plot::write_line_chart(&self.folder.join(file), chart, series)?;
+        self.append_line(&format!("\n![{}]({file})\n", chart.title));
         Ok(())
     }
 
-    fn opening(&mut self) {
-        self.line("# Simulator report");
-        self.line("");
-        self.line("`watchfire-sim report` wrote this page. The simulated network has a round-trip time of 0.2 ms. The check interval is 1 s, and the gossip period is 200 ms. The same build and seeds produce the same figures on every machine.");
+    fn append_introduction(&mut self) {
+        self.append_line("# Simulator report");
+        self.append_line("");
+        self.append_line("`watchfire-sim report` wrote this page. The simulated network has a round-trip time of 0.2 ms. The check interval is 1 s, and the gossip period is 200 ms. The same build and seeds produce the same figures on every machine.");
     }
 
-    fn summary(&self, options: &Options, seeds: u64) -> Summary {
+    fn run_and_summarize(&self, options: &Options, seeds: u64) -> Summary {
         let results = run::run_seeds(*options, 0..seeds, self.scale.threads, &|_| true);
         Summary::from_results(options, &results)
     }
 
-    fn workload(&mut self) -> Result<(), ReportError> {
+    fn append_workload_section(&mut self) -> Result<(), ReportError> {
         let (nodes, checks) = self.scale.main;
         let seeds = self.scale.main_seeds;
-        self.line(&format!(
+        self.append_line(&format!(
             "\n## The standard workload: {nodes} nodes, {checks} checks, seeds 0 to {}\n",
             seeds - 1
         ));
-        self.line("One origin fails, half of all origins fail and recover, one agent crashes and restarts, and a minute without faults follows. Times are in milliseconds, as p50 / p99 / maximum.\n");
-        self.line("| | loss 0 | loss 5 % | loss 20 % |");
-        self.line("| --- | --- | --- | --- |");
+        self.append_line("One origin fails, half of all origins fail and recover, one agent crashes and restarts, and a minute without faults follows. Times are in milliseconds, as p50 / p99 / maximum.\n");
+        self.append_line("| | loss 0 | loss 5 % | loss 20 % |");
+        self.append_line("| --- | --- | --- | --- |");
         let runs: Vec<Summary> = [0.0, 0.05, 0.2]
             .into_iter()
             .map(|loss| {
                 (self.step)(&format!("{nodes} nodes, {checks} checks, loss {loss}"));
-                self.summary(&lossy(nodes, checks, loss), seeds)
+                self.run_and_summarize(&options_with_loss(nodes, checks, loss), seeds)
             })
             .collect();
         let row = |name: &str, cell: &dyn Fn(&Summary) -> String| {
@@ -183,19 +183,19 @@ impl Report<'_> {
         };
         let lines = [
             row("crash detected by the first member", &|s| {
-                times(&s.measures.detect_first_ms)
+                format_percentiles(&s.measures.detect_first_ms)
             }),
             row("crash detected by all members", &|s| {
-                times(&s.measures.detect_all_ms)
+                format_percentiles(&s.measures.detect_all_ms)
             }),
             row("takeover gap beyond the interval", &|s| {
-                times(&s.measures.takeover_gap_ms)
+                format_percentiles(&s.measures.takeover_gap_ms)
             }),
             row("one transition in every table", &|s| {
-                times(&s.measures.spread_ms)
+                format_percentiles(&s.measures.spread_ms)
             }),
             row("each transition of the mass failure in every table", &|s| {
-                times(&s.measures.mass_spread_ms)
+                format_percentiles(&s.measures.mass_spread_ms)
             }),
             row("bytes per mass transition and replica", &|s| {
                 format!("{:.0}", s.measures.mass_bytes_per_slot(nodes))
@@ -216,23 +216,23 @@ impl Report<'_> {
             row("violations of an invariant", &|s| s.violations.to_string()),
         ];
         for line in lines {
-            self.line(&line);
+            self.append_line(&line);
         }
-        self.line("\nPacket loss rarely changes the time to detect a crash, because pings follow a fixed schedule and a suspicion has a fixed timeout.");
-        self.takeovers(&runs)?;
+        self.append_line("\nPacket loss rarely changes the time to detect a crash, because pings follow a fixed schedule and a suspicion has a fixed timeout.");
+        self.append_takeover_chart(&runs)?;
         if self.scale.large_checks > 0 {
-            self.many_checks();
+            self.append_large_run();
         }
         Ok(())
     }
 
-    fn takeovers(&mut self, runs: &[Summary]) -> Result<(), ReportError> {
+    fn append_takeover_chart(&mut self, runs: &[Summary]) -> Result<(), ReportError> {
         let names = ["loss 0", "loss 5 %", "loss 20 %"];
         let spread = |of: &dyn Fn(&Summary) -> &Sample| -> Vec<Series> {
             names
                 .iter()
                 .zip(runs)
-                .map(|(name, s)| distribution(name, of(s).values()))
+                .map(|(name, s)| cumulative_distribution(name, of(s).values()))
                 .collect()
         };
         let chart = Chart {
@@ -241,7 +241,7 @@ impl Report<'_> {
             y_label: "cumulative share of checks",
             log_x: false,
         };
-        self.chart(
+        self.append_chart(
             "takeover.svg",
             chart,
             &spread(&|s| &s.measures.takeover_gap_ms),
@@ -249,40 +249,40 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn many_checks(&mut self) {
+    fn append_large_run(&mut self) {
         let (nodes, checks) = (self.scale.main.0, self.scale.large_checks);
         (self.step)(&format!("{nodes} nodes, {checks} checks"));
-        let s = self.summary(&lossy(nodes, checks, 0.0), 1);
-        self.line(&format!(
+        let s = self.run_and_summarize(&options_with_loss(nodes, checks, 0.0), 1);
+        self.append_line(&format!(
             "Once with {checks} checks (seed 0, loss 0): crash known to all after {} ms, takeover gap {}, one transition everywhere {}, each of a mass everywhere {}, {} second probes in the quiet minute, {} violations.",
-            times(&s.measures.detect_all_ms),
-            times(&s.measures.takeover_gap_ms),
-            times(&s.measures.spread_ms),
-            times(&s.measures.mass_spread_ms),
+            format_percentiles(&s.measures.detect_all_ms),
+            format_percentiles(&s.measures.takeover_gap_ms),
+            format_percentiles(&s.measures.spread_ms),
+            format_percentiles(&s.measures.mass_spread_ms),
             s.measures.quiet_duplicates,
             s.violations,
         ));
     }
 
-    fn against_n(&mut self) -> Result<(), ReportError> {
+    fn append_scaling_section(&mut self) -> Result<(), ReportError> {
         let seeds = self.scale.size_seeds;
-        self.line(&format!(
+        self.append_line(&format!(
             "\n## POP size (10 checks per node, loss 0, seeds 0 to {})\n",
             seeds - 1
         ));
-        self.line("| nodes | crash known to all, ms | takeover gap, ms | one transition everywhere, ms | mass, each, ms |");
-        self.line("| --- | --- | --- | --- | --- |");
+        self.append_line("| nodes | crash known to all, ms | takeover gap, ms | one transition everywhere, ms | mass, each, ms |");
+        self.append_line("| --- | --- | --- | --- | --- |");
         let mut spread = Vec::new();
         let mut mass = Vec::new();
         for n in self.scale.sizes.clone() {
             (self.step)(&format!("{n} nodes"));
-            let m = self.summary(&lossy(n, 10 * n, 0.0), seeds).measures;
-            self.line(&format!(
+            let m = self.run_and_summarize(&options_with_loss(n, 10 * n, 0.0), seeds).measures;
+            self.append_line(&format!(
                 "| {n} | {} | {} | {} | {} |",
-                times(&m.detect_all_ms),
-                times(&m.takeover_gap_ms),
-                times(&m.spread_ms),
-                times(&m.mass_spread_ms)
+                format_percentiles(&m.detect_all_ms),
+                format_percentiles(&m.takeover_gap_ms),
+                format_percentiles(&m.spread_ms),
+                format_percentiles(&m.mass_spread_ms)
             ));
             spread.push((n as f64, m.spread_ms.percentile(0.99).unwrap_or(0.0)));
             mass.push((n as f64, m.mass_spread_ms.percentile(0.99).unwrap_or(0.0)));
@@ -303,19 +303,19 @@ impl Report<'_> {
                 points: mass,
             },
         ];
-        Ok(self.chart("convergence.svg", chart, &series)?)
+        Ok(self.append_chart("convergence.svg", chart, &series)?)
     }
 
-    fn idle(&mut self) -> Result<(), ReportError> {
-        self.line("\n## Idle traffic (seed 0, one minute, including headers)\n");
-        self.line("| members | watchfire | foca |");
-        self.line("| --- | --- | --- |");
+    fn append_idle_traffic_section(&mut self) -> Result<(), ReportError> {
+        self.append_line("\n## Idle traffic (seed 0, one minute, including headers)\n");
+        self.append_line("| members | watchfire | foca |");
+        self.append_line("| --- | --- | --- |");
         let mut series = Contestant::ALL.map(empty_series);
         for n in self.scale.idle_sizes.clone() {
             let mut cells = String::new();
-            for (who, line) in Contestant::ALL.iter().zip(&mut series) {
-                (self.step)(&format!("{n} idle members, {}", who.as_str()));
-                let idle = who.idle(n, LinkQuality::default(), 0);
+            for (contestant, line) in Contestant::ALL.iter().zip(&mut series) {
+                (self.step)(&format!("{n} idle members, {}", contestant.as_str()));
+                let idle = contestant.idle(n, LinkQuality::default(), 0);
                 line.points.push((n as f64, idle.bytes_per_s));
                 let _ = write!(
                     cells,
@@ -323,39 +323,39 @@ impl Report<'_> {
                     idle.bytes_per_s, idle.packets_per_s
                 );
             }
-            self.line(&format!("| {n} |{cells}"));
+            self.append_line(&format!("| {n} |{cells}"));
         }
-        self.line("\nWatchfire's gossip period is a fifth of foca's. The measurement starts after 20 s or after 100 ms per member, whichever is later.");
+        self.append_line("\nWatchfire's gossip period is a fifth of foca's. The measurement starts after 20 s or after 100 ms per member, whichever is later.");
         let chart = Chart {
             title: "Bytes sent per idle member and second",
             x_label: "members",
             y_label: "bytes/s",
             log_x: true,
         };
-        Ok(self.chart("idle.svg", chart, &series)?)
+        Ok(self.append_chart("idle.svg", chart, &series)?)
     }
 
-    fn contest(&mut self) -> Result<(), ReportError> {
+    fn append_crash_detection_section(&mut self) -> Result<(), ReportError> {
         let n = self.scale.main.0;
         let crashes = self.scale.crashes;
-        self.line(&format!(
+        self.append_line(&format!(
             "\n## Crash detection among {n} members (seeds 0 to {})\n",
             crashes - 1
         ));
-        self.line("| | first member, ms | all members, ms | crashes that some member missed |");
-        self.line("| --- | --- | --- | --- |");
+        self.append_line("| | first member, ms | all members, ms | crashes that some member missed |");
+        self.append_line("| --- | --- | --- | --- |");
         let mut series = Vec::new();
-        for who in Contestant::ALL {
-            (self.step)(&format!("{crashes} crashes, {}", who.as_str()));
-            let found = who.detection(n, LinkQuality::default(), 0..crashes);
-            self.line(&format!(
+        for contestant in Contestant::ALL {
+            (self.step)(&format!("{crashes} crashes, {}", contestant.as_str()));
+            let found = contestant.detection(n, LinkQuality::default(), 0..crashes);
+            self.append_line(&format!(
                 "| {} | {} | {} | {} |",
-                who.as_str(),
-                times(&found.first_ms),
-                times(&found.all_ms),
+                contestant.as_str(),
+                format_percentiles(&found.first_ms),
+                format_percentiles(&found.all_ms),
                 found.missed
             ));
-            series.push(distribution(who.as_str(), found.all_ms.values()));
+            series.push(cumulative_distribution(contestant.as_str(), found.all_ms.values()));
         }
         let chart = Chart {
             title: "Time until all members detect a crash",
@@ -363,28 +363,28 @@ impl Report<'_> {
             y_label: "cumulative share of crashes",
             log_x: false,
         };
-        Ok(self.chart("detection.svg", chart, &series)?)
+        Ok(self.append_chart("detection.svg", chart, &series)?)
     }
 
-    fn mistakes(&mut self) -> Result<(), ReportError> {
+    fn append_false_positives_section(&mut self) -> Result<(), ReportError> {
         let (n, seconds) = (self.scale.mistakes_nodes, self.scale.mistakes_s);
-        self.line(&format!(
+        self.append_line(&format!(
             "\n## Healthy members declared dead ({n} members, {seconds} s, seed 0)\n"
         ));
-        self.line(&format!(
+        self.append_line(&format!(
             "A slow member repeatedly blocks for {} ms and then runs for {} ms. Each member's declarations count separately. The number in parentheses counts only the declarations made by healthy members.\n",
             SLOW.0 / 1_000,
             SLOW.1 / 1_000
         ));
-        self.line("| | watchfire | foca |");
-        self.line("| --- | --- | --- |");
+        self.append_line("| | watchfire | foca |");
+        self.append_line("| --- | --- | --- |");
         let mut series = Contestant::ALL.map(empty_series);
         let slow = self.scale.slow.iter().map(|&members| (members, 0.0));
         let settings: Vec<_> = slow.chain([(0, 0.05), (0, 0.2), (4, 0.05)]).collect();
         for (members, loss) in settings {
             let mut cells = String::new();
-            for (who, line) in Contestant::ALL.iter().zip(&mut series) {
-                (self.step)(&format!("{members} slow, loss {loss}, {}", who.as_str()));
+            for (contestant, line) in Contestant::ALL.iter().zip(&mut series) {
+                (self.step)(&format!("{members} slow, loss {loss}, {}", contestant.as_str()));
                 let slowness = Slowness {
                     members,
                     blocked_us: SLOW.0,
@@ -394,14 +394,14 @@ impl Report<'_> {
                     loss,
                     ..LinkQuality::default()
                 };
-                let found: scenario::Mistakes = who.mistakes(n, impairment, slowness, seconds, 0);
+                let found: scenario::Mistakes = contestant.mistakes(n, impairment, slowness, seconds, 0);
                 let _ = write!(cells, " {} ({}) |", found.false_positives, found.at_healthy);
                 if loss == 0.0 {
                     line.points
                         .push((members as f64, found.false_positives as f64));
                 }
             }
-            self.line(&format!(
+            self.append_line(&format!(
                 "| {members} slow, {:.0} % loss |{cells}",
                 loss * 100.0
             ));
@@ -412,21 +412,21 @@ impl Report<'_> {
             y_label: "declarations",
             log_x: false,
         };
-        Ok(self.chart("mistakes.svg", chart, &series)?)
+        Ok(self.append_chart("mistakes.svg", chart, &series)?)
     }
 }
 
 impl Report<'_> {
-    /// Replication beside chitchat's.
-    fn changes(&mut self) -> Result<(), ReportError> {
+    /// Appends the section that compares replication with chitchat.
+    fn append_replication_section(&mut self) -> Result<(), ReportError> {
         let (nodes, changes) = (self.scale.main.0, self.scale.changes);
         let values = 10 * nodes;
-        self.line(&format!(
+        self.append_line(&format!(
             "\n## Replication compared with chitchat ({nodes} nodes, {values} values, {changes} changes, seed 0)\n"
         ));
-        self.line("For Watchfire, a change is a transition to Down, and its traffic includes two second opinions. chitchat 0.13 runs with its default period of 1 s and with Watchfire's period of 200 ms.\n");
-        self.line("| | change in every replica, ms | idle, bytes/s per node | bytes per change and replica |");
-        self.line("| --- | --- | --- | --- |");
+        self.append_line("For Watchfire, a change is a transition to Down, and its traffic includes two second opinions. chitchat 0.13 runs with its default period of 1 s and with Watchfire's period of 200 ms.\n");
+        self.append_line("| | change in every replica, ms | idle, bytes/s per node | bytes per change and replica |");
+        self.append_line("| --- | --- | --- | --- |");
         (self.step)(&format!("{changes} changes, watchfire"));
         let mut rows = vec![(
             "watchfire".to_owned(),
@@ -439,9 +439,9 @@ impl Report<'_> {
             rows.push((name, found.map_err(ReportError::Peer)?));
         }
         for (name, found) in rows {
-            self.line(&format!(
+            self.append_line(&format!(
                 "| {name} | {} | {:.0} | {:.0} |",
-                times(&found.spread_ms),
+                format_percentiles(&found.spread_ms),
                 found.idle_bytes_per_s,
                 found.bytes_per_change
             ));
@@ -450,7 +450,7 @@ impl Report<'_> {
     }
 }
 
-fn lossy(nodes: usize, checks: usize, loss: f64) -> Options {
+fn options_with_loss(nodes: usize, checks: usize, loss: f64) -> Options {
     let faults = if loss > 0.0 {
         FaultSet::NONE.with(Fault::Loss)
     } else {
@@ -465,7 +465,7 @@ fn lossy(nodes: usize, checks: usize, loss: f64) -> Options {
     }
 }
 
-fn times(sample: &Sample) -> String {
+fn format_percentiles(sample: &Sample) -> String {
     let at = |share| {
         sample
             .percentile(share)
@@ -474,10 +474,10 @@ fn times(sample: &Sample) -> String {
     format!("{} / {} / {}", at(0.5), at(0.99), at(1.0))
 }
 
-/// A contestant's, to be filled.
-fn empty_series(who: Contestant) -> Series {
+/// Returns a series without points that is named after `contestant`.
+fn empty_series(contestant: Contestant) -> Series {
     Series {
-        name: who.as_str().into(),
+        name: contestant.as_str().into(),
         points: Vec::new(),
     }
 }

@@ -32,7 +32,7 @@ impl ReportVerb {
             Scale::full(threads)
         };
         scale.large_checks = self.large_checks;
-        report::write(&self.into, &scale, &|step| eprintln!("{step} ..."))?;
+        report::write_report(&self.into, &scale, &|step| eprintln!("{step} ..."))?;
         println!("wrote {}", self.into.join("simulation.md").display());
         Ok(true)
     }
