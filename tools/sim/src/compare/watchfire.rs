@@ -8,7 +8,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use super::net::{ContestMember, PeerEffect};
 use crate::agent::{Agent, AgentConfig};
-use crate::world::places::{Party, host_addr};
+use crate::world::addresses::{Endpoint, host_addr};
 
 /// Seeds that every member joins through.
 const JOIN_SEEDS: usize = 3;
@@ -69,7 +69,7 @@ impl WatchfirePeer {
         while let Some(output) = self.agent.poll_effect() {
             match output {
                 Wanted::Datagram { to, bytes } => {
-                    if let Some(Party::Host(to)) = Party::of(to, self.members) {
+                    if let Some(Endpoint::Host(to)) = Endpoint::from_addr(to, self.members) {
                         out.push(PeerEffect::Send {
                             to,
                             bytes: bytes.len(),

@@ -13,7 +13,7 @@ use crate::world::World;
 use crate::world::event::WorldEvent;
 use crate::world::liar::Liar;
 use crate::world::origin::OriginHealth;
-use crate::world::places::Party;
+use crate::world::addresses::Endpoint;
 
 /// A wall clock that is set back: an hour, a multiple of any usual interval.
 const AMNESIA_MS: i64 = -3_600_000;
@@ -30,7 +30,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
         Action::BootAmnesic { host } => boot_amnesic(world, host),
         Action::Kill { host, why } => kill(world, host, why),
         Action::Leave { host } => {
-            command::give(world, world.living_from(host), ProcessCommand::Leave)
+            command::give(world, world.next_running_host(host), ProcessCommand::Leave)
         }
         Action::Weigh { host, capacity } => weigh(world, host, capacity),
         Action::Drain { host, on } => drain(world, host, on),
@@ -120,7 +120,7 @@ const fn set_resolvers_dead(world: &mut World, is_dead: bool) {
 }
 
 fn restart_all(world: &mut World) {
-    for host in world.living().collect::<Vec<_>>() {
+    for host in world.running_hosts().collect::<Vec<_>>() {
         process::kill(world, host);
         command::boot(world, host);
     }
@@ -138,17 +138,17 @@ fn weigh(world: &mut World, host: usize, capacity: u16) {
 }
 
 fn drain(world: &mut World, host: usize, on: bool) {
-    let host = world.living_from(host);
+    let host = world.next_running_host(host);
     world.fired.record(Fault::Drain);
-    world.excuse_host(host);
+    world.reset_coverage_deadlines(host);
     command::give(world, host, ProcessCommand::Drain(on));
 }
 
 fn stall(world: &mut World, host: usize, for_us: u64, why: Fault) {
-    let host = world.living_from(host);
+    let host = world.next_running_host(host);
     if world.hosts[host].agent.is_some() {
         world.fired.record(why);
-        world.excuse_host(host);
+        world.reset_coverage_deadlines(host);
         let until_us = (world.now_us + for_us).max(world.hosts[host].stalled_until_us);
         world.hosts[host].stalled_until_us = until_us;
         world.queue.push(until_us, WorldEvent::Resume { host });
@@ -157,23 +157,23 @@ fn stall(world: &mut World, host: usize, for_us: u64, why: Fault) {
 
 fn hold(world: &mut World, host: usize, for_us: u64) {
     world.fired.record(Fault::Slow);
-    world.excuse_host(host);
+    world.reset_coverage_deadlines(host);
     let it = &mut world.hosts[host];
-    it.held_until_us = it.held_until_us.max(world.now_us + for_us);
+    it.delayed_until_us = it.delayed_until_us.max(world.now_us + for_us);
 }
 
 fn cut(world: &mut World, mut hosts: Vec<usize>, one_way: bool) {
     // Cutting off the dead is no cut.
     if !hosts.iter().any(|&host| world.hosts[host].agent.is_some()) {
-        hosts[0] = world.living_from(hosts[0]);
+        hosts[0] = world.next_running_host(hosts[0]);
     }
     world.oracles.coverage.split(world.now_us);
-    world.net.cut(&hosts, one_way);
+    world.net.partition(&hosts, one_way);
 }
 
 fn heal(world: &mut World) {
     world.oracles.coverage.excuse_all(world.now_us);
-    world.net.heal();
+    world.net.heal_partition();
     world.healed_us = world.now_us;
 }
 
@@ -182,7 +182,7 @@ fn turn_origins(world: &mut World, checks: &[u32], health: OriginHealth, why: Op
         world.fired.record(why);
     }
     for &check in checks {
-        world.origins.set(world.now_us, check, health);
+        world.origins.set_health(world.now_us, check, health);
     }
 }
 
@@ -196,7 +196,7 @@ fn blind(world: &mut World, host: usize, on: bool) {
 /// One at a time.
 fn run_out_of_ports(world: &mut World, host: usize, on: bool) {
     let host = probing_from(world, host, is_unmeasurable);
-    world.excuse_host(host);
+    world.reset_coverage_deadlines(host);
     for it in &mut world.hosts {
         it.unmeasurable = false;
     }
@@ -217,16 +217,16 @@ const fn lose_pulls(world: &mut World, on: bool) {
 }
 
 fn fall_ill(world: &mut World, host: usize) {
-    let host = world.living_from(host);
+    let host = world.next_running_host(host);
     world.fired.record(Fault::ProberSick);
-    world.excuse_host(host);
-    world.hosts[host].sick = true;
+    world.reset_coverage_deadlines(host);
+    world.hosts[host].prober_unhealthy = true;
     command::give(world, host, ProcessCommand::Healthy(false));
 }
 
 fn recover(world: &mut World) {
     for host in 0..world.hosts.len() {
-        if std::mem::take(&mut world.hosts[host].sick) {
+        if std::mem::take(&mut world.hosts[host].prober_unhealthy) {
             world.hosts[host].recovered_us = world.now_us;
             command::give(world, host, ProcessCommand::Healthy(true));
         }
@@ -236,7 +236,7 @@ fn recover(world: &mut World) {
 fn hog(world: &mut World, for_us: u64) {
     world.cpu.hogs_until_us = world.now_us + for_us;
     for hog in 0..world.options.hogs {
-        world.wake(2 * world.hosts.len() + hog);
+        world.wake_thread(2 * world.hosts.len() + hog);
     }
 }
 
@@ -289,27 +289,27 @@ fn probing_from(world: &World, host: usize, such: impl Fn(u32) -> bool) -> usize
     let mut next = (0..all).map(|i| (host + i) % all);
     next.find(|&it| {
         let it = &world.hosts[it];
-        let runs = it.stalled_until_us.max(it.held_until_us) <= world.now_us;
-        runs && !it.sick && it.probed.iter().copied().any(&such)
+        let runs = it.stalled_until_us.max(it.delayed_until_us) <= world.now_us;
+        runs && !it.prober_unhealthy && it.probed.iter().copied().any(&such)
     })
-    .unwrap_or_else(|| world.living_from(host))
+    .unwrap_or_else(|| world.next_running_host(host))
 }
 
 fn leap(world: &mut World, host: usize, by_us: u64) {
-    let host = world.living_from(host);
+    let host = world.next_running_host(host);
     if world.hosts[host].agent.is_none() {
         return;
     }
     world.fired.record(Fault::ClockJump);
-    world.excuse_host(host);
+    world.reset_coverage_deadlines(host);
     // By its own clock it has sent nothing for that long.
     world.load.refill(host);
     let it = &mut world.hosts[host];
     it.clock.jump_forward(by_us);
     // All timers are due earlier now.
     it.tick_due_us = u64::MAX;
-    world.wake(gossip_of(host));
-    world.wake(probes_of(host));
+    world.wake_thread(gossip_of(host));
+    world.wake_thread(probes_of(host));
     // An agent looks at its wall clock now and then.
     if world.hosts[host].stalled_until_us <= world.now_us {
         let at_zero_ms = world.hosts[host].clock.wall_at_zero_ms(world.now_us);
@@ -324,17 +324,17 @@ fn leap(world: &mut World, host: usize, by_us: u64) {
 
 /// Outsiders send junk, and recorded datagrams come again.
 fn mischief(world: &mut World) {
-    let living: Vec<usize> = world.living().collect();
+    let living: Vec<usize> = world.running_hosts().collect();
     if living.is_empty() {
         return;
     }
-    let outsider = Party::Outsider(world.rng.below(8) as u16);
+    let outsider = Endpoint::Outsider(world.rng.below(8) as u16);
     if world.options.faults.contains(Fault::Junk) {
         let host = living[world.rng.index(living.len())];
         let mut junk: Vec<u8> = (0..world.rng.index(600))
             .map(|_| world.rng.bits() as u8)
             .collect();
-        if let Some(recorded) = world.net.recorded().filter(|_| world.rng.chance(0.5)) {
+        if let Some(recorded) = world.net.random_recorded_datagram().filter(|_| world.rng.chance(0.5)) {
             // A real frame, spoilt behind its header.
             junk = recorded.bytes;
             if let Some(last) = junk.last_mut() {
@@ -348,18 +348,18 @@ fn mischief(world: &mut World) {
         let drawn = world.oracles.gate.drawn();
         feed::receive(world, host, outsider, &junk, std::time::Duration::ZERO);
         if digest(world, host) != before || world.oracles.gate.drawn() != drawn {
-            world.violate(Some(host), "gate", || {
+            world.record_violation(Some(host), "gate", || {
                 format!("{} bytes of junk were not ignored", junk.len())
             });
         }
     }
     if world.options.faults.contains(Fault::Replay)
-        && let Some(recorded) = world.net.recorded()
+        && let Some(recorded) = world.net.random_recorded_datagram()
     {
         world.fired.record(Fault::Replay);
         let honest = world.rng.chance(0.5);
         let from = if honest {
-            Party::Host(recorded.from)
+            Endpoint::Host(recorded.from)
         } else {
             outsider
         };
@@ -379,7 +379,7 @@ fn digest(world: &World, host: usize) -> Option<u64> {
 
 /// This host begins to lie.
 fn lie(world: &mut World, host: usize) {
-    let host = world.living_from(host);
+    let host = world.next_running_host(host);
     let Some(agent) = &world.hosts[host].agent else {
         return;
     };
@@ -398,7 +398,7 @@ fn lie(world: &mut World, host: usize) {
 fn end_lies(world: &mut World, evict: bool) {
     let Some(liar) = &mut world.liar else { return };
     let host = liar.host;
-    liar.is_out = evict;
+    liar.is_evicted = evict;
     lying::excuse(world);
     if evict {
         operators::evict(world, host);
@@ -412,7 +412,7 @@ fn bury_liar(world: &mut World) {
     let Some(liar) = world.liar.take() else {
         return;
     };
-    if world.is_current(liar.host, liar.actor) {
+    if world.is_current_instance(liar.host, liar.actor) {
         process::kill(world, liar.host);
     }
     lies::judge_lies(world, &liar);

@@ -5,8 +5,8 @@ use watchfire_core::io::ConnId;
 
 use crate::world::World;
 use crate::world::net::STREAM_TIMEOUT_US;
-use crate::world::places::Party;
-use crate::world::streams::End;
+use crate::world::addresses::Endpoint;
+use crate::world::streams::StreamEnd;
 
 /// Bytes of IP and TCP headers (with timestamps) per segment.
 const TCP_HEADER_BYTES: u64 = 52;
@@ -18,8 +18,8 @@ const SEGMENT_BYTES: u64 = 1_448;
 const REFUSED_US: u64 = 200;
 
 /// Opens a stream to another host; its first frame goes with it.
-pub(crate) fn connect(world: &mut World, host: usize, conn: ConnId, to: Party, hello: Vec<u8>) {
-    let end = |host: usize, conn| End {
+pub(crate) fn connect(world: &mut World, host: usize, conn: ConnId, to: Endpoint, hello: Vec<u8>) {
+    let end = |host: usize, conn| StreamEnd {
         host,
         boots: world.hosts[host].boots,
         conn,
@@ -28,39 +28,39 @@ pub(crate) fn connect(world: &mut World, host: usize, conn: ConnId, to: Party, h
     let near = end(host, conn);
     let opens = !world.net.impairment.loses_pulls;
     let target = match to {
-        Party::Host(target) if opens && world.hosts[target].agent.is_some() => target,
+        Endpoint::Host(target) if opens && world.hosts[target].agent.is_some() => target,
         _ => {
             let refused_us = world.now_us + REFUSED_US;
-            return world.queue.push(refused_us, near.hears(None));
+            return world.queue.push(refused_us, near.delivery_event(None));
         }
     };
     let number = world.streams.opened;
     let far = end(target, ConnId(ConnId::ACCEPTED | number));
-    world.streams.add([near, far]);
+    world.streams.insert([near, far]);
     send_frame(world, number, 0, hello, true);
 }
 
 /// Sends a frame, if the stream is still open.
 pub(crate) fn send(world: &mut World, host: usize, conn: ConnId, bytes: Vec<u8>) {
-    if let Some((number, side)) = world.streams.find(host, conn) {
+    if let Some((number, side)) = world.streams.find_by_connection(host, conn) {
         send_frame(world, number, side, bytes, false);
     }
 }
 
 /// Closes a stream from this end; the other end reads what is on its way.
 pub(crate) fn close(world: &mut World, host: usize, conn: ConnId) {
-    let Some((number, side)) = world.streams.find(host, conn) else {
+    let Some((number, side)) = world.streams.find_by_connection(host, conn) else {
         return;
     };
     let [near, far] = world.streams.remove(number, side);
-    let cut = world.net.is_cut(near.host, far.host);
+    let cut = world.net.is_partitioned(near.host, far.host);
     let delay_us = if cut {
         STREAM_TIMEOUT_US
     } else {
         world.net.impairment.delay_us
     };
     let at_us = far.ready_us.max(world.now_us + delay_us);
-    world.queue.push(at_us, far.hears(None));
+    world.queue.push(at_us, far.delivery_event(None));
 }
 
 /// A process is gone: its kernel closes what it had open.
@@ -90,11 +90,11 @@ fn send_frame(world: &mut World, number: u64, side: usize, bytes: Vec<u8>, first
         .sent_bulk(world.now_us, near.host, bytes.len(), headers);
     let took = world
         .net
-        .stream_us(near.host, far.host, bytes.len(), first, &mut world.fired);
+        .stream_delivery_us(near.host, far.host, bytes.len(), first, &mut world.fired);
     let Some(took_us) = took else {
         for end in world.streams.remove(number, side) {
             let at_us = world.now_us + STREAM_TIMEOUT_US;
-            world.queue.push(at_us, end.hears(None));
+            world.queue.push(at_us, end.delivery_event(None));
         }
         return;
     };
@@ -105,5 +105,5 @@ fn send_frame(world: &mut World, number: u64, side: usize, bytes: Vec<u8>, first
         .get_mut(&number)
         .expect("it was just read");
     stream.ends[1 - side].ready_us = at_us;
-    world.queue.push(at_us, far.hears(Some(bytes)));
+    world.queue.push(at_us, far.delivery_event(Some(bytes)));
 }

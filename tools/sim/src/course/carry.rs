@@ -12,7 +12,7 @@ use crate::faults::Fault;
 use crate::oracle::{events, reports, truth, writes};
 use crate::world::World;
 use crate::world::event::WorldEvent;
-use crate::world::places::Party;
+use crate::world::addresses::Endpoint;
 
 /// Bytes of IP and UDP headers per datagram.
 const UDP_HEADER_BYTES: u64 = 28;
@@ -22,7 +22,7 @@ pub(crate) fn out(world: &mut World, host: usize, effect: Effect) {
     match effect {
         Effect::Datagram { to, bytes } => send(world, host, to, bytes),
         Effect::BulkConnect { conn, to, hello } => {
-            if let Some(peer) = Party::of(to, world.hosts.len()) {
+            if let Some(peer) = Endpoint::from_addr(to, world.hosts.len()) {
                 bulk::connect(world, host, conn, peer, hello);
             }
         }
@@ -39,14 +39,14 @@ pub(crate) fn out(world: &mut World, host: usize, effect: Effect) {
             process::kill(world, host);
         }
         Effect::Conflict { addr, actor } => {
-            world.violate(Some(host), "names", || {
+            world.record_violation(Some(host), "names", || {
                 format!("gave up its name to {actor:?} at {addr}, and nobody else bears it")
             });
             process::kill(world, host);
         }
         Effect::Event(event) => events::heard(world, host, &event),
         Effect::Trouble(trouble) => {
-            world.violate(Some(host), "tables", || {
+            world.record_violation(Some(host), "tables", || {
                 format!("a table on the heap is in trouble: {trouble:?}")
             });
         }
@@ -63,26 +63,26 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
             first,
             ..
         } => {
-            probing::note_address(world, host, world.catalog.number(check), &spec);
+            probing::note_address(world, host, world.catalog.check_index(check), &spec);
             start_probing(world, host, check, generation, inherited, first);
         }
         ProbeEffect::Retarget { check, spec, .. } => {
-            probing::note_address(world, host, world.catalog.number(check), &spec);
+            probing::note_address(world, host, world.catalog.check_index(check), &spec);
         }
         ProbeEffect::Stop(check) => {
-            let check = world.catalog.number(check);
-            world.log(host, || format!("stops probing check {check}"));
+            let check = world.catalog.check_index(check);
+            world.write_trace(host, || format!("stops probing check {check}"));
             world.oracles.reasons_to_write += 1;
             world.hosts[host].probed.remove(&check);
             world.hosts[host].failed.remove(&check);
             probing::command(world, host, ProbeCommand::Stop(check));
         }
         ProbeEffect::Attend(check) => {
-            let check = world.catalog.number(check);
+            let check = world.catalog.check_index(check);
             probing::command(world, host, ProbeCommand::Attend(check));
         }
         ProbeEffect::Expedite(check) => {
-            let check = world.catalog.number(check);
+            let check = world.catalog.check_index(check);
             reports::judge_early_probe(world, host, check);
             probing::command(world, host, ProbeCommand::Expedite(check));
         }
@@ -94,7 +94,7 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
         ProbeEffect::Ask {
             check, spec, ask, ..
         } => {
-            let check = world.catalog.number(check);
+            let check = world.catalog.check_index(check);
             // A host has one address per check here, and its regular probes keep theirs.
             if !world.hosts[host].probed.contains(&check) {
                 probing::note_address(world, host, check, &spec);
@@ -112,13 +112,13 @@ fn start_probing(
     inherit: Option<Inherited>,
     first: First,
 ) {
-    let check = world.catalog.number(id);
+    let check = world.catalog.check_index(id);
     world.oracles.reasons_to_write += 1;
-    world.log(host, || {
+    world.write_trace(host, || {
         format!("starts probing check {check}, inherits {inherit:?}")
     });
     if !world.hosts[host].probed.insert(check) {
-        world.violate(Some(host), "contract", || {
+        world.record_violation(Some(host), "contract", || {
             format!("starts check {check}, which it probes already")
         });
     }
@@ -136,14 +136,14 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
         return;
     }
     if bytes.len() > DATAGRAM_BYTES {
-        world.violate(Some(host), "bounds", || {
+        world.record_violation(Some(host), "bounds", || {
             format!("sent a datagram of {} bytes", bytes.len())
         });
     }
     let sender = &mut world.hosts[host];
     sender.packets_sent += 1;
     sender.bytes_sent += bytes.len() as u64 + UDP_HEADER_BYTES;
-    if world.has_cpu() {
+    if world.simulates_cpu() {
         world
             .load
             .sent(world.now_us, host, &bytes, UDP_HEADER_BYTES);
@@ -151,13 +151,13 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
     if world.net.impairment.loses_pulls && world.load.kind_of(&bytes) == "pull" {
         return;
     }
-    match Party::of(to, world.hosts.len()) {
-        Some(Party::Host(target)) => {
+    match Endpoint::from_addr(to, world.hosts.len()) {
+        Some(Endpoint::Host(target)) => {
             reports::judge_datagram(world, host, target, &bytes);
-            let sent_us = world.sent_us(host);
-            let arrivals = world.net.carry(host, target, bytes, &mut world.fired);
+            let sent_us = world.departure_time_us(host);
+            let arrivals = world.net.transmit_datagram(host, target, bytes, &mut world.fired);
             for arrival in arrivals.into_iter().flatten() {
-                let from = Party::Host(host);
+                let from = Endpoint::Host(host);
                 let event = WorldEvent::Datagram {
                     host: target,
                     from,
@@ -166,25 +166,25 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
                 world.queue.push(sent_us + arrival.after_us, event);
             }
         }
-        Some(Party::Outsider(outsider)) => {
+        Some(Endpoint::Outsider(outsider)) => {
             if let Some(words) = world.oracles.gate.answered(outsider, bytes.len()) {
-                world.violate(Some(host), "gate", || words);
+                world.record_violation(Some(host), "gate", || words);
             }
         }
-        None => world.violate(Some(host), "gate", || {
+        None => world.record_violation(Some(host), "gate", || {
             format!("sent a datagram to {to}, which nobody told it of")
         }),
     }
 }
 
 fn publish(world: &mut World, host: usize, id: CheckId, what: Option<Published>) {
-    let check = world.catalog.number(id);
-    world.log(host, || format!("publishes check {check}: {what:?}"));
+    let check = world.catalog.check_index(id);
+    world.write_trace(host, || format!("publishes check {check}: {what:?}"));
     let now_us = world.now_us;
     let old = std::mem::replace(&mut world.hosts[host].table.verdicts[check as usize], what);
     truth::judge_kept(world, host, check, old, what);
     let Some(new) = what else { return };
-    if world.host_of(new.owner) == Some(host) {
+    if world.host_index(new.owner) == Some(host) {
         writes::judge_write(world, host, check);
     }
     if let Some(watch) = world.oracles.spreading.get_mut(&check)

@@ -17,7 +17,7 @@ use crate::limits;
 use crate::uplink::Uplink;
 use crate::world::World;
 use crate::world::host::CAPACITY;
-use crate::world::places::host_addr;
+use crate::world::addresses::host_addr;
 
 /// Seeds that every node is configured with.
 const JOIN_SEEDS: usize = 3;
@@ -53,7 +53,7 @@ pub(crate) fn boot(world: &mut World, host: usize) {
         overrides: (*it.disk_overrides).clone(),
         wall_at_zero_ms,
         seeds,
-        table: it.shown.clone(),
+        table: it.table_storage.clone(),
         names: world.options.name_count(),
         rng_seed,
         sealed: world.options.sealed,
@@ -70,21 +70,21 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     if let Some(cpu) = &world.options.cpu {
         let used = world.cpu.used(gossip_of(host));
         it.gossip = Some(Box::new(GossipThread::new(cpu, world.now_us, used)));
-        world.wake(gossip_of(host));
+        world.wake_thread(gossip_of(host));
     }
-    world.wake(probes_of(host));
+    world.wake_thread(probes_of(host));
     if world.options.faults.contains(Fault::ClockRate) {
         world.fired.record(Fault::ClockRate);
     }
     if mixed && host.is_multiple_of(2) {
         world.fired.record(Fault::MixedVersions);
     }
-    world.log(host, || "starts".to_owned());
+    world.write_trace(host, || "starts".to_owned());
     let checks = (0..world.options.checks as u32)
         .filter(|&check| world.hosts[host].config[check as usize])
         .collect::<Vec<_>>();
     configure(world, host, &checks, &[]);
-    if world.hosts[host].sick {
+    if world.hosts[host].prober_unhealthy {
         give(world, host, ProcessCommand::Healthy(false));
     }
     if world.hosts[host].capacity != CAPACITY {
@@ -98,7 +98,7 @@ pub(crate) fn boot(world: &mut World, host: usize) {
 /// that it answers members meanwhile; the first one at once.
 pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u32]) {
     let it = &world.hosts[host];
-    let is_first = it.configured_boot != it.boots || !world.has_cpu();
+    let is_first = it.configured_boot != it.boots || !world.simulates_cpu();
     let most = if is_first {
         usize::MAX
     } else {
@@ -122,7 +122,7 @@ pub(crate) fn give(world: &mut World, host: usize, command: ProcessCommand) {
     match &mut world.hosts[host].gossip {
         Some(gossip) => {
             gossip.commands.push_back(command);
-            world.wake(gossip_of(host));
+            world.wake_thread(gossip_of(host));
         }
         None => obey(world, host, command),
     }
@@ -144,7 +144,7 @@ pub(crate) fn obey(world: &mut World, host: usize, command: ProcessCommand) {
         ProcessCommand::Drain(on) => feed::input(world, host, Input::Drain(on)),
         ProcessCommand::Leave => feed::input(world, host, Input::Leave),
         // Where there is a probe thread, it is looked at.
-        ProcessCommand::Healthy(_) if world.has_cpu() => {}
+        ProcessCommand::Healthy(_) if world.simulates_cpu() => {}
         ProcessCommand::Healthy(healthy) => feed::input(world, host, Input::ProberHealthy(healthy)),
         ProcessCommand::Tick => feed::input(world, host, Input::Tick),
     }
@@ -153,11 +153,11 @@ pub(crate) fn obey(world: &mut World, host: usize, command: ProcessCommand) {
 /// Tells a process which definitions are new to it, and which are gone.
 fn feed_checks(world: &mut World, host: usize, add: &[u32], remove: &[u32], more: bool) {
     let names = world.options.name_count();
-    let name = |check: u32| Arc::clone(world.catalog.name(check));
-    let id = |check: u32| world.catalog.id(check);
+    let name = |check: u32| Arc::clone(world.catalog.origin_name(check));
+    let id = |check: u32| world.catalog.check_id(check);
     let it = &mut world.hosts[host];
     let first = std::mem::replace(&mut it.configured_boot, it.boots) != it.boots;
-    if it.resolving.is_some() {
+    if it.resolver.is_some() {
         return names::configure(world, host, add, remove, first);
     }
     let given: BTreeSet<usize> = add.iter().map(|&check| check as usize % names).collect();

@@ -16,7 +16,7 @@ use crate::limits;
 use crate::oracle::writes;
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
-use crate::world::places::Party;
+use crate::world::addresses::Endpoint;
 
 /// Gives an input to a node and carries out all that it wants.
 pub(crate) fn input(world: &mut World, host: usize, input: Input<'_>) {
@@ -33,7 +33,7 @@ pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent,
     while let Some(effect) = agent.poll_effect() {
         effects.push(effect);
         if effects.len() > limits::OUTPUTS_PER_INPUT {
-            world.violate(Some(host), "bounds", || {
+            world.record_violation(Some(host), "bounds", || {
                 format!(
                     "more than {} effects of one input",
                     limits::OUTPUTS_PER_INPUT
@@ -42,13 +42,13 @@ pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent,
             break;
         }
     }
-    let has_cpu = world.has_cpu();
+    let has_cpu = world.simulates_cpu();
     if has_cpu {
         charge_input(world, host);
     }
     prefetch(&effects, |effect| match effect {
         Effect::Published { check, .. } => {
-            world.hosts[host].table.verdicts[world.catalog.number(*check) as usize]
+            world.hosts[host].table.verdicts[world.catalog.check_index(*check) as usize]
         }
         _ => None,
     });
@@ -67,18 +67,18 @@ pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent,
 fn update_name_demand(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
     let now = it.clock.monotonic_time(world.now_us);
-    let (Some(resolving), Some(agent)) = (&mut it.resolving, &mut it.agent) else {
+    let (Some(resolver), Some(agent)) = (&mut it.resolver, &mut it.agent) else {
         return;
     };
     let changes = agent.poll_name_demand(now);
     if changes.is_empty() {
         return;
     }
-    for (name, demand) in resolving.book.set_demand(&changes, &resolving.origins) {
-        resolving.names.set_demand(now, &name, demand);
+    for (name, demand) in resolver.addresses_by_check.set_demand(&changes, &resolver.origins) {
+        resolver.names.set_demand(now, &name, demand);
     }
     // The control thread acts after the gossip thread's turn.
-    world.later(host, world.now_us + 1, ProcessEvent::Names);
+    world.schedule_process_event(host, world.now_us + 1, ProcessEvent::Names);
 }
 
 /// Makes sure that the node is woken when it wants to be.
@@ -96,7 +96,7 @@ pub(crate) fn arm(world: &mut World, host: usize) {
 }
 
 /// Gives a datagram to a process, if there is one.
-pub(crate) fn receive(world: &mut World, host: usize, from: Party, bytes: &[u8], age: Duration) {
+pub(crate) fn receive(world: &mut World, host: usize, from: Endpoint, bytes: &[u8], age: Duration) {
     if world.hosts[host].agent.is_none() || lying::answer(world, host, from, bytes) {
         return;
     }
@@ -104,7 +104,7 @@ pub(crate) fn receive(world: &mut World, host: usize, from: Party, bytes: &[u8],
         2,
         world.now_us ^ (host as u64) << 48 ^ (bytes.len() as u64) << 32,
     );
-    if let Party::Outsider(outsider) = from {
+    if let Endpoint::Outsider(outsider) = from {
         world.oracles.gate.heard(outsider, bytes.len());
     }
     let mut buffer = aligned(world, bytes);
@@ -155,7 +155,7 @@ fn aligned(world: &mut World, bytes: &[u8]) -> AlignedVec<16> {
 
 /// Gives a report of the probe thread to its host.
 pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
-    let (check, kind) = (world.catalog.number(report.check), &report.kind);
+    let (check, kind) = (world.catalog.check_index(report.check), &report.kind);
     if !matches!(kind, engine::ReportKind::Opinion { .. }) {
         writes::note_outcome(world, host, check);
     }
@@ -174,7 +174,7 @@ pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
     world
         .trace
         .update_fingerprint(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
-    world.log(host, || format!("reports of check {check}: {kind:?}"));
+    world.write_trace(host, || format!("reports of check {check}: {kind:?}"));
     with(world, host, |agent, now| agent.handle_probe_report(now, report));
 }
 

@@ -166,7 +166,7 @@ fn watch_prober(world: &mut World, host: usize) {
         return;
     };
     let late = probes.take_lateness();
-    let healthy = probes.is_healthy(now) && !it.sick;
+    let healthy = probes.is_healthy(now) && !it.prober_unhealthy;
     let delay = probes.engine.schedule_delay();
     let mut is_news = false;
     feed::with(world, host, |agent, now| {
@@ -175,7 +175,7 @@ fn watch_prober(world: &mut World, host: usize) {
     });
     if is_news {
         world.cpu.spend(world.cpu.gossip_costs().log_us);
-        world.log(host, || format!("its probe thread is well: {healthy}"));
+        world.write_trace(host, || format!("its probe thread is well: {healthy}"));
     }
     if late >= LATE {
         feed::input(world, host, Input::Late(late));

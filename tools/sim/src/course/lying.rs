@@ -7,22 +7,22 @@ use crate::world::World;
 use crate::world::event::WorldEvent;
 use crate::world::host::SimHost;
 use crate::world::liar::Liar;
-use crate::world::places::Party;
+use crate::world::addresses::Endpoint;
 
 /// It says something new to everybody.
 pub(crate) fn go_on(world: &mut World) {
     let Some(mut liar) = world.liar.take() else {
         return;
     };
-    let lives = world.is_current(liar.host, liar.actor);
+    let lives = world.is_current_instance(liar.host, liar.actor);
     if lives {
         world.fired.record(Fault::Liar);
-        if !liar.is_out {
+        if !liar.is_evicted {
             excuse(world);
         }
-        liar.make_up(world.wall_ms(liar.host), &world.catalog.ids);
-        let packets = liar.lies(&world.hosts, world.catalog.id(0));
-        for host in world.living().collect::<Vec<_>>() {
+        liar.forge_slots(world.wall_ms(liar.host), &world.catalog.ids);
+        let packets = liar.forge_messages(&world.hosts, world.catalog.check_id(0));
+        for host in world.running_hosts().collect::<Vec<_>>() {
             for packet in &packets {
                 send(world, &mut liar, host, packet);
             }
@@ -33,20 +33,20 @@ pub(crate) fn go_on(world: &mut World) {
 
 /// Answers in the place of the process that was asked; false if this is
 /// nothing that the liar answers.
-pub(crate) fn answer(world: &mut World, host: usize, from: Party, bytes: &[u8]) -> bool {
-    let Party::Host(asker) = from else {
+pub(crate) fn answer(world: &mut World, host: usize, from: Endpoint, bytes: &[u8]) -> bool {
+    let Endpoint::Host(asker) = from else {
         return false;
     };
-    let is_current = |liar: &Liar| liar.host == host && world.is_current(host, liar.actor);
+    let is_current = |liar: &Liar| liar.host == host && world.is_current_instance(host, liar.actor);
     if !world.liar.as_ref().is_some_and(is_current) {
         return false;
     }
     let Some(mut liar) = world.liar.take() else {
         return false;
     };
-    let (answered, answer) = liar.answer(bytes);
+    let (answered, answer) = liar.intercept_datagram(bytes);
     for body in answer {
-        if let Some(bytes) = liar.seal(Body::Replica(body), Vec::new()) {
+        if let Some(bytes) = liar.seal_datagram(Body::Replica(body), Vec::new()) {
             carry(world, host, asker, bytes);
         }
     }
@@ -56,27 +56,27 @@ pub(crate) fn answer(world: &mut World, host: usize, from: Party, bytes: &[u8]) 
 
 /// Whether a liar's process wanted to send this, and does not.
 pub(crate) fn is_silenced(world: &mut World, host: usize, bytes: &[u8]) -> bool {
-    world.is_liar(host) && world.liar.as_mut().is_some_and(|it| it.keeps_back(bytes))
+    world.is_liar(host) && world.liar.as_mut().is_some_and(|it| it.is_replication_message(bytes))
 }
 
 fn send(world: &mut World, liar: &mut Liar, to: usize, body: &Body) {
     if to == liar.host {
         return;
     }
-    let others = world.living().filter(|&it| it != liar.host);
+    let others = world.running_hosts().filter(|&it| it != liar.host);
     let others: Vec<&SimHost> = others.map(|it| &world.hosts[it]).collect();
-    let rumors = liar.rumors(&others);
-    if let Some(bytes) = liar.seal(body.clone(), rumors) {
+    let rumors = liar.forge_rumors(&others);
+    if let Some(bytes) = liar.seal_datagram(body.clone(), rumors) {
         carry(world, liar.host, to, bytes);
     }
 }
 
 fn carry(world: &mut World, host: usize, to: usize, bytes: Vec<u8>) {
-    let arrivals = world.net.carry(host, to, bytes, &mut world.fired);
+    let arrivals = world.net.transmit_datagram(host, to, bytes, &mut world.fired);
     for arrival in arrivals.into_iter().flatten() {
         let event = WorldEvent::Datagram {
             host: to,
-            from: Party::Host(host),
+            from: Endpoint::Host(host),
             bytes: arrival.bytes,
         };
         world.queue.push(world.now_us + arrival.after_us, event);

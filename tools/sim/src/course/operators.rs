@@ -10,7 +10,7 @@ use crate::world::World;
 
 /// An operator decides at this host, or at the next that lives.
 pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms: Option<u64>) {
-    let host = world.living_from(host);
+    let host = world.next_running_host(host);
     let stalled = world.hosts[host].stalled_until_us > world.now_us;
     if world.hosts[host].agent.is_none() || stalled {
         return;
@@ -28,13 +28,13 @@ pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms
         answer = Some(agent.submit_override(now, request))
     });
     let Some(Ok(decided)) = answer else {
-        world.violate(Some(host), "overrides", || {
+        world.record_violation(Some(host), "overrides", || {
             format!("refused to decide about {name}: {answer:?}")
         });
         return;
     };
     let decision = decided.decision;
-    world.log(host, || format!("{name}: {decision:?}"));
+    world.write_trace(host, || format!("{name}: {decision:?}"));
     let made = &mut world.oracles.overrides;
     let before = made.by_host.insert(host, decision.id);
     let last = made.last.get(name);
@@ -44,7 +44,7 @@ pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms
     }
     if let Some(before) = before.filter(|before| before.counter >= decision.id.counter) {
         let id = decision.id;
-        world.violate(Some(host), "overrides", || {
+        world.record_violation(Some(host), "overrides", || {
             format!("decided as {id:?}, which does not beat its own {before:?}")
         });
     }
@@ -62,7 +62,7 @@ pub(crate) fn forget(world: &mut World, member: usize) {
 
 /// Asks the next host that lives for a decision about this one.
 fn ask_about(world: &mut World, op: Op, member: usize, why: &str) {
-    let at = world.living_from((member + 1) % world.hosts.len());
+    let at = world.next_running_host((member + 1) % world.hosts.len());
     let request = DecisionRequest {
         op,
         names: vec![member_key(&world.hosts[member].name)],

@@ -16,7 +16,7 @@ pub(crate) fn enter(world: &mut World, phase: Phase) {
     match phase {
         Phase::Settle => world.net.impairment = impairment_of(world),
         Phase::Calm => {
-            world.net.heal();
+            world.net.heal_partition();
             world.healed_us = world.now_us;
             // Whatever the turmoil left behind ends here.
             end_blindness(world);
@@ -67,7 +67,7 @@ fn leave_phase(world: &mut World) {
             };
             let untold: Vec<usize> = world.oracles.crash.as_ref().map(untold).unwrap_or_default();
             if !untold.is_empty() {
-                world.violate(untold.first().copied(), "detection", || {
+                world.record_violation(untold.first().copied(), "detection", || {
                     format!("nodes {untold:?} have not learnt of a crash 14 s ago")
                 });
             }
@@ -111,7 +111,7 @@ pub(crate) fn watch_crash(world: &mut World, victim: usize) {
     let mut orphans = std::collections::BTreeMap::new();
     for &check in &world.hosts[victim].probed {
         let shared = world
-            .living()
+            .running_hosts()
             .any(|other| other != victim && world.hosts[other].probed.contains(&check));
         let last = world.oracles.coverage.last_probe(check, 0);
         if let Some(last_us) = last.filter(|_| !shared) {
@@ -119,7 +119,7 @@ pub(crate) fn watch_crash(world: &mut World, victim: usize) {
         }
     }
     let mut untold = vec![false; world.hosts.len()];
-    for host in world.living().filter(|&host| host != victim) {
+    for host in world.running_hosts().filter(|&host| host != victim) {
         untold[host] = true;
     }
     let at_us = world.now_us;
@@ -136,7 +136,7 @@ pub(crate) fn watch_crash(world: &mut World, victim: usize) {
 pub(crate) fn end_blindness(world: &mut World) {
     for it in &mut world.hosts {
         if std::mem::take(&mut it.blind) {
-            it.sighted_us = world.now_us;
+            it.unblinded_us = world.now_us;
         }
     }
 }

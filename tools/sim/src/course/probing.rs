@@ -11,7 +11,7 @@ use crate::oracle::reports;
 use crate::uplink::Uplink;
 use crate::world::World;
 use crate::world::origin::OriginHealth;
-use crate::world::places::has_ipv6;
+use crate::world::addresses::has_ipv6;
 
 /// What a probe of a good origin takes at least and at most, microseconds.
 const LATENCY_US: (u64, u64) = (500, 5_000);
@@ -43,14 +43,14 @@ pub(crate) enum SimOutcome {
 pub(crate) fn command(world: &mut World, host: usize, command: ProbeCommand) {
     if let Some(probes) = &mut world.hosts[host].probes {
         probes.tell(command);
-        world.wake(probes_of(host));
+        world.wake_thread(probes_of(host));
     }
 }
 
 /// Probe threads are told where a check's origin is.
 pub(crate) fn note_address(world: &mut World, host: usize, check: u32, spec: &CheckSpec) {
-    if let Some(resolving) = &mut world.hosts[host].resolving {
-        resolving.at[check as usize] = Some(spec.target.ip());
+    if let Some(resolver) = &mut world.hosts[host].resolver {
+        resolver.at[check as usize] = Some(spec.target.ip());
     }
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn note_address(world: &mut World, host: usize, check: u32, spec: &Ch
 pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, u64) {
     let it = &world.hosts[host];
     let timeout_us = world.options.check_timeout_us(check);
-    if it.sick {
+    if it.prober_unhealthy {
         return (SimOutcome::NotMeasured(Unmeasured::OutOfFiles), 10);
     }
     if it.unmeasurable && is_unmeasurable(check) {
@@ -120,31 +120,31 @@ fn through_uplink(world: &mut World, host: usize, check: u32) -> Option<SimOutco
 /// is.
 fn at_left_address(world: &World, host: usize, check: u32) -> Option<SimOutcome> {
     let dns = world.dns.as_ref()?;
-    let at = world.hosts[host].resolving.as_ref()?.at[check as usize];
-    let answers = at.is_some_and(|at| dns.answers(check, at, world.now_us));
+    let at = world.hosts[host].resolver.as_ref()?.at[check as usize];
+    let answers = at.is_some_and(|at| dns.is_reachable_at(check, at, world.now_us));
     (!answers).then_some(SimOutcome::Fail(Reason::ConnectRefused))
 }
 
 /// The origin's log: who probed, and when.
 pub(crate) fn note(world: &mut World, host: usize, check: u32) {
-    let component = world.net.component(host);
+    let component = world.net.component_index(host);
     let now_us = world.now_us;
     world
         .trace
         .update_fingerprint(5, now_us ^ (host as u64) << 48 ^ u64::from(check));
     if world.trace.is_enabled() {
-        world.log(host, || format!("probes check {check}"));
+        world.write_trace(host, || format!("probes check {check}"));
     }
     let is_second = world.oracles.coverage.probed(check, component, now_us);
     if world.phase == Phase::Quiet {
         world.measures.quiet_probes += 1;
         world.measures.quiet_duplicates += u64::from(is_second);
         if is_second {
-            world.log(host, || "that was a second one".to_owned());
+            world.write_trace(host, || "that was a second one".to_owned());
         }
     }
     world.load.probed(host, check);
-    if world.load.loaded.is_some() && !world.origins.health(check).is_good() {
+    if world.load.loaded.is_some() && !world.origins.health(check).is_healthy() {
         world.load.dead_us.entry(check).or_insert(now_us);
     }
     count_probe(world);

@@ -9,7 +9,7 @@ pub(crate) fn kill(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
     let Some(agent) = it.agent.take() else { return };
     world.oracles.written_by_dead += agent.last_written_seq();
-    world.log(host, || "ends".to_owned());
+    world.write_trace(host, || "ends".to_owned());
     let it = &mut world.hosts[host];
     it.boots += 1;
     it.tick_due_us = u64::MAX;
@@ -23,7 +23,7 @@ pub(crate) fn kill(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
     it.writes.clear();
     it.table.verdicts.fill(None);
-    if world.living().next().is_none() {
+    if world.running_hosts().next().is_none() {
         world.load.began_us = world.now_us;
     }
     bulk::close_all(world, host);

@@ -17,7 +17,7 @@ pub(crate) fn report_failures(world: &mut World, host: usize, checks: &[u32]) {
         return;
     }
     reports::note_reports(world, checks);
-    let name = |&check: &u32| Arc::clone(world.catalog.name(check));
+    let name = |&check: &u32| Arc::clone(world.catalog.origin_name(check));
     let names: Vec<Arc<str>> = checks.iter().map(name).collect();
     feed::with(world, host, |agent, now| {
         agent.report_failures(now, names.iter().map(|name| &**name));

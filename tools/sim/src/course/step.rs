@@ -16,12 +16,12 @@ pub(crate) fn step(world: &mut World, event: WorldEvent) {
     if let Some(host) = event.host() {
         let it = &world.hosts[host];
         // Where there are threads, the threads stop and their events wait.
-        let is_stalled = it.stalled_until_us > world.now_us && !world.has_cpu();
+        let is_stalled = it.stalled_until_us > world.now_us && !world.simulates_cpu();
         if is_stalled && needs_the_process(&event) {
             return wait_for_resume(world, host, event);
         }
-        if it.held_until_us > world.now_us && comes_by_network(&event) {
-            return world.queue.push(it.held_until_us, event);
+        if it.delayed_until_us > world.now_us && comes_by_network(&event) {
+            return world.queue.push(it.delayed_until_us, event);
         }
     }
     match event {
@@ -29,7 +29,7 @@ pub(crate) fn step(world: &mut World, event: WorldEvent) {
         WorldEvent::Datagram { host, from, bytes } => match &mut world.hosts[host].gossip {
             Some(gossip) => {
                 gossip.socket.push(world.now_us, from, bytes);
-                world.wake(gossip_of(host));
+                world.wake_thread(gossip_of(host));
             }
             None => feed::receive(world, host, from, &bytes, Duration::ZERO),
         },
@@ -50,8 +50,8 @@ pub(crate) fn step(world: &mut World, event: WorldEvent) {
 
 /// A thread works when it has a core; where processors are free, now.
 fn wake(world: &mut World, task: Task) {
-    if world.has_cpu() {
-        return world.wake(task);
+    if world.simulates_cpu() {
+        return world.wake_thread(task);
     }
     let host = task / 2;
     while world.hosts[host].stalled_until_us <= world.now_us && worker::work(world, host) {}
@@ -103,8 +103,8 @@ fn tick(world: &mut World, host: usize) {
     }
     world.hosts[host].tick_due_us = u64::MAX;
     world.trace.update_fingerprint(1, world.now_us ^ (host as u64) << 48);
-    if world.has_cpu() {
-        world.wake(gossip_of(host));
+    if world.simulates_cpu() {
+        world.wake_thread(gossip_of(host));
     } else {
         feed::input(world, host, Input::Tick);
     }
@@ -115,9 +115,9 @@ fn resume(world: &mut World, host: usize) {
         return;
     }
     world.hosts[host].waiting_datagrams = 0;
-    world.log(host, || "goes on".to_owned());
-    world.wake(gossip_of(host));
-    world.wake(probes_of(host));
+    world.write_trace(host, || "goes on".to_owned());
+    world.wake_thread(gossip_of(host));
+    world.wake_thread(probes_of(host));
 }
 
 fn happen(world: &mut World, host: usize, what: ProcessEvent) {
@@ -147,7 +147,7 @@ fn hear_stream(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u
     match &mut world.hosts[host].gossip {
         Some(gossip) => {
             gossip.streams.push_back((conn, frame));
-            world.wake(gossip_of(host));
+            world.wake_thread(gossip_of(host));
         }
         None => feed::stream(world, host, conn, frame),
     }

@@ -13,7 +13,7 @@ use crate::cpu::{SocketEvent, gossip_of, probes_of};
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
 use crate::world::host::SimHost;
-use crate::world::places::check_at;
+use crate::world::addresses::check_index_at;
 
 const EMFILE: i32 = 24;
 
@@ -104,8 +104,8 @@ fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
         }
         probes.beat = now;
         while let Some(command) = probes.commands.pop_front() {
-            let id = world.catalog.id(command.check());
-            probes.take_command(&world.catalog.probed, id, command, now);
+            let id = world.catalog.check_id(command.check());
+            probes.take_command(&world.catalog.engine_specs, id, command, now);
         }
         probes.engine.advance(now);
         probes.engine.take_actions(&mut actions);
@@ -143,20 +143,20 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
     });
     let operation = at_work(&mut world.hosts[host]).begin(slot);
     if let Some((after_us, how)) = ends {
-        let at_us = world.sent_us(host) + after_us;
+        let at_us = world.departure_time_us(host) + after_us;
         let what = ProcessEvent::Socket {
             slot,
             operation,
             how,
         };
-        world.later(host, at_us, what);
+        world.schedule_process_event(host, at_us, what);
     }
 }
 
 /// Connects to an origin: when that ends and how; nothing if it hangs.
 fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)> {
     let probes = at_work(&mut world.hosts[host]);
-    let check = check_at(probes.engine.target(slot).addr, &world.options);
+    let check = check_index_at(probes.engine.target(slot).addr, &world.options);
     let asked = match probes.asking.get_mut(&check) {
         Some(left) => {
             *left -= 1;
@@ -191,8 +191,8 @@ fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)
 /// Returns the origin's response to an HTTP request.
 fn respond(world: &mut World, host: usize, slot: Slot) -> SocketEvent {
     let target = at_work(&mut world.hosts[host]).engine.target(slot);
-    let check = check_at(target.addr, &world.options);
-    SocketEvent::Received(if world.origins.health(check).is_good() {
+    let check = check_index_at(target.addr, &world.options);
+    SocketEvent::Received(if world.origins.health(check).is_healthy() {
         b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     } else {
         b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
@@ -206,7 +206,7 @@ fn hand_over_reports(world: &mut World, host: usize) {
     {
         if let Some(gossip) = &mut world.hosts[host].gossip {
             gossip.reports.push_back(report);
-            world.wake(gossip_of(host));
+            world.wake_thread(gossip_of(host));
         } else {
             feed::report(world, host, report);
         }

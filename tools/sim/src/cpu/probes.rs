@@ -41,7 +41,7 @@ pub(crate) struct ProbeThread {
     pub(crate) slept: bool,
     publish_at: Time,
     pub(crate) sickness: Sickness,
-    pub(crate) sick: bool,
+    pub(crate) prober_unhealthy: bool,
     pub(crate) beat: Time,
     pub(crate) late: Duration,
     pub(crate) unmeasured: u64,
@@ -113,7 +113,7 @@ impl ProbeThread {
             slept: true,
             publish_at: now + PUBLISH_EVERY,
             sickness: Sickness::new(now),
-            sick: false,
+            prober_unhealthy: false,
             beat: now,
             late: Duration::ZERO,
             unmeasured: 0,
@@ -127,7 +127,7 @@ impl ProbeThread {
 
     /// As the agent asks its prober.
     pub(crate) fn is_healthy(&self, now: Time) -> bool {
-        !self.sick && now.since(self.beat) < STUCK_AFTER
+        !self.prober_unhealthy && now.since(self.beat) < STUCK_AFTER
     }
 
     /// See [`Engine::set_hurry`].
@@ -217,7 +217,7 @@ impl ProbeThread {
         }
         self.publish_at = now + PUBLISH_EVERY;
         let (ours, outcomes) = self.engine.take_trouble();
-        self.sick = self.sickness.observe(now, ours, outcomes);
+        self.prober_unhealthy = self.sickness.observe(now, ours, outcomes);
         self.unmeasured += ours;
     }
 }

@@ -12,12 +12,12 @@ use watchfire_probe_core::engine::Report;
 use watchfire_wire::Time;
 
 use crate::options::CpuOptions;
-use crate::world::places::Party;
+use crate::world::addresses::Endpoint;
 
 /// The gossip thread of one process, and what waits for it.
 #[derive(Debug)]
 pub(crate) struct GossipThread {
-    pub(crate) socket: Socket<Party>,
+    pub(crate) socket: Socket<Endpoint>,
     pub(crate) streams: VecDeque<(ConnId, Option<Vec<u8>>)>,
     pub(crate) reports: VecDeque<Report>,
     pub(crate) commands: VecDeque<ProcessCommand>,

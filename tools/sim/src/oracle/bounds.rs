@@ -28,7 +28,7 @@ pub(crate) fn judge_load(world: &mut World) {
 /// When a run ends: the bounds that were broken on the way.
 pub(crate) fn judge_bounds(world: &mut World) {
     for broken in world.load.broken.clone() {
-        world.violate(None, "bounds", || {
+        world.record_violation(None, "bounds", || {
             format!(
                 "{}: exceeded {} times, first at {:.1} s, at worst {:.1}",
                 broken.bound, broken.times, broken.first_s, broken.worst
@@ -54,14 +54,14 @@ pub(crate) fn judge_wait(world: &mut World, host: usize, waited_us: u64) {
 /// Probes that all checks together want within a window.
 fn wanted(world: &World) -> u64 {
     let window_us = WINDOW_S * SECOND_US;
-    let configured = |check: &usize| world.living().any(|host| world.hosts[host].config[*check]);
+    let configured = |check: &usize| world.running_hosts().any(|host| world.hosts[host].config[*check]);
     let since_us = world.now_us.saturating_sub(window_us);
     let fast_us = world.options.fast_us.unwrap_or(world.options.interval_us);
     (0..world.options.checks)
         .filter(configured)
         .map(|check| {
             // A check whose origin turns over is probed at the fast interval.
-            let turned = world.origins.since_us(check as u32);
+            let turned = world.origins.last_change_us(check as u32);
             let in_doubt = turned > 0 && turned + world.options.interval_us > since_us;
             let step_us = if in_doubt {
                 fast_us
@@ -77,7 +77,7 @@ fn wanted(world: &World) -> u64 {
 /// Into how many parts the POP may have fallen within the window, each of which probes everything:
 /// the two sides of a cut, and whoever started behind it and has reached nobody.
 fn count_components(world: &mut World) {
-    if !world.net.is_whole() {
+    if !world.net.is_fully_connected() {
         let nodes = world.agents().map(|agent| agent.node());
         let alone = nodes.filter(|node| node.is_ready() && node.members().count() == 1);
         world.load.components = world.load.components.max(2 + alone.count() as u64);
@@ -89,18 +89,18 @@ fn count_components(world: &mut World) {
 /// A host whose network stalls until it suspects most members is a component too: it must take
 /// over as behind a cut, before a probe of its own has had the time to fail.
 fn note_held_apart(world: &mut World) {
-    let (now_us, nodes) = (world.now_us, world.living().count());
+    let (now_us, nodes) = (world.now_us, world.running_hosts().count());
     for it in world
         .hosts
         .iter_mut()
-        .filter(|it| it.held_until_us > now_us)
+        .filter(|it| it.delayed_until_us > now_us)
     {
         if it
             .agent
             .as_ref()
             .is_some_and(|agent| 2 * agent.alive_member_count() < nodes)
         {
-            it.held_apart_us = Some(now_us);
+            it.isolated_at_us = Some(now_us);
         }
     }
 }
@@ -117,7 +117,7 @@ fn judge_probes(world: &mut World) {
         return;
     }
     let probes = world.load.probes - before;
-    let apart = world.hosts.iter().filter_map(|it| it.held_apart_us);
+    let apart = world.hosts.iter().filter_map(|it| it.isolated_at_us);
     let apart = apart.filter(|at_us| world.now_us < at_us + WINDOW_S * SECOND_US);
     let components = world.load.components + apart.count() as u64;
     let ratio = probes as f64 / (wanted(world).max(1) * components) as f64;
@@ -131,7 +131,7 @@ fn judge_crowds(world: &mut World) {
     let now_us = world.now_us;
     let calm_us = world.healed_us + limits::CONVERGENCE_BOUND_US;
     let mut probers = vec![0_u16; world.options.checks];
-    for host in world.living() {
+    for host in world.running_hosts() {
         let it = &world.hosts[host];
         if it.stalled_until_us <= now_us {
             for &check in &it.probed {
@@ -139,7 +139,7 @@ fn judge_crowds(world: &mut World) {
             }
         }
     }
-    let whole = world.net.is_whole() && (world.healed_us == 0 || now_us > calm_us);
+    let whole = world.net.is_fully_connected() && (world.healed_us == 0 || now_us > calm_us);
     let mut worst = 0;
     for (check, &count) in probers.iter().enumerate() {
         if usize::from(count) <= limits::PROBERS_MAX || !whole {
@@ -153,7 +153,7 @@ fn judge_crowds(world: &mut World) {
     }
     let over = (worst > 0).then_some(f64::from(worst));
     world.load.break_bound(now_us, "probers of a check", over);
-    let configured = |check: usize| world.living().any(|host| world.hosts[host].config[check]);
+    let configured = |check: usize| world.running_hosts().any(|host| world.hosts[host].config[check]);
     let uneven: Vec<usize> = (0..probers.len())
         .filter(|&check| probers[check] != 1 && configured(check))
         .collect();
@@ -164,7 +164,7 @@ fn judge_crowds(world: &mut World) {
 /// Formed: everybody knows who lives. Calm: nobody is suspected, and each
 /// check has one prober.
 fn judge_calm(world: &mut World) {
-    let nodes = world.living().count();
+    let nodes = world.running_hosts().count();
     let all_came = nodes > 0 && world.hosts.iter().all(|it| it.boots > 0);
     let formed = all_came
         && world
@@ -195,7 +195,7 @@ fn judge_calm(world: &mut World) {
 /// Load is no excuse for showing a dead origin as anything but Down.
 fn judge_downs(world: &mut World) {
     let dead = &mut world.load.dead_us;
-    dead.retain(|&check, _| !world.origins.health(check).is_good());
+    dead.retain(|&check, _| !world.origins.health(check).is_healthy());
     if dead.len() * limits::FEW_DEAD_DIVISOR > world.options.checks {
         return;
     }
@@ -205,10 +205,10 @@ fn judge_downs(world: &mut World) {
             let says = world.hosts[host].table.verdicts[check as usize];
             says.is_some_and(|says| says.verdict == Verdict::Down)
         };
-        if world.living().all(is_down) {
+        if world.running_hosts().all(is_down) {
             continue;
         }
-        let spread_us = u64::from(world.living().any(is_down)) * limits::SPREAD_BOUND_US;
+        let spread_us = u64::from(world.running_hosts().any(is_down)) * limits::SPREAD_BOUND_US;
         let long_us = Some(world.now_us - met_us);
         world.load.slowest_down_us = world.load.slowest_down_us.max(long_us);
         over_us = over_us.max(long_us.filter(|&us| us >= limits::DOWN_BOUND_US + spread_us));
@@ -222,7 +222,7 @@ fn judge_downs(world: &mut World) {
 fn close_window(world: &mut World) {
     let now = totals(world);
     let last = std::mem::replace(&mut world.load.last, now.clone());
-    let nodes = world.living().count();
+    let nodes = world.running_hosts().count();
     let agents_s = (nodes.max(1) as u64 * WINDOW_S) as f64;
     let by_two = world.load.by_two;
     let (datagrams_peak, bytes_peak) = world.load.take_peaks();
@@ -273,13 +273,13 @@ fn close_window(world: &mut World) {
 /// What the first living host's table says that is not so: checks that it
 /// calls Down, and that it does not call Up, though their origins are good.
 fn look_into_a_table(world: &World) -> (usize, usize) {
-    let Some(host) = world.living().next() else {
+    let Some(host) = world.running_hosts().next() else {
         return (0, 0);
     };
     let it = &world.hosts[host];
     let mut found = (0, 0);
     for check in 0..world.options.checks {
-        if !it.config[check] || !world.origins.health(check as u32).is_good() {
+        if !it.config[check] || !world.origins.health(check as u32).is_healthy() {
             continue;
         }
         let says = it.table.verdicts[check].map(|says| says.verdict);

@@ -22,7 +22,7 @@ pub(crate) fn judge_equal_claims(world: &mut World) {
         HashMap::default();
     let mut digests = BTreeSet::new();
     let mut wrong = None;
-    'hosts: for host in world.living().filter(|&host| !world.is_liar(host)) {
+    'hosts: for host in world.running_hosts().filter(|&host| !world.is_liar(host)) {
         let Some(agent) = &world.hosts[host].agent else {
             continue;
         };
@@ -39,8 +39,8 @@ pub(crate) fn judge_equal_claims(world: &mut World) {
         }
     }
     if let Some((a, b, actor, claim)) = wrong {
-        let author = world.host_of(actor.node);
-        world.violate(Some(b), "equal claims", || {
+        let author = world.host_index(actor.node);
+        world.record_violation(Some(b), "equal claims", || {
             format!("n{a} and n{b} claim all that n{author:?} (epoch {}) wrote up to {claim} and differ", actor.epoch)
         });
     }
@@ -58,7 +58,7 @@ pub(crate) fn judge_equal_winners(world: &mut World) {
         let (agent, ids) = (world.hosts[host].agent.as_ref(), &world.catalog.ids);
         checks().map(move |check| winner(agent?, ids[check]))
     };
-    let wrong = world.living().find_map(|host| {
+    let wrong = world.running_hosts().find_map(|host| {
         let digest = world.hosts[host].agent.as_ref()?.node().digest();
         let (first, expected) = readers.entry(digest).or_insert((host, None));
         if *first == host {
@@ -71,7 +71,7 @@ pub(crate) fn judge_equal_winners(world: &mut World) {
         Some((*first, host, from + at * step))
     });
     if let Some((a, b, check)) = wrong {
-        world.violate(Some(b), "convergence", || {
+        world.record_violation(Some(b), "convergence", || {
             format!("n{a} and n{b} hold the same and read different winners of check {check}")
         });
     }
@@ -93,7 +93,7 @@ pub(crate) fn judge_releases(world: &mut World) {
     if declines || world.oracles.contested || !world.options.faults.iter().all(gentle) {
         return;
     }
-    let living: Vec<usize> = world.living().collect();
+    let living: Vec<usize> = world.running_hosts().collect();
     let turn = world.oracles.sweeps as usize % living.len().max(1);
     let Some(&host) = living.get(turn) else {
         return;
@@ -104,9 +104,9 @@ pub(crate) fn judge_releases(world: &mut World) {
     let ids = world.catalog.ids.iter().zip(0..);
     let beaten = ids.filter_map(|(&id, check)| {
         let (winner, live) = beaten_by_release(agent.node(), id)?;
-        let successor = world.host_of(live.node)?;
+        let successor = world.host_index(live.node)?;
         let probes = world.hosts[successor].probed.contains(&check);
-        (probes && world.is_current(successor, live)).then_some((check, winner, successor))
+        (probes && world.is_current_instance(successor, live)).then_some((check, winner, successor))
     });
     if forms {
         let pairs: Vec<_> = beaten.map(|(check, winner, _)| (check, winner)).collect();
@@ -116,7 +116,7 @@ pub(crate) fn judge_releases(world: &mut World) {
     let known = &world.oracles.side_by_side;
     let mut new = beaten.filter(|&(check, winner, _)| !known.contains(&(check, winner)));
     if let Some((check, winner, successor)) = new.next() {
-        world.violate(Some(host), "release", || {
+        world.record_violation(Some(host), "release", || {
             format!("the release of check {check} by {winner:?} beats the slot of n{successor}, which probes it")
         });
     }
@@ -137,7 +137,7 @@ fn judge_held(world: &mut World, first: usize, others: &[usize]) {
         for (claim, there) in held(other) {
             if here.get(&claim).is_some_and(|here| *here != there) {
                 let (actor, seq) = claim;
-                world.violate(Some(other), "equal claims", || {
+                world.record_violation(Some(other), "equal claims", || {
                     format!("slot by slot it differs from n{first} in what both claim of {actor:?} up to {seq}")
                 });
                 return;
@@ -148,7 +148,7 @@ fn judge_held(world: &mut World, first: usize, others: &[usize]) {
 
 /// Invariant 3, its second half: after calm all replicas and tables agree.
 pub(crate) fn judge_agreement(world: &mut World) {
-    let living: Vec<usize> = world.living().collect();
+    let living: Vec<usize> = world.running_hosts().collect();
     let Some((&first, others)) = living.split_first() else {
         return;
     };
@@ -156,7 +156,7 @@ pub(crate) fn judge_agreement(world: &mut World) {
         let agent = world.hosts[host].agent.as_ref().expect("it lives");
         let knows = agent.alive_member_count();
         if knows != living.len() {
-            world.violate(Some(host), "membership", || {
+            world.record_violation(Some(host), "membership", || {
                 format!("knows {knows} living members of {}", living.len())
             });
             return;
@@ -169,7 +169,7 @@ pub(crate) fn judge_agreement(world: &mut World) {
             .map(|agent| agent.node().digest())
     };
     if let Some(&other) = others.iter().find(|&&other| digest(other) != digest(first)) {
-        world.violate(Some(other), "convergence", || {
+        world.record_violation(Some(other), "convergence", || {
             format!("its state differs from that of n{first}")
         });
     }
@@ -181,7 +181,7 @@ pub(crate) fn judge_agreement(world: &mut World) {
         };
         if let Some(&other) = others.iter().find(|&&other| says(other) != says(first)) {
             let (here, there) = (says(first), says(other));
-            world.violate(Some(other), "tables", || {
+            world.record_violation(Some(other), "tables", || {
                 format!("check {check}: n{first} says {here:?}, n{other} {there:?}")
             });
             return;

@@ -7,11 +7,11 @@ use crate::faults::Fault;
 use crate::limits;
 use crate::options::Options;
 use crate::world::World;
-use crate::world::dns::{Resolving, name};
+use crate::world::dns::{HostResolver, origin_host_name};
 
 /// Invariants 1 and 2, over all checks.
 pub(crate) fn judge_coverage(world: &mut World) {
-    let components = if world.net.is_whole() { 1 } else { 2 };
+    let components = if world.net.is_fully_connected() { 1 } else { 2 };
     let limits_us = [0, 1].map(|component| unprobed_limit_us(world, component));
     for check in 0..world.options.checks as u32 {
         for (component, &limit_us) in limits_us.iter().enumerate().take(components) {
@@ -27,9 +27,9 @@ pub(crate) fn judge_coverage(world: &mut World) {
                 continue;
             }
             let able: Vec<usize> = able(world, check, component).collect();
-            let probing: Vec<usize> = world.probing(check).collect();
+            let probing: Vec<usize> = world.hosts_probing(check).collect();
             world.oracles.coverage.excuse(check, world.now_us);
-            world.violate(None, "coverage", || {
+            world.record_violation(None, "coverage", || {
                 format!(
                     "check {check} has not been probed in component {component} for {} ms; nodes {able:?} could, {probing:?} think that they do",
                     unprobed_us / 1_000,
@@ -43,8 +43,8 @@ pub(crate) fn judge_coverage(world: &mut World) {
 /// dead takes the longer the fewer remain to ask.
 fn unprobed_limit_us(world: &World, component: usize) -> u64 {
     let here = world
-        .living()
-        .filter(|&host| world.net.component(host) == component)
+        .running_hosts()
+        .filter(|&host| world.net.component_index(host) == component)
         .count();
     let others_each = (world.hosts.len() / here.max(1)) as u64;
     let takeover_us = if is_forming_in_turns(world) {
@@ -72,7 +72,7 @@ fn is_forming_in_turns(world: &World) -> bool {
 pub(crate) fn judge_single_prober(world: &mut World) {
     let mut probers = vec![0_u16; world.options.checks];
     for check in world
-        .living()
+        .running_hosts()
         .flat_map(|host| world.hosts[host].probed.iter().copied())
     {
         probers[check as usize] += 1;
@@ -85,8 +85,8 @@ pub(crate) fn judge_single_prober(world: &mut World) {
         let now_us = world.now_us;
         let since_us = *world.oracles.overlaps.entry(check).or_insert(now_us);
         if now_us - since_us > limits::HANDOVER_INTERVALS * world.options.probe_period_us() {
-            let probing: Vec<usize> = world.probing(check).collect();
-            world.violate(Some(probing[0]), "budget", || {
+            let probing: Vec<usize> = world.hosts_probing(check).collect();
+            world.record_violation(Some(probing[0]), "budget", || {
                 format!("check {check} is probed by nodes {probing:?} long after calm")
             });
             return;
@@ -99,7 +99,7 @@ pub(crate) fn judge_budget(world: &mut World) {
     let ratio = world.measures.duplicate_ratio();
     if ratio > limits::QUIET_DUPLICATES && world.phase == Phase::End {
         let (seconds, probes) = (world.measures.quiet_duplicates, world.measures.quiet_probes);
-        world.violate(None, "budget", || {
+        world.record_violation(None, "budget", || {
             format!("{seconds} of {probes} probes in the quiet minute were second ones")
         });
     }
@@ -111,16 +111,16 @@ fn able(world: &World, check: u32, component: usize) -> impl Iterator<Item = usi
     let limit_us = world.options.probe_period_us() + takeover_bound_us(&world.options);
     let long_ago = move |at_us: u64| at_us + limits::JOIN_BOUND_US + limit_us < world.now_us;
     let resolves = (world.dns.as_ref()).is_none_or(|dns| !dns.is_dead && long_ago(dns.changed_us));
-    world.living().filter(move |&host| {
+    world.running_hosts().filter(move |&host| {
         let it = &world.hosts[host];
-        let has_address = |it: &Resolving| !it.book.resolution(&name(check)).addresses.is_empty();
+        let has_address = |it: &HostResolver| !it.addresses_by_check.resolution(&origin_host_name(check)).addresses.is_empty();
         it.config[check as usize]
-            && world.net.component(host) == component
+            && world.net.component_index(host) == component
             && long_ago(it.started_us)
             && long_ago(it.stalled_until_us)
-            && long_ago(it.held_until_us)
-            && (resolves || it.resolving.as_deref().is_some_and(has_address))
-            && !it.sick
+            && long_ago(it.delayed_until_us)
+            && (resolves || it.resolver.as_deref().is_some_and(has_address))
+            && !it.prober_unhealthy
             && !(it.unmeasurable && check.is_multiple_of(2))
     })
 }

@@ -11,7 +11,7 @@ use crate::world::World;
 
 /// A node says something, which is noted and judged.
 pub(crate) fn heard(world: &mut World, host: usize, event: &NodeEvent) {
-    world.log(host, || format!("{event:?}"));
+    world.write_trace(host, || format!("{event:?}"));
     reports::judge_event(world, host, event);
     match *event {
         NodeEvent::Suspected(_) => world.load.suspected += 1,
@@ -23,18 +23,18 @@ pub(crate) fn heard(world: &mut World, host: usize, event: &NodeEvent) {
 
 fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new: Verdict) {
     world.oracles.reasons_to_write += 1;
-    let check = world.catalog.number(id);
+    let check = world.catalog.check_index(id);
     // A reference that is Down speaks of the uplink.
     if new == Verdict::Down && check >= world.options.reference_count() {
         let reach_us = limits::TRUTH_INTERVALS * world.options.probe_period_us();
         let since_us = world.now_us.saturating_sub(reach_us);
-        if !world.origins.was_bad_since(check, since_us) {
+        if !world.origins.was_unhealthy_since(check, since_us) {
             world.load.false_downs += 1;
             if is_isolated(world, host, check, since_us) {
                 world.measures.isolated_downs += 1;
             } else {
                 world.measures.false_downs += 1;
-                world.violate(Some(host), "truthfulness", || {
+                world.record_violation(Some(host), "truthfulness", || {
                     format!("wrote Down for check {check}, whose origin is good")
                 });
             }
@@ -55,7 +55,7 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
     }
     let mut missing = vec![0_u64; world.hosts.len().div_ceil(64)];
     let mut missing_hosts = 0;
-    for other in world.living().filter(|&other| other != host) {
+    for other in world.running_hosts().filter(|&other| other != host) {
         let has = world.hosts[other].table.verdicts[check as usize];
         if has.is_none_or(|has| has.verdict != new) {
             missing[other / 64] |= 1 << (other % 64);
@@ -80,7 +80,7 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
 /// stalled network counts only if `host` knows no other member at all.
 fn is_isolated(world: &World, host: usize, check: u32, since_us: u64) -> bool {
     let it = &world.hosts[host];
-    let was_cut = !world.net.is_whole() || world.healed_us > since_us;
+    let was_cut = !world.net.is_fully_connected() || world.healed_us > since_us;
     let Some(agent) = it.agent.as_ref().filter(|_| was_cut) else {
         return false;
     };
@@ -90,19 +90,19 @@ fn is_isolated(world: &World, host: usize, check: u32, since_us: u64) -> bool {
         .filter(|member| member.actor != agent.actor())
         .collect();
     let could_vote = peers.iter().any(|member| {
-        world.host_of(member.actor.node).is_some_and(|peer| {
-            world.is_current(peer, member.actor)
+        world.host_index(member.actor.node).is_some_and(|peer| {
+            world.is_current_instance(peer, member.actor)
                 // A peer abstains until it has synchronized, and while its prober is unhealthy.
                 && world.hosts[peer].started_us < since_us
                 && world.hosts[peer].recovered_us < since_us
-                && !world.net.last_cut_separated(host, peer)
+                && !world.net.last_partition_separated(host, peer)
                 && world.hosts[peer].config[check as usize]
                 && member.profile.prober_healthy
                 && !member.profile.draining
-                && !world.hosts[peer].sick
+                && !world.hosts[peer].prober_unhealthy
                 && !world.hosts[peer].unmeasurable
         })
     });
-    let was_blind = it.blind || it.sighted_us > since_us;
-    was_blind && !could_vote || peers.is_empty() && it.held_until_us > since_us
+    let was_blind = it.blind || it.unblinded_us > since_us;
+    was_blind && !could_vote || peers.is_empty() && it.delayed_until_us > since_us
 }

@@ -8,18 +8,18 @@ use watchfire_wire::{CheckId, NodeId};
 use crate::clock::SECOND_US;
 use crate::limits;
 use crate::world::World;
-use crate::world::liar::{BEYOND_MS, Liar};
+use crate::world::liar::{FAR_FUTURE_MS, Liar};
 
 /// Once it is known to be dead nobody goes by its slot against a living one's.
 pub(crate) fn judge_dead(world: &mut World) {
     let Some(liar) = &world.liar else { return };
     let node = liar.actor.node;
-    let wrong = world.living().find_map(|host| {
+    let wrong = world.running_hosts().find_map(|host| {
         let agent = world.hosts[host].agent.as_ref()?;
         (host != liar.host).then_some((host, goes_by(agent.node(), node, &world.catalog.ids)?))
     });
     if let Some((host, check)) = wrong {
-        world.violate(Some(host), "lies", || {
+        world.record_violation(Some(host), "lies", || {
             format!("it goes by a dead one's word on check {check}, which others measure")
         });
     }
@@ -27,13 +27,13 @@ pub(crate) fn judge_dead(world: &mut World) {
 
 /// Half a minute after its end nothing of it is left.
 pub(crate) fn judge_lies(world: &mut World, liar: &Liar) {
-    let honest: Vec<usize> = world.living().filter(|&it| it != liar.host).collect();
+    let honest: Vec<usize> = world.running_hosts().filter(|&it| it != liar.host).collect();
     let remains = left_in_states(world, liar, &honest).or_else(|| left_in_tables(world, &honest));
     if let Some((host, words)) = remains {
-        let tale = liar.tale;
-        world.violate(Some(host), "lies", || {
+        let strategy = liar.strategy;
+        world.record_violation(Some(host), "lies", || {
             format!(
-                "{} s after the liar's end ({tale:?}): {words}",
+                "{} s after the liar's end ({strategy:?}): {words}",
                 limits::FORGED_STATE_BOUND_US / SECOND_US
             )
         });
@@ -54,7 +54,7 @@ fn left_in_states(world: &World, liar: &Liar, honest: &[usize]) -> Option<(usize
             format!("it holds {slots} slots, {most} at most are due")
         } else if let Some(lost) = honest.iter().find(is_lost) {
             format!("n{lost}, which is honest, is no member to it")
-        } else if greatest_term(node) > world.wall_ms(host) + BEYOND_MS {
+        } else if greatest_term(node) > world.wall_ms(host) + FAR_FUTURE_MS {
             "it holds terms from far ahead of the time".to_owned()
         } else {
             let outsiders = outsiders(node, world);
@@ -67,7 +67,7 @@ fn left_in_states(world: &World, liar: &Liar, honest: &[usize]) -> Option<(usize
 /// What is wrong with what an honest node's table says.
 fn left_in_tables(world: &World, honest: &[usize]) -> Option<(usize, String)> {
     (0..world.options.checks as u32).find_map(|check| {
-        let truth = world.origins.truth(check);
+        let truth = world.origins.expected_verdict(check);
         honest.iter().find_map(|&host| {
             let says = world.hosts[host].table.verdicts[check as usize];
             let is_wrong = says.is_none_or(|says| says.verdict != truth);

@@ -23,7 +23,7 @@ pub(crate) fn on_death(world: &mut World, observer: usize, dead: Actor) {
     let Some(&subject) = world.by_node.get(&dead.node) else {
         return;
     };
-    let is_running = world.is_current(subject, dead);
+    let is_running = world.is_current_instance(subject, dead);
     world.load.died += u64::from(is_running);
     if let Some(watch) = world.oracles.crash.as_mut().filter(|_| !is_running)
         && watch.victim == subject
@@ -40,12 +40,12 @@ pub(crate) fn on_death(world: &mut World, observer: usize, dead: Actor) {
     judge_death_after_stall(world, observer, subject, is_running);
     // A stopped, slow or unreachable member is rightly held for dead, and
     // who was stopped itself may well be wrong and tell others.
-    let calm_since_us = world.disturbed_us() + limits::HEALTHY_AFTER_US;
+    let calm_since_us = world.last_disturbance_us() + limits::HEALTHY_AFTER_US;
     // Who was put out hears nobody, and is right to hold them for dead.
     let hears = !world.is_liar(observer);
-    if hears && is_running && world.net.is_whole() && calm_since_us < world.now_us {
+    if hears && is_running && world.net.is_fully_connected() && calm_since_us < world.now_us {
         world.measures.false_positives += 1;
-        world.violate(Some(observer), "membership", || {
+        world.record_violation(Some(observer), "membership", || {
             format!("holds n{subject} for dead, which is alive and well")
         });
     }
@@ -59,13 +59,13 @@ fn judge_death_after_stall(world: &mut World, observer: usize, subject: usize, i
     let resumed_us = world.hosts[observer].stalled_until_us;
     let just_resumed = resumed_us > 0 && now_us - resumed_us.min(now_us) < RESUMED_US;
     let it = &world.hosts[subject];
-    let well_since_us = it.started_us.max(it.stalled_until_us).max(it.held_until_us);
+    let well_since_us = it.started_us.max(it.stalled_until_us).max(it.delayed_until_us);
     let is_well = is_running && well_since_us + WELL_US < now_us;
     let first_to_say = previous_us + HEARSAY_US < now_us;
-    let delivers = !world.options.faults.contains(Fault::Loss) && world.net.is_whole();
+    let delivers = !world.options.faults.contains(Fault::Loss) && world.net.is_fully_connected();
     let healed = world.healed_us + HEARSAY_US < now_us;
     if just_resumed && is_well && first_to_say && delivers && healed {
-        world.violate(Some(observer), "membership", || {
+        world.record_violation(Some(observer), "membership", || {
             format!("was stopped and, going on, holds n{subject} for dead, which is well")
         });
     }
@@ -84,7 +84,7 @@ pub(crate) fn judge_health(world: &mut World) {
         return;
     }
     let worst = world
-        .living()
+        .running_hosts()
         .filter_map(|host| {
             Some((
                 world.hosts[host]
@@ -98,7 +98,7 @@ pub(crate) fn judge_health(world: &mut World) {
         })
         .max();
     if let Some((score, host)) = worst.filter(|worst| worst.0 > limits::HEALTH_SCORE_MAX) {
-        world.violate(Some(host), "membership", || {
+        world.record_violation(Some(host), "membership", || {
             format!("its health score is {score} because a peer is dead")
         });
     }

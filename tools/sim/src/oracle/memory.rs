@@ -97,7 +97,7 @@ impl Oracles {
     }
 
     /// An invariant does not hold.
-    pub(crate) fn violate(
+    pub(crate) fn record_violation(
         &mut self,
         at_us: u64,
         node: Option<usize>,

@@ -30,7 +30,7 @@ pub(crate) fn sweep(world: &mut World) {
     membership::judge_health(world);
     convergence::judge_releases(world);
     overrides::judge_overrides(world);
-    if world.has_cpu() {
+    if world.simulates_cpu() {
         bounds::judge_load(world);
     }
     if world.oracles.sweeps.is_multiple_of(4) {
@@ -52,7 +52,7 @@ pub(crate) fn final_judgement(world: &mut World) {
     bounds::judge_bounds(world);
     let silent = world.fired.never_occurred(world.options.faults);
     if !silent.is_empty() {
-        world.violate(None, "faults", || {
+        world.record_violation(None, "faults", || {
             format!("asked for and never happened: {silent}")
         });
     }

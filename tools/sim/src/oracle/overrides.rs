@@ -30,7 +30,7 @@ pub(crate) fn judge_overrides(world: &mut World) {
     let since = |us: u64| now_us.saturating_sub(us);
     let calm = world.phase != Phase::Turmoil
         && since(world.oracles.calm_since_us) > CALM_US
-        && world.net.is_whole()
+        && world.net.is_fully_connected()
         && since(world.healed_us) > CALM_US;
     if !world.options.overrides || !calm {
         return;
@@ -45,7 +45,7 @@ pub(crate) fn judge_overrides(world: &mut World) {
             continue;
         }
         let expected = (!decision.is_inactive(Some(pop_ms))).then_some(decision);
-        for host in world.living() {
+        for host in world.running_hosts() {
             let it = &world.hosts[host];
             let Some(agent) = it.agent.as_ref().filter(|_| since(it.started_us) > CALM_US) else {
                 continue;
@@ -64,7 +64,7 @@ pub(crate) fn judge_overrides(world: &mut World) {
     }
     if let Some((host, name, says, expected)) = wrong {
         let expected = format!("{expected:?}");
-        world.violate(Some(host), "overrides", || {
+        world.record_violation(Some(host), "overrides", || {
             format!("at {pop_ms} of {name} it says {says}, and not {expected}")
         });
     }

@@ -89,7 +89,7 @@ impl Process {
 
 /// Checks the bounds when `host` brings the next probe of `check` forward.
 pub(crate) fn judge_early_probe(world: &mut World, host: usize, check: u32) {
-    let (now, id) = (world.monotonic_time(host), world.catalog.id(check));
+    let (now, id) = (world.monotonic_time(host), world.catalog.check_id(check));
     let Some(agent) = &world.hosts[host].agent else {
         return;
     };
@@ -112,7 +112,7 @@ pub(crate) fn judge_early_probe(world: &mut World, host: usize, check: u32) {
         excess.map(|_| format!("more than {CONTROL_PROBES} control probes per second"))
     };
     if let Some(words) = exceeded {
-        world.violate(Some(host), "budget", || words);
+        world.record_violation(Some(host), "budget", || words);
     }
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn judge_datagram(world: &mut World, host: usize, target: usize, byte
     };
     let supported = world.options.protocol_max(target);
     if protocol > supported {
-        world.violate(Some(host), "protocol", || {
+        world.record_violation(Some(host), "protocol", || {
             format!("sent version {protocol} to node {target}, which supports {supported}")
         });
     }
@@ -136,7 +136,7 @@ pub(crate) fn judge_datagram(world: &mut World, host: usize, target: usize, byte
     let all = process.datagrams.take(now_us, 1.0).map(|_| "datagrams");
     let reports = (process.report_datagrams).take(now_us, f64::from(u8::from(is_report)));
     if let Some(what) = all.or(reports.map(|_| "datagrams with reports")) {
-        world.violate(Some(host), "bounds", || format!("sent too many {what}"));
+        world.record_violation(Some(host), "bounds", || format!("sent too many {what}"));
     }
 }
 
@@ -156,7 +156,7 @@ pub(crate) fn judge_event(world: &mut World, host: usize, event: &Event) {
         _ => return,
     };
     if world.options.faults.is_empty() {
-        world.violate(Some(host), "brake", || words.to_owned());
+        world.record_violation(Some(host), "brake", || words.to_owned());
     }
 }
 
@@ -166,7 +166,7 @@ pub(crate) fn note_reports(world: &mut World, checks: &[u32]) {
     for &check in checks {
         let first_us = world.oracles.reports.first_report_us.entry(check);
         let first_us = first_us.or_insert(world.now_us);
-        if *first_us < world.origins.since_us(check) {
+        if *first_us < world.origins.last_change_us(check) {
             *first_us = world.now_us;
         }
     }
@@ -192,7 +192,7 @@ pub(crate) fn note_down(world: &mut World, host: usize, check: u32) {
         let shown = world.hosts[host].table.verdicts[check as usize];
         shown.is_some_and(|it| it.verdict == Verdict::Down)
     };
-    if first_us >= world.origins.since_us(check) && world.living().all(shows_down) {
+    if first_us >= world.origins.last_change_us(check) && world.running_hosts().all(shows_down) {
         let took_ms = (world.now_us - first_us) as f64 / 1e3;
         world.measures.report_to_down_ms.push(took_ms);
     }

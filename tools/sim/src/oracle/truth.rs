@@ -12,7 +12,7 @@ use crate::world::World;
 /// A verdict that was written long ago, on a whole network, is in every
 /// living table unless a newer one came.
 pub(crate) fn judge_spread(world: &mut World) {
-    if !world.net.is_whole() {
+    if !world.net.is_fully_connected() {
         return;
     }
     let mut watches = world.oracles.spreading.iter();
@@ -26,7 +26,7 @@ pub(crate) fn judge_spread(world: &mut World) {
     // member that took over too early said *unknown* for a moment.
     let shows = |host: usize| world.hosts[host].table.verdicts[check as usize];
     let is_overtaken = world
-        .living()
+        .running_hosts()
         .filter(|&host| !lacks(host))
         .all(|host| shows(host).is_some_and(|says| says.verdict != watch.verdict));
     if is_overtaken {
@@ -34,7 +34,7 @@ pub(crate) fn judge_spread(world: &mut World) {
     }
     let missing: Vec<usize> = (0..world.hosts.len()).filter(|&host| lacks(host)).collect();
     let (verdict, at_ms) = (watch.verdict, watch.at_us / 1_000);
-    world.violate(missing.first().copied(), "nothing lost", || {
+    world.record_violation(missing.first().copied(), "nothing lost", || {
         format!(
             "check {check} turned {verdict} at {at_ms} ms and nodes {missing:?} have not seen it"
         )
@@ -44,7 +44,7 @@ pub(crate) fn judge_spread(world: &mut World) {
 /// What the real table says, to a reader, is what the POP holds, unless operators
 /// decided otherwise.
 pub(crate) fn judge_shown(world: &mut World) {
-    for host in world.living().collect::<Vec<_>>() {
+    for host in world.running_hosts().collect::<Vec<_>>() {
         let it = &world.hosts[host];
         let now = it.clock.monotonic_time(world.now_us);
         let frozen = |agent: &&Agent| agent.active_override(POP).is_some();
@@ -53,7 +53,7 @@ pub(crate) fn judge_shown(world: &mut World) {
         };
         let wrong = (0..world.options.checks).find_map(|check| {
             let held = it.table.verdicts[check].filter(|_| it.config[check])?;
-            let name = world.catalog.name(check as u32);
+            let name = world.catalog.origin_name(check as u32);
             if agent.active_override(name).is_some() {
                 return None;
             }
@@ -63,7 +63,7 @@ pub(crate) fn judge_shown(world: &mut World) {
             (decided && shown != Some(held.verdict.into())).then_some((check, held, shown))
         });
         if let Some((check, held, shown)) = wrong {
-            world.violate(Some(host), "tables", || {
+            world.record_violation(Some(host), "tables", || {
                 format!("of check {check} it holds {held:?} and its table shows {shown:?}")
             });
             return;
@@ -75,8 +75,8 @@ pub(crate) fn judge_shown(world: &mut World) {
 /// origin behaves.
 pub(crate) fn judge_truth(world: &mut World) {
     for check in 0..world.options.checks as u32 {
-        let truth = world.origins.truth(check);
-        let wrong = world.living().find(|&host| {
+        let truth = world.origins.expected_verdict(check);
+        let wrong = world.running_hosts().find(|&host| {
             let it = &world.hosts[host];
             it.config[check as usize]
                 && it.table.verdicts[check as usize].is_none_or(|says| says.verdict != truth)
@@ -84,8 +84,8 @@ pub(crate) fn judge_truth(world: &mut World) {
         if let Some(host) = wrong {
             let says = world.hosts[host].table.verdicts[check as usize];
             let changed_ms = world.oracles.changed_us[check as usize] / 1_000;
-            let probing: Vec<usize> = world.probing(check).collect();
-            world.violate(Some(host), "truth", || {
+            let probing: Vec<usize> = world.hosts_probing(check).collect();
+            world.record_violation(Some(host), "truth", || {
                 format!("check {check} is {truth}, the table says {says:?}; a table changed last at {changed_ms} ms, nodes {probing:?} probe it")
             });
             return;
@@ -111,13 +111,13 @@ pub(crate) fn judge_kept(
     let faults = &world.options.faults;
     if world.dns.is_none()
         || lies.iter().any(|fault| faults.contains(*fault))
-        || world.origins.was_bad_since(check, 0)
+        || world.origins.was_unhealthy_since(check, 0)
     {
         return;
     }
     let is_up = |what: Option<Published>| what.is_some_and(|it| it.verdict == Verdict::Up);
     if is_up(old) && !is_up(new) {
-        world.violate(Some(host), "names", || {
+        world.record_violation(Some(host), "names", || {
             format!("check {check} was Up, its origin never failed, and now it is {new:?}")
         });
     }

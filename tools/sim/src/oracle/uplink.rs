@@ -16,11 +16,11 @@ pub(crate) fn judge_downs(world: &mut World) {
     let first = world.options.reference_count();
     let (mut false_downs, mut missed) = (0, 0);
     let mut example = None;
-    for host in world.living().collect::<Vec<_>>() {
+    for host in world.running_hosts().collect::<Vec<_>>() {
         for check in first..world.options.checks as u32 {
             let says = world.hosts[host].table.verdicts[check as usize];
             let down = says.is_some_and(|says| says.verdict == Verdict::Down);
-            let good = world.origins.health(check).is_good();
+            let good = world.origins.health(check).is_healthy();
             if down == good {
                 example = Some((host, check));
                 if good {
@@ -32,7 +32,7 @@ pub(crate) fn judge_downs(world: &mut World) {
         }
     }
     if let Some((host, check)) = example {
-        world.violate(Some(host), "uplink", || {
+        world.record_violation(Some(host), "uplink", || {
             format!(
                 "{false_downs} entries of tables are Down and their origins live, {missed} \
                  are not and their origins died, as check {check}"
@@ -48,7 +48,7 @@ pub(crate) fn judge_return(world: &mut World) {
     let after = &world.oracles.probes_per_second[now.saturating_sub(10)..];
     let worst = after.iter().copied().max().unwrap_or(0);
     if f64::from(worst) > RETURN_RATE * calm + 10.0 {
-        world.violate(None, "uplink", || {
+        world.record_violation(None, "uplink", || {
             format!("{worst} probes in a second after the return, {calm:.0} in a calm one")
         });
     }

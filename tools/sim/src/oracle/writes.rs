@@ -18,7 +18,7 @@ pub(crate) fn note_outcome(world: &mut World, host: usize, check: u32) {
 
 /// A node writes only after a measured outcome of its own.
 pub(crate) fn judge_write(world: &mut World, host: usize, check: u32) {
-    let id = world.catalog.id(check);
+    let id = world.catalog.check_id(check);
     let it = &mut world.hosts[host];
     let Some(agent) = &it.agent else { return };
     let Some(seq) = own_slot(agent, id) else {
@@ -29,7 +29,7 @@ pub(crate) fn judge_write(world: &mut World, host: usize, check: u32) {
     let is_new = seq > written.seq || epoch != written.epoch;
     let is_anew = written.epoch != 0 && epoch != written.epoch;
     if is_new && !is_anew && !written.reported {
-        world.violate(Some(host), "writes", || {
+        world.record_violation(Some(host), "writes", || {
             format!("wrote of check {check} without an outcome of its own")
         });
     } else if is_new {
@@ -55,7 +55,7 @@ pub(crate) fn judge_writes(world: &mut World) {
     let collections = limits::COLLECTIONS_PER_NODE * world.hosts.len() as u64;
     let limit = reasons + reasons / limits::EXCESS_WRITES_DIVISOR + collections;
     if writes > limit {
-        world.violate(None, "writes", || {
+        world.record_violation(None, "writes", || {
             format!("{writes} writes for {reasons} starts, stops and transitions")
         });
     }
@@ -68,7 +68,7 @@ pub(crate) fn judge_quiet_writes(world: &mut World) {
     let checks = world.options.checks as u64;
     let limit = checks * world.options.quiet_s / limits::QUIET_S_PER_WRITE;
     if writes > limit {
-        world.violate(None, "bounds", || {
+        world.record_violation(None, "bounds", || {
             format!("{writes} writes for {checks} checks in the quiet minute")
         });
     }

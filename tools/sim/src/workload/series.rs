@@ -11,7 +11,7 @@ use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
 use crate::world::origin::OriginHealth;
-use crate::world::places::network;
+use crate::world::addresses::network_index;
 
 /// What can happen. Each does once before any comes again.
 #[derive(Clone, Copy, Debug)]
@@ -114,9 +114,9 @@ fn victims(outage: Outage, options: &Options, rng: &mut SeededRng) -> Vec<u32> {
             third.into_iter().map(|check| check as u32).collect()
         }
         Outage::Network => {
-            let dead = network(rng.index(options.checks) as u32, options);
+            let dead = network_index(rng.index(options.checks) as u32, options);
             let all = 0..options.checks as u32;
-            all.filter(|&check| network(check, options) == dead)
+            all.filter(|&check| network_index(check, options) == dead)
                 .collect()
         }
     }

@@ -187,7 +187,7 @@ impl Turmoil<'_> {
             while at_us < self.end_us - 2 * SECOND_US {
                 at_us += self.rng.range(500_000, 8 * SECOND_US);
                 self.turn(at_us, vec![check as u32], health, Fault::Flapping);
-                health = if health.is_good() {
+                health = if health.is_healthy() {
                     OriginHealth::Hanging
                 } else {
                     OriginHealth::Good

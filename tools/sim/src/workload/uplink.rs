@@ -5,7 +5,7 @@ use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
 use crate::world::origin::OriginHealth;
-use crate::world::places::network;
+use crate::world::addresses::network_index;
 
 /// How long it lasts at least.
 const LASTS_US: u64 = 40 * SECOND_US;
@@ -30,7 +30,7 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
     plan.push((at_us, Action::Uplink(Some(uplink))));
     if uplink.has_origin_failures() {
         let dead = (0..options.checks as u32).filter(|&check| match uplink {
-            Uplink::Networks => network(check, options).is_multiple_of(5),
+            Uplink::Networks => network_index(check, options).is_multiple_of(5),
             Uplink::Half | Uplink::HalfUnknown => check % 2 == 0,
             _ => check % 3 == 0,
         });

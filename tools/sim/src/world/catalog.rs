@@ -1,4 +1,4 @@
-//! What is probed in a run, and what it is called.
+//! The checks of a run, with their IDs, definitions and origin names.
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -11,19 +11,20 @@ use watchfire_wire::CheckId;
 
 use crate::options::Options;
 use crate::world::dns;
-use crate::world::places::origin_addr;
+use crate::world::addresses::origin_addr;
 
-/// All checks, by number.
+/// All checks of a run, indexed by check number.
 #[derive(Debug)]
 pub(crate) struct Catalog {
     pub(crate) ids: Vec<CheckId>,
     numbers: HashMap<CheckId, u32, BuildHasherDefault<CheckHasher>>,
-    /// What each one is.
+    /// The definition of each check, as configured on the agents.
     pub(crate) specs: Vec<Arc<CheckSpec>>,
-    /// The same as engines have them: by an address that says which one it is, also where it has
-    /// a name. Where that leads at a time is the host's to remember.
-    pub(crate) probed: Vec<Arc<CheckSpec>>,
-    /// What origins are called: fewer, perhaps, than there are checks.
+    /// The definition of each check for the probe engines. The target is always an address that
+    /// encodes the check's index, even if the origin has a DNS name. Each host tracks the resolved
+    /// address separately.
+    pub(crate) engine_specs: Vec<Arc<CheckSpec>>,
+    /// The origin names. Several checks can share one name.
     names: Vec<Arc<str>>,
 }
 
@@ -36,8 +37,8 @@ impl Catalog {
         Self {
             numbers: ids.iter().copied().zip(0..).collect(),
             ids,
-            specs: specs(options),
-            probed: specs(&Options {
+            specs: build_specs(options),
+            engine_specs: build_specs(&Options {
                 by_name: false,
                 ..*options
             }),
@@ -45,24 +46,24 @@ impl Catalog {
         }
     }
 
-    /// The id of a check.
-    pub(crate) fn id(&self, check: u32) -> CheckId {
+    /// Returns the ID of the check with the index `check`.
+    pub(crate) fn check_id(&self, check: u32) -> CheckId {
         self.ids[check as usize]
     }
 
-    /// The check that has this id.
-    pub(crate) fn number(&self, id: CheckId) -> u32 {
+    /// Returns the index of the check with the ID `id`.
+    pub(crate) fn check_index(&self, id: CheckId) -> u32 {
         self.numbers[&id]
     }
 
-    /// What its origin is called.
-    pub(crate) fn name(&self, check: u32) -> &Arc<str> {
+    /// Returns the name of the origin of `check`.
+    pub(crate) fn origin_name(&self, check: u32) -> &Arc<str> {
         &self.names[check as usize % self.names.len()]
     }
 }
 
-/// What each check is.
-fn specs(options: &Options) -> Vec<Arc<CheckSpec>> {
+/// Builds the definition of every check from `options`.
+fn build_specs(options: &Options) -> Vec<Arc<CheckSpec>> {
     let spec = |check: usize| {
         let target = origin_addr(check as u32, options);
         let mut spec = if options.uses_http() {
@@ -74,12 +75,12 @@ fn specs(options: &Options) -> Vec<Arc<CheckSpec>> {
         spec.timeout = Duration::from_micros(options.check_timeout_us(check as u32));
         spec.fast_interval = options.fast_us.map(Duration::from_micros);
         if options.by_name {
-            spec.name = Some(dns::name(check as u32));
+            spec.name = Some(dns::origin_host_name(check as u32));
             spec = spec.at(([0; 4], 0).into());
         }
         Arc::new(
             spec.build()
-                .expect("the options' times are those of a check"),
+                .expect("the options have valid intervals and timeouts"),
         )
     };
     (0..options.checks).map(spec).collect()

@@ -1,50 +1,50 @@
-//! What happens next in the [world](super).
+//! The events in the queue of the [world](super).
 
 use watchfire_core::io::ConnId;
 use watchfire_host::dns::DnsQuestion;
 use watchfire_probe_core::engine::Slot;
 
 use crate::cpu::{SocketEvent, Task};
-use crate::world::places::Party;
+use crate::world::addresses::Endpoint;
 
-/// What happens next.
+/// An event that is scheduled for a point in virtual time.
 #[derive(Debug)]
 pub(crate) enum WorldEvent {
-    /// A node's timer.
+    /// The timer of the agent on `host` expires.
     Tick { host: usize },
-    /// A datagram arrives.
+    /// A datagram arrives at `host`.
     Datagram {
         host: usize,
-        from: Party,
+        from: Endpoint,
         bytes: Vec<u8>,
     },
-    /// A process goes on after a stop.
+    /// The paused process on `host` resumes.
     Resume { host: usize },
-    /// Something concerns a process, and nobody once that has ended.
+    /// An event for one process, identified by `boots`. It is dropped if that process has ended.
     Process {
         host: usize,
         boots: u32,
         what: ProcessEvent,
     },
-    /// A core's thread has ended a piece of work, or its slice.
+    /// The thread on `core` has finished a work item or used up its time slice.
     Core { core: usize },
-    /// A thread wanted to be woken.
+    /// The timer of the sleeping thread `task` expires.
     Wake { task: Task, boots: u32 },
 }
 
-/// What concerns one process.
+/// An event that applies to one agent process.
 #[derive(Debug)]
 pub(crate) enum ProcessEvent {
-    /// A frame of a bulk stream arrives, or the end of one.
+    /// A frame arrives on a bulk stream, or the stream closes if `frame` is `None`.
     Stream {
         conn: ConnId,
         frame: Option<Vec<u8>>,
     },
-    /// A name may be due to be asked for.
+    /// The resolver's timer expires, and a DNS query may be due.
     Names,
-    /// A question for a name comes to an end.
+    /// A DNS query completes.
     Resolved(DnsQuestion),
-    /// Something happens to a socket of its probe thread.
+    /// An operation on a socket of the probe thread completes.
     Socket {
         slot: Slot,
         operation: u32,
@@ -53,7 +53,7 @@ pub(crate) enum ProcessEvent {
 }
 
 impl WorldEvent {
-    /// At which host, if at one.
+    /// Returns the host to which the event belongs, or `None` for a CPU scheduling event.
     pub(crate) const fn host(&self) -> Option<usize> {
         match *self {
             Self::Core { .. } | Self::Wake { .. } => None,

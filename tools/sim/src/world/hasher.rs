@@ -1,8 +1,8 @@
-//! Hashing for maps whose keys nobody chooses.
+//! A fast, deterministic hasher for maps whose keys an attacker cannot choose.
 
 use std::hash::Hasher;
 
-/// For keys that are small numbers: a multiplication spreads them enough.
+/// A multiplicative hasher, which is sufficient for small integer keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SmallHasher(u64);
 

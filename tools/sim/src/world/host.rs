@@ -1,5 +1,4 @@
-//! A server of the POP: its clocks, its process while there is one, and what
-//! the oracles remember of it.
+//! A simulated server, with its clocks, its agent process and the state that the oracles track.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -15,79 +14,79 @@ use crate::clock::Clock;
 use crate::cpu::{GossipThread, ProbeThread};
 use crate::faults::Fault;
 use crate::options::Options;
-use crate::world::dns::Resolving;
+use crate::world::dns::HostResolver;
 
-/// The weight of a node unless it changes.
+/// The initial capacity of every node.
 pub(crate) const CAPACITY: u16 = 100;
 
-/// A server of the POP.
+/// A simulated server of the POP.
 #[derive(Debug)]
 pub(crate) struct SimHost {
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
     pub(crate) clock: Clock,
-    /// The process, while there is one.
+    /// The agent process, or `None` while no agent is running.
     pub(crate) agent: Option<Agent>,
-    /// Counts its starts, so that what was meant for one does not reach the
-    /// next.
+    /// A counter that increases when a process starts or ends, so that an event for one process
+    /// does not reach the next.
     pub(crate) boots: u32,
     pub(crate) started_us: u64,
-    /// Stopped until then.
+    /// The time until which the process is paused.
     pub(crate) stalled_until_us: u64,
-    /// Its network holds everything back until then.
-    pub(crate) held_until_us: u64,
-    /// When that last made it suspect most of the POP.
-    pub(crate) held_apart_us: Option<u64>,
+    /// The time until which all traffic to and from the host is delayed.
+    pub(crate) delayed_until_us: u64,
+    /// The last time at which delayed traffic made the agent suspect most of the POP.
+    pub(crate) isolated_at_us: Option<u64>,
     pub(crate) waiting_datagrams: usize,
     pub(crate) tick_due_us: u64,
     /// The probe thread of the process.
     pub(crate) probes: Option<Box<ProbeThread>>,
-    /// The checks that it was told to probe.
+    /// The checks that the agent has instructed its probe thread to probe.
     pub(crate) probed: BTreeSet<u32>,
     /// The checks whose last reported probe failed.
     pub(crate) failed: BTreeSet<u32>,
     pub(crate) disk_epoch: u64,
     pub(crate) disk_overrides: Arc<KeptOverrides>,
     pub(crate) capacity: u16,
-    /// When some node last held it for dead.
+    /// The last time at which any member declared this host dead.
     pub(crate) died_us: u64,
-    /// What it wrote of each check, and whether a report has come since.
+    /// The agent's last write for each check.
     pub(crate) writes: HashMap<u32, LastWrite>,
     pub(crate) config: Vec<bool>,
     pub(crate) table: ShownVerdicts,
     pub(crate) blind: bool,
-    /// When it was last blind, if it is not any more.
-    pub(crate) sighted_us: u64,
+    /// The time at which the host last regained its route to the origins.
+    pub(crate) unblinded_us: u64,
     pub(crate) unmeasurable: bool,
-    pub(crate) sick: bool,
+    pub(crate) prober_unhealthy: bool,
     /// The time at which the prober last became healthy again.
     pub(crate) recovered_us: u64,
     pub(crate) bytes_sent: u64,
     pub(crate) packets_sent: u64,
-    /// Its gossip thread, where processors cost time.
+    /// The gossip thread of the process, if CPU time is simulated.
     pub(crate) gossip: Option<Box<GossipThread>>,
-    /// Where its table is, from one process to the next.
-    pub(crate) shown: HeapHome,
-    /// The life that was given its first set of origins.
+    /// The storage for the table, which outlives the process.
+    pub(crate) table_storage: HeapHome,
+    /// The value of `boots` for the last process that received its initial origins.
     pub(crate) configured_boot: u32,
-    /// Everything takes so many times longer than it should.
+    /// The factor by which all CPU costs on this host are multiplied.
     pub(crate) slowness: f64,
-    /// What it knows of names, if origins have some.
-    pub(crate) resolving: Option<Box<Resolving>>,
-    /// When it looks next whether one is to be asked for.
+    /// The name resolution state, if origins are addressed by name.
+    pub(crate) resolver: Option<Box<HostResolver>>,
+    /// The time at which the resolver is next polled for due queries.
     pub(crate) names_due_us: u64,
 }
 
-/// A node's last word on a check.
+/// A node's last write for one check, and whether a probe has reported an outcome since.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LastWrite {
-    /// In which epoch: a greater one writes all anew.
+    /// The epoch of the write. After its epoch increases, a node writes all of its slots again.
     pub(crate) epoch: u64,
     pub(crate) seq: u64,
     pub(crate) reported: bool,
 }
 
-/// What a host's table says, as far as the oracles care.
+/// The oracles' copy of the verdicts that a host has published.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShownVerdicts {
     pub(crate) verdicts: Vec<Option<Published>>,
@@ -114,8 +113,8 @@ impl SimHost {
             boots: 0,
             started_us: 0,
             stalled_until_us: 0,
-            held_until_us: 0,
-            held_apart_us: None,
+            delayed_until_us: 0,
+            isolated_at_us: None,
             waiting_datagrams: 0,
             tick_due_us: u64::MAX,
             probes: None,
@@ -131,17 +130,17 @@ impl SimHost {
                 verdicts: vec![None; options.checks],
             },
             blind: false,
-            sighted_us: 0,
+            unblinded_us: 0,
             recovered_us: 0,
             unmeasurable: false,
-            sick: false,
+            prober_unhealthy: false,
             bytes_sent: 0,
             packets_sent: 0,
             gossip: None,
-            shown: HeapHome::new(),
+            table_storage: HeapHome::new(),
             configured_boot: 0,
             slowness: 1.0,
-            resolving: (options.by_name).then(|| Box::new(Resolving::new(options, rng))),
+            resolver: (options.by_name).then(|| Box::new(HostResolver::new(options, rng))),
             names_due_us: 0,
         }
     }

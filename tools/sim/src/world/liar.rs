@@ -1,15 +1,15 @@
-//! A member that lies: it has the key, and says whatever does the most harm, each
-//! field at its extremes.
+//! A malicious member (the liar), which has the gossip key and sends the most harmful messages that
+//! it can, with extreme values in every field.
 //!
-//! Beside it an honest process goes on under its name, so that it is a member.
-//! What that is asked for, the liar answers in its place.
+//! An honest agent keeps running under the same name, so that the liar remains a member. The liar
+//! intercepts that agent's replication requests and answers them itself.
 
 use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
 use watchfire_core::gate::{Gate, Sealing};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::overrides::{Decision, Op as SaidOp, OverridesBody};
+use watchfire_wire::message::overrides::{Decision, Op as WireOp, OverridesBody};
 use watchfire_wire::message::replica::{
     ArchivedReplica, Claim, Delta, FailureShare, Floor, Head, Hold, Opinion, Question, Replica,
     Slot, Value,
@@ -20,41 +20,42 @@ use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 use crate::world::host::SimHost;
 
-/// Slots of one answer: fewer than six datagrams hold.
+/// The maximum number of slots in one reply, which is less than six datagrams can hold.
 const SLOTS: usize = 60;
 
-/// A day and an hour, milliseconds.
-pub(crate) const BEYOND_MS: u64 = 25 * 3_600_000;
+/// A time offset of 25 hours, in milliseconds. No agent may keep a term that is this far in the
+/// future.
+pub(crate) const FAR_FUTURE_MS: u64 = 25 * 3_600_000;
 
-/// What it makes up of checks.
+/// The strategy by which the liar forges slots. Violation messages contain its `Debug` output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tale {
-    /// Terms at their end.
+pub(crate) enum ForgeryStrategy {
+    /// The slots have the maximum possible term.
     Saturated,
-    /// The greatest terms that are believed.
+    /// The slots have terms that are just low enough to be accepted.
     Plausible,
-    /// Ever more checks that nobody configures.
+    /// The slots refer to a growing number of checks that no member has configured.
     Foreign,
 }
 
-/// The member that lies.
+/// A malicious member that sends forged state.
 #[derive(Debug)]
 pub(crate) struct Liar {
     pub(crate) host: usize,
     pub(crate) actor: Actor,
     gate: Gate,
-    pub(crate) tale: Tale,
-    /// Its log, as far as it has made it up.
+    pub(crate) strategy: ForgeryStrategy,
+    /// The replication log that the liar has forged so far.
     log: Vec<Slot>,
     rng: SeededRng,
-    /// It was put out, and goes on.
-    pub(crate) is_out: bool,
-    /// Slots that the others held before.
+    /// Whether the liar has been evicted. An evicted liar keeps sending.
+    pub(crate) is_evicted: bool,
+    /// The largest number of slots that any agent stored before the attack.
     pub(crate) slots_before: usize,
 }
 
 impl Liar {
-    /// A member begins to lie.
+    /// Creates a liar that impersonates `actor` on `host`, with a random strategy.
     pub(crate) fn new(
         host: usize,
         actor: Actor,
@@ -63,34 +64,35 @@ impl Liar {
         slots_before: usize,
     ) -> Self {
         let seed = rng.seed_bytes();
-        let tales = [Tale::Saturated, Tale::Plausible, Tale::Foreign];
+        let strategies = [ForgeryStrategy::Saturated, ForgeryStrategy::Plausible, ForgeryStrategy::Foreign];
         Self {
             host,
             actor,
             gate: Gate::new(keys, watchfire_core::rng::Rng::from_seed(seed)),
-            tale: tales[rng.index(3)],
+            strategy: strategies[rng.index(3)],
             log: Vec::new(),
             rng,
-            is_out: false,
+            is_evicted: false,
             slots_before,
         }
     }
 
-    /// Its own log grows, by slots on these checks and on others.
-    pub(crate) fn make_up(&mut self, pop_ms: u64, checks: &[CheckId]) {
-        let term = match self.tale {
-            Tale::Saturated => u64::MAX,
-            Tale::Plausible => pop_ms + BEYOND_MS - 2 * 3_600_000,
-            Tale::Foreign => 3,
+    /// Appends forged slots to the log, for `checks` or for invented checks, depending on the
+    /// strategy.
+    pub(crate) fn forge_slots(&mut self, pop_ms: u64, checks: &[CheckId]) {
+        let term = match self.strategy {
+            ForgeryStrategy::Saturated => u64::MAX,
+            ForgeryStrategy::Plausible => pop_ms + FAR_FUTURE_MS - 2 * 3_600_000,
+            ForgeryStrategy::Foreign => 3,
         };
         let first = self.log.is_empty();
-        let known = if first || self.tale != Tale::Foreign {
+        let known = if first || self.strategy != ForgeryStrategy::Foreign {
             checks.iter().take(SLOTS).copied().collect()
         } else {
             Vec::new()
         };
-        let made_up = match self.tale {
-            Tale::Foreign => SLOTS - known.len().min(SLOTS),
+        let made_up = match self.strategy {
+            ForgeryStrategy::Foreign => SLOTS - known.len().min(SLOTS),
             _ => 0,
         };
         let strange = (0..made_up).map(|_| {
@@ -121,8 +123,8 @@ impl Liar {
         }
     }
 
-    /// One of each kind of body.
-    pub(crate) fn lies(&mut self, hosts: &[SimHost], check: CheckId) -> Vec<Body> {
+    /// Returns forged replication, override and membership messages.
+    pub(crate) fn forge_messages(&mut self, hosts: &[SimHost], check: CheckId) -> Vec<Body> {
         let me = self.actor;
         let seq = self.log.last().map_or(0, |slot| slot.seq);
         let victim = self.rng.index(hosts.len());
@@ -136,7 +138,7 @@ impl Liar {
         let decision = Decision {
             counter: u64::MAX,
             by: nobody,
-            op: SaidOp::Down,
+            op: WireOp::Down,
             at_ms: u64::MAX,
             until_ms: 0,
             who: String::new(),
@@ -144,7 +146,7 @@ impl Liar {
             names: vec!["origin-0".into()],
         };
         let pull = self.rng.bits();
-        let bodies = replica_lies(me, victim, nobody, (seq, pull), check);
+        let bodies = forge_replication_messages(me, victim, nobody, (seq, pull), check);
         let mut all: Vec<Body> = bodies.into_iter().map(Body::Replica).collect();
         all.push(Body::Overrides(OverridesBody::Decisions {
             hops: 0,
@@ -154,8 +156,9 @@ impl Liar {
         all
     }
 
-    /// What rides on them: everybody is dead, and a name is out of its own reach.
-    pub(crate) fn rumors(&mut self, others: &[&SimHost]) -> Vec<Rumor> {
+    /// Returns forged rumors about a random host in `others`. They declare the member dead, and
+    /// raise its epoch and incarnation beyond what it can refute.
+    pub(crate) fn forge_rumors(&mut self, others: &[&SimHost]) -> Vec<Rumor> {
         let it = others[self.rng.index(others.len())];
         let Some(about) = it.agent.as_ref().map(|agent| agent.actor()) else {
             return Vec::new();
@@ -191,8 +194,8 @@ impl Liar {
         ]
     }
 
-    /// A datagram of its own.
-    pub(crate) fn seal(&mut self, body: Body, rumors: Vec<Rumor>) -> Option<Vec<u8>> {
+    /// Encodes `body` and `rumors` as an authenticated datagram from the liar.
+    pub(crate) fn seal_datagram(&mut self, body: Body, rumors: Vec<Rumor>) -> Option<Vec<u8>> {
         let packet = Packet {
             from: self.actor,
             body,
@@ -201,18 +204,18 @@ impl Liar {
         self.gate.seal(&packet, DATAGRAM_BYTES).ok()
     }
 
-    /// Nothing but membership leaves its process, for that would speak of a log that it
-    /// knows nothing of.
-    pub(crate) fn keeps_back(&mut self, bytes: &[u8]) -> bool {
+    /// Returns whether `bytes` is a replication message. The honest agent must not send those,
+    /// because it does not know the forged log.
+    pub(crate) fn is_replication_message(&mut self, bytes: &[u8]) -> bool {
         let mut buffer: AlignedVec<16> = AlignedVec::new();
         buffer.extend_from_slice(bytes);
         let packet = self.gate.open(&mut buffer);
         packet.is_ok_and(|packet| matches!(packet.body, ArchivedBody::Replica(_)))
     }
 
-    /// Whether the process is not to hear this, and the answer to a pull that asks
-    /// for the log.
-    pub(crate) fn answer(&mut self, bytes: &[u8]) -> (bool, Vec<Replica>) {
+    /// Inspects an incoming datagram. Returns whether it must be hidden from the honest agent, and
+    /// the forged replies if it is a pull for the liar's log.
+    pub(crate) fn intercept_datagram(&mut self, bytes: &[u8]) -> (bool, Vec<Replica>) {
         let mut buffer: AlignedVec<16> = AlignedVec::new();
         buffer.extend_from_slice(bytes);
         let Ok(packet) = self.gate.open(&mut buffer) else {
@@ -221,10 +224,10 @@ impl Liar {
         let ArchivedBody::Replica(body) = &packet.body else {
             return (false, Vec::new());
         };
-        (true, Self::lie(&self.log, self.actor, body.get()))
+        (true, Self::forge_pull_reply(&self.log, self.actor, body.get()))
     }
 
-    fn lie(log: &[Slot], actor: Actor, body: &ArchivedReplica) -> Vec<Replica> {
+    fn forge_pull_reply(log: &[Slot], actor: Actor, body: &ArchivedReplica) -> Vec<Replica> {
         let ArchivedReplica::Pull { pull, claims, .. } = body else {
             return Vec::new();
         };
@@ -262,8 +265,8 @@ impl Liar {
     }
 }
 
-/// What replication could be led astray by.
-fn replica_lies(
+/// Returns replication messages with extreme values that could mislead a receiver.
+fn forge_replication_messages(
     me: Actor,
     victim: Actor,
     nobody: Actor,

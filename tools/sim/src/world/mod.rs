@@ -1,8 +1,8 @@
-//! The world of one run: hosts with their processes, clocks and probers, the
-//! network between them, the origins, and one queue of what happens next.
+//! The state of one run: the hosts with their processes, clocks and probe threads, the network, the
+//! origins and the event queue.
 //!
-//! It is all state, and what can be read off it. What happens to it stands in
-//! [`course`](crate::course).
+//! This module holds state and answers queries about it. The [driver](crate::course) advances the
+//! simulation.
 
 pub(crate) mod catalog;
 pub(crate) mod dns;
@@ -12,7 +12,7 @@ pub(crate) mod host;
 pub(crate) mod liar;
 pub(crate) mod net;
 pub(crate) mod origin;
-pub(crate) mod places;
+pub(crate) mod addresses;
 pub(crate) mod streams;
 
 use std::collections::HashMap;
@@ -41,10 +41,10 @@ use crate::world::host::SimHost;
 use crate::world::liar::Liar;
 use crate::world::net::Net;
 use crate::world::origin::SimOrigins;
-use crate::world::places::host_addr;
+use crate::world::addresses::host_addr;
 use crate::world::streams::Streams;
 
-/// One run.
+/// The complete state of one simulation run.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) options: Options,
@@ -55,10 +55,10 @@ pub(crate) struct World {
     pub(crate) net: Net,
     pub(crate) streams: Streams,
     pub(crate) origins: SimOrigins,
-    /// What is probed.
+    /// The definitions of all checks.
     pub(crate) catalog: Catalog,
     pub(crate) phase: Phase,
-    /// When the network was last made whole.
+    /// The time at which the last network partition ended.
     pub(crate) healed_us: u64,
     pub(crate) rng: SeededRng,
     pub(crate) fired: FaultCounts,
@@ -66,22 +66,22 @@ pub(crate) struct World {
     pub(crate) measures: Measures,
     pub(crate) trace: History,
     pub(crate) load: LoadWatch,
-    /// What is the matter with the way to the origins.
+    /// The current uplink outage, if any.
     pub(crate) uplink: Option<Uplink>,
-    /// The hosts that reach nothing under [`Uplink::HalfOfPop`].
+    /// For each host, whether it loses its uplink during [`Uplink::HalfOfPop`].
     pub(crate) without_uplink: Vec<bool>,
     pub(crate) cpu: Processors,
-    /// The member that lies.
+    /// The malicious member, while one is active.
     pub(crate) liar: Option<Liar>,
-    /// Who knows where origins are, if they have names.
+    /// The simulated DNS, if origins are addressed by name.
     pub(crate) dns: Option<Dns>,
-    /// Kept for their room.
+    /// A scratch buffer for effects, which is kept to reuse its allocation.
     pub(crate) effects: Vec<Effect>,
     pub(crate) buffer: AlignedVec<16>,
 }
 
 impl World {
-    /// The world of this seed, before anything happened.
+    /// Creates the initial state for `seed`, in which no agent is running.
     pub(crate) fn new(options: Options, seed: u64, trace: History) -> Self {
         let root = SeededRng::new(seed);
         let mut rng = root.fork(1);
@@ -123,18 +123,19 @@ impl World {
         }
     }
 
-    /// The nodes that run.
+    /// Returns the running agents.
     pub(crate) fn agents(&self) -> impl Iterator<Item = &Agent> {
         self.hosts.iter().filter_map(|host| host.agent.as_ref())
     }
 
-    /// Hosts with a running process.
-    pub(crate) fn living(&self) -> impl Iterator<Item = usize> + '_ {
+    /// Returns the indices of the hosts that have a running agent.
+    pub(crate) fn running_hosts(&self) -> impl Iterator<Item = usize> + '_ {
         (0..self.hosts.len()).filter(|&host| self.hosts[host].agent.is_some())
     }
 
-    /// This host, or the next one with a running process.
-    pub(crate) fn living_from(&self, host: usize) -> usize {
+    /// Returns the first host with a running agent, searching cyclically from `host`. Returns
+    /// `host` if no agent is running.
+    pub(crate) fn next_running_host(&self, host: usize) -> usize {
         let all = self.hosts.len();
         let next = (0..all).map(|i| (host + i) % all);
         next.into_iter()
@@ -142,106 +143,109 @@ impl World {
             .unwrap_or(host)
     }
 
-    /// The nodes that probe a check.
-    pub(crate) fn probing(&self, check: u32) -> impl Iterator<Item = usize> + '_ {
-        self.living()
+    /// Returns the indices of the hosts that are probing `check`.
+    pub(crate) fn hosts_probing(&self, check: u32) -> impl Iterator<Item = usize> + '_ {
+        self.running_hosts()
             .filter(move |&host| self.hosts[host].probed.contains(&check))
     }
 
-    /// The host that bears this name.
-    pub(crate) fn host_of(&self, node: NodeId) -> Option<usize> {
+    /// Returns the index of the host with the ID `node`.
+    pub(crate) fn host_index(&self, node: NodeId) -> Option<usize> {
         self.by_node.get(&node).copied()
     }
 
-    /// Whether this is the life that the host's process lives.
-    pub(crate) fn is_current(&self, host: usize, actor: Actor) -> bool {
+    /// Returns whether `actor` is the agent instance that is running on `host`.
+    pub(crate) fn is_current_instance(&self, host: usize, actor: Actor) -> bool {
         self.hosts[host]
             .agent
             .as_ref()
             .is_some_and(|agent| agent.actor() == actor)
     }
 
-    /// This host's process lies.
+    /// Returns whether the agent that is running on `host` is the malicious member.
     pub(crate) fn is_liar(&self, host: usize) -> bool {
         let liar = self.liar.as_ref().filter(|liar| liar.host == host);
-        liar.is_some_and(|liar| self.is_current(host, liar.actor))
+        liar.is_some_and(|liar| self.is_current_instance(host, liar.actor))
     }
 
-    /// When a host was last started, stopped, held back or cut off.
-    pub(crate) fn disturbed_us(&self) -> u64 {
+    /// Returns the latest time at which an agent started, or a pause, a traffic delay or a
+    /// partition ended. The time is in the future while a pause or a delay lasts.
+    pub(crate) fn last_disturbance_us(&self) -> u64 {
         let hosts = self
             .hosts
             .iter()
-            .map(|it| it.started_us.max(it.stalled_until_us).max(it.held_until_us));
+            .map(|it| it.started_us.max(it.stalled_until_us).max(it.delayed_until_us));
         hosts.max().unwrap_or(0).max(self.healed_us)
     }
 
-    /// What a host probes may go unprobed for the time of a takeover.
-    pub(crate) fn excuse_host(&mut self, host: usize) {
+    /// Restarts the coverage deadline of each check that `host` probes, to allow for a takeover.
+    pub(crate) fn reset_coverage_deadlines(&mut self, host: usize) {
         for &check in &self.hosts[host].probed {
             self.oracles.coverage.excuse(check, self.now_us);
         }
     }
 
-    /// What a host's monotonic clock shows.
+    /// Returns the current reading of the monotonic clock of `host`.
     pub(crate) fn monotonic_time(&self, host: usize) -> Time {
         self.hosts[host].clock.monotonic_time(self.now_us)
     }
 
-    /// What its wall clock shows, milliseconds since 1970.
+    /// Returns the current reading of the wall clock of `host`, in Unix milliseconds.
     pub(crate) fn wall_ms(&self, host: usize) -> u64 {
         let clock = &self.hosts[host].clock;
         clock.wall_at_zero_ms(self.now_us) + clock.monotonic_time(self.now_us).as_millis()
     }
 
-    /// Something does not hold.
-    pub(crate) fn violate(
+    /// Records a violation of `invariant` at the current time.
+    pub(crate) fn record_violation(
         &mut self,
         node: Option<usize>,
         invariant: &'static str,
-        words: impl FnOnce() -> String,
+        message: impl FnOnce() -> String,
     ) {
-        self.oracles.violate(self.now_us, node, invariant, words);
+        self.oracles.record_violation(self.now_us, node, invariant, message);
     }
 
-    /// A line of the history, if one is written.
-    pub(crate) fn log(&mut self, host: usize, words: impl FnOnce() -> String) {
+    /// Writes a trace line for `host` if tracing is enabled.
+    pub(crate) fn write_trace(&mut self, host: usize, message: impl FnOnce() -> String) {
         if self.trace.is_enabled() {
             self.trace
-                .write_line(self.now_us, Some(host), format_args!("{}", words()));
+                .write_line(self.now_us, Some(host), format_args!("{}", message()));
         }
     }
 
-    /// Whether processors cost time in this run.
-    pub(crate) const fn has_cpu(&self) -> bool {
+    /// Returns whether work costs simulated CPU time in this run.
+    pub(crate) const fn simulates_cpu(&self) -> bool {
         self.options.cpu.is_some()
     }
 
-    /// A thread has something to do.
-    pub(crate) fn wake(&mut self, task: Task) {
+    /// Makes the thread `task` runnable.
+    pub(crate) fn wake_thread(&mut self, task: Task) {
         if let Some(machines) = &mut self.cpu.machines {
             if let Some(core) = machines.wake(task) {
                 self.queue.push(self.now_us, WorldEvent::Core { core });
             }
         } else if task == probes_of(task / 2) {
-            // Where processors are free the node is told directly, and this is the only thread.
+            // Without a CPU model, inputs go directly to the node, and only the probe thread
+            // exists.
             let boots = self.hosts[task / 2].boots;
             self.queue
                 .push(self.now_us, WorldEvent::Wake { task, boots });
         }
     }
 
-    /// Something will concern the process that a host has now.
-    pub(crate) fn later(&mut self, host: usize, at_us: u64, what: ProcessEvent) {
+    /// Schedules an event at `at_us` for the process that is currently running on `host`.
+    pub(crate) fn schedule_process_event(&mut self, host: usize, at_us: u64, what: ProcessEvent) {
         let boots = self.hosts[host].boots;
         self.queue
             .push(at_us, WorldEvent::Process { host, boots, what });
     }
 
-    /// When what a host sends now is on the wire.
-    pub(crate) fn sent_us(&self, host: usize) -> u64 {
+    /// Returns the time at which a packet that `host` sends now leaves it. The time includes the
+    /// CPU time of the current work item and any traffic delay.
+    pub(crate) fn departure_time_us(&self, host: usize) -> u64 {
         let times = self.cpu.times(self.hosts[host].slowness);
         let spent_us = (self.cpu.spent as f64 * times / 1e3) as u64;
-        (self.now_us + spent_us).max(self.hosts[host].held_until_us)
+        (self.now_us + spent_us).max(self.hosts[host].delayed_until_us)
     }
 }

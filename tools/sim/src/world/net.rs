@@ -1,57 +1,57 @@
-//! The network between the hosts: what happens to each datagram and to each
-//! segment of a stream. It moves opaque bytes and knows no protocol.
+//! Simulates the delivery of datagrams and TCP segments between hosts. The network treats payloads
+//! as opaque bytes.
 
 use watchfire_core::limits::BULK_RECONNECTS;
 use watchfire_testkit::SeededRng;
 
 use crate::faults::{Fault, FaultCounts};
 
-/// A segment whose loss nothing shows comes this much later, microseconds:
-/// Linux's smallest retransmission time-out, doubled with each further loss of
-/// it. Losses that later segments show are made good within a round trip, also
-/// if it is lost again, and that of a stream's end by a probe (RFC 8985,
-/// RACK-TLP).
+/// Linux's minimum retransmission timeout, in microseconds, which doubles with each further loss of
+/// a segment. The timeout applies only if nothing else reveals the loss. A loss that later segments
+/// reveal is repaired within a round trip, even if it repeats, and a tail loss probe repairs the
+/// loss of the last segment (RFC 8985, RACK-TLP).
 const RETRY_US: u64 = 200_000;
-/// The same for the handshake: Linux's first time-out.
+/// Linux's initial retransmission timeout for the handshake, in microseconds.
 const SYN_RETRY_US: u64 = 1_000_000;
-/// What Linux adds to two round trips before it probes for a lost end.
+/// The time that Linux adds to two round trips before it sends a tail loss probe.
 const TAIL_PROBE_US: u64 = 8_000;
-/// Losses of one segment; the next one arrives.
+/// The maximum number of times that one segment is lost. The next transmission always arrives.
 const STREAM_TRIES: u32 = 5;
-/// Payload of a full segment.
+/// The payload size of a full TCP segment.
 const SEGMENT_BYTES: usize = 1_448;
-/// A stream across a cut link fails after this time, microseconds.
+/// The time after which a stream across a partition fails, in microseconds.
 pub(crate) const STREAM_TIMEOUT_US: u64 = 3_000_000;
-/// Time on the wire per byte of a stream, nanoseconds: a gigabit per second.
+/// The transmission time per byte of a stream at 1 Gbit/s, in nanoseconds.
 const STREAM_NS_PER_BYTE: u64 = 8;
-/// Recorded datagrams, for replay. At the limit the oldest makes room.
-const TAPE: usize = 256;
+/// The number of datagrams that are captured for replay. At the limit, a new datagram overwrites an
+/// earlier one.
+const RECORDED_MAX: usize = 256;
 
-/// The shares of datagrams that suffer, and the delays.
+/// The network's delay and the probability of each kind of impairment.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Impairment {
-    /// Least one-way delay, microseconds.
+    /// The minimum one-way delay, in microseconds.
     pub(crate) delay_us: u64,
-    /// Mean of what is added to it, exponentially distributed, microseconds.
+    /// The mean of the exponentially distributed extra delay, in microseconds.
     pub(crate) jitter_us: u64,
-    /// Share that is lost.
+    /// The fraction of packets that are dropped.
     pub(crate) loss: f64,
-    /// Share that arrives twice.
+    /// The fraction of datagrams that arrive twice.
     pub(crate) duplication: f64,
-    /// Share that is held back, so that later ones overtake it.
+    /// The fraction of datagrams that are delayed so that later ones overtake them.
     pub(crate) reordering: f64,
-    /// Share that takes tens of milliseconds.
+    /// The fraction of datagrams that are delayed by tens of milliseconds.
     pub(crate) late: f64,
-    /// Share that is cut short.
+    /// The fraction of datagrams that are truncated.
     pub(crate) truncation: f64,
-    /// Share that arrives with wrong bits.
+    /// The fraction of datagrams that arrive with flipped bits.
     pub(crate) bit_flips: f64,
-    /// All pulls are lost, and no stream opens.
+    /// Whether all pulls are dropped and all bulk connections are refused.
     pub(crate) loses_pulls: bool,
 }
 
 impl Default for Impairment {
-    /// 0.2 ms round trip, nothing suffers.
+    /// Returns a network with a round-trip time of 0.2 ms and no impairments.
     fn default() -> Self {
         Self {
             delay_us: 95,
@@ -67,68 +67,69 @@ impl Default for Impairment {
     }
 }
 
-/// The network.
+/// The simulated network between the hosts.
 #[derive(Debug)]
 pub(crate) struct Net {
-    /// How it behaves at present.
+    /// The current delay and impairments.
     pub(crate) impairment: Impairment,
-    /// The half that each host is in; hosts in different halves are cut off.
+    /// The side of the partition (0 or 1) that each host is on.
     side: Vec<u8>,
-    /// Only what side 1 sends to side 0 is cut off.
+    /// Whether the partition drops only the traffic from side 1 to side 0.
     one_way: bool,
     /// The hosts that the current or the last partition cut off.
-    last_cut: Vec<usize>,
-    tape: Vec<Recorded>,
-    tape_at: usize,
+    last_partition: Vec<usize>,
+    recorded_datagrams: Vec<Recorded>,
+    overwrite_index: usize,
     recording: bool,
     rng: SeededRng,
 }
 
-/// A datagram as it was once sent.
+/// A datagram that was captured for replay.
 #[derive(Clone, Debug)]
 pub(crate) struct Recorded {
-    /// By which host.
+    /// The index of the sending host.
     pub(crate) from: usize,
-    /// To which host.
+    /// The index of the destination host.
     pub(crate) to: usize,
-    /// All of it.
+    /// The complete datagram.
     pub(crate) bytes: Vec<u8>,
 }
 
 /// A copy of a datagram that will arrive.
 #[derive(Debug)]
 pub(crate) struct Arrival {
-    /// How long it takes, microseconds.
+    /// The delay until the datagram arrives, in microseconds.
     pub(crate) after_us: u64,
-    /// What arrives.
+    /// The datagram as received, which may be truncated or corrupted.
     pub(crate) bytes: Vec<u8>,
 }
 
 impl Net {
-    /// A network between so many hosts.
+    /// Creates an unimpaired network that connects `hosts` hosts.
     #[must_use]
     pub(crate) fn new(hosts: usize, rng: SeededRng) -> Self {
         Self {
             impairment: Impairment::default(),
             side: vec![0; hosts],
             one_way: false,
-            last_cut: Vec::new(),
-            tape: Vec::new(),
-            tape_at: 0,
+            last_partition: Vec::new(),
+            recorded_datagrams: Vec::new(),
+            overwrite_index: 0,
             recording: false,
             rng,
         }
     }
 
-    /// What becomes of a datagram: it arrives not at all, once or twice.
-    pub(crate) fn carry(
+    /// Applies the partition and the impairments to a datagram, and returns the zero, one or two
+    /// copies that arrive.
+    pub(crate) fn transmit_datagram(
         &mut self,
         from: usize,
         to: usize,
         mut bytes: Vec<u8>,
         fired: &mut FaultCounts,
     ) -> [Option<Arrival>; 2] {
-        if self.is_cut(from, to) {
+        if self.is_partitioned(from, to) {
             fired.record(if self.one_way {
                 Fault::OneWay
             } else {
@@ -136,16 +137,17 @@ impl Net {
             });
             return [None, None];
         }
-        // Only now: replays of what a cut has swallowed would be a bridge over it.
+        // Capture only after the partition check. Replaying dropped datagrams would bridge the
+        // partition.
         if self.recording {
-            self.record(from, to, &bytes);
+            self.record_datagram(from, to, &bytes);
         }
         let impairment = self.impairment;
         if self.rng.chance(impairment.loss) {
             fired.record(Fault::Loss);
             return [None, None];
         }
-        let mut after_us = self.delay_us();
+        let mut after_us = self.sample_delay_us();
         if self.rng.chance(impairment.reordering) {
             fired.record(Fault::Reordering);
             after_us += self.rng.range(200, 5_000);
@@ -178,9 +180,9 @@ impl Net {
         [Some(Arrival { after_us, bytes }), copy]
     }
 
-    /// How long a stream takes for so many bytes, microseconds, with the
-    /// handshake before the first; nothing if the link is cut.
-    pub(crate) fn stream_us(
+    /// Returns the time to deliver `bytes` bytes over TCP, in microseconds, including the handshake
+    /// if `first` is set. Returns `None` if a partition separates the hosts.
+    pub(crate) fn stream_delivery_us(
         &mut self,
         from: usize,
         to: usize,
@@ -188,37 +190,38 @@ impl Net {
         first: bool,
         fired: &mut FaultCounts,
     ) -> Option<u64> {
-        if self.is_cut(from, to) || self.is_cut(to, from) {
+        if self.is_partitioned(from, to) || self.is_partitioned(to, from) {
             return None;
         }
-        let mut total_us = self.delay_us() + bytes as u64 * STREAM_NS_PER_BYTE / 1_000;
+        let mut total_us = self.sample_delay_us() + bytes as u64 * STREAM_NS_PER_BYTE / 1_000;
         if first {
-            total_us += self.handshake_us(fired);
+            total_us += self.handshake_duration_us(fired);
         }
         let segments = 1 + bytes / SEGMENT_BYTES;
-        let round_trip_us = 2 * self.delay_us();
+        let round_trip_us = 2 * self.sample_delay_us();
         for behind in (0..segments).rev() {
             let (noticed_us, retry_us) = match (segments, behind) {
-                // Alone, it is sent again when its timer runs out.
+                // A single segment is retransmitted only when its timer expires.
                 (1, _) => (RETRY_US, RETRY_US),
-                // The last one is probed for, as nothing comes behind it.
+                // No segment follows the last one, so a tail loss probe detects its loss.
                 (_, 0) => (2 * round_trip_us + TAIL_PROBE_US, RETRY_US),
-                // What comes behind it shows that it is missing, and again.
+                // Later segments reveal the loss, and also the loss of a retransmission.
                 _ => (round_trip_us, round_trip_us),
             };
-            total_us += self.lost_us(noticed_us, retry_us, fired);
+            total_us += self.retransmission_delay_us(noticed_us, retry_us, fired);
         }
         Some(total_us)
     }
 
-    /// The SYN and its answer, by as many attempts as an agent makes and then by the kernel's.
-    fn handshake_us(&mut self, fired: &mut FaultCounts) -> u64 {
+    /// Returns the duration of the TCP handshake, in microseconds. The agent reconnects on its own
+    /// schedule first, and its last attempt relies on the kernel's retransmissions.
+    fn handshake_duration_us(&mut self, fired: &mut FaultCounts) -> u64 {
         let mut waits = BULK_RECONNECTS.iter().map(|wait| wait.as_micros() as u64);
         let mut waited_us = 0;
         loop {
-            let took_us = 2 * self.delay_us()
-                + self.lost_us(SYN_RETRY_US, SYN_RETRY_US, fired)
-                + self.lost_us(SYN_RETRY_US, SYN_RETRY_US, fired);
+            let took_us = 2 * self.sample_delay_us()
+                + self.retransmission_delay_us(SYN_RETRY_US, SYN_RETRY_US, fired)
+                + self.retransmission_delay_us(SYN_RETRY_US, SYN_RETRY_US, fired);
             match waits.next() {
                 Some(wait_us) if wait_us < took_us => waited_us += wait_us,
                 _ => return waited_us + took_us,
@@ -226,9 +229,10 @@ impl Net {
         }
     }
 
-    /// What one segment's losses cost: the first is made good after
-    /// `noticed_us`, the next after `retry_us`, and twice that each further time.
-    fn lost_us(&mut self, noticed_us: u64, retry_us: u64, fired: &mut FaultCounts) -> u64 {
+    /// Returns the delay that random losses add to one segment, in microseconds. The first loss
+    /// costs `noticed_us`, the second costs `retry_us`, and each further loss costs twice as much
+    /// as the previous one.
+    fn retransmission_delay_us(&mut self, noticed_us: u64, retry_us: u64, fired: &mut FaultCounts) -> u64 {
         let mut cost_us = 0;
         for tries in 0..STREAM_TRIES {
             if !self.rng.chance(self.impairment.loss) {
@@ -243,17 +247,17 @@ impl Net {
         cost_us
     }
 
-    /// Whether what one host sends cannot reach the other.
+    /// Returns whether a partition drops the traffic from host `from` to host `to`.
     #[must_use]
-    pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {
+    pub(crate) fn is_partitioned(&self, from: usize, to: usize) -> bool {
         let (from, to) = (self.side[from], self.side[to]);
         from != to && (!self.one_way || from == 1)
     }
 
-    /// The component that a host is in. Cut one way only, hosts still count as
-    /// one component.
+    /// Returns the index (0 or 1) of the connected component that contains `host`. During a one-way
+    /// partition, all hosts count as component 0.
     #[must_use]
-    pub(crate) fn component(&self, host: usize) -> usize {
+    pub(crate) fn component_index(&self, host: usize) -> usize {
         if self.one_way {
             0
         } else {
@@ -261,60 +265,60 @@ impl Net {
         }
     }
 
-    /// Whether all hosts hear each other.
+    /// Returns whether the network has no partition.
     #[must_use]
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_fully_connected(&self) -> bool {
         self.side.iter().all(|&side| side == self.side[0])
     }
 
-    /// Cuts the hosts named from all others.
-    pub(crate) fn cut(&mut self, hosts: &[usize], one_way: bool) {
+    /// Partitions `hosts` from all other hosts, which replaces any current partition.
+    pub(crate) fn partition(&mut self, hosts: &[usize], one_way: bool) {
         self.side.fill(0);
         for &host in hosts {
             self.side[host] = 1;
         }
         self.one_way = one_way;
-        self.last_cut = hosts.to_vec();
+        self.last_partition = hosts.to_vec();
     }
 
     /// Returns whether the current or the last partition separated hosts `a` and `b`.
-    pub(crate) fn last_cut_separated(&self, a: usize, b: usize) -> bool {
-        self.last_cut.contains(&a) != self.last_cut.contains(&b)
+    pub(crate) fn last_partition_separated(&self, a: usize, b: usize) -> bool {
+        self.last_partition.contains(&a) != self.last_partition.contains(&b)
     }
 
-    /// Everybody hears everybody again.
-    pub(crate) fn heal(&mut self) {
+    /// Ends the current partition.
+    pub(crate) fn heal_partition(&mut self) {
         self.side.fill(0);
         self.one_way = false;
     }
 
-    /// Begins to record datagrams for replay, or ends it.
+    /// Starts or stops capturing datagrams for replay.
     pub(crate) fn set_recording(&mut self, recording: bool) {
         self.recording = recording;
     }
 
-    /// One of the recorded datagrams.
-    pub(crate) fn recorded(&mut self) -> Option<Recorded> {
-        let at = self.rng.index(self.tape.len());
-        self.tape.get(at).cloned()
+    /// Returns a random captured datagram, or `None` if none has been captured.
+    pub(crate) fn random_recorded_datagram(&mut self) -> Option<Recorded> {
+        let at = self.rng.index(self.recorded_datagrams.len());
+        self.recorded_datagrams.get(at).cloned()
     }
 
-    fn record(&mut self, from: usize, to: usize, bytes: &[u8]) {
+    fn record_datagram(&mut self, from: usize, to: usize, bytes: &[u8]) {
         let recorded = Recorded {
             from,
             to,
             bytes: bytes.to_vec(),
         };
-        if self.tape.len() < TAPE {
-            self.tape.push(recorded);
+        if self.recorded_datagrams.len() < RECORDED_MAX {
+            self.recorded_datagrams.push(recorded);
         } else {
-            // An uneven stride, so that the tape holds old and new alike.
-            self.tape[self.tape_at % TAPE] = recorded;
-            self.tape_at += 1 + self.rng.index(3);
+            // The random stride keeps a mix of old and new datagrams in the buffer.
+            self.recorded_datagrams[self.overwrite_index % RECORDED_MAX] = recorded;
+            self.overwrite_index += 1 + self.rng.index(3);
         }
     }
 
-    fn delay_us(&mut self) -> u64 {
+    fn sample_delay_us(&mut self) -> u64 {
         self.impairment.delay_us + self.rng.exponential(self.impairment.jitter_us as f64) as u64
     }
 }
@@ -323,25 +327,25 @@ impl Net {
 mod tests {
     use super::*;
 
-    fn arrivals(net: &mut Net, fired: &mut FaultCounts, from: usize, to: usize) -> usize {
-        let arrivals = net.carry(from, to, vec![7; 100], fired);
+    fn count_arrivals(net: &mut Net, fired: &mut FaultCounts, from: usize, to: usize) -> usize {
+        let arrivals = net.transmit_datagram(from, to, vec![7; 100], fired);
         arrivals.iter().flatten().count()
     }
 
     #[test]
-    fn a_cut_holds_in_the_directions_it_was_made_for() {
+    fn a_partition_drops_traffic_only_in_its_directions() {
         let mut net = Net::new(3, SeededRng::new(1));
         let mut fired = FaultCounts::default();
-        net.cut(&[2], false);
-        assert_eq!(arrivals(&mut net, &mut fired, 0, 1), 1);
-        assert_eq!(arrivals(&mut net, &mut fired, 0, 2), 0);
-        assert_eq!(arrivals(&mut net, &mut fired, 2, 0), 0);
-        net.cut(&[2], true);
-        assert_eq!(arrivals(&mut net, &mut fired, 0, 2), 1);
-        assert_eq!(arrivals(&mut net, &mut fired, 2, 0), 0);
-        assert!(net.stream_us(0, 2, 10, true, &mut fired).is_none());
-        net.heal();
-        assert_eq!(arrivals(&mut net, &mut fired, 2, 0), 1);
+        net.partition(&[2], false);
+        assert_eq!(count_arrivals(&mut net, &mut fired, 0, 1), 1);
+        assert_eq!(count_arrivals(&mut net, &mut fired, 0, 2), 0);
+        assert_eq!(count_arrivals(&mut net, &mut fired, 2, 0), 0);
+        net.partition(&[2], true);
+        assert_eq!(count_arrivals(&mut net, &mut fired, 0, 2), 1);
+        assert_eq!(count_arrivals(&mut net, &mut fired, 2, 0), 0);
+        assert!(net.stream_delivery_us(0, 2, 10, true, &mut fired).is_none());
+        net.heal_partition();
+        assert_eq!(count_arrivals(&mut net, &mut fired, 2, 0), 1);
         assert_eq!(
             (fired.occurrences(Fault::Partition), fired.occurrences(Fault::OneWay)),
             (2, 1)
@@ -349,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_weather_falls() {
+    fn each_impairment_occurs_at_its_configured_rate() {
         let mut net = Net::new(2, SeededRng::new(1));
         let mut fired = FaultCounts::default();
         net.impairment = Impairment {
@@ -362,7 +366,7 @@ mod tests {
             ..Impairment::default()
         };
         for _ in 0..1_000 {
-            arrivals(&mut net, &mut fired, 0, 1);
+            count_arrivals(&mut net, &mut fired, 0, 1);
         }
         for fault in [
             Fault::Loss,

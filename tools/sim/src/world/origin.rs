@@ -1,30 +1,29 @@
-//! The origins: how each one really behaves, and since when. The truth that
-//! verdicts are held against.
+//! The actual state of the simulated origins, against which the oracles compare verdicts.
 
 use watchfire_wire::Verdict;
 
-/// How an origin behaves.
+/// The way in which an origin responds to probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OriginHealth {
-    /// It answers as it should.
+    /// The origin responds correctly.
     Good,
-    /// It refuses connections at once.
+    /// The origin refuses connections immediately.
     Refusing,
-    /// It accepts and says nothing.
+    /// The origin never responds, so probes time out.
     Hanging,
-    /// It accepts connections, and responds to HTTP requests with the status 503.
+    /// The origin accepts connections, and responds to HTTP requests with the status 503.
     Unavailable,
 }
 
 impl OriginHealth {
-    /// Whether a probe passes.
+    /// Returns whether an origin in this state is healthy.
     #[must_use]
-    pub(crate) fn is_good(self) -> bool {
+    pub(crate) fn is_healthy(self) -> bool {
         self == Self::Good
     }
 }
 
-/// All origins, one per check.
+/// The state of all origins, indexed by check.
 #[derive(Clone, Debug)]
 pub(crate) struct SimOrigins {
     now: Vec<OriginHealth>,
@@ -32,7 +31,7 @@ pub(crate) struct SimOrigins {
 }
 
 impl SimOrigins {
-    /// So many, all good.
+    /// Creates `n` healthy origins.
     #[must_use]
     pub(crate) fn new(n: usize) -> Self {
         Self {
@@ -41,42 +40,43 @@ impl SimOrigins {
         }
     }
 
-    /// How this one behaves.
+    /// Returns the current state of the origin of `check`.
     #[must_use]
     pub(crate) fn health(&self, check: u32) -> OriginHealth {
         self.now[check as usize]
     }
 
-    /// What a table should say of it.
+    /// Returns the verdict that a table should show for `check`.
     #[must_use]
-    pub(crate) fn truth(&self, check: u32) -> Verdict {
-        if self.health(check).is_good() {
+    pub(crate) fn expected_verdict(&self, check: u32) -> Verdict {
+        if self.health(check).is_healthy() {
             Verdict::Up
         } else {
             Verdict::Down
         }
     }
 
-    /// Changes one; the time of change counts only if good turns bad or bad
-    /// turns good.
-    pub(crate) fn set(&mut self, now_us: u64, check: u32, health: OriginHealth) {
+    /// Sets the state of the origin of `check`. The time of the last change is updated only if the
+    /// origin switches between healthy and unhealthy.
+    pub(crate) fn set_health(&mut self, now_us: u64, check: u32, health: OriginHealth) {
         let i = check as usize;
-        if self.now[i].is_good() != health.is_good() {
+        if self.now[i].is_healthy() != health.is_healthy() {
             self.changed_us[i] = now_us;
         }
         self.now[i] = health;
     }
 
-    /// Whether it was bad at any moment since `since_us`.
+    /// Returns whether the origin of `check` has been unhealthy at any time since `since_us`.
     #[must_use]
-    pub(crate) fn was_bad_since(&self, check: u32, since_us: u64) -> bool {
+    pub(crate) fn was_unhealthy_since(&self, check: u32, since_us: u64) -> bool {
         let i = check as usize;
-        !self.now[i].is_good() || (self.changed_us[i] > 0 && self.changed_us[i] >= since_us)
+        !self.now[i].is_healthy() || (self.changed_us[i] > 0 && self.changed_us[i] >= since_us)
     }
 
-    /// Since when it behaves as it does, microseconds.
+    /// Returns the time at which the origin of `check` last switched between healthy and unhealthy,
+    /// or 0 if it never has.
     #[must_use]
-    pub(crate) fn since_us(&self, check: u32) -> u64 {
+    pub(crate) fn last_change_us(&self, check: u32) -> u64 {
         self.changed_us[check as usize]
     }
 }
@@ -86,14 +86,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_past_is_remembered_as_far_as_it_matters() {
+    fn origins_remember_when_they_were_last_unhealthy() {
         let mut origins = SimOrigins::new(1);
-        assert!(!origins.was_bad_since(0, 0));
-        origins.set(100, 0, OriginHealth::Refusing);
-        origins.set(150, 0, OriginHealth::Hanging);
-        assert!(origins.was_bad_since(0, 1_000));
-        origins.set(200, 0, OriginHealth::Good);
-        assert!(origins.was_bad_since(0, 150) && !origins.was_bad_since(0, 201));
-        assert_eq!(origins.since_us(0), 200);
+        assert!(!origins.was_unhealthy_since(0, 0));
+        origins.set_health(100, 0, OriginHealth::Refusing);
+        origins.set_health(150, 0, OriginHealth::Hanging);
+        assert!(origins.was_unhealthy_since(0, 1_000));
+        origins.set_health(200, 0, OriginHealth::Good);
+        assert!(origins.was_unhealthy_since(0, 150) && !origins.was_unhealthy_since(0, 201));
+        assert_eq!(origins.last_change_us(0), 200);
     }
 }

@@ -1,4 +1,4 @@
-//! Which bulk streams are open, and between whom.
+//! Tracks the open bulk streams and their endpoints.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -6,7 +6,7 @@ use watchfire_core::io::ConnId;
 
 use crate::world::event::{ProcessEvent, WorldEvent};
 
-/// All open streams.
+/// The open bulk streams, indexed by stream number and by endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     pub(crate) open: BTreeMap<u64, Stream>,
@@ -16,21 +16,22 @@ pub(crate) struct Streams {
 
 #[derive(Debug)]
 pub(crate) struct Stream {
-    pub(crate) ends: [End; 2],
+    pub(crate) ends: [StreamEnd; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct End {
+pub(crate) struct StreamEnd {
     pub(crate) host: usize,
     pub(crate) boots: u32,
     pub(crate) conn: ConnId,
-    /// What was sent to this end arrives by then.
+    /// The time by which all data sent to this endpoint so far will have arrived.
     pub(crate) ready_us: u64,
 }
 
-impl End {
-    /// A frame arrives here, or the end of the stream.
-    pub(crate) fn hears(self, frame: Option<Vec<u8>>) -> WorldEvent {
+impl StreamEnd {
+    /// Returns the event that delivers `frame` to this endpoint, or that closes the stream if
+    /// `frame` is `None`.
+    pub(crate) fn delivery_event(self, frame: Option<Vec<u8>>) -> WorldEvent {
         let conn = self.conn;
         WorldEvent::Process {
             host: self.host,
@@ -41,8 +42,8 @@ impl End {
 }
 
 impl Streams {
-    /// A stream between these begins.
-    pub(crate) fn add(&mut self, ends: [End; 2]) {
+    /// Registers a new stream between `ends`.
+    pub(crate) fn insert(&mut self, ends: [StreamEnd; 2]) {
         let number = self.opened;
         self.opened += 1;
         for end in &ends {
@@ -51,17 +52,17 @@ impl Streams {
         self.open.insert(number, Stream { ends });
     }
 
-    /// Which stream this is at a host, and which of its ends.
-    pub(crate) fn find(&self, host: usize, conn: ConnId) -> Option<(u64, usize)> {
+    /// Returns the number of the stream that `host` knows as `conn`, and the host's side of it.
+    pub(crate) fn find_by_connection(&self, host: usize, conn: ConnId) -> Option<(u64, usize)> {
         let number = *self.by_end.get(&(host, conn))?;
         let stream = self.open.get(&number)?;
         let is_near = stream.ends[0].host == host && stream.ends[0].conn == conn;
         Some((number, usize::from(!is_near)))
     }
 
-    /// Both ends, the one on `side` first.
-    pub(crate) fn remove(&mut self, number: u64, side: usize) -> [End; 2] {
-        let stream = self.open.remove(&number).expect("it was found");
+    /// Removes the stream `number` and returns both endpoints, starting with the one on `side`.
+    pub(crate) fn remove(&mut self, number: u64, side: usize) -> [StreamEnd; 2] {
+        let stream = self.open.remove(&number).expect("the stream is open");
         for end in stream.ends {
             self.by_end.remove(&(end.host, end.conn));
         }
