@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::agent::Mutation;
-use crate::cpu::turn::TurnOrder;
+use crate::cpu::event_loop::TurnOrder;
 use crate::cpu::{Cores, Costs};
 use crate::faults::{Fault, FaultSet};
 use crate::options::{CpuOptions, Options};

@@ -7,7 +7,7 @@ use crate::agent::Mutation;
 use crate::clock::SECOND_US;
 use crate::cpu::costs::Costs;
 use crate::cpu::machine::Cores;
-use crate::cpu::turn::TurnOrder;
+use crate::cpu::event_loop::TurnOrder;
 use crate::faults::{Fault, FaultSet};
 use crate::reports::{ReportOptions, ReportScenario};
 use crate::uplink::Uplink;

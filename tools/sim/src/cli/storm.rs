@@ -9,7 +9,7 @@ use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 use watchfire_sim::agent::Mutation;
-use watchfire_sim::cpu::turn::TurnOrder;
+use watchfire_sim::cpu::event_loop::TurnOrder;
 use watchfire_sim::cpu::{Cores, Costs};
 use watchfire_sim::load::Row;
 use watchfire_sim::options::{CpuOptions, Options};

@@ -6,7 +6,7 @@ use crate::action::Action;
 use crate::agent::shared_keys;
 use crate::course::probing::is_unmeasurable;
 use crate::course::{command, feed, lying, operators, phases, process, proxies};
-use crate::cpu::{ProcessCommand, gossip_of, probes_of};
+use crate::cpu::{ProcessCommand, gossip_task, probe_task};
 use crate::faults::Fault;
 use crate::oracle::{lies, uplink};
 use crate::world::World;
@@ -308,8 +308,8 @@ fn leap(world: &mut World, host: usize, by_us: u64) {
     it.clock.jump_forward(by_us);
     // All timers are due earlier now.
     it.tick_due_us = u64::MAX;
-    world.wake_thread(gossip_of(host));
-    world.wake_thread(probes_of(host));
+    world.wake_thread(gossip_task(host));
+    world.wake_thread(probe_task(host));
     // An agent looks at its wall clock now and then.
     if world.hosts[host].stalled_until_us <= world.now_us {
         let at_zero_ms = world.hosts[host].clock.wall_at_zero_ms(world.now_us);

@@ -11,7 +11,7 @@ use watchfire_wire::Time;
 
 use crate::agent::{Agent, AgentConfig};
 use crate::course::{feed, names};
-use crate::cpu::{GossipThread, ProbeThread, ProcessCommand, gossip_of, probes_of};
+use crate::cpu::{GossipThread, ProbeThread, ProcessCommand, gossip_task, probe_task};
 use crate::faults::Fault;
 use crate::limits;
 use crate::uplink::Uplink;
@@ -68,11 +68,11 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     it.probes = Some(Box::new(ProbeThread::new(schedule, now)));
     world.load.refill(host);
     if let Some(cpu) = &world.options.cpu {
-        let used = world.cpu.used(gossip_of(host));
+        let used = world.cpu.cpu_time_used(gossip_task(host));
         it.gossip = Some(Box::new(GossipThread::new(cpu, world.now_us, used)));
-        world.wake_thread(gossip_of(host));
+        world.wake_thread(gossip_task(host));
     }
-    world.wake_thread(probes_of(host));
+    world.wake_thread(probe_task(host));
     if world.options.faults.contains(Fault::ClockRate) {
         world.fired.record(Fault::ClockRate);
     }
@@ -122,7 +122,7 @@ pub(crate) fn give(world: &mut World, host: usize, command: ProcessCommand) {
     match &mut world.hosts[host].gossip {
         Some(gossip) => {
             gossip.commands.push_back(command);
-            world.wake_thread(gossip_of(host));
+            world.wake_thread(gossip_task(host));
         }
         None => obey(world, host, command),
     }
@@ -133,7 +133,7 @@ pub(crate) fn obey(world: &mut World, host: usize, command: ProcessCommand) {
     match command {
         ProcessCommand::Checks { add, remove, more } => {
             let each_us = world.cpu.gossip_costs().configure_us;
-            world.cpu.spend((add.len() + remove.len()) as f64 * each_us);
+            world.cpu.charge_us((add.len() + remove.len()) as f64 * each_us);
             // Until now the process went by the definitions that these replace.
             for &check in add.iter().take(remove.len()) {
                 world.oracles.coverage.excuse(check, world.now_us);

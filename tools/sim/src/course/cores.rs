@@ -4,7 +4,7 @@ use crate::cpu::machine::CoreAction;
 
 use crate::course::{gossip, worker};
 use crate::cpu::costs::Nanos;
-use crate::cpu::{Task, gossip_of};
+use crate::cpu::{Task, gossip_task};
 use crate::world::World;
 use crate::world::event::WorldEvent;
 
@@ -16,7 +16,7 @@ pub(crate) fn go_on(world: &mut World, core: usize) {
             .machines
             .as_mut()
             .expect("cores belong to machines");
-        match machines.next(core) {
+        match machines.poll_core(core) {
             CoreAction::Idle => return,
             CoreAction::Busy(us) => {
                 world
@@ -28,8 +28,8 @@ pub(crate) fn go_on(world: &mut World, core: usize) {
                 let cost = perform(world, task);
                 let machines = world.cpu.machines.as_mut().expect("they are still there");
                 match cost {
-                    Some(cost) => machines.work(task, cost),
-                    None => machines.sleep(core, task),
+                    Some(cost) => machines.add_work(task, cost),
+                    None => machines.put_to_sleep(core, task),
                 }
             }
         }
@@ -47,12 +47,12 @@ fn perform(world: &mut World, task: Task) -> Option<Nanos> {
         return None;
     }
     world.cpu.spent = 0;
-    let went_on = if task == gossip_of(host) {
+    let went_on = if task == gossip_task(host) {
         gossip::work(world, host)
     } else {
         worker::work(world, host)
     };
-    let times = world.cpu.times(world.hosts[host].slowness);
+    let times = world.cpu.cost_factor(world.hosts[host].slowness);
     went_on.then_some((world.cpu.spent as f64 * times) as Nanos)
 }
 

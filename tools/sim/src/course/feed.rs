@@ -194,7 +194,7 @@ fn charge_input(world: &mut World, host: usize) {
     let us = costs.handle_us
         + (now.answers - charged.answers) as f64 * costs.pull_answered_us
         + (now.slots - charged.slots) as f64 * costs.slot_taken_us;
-    world.cpu.spend(us);
+    world.cpu.charge_us(us);
 }
 
 /// Charges what handling an input and one of its outputs took.
@@ -220,5 +220,5 @@ fn charge(world: &mut World, effect: &Effect) {
         },
         _ => 0.5,
     };
-    world.cpu.spend(us);
+    world.cpu.charge_us(us);
 }

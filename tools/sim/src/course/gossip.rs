@@ -8,8 +8,8 @@ use watchfire_host::limits::{TABLE_HEARTBEAT, TABLE_HEARTBEAT_LATEST};
 use watchfire_wire::Time;
 
 use crate::course::{command, feed};
-use crate::cpu::gossip_of;
-use crate::cpu::turn::{Ready, Work};
+use crate::cpu::gossip_task;
+use crate::cpu::event_loop::{Ready, Work};
 use crate::oracle::bounds;
 use crate::world::World;
 use crate::world::event::WorldEvent;
@@ -20,17 +20,17 @@ const HEARTBEAT_LATEST_US: u64 = TABLE_HEARTBEAT_LATEST.as_micros() as u64;
 /// Lets the thread do its next piece of work; whether there was one.
 pub(crate) fn work(world: &mut World, host: usize) -> bool {
     let ready = ready(world, host);
-    let used = world.cpu.used(gossip_of(host));
+    let used = world.cpu.cpu_time_used(gossip_task(host));
     let now_us = world.now_us;
     let Some(gossip) = &mut world.hosts[host].gossip else {
         return false;
     };
     if gossip.start_us > 0.0 {
         let start_us = std::mem::take(&mut gossip.start_us);
-        world.cpu.spend(start_us);
+        world.cpu.charge_us(start_us);
         return true;
     }
-    let work = gossip.turn.next(ready);
+    let work = gossip.turn.next_work(ready);
     let mut late_us = 0;
     if matches!(work, Some(Work::Look) | None) {
         let (began_us, used_then) = gossip.turn_began;
@@ -44,7 +44,7 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
     }
     let slept = std::mem::replace(&mut gossip.slept, work.is_none());
     if slept && work.is_some() {
-        late_us = late_us.max(now_us.saturating_sub(gossip.wanted_us));
+        late_us = late_us.max(now_us.saturating_sub(gossip.wake_due_us));
     }
     // As the loop tells it: the turn before took long, or it was woken late.
     if late_us >= LATE.as_micros() as u64 {
@@ -73,14 +73,14 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
         return;
     };
     match work {
-        Work::Look if slept => world.cpu.spend(costs.turn_us + costs.wake_us),
-        Work::Look => world.cpu.spend(costs.turn_us),
+        Work::Look if slept => world.cpu.charge_us(costs.turn_us + costs.wake_us),
+        Work::Look => world.cpu.charge_us(costs.turn_us),
         Work::Datagram => {
             if let Some(datagram) = gossip.socket.pop() {
                 let age_us = now_us - datagram.at_us;
                 gossip.oldest_us = gossip.oldest_us.max(age_us);
                 bounds::judge_wait(world, host, age_us);
-                world.cpu.spend(costs.receive_us + costs.open_us);
+                world.cpu.charge_us(costs.receive_us + costs.open_us);
                 let age = Duration::from_micros(age_us);
                 feed::receive(world, host, datagram.from, &datagram.bytes, age);
             }
@@ -89,10 +89,10 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
             gossip.cpu.record_bulk_service(Time::from_micros(now_us));
             if let Some((conn, frame)) = gossip.streams.pop_front() {
                 let bytes = frame.as_ref().map_or(0, Vec::len);
-                world.cpu.spend(costs.stream_frame_us);
+                world.cpu.charge_us(costs.stream_frame_us);
                 world
                     .cpu
-                    .spend(bytes as f64 * costs.crypt_ns_per_byte / 1e3);
+                    .charge_us(bytes as f64 * costs.crypt_ns_per_byte / 1e3);
                 feed::stream(world, host, conn, frame);
             }
         }
@@ -109,9 +109,9 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
         Work::Tick => feed::input(world, host, Input::Tick),
         Work::Heartbeat => {
             gossip.last_heartbeat_us = now_us;
-            let used = Duration::from_nanos(world.cpu.used(gossip_of(host)));
+            let used = Duration::from_nanos(world.cpu.cpu_time_used(gossip_task(host)));
             gossip.cpu.charge_cpu_time(Time::from_micros(now_us), used);
-            world.cpu.spend(costs.heartbeat_us);
+            world.cpu.charge_us(costs.heartbeat_us);
             feed::with(world, host, |agent, now| agent.write_heartbeat(now));
             watch_prober(world, host);
         }
@@ -151,7 +151,7 @@ fn sleep(world: &mut World, host: usize) {
         .min(streams_us)
         .min(gossip.last_heartbeat_us + HEARTBEAT_LATEST_US)
         .max(world.now_us);
-    gossip.wanted_us = due_us;
+    gossip.wake_due_us = due_us;
     if due_us < it.tick_due_us {
         it.tick_due_us = due_us;
         world.queue.push(due_us, WorldEvent::Tick { host });
@@ -174,7 +174,7 @@ fn watch_prober(world: &mut World, host: usize) {
         is_news = agent.set_prober_healthy(now, healthy)
     });
     if is_news {
-        world.cpu.spend(world.cpu.gossip_costs().log_us);
+        world.cpu.charge_us(world.cpu.gossip_costs().log_us);
         world.write_trace(host, || format!("its probe thread is well: {healthy}"));
     }
     if late >= LATE {

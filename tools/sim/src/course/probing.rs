@@ -5,7 +5,7 @@ use watchfire_wire::{Reason, Unmeasured};
 
 use crate::action::Phase;
 use crate::clock::SECOND_US;
-use crate::cpu::{ProbeCommand, probes_of};
+use crate::cpu::{ProbeCommand, probe_task};
 use crate::faults::Fault;
 use crate::oracle::reports;
 use crate::uplink::Uplink;
@@ -42,8 +42,8 @@ pub(crate) enum SimOutcome {
 /// Asks something of a host's probe thread.
 pub(crate) fn command(world: &mut World, host: usize, command: ProbeCommand) {
     if let Some(probes) = &mut world.hosts[host].probes {
-        probes.tell(command);
-        world.wake_thread(probes_of(host));
+        probes.enqueue_command(command);
+        world.wake_thread(probe_task(host));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Processes end.
 
 use crate::course::bulk;
-use crate::cpu::{gossip_of, probes_of};
+use crate::cpu::{gossip_task, probe_task};
 use crate::world::World;
 
 /// Ends a process without a word.
@@ -37,7 +37,7 @@ fn end_threads(world: &mut World, host: usize) {
     world.hosts[host].gossip = None;
     world.hosts[host].probes = None;
     if let Some(machines) = &mut world.cpu.machines {
-        machines.forget(gossip_of(host));
-        machines.forget(probes_of(host));
+        machines.discard_work(gossip_task(host));
+        machines.discard_work(probe_task(host));
     }
 }

@@ -6,7 +6,7 @@ use watchfire_core::io::{ConnId, Input};
 
 use crate::course::cores;
 use crate::course::{feed, names, worker};
-use crate::cpu::{Task, gossip_of, probes_of};
+use crate::cpu::{Task, gossip_task, probe_task};
 use crate::limits;
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
@@ -29,7 +29,7 @@ pub(crate) fn step(world: &mut World, event: WorldEvent) {
         WorldEvent::Datagram { host, from, bytes } => match &mut world.hosts[host].gossip {
             Some(gossip) => {
                 gossip.socket.push(world.now_us, from, bytes);
-                world.wake_thread(gossip_of(host));
+                world.wake_thread(gossip_task(host));
             }
             None => feed::receive(world, host, from, &bytes, Duration::ZERO),
         },
@@ -104,7 +104,7 @@ fn tick(world: &mut World, host: usize) {
     world.hosts[host].tick_due_us = u64::MAX;
     world.trace.update_fingerprint(1, world.now_us ^ (host as u64) << 48);
     if world.simulates_cpu() {
-        world.wake_thread(gossip_of(host));
+        world.wake_thread(gossip_task(host));
     } else {
         feed::input(world, host, Input::Tick);
     }
@@ -116,8 +116,8 @@ fn resume(world: &mut World, host: usize) {
     }
     world.hosts[host].waiting_datagrams = 0;
     world.write_trace(host, || "goes on".to_owned());
-    world.wake_thread(gossip_of(host));
-    world.wake_thread(probes_of(host));
+    world.wake_thread(gossip_task(host));
+    world.wake_thread(probe_task(host));
 }
 
 fn happen(world: &mut World, host: usize, what: ProcessEvent) {
@@ -128,12 +128,12 @@ fn happen(world: &mut World, host: usize, what: ProcessEvent) {
         ProcessEvent::Socket {
             slot,
             operation,
-            how,
+            result,
         } => {
             if let Some(probes) = &mut world.hosts[host].probes
-                && probes.end(slot, operation, how)
+                && probes.complete_operation(slot, operation, result)
             {
-                wake(world, probes_of(host));
+                wake(world, probe_task(host));
             }
         }
     }
@@ -147,7 +147,7 @@ fn hear_stream(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u
     match &mut world.hosts[host].gossip {
         Some(gossip) => {
             gossip.streams.push_back((conn, frame));
-            world.wake_thread(gossip_of(host));
+            world.wake_thread(gossip_task(host));
         }
         None => feed::stream(world, host, conn, frame),
     }

@@ -9,7 +9,7 @@ use watchfire_wire::{Reason, Time, Unmeasured};
 use crate::course::feed;
 use crate::course::probing::{self, SimOutcome};
 use crate::cpu::probes::{ProbeStage, ProbeThread};
-use crate::cpu::{SocketEvent, gossip_of, probes_of};
+use crate::cpu::{SocketEvent, gossip_task, probe_task};
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
 use crate::world::host::SimHost;
@@ -34,17 +34,17 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
     let Some(probes) = &mut it.probes else {
         return false;
     };
-    if let ProbeStage::Busy { looked } = probes.phase {
-        let timeout = probes.timeout(now);
+    if let ProbeStage::Busy { started } = probes.phase {
+        let timeout = probes.wait_timeout(now);
         let ready = now;
         probes.phase = ProbeStage::Waiting {
-            looked,
+            started,
             ready,
             timeout,
         };
     }
     let ProbeStage::Waiting {
-        looked,
+        started,
         ready,
         timeout,
     } = probes.phase
@@ -52,22 +52,22 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
         return false;
     };
     let slept = std::mem::replace(&mut probes.slept, false);
-    let asked = !(probes.commands.is_empty() && probes.happened.is_empty());
+    let asked = !(probes.commands.is_empty() && probes.completions.is_empty());
     let until = ready + timeout;
     if !asked && now < until {
         probes.slept = true;
         if until < probes.armed || probes.armed <= now {
             probes.armed = until;
             let at_us = it.clock.virtual_time_us(until);
-            let (task, boots) = (probes_of(host), it.boots);
+            let (task, boots) = (probe_task(host), it.boots);
             world.queue.push(at_us, WorldEvent::Wake { task, boots });
         }
         return false;
     }
     let overslept = now.since(ready).saturating_sub(timeout);
-    let late = ready.since(looked) + overslept;
+    let late = ready.since(started) + overslept;
     if slept {
-        world.cpu.spend(world.cpu.probe_costs().wake_us);
+        world.cpu.charge_us(world.cpu.probe_costs().wake_us);
     }
     turn(world, host, now, late);
     true
@@ -75,7 +75,7 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
 
 fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
     let costs = world.cpu.probe_costs();
-    world.cpu.spend(costs.turn_us);
+    world.cpu.charge_us(costs.turn_us);
     let mut actions = Vec::new();
     {
         let probes = at_work(&mut world.hosts[host]);
@@ -84,11 +84,11 @@ fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
         probes.late = probes.late.max(late);
         probes.engine.begin_turn(late_us);
         let mut events = 0;
-        while let Some((slot, how)) = probes.happened.pop_front() {
+        while let Some((slot, result)) = probes.completions.pop_front() {
             events += 1;
             let engine = &mut probes.engine;
             let is_half_open = engine.target(slot).socket_mode.is_half_open();
-            match how {
+            match result {
                 SocketEvent::Received(bytes) => {
                     engine.on_event(now, slot, Completion::Received(bytes));
                 }
@@ -98,26 +98,26 @@ fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
                 }
                 SocketEvent::Closed => {}
             }
-            if is_half_open || how == SocketEvent::Closed {
+            if is_half_open || result == SocketEvent::Closed {
                 engine.on_event(now, slot, Completion::Closed);
             }
         }
-        probes.beat = now;
+        probes.last_iteration = now;
         while let Some(command) = probes.commands.pop_front() {
-            let id = world.catalog.check_id(command.check());
-            probes.take_command(&world.catalog.engine_specs, id, command, now);
+            let id = world.catalog.check_id(command.check_index());
+            probes.apply_command(&world.catalog.engine_specs, id, command, now);
         }
         probes.engine.advance(now);
         probes.engine.take_actions(&mut actions);
-        world.cpu.spend(f64::from(events) * costs.event_us);
+        world.cpu.charge_us(f64::from(events) * costs.event_us);
     }
     for action in actions.drain(..) {
         carry_out(world, host, action, costs.start_us);
     }
     let probes = at_work(&mut world.hosts[host]);
     probes.actions = actions;
-    probes.publish(now);
-    probes.phase = ProbeStage::Busy { looked: now };
+    probes.update_health(now);
+    probes.phase = ProbeStage::Busy { started: now };
     hand_over_reports(world, host);
 }
 
@@ -125,8 +125,8 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
     let (slot, outcome) = match action {
         SocketAction::Open(slot) => (slot, None),
         SocketAction::Cancel(slot) => {
-            let how = SocketEvent::Failed(During::Connect, ECANCELED);
-            (slot, Some((1, how)))
+            let result = SocketEvent::Failed(During::Connect, ECANCELED);
+            (slot, Some((1, result)))
         }
         SocketAction::Exchange(slot) if world.options.uses_http() => {
             (slot, Some((RESPONSE_US, respond(world, host, slot))))
@@ -138,16 +138,16 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
         | SocketAction::Watch(slot) => (slot, Some((1, SocketEvent::Closed))),
     };
     let ends = outcome.or_else(|| {
-        world.cpu.spend(start_us);
+        world.cpu.charge_us(start_us);
         open(world, host, slot)
     });
-    let operation = at_work(&mut world.hosts[host]).begin(slot);
-    if let Some((after_us, how)) = ends {
+    let operation = at_work(&mut world.hosts[host]).begin_operation(slot);
+    if let Some((after_us, result)) = ends {
         let at_us = world.departure_time_us(host) + after_us;
         let what = ProcessEvent::Socket {
             slot,
             operation,
-            how,
+            result,
         };
         world.schedule_process_event(host, at_us, what);
     }
@@ -157,11 +157,11 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
 fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)> {
     let probes = at_work(&mut world.hosts[host]);
     let check = check_index_at(probes.engine.target(slot).addr, &world.options);
-    let asked = match probes.asking.get_mut(&check) {
+    let asked = match probes.pending_opinions.get_mut(&check) {
         Some(left) => {
             *left -= 1;
             if *left == 0 {
-                probes.asking.remove(&check);
+                probes.pending_opinions.remove(&check);
             }
             true
         }
@@ -169,7 +169,7 @@ fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)
     };
     let (outcome, took_us) = probing::probe(world, host, check);
     let during = During::Connect;
-    let how = match outcome {
+    let result = match outcome {
         SimOutcome::NotMeasured(Unmeasured::OutOfFiles) => {
             return Some((took_us, SocketEvent::Failed(During::Open, EMFILE)));
         }
@@ -185,7 +185,7 @@ fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)
     } else {
         probing::note(world, host, check);
     }
-    how.map(|how| (took_us, how))
+    result.map(|result| (took_us, result))
 }
 
 /// Returns the origin's response to an HTTP request.
@@ -206,7 +206,7 @@ fn hand_over_reports(world: &mut World, host: usize) {
     {
         if let Some(gossip) = &mut world.hosts[host].gossip {
             gossip.reports.push_back(report);
-            world.wake_thread(gossip_of(host));
+            world.wake_thread(gossip_task(host));
         } else {
             feed::report(world, host, report);
         }

@@ -1,26 +1,26 @@
-//! What work costs, read from one file.
+//! The CPU cost of each simulated operation, which is read from a TOML file.
 
 use serde::{Deserialize, Serialize};
 
-/// The costs that the simulator comes with.
-const SHIPPED: &str = include_str!("../../costs.toml");
+/// The contents of the built-in cost file.
+const BUILT_IN: &str = include_str!("../../costs.toml");
 
-/// Nanoseconds of CPU.
+/// An amount of CPU time, in nanoseconds.
 pub type Nanos = u64;
 
-/// All costs.
+/// The contents of a cost file.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Costs {
-    /// Of the gossip thread.
+    /// The costs of the gossip thread's operations.
     pub gossip: GossipCosts,
-    /// Of the probe thread.
+    /// The costs of the probe thread's operations.
     pub probe: ProbeCosts,
-    /// How processors and sockets are.
+    /// The parameters of the scheduler and the sockets.
     pub machine: MachineCosts,
 }
 
-/// Of the gossip thread. The file says what each one is.
+/// The costs of the gossip thread's operations. `costs.toml` documents each field.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(missing_docs, reason = "the file that is read explains each value")]
@@ -45,7 +45,7 @@ pub struct GossipCosts {
     pub heartbeat_us: f64,
 }
 
-/// Of the probe thread.
+/// The costs of the probe thread's operations. `costs.toml` documents each field.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(missing_docs, reason = "the file that is read explains each value")]
@@ -56,7 +56,7 @@ pub struct ProbeCosts {
     pub wake_us: f64,
 }
 
-/// Of the machine itself.
+/// The parameters of the scheduler and the sockets. `costs.toml` documents each field.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(missing_docs, reason = "the file that is read explains each value")]
@@ -69,7 +69,7 @@ pub struct MachineCosts {
 }
 
 impl GossipCosts {
-    /// Where processors are free, nothing costs anything.
+    /// The all-zero costs for runs without a CPU model.
     pub(crate) const FREE: Self = Self {
         send_us: 0.0,
         seal_us: 0.0,
@@ -92,31 +92,31 @@ impl GossipCosts {
     };
 }
 
-/// Why a file of costs was not taken.
+/// The error for an invalid cost file.
 #[derive(Debug, thiserror::Error)]
 #[error("not a file of costs: {0}\n  help: `watchfire-sim costs` prints one")]
-pub struct BadCosts(#[from] toml::de::Error);
+pub struct InvalidCosts(#[from] toml::de::Error);
 
 impl Costs {
-    /// Reads a file's text.
+    /// Parses the contents of a cost file.
     ///
     /// # Errors
     ///
-    /// A value is missing, unknown or of the wrong kind.
-    pub fn parse(text: &str) -> Result<Self, BadCosts> {
+    /// Returns an error if a key is missing or unknown, or if a value has the wrong type.
+    pub fn parse(text: &str) -> Result<Self, InvalidCosts> {
         Ok(toml::from_str(text)?)
     }
 }
 
 impl Default for Costs {
     fn default() -> Self {
-        Self::parse(SHIPPED).expect("the file in the tree is tested")
+        Self::parse(BUILT_IN).expect("the built-in cost file is valid")
     }
 }
 
-/// Microseconds of a cost in nanoseconds.
+/// Converts `us` from microseconds to whole nanoseconds.
 #[must_use]
-pub fn nanos(us: f64) -> Nanos {
+pub fn micros_to_nanos(us: f64) -> Nanos {
     (us * 1e3).round() as Nanos
 }
 
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shipped_file_is_read_and_a_pair_of_packets_costs_what_was_measured() {
+    fn built_in_costs_match_the_measured_cost_of_a_packet_pair() {
         let gossip = Costs::default().gossip;
         let pair =
             gossip.send_us + gossip.seal_us + gossip.open_us + gossip.receive_us + gossip.handle_us;

@@ -1,5 +1,5 @@
-//! Cores and the threads that share them: round robin, in slices. It knows no
-//! thread's work, only how much of it is left.
+//! A round-robin scheduler that runs threads on cores in time slices. The scheduler tracks only how
+//! much CPU time each thread still needs.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -7,15 +7,15 @@ use std::str::FromStr;
 
 use super::costs::Nanos;
 
-/// Names a thread: two per host, then those that belong to no node.
+/// The index of a thread. Each host has two threads, and the busy-looping threads follow them.
 pub(crate) type Task = usize;
 
-/// Who shares which cores.
+/// The assignment of cores to nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cores {
-    /// Each node has one of its own.
+    /// Each node has a dedicated core.
     Own,
-    /// All nodes share so many.
+    /// All nodes share this number of cores.
     Shared(usize),
 }
 
@@ -42,21 +42,21 @@ impl FromStr for Cores {
     }
 }
 
-/// The gossip thread of a host.
-pub(crate) const fn gossip_of(host: usize) -> Task {
+/// Returns the index of the gossip thread of `host`.
+pub(crate) const fn gossip_task(host: usize) -> Task {
     2 * host
 }
 
-/// Its probe thread.
-pub(crate) const fn probes_of(host: usize) -> Task {
+/// Returns the index of the probe thread of `host`.
+pub(crate) const fn probe_task(host: usize) -> Task {
     2 * host + 1
 }
 
-/// All cores, and what waits for them.
+/// The scheduler for all cores and threads of a run.
 #[derive(Debug)]
-pub(crate) struct Machines {
+pub(crate) struct Scheduler {
     cores: Vec<Core>,
-    /// Threads that could run, of each machine.
+    /// The run queue of each machine.
     ready: Vec<VecDeque<Task>>,
     tasks: Vec<Thread>,
     slice_us: u64,
@@ -73,25 +73,25 @@ struct Core {
 struct Thread {
     machine: usize,
     asleep: bool,
-    /// What is left of the work that it is at.
+    /// The CPU time that the thread's current work item still needs.
     left: Nanos,
     used: Nanos,
 }
 
-/// What a core does next.
+/// The scheduler's next step for a core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CoreAction {
-    /// Its thread is at work; come back so many microseconds later.
+    /// The core runs its thread for this many microseconds, and must then be polled again.
     Busy(u64),
-    /// This thread has nothing left of its work: it takes up more
-    /// ([`Machines::work`]) or goes to [sleep](Machines::sleep).
+    /// The thread has finished its work. The caller must give it more with [`Scheduler::add_work`]
+    /// or call [`Scheduler::put_to_sleep`].
     Free(Task),
-    /// Nobody wants it.
+    /// The core has no runnable thread.
     Idle,
 }
 
-impl Machines {
-    /// Cores for so many hosts, and for so many threads beside theirs.
+impl Scheduler {
+    /// Creates a scheduler for the threads of `hosts` hosts and for `others` additional threads.
     pub(crate) fn new(cores: Cores, hosts: usize, others: usize, slice_us: u64) -> Self {
         let (machines, each) = match cores {
             Cores::Own => (hosts, 1),
@@ -125,9 +125,9 @@ impl Machines {
         }
     }
 
-    /// A thread has something to do. Gives a core to be
-    /// [asked](Self::next), if one was idle.
-    pub(crate) fn wake(&mut self, task: Task) -> Option<usize> {
+    /// Makes `task` runnable. If an idle core takes the thread, returns that core, which the caller
+    /// must poll with [`Self::poll_core`].
+    pub(crate) fn wake_thread(&mut self, task: Task) -> Option<usize> {
         let thread = &mut self.tasks[task];
         if !std::mem::take(&mut thread.asleep) {
             return None;
@@ -145,26 +145,26 @@ impl Machines {
         core
     }
 
-    /// A thread took up work that costs so much.
-    pub(crate) fn work(&mut self, task: Task, cost: Nanos) {
+    /// Adds `cost` to the CPU time that `task` needs.
+    pub(crate) fn add_work(&mut self, task: Task, cost: Nanos) {
         let thread = &mut self.tasks[task];
         thread.left += cost;
         thread.used += cost;
     }
 
-    /// A thread waits for something to happen.
-    pub(crate) fn sleep(&mut self, core: usize, task: Task) {
+    /// Blocks `task` until it is woken, and frees `core`.
+    pub(crate) fn put_to_sleep(&mut self, core: usize, task: Task) {
         self.tasks[task].asleep = true;
         self.cores[core].running = None;
     }
 
-    /// What a thread was at is gone with its process.
-    pub(crate) fn forget(&mut self, task: Task) {
+    /// Discards the remaining work of `task`, whose process has ended.
+    pub(crate) fn discard_work(&mut self, task: Task) {
         self.tasks[task].left = 0;
     }
 
-    /// What a core does from now on.
-    pub(crate) fn next(&mut self, core: usize) -> CoreAction {
+    /// Schedules a thread on `core`, and returns what the core does next.
+    pub(crate) fn poll_core(&mut self, core: usize) -> CoreAction {
         loop {
             let it = &mut self.cores[core];
             let ready = &mut self.ready[it.machine];
@@ -184,7 +184,7 @@ impl Machines {
                 }
             }
             let thread = &mut self.tasks[task];
-            // Less than a microsecond is carried into the next piece of work.
+            // A remainder of less than a microsecond carries over to the next work item.
             let run_us = (thread.left / 1_000).min(it.slice_left_us);
             if run_us == 0 {
                 return CoreAction::Free(task);
@@ -195,13 +195,13 @@ impl Machines {
         }
     }
 
-    /// CPU time that a thread has taken up so far.
-    pub(crate) fn used(&self, task: Task) -> Nanos {
+    /// Returns the total CPU time that has been charged to `task`.
+    pub(crate) fn cpu_time_used(&self, task: Task) -> Nanos {
         self.tasks[task].used
     }
 
-    /// How many cores there are.
-    pub(crate) fn cores(&self) -> usize {
+    /// Returns the number of cores across all machines.
+    pub(crate) fn core_count(&self) -> usize {
         self.cores.len()
     }
 }
@@ -210,19 +210,19 @@ impl Machines {
 mod tests {
     use super::*;
 
-    /// Runs one core until all work is done; who ran when, in slices.
-    fn history(machines: &mut Machines, core: usize) -> Vec<(u64, Task)> {
+    /// Runs `core` until it is idle, and returns the start time and the thread of each slice.
+    fn run_until_idle(machines: &mut Scheduler, core: usize) -> Vec<(u64, Task)> {
         let mut now_us = 0;
         let mut ran = Vec::new();
         loop {
             let running = machines.cores[core].running;
-            match machines.next(core) {
+            match machines.poll_core(core) {
                 CoreAction::Busy(us) => {
                     let task = machines.cores[core].running.or(running).unwrap();
                     ran.push((now_us, task));
                     now_us += us;
                 }
-                CoreAction::Free(task) => machines.sleep(core, task),
+                CoreAction::Free(task) => machines.put_to_sleep(core, task),
                 CoreAction::Idle => return ran,
             }
         }
@@ -230,33 +230,33 @@ mod tests {
 
     #[test]
     fn threads_of_one_core_take_turns_in_slices() {
-        let mut machines = Machines::new(Cores::Shared(1), 1, 1, 3_000);
-        assert_eq!(machines.wake(0), Some(0));
-        assert_eq!(machines.wake(2), None, "the core is taken");
-        machines.work(0, 7_000_000);
-        machines.work(2, 1_000_000);
-        let ran = history(&mut machines, 0);
+        let mut machines = Scheduler::new(Cores::Shared(1), 1, 1, 3_000);
+        assert_eq!(machines.wake_thread(0), Some(0));
+        assert_eq!(machines.wake_thread(2), None, "the core is taken");
+        machines.add_work(0, 7_000_000);
+        machines.add_work(2, 1_000_000);
+        let ran = run_until_idle(&mut machines, 0);
         assert_eq!(ran, [(0, 0), (3_000, 2), (4_000, 0), (7_000, 0)]);
-        assert_eq!(machines.used(0), 7_000_000);
+        assert_eq!(machines.cpu_time_used(0), 7_000_000);
     }
 
     #[test]
-    fn whoever_has_a_core_of_its_own_waits_for_nobody() {
-        let mut machines = Machines::new(Cores::Own, 3, 0, 3_000);
-        assert_eq!(machines.wake(0), Some(0));
-        assert_eq!(machines.wake(2), Some(1));
-        assert_eq!(machines.wake(4), Some(2));
-        assert_eq!(machines.wake(5), None, "one node's threads share");
-        assert_eq!(machines.wake(5), None, "it waits already");
+    fn nodes_with_dedicated_cores_do_not_wait_for_each_other() {
+        let mut machines = Scheduler::new(Cores::Own, 3, 0, 3_000);
+        assert_eq!(machines.wake_thread(0), Some(0));
+        assert_eq!(machines.wake_thread(2), Some(1));
+        assert_eq!(machines.wake_thread(4), Some(2));
+        assert_eq!(machines.wake_thread(5), None, "the threads of one node share its core");
+        assert_eq!(machines.wake_thread(5), None, "the thread is already runnable");
     }
 
     #[test]
     fn parts_of_a_microsecond_add_up() {
-        let mut machines = Machines::new(Cores::Own, 1, 0, 3_000);
-        let core = machines.wake(0).unwrap();
-        machines.work(0, 600);
-        assert_eq!(machines.next(core), CoreAction::Free(0));
-        machines.work(0, 600);
-        assert_eq!(machines.next(core), CoreAction::Busy(1));
+        let mut machines = Scheduler::new(Cores::Own, 1, 0, 3_000);
+        let core = machines.wake_thread(0).unwrap();
+        machines.add_work(0, 600);
+        assert_eq!(machines.poll_core(core), CoreAction::Free(0));
+        machines.add_work(0, 600);
+        assert_eq!(machines.poll_core(core), CoreAction::Busy(1));
     }
 }

@@ -1,11 +1,10 @@
-//! Processors in virtual time: work waits until its node's processor is free,
-//! costs what was measured, and may share the processor with other nodes.
+//! The CPU model. Work waits for a free core and then takes a measured amount of virtual time.
+//! Several nodes can share a core.
 //!
-//! A node has two threads, as in production: one for gossip and one for
-//! probes. A [machine] runs threads in slices; the gossip thread
-//! works off its inputs in the order of a [turn]; the probe
-//! thread runs the production engine over simulated sockets. What
-//! work costs is read from one [file](costs).
+//! As in production, a node has a gossip thread and a probe thread. The [machine] module runs
+//! threads in time slices. The gossip thread handles its inputs in the order that [event_loop]
+//! defines, and the probe thread runs the production engine over simulated sockets. The [costs] of
+//! all operations come from one file.
 
 pub mod costs;
 pub mod machine;
@@ -13,11 +12,11 @@ pub(crate) mod probes;
 mod processors;
 pub mod socket;
 pub(crate) mod threads;
-pub mod turn;
+pub mod event_loop;
 
-pub use costs::{BadCosts, Costs};
+pub use costs::{InvalidCosts, Costs};
 pub use machine::Cores;
-pub(crate) use machine::{Task, gossip_of, probes_of};
+pub(crate) use machine::{Task, gossip_task, probe_task};
 pub(crate) use probes::{ProbeCommand, ProbeThread, SocketEvent};
 pub(crate) use processors::Processors;
 pub(crate) use threads::{GossipThread, ProcessCommand};

@@ -1,4 +1,4 @@
-//! What a probe thread has at hand: the production engine, and simulated sockets.
+//! The state of a simulated probe thread, which runs the production engine over simulated sockets.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -13,28 +13,28 @@ use watchfire_probe_core::schedule::Schedule;
 use watchfire_probe_core::sickness::Sickness;
 use watchfire_wire::{CheckId, First, Time};
 
-/// Longest wait of a thread, longest time without a turn that is no fault, and
-/// from one look at the statistics to the next: the worker's own figures.
+/// The longest time for which a probe thread sleeps. This constant and the next two match the
+/// production worker.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
 
-/// Slots of an engine, as an agent has them by default or more.
+/// The number of concurrency slots in an engine, which is at least the agent's default.
 const SLOTS: u32 = 4_096;
 
-/// One probe thread.
+/// The state of one agent's probe thread.
 #[derive(Debug)]
 pub(crate) struct ProbeThread {
     pub(crate) engine: Engine,
     pub(crate) commands: VecDeque<ProbeCommand>,
-    pub(crate) happened: VecDeque<(Slot, SocketEvent)>,
-    /// The operation in progress of each slot, 0 for none.
+    pub(crate) completions: VecDeque<(Slot, SocketEvent)>,
+    /// The ID of the pending socket operation of each slot, or 0 if there is none.
     pub(crate) operations: Vec<u32>,
     pub(crate) operation: u32,
-    /// Questions that were taken and whose probe has not begun.
-    pub(crate) asking: HashMap<u32, u32>,
+    /// For each check, the number of requested second opinions whose probes have not started.
+    pub(crate) pending_opinions: HashMap<u32, u32>,
     pub(crate) actions: Vec<SocketAction>,
     pub(crate) phase: ProbeStage,
     pub(crate) armed: Time,
@@ -42,24 +42,24 @@ pub(crate) struct ProbeThread {
     publish_at: Time,
     pub(crate) sickness: Sickness,
     pub(crate) prober_unhealthy: bool,
-    pub(crate) beat: Time,
+    pub(crate) last_iteration: Time,
     pub(crate) late: Duration,
     pub(crate) unmeasured: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ProbeStage {
-    /// At work since it looked at the clock.
-    Busy { looked: Time },
-    /// Waiting since it was ready, for so long at most.
+    /// The thread is running an iteration that started at `started`.
+    Busy { started: Time },
+    /// The thread finished its iteration at `ready`, and waits for at most `timeout`.
     Waiting {
-        looked: Time,
+        started: Time,
         ready: Time,
         timeout: Duration,
     },
 }
 
-/// What a node wants of its probe thread.
+/// A command from a node to its probe thread.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ProbeCommand {
     Start {
@@ -77,16 +77,16 @@ pub(crate) enum ProbeCommand {
     },
 }
 
-/// What happens to a simulated socket.
+/// The result of an operation on a simulated socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SocketEvent {
-    /// It is connected, and reset at once.
+    /// The connection was established. A half-open probe resets it immediately.
     Connected,
     /// An HTTP response has arrived.
     Received(&'static [u8]),
-    /// That failed.
+    /// The operation failed in the given stage with the given `errno`.
     Failed(During, i32),
-    /// It is closed.
+    /// The socket was closed.
     Closed,
 }
 
@@ -103,49 +103,50 @@ impl ProbeThread {
         Self {
             engine: Engine::new(config, now),
             commands: VecDeque::new(),
-            happened: VecDeque::new(),
+            completions: VecDeque::new(),
             operations: Vec::new(),
             operation: 0,
-            asking: HashMap::new(),
+            pending_opinions: HashMap::new(),
             actions: Vec::new(),
-            phase: ProbeStage::Busy { looked: now },
+            phase: ProbeStage::Busy { started: now },
             armed: Time::NEVER,
             slept: true,
             publish_at: now + PUBLISH_EVERY,
             sickness: Sickness::new(now),
             prober_unhealthy: false,
-            beat: now,
+            last_iteration: now,
             late: Duration::ZERO,
             unmeasured: 0,
         }
     }
 
-    /// Something is wanted of it at its next turn.
-    pub(crate) fn tell(&mut self, command: ProbeCommand) {
+    /// Queues `command` for the thread's next iteration.
+    pub(crate) fn enqueue_command(&mut self, command: ProbeCommand) {
         self.commands.push_back(command);
     }
 
-    /// As the agent asks its prober.
+    /// Returns whether the thread is neither stuck nor failing with local errors, as the agent
+    /// would determine it.
     pub(crate) fn is_healthy(&self, now: Time) -> bool {
-        !self.prober_unhealthy && now.since(self.beat) < STUCK_AFTER
+        !self.prober_unhealthy && now.since(self.last_iteration) < STUCK_AFTER
     }
 
-    /// See [`Engine::set_hurry`].
+    /// Forwards `hurry` to [`Engine::set_hurry`].
     pub(crate) const fn set_hurry(&mut self, hurry: bool) {
         self.engine.set_hurry(hurry);
     }
 
-    /// Probes that measured nothing so far.
-    pub(crate) fn unmeasured(&self) -> u64 {
+    /// Returns the number of probes so far whose outcome was *not measured*.
+    pub(crate) fn unmeasured_count(&self) -> u64 {
         self.unmeasured
     }
 
-    /// By how much a turn was late at most since this was last asked.
+    /// Returns the longest delay of an iteration since the previous call.
     pub(crate) fn take_lateness(&mut self) -> Duration {
         std::mem::take(&mut self.late)
     }
 
-    pub(crate) fn timeout(&self, now: Time) -> Duration {
+    pub(crate) fn wait_timeout(&self, now: Time) -> Duration {
         if !self.commands.is_empty() {
             return Duration::ZERO;
         }
@@ -153,7 +154,7 @@ impl ProbeThread {
         next.map_or(WAIT_MAX, |next| next.since(now).min(WAIT_MAX))
     }
 
-    pub(crate) fn take_command(
+    pub(crate) fn apply_command(
         &mut self,
         specs: &[Arc<CheckSpec>],
         id: CheckId,
@@ -182,15 +183,15 @@ impl ProbeThread {
             ProbeCommand::Attend(_) => self.engine.attend(id),
             ProbeCommand::Expedite(_) => self.engine.expedite(id, now),
             ProbeCommand::Ask { check, ask } => {
-                *self.asking.entry(check).or_default() += 1;
+                *self.pending_opinions.entry(check).or_default() += 1;
                 let spec = &specs[check as usize];
                 self.engine.ask(id, spec, ask, Caps::default(), now);
             }
         }
     }
 
-    /// Numbers an operation on a slot.
-    pub(crate) fn begin(&mut self, slot: Slot) -> u32 {
+    /// Starts a socket operation on `slot`, which supersedes any pending one, and returns its ID.
+    pub(crate) fn begin_operation(&mut self, slot: Slot) -> u32 {
         self.operation += 1;
         let at = slot as usize;
         if self.operations.len() <= at {
@@ -200,18 +201,19 @@ impl ProbeThread {
         self.operation
     }
 
-    /// An operation came to its end, if it is the one in progress.
-    pub(crate) fn end(&mut self, slot: Slot, operation: u32, how: SocketEvent) -> bool {
+    /// Queues the result of `operation` for the engine. Returns `false` if `operation` is no longer
+    /// the pending operation of `slot`.
+    pub(crate) fn complete_operation(&mut self, slot: Slot, operation: u32, result: SocketEvent) -> bool {
         let at = slot as usize;
         if self.operations.get(at) != Some(&operation) {
             return false;
         }
         self.operations[at] = 0;
-        self.happened.push_back((slot, how));
+        self.completions.push_back((slot, result));
         true
     }
 
-    pub(crate) fn publish(&mut self, now: Time) {
+    pub(crate) fn update_health(&mut self, now: Time) {
         if now < self.publish_at {
             return;
         }
@@ -223,7 +225,7 @@ impl ProbeThread {
 }
 
 impl ProbeCommand {
-    pub(crate) const fn check(self) -> u32 {
+    pub(crate) const fn check_index(self) -> u32 {
         match self {
             Self::Start { check, .. }
             | Self::Stop(check)

@@ -1,17 +1,17 @@
-//! The processors of a run, and what the thread at work spends.
+//! Accounts for the CPU time that the running thread uses.
 
-use super::costs::{GossipCosts, Nanos, ProbeCosts, nanos};
-use super::machine::{Cores, Machines, Task};
+use super::costs::{GossipCosts, Nanos, ProbeCosts, micros_to_nanos};
+use super::machine::{Cores, Scheduler, Task};
 use crate::options::{CpuOptions, Options};
 
-/// Where processors are free there are none, and nothing costs anything.
+/// The CPU state of a run. Without a CPU model, there is no scheduler and all costs are zero.
 #[derive(Debug)]
 pub(crate) struct Processors {
     options: Option<CpuOptions>,
-    pub(crate) machines: Option<Machines>,
-    /// On the present piece of work.
+    pub(crate) machines: Option<Scheduler>,
+    /// The CPU time charged to the current work item.
     pub(crate) spent: Nanos,
-    /// Threads that belong to no node keep them busy until then.
+    /// The time until which the busy-looping threads run.
     pub(crate) hogs_until_us: u64,
 }
 
@@ -19,7 +19,7 @@ impl Processors {
     pub(crate) fn new(options: &Options) -> Self {
         let machines = |cpu: CpuOptions| {
             let slice_us = cpu.costs.machine.slice_us;
-            Machines::new(cpu.cores, options.nodes, options.hogs, slice_us)
+            Scheduler::new(cpu.cores, options.nodes, options.hogs, slice_us)
         };
         Self {
             options: options.cpu,
@@ -29,29 +29,30 @@ impl Processors {
         }
     }
 
-    /// Charges the running thread.
-    pub(crate) fn spend(&mut self, us: f64) {
-        self.spent += nanos(us);
+    /// Charges `us` microseconds of CPU time to the current work item.
+    pub(crate) fn charge_us(&mut self, us: f64) {
+        self.spent += micros_to_nanos(us);
     }
 
-    /// What a thread has used so far.
-    pub(crate) fn used(&self, task: Task) -> Nanos {
-        self.machines.as_ref().map_or(0, |it| it.used(task))
+    /// Returns the total CPU time that has been charged to `task`.
+    pub(crate) fn cpu_time_used(&self, task: Task) -> Nanos {
+        self.machines.as_ref().map_or(0, |it| it.cpu_time_used(task))
     }
 
-    /// What work of a gossip thread costs.
+    /// Returns the costs of the gossip thread's operations.
     pub(crate) fn gossip_costs(&self) -> GossipCosts {
         self.options
             .map_or(GossipCosts::FREE, |cpu| cpu.costs.gossip)
     }
 
-    /// What work of a probe thread costs.
+    /// Returns the costs of the probe thread's operations.
     pub(crate) fn probe_costs(&self) -> ProbeCosts {
         self.options.map(|cpu| cpu.costs.probe).unwrap_or_default()
     }
 
-    /// How many times longer than alone work takes, of a host that is so many times slower.
-    pub(crate) fn times(&self, slowness: f64) -> f64 {
+    /// Returns the factor for all CPU costs of a host with the given `slowness`, including the
+    /// penalty for shared cores.
+    pub(crate) fn cost_factor(&self, slowness: f64) -> f64 {
         let shared = match self.options {
             Some(cpu) if cpu.cores != Cores::Own => cpu.costs.machine.shared_times,
             _ => 1.0,

@@ -1,53 +1,53 @@
-//! A socket's receive buffer: first in, first out, finite in bytes.
+//! A UDP socket's receive buffer, which is a FIFO queue with a size limit in bytes.
 
 use std::collections::VecDeque;
 
-/// What waits in a socket.
+/// The receive buffer of a socket. `P` identifies the sender of a datagram.
 #[derive(Debug)]
 pub(crate) struct Socket<P> {
-    waiting: VecDeque<Waiting<P>>,
+    waiting: VecDeque<QueuedDatagram<P>>,
     bytes: usize,
-    most_bytes: usize,
+    capacity_bytes: usize,
     overhead_bytes: usize,
-    /// Datagrams that found no room.
+    /// The number of datagrams that were dropped because the buffer was full.
     pub(crate) dropped: u64,
 }
 
-/// A datagram that waits.
+/// A datagram in the receive buffer.
 #[derive(Debug)]
-pub(crate) struct Waiting<P> {
-    /// When it came, microseconds: the kernel's timestamp.
+pub(crate) struct QueuedDatagram<P> {
+    /// The kernel's receive timestamp, in microseconds.
     pub(crate) at_us: u64,
-    /// Who sent it.
+    /// The sender of the datagram.
     pub(crate) from: P,
-    /// All of it.
+    /// The complete datagram.
     pub(crate) bytes: Vec<u8>,
 }
 
 impl<P> Socket<P> {
-    pub(crate) fn new(most_bytes: usize, overhead_bytes: usize) -> Self {
+    pub(crate) fn new(capacity_bytes: usize, overhead_bytes: usize) -> Self {
         Self {
             waiting: VecDeque::new(),
             bytes: 0,
-            most_bytes,
+            capacity_bytes,
             overhead_bytes,
             dropped: 0,
         }
     }
 
-    /// A datagram comes. At the limit it is lost, and counted.
+    /// Appends a datagram, or drops and counts it if the buffer is full.
     pub(crate) fn push(&mut self, at_us: u64, from: P, bytes: Vec<u8>) {
         let takes = bytes.len() + self.overhead_bytes;
-        if self.bytes + takes > self.most_bytes {
+        if self.bytes + takes > self.capacity_bytes {
             self.dropped += 1;
             return;
         }
         self.bytes += takes;
-        self.waiting.push_back(Waiting { at_us, from, bytes });
+        self.waiting.push_back(QueuedDatagram { at_us, from, bytes });
     }
 
-    /// The oldest one.
-    pub(crate) fn pop(&mut self) -> Option<Waiting<P>> {
+    /// Removes and returns the oldest datagram.
+    pub(crate) fn pop(&mut self) -> Option<QueuedDatagram<P>> {
         let oldest = self.waiting.pop_front()?;
         self.bytes -= oldest.bytes.len() + self.overhead_bytes;
         Some(oldest)
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_is_lost_and_counted() {
+    fn a_full_buffer_drops_and_counts_datagrams() {
         let mut socket = Socket::new(250, 20);
         for at in 0..3 {
             socket.push(at, (), vec![0; 100]);

@@ -1,11 +1,11 @@
-//! The gossip thread of a process, and what waits for it.
+//! The state and the input queues of a simulated gossip thread.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::costs::Nanos;
 use super::socket::Socket;
-use super::turn::GossipTurn;
+use super::event_loop::GossipTurn;
 use watchfire_core::io::ConnId;
 use watchfire_host::CpuBudget;
 use watchfire_probe_core::engine::Report;
@@ -14,7 +14,7 @@ use watchfire_wire::Time;
 use crate::options::CpuOptions;
 use crate::world::addresses::Endpoint;
 
-/// The gossip thread of one process, and what waits for it.
+/// The state and the input queues of one agent's gossip thread.
 #[derive(Debug)]
 pub(crate) struct GossipThread {
     pub(crate) socket: Socket<Endpoint>,
@@ -22,50 +22,50 @@ pub(crate) struct GossipThread {
     pub(crate) reports: VecDeque<Report>,
     pub(crate) commands: VecDeque<ProcessCommand>,
     pub(crate) turn: GossipTurn,
-    /// It goes by the world's clock.
+    /// The CPU budget for bulk streams. It runs on virtual time, not on the host's clock.
     pub(crate) cpu: CpuBudget,
-    /// The table's last heartbeat.
+    /// The time of the table's last heartbeat.
     pub(crate) last_heartbeat_us: u64,
-    /// The oldest datagram that was read, microseconds.
+    /// The longest time that a datagram waited in the socket in this window, in microseconds.
     pub(crate) oldest_us: u64,
     pub(crate) slept: bool,
-    /// When it wanted to be woken, while it sleeps.
-    pub(crate) wanted_us: u64,
-    /// What the process's start still costs, microseconds.
+    /// The time at which the sleeping thread is due to wake up.
+    pub(crate) wake_due_us: u64,
+    /// The CPU cost of the process's startup that has not been charged yet, in microseconds.
     pub(crate) start_us: f64,
-    /// When the present turn began, and what the thread had used by then.
+    /// The start time of the current iteration, and the thread's total CPU time at that moment.
     pub(crate) turn_began: (u64, Nanos),
-    /// The longest turn, by the wall and by CPU, microseconds.
+    /// The longest elapsed time and the longest CPU time of an iteration, in microseconds.
     pub(crate) longest_turn_us: (u64, u64),
-    /// What of the node's counters was charged already.
+    /// The values of the node's counters for which CPU time has been charged.
     pub(crate) charged: Charged,
 }
 
-/// What is asked of a process from outside.
+/// A command that the simulator sends to an agent process.
 #[derive(Debug)]
 pub(crate) enum ProcessCommand {
-    /// The definitions changed.
+    /// Changes the set of configured checks.
     Checks {
-        /// New ones.
+        /// The checks to add.
         add: Vec<u32>,
-        /// Those that are gone.
+        /// The checks to remove.
         remove: Vec<u32>,
-        /// Another step of the same change comes next.
+        /// Whether another batch of the same change follows.
         more: bool,
     },
-    /// The weight changed.
+    /// Sets the node's capacity.
     Capacity(u16),
-    /// Hand over, or take part again.
+    /// Starts or stops draining the agent.
     Drain(bool),
-    /// Say goodbye.
+    /// Makes the agent leave the POP gracefully.
     Leave,
-    /// The probe threads are well, or not.
+    /// Sets whether the probe threads are healthy.
     Healthy(bool),
-    /// A first look at everything.
+    /// Runs the node's timers for the first time after startup.
     Tick,
 }
 
-/// Counters of a node whose growth costs something.
+/// The replication counters for which each increment costs CPU time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Charged {
     pub(crate) answers: u64,
@@ -73,7 +73,8 @@ pub(crate) struct Charged {
 }
 
 impl GossipThread {
-    /// Earlier processes of its host have used so much.
+    /// Creates the thread of a new process. `cpu_time_used` is the CPU time that the gossip threads of the
+    /// host's earlier processes have used.
     pub(crate) fn new(options: &CpuOptions, now_us: u64, used: Nanos) -> Self {
         let machine = options.costs.machine;
         Self {
@@ -86,7 +87,7 @@ impl GossipThread {
             last_heartbeat_us: now_us,
             oldest_us: 0,
             slept: true,
-            wanted_us: u64::MAX,
+            wake_due_us: u64::MAX,
             start_us: machine.start_us,
             turn_began: (now_us, 0),
             longest_turn_us: (0, 0),

@@ -235,7 +235,7 @@ fn close_window(world: &mut World) {
             turn_us = (turn_us.0.max(longest.0), turn_us.1.max(longest.1));
         }
     }
-    let cores = world.cpu.machines.as_ref().map_or(1, |it| it.cores()) as f64;
+    let cores = world.cpu.machines.as_ref().map_or(1, |it| it.core_count()) as f64;
     let ns_of_s = 1e9 * WINDOW_S as f64;
     let cpu_ns = |part: u64| part as f64 / (agents_s * 1e9) * 100.0;
     let gossip_ns = now.gossip_ns - last.gossip_ns;
@@ -304,11 +304,11 @@ fn totals(world: &World) -> Totals {
     };
     for (host, it) in world.hosts.iter().enumerate() {
         if let Some(machines) = &world.cpu.machines {
-            totals.gossip_ns += machines.used(2 * host);
-            totals.probe_ns += machines.used(2 * host + 1);
+            totals.gossip_ns += machines.cpu_time_used(2 * host);
+            totals.probe_ns += machines.cpu_time_used(2 * host + 1);
         }
         if let (Some(gossip), Some(probes)) = (&it.gossip, &it.probes) {
-            totals.unmeasured += probes.unmeasured();
+            totals.unmeasured += probes.unmeasured_count();
             totals.dropped += gossip.socket.dropped;
         }
     }

@@ -48,7 +48,7 @@ pub(crate) enum ProcessEvent {
     Socket {
         slot: Slot,
         operation: u32,
-        how: SocketEvent,
+        result: SocketEvent,
     },
 }
 

@@ -25,7 +25,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::action::Phase;
 use crate::agent::Agent;
-use crate::cpu::{Processors, Task, probes_of};
+use crate::cpu::{Processors, Task, probe_task};
 use crate::faults::{Fault, FaultCounts};
 use crate::load::LoadWatch;
 use crate::measure::Measures;
@@ -222,10 +222,10 @@ impl World {
     /// Makes the thread `task` runnable.
     pub(crate) fn wake_thread(&mut self, task: Task) {
         if let Some(machines) = &mut self.cpu.machines {
-            if let Some(core) = machines.wake(task) {
+            if let Some(core) = machines.wake_thread(task) {
                 self.queue.push(self.now_us, WorldEvent::Core { core });
             }
-        } else if task == probes_of(task / 2) {
+        } else if task == probe_task(task / 2) {
             // Without a CPU model, inputs go directly to the node, and only the probe thread
             // exists.
             let boots = self.hosts[task / 2].boots;
@@ -244,7 +244,7 @@ impl World {
     /// Returns the time at which a packet that `host` sends now leaves it. The time includes the
     /// CPU time of the current work item and any traffic delay.
     pub(crate) fn departure_time_us(&self, host: usize) -> u64 {
-        let times = self.cpu.times(self.hosts[host].slowness);
+        let times = self.cpu.cost_factor(self.hosts[host].slowness);
         let spent_us = (self.cpu.spent as f64 * times / 1e3) as u64;
         (self.now_us + spent_us).max(self.hosts[host].delayed_until_us)
     }

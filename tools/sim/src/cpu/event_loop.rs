@@ -1,5 +1,6 @@
-//! The order of a gossip thread's turn: that of `gossip::turn` in the agent. Whoever changes it
-//! there changes it here, and sees what that does.
+//! Models the order in which one iteration (turn) of the gossip thread's event loop handles its
+//! inputs. If the order in the agent's `gossip` module changes, change it here too and check the
+//! effect.
 
 use std::time::Duration;
 
@@ -7,81 +8,85 @@ use watchfire_host::limits::{
     DATAGRAMS_PER_TURN, ITEMS_PER_TIME_CHECK, REPORTS_PER_TURN, TICK_WHILE_UNREAD, TIME_PER_TURN,
 };
 
-/// What comes first in a turn.
+/// The priority of the inputs within an iteration of the event loop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TurnOrder {
-    /// What keeps members alive, within bounds: datagrams and timers.
+    /// Handles datagrams and timers first, with a time limit for each stage, so that the member
+    /// keeps responding.
     #[default]
     LivenessFirst,
-    /// Whatever lies in the sockets, however long that takes: the order that
-    /// made storms worse, kept to show it.
+    /// Handles socket input first, without a time limit. This order makes overload worse, and
+    /// exists to demonstrate that.
     SocketsFirst,
 }
 
-/// What lies ready for a gossip thread.
+/// The inputs that are pending for a gossip thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ready {
-    /// Datagrams in the socket.
+    /// The number of datagrams in the socket.
     pub datagrams: usize,
-    /// Frames and ends of bulk streams.
+    /// The number of pending frames and close events of bulk streams.
     pub streams: usize,
-    /// No CPU time is left for them: a turn that has not begun with them leaves them.
+    /// Whether the CPU budget for bulk streams is exhausted. An iteration that has not started its
+    /// stream stage then skips that stage.
     pub streams_wait: bool,
-    /// Reports of the probe threads.
+    /// The number of pending reports from the probe threads.
     pub reports: usize,
-    /// Commands of the control thread.
+    /// The number of pending commands from the control thread.
     pub commands: usize,
-    /// The node's time has come.
+    /// Whether the node's timer has expired.
     pub tick: bool,
-    /// The table's heartbeat is due.
+    /// Whether the table's heartbeat is due.
     pub heartbeat: bool,
-    /// Now, microseconds.
+    /// The current virtual time, in microseconds.
     pub now_us: u64,
 }
 
 impl Ready {
-    const fn since(&self, then_us: u64) -> Duration {
+    const fn elapsed_since(&self, then_us: u64) -> Duration {
         Duration::from_micros(self.now_us - then_us)
     }
 
-    const fn streams_due(&self) -> usize {
+    const fn runnable_stream_count(&self) -> usize {
         if self.streams_wait { 0 } else { self.streams }
     }
 
-    fn is_any(&self) -> bool {
-        self.datagrams + self.streams_due() + self.reports + self.commands > 0
+    fn has_work(&self) -> bool {
+        self.datagrams + self.runnable_stream_count() + self.reports + self.commands > 0
             || self.tick
             || self.heartbeat
     }
 }
 
-/// The next piece of work.
+/// A work item of the gossip thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// A new turn: look at everything.
+    /// Starts a new iteration by polling all input sources.
+    #[doc(alias = "Poll")]
     Look,
-    /// Read and handle one datagram.
+    /// Reads and handles one datagram.
     Datagram,
-    /// Handle what came on a bulk stream.
+    /// Handles one frame or close event of a bulk stream.
     Stream,
-    /// Handle one report.
+    /// Handles one report from a probe thread.
     Report,
-    /// Do what the control thread asks.
+    /// Executes one command from the control thread.
     Command,
-    /// Tell the node the time.
+    /// Runs the node's expired timers.
     Tick,
-    /// The table's heartbeat.
+    /// Writes the table's heartbeat.
     Heartbeat,
 }
 
-/// Where a turn is.
+/// The progress of the current iteration of the gossip thread's event loop.
 #[derive(Clone, Copy, Debug)]
 pub struct GossipTurn {
     order: TurnOrder,
-    /// Index into the order's stages; beyond them the turn is over.
+    /// The index of the current stage. An index past the last stage means that the iteration is
+    /// over.
     at: usize,
     done: usize,
-    most: usize,
+    stage_limit: usize,
     entered_us: u64,
     ticked_us: u64,
 }
@@ -104,34 +109,35 @@ const SOCKETS_FIRST: [Work; 6] = [
 ];
 
 impl GossipTurn {
-    /// Before the first turn.
+    /// Creates the state of an event loop that has not run yet.
     #[must_use]
     pub fn new(order: TurnOrder) -> Self {
         Self {
             order,
             at: LIVENESS_FIRST.len(),
             done: 0,
-            most: 0,
+            stage_limit: 0,
             entered_us: 0,
             ticked_us: 0,
         }
     }
 
-    /// What to do next, given what lies ready; nothing if the thread sleeps.
-    pub fn next(&mut self, ready: Ready) -> Option<Work> {
+    /// Returns the next work item for the pending inputs in `ready`, or `None` if the thread should
+    /// sleep.
+    pub fn next_work(&mut self, ready: Ready) -> Option<Work> {
         let stages = match self.order {
             TurnOrder::LivenessFirst => LIVENESS_FIRST,
             TurnOrder::SocketsFirst => SOCKETS_FIRST,
         };
         loop {
             let Some(&work) = stages.get(self.at) else {
-                if !ready.is_any() {
+                if !ready.has_work() {
                     return None;
                 }
-                self.enter(0, stages[0], ready);
+                self.enter_stage(0, stages[0], ready);
                 return Some(Work::Look);
             };
-            if self.done < self.most && self.wants(work, ready) && !self.is_used_up(work, ready) {
+            if self.done < self.stage_limit && self.is_pending(work, ready) && !self.is_stage_time_exhausted(work, ready) {
                 self.done += 1;
                 if work == Work::Tick {
                     self.ticked_us = ready.now_us;
@@ -140,11 +146,11 @@ impl GossipTurn {
             }
             let after = self.at + 1;
             let next = stages.get(after).copied().unwrap_or(Work::Look);
-            self.enter(after, next, ready);
+            self.enter_stage(after, next, ready);
         }
     }
 
-    fn wants(&self, work: Work, ready: Ready) -> bool {
+    fn is_pending(&self, work: Work, ready: Ready) -> bool {
         match work {
             Work::Datagram => ready.datagrams > 0,
             Work::Stream => ready.streams > 0,
@@ -152,7 +158,7 @@ impl GossipTurn {
             Work::Command => ready.commands > 0,
             Work::Heartbeat => ready.heartbeat,
             Work::Tick => {
-                let often = ready.since(self.ticked_us) < TICK_WHILE_UNREAD;
+                let often = ready.elapsed_since(self.ticked_us) < TICK_WHILE_UNREAD;
                 let unread = ready.datagrams > 0 && self.order == TurnOrder::LivenessFirst;
                 ready.tick && !(unread && often)
             }
@@ -160,26 +166,26 @@ impl GossipTurn {
         }
     }
 
-    fn is_used_up(&self, work: Work, ready: Ready) -> bool {
-        let looks_every = match work {
+    fn is_stage_time_exhausted(&self, work: Work, ready: Ready) -> bool {
+        let time_check_period = match work {
             Work::Datagram | Work::Report => ITEMS_PER_TIME_CHECK,
             Work::Stream | Work::Command => 1,
             _ => return false,
         };
         self.order == TurnOrder::LivenessFirst
             && self.done > 0
-            && self.done.is_multiple_of(looks_every)
-            && ready.since(self.entered_us) >= TIME_PER_TURN
+            && self.done.is_multiple_of(time_check_period)
+            && ready.elapsed_since(self.entered_us) >= TIME_PER_TURN
     }
 
-    fn enter(&mut self, at: usize, work: Work, ready: Ready) {
+    fn enter_stage(&mut self, at: usize, work: Work, ready: Ready) {
         self.at = at;
         self.done = 0;
         self.entered_us = ready.now_us;
-        self.most = match work {
+        self.stage_limit = match work {
             Work::Datagram => DATAGRAMS_PER_TURN,
             Work::Report => REPORTS_PER_TURN,
-            Work::Stream => ready.streams_due(),
+            Work::Stream => ready.runnable_stream_count(),
             Work::Command => ready.commands,
             Work::Tick | Work::Heartbeat => 1,
             Work::Look => 0,
@@ -191,11 +197,11 @@ impl GossipTurn {
 mod tests {
     use super::*;
 
-    /// Works off what lies ready, each piece for `cost_us`.
-    fn history(order: TurnOrder, mut ready: Ready, cost_us: u64) -> Vec<Work> {
+    /// Processes all of `ready` at `cost_us` per item, and returns the work items in order.
+    fn process_all(order: TurnOrder, mut ready: Ready, cost_us: u64) -> Vec<Work> {
         let mut turn = GossipTurn::new(order);
         let mut done = Vec::new();
-        while let Some(work) = turn.next(ready) {
+        while let Some(work) = turn.next_work(ready) {
             match work {
                 Work::Datagram => ready.datagrams -= 1,
                 Work::Report => ready.reports -= 1,
@@ -209,7 +215,7 @@ mod tests {
         done
     }
 
-    fn full() -> Ready {
+    fn backlogged_inputs() -> Ready {
         Ready {
             datagrams: DATAGRAMS_PER_TURN + 7,
             reports: 2,
@@ -221,27 +227,27 @@ mod tests {
     }
 
     #[test]
-    fn nothing_ready_is_sleep() {
-        assert!(history(TurnOrder::LivenessFirst, Ready::default(), 1).is_empty());
+    fn the_thread_sleeps_without_pending_input() {
+        assert!(process_all(TurnOrder::LivenessFirst, Ready::default(), 1).is_empty());
     }
 
     #[test]
     fn a_turn_is_bounded_and_bulk_comes_after_timers() {
-        let done = history(TurnOrder::LivenessFirst, full(), 100);
+        let done = process_all(TurnOrder::LivenessFirst, backlogged_inputs(), 100);
         let first_tick = done.iter().position(|work| *work == Work::Tick).unwrap();
-        // Two milliseconds of datagrams, looked at every eighth.
+        // The stage has 2 ms for datagrams, and checks the time after every eighth one.
         assert_eq!(first_tick, 1 + 24);
         let stream = done.iter().position(|work| *work == Work::Stream).unwrap();
         assert_eq!(stream, first_tick + 3);
     }
 
     #[test]
-    fn streams_yield_too() {
+    fn the_stream_stage_has_a_time_limit() {
         let ready = Ready {
             streams: 5,
             ..Ready::default()
         };
-        let done = history(TurnOrder::LivenessFirst, ready, 1_000);
+        let done = process_all(TurnOrder::LivenessFirst, ready, 1_000);
         assert_eq!(
             done[..4],
             [Work::Look, Work::Stream, Work::Stream, Work::Look]
@@ -249,8 +255,8 @@ mod tests {
     }
 
     #[test]
-    fn sockets_first_reads_all_that_it_may_before_it_looks_elsewhere() {
-        let done = history(TurnOrder::SocketsFirst, full(), 100);
+    fn sockets_first_reads_a_full_batch_before_other_work() {
+        let done = process_all(TurnOrder::SocketsFirst, backlogged_inputs(), 100);
         let first = &done[1..=DATAGRAMS_PER_TURN];
         assert!(first.iter().all(|work| *work == Work::Datagram));
         let rest = [Work::Stream, Work::Report, Work::Report, Work::Tick];
@@ -258,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn while_datagrams_are_unread_timers_are_looked_at_less_often() {
+    fn timers_run_less_often_while_datagrams_are_unread() {
         let mut turn = GossipTurn::new(TurnOrder::LivenessFirst);
         let mut ready = Ready {
             datagrams: 10_000,
@@ -269,7 +275,7 @@ mod tests {
         let mut ticks = 0;
         for _ in 0..1_000 {
             ready.now_us += 100;
-            ticks += usize::from(turn.next(ready) == Some(Work::Tick));
+            ticks += usize::from(turn.next_work(ready) == Some(Work::Tick));
         }
         assert!((8..=10).contains(&ticks), "{ticks} in 100 ms");
     }
