@@ -308,7 +308,7 @@ fn collect_result(world: World, storm: &Storm) -> (StormResult, History) {
     let result = StormResult {
         formed_s: load.calm.formed_us.map(seconds),
         calm_since_s: load.calm.since_us.map(seconds),
-        trial_ended_s: load.loaded.and_then(|(_, ended)| ended).map(seconds),
+        trial_ended_s: load.overload_period.and_then(|(_, ended)| ended).map(seconds),
         down_within_s: load.slowest_down_us.map(seconds),
         rows: load.rows.clone(),
         broken: load.broken.clone(),

@@ -77,7 +77,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
         }
         Action::Hog { for_us } => hog(world, for_us),
         Action::Reload { host, take, give } => reload(world, host, take, give),
-        Action::Load { on } => world.load.loaded(world.now_us, on),
+        Action::Load { on } => world.load.set_overloaded(world.now_us, on),
         Action::Mischief => mischief(world),
         Action::Decide {
             host,
@@ -303,7 +303,7 @@ fn leap(world: &mut World, host: usize, by_us: u64) {
     world.fired.record(Fault::ClockJump);
     world.reset_coverage_deadlines(host);
     // By its own clock it has sent nothing for that long.
-    world.load.refill(host);
+    world.load.refill_buckets(host);
     let it = &mut world.hosts[host];
     it.clock.jump_forward(by_us);
     // All timers are due earlier now.

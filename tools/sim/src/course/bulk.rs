@@ -87,7 +87,7 @@ fn send_frame(world: &mut World, number: u64, side: usize, bytes: Vec<u8>, first
     sender.bytes_sent += bytes.len() as u64 + headers;
     world
         .load
-        .sent_bulk(world.now_us, near.host, bytes.len(), headers);
+        .record_bulk_frame(world.now_us, near.host, bytes.len(), headers);
     let took = world
         .net
         .stream_delivery_us(near.host, far.host, bytes.len(), first, &mut world.fired);

@@ -146,9 +146,9 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
     if world.simulates_cpu() {
         world
             .load
-            .sent(world.now_us, host, &bytes, UDP_HEADER_BYTES);
+            .record_datagram(world.now_us, host, &bytes, UDP_HEADER_BYTES);
     }
-    if world.net.impairment.loses_pulls && world.load.kind_of(&bytes) == "pull" {
+    if world.net.impairment.loses_pulls && world.load.message_kind(&bytes) == "pull" {
         return;
     }
     match Endpoint::from_addr(to, world.hosts.len()) {

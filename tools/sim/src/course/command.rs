@@ -66,7 +66,7 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     let now = it.clock.monotonic_time(world.now_us);
     it.agent = Some(Agent::start(&boot, now));
     it.probes = Some(Box::new(ProbeThread::new(schedule, now)));
-    world.load.refill(host);
+    world.load.refill_buckets(host);
     if let Some(cpu) = &world.options.cpu {
         let used = world.cpu.cpu_time_used(gossip_task(host));
         it.gossip = Some(Box::new(GossipThread::new(cpu, world.now_us, used)));

@@ -143,8 +143,8 @@ pub(crate) fn note(world: &mut World, host: usize, check: u32) {
             world.write_trace(host, || "that was a second one".to_owned());
         }
     }
-    world.load.probed(host, check);
-    if world.load.loaded.is_some() && !world.origins.health(check).is_healthy() {
+    world.load.record_probe(host, check);
+    if world.load.overload_period.is_some() && !world.origins.health(check).is_healthy() {
         world.load.dead_us.entry(check).or_insert(now_us);
     }
     count_probe(world);

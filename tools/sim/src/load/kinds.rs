@@ -1,26 +1,27 @@
-//! What a datagram is, as far as it is not sealed.
+//! Classifies unencrypted gossip datagrams by message kind.
 
 use watchfire_wire::frame::{FrameBuf, HEADER_BYTES, OVERHEAD_BYTES, TAG_BYTES};
 use watchfire_wire::message::replica::ArchivedReplica;
 use watchfire_wire::message::swim::ArchivedSwim;
 use watchfire_wire::message::{self, ArchivedBody};
 
-/// The kinds, by name.
+/// The names of the message kinds that the traffic statistics distinguish.
 pub const MESSAGE_KINDS: [&str; 17] = [
     "ping", "ack", "ping-req", "relayed", "nack", "join", "push", "view", "roster", "pull", "part",
     "offer", "notify", "opinion", "set", "override", "other",
 ];
 const OTHER: usize = MESSAGE_KINDS.len() - 1;
 
-/// Tells kinds apart.
+/// Determines the message kind of datagrams, using a reusable buffer.
 #[derive(Debug, Default)]
-pub(crate) struct Kinds {
+pub(crate) struct MessageClassifier {
     body: FrameBuf,
 }
 
-impl Kinds {
-    /// Index of a datagram's kind.
-    pub(crate) fn of(&mut self, frame: &[u8]) -> usize {
+impl MessageClassifier {
+    /// Returns the index of the kind of `frame` in [`MESSAGE_KINDS`]. A frame that cannot be
+    /// decoded counts as `other`.
+    pub(crate) fn classify(&mut self, frame: &[u8]) -> usize {
         if frame.len() < OVERHEAD_BYTES {
             return OTHER;
         }

@@ -1,15 +1,15 @@
-//! Meters: a token bucket that never refuses, and the most within a second.
+//! Rate meters: a token bucket that reports excess without limiting it, and a peak-rate tracker.
 
-/// So much per second on average, and a burst.
+/// A token bucket that measures whether traffic exceeds an average rate and a burst allowance.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bucket {
+pub(crate) struct TokenBucket {
     per_us: f64,
     burst: f64,
     level: f64,
     at_us: u64,
 }
 
-impl Bucket {
+impl TokenBucket {
     pub(crate) fn new(per_s: f64, burst: f64) -> Self {
         Self {
             per_us: per_s / 1e6,
@@ -19,14 +19,14 @@ impl Bucket {
         }
     }
 
-    /// Full again.
-    pub(crate) fn fill(&mut self) {
+    /// Refills the bucket to its burst allowance.
+    pub(crate) fn refill(&mut self) {
         self.level = self.burst;
     }
 
-    /// Takes so much; by how much that is too much, if it is. It goes into
-    /// debt by one burst at most, so that one excess is not counted for ever.
-    pub(crate) fn take(&mut self, now_us: u64, amount: f64) -> Option<f64> {
+    /// Consumes `amount` tokens, and returns the deficit if the bucket had too few. The debt is
+    /// capped at one burst, so that a single excess is not reported forever.
+    pub(crate) fn consume(&mut self, now_us: u64, amount: f64) -> Option<f64> {
         let passed_us = now_us.saturating_sub(self.at_us);
         self.at_us = now_us;
         self.level = (self.level + passed_us as f64 * self.per_us).min(self.burst) - amount;
@@ -36,21 +36,21 @@ impl Bucket {
     }
 }
 
-/// Tenths of a second that make up the last second.
+/// The number of buckets in the sliding window of one second.
 const PARTS: usize = 10;
 const PART_US: u64 = 100_000;
 
-/// The most within any second, in steps of a tenth.
+/// Tracks the highest total within a sliding window of one second, at a resolution of 100 ms.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Peak {
+pub(crate) struct PeakMeter {
     parts: [u64; PARTS],
     part: u64,
     sum: u64,
     most: u64,
 }
 
-impl Peak {
-    pub(crate) fn add(&mut self, now_us: u64, amount: u64) {
+impl PeakMeter {
+    pub(crate) fn record(&mut self, now_us: u64, amount: u64) {
         let part = now_us / PART_US;
         if part.saturating_sub(self.part) >= PARTS as u64 {
             self.parts = [0; PARTS];
@@ -67,8 +67,8 @@ impl Peak {
         self.most = self.most.max(self.sum);
     }
 
-    /// The most since the last time.
-    pub(crate) fn take(&mut self) -> u64 {
+    /// Returns the highest total since the previous call.
+    pub(crate) fn take_peak(&mut self) -> u64 {
         std::mem::take(&mut self.most)
     }
 }
@@ -78,21 +78,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_passes_and_more_does_not() {
-        let mut bucket = Bucket::new(50.0, 200.0);
-        let over = (0..250).filter(|_| bucket.take(0, 1.0).is_some()).count();
+    fn traffic_beyond_the_burst_is_reported() {
+        let mut bucket = TokenBucket::new(50.0, 200.0);
+        let over = (0..250).filter(|_| bucket.consume(0, 1.0).is_some()).count();
         assert_eq!(over, 50);
-        assert!(bucket.take(10_000_000, 1.0).is_none());
+        assert!(bucket.consume(10_000_000, 1.0).is_none());
     }
 
     #[test]
-    fn the_most_within_a_second_is_found_across_its_parts() {
-        let mut peak = Peak::default();
+    fn the_peak_is_summed_over_a_sliding_second() {
+        let mut peak = PeakMeter::default();
         for at_ms in (0..5_000).step_by(20) {
-            peak.add(at_ms * 1_000, 1);
+            peak.record(at_ms * 1_000, 1);
         }
-        assert_eq!(peak.take(), 50);
-        peak.add(9_000_000, 3);
-        assert_eq!(peak.take(), 3);
+        assert_eq!(peak.take_peak(), 50);
+        peak.record(9_000_000, 3);
+        assert_eq!(peak.take_peak(), 3);
     }
 }

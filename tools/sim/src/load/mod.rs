@@ -1,12 +1,12 @@
-//! What agents send, probe and spend: per second, per window, and against the
-//! bounds that hold in every state. It watches and never interferes.
+//! Records the agents' traffic, probes and CPU use per second and per window, and compares them
+//! with the bounds that apply in every state. Recording does not affect the run.
 
 mod kinds;
 mod meter;
 
-pub(crate) use kinds::Kinds;
+pub(crate) use kinds::MessageClassifier;
 pub use kinds::MESSAGE_KINDS;
-pub(crate) use meter::{Bucket, Peak};
+pub(crate) use meter::{TokenBucket, PeakMeter};
 
 use std::collections::VecDeque;
 
@@ -16,87 +16,88 @@ use crate::clock::SECOND_US;
 use crate::limits;
 use crate::options::Options;
 
-/// The length of a window, seconds.
+/// The length of a statistics window, in seconds.
 pub const WINDOW_S: u64 = 10;
 
-/// All that is watched of one run's load.
+/// The load statistics of one run.
 #[derive(Debug)]
-pub(crate) struct LoadWatch {
+pub(crate) struct LoadMonitor {
     hosts: Vec<Sender>,
-    kinds: Kinds,
-    /// Datagrams of each kind since the beginning.
+    kinds: MessageClassifier,
+    /// The number of datagrams of each kind since the start of the run.
     pub(crate) by_kind: [u64; MESSAGE_KINDS.len()],
-    /// Probes that were begun, second opinions apart, and those.
+    /// The number of probes started, excluding those for second opinions.
     pub(crate) probes: u64,
     pub(crate) asked: u64,
-    /// Suspicions raised, living members declared dead, each at each node.
+    /// The number of suspicions, counted once at each observing node.
     pub(crate) suspected: u64,
     pub(crate) died: u64,
-    /// Downs written of origins that are good.
+    /// The number of Down verdicts that were written for healthy origins.
     pub(crate) false_downs: u64,
-    /// When a probe of each check last left it without a verdict.
+    /// For each check, the last time at which a probe left its verdict Unknown.
     pub(crate) undecided_us: Vec<u64>,
-    /// Checks whose origins are dead, and when the first probe that met them so began.
+    /// For each check with a failed origin, the start of the first probe after the failure.
     pub(crate) dead_us: std::collections::BTreeMap<u32, u64>,
-    /// The longest that one of few such was seen missing from some table.
+    /// The longest time that a failed origin was not Down in every table, while few origins had
+    /// failed.
     pub(crate) slowest_down_us: Option<u64>,
-    /// Who probed each check first in this window, and who else did.
+    /// For each check, the index plus 1 of the first host that probed it in this window, or 0.
     first: Vec<u32>,
     second: Vec<bool>,
     pub(crate) by_two: usize,
-    /// Probes that had been begun by the end of each of the last seconds.
+    /// The cumulative probe count at the end of each of the most recent seconds.
     pub(crate) seconds: VecDeque<u64>,
-    /// When the POP was last started as a whole.
+    /// The time at which the whole POP last started.
     pub(crate) began_us: u64,
-    /// Parts of the POP that have known nothing of each other of late.
+    /// The number of mutually isolated parts into which the POP has recently been split.
     pub(crate) components: u64,
-    pub(crate) loaded: Option<(u64, Option<u64>)>,
-    pub(crate) calm: Calm,
+    pub(crate) overload_period: Option<(u64, Option<u64>)>,
+    pub(crate) calm: SteadyState,
     pub(crate) broken: Vec<BrokenBound>,
     pub(crate) rows: Vec<Row>,
     pub(crate) last: Totals,
-    /// Checks that too many nodes probe, and since when.
-    pub(crate) crowded: std::collections::BTreeMap<u32, u64>,
-    /// Checks that not exactly one node probes, and those that none does.
+    /// The checks that too many nodes are probing, each with the time at which that began.
+    pub(crate) overprobed: std::collections::BTreeMap<u32, u64>,
+    /// The number of configured checks that do not have exactly one prober.
     pub(crate) uneven: usize,
     pub(crate) unprobed: usize,
 }
 
 #[derive(Debug)]
 struct Sender {
-    datagrams: Bucket,
-    bytes: Bucket,
-    bulk: Bucket,
-    peak: Peak,
-    peak_bytes: Peak,
+    datagrams: TokenBucket,
+    bytes: TokenBucket,
+    bulk: TokenBucket,
+    peak: PeakMeter,
+    peak_bytes: PeakMeter,
     sent: u64,
     sent_bytes: u64,
     bulk_bytes: u64,
 }
 
-/// When the POP was formed and calm.
+/// The times at which the POP formed and reached the steady state.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Calm {
+pub(crate) struct SteadyState {
     pub(crate) formed_us: Option<u64>,
     pub(crate) since_us: Option<u64>,
-    /// Suspicions at the last look.
+    /// The number of suspicions at the previous sweep.
     pub(crate) suspected: u64,
 }
 
-/// A bound that did not hold.
+/// A load bound that was exceeded.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct BrokenBound {
-    /// Which.
+    /// The name of the bound.
     pub bound: &'static str,
-    /// How often, counted where it was looked at.
+    /// The number of evaluations in which the bound was exceeded.
     pub times: u64,
-    /// When first, seconds.
+    /// The time at which the bound was first exceeded, in seconds.
     pub first_s: f64,
-    /// The worst value that was seen, in the bound's own unit.
+    /// The worst observed value, in the unit of the bound.
     pub worst: f64,
 }
 
-/// Sums at the beginning of a window.
+/// The cumulative counters at the start of a window.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) sent: u64,
@@ -113,75 +114,75 @@ pub(crate) struct Totals {
     pub(crate) dropped: u64,
 }
 
-/// One window of ten seconds.
+/// The statistics of one window of 10 s.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Row {
-    /// When it ended, seconds.
+    /// The end of the window, in seconds.
     pub until_s: u64,
-    /// Living agents at its end.
+    /// The number of running agents at the end of the window.
     pub agents: usize,
-    /// Per agent and second, acks included.
+    /// The datagrams sent per agent and second, including acks.
     pub datagrams_per_s: f64,
-    /// The most that one agent sent within one second.
+    /// The most datagrams that one agent sent within one second.
     pub datagrams_peak: u64,
-    /// Per agent and second, headers included.
+    /// The datagram bytes sent per agent and second, including headers.
     pub bytes_per_s: f64,
-    /// The most that one agent sent within one second.
+    /// The most datagram bytes that one agent sent within one second.
     pub bytes_peak: u64,
-    /// Per agent and second, on bulk streams.
+    /// The bytes sent on bulk streams per agent and second.
     pub bulk_bytes_per_s: f64,
-    /// Of one core, per agent, percent.
+    /// The average CPU use of a gossip thread, as a percentage of one core.
     pub gossip_cpu_percent: f64,
-    /// The same of probe threads.
+    /// The average CPU use of a probe thread, as a percentage of one core.
     pub probe_cpu_percent: f64,
-    /// Of all cores, percent.
+    /// The CPU use of all agents, as a percentage of all cores.
     pub busy_percent: f64,
-    /// Begun in it, second opinions apart.
+    /// The number of probes started, excluding those for second opinions.
     pub probes: u64,
-    /// What the checks want.
+    /// The number of probes that the check intervals call for.
     pub wanted: u64,
-    /// For second opinions.
+    /// The number of probes for second opinions.
     pub asked: u64,
-    /// That measured nothing.
+    /// The number of probes whose outcome was *not measured*.
     pub unmeasured: u64,
-    /// Checks that two or more agents probed.
+    /// The number of checks that two or more agents probed.
     pub by_two: usize,
-    /// Checks that nobody is said to probe at its end.
+    /// The number of checks that no agent is probing at the end of the window.
     pub by_none: usize,
-    /// Suspicions raised, at each agent.
+    /// The number of suspicions, counted once at each observing agent.
     pub suspected: u64,
-    /// Living members declared dead, at each agent.
+    /// The number of running members declared dead, counted once at each observing agent.
     pub died: u64,
-    /// Downs written of origins that are good.
+    /// The number of Down verdicts that were written for healthy origins.
     pub false_downs: u64,
-    /// Checks that one agent's table calls Down though their origins are good.
+    /// The number of healthy origins that are Down in the first running agent's table.
     pub table_down: usize,
-    /// Checks that it does not call Up.
+    /// The number of healthy origins that are not Up in the first running agent's table.
     pub table_not_up: usize,
-    /// Datagrams that found no room in a socket.
+    /// The number of datagrams that were dropped because a socket buffer was full.
     pub dropped: u64,
-    /// The oldest datagram that was read, milliseconds since it came.
+    /// The longest time that a datagram waited in a socket, in milliseconds.
     pub oldest_ms: f64,
-    /// The longest turn of a gossip thread in it, milliseconds by the wall and
-    /// of CPU.
+    /// The longest elapsed time and the longest CPU time of an iteration of a gossip thread, in
+    /// milliseconds.
     pub turn_ms: (f64, f64),
 }
 
-impl LoadWatch {
+impl LoadMonitor {
     pub(crate) fn new(options: &Options) -> Self {
         let sender = || Sender {
-            datagrams: Bucket::new(limits::DATAGRAMS_PER_S, limits::DATAGRAM_BURST),
-            bytes: Bucket::new(limits::DATAGRAM_BYTES_PER_S, limits::DATAGRAM_BYTES_BURST),
-            bulk: Bucket::new(limits::BULK_BYTES_PER_S, limits::BULK_BYTES_BURST),
-            peak: Peak::default(),
-            peak_bytes: Peak::default(),
+            datagrams: TokenBucket::new(limits::DATAGRAMS_PER_S, limits::DATAGRAM_BURST),
+            bytes: TokenBucket::new(limits::DATAGRAM_BYTES_PER_S, limits::DATAGRAM_BYTES_BURST),
+            bulk: TokenBucket::new(limits::BULK_BYTES_PER_S, limits::BULK_BYTES_BURST),
+            peak: PeakMeter::default(),
+            peak_bytes: PeakMeter::default(),
             sent: 0,
             sent_bytes: 0,
             bulk_bytes: 0,
         };
         Self {
             hosts: (0..options.nodes).map(|_| sender()).collect(),
-            kinds: Kinds::default(),
+            kinds: MessageClassifier::default(),
             by_kind: [0; MESSAGE_KINDS.len()],
             probes: 0,
             asked: 0,
@@ -197,51 +198,52 @@ impl LoadWatch {
             seconds: VecDeque::new(),
             began_us: 0,
             components: 1,
-            loaded: None,
-            calm: Calm::default(),
+            overload_period: None,
+            calm: SteadyState::default(),
             broken: Vec::new(),
             rows: Vec::new(),
             last: Totals::default(),
-            crowded: std::collections::BTreeMap::new(),
+            overprobed: std::collections::BTreeMap::new(),
             uneven: 0,
             unprobed: 0,
         }
     }
 
-    /// An agent sent a datagram.
-    pub(crate) fn sent(&mut self, now_us: u64, host: usize, bytes: &[u8], headers: u64) {
-        let kind = self.kinds.of(bytes);
+    /// Records a datagram from `host` with `headers` bytes of headers, and checks the rate bounds.
+    pub(crate) fn record_datagram(&mut self, now_us: u64, host: usize, bytes: &[u8], headers: u64) {
+        let kind = self.kinds.classify(bytes);
         self.by_kind[kind] += 1;
         let size = bytes.len() as u64 + headers;
         let it = &mut self.hosts[host];
         it.sent += 1;
         it.sent_bytes += size;
-        it.peak.add(now_us, 1);
-        it.peak_bytes.add(now_us, size);
-        let over = it.datagrams.take(now_us, 1.0);
-        let over_bytes = it.bytes.take(now_us, bytes.len() as f64);
-        self.break_bound(now_us, "datagrams", over);
-        self.break_bound(now_us, "datagram bytes", over_bytes);
+        it.peak.record(now_us, 1);
+        it.peak_bytes.record(now_us, size);
+        let over = it.datagrams.consume(now_us, 1.0);
+        let over_bytes = it.bytes.consume(now_us, bytes.len() as f64);
+        self.record_excess(now_us, "datagrams", over);
+        self.record_excess(now_us, "datagram bytes", over_bytes);
     }
 
-    /// What a host has sent counts no more, as when another process begins.
-    pub(crate) fn refill(&mut self, host: usize) {
+    /// Refills the token buckets of `host`, for example when a new process starts.
+    pub(crate) fn refill_buckets(&mut self, host: usize) {
         let it = &mut self.hosts[host];
-        it.datagrams.fill();
-        it.bytes.fill();
-        it.bulk.fill();
+        it.datagrams.refill();
+        it.bytes.refill();
+        it.bulk.refill();
     }
 
-    /// An agent sent a frame on a bulk stream, with headers.
-    pub(crate) fn sent_bulk(&mut self, now_us: u64, host: usize, frame: usize, headers: u64) {
+    /// Records a bulk frame of `frame` bytes plus `headers` bytes from `host`, and checks the rate
+    /// bound.
+    pub(crate) fn record_bulk_frame(&mut self, now_us: u64, host: usize, frame: usize, headers: u64) {
         let it = &mut self.hosts[host];
         it.bulk_bytes += frame as u64 + headers;
-        let over = it.bulk.take(now_us, frame as f64);
-        self.break_bound(now_us, "bulk bytes", over);
+        let over = it.bulk.consume(now_us, frame as f64);
+        self.record_excess(now_us, "bulk bytes", over);
     }
 
-    /// A check was probed.
-    pub(crate) fn probed(&mut self, host: usize, check: u32) {
+    /// Records that `host` has started a probe of `check`.
+    pub(crate) fn record_probe(&mut self, host: usize, check: u32) {
         self.probes += 1;
         let (host, check) = (host as u32 + 1, check as usize);
         let first = &mut self.first[check];
@@ -252,21 +254,21 @@ impl LoadWatch {
         }
     }
 
-    /// A load from outside begins, or ends.
-    pub(crate) fn loaded(&mut self, now_us: u64, on: bool) {
-        match &mut self.loaded {
+    /// Records the start of an overload period if `on` is set, and its end otherwise.
+    pub(crate) fn set_overloaded(&mut self, now_us: u64, on: bool) {
+        match &mut self.overload_period {
             Some((_, ended)) if !on => *ended = Some(now_us),
-            loaded => *loaded = Some((now_us, None)),
+            overload_period => *overload_period = Some((now_us, None)),
         }
     }
 
-    /// What a datagram is, by one of the names of [`MESSAGE_KINDS`].
-    pub(crate) fn kind_of(&mut self, bytes: &[u8]) -> &'static str {
-        MESSAGE_KINDS[self.kinds.of(bytes)]
+    /// Returns the entry of [`MESSAGE_KINDS`] that describes the datagram `bytes`.
+    pub(crate) fn message_kind(&mut self, bytes: &[u8]) -> &'static str {
+        MESSAGE_KINDS[self.kinds.classify(bytes)]
     }
 
-    /// A bound was exceeded by so much, if it was.
-    pub(crate) fn break_bound(&mut self, now_us: u64, bound: &'static str, over: Option<f64>) {
+    /// Records that `bound` was exceeded with the value `over`. Does nothing if `over` is `None`.
+    pub(crate) fn record_excess(&mut self, now_us: u64, bound: &'static str, over: Option<f64>) {
         let Some(worst) = over else { return };
         match self.broken.iter_mut().find(|known| known.bound == bound) {
             Some(known) => {
@@ -282,8 +284,9 @@ impl LoadWatch {
         }
     }
 
-    /// Sums of all that was sent: datagrams, their bytes, bytes of streams.
-    pub(crate) fn sums(&self) -> (u64, u64, u64) {
+    /// Returns the total numbers of datagrams, datagram bytes and bulk bytes that all hosts have
+    /// sent.
+    pub(crate) fn traffic_totals(&self) -> (u64, u64, u64) {
         self.hosts
             .iter()
             .fold((0, 0, 0), |(sent, bytes, bulk), it| {
@@ -291,13 +294,13 @@ impl LoadWatch {
             })
     }
 
-    /// The most that one agent sent within a second of this window; a new one
-    /// begins.
+    /// Returns the most datagrams and bytes that one agent sent within a second of this window, and
+    /// starts a new window.
     pub(crate) fn take_peaks(&mut self) -> (u64, u64) {
         let mut most = (0, 0);
         for it in &mut self.hosts {
-            most.0 = most.0.max(it.peak.take());
-            most.1 = most.1.max(it.peak_bytes.take());
+            most.0 = most.0.max(it.peak.take_peak());
+            most.1 = most.1.max(it.peak_bytes.take_peak());
         }
         self.first.fill(0);
         self.second.fill(false);

@@ -48,7 +48,7 @@ pub(crate) fn judge_wait(world: &mut World, host: usize, waited_us: u64) {
     let over_ms = is_late.then_some(waited_us as f64 / 1e3);
     world
         .load
-        .break_bound(world.now_us, "a datagram's wait", over_ms);
+        .record_excess(world.now_us, "a datagram's wait", over_ms);
 }
 
 /// Probes that all checks together want within a window.
@@ -122,7 +122,7 @@ fn judge_probes(world: &mut World) {
     let components = world.load.components + apart.count() as u64;
     let ratio = probes as f64 / (wanted(world).max(1) * components) as f64;
     let over = (ratio > limits::PROBE_RATIO).then_some(ratio);
-    world.load.break_bound(world.now_us, "probes", over);
+    world.load.record_excess(world.now_us, "probes", over);
 }
 
 /// Without evidence at most three nodes probe one check; more must notice
@@ -143,16 +143,16 @@ fn judge_crowds(world: &mut World) {
     let mut worst = 0;
     for (check, &count) in probers.iter().enumerate() {
         if usize::from(count) <= limits::PROBERS_MAX || !whole {
-            world.load.crowded.remove(&(check as u32));
+            world.load.overprobed.remove(&(check as u32));
             continue;
         }
-        let since_us = *world.load.crowded.entry(check as u32).or_insert(now_us);
+        let since_us = *world.load.overprobed.entry(check as u32).or_insert(now_us);
         if now_us - since_us >= limits::PROBERS_NOTICE_US {
             worst = worst.max(count);
         }
     }
     let over = (worst > 0).then_some(f64::from(worst));
-    world.load.break_bound(now_us, "probers of a check", over);
+    world.load.record_excess(now_us, "probers of a check", over);
     let configured = |check: usize| world.running_hosts().any(|host| world.hosts[host].config[check]);
     let uneven: Vec<usize> = (0..probers.len())
         .filter(|&check| probers[check] != 1 && configured(check))
@@ -181,13 +181,13 @@ fn judge_calm(world: &mut World) {
         world.load.calm.since_us.get_or_insert(now_us);
     } else {
         world.load.calm.since_us = None;
-        if let Some((_, Some(ended_us))) = world.load.loaded
+        if let Some((_, Some(ended_us))) = world.load.overload_period
             && now_us > ended_us + limits::RECOVERY_BOUND_US
         {
             let late_s = (now_us - ended_us) as f64 / SECOND_US as f64;
             world
                 .load
-                .break_bound(now_us, "calm after load", Some(late_s));
+                .record_excess(now_us, "calm after load", Some(late_s));
         }
     }
 }
@@ -216,7 +216,7 @@ fn judge_downs(world: &mut World) {
     let over_s = over_us.map(|us| us as f64 / SECOND_US as f64);
     world
         .load
-        .break_bound(world.now_us, "a dead origin's Down", over_s);
+        .record_excess(world.now_us, "a dead origin's Down", over_s);
 }
 
 fn close_window(world: &mut World) {
@@ -290,7 +290,7 @@ fn look_into_a_table(world: &World) -> (usize, usize) {
 }
 
 fn totals(world: &World) -> Totals {
-    let (sent, bytes, bulk) = world.load.sums();
+    let (sent, bytes, bulk) = world.load.traffic_totals();
     let mut totals = Totals {
         sent,
         bytes,

@@ -11,7 +11,7 @@ use watchfire_wire::{Verdict, frame};
 
 use crate::clock::SECOND_US;
 use crate::limits::{DATAGRAM_BURST, DATAGRAMS_PER_S};
-use crate::load::Bucket;
+use crate::load::TokenBucket;
 use crate::world::World;
 
 /// The minimum times between the successive triggered probes of a check by one member, in seconds.
@@ -45,16 +45,16 @@ pub(crate) struct ReportMemory {
 struct Process {
     /// The time of each check's last triggered probe, and the number of probes before that one.
     triggered: BTreeMap<u32, (u64, usize)>,
-    triggers: Bucket,
-    control_probes: Bucket,
-    report_datagrams: Bucket,
-    datagrams: Bucket,
+    triggers: TokenBucket,
+    control_probes: TokenBucket,
+    report_datagrams: TokenBucket,
+    datagrams: TokenBucket,
 }
 
 impl Process {
     fn of(world: &mut World, host: usize) -> &mut Self {
         // The core's buckets hold whole tokens, and also keep the fraction of the next one.
-        let bucket = |per_s, burst| Bucket::new(per_s, burst + 1.0);
+        let bucket = |per_s, burst| TokenBucket::new(per_s, burst + 1.0);
         let processes = &mut world.oracles.reports.processes;
         let entry = processes.entry((host, world.hosts[host].boots));
         entry.or_insert_with(|| Self {
@@ -62,7 +62,7 @@ impl Process {
             triggers: bucket(TRIGGERS, TRIGGERS),
             control_probes: bucket(CONTROL_PROBES, CONTROL_PROBES / 2.0),
             report_datagrams: bucket(REPORT_DATAGRAMS, REPORT_DATAGRAMS),
-            datagrams: Bucket::new(DATAGRAMS_PER_S, DATAGRAM_BURST),
+            datagrams: TokenBucket::new(DATAGRAMS_PER_S, DATAGRAM_BURST),
         })
     }
 
@@ -72,7 +72,7 @@ impl Process {
         let last = last.filter(|(at_us, _)| now_us - at_us < TRIGGER_PAUSE_US);
         let earlier = last.map_or(0, |(_, earlier)| earlier + 1);
         self.triggered.insert(check, (now_us, earlier));
-        if self.triggers.take(now_us, 1.0).is_some() {
+        if self.triggers.consume(now_us, 1.0).is_some() {
             return Some(format!("more than {TRIGGERS} triggered probes per second"));
         }
         let (last_us, earlier) = last?;
@@ -108,7 +108,7 @@ pub(crate) fn judge_early_probe(world: &mut World, host: usize, check: u32) {
         world.measures.control_probes += 1;
         let families = 1.0 + f64::from(u8::from(world.options.has_ipv6()));
         let bucket = &mut Process::of(world, host).control_probes;
-        let excess = bucket.take(now.0, 1.0 / families);
+        let excess = bucket.consume(now.0, 1.0 / families);
         excess.map(|_| format!("more than {CONTROL_PROBES} control probes per second"))
     };
     if let Some(words) = exceeded {
@@ -133,8 +133,8 @@ pub(crate) fn judge_datagram(world: &mut World, host: usize, target: usize, byte
     let (now_us, is_report) = (world.monotonic_time(host).0, protocol == PROTOCOL_REPORTS);
     world.measures.report_datagrams += u64::from(is_report);
     let process = Process::of(world, host);
-    let all = process.datagrams.take(now_us, 1.0).map(|_| "datagrams");
-    let reports = (process.report_datagrams).take(now_us, f64::from(u8::from(is_report)));
+    let all = process.datagrams.consume(now_us, 1.0).map(|_| "datagrams");
+    let reports = (process.report_datagrams).consume(now_us, f64::from(u8::from(is_report)));
     if let Some(what) = all.or(reports.map(|_| "datagrams with reports")) {
         world.record_violation(Some(host), "bounds", || format!("sent too many {what}"));
     }

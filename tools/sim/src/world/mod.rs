@@ -27,7 +27,7 @@ use crate::action::Phase;
 use crate::agent::Agent;
 use crate::cpu::{Processors, Task, probe_task};
 use crate::faults::{Fault, FaultCounts};
-use crate::load::LoadWatch;
+use crate::load::LoadMonitor;
 use crate::measure::Measures;
 use crate::options::Options;
 use crate::oracle::memory::Oracles;
@@ -65,7 +65,7 @@ pub(crate) struct World {
     pub(crate) oracles: Oracles,
     pub(crate) measures: Measures,
     pub(crate) trace: History,
-    pub(crate) load: LoadWatch,
+    pub(crate) load: LoadMonitor,
     /// The current uplink outage, if any.
     pub(crate) uplink: Option<Uplink>,
     /// For each host, whether it loses its uplink during [`Uplink::HalfOfPop`].
@@ -109,7 +109,7 @@ impl World {
             oracles: Oracles::new(&options),
             measures: Measures::default(),
             trace,
-            load: LoadWatch::new(&options),
+            load: LoadMonitor::new(&options),
             uplink: None,
             without_uplink: (0..options.nodes).map(|host| host % 2 == 0).collect(),
             liar: None,
