@@ -283,9 +283,9 @@ pub fn run_storm(storm: &Storm, seed: u64, trace: History) -> (StormResult, Hist
     };
     let plan = plan_storm(storm, &mut SeededRng::new(seed).fork(2));
     let mut world = World::new(options, seed, trace);
-    world.oracles.goes_on = true;
+    world.oracles.continues_after_violations = true;
     course::run(&mut world, plan);
-    oracle::judge_rest(&mut world);
+    oracle::check_steady_state(&mut world);
     collect_result(world, storm)
 }
 

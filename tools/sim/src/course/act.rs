@@ -8,7 +8,7 @@ use crate::course::probing::is_unmeasurable;
 use crate::course::{command, feed, lying, operators, phases, process, proxies};
 use crate::cpu::{ProcessCommand, gossip_task, probe_task};
 use crate::faults::Fault;
-use crate::oracle::{lies, uplink};
+use crate::oracle::{forged_state, uplink};
 use crate::world::World;
 use crate::world::event::WorldEvent;
 use crate::world::liar::Liar;
@@ -62,8 +62,8 @@ pub(crate) fn act(world: &mut World, action: Action) {
                 dns.moved_us = Some(world.now_us);
             }
         }
-        Action::JudgeDowns => uplink::judge_downs(world),
-        Action::JudgeReturn => uplink::judge_return(world),
+        Action::JudgeDowns => uplink::check_down_verdicts(world),
+        Action::JudgeReturn => uplink::check_recovery_probe_rate(world),
         Action::Unmeasurable { host, on } => run_out_of_ports(world, host, on),
         Action::NobodyMeasures(on) => let_nobody_measure(world, on),
         Action::LosePulls(on) => lose_pulls(world, on),
@@ -90,7 +90,7 @@ pub(crate) fn act(world: &mut World, action: Action) {
         Action::Lie { host } => lie(world, host),
         Action::LieOn => lying::go_on(world),
         Action::EndLies { evict } => end_lies(world, evict),
-        Action::JudgeDead => lies::judge_dead(world),
+        Action::JudgeDead => forged_state::check_dead_liar_is_outranked(world),
         Action::JudgeLies => bury_liar(world),
         Action::Phase(phase) => phases::enter(world, phase),
     }
@@ -126,7 +126,7 @@ fn restart_all(world: &mut World) {
     }
     world.oracles.calm_since_us = world.now_us;
     world.oracles.began_us = world.now_us;
-    world.oracles.coverage.excuse_all(world.now_us);
+    world.oracles.coverage.reset_all_deadlines(world.now_us);
 }
 
 fn weigh(world: &mut World, host: usize, capacity: u16) {
@@ -167,12 +167,12 @@ fn cut(world: &mut World, mut hosts: Vec<usize>, one_way: bool) {
     if !hosts.iter().any(|&host| world.hosts[host].agent.is_some()) {
         hosts[0] = world.next_running_host(hosts[0]);
     }
-    world.oracles.coverage.split(world.now_us);
+    world.oracles.coverage.split_components(world.now_us);
     world.net.partition(&hosts, one_way);
 }
 
 fn heal(world: &mut World) {
-    world.oracles.coverage.excuse_all(world.now_us);
+    world.oracles.coverage.reset_all_deadlines(world.now_us);
     world.net.heal_partition();
     world.healed_us = world.now_us;
 }
@@ -205,7 +205,7 @@ fn run_out_of_ports(world: &mut World, host: usize, on: bool) {
 
 fn let_nobody_measure(world: &mut World, on: bool) {
     world.oracles.contested = true;
-    world.oracles.coverage.excuse_all(world.now_us);
+    world.oracles.coverage.reset_all_deadlines(world.now_us);
     for it in &mut world.hosts {
         it.unmeasurable = on;
     }
@@ -247,7 +247,7 @@ fn reconfigure(world: &mut World, host: usize, checks: Vec<u32>, has: bool) {
         .collect();
     for &check in &changed {
         world.hosts[host].config[check as usize] = has;
-        world.oracles.coverage.excuse(check, world.now_us);
+        world.oracles.coverage.reset_deadline(check, world.now_us);
     }
     if world.hosts[host].agent.is_none() {
         return;
@@ -272,7 +272,7 @@ fn reload(world: &mut World, host: usize, take: Vec<u32>, give: Vec<u32>) {
         config[check as usize] = true;
     }
     for &check in take.iter().chain(&give) {
-        world.oracles.coverage.excuse(check, world.now_us);
+        world.oracles.coverage.reset_deadline(check, world.now_us);
     }
     if world.hosts[host].agent.is_some() {
         command::configure(world, host, &give, &take);
@@ -345,9 +345,9 @@ fn mischief(world: &mut World) {
         // Whatever is due by now is not the junk's doing.
         feed::input(world, host, Input::Tick);
         let before = digest(world, host);
-        let drawn = world.oracles.gate.drawn();
+        let drawn = world.oracles.gate.total_sent_bytes();
         feed::receive(world, host, outsider, &junk, std::time::Duration::ZERO);
-        if digest(world, host) != before || world.oracles.gate.drawn() != drawn {
+        if digest(world, host) != before || world.oracles.gate.total_sent_bytes() != drawn {
             world.record_violation(Some(host), "gate", || {
                 format!("{} bytes of junk were not ignored", junk.len())
             });
@@ -415,7 +415,7 @@ fn bury_liar(world: &mut World) {
     if world.is_current_instance(liar.host, liar.actor) {
         process::kill(world, liar.host);
     }
-    lies::judge_lies(world, &liar);
+    forged_state::check_forged_state_is_gone(world, &liar);
     operators::forget(world, liar.host);
     lying::excuse(world);
 }

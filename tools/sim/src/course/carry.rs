@@ -44,7 +44,7 @@ pub(crate) fn out(world: &mut World, host: usize, effect: Effect) {
             });
             process::kill(world, host);
         }
-        Effect::Event(event) => events::heard(world, host, &event),
+        Effect::Event(event) => events::on_node_event(world, host, &event),
         Effect::Trouble(trouble) => {
             world.record_violation(Some(host), "tables", || {
                 format!("a table on the heap is in trouble: {trouble:?}")
@@ -83,7 +83,7 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
         }
         ProbeEffect::Expedite(check) => {
             let check = world.catalog.check_index(check);
-            reports::judge_early_probe(world, host, check);
+            reports::check_early_probe(world, host, check);
             probing::command(world, host, ProbeCommand::Expedite(check));
         }
         ProbeEffect::Hurry(hurry) => {
@@ -153,7 +153,7 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
     }
     match Endpoint::from_addr(to, world.hosts.len()) {
         Some(Endpoint::Host(target)) => {
-            reports::judge_datagram(world, host, target, &bytes);
+            reports::check_sent_datagram(world, host, target, &bytes);
             let sent_us = world.departure_time_us(host);
             let arrivals = world.net.transmit_datagram(host, target, bytes, &mut world.fired);
             for arrival in arrivals.into_iter().flatten() {
@@ -167,7 +167,7 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
             }
         }
         Some(Endpoint::Outsider(outsider)) => {
-            if let Some(words) = world.oracles.gate.answered(outsider, bytes.len()) {
+            if let Some(words) = world.oracles.gate.record_sent(outsider, bytes.len()) {
                 world.record_violation(Some(host), "gate", || words);
             }
         }
@@ -182,10 +182,10 @@ fn publish(world: &mut World, host: usize, id: CheckId, what: Option<Published>)
     world.write_trace(host, || format!("publishes check {check}: {what:?}"));
     let now_us = world.now_us;
     let old = std::mem::replace(&mut world.hosts[host].table.verdicts[check as usize], what);
-    truth::judge_kept(world, host, check, old, what);
+    truth::check_verdict_survives_dns_changes(world, host, check, old, what);
     let Some(new) = what else { return };
     if world.host_index(new.owner) == Some(host) {
-        writes::judge_write(world, host, check);
+        writes::check_write_has_outcome(world, host, check);
     }
     if let Some(watch) = world.oracles.spreading.get_mut(&check)
         && watch.verdict == new.verdict
@@ -204,7 +204,7 @@ fn publish(world: &mut World, host: usize, id: CheckId, what: Option<Published>)
     if old.is_none_or(|old| old.verdict != new.verdict) {
         world.oracles.changed_us[check as usize] = now_us;
         if new.verdict == Verdict::Down {
-            reports::note_down(world, host, check);
+            reports::record_down_verdict(world, host, check);
         }
     }
 }

@@ -136,7 +136,7 @@ pub(crate) fn obey(world: &mut World, host: usize, command: ProcessCommand) {
             world.cpu.charge_us((add.len() + remove.len()) as f64 * each_us);
             // Until now the process went by the definitions that these replace.
             for &check in add.iter().take(remove.len()) {
-                world.oracles.coverage.excuse(check, world.now_us);
+                world.oracles.coverage.reset_deadline(check, world.now_us);
             }
             feed_checks(world, host, &add, &remove, more);
         }

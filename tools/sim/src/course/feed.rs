@@ -105,7 +105,7 @@ pub(crate) fn receive(world: &mut World, host: usize, from: Endpoint, bytes: &[u
         world.now_us ^ (host as u64) << 48 ^ (bytes.len() as u64) << 32,
     );
     if let Endpoint::Outsider(outsider) = from {
-        world.oracles.gate.heard(outsider, bytes.len());
+        world.oracles.gate.record_received(outsider, bytes.len());
     }
     let mut buffer = aligned(world, bytes);
     input(
@@ -157,7 +157,7 @@ fn aligned(world: &mut World, bytes: &[u8]) -> AlignedVec<16> {
 pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
     let (check, kind) = (world.catalog.check_index(report.check), &report.kind);
     if !matches!(kind, engine::ReportKind::Opinion { .. }) {
-        writes::note_outcome(world, host, check);
+        writes::record_outcome(world, host, check);
     }
     if let engine::ReportKind::Measured { reason, .. } = kind {
         let failed = &mut world.hosts[host].failed;

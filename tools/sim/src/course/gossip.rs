@@ -79,7 +79,7 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
             if let Some(datagram) = gossip.socket.pop() {
                 let age_us = now_us - datagram.at_us;
                 gossip.oldest_us = gossip.oldest_us.max(age_us);
-                bounds::judge_wait(world, host, age_us);
+                bounds::check_datagram_wait(world, host, age_us);
                 world.cpu.charge_us(costs.receive_us + costs.open_us);
                 let age = Duration::from_micros(age_us);
                 feed::receive(world, host, datagram.from, &datagram.bytes, age);

@@ -86,7 +86,7 @@ fn carry(world: &mut World, host: usize, to: usize, bytes: Vec<u8>) {
 /// While it lies it may keep others from what they should do, and for a moment
 /// after; what they know of each other may be wrong.
 pub(crate) fn excuse(world: &mut World) {
-    world.oracles.coverage.excuse_all(world.now_us);
+    world.oracles.coverage.reset_all_deadlines(world.now_us);
     world.oracles.calm_since_us = world.now_us;
     world.healed_us = world.now_us;
     world.oracles.spreading.clear();

@@ -38,7 +38,7 @@ pub(crate) fn run_watched(world: &mut World, plan: Plan, watch: &mut dyn FnMut(&
         let next_us = world.queue.next_us().unwrap_or(u64::MAX);
         if sweep_us <= action_us && sweep_us <= next_us {
             world.now_us = sweep_us;
-            oracle::sweep(world);
+            oracle::run_periodic_checks(world);
             watch(world);
             sweep_us += limits::SWEEP_US;
         } else if action_us <= next_us {
@@ -52,7 +52,7 @@ pub(crate) fn run_watched(world: &mut World, plan: Plan, watch: &mut dyn FnMut(&
             world.measures.steps += 1;
             step::step(world, event);
         }
-        if world.oracles.is_full() {
+        if world.oracles.has_reached_violation_limit() {
             return;
         }
     }

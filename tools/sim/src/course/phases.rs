@@ -26,7 +26,7 @@ pub(crate) fn enter(world: &mut World, phase: Phase) {
             }
             world.net.set_recording(false);
             world.oracles.calm_since_us = world.now_us;
-            world.oracles.coverage.excuse_all(world.now_us);
+            world.oracles.coverage.reset_all_deadlines(world.now_us);
         }
         Phase::Quiet => {
             reset_traffic(world);
@@ -37,7 +37,7 @@ pub(crate) fn enter(world: &mut World, phase: Phase) {
             world.net.impairment = Impairment::default();
             world.oracles.calm_since_us = world.now_us;
         }
-        Phase::End => oracle::final_judgement(world),
+        Phase::End => oracle::run_final_checks(world),
         Phase::Turmoil | Phase::Single | Phase::Crash | Phase::Restart => {}
     }
 }
@@ -48,7 +48,7 @@ fn leave_phase(world: &mut World) {
     let nodes = world.hosts.len() as u64;
     match world.phase {
         Phase::Quiet => {
-            writes::judge_quiet_writes(world);
+            writes::check_idle_writes(world);
             world.measures.quiet_bytes += bytes;
             world.measures.quiet_packets += packets;
             world.measures.quiet_node_s += nodes * world.options.quiet_s;
@@ -113,7 +113,7 @@ pub(crate) fn watch_crash(world: &mut World, victim: usize) {
         let shared = world
             .running_hosts()
             .any(|other| other != victim && world.hosts[other].probed.contains(&check));
-        let last = world.oracles.coverage.last_probe(check, 0);
+        let last = world.oracles.coverage.last_probe_us(check, 0);
         if let Some(last_us) = last.filter(|_| !shared) {
             orphans.insert(check, last_us);
         }

@@ -135,7 +135,7 @@ pub(crate) fn note(world: &mut World, host: usize, check: u32) {
     if world.trace.is_enabled() {
         world.write_trace(host, || format!("probes check {check}"));
     }
-    let is_second = world.oracles.coverage.probed(check, component, now_us);
+    let is_second = world.oracles.coverage.record_probe(check, component, now_us);
     if world.phase == Phase::Quiet {
         world.measures.quiet_probes += 1;
         world.measures.quiet_duplicates += u64::from(is_second);
@@ -148,7 +148,7 @@ pub(crate) fn note(world: &mut World, host: usize, check: u32) {
         world.load.dead_us.entry(check).or_insert(now_us);
     }
     count_probe(world);
-    reports::note_probe(world, check);
+    reports::record_probe(world, check);
     let interval_us = world.options.interval_us;
     if let Some(watch) = &mut world.oracles.crash
         && let Some(last_us) = watch.orphans.remove(&check)

@@ -15,7 +15,7 @@ pub(crate) fn kill(world: &mut World, host: usize) {
     it.tick_due_us = u64::MAX;
     it.stalled_until_us = 0;
     for &check in &it.probed {
-        world.oracles.coverage.excuse(check, world.now_us);
+        world.oracles.coverage.reset_deadline(check, world.now_us);
     }
     it.probed.clear();
     it.failed.clear();

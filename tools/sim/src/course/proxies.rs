@@ -16,7 +16,7 @@ pub(crate) fn report_failures(world: &mut World, host: usize, checks: &[u32]) {
     if !is_running || world.options.protocol_max(host) < PROTOCOL_REPORTS {
         return;
     }
-    reports::note_reports(world, checks);
+    reports::record_reports(world, checks);
     let name = |&check: &u32| Arc::clone(world.catalog.origin_name(check));
     let names: Vec<Arc<str>> = checks.iter().map(name).collect();
     feed::with(world, host, |agent, now| {

@@ -1,5 +1,5 @@
-//! The bounds that hold in every state: what agents send, how many probes
-//! origins see, how many nodes probe one check, and how soon all is calm.
+//! Checks the load bounds that apply in every state: the agents' traffic, the probe rate, the
+//! number of probers per check, and the recovery time.
 
 use watchfire_core::limits::LATE;
 use watchfire_wire::Verdict;
@@ -10,23 +10,23 @@ use crate::limits;
 use crate::load::{Row, Totals, WINDOW_S};
 use crate::world::World;
 
-/// At every sweep.
-pub(crate) fn judge_load(world: &mut World) {
-    judge_crowds(world);
-    judge_calm(world);
-    judge_downs(world);
-    count_components(world);
-    note_held_apart(world);
+/// Checks the load bounds and updates the window statistics. Runs at every sweep.
+pub(crate) fn check_load_bounds(world: &mut World) {
+    check_probers_per_check(world);
+    check_recovery_time(world);
+    check_time_to_down(world);
+    update_component_count(world);
+    record_isolated_hosts(world);
     if world.now_us.is_multiple_of(SECOND_US) {
-        judge_probes(world);
+        check_probe_rate(world);
     }
     if world.now_us.is_multiple_of(WINDOW_S * SECOND_US) {
         close_window(world);
     }
 }
 
-/// When a run ends: the bounds that were broken on the way.
-pub(crate) fn judge_bounds(world: &mut World) {
+/// Records a violation for each load bound that was exceeded during the run.
+pub(crate) fn report_exceeded_bounds(world: &mut World) {
     for broken in world.load.broken.clone() {
         world.record_violation(None, "bounds", || {
             format!(
@@ -37,9 +37,10 @@ pub(crate) fn judge_bounds(world: &mut World) {
     }
 }
 
-/// Liveness comes first: where a process has a core for itself and nothing holds it up, no
-/// datagram waits for its other work so long that it takes itself for late.
-pub(crate) fn judge_wait(world: &mut World, host: usize, waited_us: u64) {
+/// Checks that a datagram has not waited in the socket for so long that the agent considers itself
+/// late. The bound applies only to an agent that has a dedicated core and is neither paused nor
+/// slowed down.
+pub(crate) fn check_datagram_wait(world: &mut World, host: usize, waited_us: u64) {
     let it = &world.hosts[host];
     let has_core = world.options.cpu.is_some_and(|cpu| cpu.cores == Cores::Own);
     let free_since_us = it.started_us.max(it.stalled_until_us) + SECOND_US;
@@ -51,8 +52,8 @@ pub(crate) fn judge_wait(world: &mut World, host: usize, waited_us: u64) {
         .record_excess(world.now_us, "a datagram's wait", over_ms);
 }
 
-/// Probes that all checks together want within a window.
-fn wanted(world: &World) -> u64 {
+/// Returns the number of probes that all configured checks call for in one window.
+fn expected_probe_count(world: &World) -> u64 {
     let window_us = WINDOW_S * SECOND_US;
     let configured = |check: &usize| world.running_hosts().any(|host| world.hosts[host].config[*check]);
     let since_us = world.now_us.saturating_sub(window_us);
@@ -60,7 +61,7 @@ fn wanted(world: &World) -> u64 {
     (0..world.options.checks)
         .filter(configured)
         .map(|check| {
-            // A check whose origin turns over is probed at the fast interval.
+            // A check whose origin has just changed state is probed at the fast interval.
             let turned = world.origins.last_change_us(check as u32);
             let in_doubt = turned > 0 && turned + world.options.interval_us > since_us;
             let step_us = if in_doubt {
@@ -68,15 +69,16 @@ fn wanted(world: &World) -> u64 {
             } else {
                 world.options.interval_us
             };
-            // One without a verdict wants a second probe soon.
+            // A check without a verdict gets an early second probe.
             window_us.div_ceil(step_us) + u64::from(world.load.undecided_us[check] > since_us)
         })
         .sum()
 }
 
-/// Into how many parts the POP may have fallen within the window, each of which probes everything:
-/// the two sides of a cut, and whoever started behind it and has reached nobody.
-fn count_components(world: &mut World) {
+/// Updates the number of parts into which the POP may have split during the window. Each part
+/// probes every check. The parts are the two sides of a partition, and each agent that started
+/// during the partition and has reached no other member.
+fn update_component_count(world: &mut World) {
     if !world.net.is_fully_connected() {
         let nodes = world.agents().map(|agent| agent.node());
         let alone = nodes.filter(|node| node.is_ready() && node.members().count() == 1);
@@ -86,9 +88,10 @@ fn count_components(world: &mut World) {
     }
 }
 
-/// A host whose network stalls until it suspects most members is a component too: it must take
-/// over as behind a cut, before a probe of its own has had the time to fail.
-fn note_held_apart(world: &mut World) {
+/// Records the hosts whose traffic is delayed until they suspect most members. Such a host counts
+/// as a separate component, because it must take over checks as in a partition, before any of its
+/// own probes can time out.
+fn record_isolated_hosts(world: &mut World) {
     let (now_us, nodes) = (world.now_us, world.running_hosts().count());
     for it in world
         .hosts
@@ -105,8 +108,8 @@ fn note_held_apart(world: &mut World) {
     }
 }
 
-fn judge_probes(world: &mut World) {
-    // What had been begun by the end of each of the last seconds.
+fn check_probe_rate(world: &mut World) {
+    // Keep the cumulative probe count for each second of the last window.
     world.load.seconds.push_back(world.load.probes);
     if world.load.seconds.len() as u64 <= WINDOW_S {
         return;
@@ -120,14 +123,14 @@ fn judge_probes(world: &mut World) {
     let apart = world.hosts.iter().filter_map(|it| it.isolated_at_us);
     let apart = apart.filter(|at_us| world.now_us < at_us + WINDOW_S * SECOND_US);
     let components = world.load.components + apart.count() as u64;
-    let ratio = probes as f64 / (wanted(world).max(1) * components) as f64;
+    let ratio = probes as f64 / (expected_probe_count(world).max(1) * components) as f64;
     let over = (ratio > limits::PROBE_RATIO).then_some(ratio);
     world.load.record_excess(world.now_us, "probes", over);
 }
 
-/// Without evidence at most three nodes probe one check; more must notice
-/// each other soon.
-fn judge_crowds(world: &mut World) {
+/// Checks that no more than three nodes probe one check for longer than they need to notice each
+/// other.
+fn check_probers_per_check(world: &mut World) {
     let now_us = world.now_us;
     let calm_us = world.healed_us + limits::CONVERGENCE_BOUND_US;
     let mut probers = vec![0_u16; world.options.checks];
@@ -161,9 +164,10 @@ fn judge_crowds(world: &mut World) {
     world.load.unprobed = uneven.iter().filter(|&&check| probers[check] == 0).count();
 }
 
-/// Formed: everybody knows who lives. Calm: nobody is suspected, and each
+/// Tracks convergence and checks the recovery bound. The POP has formed when every agent knows all
+/// running members. It is in the steady state when, in addition, no member is suspected and each
 /// check has one prober.
-fn judge_calm(world: &mut World) {
+fn check_recovery_time(world: &mut World) {
     let nodes = world.running_hosts().count();
     let all_came = nodes > 0 && world.hosts.iter().all(|it| it.boots > 0);
     let formed = all_came
@@ -192,8 +196,8 @@ fn judge_calm(world: &mut World) {
     }
 }
 
-/// Load is no excuse for showing a dead origin as anything but Down.
-fn judge_downs(world: &mut World) {
+/// Checks that failed origins become Down in time, even under overload.
+fn check_time_to_down(world: &mut World) {
     let dead = &mut world.load.dead_us;
     dead.retain(|&check, _| !world.origins.health(check).is_healthy());
     if dead.len() * limits::FEW_DEAD_DIVISOR > world.options.checks {
@@ -202,8 +206,8 @@ fn judge_downs(world: &mut World) {
     let mut over_us = None;
     for (&check, met_us) in &world.load.dead_us {
         let is_down = |host: usize| {
-            let says = world.hosts[host].table.verdicts[check as usize];
-            says.is_some_and(|says| says.verdict == Verdict::Down)
+            let actual = world.hosts[host].table.verdicts[check as usize];
+            actual.is_some_and(|actual| actual.verdict == Verdict::Down)
         };
         if world.running_hosts().all(is_down) {
             continue;
@@ -220,7 +224,7 @@ fn judge_downs(world: &mut World) {
 }
 
 fn close_window(world: &mut World) {
-    let now = totals(world);
+    let now = collect_totals(world);
     let last = std::mem::replace(&mut world.load.last, now.clone());
     let nodes = world.running_hosts().count();
     let agents_s = (nodes.max(1) as u64 * WINDOW_S) as f64;
@@ -240,7 +244,7 @@ fn close_window(world: &mut World) {
     let cpu_ns = |part: u64| part as f64 / (agents_s * 1e9) * 100.0;
     let gossip_ns = now.gossip_ns - last.gossip_ns;
     let probe_ns = now.probe_ns - last.probe_ns;
-    let (table_down, table_not_up) = look_into_a_table(world);
+    let (table_down, table_not_up) = count_wrong_table_entries(world);
     let row = Row {
         until_s: world.now_us / SECOND_US,
         agents: nodes,
@@ -253,7 +257,7 @@ fn close_window(world: &mut World) {
         probe_cpu_percent: cpu_ns(probe_ns),
         busy_percent: (gossip_ns + probe_ns) as f64 / (cores * ns_of_s) * 100.0,
         probes: now.probes - last.probes,
-        wanted: wanted(world),
+        wanted: expected_probe_count(world),
         asked: now.asked - last.asked,
         unmeasured: now.unmeasured.saturating_sub(last.unmeasured),
         by_two,
@@ -270,9 +274,9 @@ fn close_window(world: &mut World) {
     world.load.rows.push(row);
 }
 
-/// What the first living host's table says that is not so: checks that it
-/// calls Down, and that it does not call Up, though their origins are good.
-fn look_into_a_table(world: &World) -> (usize, usize) {
+/// Returns the numbers of healthy origins that are Down and that are not Up in the table of the
+/// first running host.
+fn count_wrong_table_entries(world: &World) -> (usize, usize) {
     let Some(host) = world.running_hosts().next() else {
         return (0, 0);
     };
@@ -282,14 +286,14 @@ fn look_into_a_table(world: &World) -> (usize, usize) {
         if !it.config[check] || !world.origins.health(check as u32).is_healthy() {
             continue;
         }
-        let says = it.table.verdicts[check].map(|says| says.verdict);
-        found.0 += usize::from(says == Some(Verdict::Down));
-        found.1 += usize::from(says != Some(Verdict::Up));
+        let actual = it.table.verdicts[check].map(|actual| actual.verdict);
+        found.0 += usize::from(actual == Some(Verdict::Down));
+        found.1 += usize::from(actual != Some(Verdict::Up));
     }
     found
 }
 
-fn totals(world: &World) -> Totals {
+fn collect_totals(world: &World) -> Totals {
     let (sent, bytes, bulk) = world.load.traffic_totals();
     let mut totals = Totals {
         sent,

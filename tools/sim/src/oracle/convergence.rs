@@ -1,5 +1,5 @@
-//! Convergence: equal claims imply equal state at every moment, and after calm
-//! everybody agrees on everything.
+//! Checks the Convergence invariant: equal claims always imply equal state, and all agents agree
+//! once the faults have ended.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hash as _, Hasher as _};
@@ -15,9 +15,8 @@ use crate::uplink::Uplink;
 use crate::world::World;
 use crate::world::hasher::SmallHasher;
 
-/// Invariant 3, its first half: who claims the same of an actor holds the
-/// same of it.
-pub(crate) fn judge_equal_claims(world: &mut World) {
+/// Checks that agents with the same claim for a replication log store the same slots of that log.
+pub(crate) fn check_equal_claims(world: &mut World) {
     let mut seen: HashMap<(Actor, u64), (usize, u64), BuildHasherDefault<SmallHasher>> =
         HashMap::default();
     let mut digests = BTreeSet::new();
@@ -26,7 +25,8 @@ pub(crate) fn judge_equal_claims(world: &mut World) {
         let Some(agent) = &world.hosts[host].agent else {
             continue;
         };
-        // It is the sum of those that are compared here.
+        // The store's digest sums the digests that are compared below, so equal stores can be
+        // skipped.
         if !digests.insert(agent.node().store().digest()) {
             continue;
         }
@@ -46,8 +46,8 @@ pub(crate) fn judge_equal_claims(world: &mut World) {
     }
 }
 
-/// Who holds the same must read the same from it.
-pub(crate) fn judge_equal_winners(world: &mut World) {
+/// Checks that agents with the same state select the same winning slots.
+pub(crate) fn check_equal_winners(world: &mut World) {
     // Each sweep compares only a share of the checks, so that a large POP costs no more.
     let step = (world.hosts.len() * world.catalog.ids.len()).div_ceil(limits::WINNERS_PER_SWEEP);
     let from = world.oracles.sweeps as usize / 4 % step;
@@ -56,7 +56,7 @@ pub(crate) fn judge_equal_winners(world: &mut World) {
     let mut readers: BTreeMap<u64, (usize, Option<Vec<_>>)> = BTreeMap::new();
     let winners = |host: usize| {
         let (agent, ids) = (world.hosts[host].agent.as_ref(), &world.catalog.ids);
-        checks().map(move |check| winner(agent?, ids[check]))
+        checks().map(move |check| winning_slot_id(agent?, ids[check]))
     };
     let wrong = world.running_hosts().find_map(|host| {
         let digest = world.hosts[host].agent.as_ref()?.node().digest();
@@ -77,20 +77,20 @@ pub(crate) fn judge_equal_winners(world: &mut World) {
     }
 }
 
-/// Where nothing but handovers happens, a release never beats the slot of
-/// the successor: it was written after that slot was seen, and at its own
-/// term. While a POP forms, nodes that do not know each other yet write
-/// side by side, and that is no handover: what they wrote then stands until the next
-/// transition, and is remembered.
-pub(crate) fn judge_releases(world: &mut World) {
-    let gentle = |fault| matches!(fault, Fault::Drain | Fault::Capacity);
-    // A node that goes blind declines what others have just taken.
+/// Checks that a release never wins against the successor's slot in a run that has only handovers.
+/// The previous owner writes the release at its own term, after it has seen that slot.
+///
+/// While a POP forms, nodes that do not know each other yet write concurrently. Those writes are
+/// not handovers and remain until the next transition, so the oracle records and ignores them.
+pub(crate) fn check_release_precedence(world: &mut World) {
+    let is_graceful = |fault| matches!(fault, Fault::Drain | Fault::Capacity);
+    // A node that becomes blind declines checks that other nodes have just taken over.
     let declines = matches!(
         world.options.uplink,
         Some(Uplink::HalfOfPop | Uplink::Series)
     );
     let forms = world.now_us - world.oracles.began_us < limits::FORMING_US;
-    if declines || world.oracles.contested || !world.options.faults.iter().all(gentle) {
+    if declines || world.oracles.contested || !world.options.faults.iter().all(is_graceful) {
         return;
     }
     let living: Vec<usize> = world.running_hosts().collect();
@@ -103,17 +103,17 @@ pub(crate) fn judge_releases(world: &mut World) {
     };
     let ids = world.catalog.ids.iter().zip(0..);
     let beaten = ids.filter_map(|(&id, check)| {
-        let (winner, live) = beaten_by_release(agent.node(), id)?;
+        let (winner, live) = find_release_beating_live_slot(agent.node(), id)?;
         let successor = world.host_index(live.node)?;
         let probes = world.hosts[successor].probed.contains(&check);
         (probes && world.is_current_instance(successor, live)).then_some((check, winner, successor))
     });
     if forms {
         let pairs: Vec<_> = beaten.map(|(check, winner, _)| (check, winner)).collect();
-        world.oracles.side_by_side.extend(pairs);
+        world.oracles.concurrent_releases.extend(pairs);
         return;
     }
-    let known = &world.oracles.side_by_side;
+    let known = &world.oracles.concurrent_releases;
     let mut new = beaten.filter(|&(check, winner, _)| !known.contains(&(check, winner)));
     if let Some((check, winner, successor)) = new.next() {
         world.record_violation(Some(host), "release", || {
@@ -122,14 +122,14 @@ pub(crate) fn judge_releases(world: &mut World) {
     }
 }
 
-/// Equal claims again, slot by slot, trusting no digest of the nodes' own.
-fn judge_held(world: &mut World, first: usize, others: &[usize]) {
+/// Checks slot by slot that equal claims imply equal state, without relying on the nodes' digests.
+fn check_stored_slots_match(world: &mut World, first: usize, others: &[usize]) {
     let held = |host: usize| -> BTreeMap<(Actor, u64), u64> {
         let agent = world.hosts[host].agent.as_ref().expect("it lives");
         let claims = agent
             .node()
             .log_claims()
-            .map(|(actor, seq, _)| ((actor, seq), held_of(agent.node(), actor)));
+            .map(|(actor, seq, _)| ((actor, seq), hash_stored_slots(agent.node(), actor)));
         claims.collect()
     };
     let here = held(first);
@@ -146,8 +146,8 @@ fn judge_held(world: &mut World, first: usize, others: &[usize]) {
     }
 }
 
-/// Invariant 3, its second half: after calm all replicas and tables agree.
-pub(crate) fn judge_agreement(world: &mut World) {
+/// Checks that all views, replicas and tables agree once the faults have ended.
+pub(crate) fn check_replicas_agree(world: &mut World) {
     let living: Vec<usize> = world.running_hosts().collect();
     let Some((&first, others)) = living.split_first() else {
         return;
@@ -173,14 +173,14 @@ pub(crate) fn judge_agreement(world: &mut World) {
             format!("its state differs from that of n{first}")
         });
     }
-    judge_held(world, first, others);
+    check_stored_slots_match(world, first, others);
     for check in 0..world.options.checks {
-        let says = |host: usize| {
+        let actual = |host: usize| {
             let it = &world.hosts[host];
             it.table.verdicts[check].filter(|_| it.config[check])
         };
-        if let Some(&other) = others.iter().find(|&&other| says(other) != says(first)) {
-            let (here, there) = (says(first), says(other));
+        if let Some(&other) = others.iter().find(|&&other| actual(other) != actual(first)) {
+            let (here, there) = (actual(first), actual(other));
             world.record_violation(Some(other), "tables", || {
                 format!("check {check}: n{first} says {here:?}, n{other} {there:?}")
             });
@@ -189,15 +189,15 @@ pub(crate) fn judge_agreement(world: &mut World) {
     }
 }
 
-/// Who has the winning slot on a check, and what it is.
-fn winner(agent: &Agent, check: CheckId) -> Option<(Actor, u64)> {
+/// Returns the author and the sequence number of the winning slot for `check`.
+fn winning_slot_id(agent: &Agent, check: CheckId) -> Option<(Actor, u64)> {
     let winner = agent.node().store().winning_slot(check);
     winner.map(|authored| (authored.actor, authored.slot.seq))
 }
 
-/// What a node holds of an actor, hashed slot by slot, trusting no digest that
-/// the node keeps itself.
-fn held_of(node: &Node, actor: Actor) -> u64 {
+/// Returns a hash of the slots of `actor` that `node` stores, independent of the node's own
+/// digests.
+fn hash_stored_slots(node: &Node, actor: Actor) -> u64 {
     let mut hasher = SmallHasher::default();
     for slot in node.store().slots_by_actor(actor) {
         slot.hash(&mut hasher);
@@ -205,9 +205,9 @@ fn held_of(node: &Node, actor: Actor) -> u64 {
     hasher.finish()
 }
 
-/// Whose live slot on a check loses to a release, if that is so: the author
-/// of the release, and the author of the live slot.
-fn beaten_by_release(node: &Node, check: CheckId) -> Option<(Actor, Actor)> {
+/// If a release wins against a live slot for `check`, returns the authors of the release and of the
+/// live slot.
+fn find_release_beating_live_slot(node: &Node, check: CheckId) -> Option<(Actor, Actor)> {
     let store = node.store();
     let winner = store.winning_slot(check)?;
     let live = store

@@ -1,5 +1,5 @@
-//! Coverage and budget, as the origins see them: every check is probed in time
-//! in every component that can probe it, and by one node at a time.
+//! Checks the Coverage and Budget invariants from the origins' perspective. Every check must be
+//! probed in time in each network component that can probe it, and by one node at a time.
 
 use crate::action::Phase;
 use crate::cpu::Cores;
@@ -9,26 +9,26 @@ use crate::options::Options;
 use crate::world::World;
 use crate::world::dns::{HostResolver, origin_host_name};
 
-/// Invariants 1 and 2, over all checks.
-pub(crate) fn judge_coverage(world: &mut World) {
+/// Checks that no check has gone unprobed for too long in a component that can probe it.
+pub(crate) fn check_coverage(world: &mut World) {
     let components = if world.net.is_fully_connected() { 1 } else { 2 };
-    let limits_us = [0, 1].map(|component| unprobed_limit_us(world, component));
+    let limits_us = [0, 1].map(|component| max_probe_gap_us(world, component));
     for check in 0..world.options.checks as u32 {
         for (component, &limit_us) in limits_us.iter().enumerate().take(components) {
             let unprobed_us = world
                 .oracles
                 .coverage
-                .unprobed_us(check, component, world.now_us);
+                .time_since_probe_us(check, component, world.now_us);
             if unprobed_us <= limit_us {
                 continue;
             }
-            if able(world, check, component).next().is_none() {
-                world.oracles.coverage.excuse(check, world.now_us);
+            if capable_hosts(world, check, component).next().is_none() {
+                world.oracles.coverage.reset_deadline(check, world.now_us);
                 continue;
             }
-            let able: Vec<usize> = able(world, check, component).collect();
+            let able: Vec<usize> = capable_hosts(world, check, component).collect();
             let probing: Vec<usize> = world.hosts_probing(check).collect();
-            world.oracles.coverage.excuse(check, world.now_us);
+            world.oracles.coverage.reset_deadline(check, world.now_us);
             world.record_violation(None, "coverage", || {
                 format!(
                     "check {check} has not been probed in component {component} for {} ms; nodes {able:?} could, {probing:?} think that they do",
@@ -39,15 +39,15 @@ pub(crate) fn judge_coverage(world: &mut World) {
     }
 }
 
-/// How long a check may go unprobed in a component. To hold all others for
-/// dead takes the longer the fewer remain to ask.
-fn unprobed_limit_us(world: &World, component: usize) -> u64 {
+/// Returns the longest time that a check may go unprobed in `component`. A smaller component needs
+/// longer to declare all unreachable members dead.
+fn max_probe_gap_us(world: &World, component: usize) -> u64 {
     let here = world
         .running_hosts()
         .filter(|&host| world.net.component_index(host) == component)
         .count();
     let others_each = (world.hosts.len() / here.max(1)) as u64;
-    let takeover_us = if is_forming_in_turns(world) {
+    let takeover_us = if is_forming_on_shared_cores(world) {
         limits::TAKEOVER_BOUND_MULTI_FAULT_US
     } else {
         takeover_bound_us(&world.options)
@@ -58,18 +58,18 @@ fn unprobed_limit_us(world: &World, component: usize) -> u64 {
     gap_us + takeover_us.max(others_each * limits::MINORITY_US_PER_OTHER)
 }
 
-/// Processes still start that wait for each other's processors, or the last has not had the time
-/// for its first probes. Each start is an event that moves checks, and they overlap.
-fn is_forming_in_turns(world: &World) -> bool {
+/// Returns whether agents on shared cores are still starting, or the last one has not had time for
+/// its first probes. Each start moves checks, and these moves overlap.
+fn is_forming_on_shared_cores(world: &World) -> bool {
     let is_shared = world.options.cpu.is_some_and(|cpu| cpu.cores != Cores::Own);
     let first_probes_us = world.options.probe_period_us() + limits::TAKEOVER_BOUND_US;
     let formed_us = world.load.calm.formed_us;
     is_shared && formed_us.is_none_or(|at_us| world.now_us < at_us + first_probes_us)
 }
 
-/// Exactly one prober per check, long after the last fault. Only a handover
-/// overlaps: whoever gave a check up may take it again much later.
-pub(crate) fn judge_single_prober(world: &mut World) {
+/// Checks that, long after the last fault, a check has several probers only during a handover. A
+/// handover can occur late, because a node that gave up a check may resume it much later.
+pub(crate) fn check_single_prober(world: &mut World) {
     let mut probers = vec![0_u16; world.options.checks];
     for check in world
         .running_hosts()
@@ -94,8 +94,8 @@ pub(crate) fn judge_single_prober(world: &mut World) {
     }
 }
 
-/// Second probes in the quiet minute.
-pub(crate) fn judge_budget(world: &mut World) {
+/// Checks the fraction of duplicate probes in the idle phase.
+pub(crate) fn check_duplicate_probes(world: &mut World) {
     let ratio = world.measures.duplicate_ratio();
     if ratio > limits::QUIET_DUPLICATES && world.phase == Phase::End {
         let (seconds, probes) = (world.measures.quiet_duplicates, world.measures.quiet_probes);
@@ -105,9 +105,8 @@ pub(crate) fn judge_budget(world: &mut World) {
     }
 }
 
-/// Running nodes of a component that have had the time to join and can
-/// measure a check.
-fn able(world: &World, check: u32, component: usize) -> impl Iterator<Item = usize> + '_ {
+/// Returns the running hosts in `component` that have had time to join and can probe `check`.
+fn capable_hosts(world: &World, check: u32, component: usize) -> impl Iterator<Item = usize> + '_ {
     let limit_us = world.options.probe_period_us() + takeover_bound_us(&world.options);
     let long_ago = move |at_us: u64| at_us + limits::JOIN_BOUND_US + limit_us < world.now_us;
     let resolves = (world.dns.as_ref()).is_none_or(|dns| !dns.is_dead && long_ago(dns.changed_us));
@@ -125,22 +124,22 @@ fn able(world: &World, check: u32, component: usize) -> impl Iterator<Item = usi
     })
 }
 
-/// How long a check may go unprobed beyond its interval: less if at most one
-/// kind of event was asked for, on a network that delivers.
+/// Returns the longest time that a check may go unprobed beyond its interval. The bound is tighter
+/// if the network is reliable and at most one kind of scheduled fault is enabled.
 fn takeover_bound_us(options: &Options) -> u64 {
-    let spoils = |fault: &Fault| {
+    let impairs_delivery = |fault: &Fault| {
         matches!(
             fault,
             Fault::Loss | Fault::Delay | Fault::Truncation | Fault::BitFlips
         )
     };
-    let delivers = !options.faults.iter().any(|fault| spoils(&fault));
+    let is_reliable = !options.faults.iter().any(|fault| impairs_delivery(&fault));
     let events = options
         .faults
         .iter()
         .filter(|fault| fault.is_scheduled_event())
         .count();
-    if delivers && events <= 1 {
+    if is_reliable && events <= 1 {
         limits::TAKEOVER_BOUND_US
     } else {
         limits::TAKEOVER_BOUND_MULTI_FAULT_US

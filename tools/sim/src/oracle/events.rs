@@ -1,4 +1,4 @@
-//! What nodes say, held against what is so.
+//! Compares the events that nodes emit with the actual state of the world.
 
 use watchfire_core::io::Event as NodeEvent;
 use watchfire_wire::{CheckId, Verdict};
@@ -9,10 +9,10 @@ use crate::limits;
 use crate::measure::SpreadWatch;
 use crate::world::World;
 
-/// A node says something, which is noted and judged.
-pub(crate) fn heard(world: &mut World, host: usize, event: &NodeEvent) {
+/// Traces an event of the node on `host`, and passes it to the oracles that it concerns.
+pub(crate) fn on_node_event(world: &mut World, host: usize, event: &NodeEvent) {
     world.write_trace(host, || format!("{event:?}"));
-    reports::judge_event(world, host, event);
+    reports::check_brake_event(world, host, event);
     match *event {
         NodeEvent::Suspected(_) => world.load.suspected += 1,
         NodeEvent::Died(actor) => membership::on_death(world, host, actor),
@@ -24,7 +24,7 @@ pub(crate) fn heard(world: &mut World, host: usize, event: &NodeEvent) {
 fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new: Verdict) {
     world.oracles.reasons_to_write += 1;
     let check = world.catalog.check_index(id);
-    // A reference that is Down speaks of the uplink.
+    // A Down verdict for a reference address describes the uplink, so it is not a false Down.
     if new == Verdict::Down && check >= world.options.reference_count() {
         let reach_us = limits::TRUTH_INTERVALS * world.options.probe_period_us();
         let since_us = world.now_us.saturating_sub(reach_us);
@@ -48,7 +48,7 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
     if mass {
         world.measures.mass_transitions += 1;
     }
-    // Who lacks the verdict before this one may go straight to this one.
+    // A host that has not received the previous verdict may skip it.
     world.oracles.spreading.remove(&check);
     if old == Verdict::Unknown {
         return;

@@ -1,33 +1,34 @@
-//! The gate: an address that is no member's draws no more bytes than it sent.
+//! Checks the Gate invariant: a non-member never receives more bytes than it has sent.
 
 use std::collections::BTreeMap;
 
 use crate::limits::OUTSIDER_EXCESS_BYTES;
 
-/// Bytes in and out, by outsider.
+/// Counts the bytes that the agents exchange with each non-member.
 #[derive(Debug, Default)]
 pub(crate) struct GateOracle {
-    heard: BTreeMap<u16, u64>,
-    answered: BTreeMap<u16, u64>,
+    received: BTreeMap<u16, u64>,
+    sent: BTreeMap<u16, u64>,
 }
 
 impl GateOracle {
-    /// A outsider sent this much.
-    pub(crate) fn heard(&mut self, outsider: u16, bytes: usize) {
-        *self.heard.entry(outsider).or_default() += bytes as u64;
+    /// Records that an agent has received `bytes` bytes from `outsider`.
+    pub(crate) fn record_received(&mut self, outsider: u16, bytes: usize) {
+        *self.received.entry(outsider).or_default() += bytes as u64;
     }
 
-    /// A outsider was sent this much; what is wrong with that, if anything.
-    pub(crate) fn answered(&mut self, outsider: u16, bytes: usize) -> Option<String> {
-        let answered = self.answered.entry(outsider).or_default();
-        *answered += bytes as u64;
-        let heard = self.heard.get(&outsider).copied().unwrap_or(0);
-        (*answered > heard + OUTSIDER_EXCESS_BYTES)
-            .then(|| format!("a stranger sent {heard} bytes and drew {answered}"))
+    /// Records that an agent has sent `bytes` bytes to `outsider`. Returns a violation message if
+    /// `outsider` has now received more than it has sent.
+    pub(crate) fn record_sent(&mut self, outsider: u16, bytes: usize) -> Option<String> {
+        let sent = self.sent.entry(outsider).or_default();
+        *sent += bytes as u64;
+        let received = self.received.get(&outsider).copied().unwrap_or(0);
+        (*sent > received + OUTSIDER_EXCESS_BYTES)
+            .then(|| format!("a stranger sent {received} bytes and drew {sent}"))
     }
 
-    /// All that outsiders ever drew.
-    pub(crate) fn drawn(&self) -> u64 {
-        self.answered.values().sum()
+    /// Returns the total number of bytes that the agents have sent to non-members.
+    pub(crate) fn total_sent_bytes(&self) -> u64 {
+        self.sent.values().sum()
     }
 }

@@ -1,4 +1,5 @@
-//! Membership: nobody that is well is held for dead, and nobody is ill because another is dead.
+//! Checks that no healthy member is declared dead, and that a peer's crash does not degrade a
+//! node's local health.
 
 use watchfire_wire::Actor;
 
@@ -7,18 +8,18 @@ use crate::faults::Fault;
 use crate::limits;
 use crate::world::World;
 
-/// What a node says so soon after a stop, it worked out while it was stopped,
+/// The time after a pause within which a node's decisions are attributed to the pause, in
 /// microseconds.
 const RESUMED_US: u64 = 300_000;
 
-/// A member is well after running for this long, microseconds.
-const WELL_US: u64 = 500_000;
+/// The time for which a member must run undisturbed to count as healthy, in microseconds.
+const HEALTHY_US: u64 = 500_000;
 
-/// A death that somebody else spoke of so recently may be hearsay,
-/// microseconds.
-const HEARSAY_US: u64 = 20_000_000;
+/// The time after one member declares a death during which other members may merely be repeating
+/// the rumor, in microseconds.
+const RUMOR_US: u64 = 20_000_000;
 
-/// A node holds another for dead.
+/// Records that `observer` has declared `dead` dead, and checks that the declaration is justified.
 pub(crate) fn on_death(world: &mut World, observer: usize, dead: Actor) {
     let Some(&subject) = world.by_node.get(&dead.node) else {
         return;
@@ -37,13 +38,13 @@ pub(crate) fn on_death(world: &mut World, observer: usize, dead: Actor) {
             world.measures.detect_all_ms.push(took_ms);
         }
     }
-    judge_death_after_stall(world, observer, subject, is_running);
-    // A stopped, slow or unreachable member is rightly held for dead, and
-    // who was stopped itself may well be wrong and tell others.
+    check_death_after_stall(world, observer, subject, is_running);
+    // A paused, slow or unreachable member may be declared dead. A member that was itself paused
+    // may also be wrong and spread its error.
     let calm_since_us = world.last_disturbance_us() + limits::HEALTHY_AFTER_US;
-    // Who was put out hears nobody, and is right to hold them for dead.
-    let hears = !world.is_liar(observer);
-    if hears && is_running && world.net.is_fully_connected() && calm_since_us < world.now_us {
+    // An evicted member receives no replies, so it is right to declare the others dead.
+    let receives_replies = !world.is_liar(observer);
+    if receives_replies && is_running && world.net.is_fully_connected() && calm_since_us < world.now_us {
         world.measures.false_positives += 1;
         world.record_violation(Some(observer), "membership", || {
             format!("holds n{subject} for dead, which is alive and well")
@@ -51,36 +52,36 @@ pub(crate) fn on_death(world: &mut World, observer: usize, dead: Actor) {
     }
 }
 
-/// A node that was stopped itself has no right to hold others to a
-/// suspicion that ran out meanwhile: the refutation waits in its socket.
-fn judge_death_after_stall(world: &mut World, observer: usize, subject: usize, is_running: bool) {
+/// Checks that a node that has just resumed does not act on a suspicion that expired during its
+/// pause. The refutation may still be waiting in its socket.
+fn check_death_after_stall(world: &mut World, observer: usize, subject: usize, is_running: bool) {
     let now_us = world.now_us;
     let previous_us = std::mem::replace(&mut world.hosts[subject].died_us, now_us);
     let resumed_us = world.hosts[observer].stalled_until_us;
     let just_resumed = resumed_us > 0 && now_us - resumed_us.min(now_us) < RESUMED_US;
     let it = &world.hosts[subject];
-    let well_since_us = it.started_us.max(it.stalled_until_us).max(it.delayed_until_us);
-    let is_well = is_running && well_since_us + WELL_US < now_us;
-    let first_to_say = previous_us + HEARSAY_US < now_us;
-    let delivers = !world.options.faults.contains(Fault::Loss) && world.net.is_fully_connected();
-    let healed = world.healed_us + HEARSAY_US < now_us;
-    if just_resumed && is_well && first_to_say && delivers && healed {
+    let healthy_since_us = it.started_us.max(it.stalled_until_us).max(it.delayed_until_us);
+    let is_healthy = is_running && healthy_since_us + HEALTHY_US < now_us;
+    let is_first_to_declare = previous_us + RUMOR_US < now_us;
+    let is_reliable = !world.options.faults.contains(Fault::Loss) && world.net.is_fully_connected();
+    let healed = world.healed_us + RUMOR_US < now_us;
+    if just_resumed && is_healthy && is_first_to_declare && is_reliable && healed {
         world.record_violation(Some(observer), "membership", || {
             format!("was stopped and, going on, holds n{subject} for dead, which is well")
         });
     }
 }
 
-/// On a network that delivers, a dead peer is no sign of ill health of
-/// one's own.
-pub(crate) fn judge_health(world: &mut World) {
-    let delivers = !world.options.faults.iter().any(|fault| {
+/// Checks that a peer's crash does not raise any node's local health score above the limit on a
+/// reliable network.
+pub(crate) fn check_local_health(world: &mut World) {
+    let is_reliable = !world.options.faults.iter().any(|fault| {
         matches!(
             fault,
             Fault::Loss | Fault::Delay | Fault::Truncation | Fault::BitFlips | Fault::ClockRate
         )
     });
-    if world.phase != Phase::Crash || !delivers {
+    if world.phase != Phase::Crash || !is_reliable {
         return;
     }
     let worst = world

@@ -1,15 +1,15 @@
-//! The oracles: what must hold at every moment, and what must hold after calm.
-//! One file for each kind of invariant. They read the world and change nothing
-//! in it but what they remember (`memory`).
+//! The oracles, which check the invariants during a run and after the POP has converged. Each file
+//! covers one kind of invariant. Oracles read the world, and change only their own state and the
+//! measurements.
 
 pub(crate) mod bounds;
 mod convergence;
 mod coverage;
 pub(crate) mod events;
 mod gate;
-pub(crate) mod lies;
+pub(crate) mod forged_state;
 mod membership;
-pub(crate) mod memory;
+pub(crate) mod state;
 mod overrides;
 pub(crate) mod reports;
 pub(crate) mod truth;
@@ -20,36 +20,36 @@ use crate::action::Phase;
 use crate::limits;
 use crate::world::World;
 
-pub use memory::Violation;
+pub use state::Violation;
 
-/// What is checked again and again while a run goes on.
-pub(crate) fn sweep(world: &mut World) {
+/// Runs the periodic oracles.
+pub(crate) fn run_periodic_checks(world: &mut World) {
     world.oracles.sweeps += 1;
-    coverage::judge_coverage(world);
-    truth::judge_spread(world);
-    membership::judge_health(world);
-    convergence::judge_releases(world);
-    overrides::judge_overrides(world);
+    coverage::check_coverage(world);
+    truth::check_propagation_time(world);
+    membership::check_local_health(world);
+    convergence::check_release_precedence(world);
+    overrides::check_overrides(world);
     if world.simulates_cpu() {
-        bounds::judge_load(world);
+        bounds::check_load_bounds(world);
     }
     if world.oracles.sweeps.is_multiple_of(4) {
-        convergence::judge_equal_claims(world);
-        convergence::judge_equal_winners(world);
+        convergence::check_equal_claims(world);
+        convergence::check_equal_winners(world);
     }
     let calm_us = world.now_us - world.oracles.calm_since_us;
     if world.phase == Phase::Rest && calm_us > limits::CONVERGENCE_BOUND_US {
-        coverage::judge_single_prober(world);
+        coverage::check_single_prober(world);
     }
 }
 
-/// What must hold when a run ends, in peace.
-pub(crate) fn final_judgement(world: &mut World) {
-    coverage::judge_budget(world);
-    writes::judge_writes(world);
-    judge_rest(world);
-    overrides::judge_overrides(world);
-    bounds::judge_bounds(world);
+/// Runs the oracles that apply at the end of a run, after all faults have ended.
+pub(crate) fn run_final_checks(world: &mut World) {
+    coverage::check_duplicate_probes(world);
+    writes::check_total_writes(world);
+    check_steady_state(world);
+    overrides::check_overrides(world);
+    bounds::report_exceeded_bounds(world);
     let silent = world.fired.never_occurred(world.options.faults);
     if !silent.is_empty() {
         world.record_violation(None, "faults", || {
@@ -58,12 +58,12 @@ pub(crate) fn final_judgement(world: &mut World) {
     }
 }
 
-/// What must hold of a POP at rest: one prober for each check, and tables that agree and are
-/// right.
-pub(crate) fn judge_rest(world: &mut World) {
-    coverage::judge_single_prober(world);
-    convergence::judge_equal_claims(world);
-    convergence::judge_agreement(world);
-    truth::judge_truth(world);
-    truth::judge_shown(world);
+/// Checks the invariants of a converged POP: each check has one prober, and all tables agree and
+/// are correct.
+pub(crate) fn check_steady_state(world: &mut World) {
+    coverage::check_single_prober(world);
+    convergence::check_equal_claims(world);
+    convergence::check_replicas_agree(world);
+    truth::check_verdicts_match_origins(world);
+    truth::check_table_matches_published(world);
 }

@@ -1,5 +1,5 @@
-//! Operators' decisions: after calm every node goes by the same ones, which are
-//! the last that were made; none is lost, none comes back, and they end together.
+//! Checks the Overrides invariant: after convergence, every node applies the latest override for
+//! each name. No override is lost or reappears, and an override expires on all nodes together.
 
 use std::sync::Arc;
 
@@ -13,25 +13,25 @@ use crate::clock::{SECOND_US, WALL_START_MS};
 use crate::workload::overrides::NAMES;
 use crate::world::World;
 
-/// A decision is known to all that live on a whole network within this, though
-/// datagrams are lost, microseconds.
-const KNOWN_US: u64 = 4 * SECOND_US;
+/// The maximum time for an override to reach all running agents, in microseconds. The bound allows
+/// for packet loss, but not for a partition.
+const PROPAGATION_US: u64 = 4 * SECOND_US;
 
-/// It ends so close to when it was meant to, milliseconds.
-const END_MS: u64 = 1_500;
+/// The tolerance for the expiry time of an override, in milliseconds.
+const EXPIRY_TOLERANCE_MS: u64 = 1_500;
 
-/// A node is judged this long after its start, a network after it was made
-/// whole, and all after the last fault.
-const CALM_US: u64 = 12 * SECOND_US;
+/// The grace period after an agent's start, the end of a partition and the last fault, in
+/// microseconds.
+const GRACE_US: u64 = 12 * SECOND_US;
 
-/// Everybody who has had time to know goes by the last decision.
-pub(crate) fn judge_overrides(world: &mut World) {
+/// Checks that every agent that has had time to receive the latest override applies it.
+pub(crate) fn check_overrides(world: &mut World) {
     let now_us = world.now_us;
     let since = |us: u64| now_us.saturating_sub(us);
     let calm = world.phase != Phase::Turmoil
-        && since(world.oracles.calm_since_us) > CALM_US
+        && since(world.oracles.calm_since_us) > GRACE_US
         && world.net.is_fully_connected()
-        && since(world.healed_us) > CALM_US;
+        && since(world.healed_us) > GRACE_US;
     if !world.options.overrides || !calm {
         return;
     }
@@ -40,38 +40,38 @@ pub(crate) fn judge_overrides(world: &mut World) {
     for (&name, (decision, at_us)) in &world.oracles.overrides.last {
         let ends = decision
             .until_ms
-            .filter(|end| end.abs_diff(pop_ms) < END_MS);
-        if since(*at_us) < KNOWN_US || ends.is_some() {
+            .filter(|end| end.abs_diff(pop_ms) < EXPIRY_TOLERANCE_MS);
+        if since(*at_us) < PROPAGATION_US || ends.is_some() {
             continue;
         }
         let expected = (!decision.is_inactive(Some(pop_ms))).then_some(decision);
         for host in world.running_hosts() {
             let it = &world.hosts[host];
-            let Some(agent) = it.agent.as_ref().filter(|_| since(it.started_us) > CALM_US) else {
+            let Some(agent) = it.agent.as_ref().filter(|_| since(it.started_us) > GRACE_US) else {
                 continue;
             };
-            let says = agent.active_override(name);
+            let actual = agent.active_override(name);
             let now = it.clock.monotonic_time(now_us);
             let (shows, shows_it) = if name == POP {
-                shows_freeze(agent, expected.is_some(), now)
+                compare_table_freeze(agent, expected.is_some(), now)
             } else {
-                shows_override(agent, name, expected, now)
+                compare_table_override(agent, name, expected, now)
             };
-            if says != expected || !shows_it {
-                wrong = Some((host, name, format!("{says:?}, shown as {shows}"), expected));
+            if actual != expected || !shows_it {
+                wrong = Some((host, name, format!("{actual:?}, shown as {shows}"), expected));
             }
         }
     }
-    if let Some((host, name, says, expected)) = wrong {
+    if let Some((host, name, actual, expected)) = wrong {
         let expected = format!("{expected:?}");
         world.record_violation(Some(host), "overrides", || {
-            format!("at {pop_ms} of {name} it says {says}, and not {expected}")
+            format!("at {pop_ms} of {name} it says {actual}, and not {expected}")
         });
     }
 }
 
-/// What a table shows of a name that operators decide about, and whether it should.
-fn shows_override(
+/// Returns the forced verdict that the table shows for `name`, and whether it matches `expected`.
+fn compare_table_override(
     agent: &Agent,
     name: &str,
     expected: Option<&Arc<Decision>>,
@@ -82,26 +82,26 @@ fn shows_override(
     let shows = forced.map(|shown| shown.verdict);
     let shows_it = match expected {
         _ if shown.is_none() => true,
-        Some(decision) => shows == Some(verdict_of(decision.op)),
+        Some(decision) => shows == Some(forced_verdict(decision.op)),
         None => shows.is_none(),
     };
     (format!("{shows:?}"), shows_it)
 }
 
-/// The same of a freeze: the header says so, and so does each verdict that is not
-/// forced.
-fn shows_freeze(agent: &Agent, expected: bool, now: Time) -> (String, bool) {
-    let says = agent.pop_condition();
+/// Returns a description of the table's freeze state, and whether it matches `expected`. A freeze
+/// must show in the header and in every entry that is not forced.
+fn compare_table_freeze(agent: &Agent, expected: bool, now: Time) -> (String, bool) {
+    let actual = agent.pop_condition();
     let kept = |name: &&str| {
         let flags = agent.table_entry(name, now).map(|shown| shown.flags);
         flags.is_none_or(|flags| flags.contains(Flags::FROZEN) || flags.contains(Flags::FORCED))
     };
     let keeps = NAMES.iter().filter(|&&name| name != POP).all(kept);
-    let shows_it = (says == Condition::Frozen) == expected && (keeps || !expected);
-    (format!("{says}, names kept: {keeps}"), shows_it)
+    let shows_it = (actual == Condition::Frozen) == expected && (keeps || !expected);
+    (format!("{actual}, names kept: {keeps}"), shows_it)
 }
 
-const fn verdict_of(op: Op) -> TableVerdict {
+const fn forced_verdict(op: Op) -> TableVerdict {
     match op {
         Op::Up => TableVerdict::Up,
         Op::Down => TableVerdict::Down,

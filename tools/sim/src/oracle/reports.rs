@@ -31,7 +31,7 @@ const REPORT_DATAGRAMS: f64 = 20.0;
 /// of it.
 const CONTROL_PROBES: f64 = 4.0;
 
-/// What the oracles remember of failure reports.
+/// The oracles' state for failure reports.
 #[derive(Debug, Default)]
 pub(crate) struct ReportMemory {
     /// The state of each process, by host and boot count.
@@ -52,7 +52,7 @@ struct Process {
 }
 
 impl Process {
-    fn of(world: &mut World, host: usize) -> &mut Self {
+    fn get_or_insert(world: &mut World, host: usize) -> &mut Self {
         // The core's buckets hold whole tokens, and also keep the fraction of the next one.
         let bucket = |per_s, burst| TokenBucket::new(per_s, burst + 1.0);
         let processes = &mut world.oracles.reports.processes;
@@ -67,7 +67,7 @@ impl Process {
     }
 
     /// Records a triggered probe, and returns the bound that it exceeds.
-    fn trigger(&mut self, now_us: u64, check: u32) -> Option<String> {
+    fn record_triggered_probe(&mut self, now_us: u64, check: u32) -> Option<String> {
         let last = self.triggered.get(&check).copied();
         let last = last.filter(|(at_us, _)| now_us - at_us < TRIGGER_PAUSE_US);
         let earlier = last.map_or(0, |(_, earlier)| earlier + 1);
@@ -88,7 +88,7 @@ impl Process {
 }
 
 /// Checks the bounds when `host` brings the next probe of `check` forward.
-pub(crate) fn judge_early_probe(world: &mut World, host: usize, check: u32) {
+pub(crate) fn check_early_probe(world: &mut World, host: usize, check: u32) {
     let (now, id) = (world.monotonic_time(host), world.catalog.check_id(check));
     let Some(agent) = &world.hosts[host].agent else {
         return;
@@ -96,7 +96,7 @@ pub(crate) fn judge_early_probe(world: &mut World, host: usize, check: u32) {
     let triggers = agent.node().reports().recent_triggered_probes(now, id);
     let exceeded = if triggers.is_some_and(|it| it.last_at == now) {
         world.measures.triggered_probes += 1;
-        Process::of(world, host).trigger(now.0, check)
+        Process::get_or_insert(world, host).record_triggered_probe(now.0, check)
     } else if world.hosts[host].failed.contains(&check) {
         // The owner repeats a failed probe before it acts on a Down that has waited.
         None
@@ -107,17 +107,17 @@ pub(crate) fn judge_early_probe(world: &mut World, host: usize, check: u32) {
     } else {
         world.measures.control_probes += 1;
         let families = 1.0 + f64::from(u8::from(world.options.has_ipv6()));
-        let bucket = &mut Process::of(world, host).control_probes;
+        let bucket = &mut Process::get_or_insert(world, host).control_probes;
         let excess = bucket.consume(now.0, 1.0 / families);
         excess.map(|_| format!("more than {CONTROL_PROBES} control probes per second"))
     };
-    if let Some(words) = exceeded {
-        world.record_violation(Some(host), "budget", || words);
+    if let Some(description) = exceeded {
+        world.record_violation(Some(host), "budget", || description);
     }
 }
 
 /// Checks the protocol version of a datagram from `host` to `target`, and the sender's rates.
-pub(crate) fn judge_datagram(world: &mut World, host: usize, target: usize, bytes: &[u8]) {
+pub(crate) fn check_sent_datagram(world: &mut World, host: usize, target: usize, bytes: &[u8]) {
     let Ok(frame::Header { protocol, .. }) = frame::peek(bytes) else {
         return;
     };
@@ -132,7 +132,7 @@ pub(crate) fn judge_datagram(world: &mut World, host: usize, target: usize, byte
     }
     let (now_us, is_report) = (world.monotonic_time(host).0, protocol == PROTOCOL_REPORTS);
     world.measures.report_datagrams += u64::from(is_report);
-    let process = Process::of(world, host);
+    let process = Process::get_or_insert(world, host);
     let all = process.datagrams.consume(now_us, 1.0).map(|_| "datagrams");
     let reports = (process.report_datagrams).consume(now_us, f64::from(u8::from(is_report)));
     if let Some(what) = all.or(reports.map(|_| "datagrams with reports")) {
@@ -141,11 +141,11 @@ pub(crate) fn judge_datagram(world: &mut World, host: usize, target: usize, byte
 }
 
 /// Checks that the brake engages and releases only with a reason, and that no member turns blind.
-pub(crate) fn judge_event(world: &mut World, host: usize, event: &Event) {
+pub(crate) fn check_brake_event(world: &mut World, host: usize, event: &Event) {
     let Some(reports) = world.options.reports else {
         return;
     };
-    let words = match event {
+    let description = match event {
         Event::Braked { .. } if !reports.scenario.may_brake() => {
             "engaged the brake, although the uplink works and few origins have failed"
         }
@@ -156,12 +156,12 @@ pub(crate) fn judge_event(world: &mut World, host: usize, event: &Event) {
         _ => return,
     };
     if world.options.faults.is_empty() {
-        world.record_violation(Some(host), "brake", || words.to_owned());
+        world.record_violation(Some(host), "brake", || description.to_owned());
     }
 }
 
 /// Records that a proxy has reported `checks`.
-pub(crate) fn note_reports(world: &mut World, checks: &[u32]) {
+pub(crate) fn record_reports(world: &mut World, checks: &[u32]) {
     world.measures.proxy_reports += checks.len() as u64;
     for &check in checks {
         let first_us = world.oracles.reports.first_report_us.entry(check);
@@ -173,7 +173,7 @@ pub(crate) fn note_reports(world: &mut World, checks: &[u32]) {
 }
 
 /// Records a probe of `check`, as its origin sees it.
-pub(crate) fn note_probe(world: &mut World, check: u32) {
+pub(crate) fn record_probe(world: &mut World, check: u32) {
     if let Some(first_us) = world.oracles.reports.first_report_us.get(&check) {
         let after_ms = (world.now_us - first_us) as f64 / 1e3;
         world.measures.report_to_probe_ms.push(after_ms);
@@ -181,11 +181,11 @@ pub(crate) fn note_probe(world: &mut World, check: u32) {
 }
 
 /// Records that the table of `host` has changed to Down for `check`.
-pub(crate) fn note_down(world: &mut World, host: usize, check: u32) {
+pub(crate) fn record_down_verdict(world: &mut World, host: usize, check: u32) {
     let Some(&first_us) = world.oracles.reports.first_report_us.get(&check) else {
         return;
     };
-    if let Some((_, earlier)) = Process::of(world, host).triggered.get_mut(&check) {
+    if let Some((_, earlier)) = Process::get_or_insert(world, host).triggered.get_mut(&check) {
         *earlier = 0;
     }
     let shows_down = |host: usize| {

@@ -1,4 +1,5 @@
-//! Truthfulness and nothing lost: what tables say against how origins behave.
+//! Checks the Truthfulness and Nothing lost invariants, which compare the tables with the actual
+//! state of the origins.
 
 use watchfire_core::io::Published;
 use watchfire_core::overrides::POP;
@@ -9,9 +10,9 @@ use crate::faults::Fault;
 use crate::limits;
 use crate::world::World;
 
-/// A verdict that was written long ago, on a whole network, is in every
-/// living table unless a newer one came.
-pub(crate) fn judge_spread(world: &mut World) {
+/// Checks that each verdict reaches every running agent's table in time, unless the network is
+/// partitioned or a newer verdict supersedes it.
+pub(crate) fn check_propagation_time(world: &mut World) {
     if !world.net.is_fully_connected() {
         return;
     }
@@ -22,13 +23,14 @@ pub(crate) fn judge_spread(world: &mut World) {
     };
     world.oracles.spreading.remove(&check);
     let lacks = |host: usize| watch.missing[host / 64] & (1 << (host % 64)) != 0;
-    // Whoever has seen it goes by a newer one now, that was no change to its author: a
-    // member that took over too early said *unknown* for a moment.
+    // The verdict is superseded if every host that received it now shows another one, although its
+    // author saw no transition. This happens when a member takes over too early and briefly
+    // publishes Unknown.
     let shows = |host: usize| world.hosts[host].table.verdicts[check as usize];
     let is_overtaken = world
         .running_hosts()
         .filter(|&host| !lacks(host))
-        .all(|host| shows(host).is_some_and(|says| says.verdict != watch.verdict));
+        .all(|host| shows(host).is_some_and(|actual| actual.verdict != watch.verdict));
     if is_overtaken {
         return;
     }
@@ -41,9 +43,9 @@ pub(crate) fn judge_spread(world: &mut World) {
     });
 }
 
-/// What the real table says, to a reader, is what the POP holds, unless operators
-/// decided otherwise.
-pub(crate) fn judge_shown(world: &mut World) {
+/// Checks that a reader of each table sees the verdicts that the node has published, except under
+/// an override or a freeze.
+pub(crate) fn check_table_matches_published(world: &mut World) {
     for host in world.running_hosts().collect::<Vec<_>>() {
         let it = &world.hosts[host];
         let now = it.clock.monotonic_time(world.now_us);
@@ -58,7 +60,7 @@ pub(crate) fn judge_shown(world: &mut World) {
                 return None;
             }
             let shown = agent.table_entry(name, now).map(|entry| entry.verdict);
-            // What was measured and is not decided leaves what was there.
+            // An Unknown verdict leaves the previous table entry in place.
             let decided = held.verdict != Verdict::Unknown;
             (decided && shown != Some(held.verdict.into())).then_some((check, held, shown))
         });
@@ -71,38 +73,38 @@ pub(crate) fn judge_shown(world: &mut World) {
     }
 }
 
-/// After calm, every table of a node that has the check says how the
-/// origin behaves.
-pub(crate) fn judge_truth(world: &mut World) {
+/// Checks that, after convergence, every node that has a check shows the actual state of its
+/// origin.
+pub(crate) fn check_verdicts_match_origins(world: &mut World) {
     for check in 0..world.options.checks as u32 {
         let truth = world.origins.expected_verdict(check);
         let wrong = world.running_hosts().find(|&host| {
             let it = &world.hosts[host];
             it.config[check as usize]
-                && it.table.verdicts[check as usize].is_none_or(|says| says.verdict != truth)
+                && it.table.verdicts[check as usize].is_none_or(|actual| actual.verdict != truth)
         });
         if let Some(host) = wrong {
-            let says = world.hosts[host].table.verdicts[check as usize];
+            let actual = world.hosts[host].table.verdicts[check as usize];
             let changed_ms = world.oracles.changed_us[check as usize] / 1_000;
             let probing: Vec<usize> = world.hosts_probing(check).collect();
             world.record_violation(Some(host), "truth", || {
-                format!("check {check} is {truth}, the table says {says:?}; a table changed last at {changed_ms} ms, nodes {probing:?} probe it")
+                format!("check {check} is {truth}, the table says {actual:?}; a table changed last at {changed_ms} ms, nodes {probing:?} probe it")
             });
             return;
         }
     }
 }
 
-/// Whatever happens to names: an origin that never failed keeps the verdict that a
-/// server has once shown of it.
-pub(crate) fn judge_kept(
+/// Checks that an origin that has never failed stays Up on a host, regardless of DNS changes and
+/// resolver failures.
+pub(crate) fn check_verdict_survives_dns_changes(
     world: &mut World,
     host: usize,
     check: u32,
     old: Option<Published>,
     new: Option<Published>,
 ) {
-    let lies = [
+    let probe_faults = [
         Fault::LostProbe,
         Fault::Blind,
         Fault::Unmeasurable,
@@ -110,7 +112,7 @@ pub(crate) fn judge_kept(
     ];
     let faults = &world.options.faults;
     if world.dns.is_none()
-        || lies.iter().any(|fault| faults.contains(*fault))
+        || probe_faults.iter().any(|fault| faults.contains(*fault))
         || world.origins.was_unhealthy_since(check, 0)
     {
         return;

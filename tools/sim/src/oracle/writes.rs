@@ -1,4 +1,4 @@
-//! A node writes only what it has found, and probing alone writes nothing.
+//! Checks that a node writes only its own probe results, and that steady probing causes no writes.
 
 use watchfire_wire::CheckId;
 use watchfire_wire::message::replica::Hold;
@@ -9,26 +9,26 @@ use crate::limits;
 use crate::world::World;
 use crate::world::host::LastWrite;
 
-/// A node's prober reports: it has something to write by. What it wrote
-/// before was by earlier outcomes, though no table showed it yet.
-pub(crate) fn note_outcome(world: &mut World, host: usize, check: u32) {
-    judge_write(world, host, check);
+/// Records a probe outcome, which justifies the next write of `check` by `host`. First checks any
+/// earlier write that no table has shown yet, because that write needs an earlier outcome.
+pub(crate) fn record_outcome(world: &mut World, host: usize, check: u32) {
+    check_write_has_outcome(world, host, check);
     world.hosts[host].writes.entry(check).or_default().reported = true;
 }
 
-/// A node writes only after a measured outcome of its own.
-pub(crate) fn judge_write(world: &mut World, host: usize, check: u32) {
+/// Checks that `host` has written a slot for `check` only after an outcome of its own probe.
+pub(crate) fn check_write_has_outcome(world: &mut World, host: usize, check: u32) {
     let id = world.catalog.check_id(check);
     let it = &mut world.hosts[host];
     let Some(agent) = &it.agent else { return };
-    let Some(seq) = own_slot(agent, id) else {
+    let Some(seq) = own_measured_slot_seq(agent, id) else {
         return;
     };
     let epoch = agent.actor().epoch;
     let written = it.writes.entry(check).or_default();
     let is_new = seq > written.seq || epoch != written.epoch;
-    let is_anew = written.epoch != 0 && epoch != written.epoch;
-    if is_new && !is_anew && !written.reported {
+    let is_new_epoch = written.epoch != 0 && epoch != written.epoch;
+    if is_new && !is_new_epoch && !written.reported {
         world.record_violation(Some(host), "writes", || {
             format!("wrote of check {check} without an outcome of its own")
         });
@@ -41,12 +41,12 @@ pub(crate) fn judge_write(world: &mut World, host: usize, check: u32) {
     }
 }
 
-/// On a network that delivers, a whole run costs one write for each begun
-/// and each ended watch over a check, and one for each transition: whoever
-/// is overtaken by a release must not have to say again what it said.
-pub(crate) fn judge_writes(world: &mut World) {
-    let gentle = |fault| matches!(fault, Fault::Drain | Fault::Capacity);
-    if !world.options.faults.iter().all(gentle) {
+/// Checks that a run without disruptive faults needs only about one write for each start and stop
+/// of a check and for each transition. In particular, a release must not force the new owner to
+/// repeat its write.
+pub(crate) fn check_total_writes(world: &mut World) {
+    let is_graceful = |fault| matches!(fault, Fault::Drain | Fault::Capacity);
+    if !world.options.faults.iter().all(is_graceful) {
         return;
     }
     let written: u64 = world.agents().map(|agent| agent.last_written_seq()).sum();
@@ -61,8 +61,8 @@ pub(crate) fn judge_writes(world: &mut World) {
     }
 }
 
-/// Probing alone writes nothing: only changes do.
-pub(crate) fn judge_quiet_writes(world: &mut World) {
+/// Checks that the idle phase, in which no verdict changes, causes almost no writes.
+pub(crate) fn check_idle_writes(world: &mut World) {
     let written: u64 = world.agents().map(|agent| agent.last_written_seq()).sum();
     let writes = written.saturating_sub(world.oracles.written_before);
     let checks = world.options.checks as u64;
@@ -74,9 +74,9 @@ pub(crate) fn judge_quiet_writes(world: &mut World) {
     }
 }
 
-/// The sequence number of a node's own live slot on a check, unless that says
-/// that nothing could be measured.
-fn own_slot(agent: &Agent, check: CheckId) -> Option<u64> {
+/// Returns the sequence number of the agent's own live slot for `check`, unless the slot's outcome
+/// is *not measured*.
+fn own_measured_slot_seq(agent: &Agent, check: CheckId) -> Option<u64> {
     let slot = agent.node().store().find_slot(agent.actor(), check)?;
     let measured = slot.value.reason.unmeasured().is_none();
     (slot.hold == Hold::Live && measured).then_some(slot.seq)

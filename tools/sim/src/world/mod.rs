@@ -30,7 +30,7 @@ use crate::faults::{Fault, FaultCounts};
 use crate::load::LoadMonitor;
 use crate::measure::Measures;
 use crate::options::Options;
-use crate::oracle::memory::Oracles;
+use crate::oracle::state::Oracles;
 use crate::trace::History;
 use crate::uplink::Uplink;
 use crate::world::catalog::Catalog;
@@ -181,7 +181,7 @@ impl World {
     /// Restarts the coverage deadline of each check that `host` probes, to allow for a takeover.
     pub(crate) fn reset_coverage_deadlines(&mut self, host: usize) {
         for &check in &self.hosts[host].probed {
-            self.oracles.coverage.excuse(check, self.now_us);
+            self.oracles.coverage.reset_deadline(check, self.now_us);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Lies end with the liar.
+//! Checks that forged state disappears after the malicious member dies or is evicted.
 
 use watchfire_core::node::Node;
 use watchfire_core::swim::State;
@@ -10,13 +10,13 @@ use crate::limits;
 use crate::world::World;
 use crate::world::liar::{FAR_FUTURE_MS, Liar};
 
-/// Once it is known to be dead nobody goes by its slot against a living one's.
-pub(crate) fn judge_dead(world: &mut World) {
+/// Checks that no agent prefers a slot of the dead malicious member to a live member's slot.
+pub(crate) fn check_dead_liar_is_outranked(world: &mut World) {
     let Some(liar) = &world.liar else { return };
     let node = liar.actor.node;
     let wrong = world.running_hosts().find_map(|host| {
         let agent = world.hosts[host].agent.as_ref()?;
-        (host != liar.host).then_some((host, goes_by(agent.node(), node, &world.catalog.ids)?))
+        (host != liar.host).then_some((host, find_check_won_by_dead_member(agent.node(), node, &world.catalog.ids)?))
     });
     if let Some((host, check)) = wrong {
         world.record_violation(Some(host), "lies", || {
@@ -25,64 +25,65 @@ pub(crate) fn judge_dead(world: &mut World) {
     }
 }
 
-/// Half a minute after its end nothing of it is left.
-pub(crate) fn judge_lies(world: &mut World, liar: &Liar) {
+/// Checks that no honest agent's state or table still contains forged data from `liar`.
+pub(crate) fn check_forged_state_is_gone(world: &mut World, liar: &Liar) {
     let honest: Vec<usize> = world.running_hosts().filter(|&it| it != liar.host).collect();
-    let remains = left_in_states(world, liar, &honest).or_else(|| left_in_tables(world, &honest));
-    if let Some((host, words)) = remains {
+    let remains = find_forged_state(world, liar, &honest).or_else(|| find_wrong_verdict(world, &honest));
+    if let Some((host, description)) = remains {
         let strategy = liar.strategy;
         world.record_violation(Some(host), "lies", || {
             format!(
-                "{} s after the liar's end ({strategy:?}): {words}",
+                "{} s after the liar's end ({strategy:?}): {description}",
                 limits::FORGED_STATE_BOUND_US / SECOND_US
             )
         });
     }
 }
 
-/// What is wrong with what an honest node holds.
-fn left_in_states(world: &World, liar: &Liar, honest: &[usize]) -> Option<(usize, String)> {
-    // A dead member's last slots stay for a while, one for each check, and so do
-    // releases of those from whom it took checks.
+/// Returns the first host in `honest` whose state still shows an effect of the attack, with a
+/// description.
+fn find_forged_state(world: &World, liar: &Liar, honest: &[usize]) -> Option<(usize, String)> {
+    // The dead member's last slot for each check remains for a while, and so do the releases of the
+    // members from which it took checks.
     let most = liar.slots_before + liar.slots_before / 5 + 2 * world.catalog.ids.len();
     honest.iter().find_map(|&host| {
         let agent = world.hosts[host].agent.as_ref()?;
         let node = agent.node();
         let slots = node.store().len();
-        let is_lost = |&&other: &&usize| !knows(node, &world.hosts[other].name);
-        let words = if slots > most {
+        let is_lost = |&&other: &&usize| !is_member_alive(node, &world.hosts[other].name);
+        let description = if slots > most {
             format!("it holds {slots} slots, {most} at most are due")
         } else if let Some(lost) = honest.iter().find(is_lost) {
             format!("n{lost}, which is honest, is no member to it")
-        } else if greatest_term(node) > world.wall_ms(host) + FAR_FUTURE_MS {
+        } else if max_term(node) > world.wall_ms(host) + FAR_FUTURE_MS {
             "it holds terms from far ahead of the time".to_owned()
         } else {
-            let outsiders = outsiders(node, world);
+            let outsiders = nonexistent_members(node, world);
             format!("a member that there is not: {}", outsiders.first()?)
         };
-        Some((host, words))
+        Some((host, description))
     })
 }
 
-/// What is wrong with what an honest node's table says.
-fn left_in_tables(world: &World, honest: &[usize]) -> Option<(usize, String)> {
+/// Returns the first host in `honest` whose table has a wrong verdict, with a description.
+fn find_wrong_verdict(world: &World, honest: &[usize]) -> Option<(usize, String)> {
     (0..world.options.checks as u32).find_map(|check| {
         let truth = world.origins.expected_verdict(check);
         honest.iter().find_map(|&host| {
-            let says = world.hosts[host].table.verdicts[check as usize];
-            let is_wrong = says.is_none_or(|says| says.verdict != truth);
+            let actual = world.hosts[host].table.verdicts[check as usize];
+            let is_wrong = actual.is_none_or(|actual| actual.verdict != truth);
             is_wrong.then(|| {
                 (
                     host,
-                    format!("of check {check}, which is {truth}, it says {says:?}"),
+                    format!("of check {check}, which is {truth}, it says {actual:?}"),
                 )
             })
         })
     })
 }
 
-/// The greatest term that a node holds.
-fn greatest_term(node: &Node) -> u64 {
+/// Returns the highest term of any slot that `node` stores.
+fn max_term(node: &Node) -> u64 {
     let store = node.store();
     let slots = store
         .iter_log_positions()
@@ -90,14 +91,14 @@ fn greatest_term(node: &Node) -> u64 {
     slots.map(|slot| slot.term).max().unwrap_or(0)
 }
 
-/// Whether a member of this name lives, as far as a node knows.
-fn knows(node: &Node, name: &str) -> bool {
+/// Returns whether `node` considers the member `name` alive.
+fn is_member_alive(node: &Node, name: &str) -> bool {
     let member = node.member(NodeId::of_name(name));
     member.is_some_and(|member| member.state == State::Alive)
 }
 
-/// Members that live to a node and are none of these.
-fn outsiders(node: &Node, world: &World) -> Vec<String> {
+/// Returns the names of the members that `node` considers live but that do not exist in `world`.
+fn nonexistent_members(node: &Node, world: &World) -> Vec<String> {
     let members = node.members();
     members
         .filter(|it| it.state.is_living() && !world.by_node.contains_key(&it.actor.node))
@@ -105,9 +106,9 @@ fn outsiders(node: &Node, world: &World) -> Vec<String> {
         .collect()
 }
 
-/// A check on which a node goes by the slot of a dead one though it holds a live
-/// one of another that lives.
-fn goes_by(node: &Node, dead: NodeId, checks: &[CheckId]) -> Option<usize> {
+/// Returns the index of a check for which `node` publishes the verdict of `dead`, although it
+/// stores a live slot from an alive member.
+fn find_check_won_by_dead_member(node: &Node, dead: NodeId, checks: &[CheckId]) -> Option<usize> {
     checks.iter().position(|&check| {
         let by = node
             .published_verdict(check)
