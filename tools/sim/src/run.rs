@@ -34,7 +34,7 @@ pub struct SeedResult {
 /// Runs `seed` to completion, and returns its result together with `trace`.
 #[must_use]
 pub fn run_seed(options: Options, seed: u64, trace: History) -> (SeedResult, History) {
-    let plan = workload::plan(&options, &mut SeededRng::new(seed).fork(2));
+    let plan = workload::plan_run(&options, &mut SeededRng::new(seed).fork(2));
     let mut world = World::new(options, seed, trace);
     course::run(&mut world, plan);
     let result = SeedResult {

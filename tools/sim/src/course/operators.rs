@@ -5,7 +5,7 @@ use std::sync::Arc;
 use watchfire_core::overrides::{DecisionRequest, Op, member_key};
 
 use crate::course::feed;
-use crate::workload::overrides::NAMES;
+use crate::workload::overrides::OVERRIDE_TARGETS;
 use crate::world::World;
 
 /// An operator decides at this host, or at the next that lives.
@@ -15,7 +15,7 @@ pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms
     if world.hosts[host].agent.is_none() || stalled {
         return;
     }
-    let name = NAMES[name];
+    let name = OVERRIDE_TARGETS[name];
     let request = DecisionRequest {
         op,
         names: vec![name.into()],

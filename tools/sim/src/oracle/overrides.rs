@@ -10,7 +10,7 @@ use watchfire_wire::Time;
 use crate::action::Phase;
 use crate::agent::Agent;
 use crate::clock::{SECOND_US, WALL_START_MS};
-use crate::workload::overrides::NAMES;
+use crate::workload::overrides::OVERRIDE_TARGETS;
 use crate::world::World;
 
 /// The maximum time for an override to reach all running agents, in microseconds. The bound allows
@@ -96,7 +96,7 @@ fn compare_table_freeze(agent: &Agent, expected: bool, now: Time) -> (String, bo
         let flags = agent.table_entry(name, now).map(|shown| shown.flags);
         flags.is_none_or(|flags| flags.contains(Flags::FROZEN) || flags.contains(Flags::FORCED))
     };
-    let keeps = NAMES.iter().filter(|&&name| name != POP).all(kept);
+    let keeps = OVERRIDE_TARGETS.iter().filter(|&&name| name != POP).all(kept);
     let shows_it = (actual == Condition::Frozen) == expected && (keeps || !expected);
     (format!("{actual}, names kept: {keeps}"), shows_it)
 }

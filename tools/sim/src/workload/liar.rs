@@ -1,4 +1,4 @@
-//! When a member lies, and its end.
+//! Plans the attack of a malicious member and its death or eviction.
 
 use std::time::Duration;
 
@@ -8,14 +8,15 @@ use crate::action::{Action, Plan};
 use crate::clock::SECOND_US;
 use crate::limits;
 
-/// When it lies, and its end, within this stretch.
-pub(super) fn plan(nodes: usize, rng: &mut SeededRng, from_us: u64, end_us: u64) -> Plan {
+/// Returns the actions of an attack that starts after `from_us`. The malicious member is killed or
+/// evicted 12 s before `end_us`.
+pub(super) fn plan_attack(nodes: usize, rng: &mut SeededRng, from_us: u64, end_us: u64) -> Plan {
     let host = rng.index(nodes);
     let evict = rng.chance(0.5);
     let dies_us = end_us - 12 * SECOND_US;
     let mut plan = vec![(from_us + SECOND_US, Action::Lie { host })];
     let mut at_us = from_us + SECOND_US;
-    // One that was put out goes on for as long as it likes.
+    // An evicted member keeps sending until the final check.
     let stops_us = if evict {
         dies_us + limits::FORGED_STATE_BOUND_US
     } else {
@@ -30,7 +31,7 @@ pub(super) fn plan(nodes: usize, rng: &mut SeededRng, from_us: u64, end_us: u64)
         plan.push((dies_us + 6 * SECOND_US, Action::JudgeDead));
     }
     plan.push((dies_us + limits::FORGED_STATE_BOUND_US, Action::JudgeLies));
-    // Its name comes back when it has been forgotten.
+    // The host rejoins under the same name after the other members have forgotten it.
     plan.push((
         dies_us + limits::FORGED_STATE_BOUND_US + 12 * SECOND_US,
         Action::Boot { host },

@@ -1,13 +1,13 @@
-//! What a run goes through, laid out in advance from its seed: the standard
-//! workload, and before it, if faults were asked for, a stretch of turmoil.
+//! Builds the plan of a run from its seed. The plan contains the workload, preceded by a fault
+//! phase if any scheduled faults are enabled.
 //!
-//! It only says what shall happen when; [`course`](crate::course) makes it happen.
+//! This module only schedules actions. The [driver](crate::course) executes them.
 mod liar;
-mod names;
+mod dns;
 pub(crate) mod overrides;
 mod reports;
-mod series;
-mod turmoil;
+mod outage_series;
+mod fault_phase;
 mod uplink;
 
 use watchfire_testkit::SeededRng;
@@ -19,58 +19,58 @@ use crate::options::Options;
 use crate::uplink::Uplink;
 use crate::world::origin::OriginHealth;
 
-use turmoil::{Turmoil, some_checks};
+use fault_phase::{FaultPlanner, sample_checks};
 
-/// How long turmoil lasts, seconds.
-const TURMOIL_S: u64 = 60;
+/// The duration of the fault phase, in seconds.
+const FAULT_PHASE_S: u64 = 60;
 
-/// Lays out a run.
+/// Returns all actions of a run with `options`, sorted by time.
 #[must_use]
-pub(crate) fn plan(options: &Options, rng: &mut SeededRng) -> Plan {
+pub(crate) fn plan_run(options: &Options, rng: &mut SeededRng) -> Plan {
     let mut plan = Plan::new();
-    let mut at_us = settle(options, rng, &mut plan);
+    let mut at_us = plan_startup(options, rng, &mut plan);
     let settled_us = at_us;
     if options.faults.iter().any(Fault::is_scheduled_event) {
         plan.push((at_us, Action::Phase(Phase::Turmoil)));
-        let end_us = at_us + TURMOIL_S * SECOND_US;
-        Turmoil {
+        let end_us = at_us + FAULT_PHASE_S * SECOND_US;
+        FaultPlanner {
             options,
             rng,
             plan: &mut plan,
             from_us: at_us,
             end_us,
         }
-        .lay_out();
+        .schedule_faults();
         at_us = end_us;
         plan.push((at_us, Action::Phase(Phase::Calm)));
         at_us += 20 * SECOND_US;
     }
     if options.by_name {
-        at_us = at_us.max(names::plan(settled_us, &mut plan));
+        at_us = at_us.max(dns::plan_dns_faults(settled_us, &mut plan));
     }
     match (options.reports, options.uplink) {
-        (Some(it), _) => reports::plan(options, it, rng, (settled_us, at_us), &mut plan),
-        (None, Some(Uplink::Series)) => series::plan(options, rng, at_us, &mut plan),
-        (None, Some(uplink)) => uplink::plan(options, uplink, at_us, &mut plan),
-        (None, None) => standard(options, rng, at_us, &mut plan),
+        (Some(it), _) => reports::plan_report_scenario(options, it, rng, (settled_us, at_us), &mut plan),
+        (None, Some(Uplink::Series)) => outage_series::plan_outage_series(options, rng, at_us, &mut plan),
+        (None, Some(uplink)) => uplink::plan_uplink_scenario(options, uplink, at_us, &mut plan),
+        (None, None) => plan_standard_workload(options, rng, at_us, &mut plan),
     }
     if options.overrides && options.uplink.is_some_and(Uplink::has_no_outage) {
-        overrides::plan_some(settled_us, &mut plan);
+        overrides::plan_fixed_overrides(settled_us, &mut plan);
     } else if options.overrides && options.uplink != Some(Uplink::Series) {
         let mut rng = rng.fork(0x0f);
-        overrides::plan(options, &mut rng, settled_us, &mut plan);
+        overrides::plan_random_overrides(options, &mut rng, settled_us, &mut plan);
     }
-    // Stable: what was laid out first happens first.
+    // The sort is stable, so simultaneous actions keep the order in which they were added.
     plan.sort_by_key(|(at_us, _)| *at_us);
     plan
 }
 
-fn settle(options: &Options, rng: &mut SeededRng, plan: &mut Plan) -> u64 {
+fn plan_startup(options: &Options, rng: &mut SeededRng, plan: &mut Plan) -> u64 {
     plan.push((0, Action::Phase(Phase::Settle)));
     for host in 0..options.nodes {
         let at_us = rng.below(500_000);
         if options.faults.contains(Fault::LateConfig) && rng.chance(0.5) {
-            let late = some_checks(rng, options.checks, 0.5);
+            let late = sample_checks(rng, options.checks, 0.5);
             plan.push((
                 at_us,
                 Action::Take {
@@ -90,7 +90,7 @@ fn settle(options: &Options, rng: &mut SeededRng, plan: &mut Plan) -> u64 {
     15 * SECOND_US
 }
 
-fn standard(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Plan) {
+fn plan_standard_workload(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Plan) {
     let interval_us = options.interval_us;
     let mut at_us = from_us;
     plan.push((at_us, Action::Phase(Phase::Single)));
@@ -108,7 +108,7 @@ fn standard(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Pla
         at_us += 8 * interval_us;
     }
     plan.push((at_us, Action::Phase(Phase::Mass)));
-    let half = some_checks(rng, options.checks, 0.5);
+    let half = sample_checks(rng, options.checks, 0.5);
     for health in [OriginHealth::Refusing, OriginHealth::Good] {
         plan.push((
             at_us,
@@ -152,7 +152,7 @@ mod tests {
             faults: FaultSet::ALL,
             ..Options::default()
         };
-        let plan = plan(&options, &mut SeededRng::new(3));
+        let plan = plan_run(&options, &mut SeededRng::new(3));
         assert!(plan.is_sorted_by_key(|(at_us, _)| *at_us));
         assert_eq!(
             plan.last().map(|(_, action)| action),
@@ -165,8 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn without_faults_there_is_no_turmoil() {
-        let plan = plan(&Options::default(), &mut SeededRng::new(3));
+    fn a_run_without_faults_has_no_fault_phase() {
+        let plan = plan_run(&Options::default(), &mut SeededRng::new(3));
         assert!(!plan.contains(&(15 * SECOND_US, Action::Phase(Phase::Turmoil))));
     }
 }

@@ -1,4 +1,4 @@
-//! Decisions of operators, and one wall clock that is wrong.
+//! Plans operators' overrides, and the offset of one host's wall clock.
 
 use watchfire_core::overrides::{Op, POP};
 use watchfire_testkit::SeededRng;
@@ -8,31 +8,31 @@ use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
 
-/// Names that are decided about: two origins, one that nobody has, and the POP, which
-/// is frozen.
-pub(crate) const NAMES: [&str; 4] = ["origin-0", "origin-1", "not-configured", POP];
+/// The targets of overrides: two origins, a name that is not configured, and the POP itself, which
+/// is the target of a freeze.
+pub(crate) const OVERRIDE_TARGETS: [&str; 4] = ["origin-0", "origin-1", "not-configured", POP];
 
-/// From the plan's first decision to its last.
-const FOR_US: u64 = 100 * SECOND_US;
+/// The length of the period in which random overrides are submitted.
+const OVERRIDE_PERIOD_US: u64 = 100 * SECOND_US;
 
-/// Lays out decisions, and sets one clock wrong.
-pub(super) fn plan(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Plan) {
-    set_a_clock_wrong(options, rng, plan);
+/// Appends 40 random overrides to `plan`, and sets one wall clock wrong.
+pub(super) fn plan_random_overrides(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Plan) {
+    plan_wall_clock_offset(options, rng, plan);
     for _ in 0..40 {
-        let at_us = from_us + rng.below(FOR_US);
-        let name = rng.index(NAMES.len());
-        decide(options, rng, at_us, name, plan);
+        let at_us = from_us + rng.below(OVERRIDE_PERIOD_US);
+        let name = rng.index(OVERRIDE_TARGETS.len());
+        plan_override(options, rng, at_us, name, plan);
     }
-    // Whoever was told a moment ago dies with all others; but not where origins die, and
-    // must be Down in time.
+    // Restart all agents, including those that have just received an override. Skip the restart if
+    // origins fail, because they must become Down in time.
     let origins_die = options.uplink.is_some_and(Uplink::has_origin_failures);
     if options.faults.is_empty() && !origins_die {
-        plan.push((from_us + FOR_US / 2, Action::RestartAll));
+        plan.push((from_us + OVERRIDE_PERIOD_US / 2, Action::RestartAll));
     }
 }
 
-/// One wall clock is an hour off from the start.
-pub(super) fn set_a_clock_wrong(options: &Options, rng: &mut SeededRng, plan: &mut Plan) {
+/// Makes the wall clock of a random host wrong by an hour from the start of the run.
+pub(super) fn plan_wall_clock_offset(options: &Options, rng: &mut SeededRng, plan: &mut Plan) {
     let wrong = rng.index(options.nodes);
     let by_ms = if rng.chance(0.5) {
         3_600_000
@@ -42,15 +42,16 @@ pub(super) fn set_a_clock_wrong(options: &Options, rng: &mut SeededRng, plan: &m
     plan.insert(0, (0, Action::WallOff { host: wrong, by_ms }));
 }
 
-/// Somebody decides about this one of [`NAMES`], and perhaps another at the same moment.
-pub(super) fn decide(
+/// Schedules a random override for the entry `name` of [`OVERRIDE_TARGETS`], and sometimes a conflicting
+/// override on another host at the same time.
+pub(super) fn plan_override(
     options: &Options,
     rng: &mut SeededRng,
     at_us: u64,
     name: usize,
     plan: &mut Plan,
 ) {
-    let op = if NAMES[name] == POP {
+    let op = if OVERRIDE_TARGETS[name] == POP {
         [Op::Auto, Op::Freeze][rng.index(2)]
     } else {
         [Op::Auto, Op::Up, Op::Down, Op::Drain][rng.index(4)]
@@ -69,7 +70,7 @@ pub(super) fn decide(
         let rival = Action::Decide {
             host: (host + 1) % options.nodes,
             name,
-            op: if NAMES[name] == POP {
+            op: if OVERRIDE_TARGETS[name] == POP {
                 Op::Freeze
             } else {
                 Op::Down
@@ -80,8 +81,8 @@ pub(super) fn decide(
     }
 }
 
-/// Lays out a few decisions at once, and none after that.
-pub(super) fn plan_some(at_us: u64, plan: &mut Plan) {
+/// Schedules a fixed set of three overrides at `at_us`.
+pub(super) fn plan_fixed_overrides(at_us: u64, plan: &mut Plan) {
     for (name, op, for_ms) in [
         (0, Op::Down, Some(3_600_000)),
         (1, Op::Drain, None),

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use watchfire_testkit::SeededRng;
 
-use super::uplink::down_within_us;
+use super::uplink::max_time_to_down_us;
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
@@ -24,7 +24,7 @@ const SINGLE_DOWN_WITHIN_US: u64 = SECOND_US;
 
 /// Appends the scenario to `plan`. The POP has formed at `settled_us`, and its faults have ended
 /// at `calm_us`.
-pub(super) fn plan(
+pub(super) fn plan_report_scenario(
     options: &Options,
     reports: ReportOptions,
     rng: &mut SeededRng,
@@ -40,15 +40,15 @@ pub(super) fn plan(
     // The handovers of a new POP take up to two intervals.
     let from_us = calm_us + 2 * options.interval_us + planner.rng.below(options.interval_us);
     let end_us = match reports.scenario {
-        ReportScenario::Single | ReportScenario::SingleHttp => planner.fail_one_by_one(from_us),
-        ReportScenario::Burst => planner.report_healthy(from_us..from_us + SECOND_US),
-        ReportScenario::Healthy => planner.report_healthy(from_us..from_us + reports.duration_us),
-        ReportScenario::UplinkDrops => planner.cut_uplink(from_us, Uplink::Dead),
-        ReportScenario::UplinkRefuses => planner.cut_uplink(from_us, Uplink::Refusing),
-        ReportScenario::Mass => planner.fail_together(from_us),
+        ReportScenario::Single | ReportScenario::SingleHttp => planner.plan_single_failures(from_us),
+        ReportScenario::Burst => planner.plan_reports_of_healthy_origin(from_us..from_us + SECOND_US),
+        ReportScenario::Healthy => planner.plan_reports_of_healthy_origin(from_us..from_us + reports.duration_us),
+        ReportScenario::UplinkDrops => planner.plan_uplink_outage(from_us, Uplink::Dead),
+        ReportScenario::UplinkRefuses => planner.plan_uplink_outage(from_us, Uplink::Refusing),
+        ReportScenario::Mass => planner.plan_mass_failure(from_us),
         ReportScenario::Faults => {
-            let checks = planner.choose_percent(reports.reported_percent);
-            planner.report(&checks, settled_us / 2..from_us);
+            let checks = planner.choose_percent_of_checks(reports.reported_percent);
+            planner.plan_proxy_reports(&checks, settled_us / 2..from_us);
             from_us
         }
     };
@@ -58,7 +58,8 @@ pub(super) fn plan(
     plan.push((rest_us + 20 * SECOND_US, Action::Phase(Phase::End)));
 }
 
-/// The methods that plan a scenario return the time at which it ends.
+/// Builds the plan of a failure report scenario. Each method that plans a scenario returns the time
+/// at which the scenario ends.
 struct Planner<'a> {
     options: &'a Options,
     reports: ReportOptions,
@@ -67,66 +68,66 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn fail_one_by_one(&mut self, mut at_us: u64) -> u64 {
-        for check in self.choose(SINGLE_FAILURES) {
-            let first_us = self.fail(&[check], at_us, 2 * SECOND_US);
+    fn plan_single_failures(&mut self, mut at_us: u64) -> u64 {
+        for check in self.choose_checks(SINGLE_FAILURES) {
+            let first_us = self.plan_reported_failure(&[check], at_us, 2 * SECOND_US);
             let down_us = first_us + SINGLE_DOWN_WITHIN_US;
             self.plan.push((down_us, Action::JudgeDowns));
             at_us = down_us + self.rng.range(SECOND_US, 5 * SECOND_US);
         }
-        self.recover(at_us)
+        self.plan_recovery(at_us)
     }
 
-    fn fail_together(&mut self, at_us: u64) -> u64 {
-        let checks = self.choose_percent(5);
+    fn plan_mass_failure(&mut self, at_us: u64) -> u64 {
+        let checks = self.choose_percent_of_checks(5);
         // Reports must be faster than the schedule alone, even with a few lost messages.
-        let within_us = down_within_us(self.options).min(20 * SECOND_US);
-        let down_us = self.fail(&checks, at_us, within_us) + within_us;
+        let within_us = max_time_to_down_us(self.options).min(20 * SECOND_US);
+        let down_us = self.plan_reported_failure(&checks, at_us, within_us) + within_us;
         self.plan.push((down_us, Action::JudgeDowns));
-        self.recover(down_us)
+        self.plan_recovery(down_us)
     }
 
-    fn report_healthy(&mut self, during: Range<u64>) -> u64 {
-        let checks = self.choose(1);
-        self.report(&checks, during.clone());
+    fn plan_reports_of_healthy_origin(&mut self, during: Range<u64>) -> u64 {
+        let checks = self.choose_checks(1);
+        self.plan_proxy_reports(&checks, during.clone());
         during.end
     }
 
-    fn cut_uplink(&mut self, from_us: u64, uplink: Uplink) -> u64 {
+    fn plan_uplink_outage(&mut self, from_us: u64, uplink: Uplink) -> u64 {
         let end_us = from_us + self.reports.duration_us;
         self.plan.push((from_us, Action::Uplink(Some(uplink))));
         self.plan.push((end_us, Action::Uplink(None)));
-        let checks = self.choose_percent(self.reports.reported_percent);
+        let checks = self.choose_percent_of_checks(self.reports.reported_percent);
         let delay_us = self.reports.delay_us;
-        self.report(&checks, from_us + delay_us..end_us + delay_us);
+        self.plan_proxy_reports(&checks, from_us + delay_us..end_us + delay_us);
         // Afterwards, a real failure must be detected as usual.
         let at_us = end_us + 3 * self.options.probe_period_us();
-        let dead = self.choose(1);
-        let down_us = self.fail(&dead, at_us, SECOND_US) + SINGLE_DOWN_WITHIN_US;
+        let dead = self.choose_checks(1);
+        let down_us = self.plan_reported_failure(&dead, at_us, SECOND_US) + SINGLE_DOWN_WITHIN_US;
         self.plan.push((down_us, Action::JudgeDowns));
-        self.recover(down_us)
+        self.plan_recovery(down_us)
     }
 
     /// Makes the origins fail and the proxies report them for `reported_us`. Returns
     /// the time of the first report.
-    fn fail(&mut self, checks: &[u32], at_us: u64, reported_us: u64) -> u64 {
+    fn plan_reported_failure(&mut self, checks: &[u32], at_us: u64, reported_us: u64) -> u64 {
         let health = if self.options.uses_http() {
             OriginHealth::Unavailable
         } else {
             OriginHealth::Refusing
         };
-        self.set_health(checks.to_vec(), at_us, health);
+        self.plan_origin_health(checks.to_vec(), at_us, health);
         let from_us = at_us + self.reports.delay_us;
-        self.report(checks, from_us..from_us + reported_us)
+        self.plan_proxy_reports(checks, from_us..from_us + reported_us)
     }
 
-    fn recover(&mut self, at_us: u64) -> u64 {
+    fn plan_recovery(&mut self, at_us: u64) -> u64 {
         let all = (0..self.options.checks as u32).collect();
-        self.set_health(all, at_us, OriginHealth::Good);
+        self.plan_origin_health(all, at_us, OriginHealth::Good);
         at_us
     }
 
-    fn set_health(&mut self, checks: Vec<u32>, at_us: u64, health: OriginHealth) {
+    fn plan_origin_health(&mut self, checks: Vec<u32>, at_us: u64, health: OriginHealth) {
         let why = None;
         let action = Action::Origins {
             checks,
@@ -138,7 +139,7 @@ impl Planner<'_> {
 
     /// Makes every proxy report each of `checks` once per second. Returns the time of the first
     /// report.
-    fn report(&mut self, checks: &[u32], during: Range<u64>) -> u64 {
+    fn plan_proxy_reports(&mut self, checks: &[u32], during: Range<u64>) -> u64 {
         let batch_us = SECOND_US / BATCHES_PER_SECOND;
         let mut first_us = during.end;
         for host in 0..self.options.nodes {
@@ -160,12 +161,12 @@ impl Planner<'_> {
         first_us
     }
 
-    fn choose_percent(&mut self, percent: u32) -> Vec<u32> {
-        self.choose((self.options.checks * percent as usize).div_ceil(100))
+    fn choose_percent_of_checks(&mut self, percent: u32) -> Vec<u32> {
+        self.choose_checks((self.options.checks * percent as usize).div_ceil(100))
     }
 
     /// Returns `count` different checks, or all checks if there are fewer.
-    fn choose(&mut self, count: usize) -> Vec<u32> {
+    fn choose_checks(&mut self, count: usize) -> Vec<u32> {
         let mut left: Vec<u32> = (0..self.options.checks as u32).collect();
         (0..count.min(left.len()))
             .map(|_| left.swap_remove(self.rng.index(left.len())))

@@ -1,4 +1,4 @@
-//! A run in which the way to the origins fails, or many origins really do.
+//! Plans a run with a single uplink outage or mass failure of origins.
 
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
@@ -7,17 +7,17 @@ use crate::uplink::Uplink;
 use crate::world::origin::OriginHealth;
 use crate::world::addresses::network_index;
 
-/// How long it lasts at least.
-const LASTS_US: u64 = 40 * SECOND_US;
+/// The minimum duration of the outage.
+const OUTAGE_MIN_US: u64 = 40 * SECOND_US;
 
-/// What really died is Down everywhere so long after its third failure and a
-/// second opinion may have come: the ordinary time, and one window of the brake.
+/// The time allowed for a failed origin to become Down everywhere after its third failed probe and
+/// a second opinion. It covers the normal delay and one window of the brake.
 const DOWN_WITHIN_US: u64 = 8 * SECOND_US;
 
-/// A run: calm, the fault, calm.
-pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut Plan) {
+/// Appends the scenario `uplink` to `plan`: a steady period, the outage and the recovery.
+pub(super) fn plan_uplink_scenario(options: &Options, uplink: Uplink, from_us: u64, plan: &mut Plan) {
     let mut at_us = from_us;
-    let lasts_us = LASTS_US.max(down_within_us(options) + SECOND_US);
+    let lasts_us = OUTAGE_MIN_US.max(max_time_to_down_us(options) + SECOND_US);
     if uplink.has_no_outage() {
         at_us += 10 * SECOND_US;
         plan.push((at_us, Action::Phase(Phase::Quiet)));
@@ -36,8 +36,8 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
         });
         let dead = dead.filter(|&check| check >= uplink.reference_count());
         let checks: Vec<u32> = dead.collect();
-        let held_us = held_us(uplink, options);
-        let down_us = at_us + held_us + down_within_us(options);
+        let held_us = brake_hold_us(uplink, options);
+        let down_us = at_us + held_us + max_time_to_down_us(options);
         plan.push((down_us, Action::JudgeDowns));
         let died_us = at_us;
         if held_us > 0 {
@@ -64,16 +64,16 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
     plan.push((at_us - 1, Action::JudgeDowns));
     plan.push((at_us, Action::Uplink(None)));
     at_us += 10 * SECOND_US;
-    // Where half of the nodes were blind they take their checks back, and two
-    // probe each for a moment.
+    // After `HalfOfPop`, the blind nodes take their checks back, which briefly gives each check two
+    // probers.
     if uplink != Uplink::HalfOfPop {
         plan.push((at_us, Action::JudgeReturn));
     }
-    // Afterwards all is as it was: who dies now is Down.
+    // After the recovery, a real failure must be detected as usual.
     let few: Vec<u32> = (uplink.reference_count()..options.checks as u32)
         .step_by(20)
         .collect();
-    let down_us = down_within_us(options);
+    let down_us = max_time_to_down_us(options);
     at_us += 2 * options.interval_us;
     for (wait_us, health) in [(0, OriginHealth::Hanging), (down_us, OriginHealth::Good)] {
         let (checks, why) = (few.clone(), None);
@@ -91,13 +91,13 @@ pub(super) fn plan(options: &Options, uplink: Uplink, from_us: u64, plan: &mut P
     plan.push((at_us, Action::Phase(Phase::End)));
 }
 
-/// From an origin's death until it is Down in all tables, at most.
-pub(super) fn down_within_us(options: &Options) -> u64 {
+/// Returns the maximum time from an origin's failure until it is Down in all tables.
+pub(super) fn max_time_to_down_us(options: &Options) -> u64 {
     3 * options.probe_period_us() + 2 * options.timeout_us() + DOWN_WITHIN_US
 }
 
-/// How long so many Downs are held at most.
-fn held_us(uplink: Uplink, options: &Options) -> u64 {
+/// Returns the maximum time for which the brake may suspend the Down verdicts of this scenario.
+fn brake_hold_us(uplink: Uplink, options: &Options) -> u64 {
     match uplink {
         Uplink::Half => 4 * options.probe_period_us() + options.timeout_us() + 2 * SECOND_US,
         Uplink::HalfUnknown => 301 * SECOND_US,

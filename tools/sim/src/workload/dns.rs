@@ -1,17 +1,18 @@
-//! All resolvers are dead for a minute, and then every origin moves for good.
+//! Plans the DNS scenario: all resolvers fail for a minute, and then every origin moves.
 
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::world::dns::GRACE_US;
 
-/// All resolvers are dead for so long.
-const DEAD_US: u64 = 60 * SECOND_US;
+/// The duration of the resolver outage.
+const OUTAGE_US: u64 = 60 * SECOND_US;
 
-/// The resolvers die and live again, and everybody moves. Gives when that is over.
-pub(super) fn plan(from_us: u64, plan: &mut Plan) -> u64 {
+/// Appends the resolver outage and the move of all origins to `plan`. Returns the time at which the
+/// old addresses stop responding.
+pub(super) fn plan_dns_faults(from_us: u64, plan: &mut Plan) -> u64 {
     plan.push((from_us, Action::Phase(Phase::Turmoil)));
     let dead_us = from_us + 10 * SECOND_US;
-    let alive_us = dead_us + DEAD_US;
+    let alive_us = dead_us + OUTAGE_US;
     plan.push((dead_us, Action::Resolvers { dead: true }));
     plan.push((alive_us, Action::Resolvers { dead: false }));
     let moved_us = alive_us + 20 * SECOND_US;
