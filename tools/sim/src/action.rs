@@ -1,5 +1,5 @@
 //! The actions that make up a run. The [workload](crate::workload) module schedules them, and the
-//! [driver](crate::course) executes them. Traces contain their `Debug` output.
+//! [driver](crate::driver) executes them. Traces contain their `Debug` output.
 
 use watchfire_core::overrides::Op;
 

@@ -5,7 +5,7 @@ use watchfire_core::node::Node;
 
 use crate::action::{Action, Phase, Plan};
 use crate::agent::Agent;
-use crate::course;
+use crate::driver;
 use crate::faults::Fault;
 use crate::options::Options;
 use crate::trace::History;
@@ -57,7 +57,7 @@ pub fn measure_restarts(restarts: u64, seed: u64) -> Endurance {
     let mut world = World::new(options, seed, History::default());
     let mut worst = Vec::new();
     let mut after = Vec::new();
-    course::run_watched(&mut world, plan, &mut |world| {
+    driver::run_plan_with_observer(&mut world, plan, &mut |world| {
         after = max_state_sizes(world.agents().take(3));
         worst = elementwise_max(&worst, &after);
     });

@@ -28,7 +28,7 @@ mod action;
 pub mod agent;
 pub mod clock;
 pub mod compare;
-mod course;
+mod driver;
 pub mod cpu;
 pub mod endure;
 pub mod faults;

@@ -7,7 +7,7 @@ use watchfire_testkit::SeededRng;
 
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
-use crate::course;
+use crate::driver;
 use crate::faults::Fault;
 use crate::options::Options;
 use crate::oracle::Violation;
@@ -71,7 +71,7 @@ pub fn measure_retention(options: Options, fault_minutes: u64, seed: u64) -> Slo
     };
     let mut world = World::new(both, seed, History::default());
     let mut slots = Vec::new();
-    course::run_watched(&mut world, plan, &mut |world| {
+    driver::run_plan_with_observer(&mut world, plan, &mut |world| {
         if world.now_us.is_multiple_of(MINUTE_US) {
             let stored = world.agents().map(|agent| agent.node().store().len());
             slots.push(stored.max().unwrap_or(0));

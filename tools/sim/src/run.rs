@@ -14,7 +14,7 @@ use crate::oracle::Violation;
 use crate::stats::Sample;
 use crate::trace::History;
 use crate::world::World;
-use crate::{course, workload};
+use crate::{driver, workload};
 
 /// The result of running one seed.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub struct SeedResult {
 pub fn run_seed(options: Options, seed: u64, trace: History) -> (SeedResult, History) {
     let plan = workload::plan_run(&options, &mut SeededRng::new(seed).fork(2));
     let mut world = World::new(options, seed, trace);
-    course::run(&mut world, plan);
+    driver::run_plan(&mut world, plan);
     let result = SeedResult {
         seed,
         violations: world.oracles.violations,

@@ -15,7 +15,7 @@ use watchfire_testkit::SeededRng;
 
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
-use crate::course;
+use crate::driver;
 use crate::cpu::Cores;
 use crate::faults::Fault;
 use crate::load::{BrokenBound, MESSAGE_KINDS, Row};
@@ -284,7 +284,7 @@ pub fn run_storm(storm: &Storm, seed: u64, trace: History) -> (StormResult, Hist
     let plan = plan_storm(storm, &mut SeededRng::new(seed).fork(2));
     let mut world = World::new(options, seed, trace);
     world.oracles.continues_after_violations = true;
-    course::run(&mut world, plan);
+    driver::run_plan(&mut world, plan);
     oracle::check_steady_state(&mut world);
     collect_result(world, storm)
 }

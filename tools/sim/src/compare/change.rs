@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
-use crate::course;
+use crate::driver;
 use crate::options::Options;
 use crate::stats::Sample;
 use crate::trace::History;
@@ -58,7 +58,7 @@ pub fn watchfire(nodes: usize, values: usize, changes: usize, seed: u64) -> Chan
     let run = |turned: usize| {
         let plan = turning(nodes, turned, changes);
         let mut world = World::new(options, seed, History::default());
-        course::run(&mut world, plan);
+        driver::run_plan(&mut world, plan);
         world
     };
     let (idle, changed) = (run(0), run(changes));

@@ -1,7 +1,7 @@
 //! Builds the plan of a run from its seed. The plan contains the workload, preceded by a fault
 //! phase if any scheduled faults are enabled.
 //!
-//! This module only schedules actions. The [driver](crate::course) executes them.
+//! This module only schedules actions. The [driver](crate::driver) executes them.
 mod liar;
 mod dns;
 pub(crate) mod overrides;

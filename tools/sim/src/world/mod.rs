@@ -1,7 +1,7 @@
 //! The state of one run: the hosts with their processes, clocks and probe threads, the network, the
 //! origins and the event queue.
 //!
-//! This module holds state and answers queries about it. The [driver](crate::course) advances the
+//! This module holds state and answers queries about it. The [driver](crate::driver) advances the
 //! simulation.
 
 pub(crate) mod catalog;

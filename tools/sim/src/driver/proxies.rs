@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use watchfire_wire::message::reports::PROTOCOL_REPORTS;
 
-use crate::course::feed;
+use crate::driver::inputs;
 use crate::oracle::reports;
 use crate::world::World;
 
@@ -19,7 +19,7 @@ pub(crate) fn report_failures(world: &mut World, host: usize, checks: &[u32]) {
     reports::record_reports(world, checks);
     let name = |&check: &u32| Arc::clone(world.catalog.origin_name(check));
     let names: Vec<Arc<str>> = checks.iter().map(name).collect();
-    feed::with(world, host, |agent, now| {
+    inputs::with_agent(world, host, |agent, now| {
         agent.report_failures(now, names.iter().map(|name| &**name));
     });
 }

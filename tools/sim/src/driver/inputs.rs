@@ -1,4 +1,4 @@
-//! Telling nodes what happens, and carrying out what they want then.
+//! Delivers inputs to the agents, and executes the resulting effects.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use watchfire_probe_core::engine;
 use watchfire_wire::{Reason, Time, Verdict};
 
 use crate::agent::Agent;
-use crate::course::{bulk, carry, lying};
+use crate::driver::{bulk, effects, forgery};
 use crate::cpu::threads::Charged;
 use crate::limits;
 use crate::oracle::writes;
@@ -18,17 +18,18 @@ use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
 use crate::world::addresses::Endpoint;
 
-/// Gives an input to a node and carries out all that it wants.
-pub(crate) fn input(world: &mut World, host: usize, input: Input<'_>) {
-    with(world, host, |agent, now| agent.handle_input(now, input));
+/// Passes `input` to the agent on `host`, and executes the resulting effects.
+pub(crate) fn deliver_input(world: &mut World, host: usize, input: Input<'_>) {
+    with_agent(world, host, |agent, now| agent.handle_input(now, input));
 }
 
-/// Tells a process something and carries out all that it wants.
-pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent, Time)) {
+/// Calls `call` with the agent on `host` and its local time, and executes the resulting effects.
+/// Does nothing if no agent is running.
+pub(crate) fn with_agent(world: &mut World, host: usize, call: impl FnOnce(&mut Agent, Time)) {
     let it = &mut world.hosts[host];
     let Some(agent) = &mut it.agent else { return };
     let now = it.clock.monotonic_time(world.now_us);
-    tell(agent, now);
+    call(agent, now);
     let mut effects = std::mem::take(&mut world.effects);
     while let Some(effect) = agent.poll_effect() {
         effects.push(effect);
@@ -44,7 +45,7 @@ pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent,
     }
     let has_cpu = world.simulates_cpu();
     if has_cpu {
-        charge_input(world, host);
+        charge_input_cost(world, host);
     }
     prefetch(&effects, |effect| match effect {
         Effect::Published { check, .. } => {
@@ -54,13 +55,13 @@ pub(crate) fn with(world: &mut World, host: usize, tell: impl FnOnce(&mut Agent,
     });
     for effect in effects.drain(..) {
         if has_cpu {
-            charge(world, &effect);
+            charge_effect_cost(world, &effect);
         }
-        carry::out(world, host, effect);
+        effects::execute_effect(world, host, effect);
     }
     world.effects = effects;
     update_name_demand(world, host);
-    arm(world, host);
+    schedule_tick(world, host);
 }
 
 /// Passes the host's demand for names to its resolver.
@@ -81,10 +82,10 @@ fn update_name_demand(world: &mut World, host: usize) {
     world.schedule_process_event(host, world.now_us + 1, ProcessEvent::Names);
 }
 
-/// Makes sure that the node is woken when it wants to be.
-pub(crate) fn arm(world: &mut World, host: usize) {
+/// Schedules a tick for the agent's next timeout, unless an earlier tick is pending.
+pub(crate) fn schedule_tick(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
-    // A thread looks for itself before it sleeps.
+    // A simulated gossip thread schedules its own wake-up before it sleeps.
     let Some(agent) = it.agent.as_ref().filter(|_| it.gossip.is_none()) else {
         return;
     };
@@ -95,9 +96,9 @@ pub(crate) fn arm(world: &mut World, host: usize) {
     }
 }
 
-/// Gives a datagram to a process, if there is one.
-pub(crate) fn receive(world: &mut World, host: usize, from: Endpoint, bytes: &[u8], age: Duration) {
-    if world.hosts[host].agent.is_none() || lying::answer(world, host, from, bytes) {
+/// Delivers a datagram to the agent on `host`, if one is running.
+pub(crate) fn deliver_datagram(world: &mut World, host: usize, from: Endpoint, bytes: &[u8], age: Duration) {
+    if world.hosts[host].agent.is_none() || forgery::intercept_request(world, host, from, bytes) {
         return;
     }
     world.trace.update_fingerprint(
@@ -107,8 +108,8 @@ pub(crate) fn receive(world: &mut World, host: usize, from: Endpoint, bytes: &[u
     if let Endpoint::Outsider(outsider) = from {
         world.oracles.gate.record_received(outsider, bytes.len());
     }
-    let mut buffer = aligned(world, bytes);
-    input(
+    let mut buffer = copy_to_aligned_buffer(world, bytes);
+    deliver_input(
         world,
         host,
         Input::Datagram {
@@ -120,20 +121,20 @@ pub(crate) fn receive(world: &mut World, host: usize, from: Endpoint, bytes: &[u
     world.buffer = buffer;
 }
 
-/// Gives it a frame of a bulk stream, or the end of one.
-pub(crate) fn stream(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u8>>) {
+/// Delivers a bulk frame to the agent on `host`, or a close event if `frame` is `None`.
+pub(crate) fn deliver_stream_event(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u8>>) {
     match frame {
-        // Its process would learn of a log that it knows nothing of, and begin another life.
-        Some(_) if world.is_liar(host) => bulk::close(world, host, conn),
+        // The honest agent behind the liar would discover the forged log and start a new epoch.
+        Some(_) if world.is_liar(host) => bulk::close_stream(world, host, conn),
         Some(bytes) => {
-            let mut buffer = aligned(world, &bytes);
+            let mut buffer = copy_to_aligned_buffer(world, &bytes);
             let event = BulkEvent::Frame(&mut buffer);
-            input(world, host, Input::Bulk { conn, event });
+            deliver_input(world, host, Input::Bulk { conn, event });
             world.buffer = buffer;
         }
         None => {
             world.streams.by_end.remove(&(host, conn));
-            input(
+            deliver_input(
                 world,
                 host,
                 Input::Bulk {
@@ -145,16 +146,17 @@ pub(crate) fn stream(world: &mut World, host: usize, conn: ConnId, frame: Option
     }
 }
 
-/// A copy that messages can be read from in place. Its room goes back to the world.
-fn aligned(world: &mut World, bytes: &[u8]) -> AlignedVec<16> {
+/// Copies `bytes` into the world's aligned buffer, from which messages can be read in place. The
+/// caller puts the buffer back into `world`.
+fn copy_to_aligned_buffer(world: &mut World, bytes: &[u8]) -> AlignedVec<16> {
     let mut buffer = std::mem::take(&mut world.buffer);
     buffer.clear();
     buffer.extend_from_slice(bytes);
     buffer
 }
 
-/// Gives a report of the probe thread to its host.
-pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
+/// Delivers a report from the probe thread to the agent on `host`.
+pub(crate) fn deliver_probe_report(world: &mut World, host: usize, report: engine::Report) {
     let (check, kind) = (world.catalog.check_index(report.check), &report.kind);
     if !matches!(kind, engine::ReportKind::Opinion { .. }) {
         writes::record_outcome(world, host, check);
@@ -175,11 +177,12 @@ pub(crate) fn report(world: &mut World, host: usize, report: engine::Report) {
         .trace
         .update_fingerprint(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
     world.write_trace(host, || format!("reports of check {check}: {kind:?}"));
-    with(world, host, |agent, now| agent.handle_probe_report(now, report));
+    with_agent(world, host, |agent, now| agent.handle_probe_report(now, report));
 }
 
-/// Charges the input itself, and what shows in the node's counters only.
-fn charge_input(world: &mut World, host: usize) {
+/// Charges the CPU cost of handling an input, and of the work that shows only in the node's
+/// counters.
+fn charge_input_cost(world: &mut World, host: usize) {
     let costs = world.cpu.gossip_costs();
     let it = &mut world.hosts[host];
     let (Some(gossip), Some(agent)) = (&mut it.gossip, &it.agent) else {
@@ -197,8 +200,8 @@ fn charge_input(world: &mut World, host: usize) {
     world.cpu.charge_us(us);
 }
 
-/// Charges what handling an input and one of its outputs took.
-fn charge(world: &mut World, effect: &Effect) {
+/// Charges the CPU cost of producing and executing `effect`.
+fn charge_effect_cost(world: &mut World, effect: &Effect) {
     let costs = world.cpu.gossip_costs();
     let crypt = |bytes: &[u8]| bytes.len() as f64 * costs.crypt_ns_per_byte / 1e3;
     let us = match effect {

@@ -1,4 +1,4 @@
-//! Processes begin, and are told what is wanted of them.
+//! Starts agent processes and delivers commands to them.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use watchfire_probe_core::schedule::Schedule;
 use watchfire_wire::Time;
 
 use crate::agent::{Agent, AgentConfig};
-use crate::course::{feed, names};
+use crate::driver::{inputs, resolver};
 use crate::cpu::{GossipThread, ProbeThread, ProcessCommand, gossip_task, probe_task};
 use crate::faults::Fault;
 use crate::limits;
@@ -19,14 +19,15 @@ use crate::world::World;
 use crate::world::host::CAPACITY;
 use crate::world::addresses::host_addr;
 
-/// Seeds that every node is configured with.
+/// The number of hosts that serve as join seeds for every node.
 const JOIN_SEEDS: usize = 3;
 
-/// Changed definitions that a host takes at once: each is a name, a new check and an old one.
+/// The number of changed definitions in one batch. Each definition counts as three changes: a name,
+/// a new check and an old check.
 const CHANGES_PER_STEP: usize = watchfire_host::limits::CHANGES_PER_TURN / 3;
 
-/// Starts a process.
-pub(crate) fn boot(world: &mut World, host: usize) {
+/// Starts the agent on `host`, unless it is already running.
+pub(crate) fn start_agent(world: &mut World, host: usize) {
     if world.hosts[host].agent.is_some() {
         return;
     }
@@ -83,82 +84,83 @@ pub(crate) fn boot(world: &mut World, host: usize) {
     let checks = (0..world.options.checks as u32)
         .filter(|&check| world.hosts[host].config[check as usize])
         .collect::<Vec<_>>();
-    configure(world, host, &checks, &[]);
+    send_config_change(world, host, &checks, &[]);
     if world.hosts[host].prober_unhealthy {
-        give(world, host, ProcessCommand::Healthy(false));
+        send_command(world, host, ProcessCommand::Healthy(false));
     }
     if world.hosts[host].capacity != CAPACITY {
         let capacity = world.hosts[host].capacity;
-        give(world, host, ProcessCommand::Capacity(capacity));
+        send_command(world, host, ProcessCommand::Capacity(capacity));
     }
-    give(world, host, ProcessCommand::Tick);
+    send_command(world, host, ProcessCommand::Tick);
 }
 
-/// Tells a node of a change of its configuration, step by step as an agent does, so
-/// that it answers members meanwhile; the first one at once.
-pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u32]) {
+/// Sends a configuration change to the agent on `host`. With a CPU model, the change is split into
+/// batches as in production, so that the agent keeps responding to other members. The initial
+/// configuration is always a single batch.
+pub(crate) fn send_config_change(world: &mut World, host: usize, add: &[u32], remove: &[u32]) {
     let it = &world.hosts[host];
     let is_first = it.configured_boot != it.boots || !world.simulates_cpu();
-    let most = if is_first {
+    let batch_size = if is_first {
         usize::MAX
     } else {
         CHANGES_PER_STEP
     };
-    let steps = add.len().max(remove.len()).div_ceil(most).max(1);
+    let steps = add.len().max(remove.len()).div_ceil(batch_size).max(1);
     for step in 1..=steps {
-        let part = |all: &[u32]| all.chunks(most).nth(step - 1).unwrap_or_default().to_vec();
+        let part = |all: &[u32]| all.chunks(batch_size).nth(step - 1).unwrap_or_default().to_vec();
         let checks = ProcessCommand::Checks {
             add: part(add),
             remove: part(remove),
             more: step < steps,
         };
-        give(world, host, checks);
+        send_command(world, host, checks);
     }
 }
 
-/// Asks something of a process: at once where processors are free,
-/// otherwise when its gossip thread comes to it.
-pub(crate) fn give(world: &mut World, host: usize, command: ProcessCommand) {
+/// Queues `command` for the gossip thread of `host`, or executes it immediately if CPU time is not
+/// simulated.
+pub(crate) fn send_command(world: &mut World, host: usize, command: ProcessCommand) {
     match &mut world.hosts[host].gossip {
         Some(gossip) => {
             gossip.commands.push_back(command);
             world.wake_thread(gossip_task(host));
         }
-        None => obey(world, host, command),
+        None => execute_command(world, host, command),
     }
 }
 
-/// A process does what it was asked.
-pub(crate) fn obey(world: &mut World, host: usize, command: ProcessCommand) {
+/// Executes `command` in the agent on `host`.
+pub(crate) fn execute_command(world: &mut World, host: usize, command: ProcessCommand) {
     match command {
         ProcessCommand::Checks { add, remove, more } => {
             let each_us = world.cpu.gossip_costs().configure_us;
             world.cpu.charge_us((add.len() + remove.len()) as f64 * each_us);
-            // Until now the process went by the definitions that these replace.
+            // Until now, the process has probed the definitions that these checks replace.
             for &check in add.iter().take(remove.len()) {
                 world.oracles.coverage.reset_deadline(check, world.now_us);
             }
-            feed_checks(world, host, &add, &remove, more);
+            apply_check_changes(world, host, &add, &remove, more);
         }
-        ProcessCommand::Capacity(capacity) => feed::input(world, host, Input::Capacity(capacity)),
-        ProcessCommand::Drain(on) => feed::input(world, host, Input::Drain(on)),
-        ProcessCommand::Leave => feed::input(world, host, Input::Leave),
-        // Where there is a probe thread, it is looked at.
+        ProcessCommand::Capacity(capacity) => inputs::deliver_input(world, host, Input::Capacity(capacity)),
+        ProcessCommand::Drain(on) => inputs::deliver_input(world, host, Input::Drain(on)),
+        ProcessCommand::Leave => inputs::deliver_input(world, host, Input::Leave),
+        // With a CPU model, the gossip thread polls the probe thread's health itself.
         ProcessCommand::Healthy(_) if world.simulates_cpu() => {}
-        ProcessCommand::Healthy(healthy) => feed::input(world, host, Input::ProberHealthy(healthy)),
-        ProcessCommand::Tick => feed::input(world, host, Input::Tick),
+        ProcessCommand::Healthy(healthy) => inputs::deliver_input(world, host, Input::ProberHealthy(healthy)),
+        ProcessCommand::Tick => inputs::deliver_input(world, host, Input::Tick),
     }
 }
 
-/// Tells a process which definitions are new to it, and which are gone.
-fn feed_checks(world: &mut World, host: usize, add: &[u32], remove: &[u32], more: bool) {
+/// Adds the checks in `add` to the agent on `host`, and removes those in `remove`.
+fn apply_check_changes(world: &mut World, host: usize, add: &[u32], remove: &[u32], more: bool) {
     let names = world.options.name_count();
     let name = |check: u32| Arc::clone(world.catalog.origin_name(check));
     let id = |check: u32| world.catalog.check_id(check);
     let it = &mut world.hosts[host];
     let first = std::mem::replace(&mut it.configured_boot, it.boots) != it.boots;
     if it.resolver.is_some() {
-        return names::configure(world, host, add, remove, first);
+        return resolver::configure_named_origins(world, host, add, remove, first);
     }
     let given: BTreeSet<usize> = add.iter().map(|&check| check as usize % names).collect();
     let kept = |check: &u32| given.contains(&(*check as usize % names));
@@ -182,5 +184,5 @@ fn feed_checks(world: &mut World, host: usize, add: &[u32], remove: &[u32], more
         references: (0..world.options.reference_count()).map(id).collect(),
         ..OriginChange::default()
     };
-    feed::with(world, host, |agent, now| agent.configure_origins(now, &change));
+    inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &change));
 }

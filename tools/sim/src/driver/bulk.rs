@@ -1,5 +1,5 @@
-//! Bulk streams between nodes: reliable and in order, late when segments are
-//! lost, closed when a process ends or the link is cut.
+//! Simulates the bulk streams between nodes. Frames arrive reliably and in order, and segment loss
+//! delays them. A stream closes when a process ends or a partition separates its endpoints.
 
 use watchfire_core::io::ConnId;
 
@@ -8,17 +8,17 @@ use crate::world::net::STREAM_TIMEOUT_US;
 use crate::world::addresses::Endpoint;
 use crate::world::streams::StreamEnd;
 
-/// Bytes of IP and TCP headers (with timestamps) per segment.
+/// The size of the IP and TCP headers of a segment, including the timestamp option.
 const TCP_HEADER_BYTES: u64 = 52;
 
-/// Payload of a full segment.
+/// The payload size of a full TCP segment.
 const SEGMENT_BYTES: u64 = 1_448;
 
-/// A connection to a host where nothing listens is refused after this time.
+/// The time after which a connection to a host without a listener is refused.
 const REFUSED_US: u64 = 200;
 
-/// Opens a stream to another host; its first frame goes with it.
-pub(crate) fn connect(world: &mut World, host: usize, conn: ConnId, to: Endpoint, hello: Vec<u8>) {
+/// Opens a stream from `host` to `to`, and sends `hello` as its first frame.
+pub(crate) fn open_stream(world: &mut World, host: usize, conn: ConnId, to: Endpoint, hello: Vec<u8>) {
     let end = |host: usize, conn| StreamEnd {
         host,
         boots: world.hosts[host].boots,
@@ -37,18 +37,18 @@ pub(crate) fn connect(world: &mut World, host: usize, conn: ConnId, to: Endpoint
     let number = world.streams.opened;
     let far = end(target, ConnId(ConnId::ACCEPTED | number));
     world.streams.insert([near, far]);
-    send_frame(world, number, 0, hello, true);
+    transmit_frame(world, number, 0, hello, true);
 }
 
-/// Sends a frame, if the stream is still open.
-pub(crate) fn send(world: &mut World, host: usize, conn: ConnId, bytes: Vec<u8>) {
+/// Sends a frame on `conn` if the stream is still open.
+pub(crate) fn send_frame(world: &mut World, host: usize, conn: ConnId, bytes: Vec<u8>) {
     if let Some((number, side)) = world.streams.find_by_connection(host, conn) {
-        send_frame(world, number, side, bytes, false);
+        transmit_frame(world, number, side, bytes, false);
     }
 }
 
-/// Closes a stream from this end; the other end reads what is on its way.
-pub(crate) fn close(world: &mut World, host: usize, conn: ConnId) {
+/// Closes the stream `conn` of `host`. The peer first receives the frames that are in flight.
+pub(crate) fn close_stream(world: &mut World, host: usize, conn: ConnId) {
     let Some((number, side)) = world.streams.find_by_connection(host, conn) else {
         return;
     };
@@ -63,8 +63,8 @@ pub(crate) fn close(world: &mut World, host: usize, conn: ConnId) {
     world.queue.push(at_us, far.delivery_event(None));
 }
 
-/// A process is gone: its kernel closes what it had open.
-pub(crate) fn close_all(world: &mut World, host: usize) {
+/// Closes all streams of `host`, as the kernel does when a process ends.
+pub(crate) fn close_all_streams(world: &mut World, host: usize) {
     let mut conns: Vec<ConnId> = world
         .streams
         .by_end
@@ -73,11 +73,11 @@ pub(crate) fn close_all(world: &mut World, host: usize) {
         .collect();
     conns.sort_by_key(|conn| conn.0);
     for conn in conns {
-        close(world, host, conn);
+        close_stream(world, host, conn);
     }
 }
 
-fn send_frame(world: &mut World, number: u64, side: usize, bytes: Vec<u8>, first: bool) {
+fn transmit_frame(world: &mut World, number: u64, side: usize, bytes: Vec<u8>, first: bool) {
     let ends = world.streams.open[&number].ends;
     let (near, far) = (ends[side], ends[1 - side]);
     let segments = 1 + bytes.len() as u64 / SEGMENT_BYTES + if first { 2 } else { 0 };
@@ -103,7 +103,7 @@ fn send_frame(world: &mut World, number: u64, side: usize, bytes: Vec<u8>, first
         .streams
         .open
         .get_mut(&number)
-        .expect("it was just read");
+        .expect("the stream is open");
     stream.ends[1 - side].ready_us = at_us;
     world.queue.push(at_us, far.delivery_event(Some(bytes)));
 }

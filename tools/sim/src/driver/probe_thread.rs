@@ -1,13 +1,13 @@
-//! The probe thread of a node: the production engine, driven over simulated
-//! sockets by turns like those of `watchfire_probe`'s worker.
+//! Runs a simulated probe thread. The event loop drives the production engine over simulated
+//! sockets, in the same way as the worker in `watchfire_probe`.
 
 use std::time::Duration;
 
 use watchfire_probe_core::engine::{Completion, During, Slot, SocketAction};
 use watchfire_wire::{Reason, Time, Unmeasured};
 
-use crate::course::feed;
-use crate::course::probing::{self, SimOutcome};
+use crate::driver::inputs;
+use crate::driver::probing::{self, SimOutcome};
 use crate::cpu::probes::{ProbeStage, ProbeThread};
 use crate::cpu::{SocketEvent, gossip_task, probe_task};
 use crate::world::World;
@@ -26,9 +26,9 @@ const ECANCELED: i32 = 125;
 /// The time from an HTTP request to its response, in microseconds.
 const RESPONSE_US: u64 = 3_000;
 
-/// A turn of a probe thread, if there is reason for one; otherwise it goes
-/// to sleep.
-pub(crate) fn work(world: &mut World, host: usize) -> bool {
+/// Runs one iteration of the probe thread of `host` if it has work. Otherwise, schedules its
+/// wake-up and returns `false`.
+pub(crate) fn poll_probe_thread(world: &mut World, host: usize) -> bool {
     let now = world.monotonic_time(host);
     let it = &mut world.hosts[host];
     let Some(probes) = &mut it.probes else {
@@ -69,16 +69,16 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
     if slept {
         world.cpu.charge_us(world.cpu.probe_costs().wake_us);
     }
-    turn(world, host, now, late);
+    run_iteration(world, host, now, late);
     true
 }
 
-fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
+fn run_iteration(world: &mut World, host: usize, now: Time, late: Duration) {
     let costs = world.cpu.probe_costs();
     world.cpu.charge_us(costs.turn_us);
     let mut actions = Vec::new();
     {
-        let probes = at_work(&mut world.hosts[host]);
+        let probes = running_probe_thread(&mut world.hosts[host]);
         std::mem::swap(&mut actions, &mut probes.actions);
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         probes.late = probes.late.max(late);
@@ -112,16 +112,16 @@ fn turn(world: &mut World, host: usize, now: Time, late: Duration) {
         world.cpu.charge_us(f64::from(events) * costs.event_us);
     }
     for action in actions.drain(..) {
-        carry_out(world, host, action, costs.start_us);
+        execute_socket_action(world, host, action, costs.start_us);
     }
-    let probes = at_work(&mut world.hosts[host]);
+    let probes = running_probe_thread(&mut world.hosts[host]);
     probes.actions = actions;
     probes.update_health(now);
     probes.phase = ProbeStage::Busy { started: now };
-    hand_over_reports(world, host);
+    forward_reports(world, host);
 }
 
-fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64) {
+fn execute_socket_action(world: &mut World, host: usize, action: SocketAction, start_us: f64) {
     let (slot, outcome) = match action {
         SocketAction::Open(slot) => (slot, None),
         SocketAction::Cancel(slot) => {
@@ -129,9 +129,9 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
             (slot, Some((1, result)))
         }
         SocketAction::Exchange(slot) if world.options.uses_http() => {
-            (slot, Some((RESPONSE_US, respond(world, host, slot))))
+            (slot, Some((RESPONSE_US, simulate_http_response(world, host, slot))))
         }
-        // A half-open probe closes by itself and exchanges nothing.
+        // A half-open probe closes its own socket and exchanges no data.
         SocketAction::Close { slot, .. }
         | SocketAction::Exchange(slot)
         | SocketAction::Receive(slot)
@@ -139,9 +139,9 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
     };
     let ends = outcome.or_else(|| {
         world.cpu.charge_us(start_us);
-        open(world, host, slot)
+        simulate_connect(world, host, slot)
     });
-    let operation = at_work(&mut world.hosts[host]).begin_operation(slot);
+    let operation = running_probe_thread(&mut world.hosts[host]).begin_operation(slot);
     if let Some((after_us, result)) = ends {
         let at_us = world.departure_time_us(host) + after_us;
         let what = ProcessEvent::Socket {
@@ -153,9 +153,10 @@ fn carry_out(world: &mut World, host: usize, action: SocketAction, start_us: f64
     }
 }
 
-/// Connects to an origin: when that ends and how; nothing if it hangs.
-fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)> {
-    let probes = at_work(&mut world.hosts[host]);
+/// Simulates the connection attempt of `slot`. Returns its duration and its result, or `None` if it
+/// hangs.
+fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)> {
+    let probes = running_probe_thread(&mut world.hosts[host]);
     let check = check_index_at(probes.engine.target(slot).addr, &world.options);
     let asked = match probes.pending_opinions.get_mut(&check) {
         Some(left) => {
@@ -167,7 +168,7 @@ fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)
         }
         None => false,
     };
-    let (outcome, took_us) = probing::probe(world, host, check);
+    let (outcome, took_us) = probing::simulate_probe(world, host, check);
     let during = During::Connect;
     let result = match outcome {
         SimOutcome::NotMeasured(Unmeasured::OutOfFiles) => {
@@ -183,14 +184,14 @@ fn open(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)
     if asked {
         world.load.asked += 1;
     } else {
-        probing::note(world, host, check);
+        probing::record_probe(world, host, check);
     }
     result.map(|result| (took_us, result))
 }
 
 /// Returns the origin's response to an HTTP request.
-fn respond(world: &mut World, host: usize, slot: Slot) -> SocketEvent {
-    let target = at_work(&mut world.hosts[host]).engine.target(slot);
+fn simulate_http_response(world: &mut World, host: usize, slot: Slot) -> SocketEvent {
+    let target = running_probe_thread(&mut world.hosts[host]).engine.target(slot);
     let check = check_index_at(target.addr, &world.options);
     SocketEvent::Received(if world.origins.health(check).is_healthy() {
         b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
@@ -199,8 +200,8 @@ fn respond(world: &mut World, host: usize, slot: Slot) -> SocketEvent {
     })
 }
 
-fn hand_over_reports(world: &mut World, host: usize) {
-    // A report may be the last thing that a process hears.
+fn forward_reports(world: &mut World, host: usize) {
+    // Handling a report may end the process, so look the thread up again each time.
     while let Some(probes) = &mut world.hosts[host].probes
         && let Some(report) = probes.engine.poll_report()
     {
@@ -208,11 +209,11 @@ fn hand_over_reports(world: &mut World, host: usize) {
             gossip.reports.push_back(report);
             world.wake_thread(gossip_task(host));
         } else {
-            feed::report(world, host, report);
+            inputs::deliver_probe_report(world, host, report);
         }
     }
 }
 
-fn at_work(host: &mut SimHost) -> &mut ProbeThread {
-    host.probes.as_mut().expect("no process ends within a turn")
+fn running_probe_thread(host: &mut SimHost) -> &mut ProbeThread {
+    host.probes.as_mut().expect("a process does not end during an iteration")
 }

@@ -1,11 +1,11 @@
-//! Processes end.
+//! Terminates agent processes.
 
-use crate::course::bulk;
+use crate::driver::bulk;
 use crate::cpu::{gossip_task, probe_task};
 use crate::world::World;
 
-/// Ends a process without a word.
-pub(crate) fn kill(world: &mut World, host: usize) {
+/// Kills the agent on `host` without notifying its peers.
+pub(crate) fn kill_agent(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
     let Some(agent) = it.agent.take() else { return };
     world.oracles.written_by_dead += agent.last_written_seq();
@@ -19,21 +19,21 @@ pub(crate) fn kill(world: &mut World, host: usize) {
     }
     it.probed.clear();
     it.failed.clear();
-    end_threads(world, host);
+    drop_threads(world, host);
     let it = &mut world.hosts[host];
     it.writes.clear();
     it.table.verdicts.fill(None);
     if world.running_hosts().next().is_none() {
         world.load.began_us = world.now_us;
     }
-    bulk::close_all(world, host);
+    bulk::close_all_streams(world, host);
     for watch in world.oracles.spreading.values_mut() {
         watch.mark_seen(host);
     }
 }
 
-/// Gives back the threads of a process that has ended.
-fn end_threads(world: &mut World, host: usize) {
+/// Drops the threads of the process on `host`, and discards their remaining work.
+fn drop_threads(world: &mut World, host: usize) {
     world.hosts[host].gossip = None;
     world.hosts[host].probes = None;
     if let Some(machines) = &mut world.cpu.machines {

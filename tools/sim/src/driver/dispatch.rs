@@ -1,64 +1,66 @@
-//! What the queue says happens.
+//! Dispatches the events from the world's queue.
 
 use std::time::Duration;
 
 use watchfire_core::io::{ConnId, Input};
 
-use crate::course::cores;
-use crate::course::{feed, names, worker};
+use crate::driver::cores;
+use crate::driver::{inputs, resolver, probe_thread};
 use crate::cpu::{Task, gossip_task, probe_task};
 use crate::limits;
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
 
-/// Lets the next event happen, now or when its host can act on it.
-pub(crate) fn step(world: &mut World, event: WorldEvent) {
+/// Handles `event`, or postpones it while its host is paused or its traffic is delayed.
+pub(crate) fn dispatch_event(world: &mut World, event: WorldEvent) {
     if let Some(host) = event.host() {
         let it = &world.hosts[host];
-        // Where there are threads, the threads stop and their events wait.
+        // With a CPU model, a pause stops the threads, and events wait in their queues.
         let is_stalled = it.stalled_until_us > world.now_us && !world.simulates_cpu();
-        if is_stalled && needs_the_process(&event) {
-            return wait_for_resume(world, host, event);
+        if is_stalled && requires_running_process(&event) {
+            return defer_until_resume(world, host, event);
         }
-        if it.delayed_until_us > world.now_us && comes_by_network(&event) {
+        if it.delayed_until_us > world.now_us && is_network_event(&event) {
             return world.queue.push(it.delayed_until_us, event);
         }
     }
     match event {
-        WorldEvent::Tick { host } => tick(world, host),
+        WorldEvent::Tick { host } => handle_tick(world, host),
         WorldEvent::Datagram { host, from, bytes } => match &mut world.hosts[host].gossip {
             Some(gossip) => {
                 gossip.socket.push(world.now_us, from, bytes);
                 world.wake_thread(gossip_task(host));
             }
-            None => feed::receive(world, host, from, &bytes, Duration::ZERO),
+            None => inputs::deliver_datagram(world, host, from, &bytes, Duration::ZERO),
         },
-        WorldEvent::Resume { host } => resume(world, host),
+        WorldEvent::Resume { host } => resume_process(world, host),
         WorldEvent::Process { host, boots, what } => {
             if world.hosts[host].boots == boots {
-                happen(world, host, what);
+                handle_process_event(world, host, what);
             }
         }
-        WorldEvent::Core { core } => cores::go_on(world, core),
+        WorldEvent::Core { core } => cores::advance_core(world, core),
         WorldEvent::Wake { task, boots } => {
             if world.hosts.get(task / 2).is_none_or(|it| it.boots == boots) {
-                wake(world, task);
+                wake_thread(world, task);
             }
         }
     }
 }
 
-/// A thread works when it has a core; where processors are free, now.
-fn wake(world: &mut World, task: Task) {
+/// Wakes the thread `task`. Without a CPU model, the probe thread runs immediately until it is
+/// idle.
+fn wake_thread(world: &mut World, task: Task) {
     if world.simulates_cpu() {
         return world.wake_thread(task);
     }
     let host = task / 2;
-    while world.hosts[host].stalled_until_us <= world.now_us && worker::work(world, host) {}
+    while world.hosts[host].stalled_until_us <= world.now_us && probe_thread::poll_probe_thread(world, host) {}
 }
 
-/// What happens to a socket is the kernel's doing, and waits in the ring.
-const fn needs_the_process(event: &WorldEvent) -> bool {
+/// Returns whether `event` must wait while its process is paused. The kernel completes socket
+/// operations regardless, and the completions wait in the ring.
+const fn requires_running_process(event: &WorldEvent) -> bool {
     match event {
         WorldEvent::Resume { .. } => false,
         WorldEvent::Process { what, .. } => !matches!(what, ProcessEvent::Socket { .. }),
@@ -66,7 +68,7 @@ const fn needs_the_process(event: &WorldEvent) -> bool {
     }
 }
 
-const fn comes_by_network(event: &WorldEvent) -> bool {
+const fn is_network_event(event: &WorldEvent) -> bool {
     match event {
         WorldEvent::Datagram { .. } => true,
         WorldEvent::Process { what, .. } => matches!(what, ProcessEvent::Stream { .. }),
@@ -74,8 +76,8 @@ const fn comes_by_network(event: &WorldEvent) -> bool {
     }
 }
 
-/// The kernel holds for a stopped process what it can.
-fn wait_for_resume(world: &mut World, host: usize, event: WorldEvent) {
+/// Postpones `event` until the paused process resumes. Drops datagrams that overflow the socket.
+fn defer_until_resume(world: &mut World, host: usize, event: WorldEvent) {
     let it = &mut world.hosts[host];
     let resume_us = it.stalled_until_us;
     match &event {
@@ -96,8 +98,8 @@ fn wait_for_resume(world: &mut World, host: usize, event: WorldEvent) {
     world.queue.push(resume_us, event);
 }
 
-fn tick(world: &mut World, host: usize) {
-    // It wants to be woken at another time by now.
+fn handle_tick(world: &mut World, host: usize) {
+    // Ignore a tick that has been rescheduled.
     if world.hosts[host].tick_due_us != world.now_us {
         return;
     }
@@ -106,11 +108,11 @@ fn tick(world: &mut World, host: usize) {
     if world.simulates_cpu() {
         world.wake_thread(gossip_task(host));
     } else {
-        feed::input(world, host, Input::Tick);
+        inputs::deliver_input(world, host, Input::Tick);
     }
 }
 
-fn resume(world: &mut World, host: usize) {
+fn resume_process(world: &mut World, host: usize) {
     if world.hosts[host].stalled_until_us > world.now_us {
         return;
     }
@@ -120,11 +122,11 @@ fn resume(world: &mut World, host: usize) {
     world.wake_thread(probe_task(host));
 }
 
-fn happen(world: &mut World, host: usize, what: ProcessEvent) {
+fn handle_process_event(world: &mut World, host: usize, what: ProcessEvent) {
     match what {
-        ProcessEvent::Stream { conn, frame } => hear_stream(world, host, conn, frame),
-        ProcessEvent::Names => names::ask(world, host),
-        ProcessEvent::Resolved(name) => names::resolved(world, host, &name),
+        ProcessEvent::Stream { conn, frame } => handle_stream_event(world, host, conn, frame),
+        ProcessEvent::Names => resolver::send_due_queries(world, host),
+        ProcessEvent::Resolved(name) => resolver::complete_query(world, host, &name),
         ProcessEvent::Socket {
             slot,
             operation,
@@ -133,13 +135,13 @@ fn happen(world: &mut World, host: usize, what: ProcessEvent) {
             if let Some(probes) = &mut world.hosts[host].probes
                 && probes.complete_operation(slot, operation, result)
             {
-                wake(world, probe_task(host));
+                wake_thread(world, probe_task(host));
             }
         }
     }
 }
 
-fn hear_stream(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u8>>) {
+fn handle_stream_event(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u8>>) {
     if world.hosts[host].agent.is_none() {
         return;
     }
@@ -149,6 +151,6 @@ fn hear_stream(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u
             gossip.streams.push_back((conn, frame));
             world.wake_thread(gossip_task(host));
         }
-        None => feed::stream(world, host, conn, frame),
+        None => inputs::deliver_stream_event(world, host, conn, frame),
     }
 }

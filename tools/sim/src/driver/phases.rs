@@ -1,7 +1,7 @@
-//! What begins and ends with the parts of a run.
+//! Handles the transitions between the phases of a run.
 
 use crate::action::Phase;
-use crate::course::command;
+use crate::driver::command;
 use crate::faults::Fault;
 use crate::measure::CrashWatch;
 use crate::oracle;
@@ -9,20 +9,20 @@ use crate::oracle::writes;
 use crate::world::World;
 use crate::world::net::Impairment;
 
-/// The phase before it ends, and this one begins.
-pub(crate) fn enter(world: &mut World, phase: Phase) {
+/// Ends the current phase and starts `phase`.
+pub(crate) fn enter_phase(world: &mut World, phase: Phase) {
     leave_phase(world);
     world.phase = phase;
     match phase {
-        Phase::Settle => world.net.impairment = impairment_of(world),
+        Phase::Settle => world.net.impairment = configured_impairment(world),
         Phase::Calm => {
             world.net.heal_partition();
             world.healed_us = world.now_us;
-            // Whatever the turmoil left behind ends here.
+            // End the faults that remain from the fault phase.
             end_blindness(world);
             for host in 0..world.hosts.len() {
                 world.hosts[host].unmeasurable = false;
-                command::boot(world, host);
+                command::start_agent(world, host);
             }
             world.net.set_recording(false);
             world.oracles.calm_since_us = world.now_us;
@@ -59,7 +59,7 @@ fn leave_phase(world: &mut World) {
             world.measures.mass_node_s += nodes * lasted_us / 1_000_000;
         }
         Phase::Crash => {
-            // Checks that nobody took over are the coverage oracle's.
+            // The coverage oracle reports checks that no member has taken over.
             let untold = |watch: &CrashWatch| {
                 (0..watch.untold.len())
                     .filter(|&host| watch.untold[host])
@@ -84,7 +84,7 @@ fn reset_traffic(world: &mut World) {
     }
 }
 
-fn impairment_of(world: &World) -> Impairment {
+fn configured_impairment(world: &World) -> Impairment {
     let share = |fault, share| {
         if world.options.faults.contains(fault) {
             share
@@ -103,8 +103,9 @@ fn impairment_of(world: &World) -> Impairment {
     }
 }
 
-/// Who learns of this crash when, and who takes over, is noted where that is measured.
-pub(crate) fn watch_crash(world: &mut World, victim: usize) {
+/// Starts measuring the detection of the crash of `victim` and the takeover of its checks. Does
+/// nothing outside the crash phase.
+pub(crate) fn start_crash_measurement(world: &mut World, victim: usize) {
     if world.phase != Phase::Crash {
         return;
     }
@@ -132,7 +133,7 @@ pub(crate) fn watch_crash(world: &mut World, victim: usize) {
     });
 }
 
-/// Every node sees the origins again.
+/// Restores every host's route to the origins.
 pub(crate) fn end_blindness(world: &mut World) {
     for it in &mut world.hosts {
         if std::mem::take(&mut it.blind) {

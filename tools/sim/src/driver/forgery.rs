@@ -1,4 +1,5 @@
-//! What a [member that lies](crate::world::liar) does to others.
+//! Sends the forged messages of the [malicious member](crate::world::liar), and intercepts its
+//! traffic.
 
 use watchfire_wire::message::Body;
 
@@ -9,8 +10,8 @@ use crate::world::host::SimHost;
 use crate::world::liar::Liar;
 use crate::world::addresses::Endpoint;
 
-/// It says something new to everybody.
-pub(crate) fn go_on(world: &mut World) {
+/// Forges new state and sends it to all running members.
+pub(crate) fn broadcast_forged_state(world: &mut World) {
     let Some(mut liar) = world.liar.take() else {
         return;
     };
@@ -18,22 +19,22 @@ pub(crate) fn go_on(world: &mut World) {
     if lives {
         world.fired.record(Fault::Liar);
         if !liar.is_evicted {
-            excuse(world);
+            restart_grace_periods(world);
         }
         liar.forge_slots(world.wall_ms(liar.host), &world.catalog.ids);
         let packets = liar.forge_messages(&world.hosts, world.catalog.check_id(0));
         for host in world.running_hosts().collect::<Vec<_>>() {
             for packet in &packets {
-                send(world, &mut liar, host, packet);
+                send_forged_message(world, &mut liar, host, packet);
             }
         }
     }
     world.liar = Some(liar);
 }
 
-/// Answers in the place of the process that was asked; false if this is
-/// nothing that the liar answers.
-pub(crate) fn answer(world: &mut World, host: usize, from: Endpoint, bytes: &[u8]) -> bool {
+/// Answers a replication message on behalf of the malicious member. Returns `false` if the datagram
+/// must go to the honest agent on `host` instead.
+pub(crate) fn intercept_request(world: &mut World, host: usize, from: Endpoint, bytes: &[u8]) -> bool {
     let Endpoint::Host(asker) = from else {
         return false;
     };
@@ -47,19 +48,20 @@ pub(crate) fn answer(world: &mut World, host: usize, from: Endpoint, bytes: &[u8
     let (answered, answer) = liar.intercept_datagram(bytes);
     for body in answer {
         if let Some(bytes) = liar.seal_datagram(Body::Replica(body), Vec::new()) {
-            carry(world, host, asker, bytes);
+            transmit_datagram(world, host, asker, bytes);
         }
     }
     world.liar = Some(liar);
     answered
 }
 
-/// Whether a liar's process wanted to send this, and does not.
-pub(crate) fn is_silenced(world: &mut World, host: usize, bytes: &[u8]) -> bool {
+/// Returns whether the datagram is a replication message from the honest agent behind the malicious
+/// member, which must be dropped.
+pub(crate) fn is_suppressed_by_liar(world: &mut World, host: usize, bytes: &[u8]) -> bool {
     world.is_liar(host) && world.liar.as_mut().is_some_and(|it| it.is_replication_message(bytes))
 }
 
-fn send(world: &mut World, liar: &mut Liar, to: usize, body: &Body) {
+fn send_forged_message(world: &mut World, liar: &mut Liar, to: usize, body: &Body) {
     if to == liar.host {
         return;
     }
@@ -67,11 +69,11 @@ fn send(world: &mut World, liar: &mut Liar, to: usize, body: &Body) {
     let others: Vec<&SimHost> = others.map(|it| &world.hosts[it]).collect();
     let rumors = liar.forge_rumors(&others);
     if let Some(bytes) = liar.seal_datagram(body.clone(), rumors) {
-        carry(world, liar.host, to, bytes);
+        transmit_datagram(world, liar.host, to, bytes);
     }
 }
 
-fn carry(world: &mut World, host: usize, to: usize, bytes: Vec<u8>) {
+fn transmit_datagram(world: &mut World, host: usize, to: usize, bytes: Vec<u8>) {
     let arrivals = world.net.transmit_datagram(host, to, bytes, &mut world.fired);
     for arrival in arrivals.into_iter().flatten() {
         let event = WorldEvent::Datagram {
@@ -83,9 +85,9 @@ fn carry(world: &mut World, host: usize, to: usize, bytes: Vec<u8>) {
     }
 }
 
-/// While it lies it may keep others from what they should do, and for a moment
-/// after; what they know of each other may be wrong.
-pub(crate) fn excuse(world: &mut World) {
+/// Restarts the oracles' grace periods. During an attack and shortly after it, honest members may
+/// miss probes and have incorrect views.
+pub(crate) fn restart_grace_periods(world: &mut World) {
     world.oracles.coverage.reset_all_deadlines(world.now_us);
     world.oracles.calm_since_us = world.now_us;
     world.healed_us = world.now_us;

@@ -1,4 +1,4 @@
-//! Probes in virtual time: what they find, and what origins note of them.
+//! Determines the outcomes of simulated probes, and records the probes that the origins receive.
 
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::{Reason, Unmeasured};
@@ -13,49 +13,49 @@ use crate::world::World;
 use crate::world::origin::OriginHealth;
 use crate::world::addresses::has_ipv6;
 
-/// What a probe of a good origin takes at least and at most, microseconds.
+/// The minimum and the maximum latency of a probe of a healthy origin, in microseconds.
 const LATENCY_US: (u64, u64) = (500, 5_000);
 
-/// Share of single probes that fail under [`Fault::LostProbe`].
+/// The fraction of probes that fail under [`Fault::LostProbe`].
 const LOST_PROBES: f64 = 0.005;
 
-/// A probe is lost with this chance where three packets of ten are.
-const LOST: f64 = 0.55;
+/// The probability that a probe fails when the uplink drops 30 % of the packets.
+const LOSSY_UPLINK_FAILURES: f64 = 0.55;
 
-/// Which checks cannot be measured by a node that is out of local ports for
-/// some.
+/// Returns whether `check` is affected when a node runs out of local ports.
 pub(crate) fn is_unmeasurable(check: u32) -> bool {
     check.is_multiple_of(2)
 }
 
-/// What one probe found.
+/// The outcome of a simulated probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SimOutcome {
-    /// The origin answered as it should.
+    /// The origin responded correctly.
     Pass,
-    /// It did not.
+    /// The probe failed for the given reason.
     Fail(Reason),
-    /// Nothing was measured.
+    /// A local problem prevented the probe from testing the origin.
     NotMeasured(Unmeasured),
 }
 
-/// Asks something of a host's probe thread.
-pub(crate) fn command(world: &mut World, host: usize, command: ProbeCommand) {
+/// Queues `command` for the probe thread of `host`, and wakes the thread.
+pub(crate) fn send_probe_command(world: &mut World, host: usize, command: ProbeCommand) {
     if let Some(probes) = &mut world.hosts[host].probes {
         probes.enqueue_command(command);
         world.wake_thread(probe_task(host));
     }
 }
 
-/// Probe threads are told where a check's origin is.
-pub(crate) fn note_address(world: &mut World, host: usize, check: u32, spec: &CheckSpec) {
+/// Records the resolved address at which `host` probes `check`.
+pub(crate) fn record_probe_address(world: &mut World, host: usize, check: u32, spec: &CheckSpec) {
     if let Some(resolver) = &mut world.hosts[host].resolver {
         resolver.at[check as usize] = Some(spec.target.ip());
     }
 }
 
-/// What a probe that starts now finds, and how long that takes.
-pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, u64) {
+/// Returns the outcome and the duration, in microseconds, of a probe of `check` that `host` starts
+/// now.
+pub(crate) fn simulate_probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, u64) {
     let it = &world.hosts[host];
     let timeout_us = world.options.check_timeout_us(check);
     if it.prober_unhealthy {
@@ -69,21 +69,21 @@ pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, 
         world.fired.record(Fault::Blind);
         return (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us);
     }
-    if let Some(outcome) = through_uplink(world, host, check) {
+    if let Some(outcome) = uplink_failure(world, host, check) {
         let is_refused = outcome == SimOutcome::Fail(Reason::ConnectRefused);
         return (outcome, if is_refused { LATENCY_US.0 } else { timeout_us });
     }
     let took_us = world.rng.range(LATENCY_US.0, LATENCY_US.1);
-    if let Some(outcome) = at_left_address(world, host, check) {
+    if let Some(outcome) = stale_address_failure(world, host, check) {
         return (outcome, took_us);
     }
     match world.origins.health(check) {
         OriginHealth::Good => {
-            // Not while a node is blind: peers that are asked then must be
-            // able to tell, and they have three voices only.
-            let asked = world.options.faults.contains(Fault::LostProbe)
+            // Lose no probes while a host is blind. Its second opinions must be reliable, because
+            // only three peers vote.
+            let may_lose_probe = world.options.faults.contains(Fault::LostProbe)
                 && !world.hosts.iter().any(|host| host.blind);
-            if asked && world.phase < Phase::Rest && world.rng.chance(LOST_PROBES) {
+            if may_lose_probe && world.phase < Phase::Rest && world.rng.chance(LOST_PROBES) {
                 world.fired.record(Fault::LostProbe);
                 return (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us);
             }
@@ -96,15 +96,15 @@ pub(crate) fn probe(world: &mut World, host: usize, check: u32) -> (SimOutcome, 
     }
 }
 
-/// What the way to the origins makes of a probe; nothing if it lives.
-fn through_uplink(world: &mut World, host: usize, check: u32) -> Option<SimOutcome> {
+/// Returns the failure that the current uplink outage causes, or `None` if the probe gets through.
+fn uplink_failure(world: &mut World, host: usize, check: u32) -> Option<SimOutcome> {
     let timeout = SimOutcome::Fail(Reason::ConnectTimeout);
     match world.uplink? {
         Uplink::Dead | Uplink::Restart => Some(timeout),
         Uplink::Refusing => Some(SimOutcome::Fail(Reason::ConnectRefused)),
         Uplink::Ipv6 => has_ipv6(check, &world.options).then_some(timeout),
         Uplink::Slow => Some(SimOutcome::Fail(Reason::FirstByteTimeout)),
-        Uplink::Lossy => world.rng.chance(LOST).then_some(timeout),
+        Uplink::Lossy => world.rng.chance(LOSSY_UPLINK_FAILURES).then_some(timeout),
         Uplink::HalfOfPop => world.without_uplink[host].then_some(timeout),
         Uplink::Calm
         | Uplink::CalmWithoutBrake
@@ -116,17 +116,17 @@ fn through_uplink(world: &mut World, host: usize, check: u32) -> Option<SimOutco
     }
 }
 
-/// What a probe finds at an address that its origin has left; nothing where it still
-/// is.
-fn at_left_address(world: &World, host: usize, check: u32) -> Option<SimOutcome> {
+/// Returns a failure if `host` probes an address at which the origin no longer responds, and `None`
+/// otherwise.
+fn stale_address_failure(world: &World, host: usize, check: u32) -> Option<SimOutcome> {
     let dns = world.dns.as_ref()?;
     let at = world.hosts[host].resolver.as_ref()?.at[check as usize];
     let answers = at.is_some_and(|at| dns.is_reachable_at(check, at, world.now_us));
     (!answers).then_some(SimOutcome::Fail(Reason::ConnectRefused))
 }
 
-/// The origin's log: who probed, and when.
-pub(crate) fn note(world: &mut World, host: usize, check: u32) {
+/// Records a probe of `check` by `host` for the oracles and the measurements.
+pub(crate) fn record_probe(world: &mut World, host: usize, check: u32) {
     let component = world.net.component_index(host);
     let now_us = world.now_us;
     world
@@ -135,11 +135,11 @@ pub(crate) fn note(world: &mut World, host: usize, check: u32) {
     if world.trace.is_enabled() {
         world.write_trace(host, || format!("probes check {check}"));
     }
-    let is_second = world.oracles.coverage.record_probe(check, component, now_us);
+    let is_duplicate = world.oracles.coverage.record_probe(check, component, now_us);
     if world.phase == Phase::Quiet {
         world.measures.quiet_probes += 1;
-        world.measures.quiet_duplicates += u64::from(is_second);
-        if is_second {
+        world.measures.quiet_duplicates += u64::from(is_duplicate);
+        if is_duplicate {
             world.write_trace(host, || "that was a second one".to_owned());
         }
     }
@@ -158,7 +158,7 @@ pub(crate) fn note(world: &mut World, host: usize, check: u32) {
     }
 }
 
-/// Counts the probes of each second.
+/// Increments the probe count of the current second.
 fn count_probe(world: &mut World) {
     let second = (world.now_us / SECOND_US) as usize;
     if world.oracles.probes_per_second.len() <= second {

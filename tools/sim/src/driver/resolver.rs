@@ -1,9 +1,8 @@
-//! Origins by name: [addresses change](crate::world::dns), all resolvers are dead for a minute, and
-//! everybody moves for good, after which nobody answers at the old addresses. None of it may make
-//! an origin Down, or take its verdict away.
+//! Resolves the origins' DNS names on each host. During a run, [addresses
+//! change](crate::world::dns), all resolvers fail for a minute, and every origin moves to new
+//! addresses. None of these events may mark an origin Down or erase its verdict.
 //!
-//! Which question is asked when, and what answers make of checks, is decided by the
-//! production code.
+//! The production code decides when to send a query and how an answer affects the checks.
 
 use std::time::Duration;
 
@@ -12,16 +11,17 @@ use watchfire_host::dns::{AnswerData, DnsAnswer, DnsQuestion, RecordKind};
 use watchfire_wire::Time;
 
 use crate::agent::Mutation;
-use crate::course::feed;
+use crate::driver::inputs;
 use crate::world::World;
 use crate::world::dns::HostResolver;
 use crate::world::event::{ProcessEvent, WorldEvent};
 
-/// For how long answers count, seconds.
+/// The TTL of every DNS answer, in seconds.
 const TTL_S: u64 = 1;
 
-/// Gives a server other origins, with what is known of their names.
-pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u32], first: bool) {
+/// Adds and removes checks on `host`, and applies the cached addresses of their names. `first`
+/// marks the initial configuration of a process, which resets the resolver.
+pub(crate) fn configure_named_origins(world: &mut World, host: usize, add: &[u32], remove: &[u32], first: bool) {
     let it = &mut world.hosts[host];
     let Some(resolver) = &mut it.resolver else {
         return;
@@ -53,12 +53,12 @@ pub(crate) fn configure(world: &mut World, host: usize, add: &[u32], remove: &[u
         .names
         .set_names(&wanted, |name| resolver.addresses_by_check.resolution(name));
     let change = OriginChange::between((!first).then_some(&old), &resolver.origins);
-    feed::with(world, host, |agent, now| agent.configure_origins(now, &change));
-    ask(world, host);
+    inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &change));
+    send_due_queries(world, host);
 }
 
 /// Applies the resolver's results to the checks.
-fn apply_changes(world: &mut World, host: usize) {
+fn apply_resolver_changes(world: &mut World, host: usize) {
     let Some(resolver) = &mut world.hosts[host].resolver else {
         return;
     };
@@ -68,13 +68,13 @@ fn apply_changes(world: &mut World, host: usize) {
             .addresses_by_check
             .apply_name_changes(changes, &mut resolver.origins, &|_| None)
     {
-        change_addresses(world, host, change);
+        apply_address_change(world, host, change);
     }
 }
 
-/// Asks what is due, and comes back when more may be.
-pub(crate) fn ask(world: &mut World, host: usize) {
-    apply_changes(world, host);
+/// Sends the DNS queries that are due on `host`, and schedules the next poll.
+pub(crate) fn send_due_queries(world: &mut World, host: usize) {
+    apply_resolver_changes(world, host);
     let it = &mut world.hosts[host];
     let (now, boots) = (it.clock.monotonic_time(world.now_us), it.boots);
     let Some(resolver) = it.resolver.as_mut().filter(|_| it.agent.is_some()) else {
@@ -95,8 +95,8 @@ pub(crate) fn ask(world: &mut World, host: usize) {
     }
 }
 
-/// A question comes to an end.
-pub(crate) fn resolved(world: &mut World, host: usize, question: &DnsQuestion) {
+/// Completes the DNS query `question` with the answer of the simulated resolver.
+pub(crate) fn complete_query(world: &mut World, host: usize, question: &DnsQuestion) {
     let (Some(dns), it) = (&world.dns, &mut world.hosts[host]) else {
         return;
     };
@@ -117,14 +117,14 @@ pub(crate) fn resolved(world: &mut World, host: usize, question: &DnsQuestion) {
         _ => DnsAnswer::Records(Vec::new(), lasts),
     };
     resolver.names.handle_answer(now, question, answer);
-    ask(world, host);
+    send_due_queries(world, host);
 }
 
-fn change_addresses(world: &mut World, host: usize, change: OriginChange) {
+fn apply_address_change(world: &mut World, host: usize, change: OriginChange) {
     if world.options.mutation != Some(Mutation::NewAddressIsNewCheck) {
-        return feed::with(world, host, |agent, now| agent.configure_origins(now, &change));
+        return inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &change));
     }
-    // As if the address were part of what a check is.
+    // The mutation treats the address as part of the check's identity.
     let moved = change
         .retargeted
         .iter()
@@ -143,7 +143,7 @@ fn change_addresses(world: &mut World, host: usize, change: OriginChange) {
             checks_added: spec.into_iter().cloned().collect(),
             ..OriginChange::default()
         };
-        feed::with(world, host, |agent, now| agent.configure_origins(now, &gone));
-        feed::with(world, host, |agent, now| agent.configure_origins(now, &back));
+        inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &gone));
+        inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &back));
     }
 }

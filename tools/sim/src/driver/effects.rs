@@ -1,4 +1,5 @@
-//! Carrying out what nodes want: datagrams, streams, probes, tables, disks.
+//! Executes the effects that agents emit: datagrams, bulk streams, probe commands, table updates
+//! and persisted state.
 
 use watchfire_core::io::Published;
 use watchfire_host::{Effect, ProbeEffect};
@@ -6,7 +7,7 @@ use watchfire_probe_core::engine::Inherited;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::{CheckId, First, Verdict};
 
-use crate::course::{bulk, lying, probing, process};
+use crate::driver::{bulk, forgery, probing, process};
 use crate::cpu::ProbeCommand;
 use crate::faults::Fault;
 use crate::oracle::{events, reports, truth, writes};
@@ -14,35 +15,35 @@ use crate::world::World;
 use crate::world::event::WorldEvent;
 use crate::world::addresses::Endpoint;
 
-/// Bytes of IP and UDP headers per datagram.
+/// The size of the IP and UDP headers of a datagram.
 const UDP_HEADER_BYTES: u64 = 28;
 
-/// Carries out one thing that a node wants.
-pub(crate) fn out(world: &mut World, host: usize, effect: Effect) {
+/// Executes one effect of the agent on `host`.
+pub(crate) fn execute_effect(world: &mut World, host: usize, effect: Effect) {
     match effect {
-        Effect::Datagram { to, bytes } => send(world, host, to, bytes),
+        Effect::Datagram { to, bytes } => send_datagram(world, host, to, bytes),
         Effect::BulkConnect { conn, to, hello } => {
             if let Some(peer) = Endpoint::from_addr(to, world.hosts.len()) {
-                bulk::connect(world, host, conn, peer, hello);
+                bulk::open_stream(world, host, conn, peer, hello);
             }
         }
-        Effect::BulkSend { conn, bytes } => bulk::send(world, host, conn, bytes),
-        Effect::BulkClose { conn } => bulk::close(world, host, conn),
-        Effect::Probe(what) => probing(world, host, what),
-        Effect::Published { check, what } => publish(world, host, check, what),
-        // Nobody asks there, and its origins have one check each.
+        Effect::BulkSend { conn, bytes } => bulk::send_frame(world, host, conn, bytes),
+        Effect::BulkClose { conn } => bulk::close_stream(world, host, conn),
+        Effect::Probe(what) => execute_probe_effect(world, host, what),
+        Effect::Published { check, what } => record_published_verdict(world, host, check, what),
+        // The simulator sends no queries, and each of its origins has a single check.
         Effect::Queried { .. } | Effect::Turned(_) => {}
         Effect::PersistEpoch(epoch) => world.hosts[host].disk_epoch = epoch,
         Effect::KeepOverrides(kept) => world.hosts[host].disk_overrides = kept,
         Effect::Left => {
             world.fired.record(Fault::Leave);
-            process::kill(world, host);
+            process::kill_agent(world, host);
         }
         Effect::Conflict { addr, actor } => {
             world.record_violation(Some(host), "names", || {
                 format!("gave up its name to {actor:?} at {addr}, and nobody else bears it")
             });
-            process::kill(world, host);
+            process::kill_agent(world, host);
         }
         Effect::Event(event) => events::on_node_event(world, host, &event),
         Effect::Trouble(trouble) => {
@@ -53,7 +54,7 @@ pub(crate) fn out(world: &mut World, host: usize, effect: Effect) {
     }
 }
 
-fn probing(world: &mut World, host: usize, what: ProbeEffect) {
+fn execute_probe_effect(world: &mut World, host: usize, what: ProbeEffect) {
     match what {
         ProbeEffect::Start {
             check,
@@ -63,11 +64,11 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
             first,
             ..
         } => {
-            probing::note_address(world, host, world.catalog.check_index(check), &spec);
+            probing::record_probe_address(world, host, world.catalog.check_index(check), &spec);
             start_probing(world, host, check, generation, inherited, first);
         }
         ProbeEffect::Retarget { check, spec, .. } => {
-            probing::note_address(world, host, world.catalog.check_index(check), &spec);
+            probing::record_probe_address(world, host, world.catalog.check_index(check), &spec);
         }
         ProbeEffect::Stop(check) => {
             let check = world.catalog.check_index(check);
@@ -75,16 +76,16 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
             world.oracles.reasons_to_write += 1;
             world.hosts[host].probed.remove(&check);
             world.hosts[host].failed.remove(&check);
-            probing::command(world, host, ProbeCommand::Stop(check));
+            probing::send_probe_command(world, host, ProbeCommand::Stop(check));
         }
         ProbeEffect::Attend(check) => {
             let check = world.catalog.check_index(check);
-            probing::command(world, host, ProbeCommand::Attend(check));
+            probing::send_probe_command(world, host, ProbeCommand::Attend(check));
         }
         ProbeEffect::Expedite(check) => {
             let check = world.catalog.check_index(check);
             reports::check_early_probe(world, host, check);
-            probing::command(world, host, ProbeCommand::Expedite(check));
+            probing::send_probe_command(world, host, ProbeCommand::Expedite(check));
         }
         ProbeEffect::Hurry(hurry) => {
             if let Some(probes) = &mut world.hosts[host].probes {
@@ -95,11 +96,12 @@ fn probing(world: &mut World, host: usize, what: ProbeEffect) {
             check, spec, ask, ..
         } => {
             let check = world.catalog.check_index(check);
-            // A host has one address per check here, and its regular probes keep theirs.
+            // The simulator stores one address per host and check, so a second opinion must not
+            // replace the address of the regular probes.
             if !world.hosts[host].probed.contains(&check) {
-                probing::note_address(world, host, check, &spec);
+                probing::record_probe_address(world, host, check, &spec);
             }
-            probing::command(world, host, ProbeCommand::Ask { check, ask });
+            probing::send_probe_command(world, host, ProbeCommand::Ask { check, ask });
         }
     }
 }
@@ -128,11 +130,11 @@ fn start_probing(
         inherit,
         first,
     };
-    probing::command(world, host, command);
+    probing::send_probe_command(world, host, command);
 }
 
-fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>) {
-    if lying::is_silenced(world, host, &bytes) {
+fn send_datagram(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>) {
+    if forgery::is_suppressed_by_liar(world, host, &bytes) {
         return;
     }
     if bytes.len() > DATAGRAM_BYTES {
@@ -167,8 +169,8 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
             }
         }
         Some(Endpoint::Outsider(outsider)) => {
-            if let Some(words) = world.oracles.gate.record_sent(outsider, bytes.len()) {
-                world.record_violation(Some(host), "gate", || words);
+            if let Some(message) = world.oracles.gate.record_sent(outsider, bytes.len()) {
+                world.record_violation(Some(host), "gate", || message);
             }
         }
         None => world.record_violation(Some(host), "gate", || {
@@ -177,7 +179,7 @@ fn send(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>
     }
 }
 
-fn publish(world: &mut World, host: usize, id: CheckId, what: Option<Published>) {
+fn record_published_verdict(world: &mut World, host: usize, id: CheckId, what: Option<Published>) {
     let check = world.catalog.check_index(id);
     world.write_trace(host, || format!("publishes check {check}: {what:?}"));
     let now_us = world.now_us;

@@ -1,15 +1,16 @@
-//! What operators decide.
+//! Submits operators' overrides and evictions to the agents.
 
 use std::sync::Arc;
 
 use watchfire_core::overrides::{DecisionRequest, Op, member_key};
 
-use crate::course::feed;
+use crate::driver::inputs;
 use crate::workload::overrides::OVERRIDE_TARGETS;
 use crate::world::World;
 
-/// An operator decides at this host, or at the next that lives.
-pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms: Option<u64>) {
+/// Submits an override to the first running agent at or after `host`, and records it for the
+/// oracle. Does nothing if that agent is paused.
+pub(crate) fn submit_override(world: &mut World, host: usize, name: usize, op: Op, for_ms: Option<u64>) {
     let host = world.next_running_host(host);
     let stalled = world.hosts[host].stalled_until_us > world.now_us;
     if world.hosts[host].agent.is_none() || stalled {
@@ -24,7 +25,7 @@ pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms
         why: String::new(),
     };
     let mut answer = None;
-    feed::with(world, host, |agent, now| {
+    inputs::with_agent(world, host, |agent, now| {
         answer = Some(agent.submit_override(now, request))
     });
     let Some(Ok(decided)) = answer else {
@@ -50,18 +51,18 @@ pub(crate) fn decide(world: &mut World, host: usize, name: usize, op: Op, for_ms
     }
 }
 
-/// An operator puts a member out.
-pub(crate) fn evict(world: &mut World, member: usize) {
-    ask_about(world, Op::Evict, member, "it lies");
+/// Evicts the host `member` from the POP.
+pub(crate) fn evict_member(world: &mut World, member: usize) {
+    submit_member_operation(world, Op::Evict, member, "it lies");
 }
 
-/// A member that was put out, or is dead, may come back by its name.
-pub(crate) fn forget(world: &mut World, member: usize) {
-    ask_about(world, Op::Forget, member, "");
+/// Makes the POP forget the evicted or dead host `member`, so that its name can rejoin.
+pub(crate) fn forget_member(world: &mut World, member: usize) {
+    submit_member_operation(world, Op::Forget, member, "");
 }
 
-/// Asks the next host that lives for a decision about this one.
-fn ask_about(world: &mut World, op: Op, member: usize, why: &str) {
+/// Submits `op` for the host `member` to the next running agent after it.
+fn submit_member_operation(world: &mut World, op: Op, member: usize, why: &str) {
     let at = world.next_running_host((member + 1) % world.hosts.len());
     let request = DecisionRequest {
         op,
@@ -70,8 +71,8 @@ fn ask_about(world: &mut World, op: Op, member: usize, why: &str) {
         who: "someone".into(),
         why: why.into(),
     };
-    feed::with(world, at, |agent, now| {
+    inputs::with_agent(world, at, |agent, now| {
         let decided = agent.submit_override(now, request);
-        assert!(decided.is_ok() || op != Op::Evict, "it can be put out");
+        assert!(decided.is_ok() || op != Op::Evict, "the eviction was rejected");
     });
 }

@@ -1,4 +1,4 @@
-//! The gossip thread of a node: what one piece of its work is, and costs.
+//! Runs the work items of a simulated gossip thread, and charges their CPU costs.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use watchfire_core::limits::LATE;
 use watchfire_host::limits::{TABLE_HEARTBEAT, TABLE_HEARTBEAT_LATEST};
 use watchfire_wire::Time;
 
-use crate::course::{command, feed};
+use crate::driver::{command, inputs};
 use crate::cpu::gossip_task;
 use crate::cpu::event_loop::{Ready, Work};
 use crate::oracle::bounds;
@@ -17,9 +17,9 @@ use crate::world::event::WorldEvent;
 const HEARTBEAT_US: u64 = TABLE_HEARTBEAT.as_micros() as u64;
 const HEARTBEAT_LATEST_US: u64 = TABLE_HEARTBEAT_LATEST.as_micros() as u64;
 
-/// Lets the thread do its next piece of work; whether there was one.
-pub(crate) fn work(world: &mut World, host: usize) -> bool {
-    let ready = ready(world, host);
+/// Runs the next work item of the gossip thread of `host`. Returns `false` if the thread sleeps.
+pub(crate) fn run_next_work_item(world: &mut World, host: usize) -> bool {
+    let ready = pending_inputs(world, host);
     let used = world.cpu.cpu_time_used(gossip_task(host));
     let now_us = world.now_us;
     let Some(gossip) = &mut world.hosts[host].gossip else {
@@ -46,9 +46,9 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
     if slept && work.is_some() {
         late_us = late_us.max(now_us.saturating_sub(gossip.wake_due_us));
     }
-    // As the loop tells it: the turn before took long, or it was woken late.
+    // Like the production loop, report a long previous iteration or a late wake-up to the node.
     if late_us >= LATE.as_micros() as u64 {
-        feed::input(world, host, Input::Late(Duration::from_micros(late_us)));
+        inputs::deliver_input(world, host, Input::Late(Duration::from_micros(late_us)));
     }
     let Some(gossip) = &mut world.hosts[host].gossip else {
         return false;
@@ -58,15 +58,15 @@ pub(crate) fn work(world: &mut World, host: usize) -> bool {
             gossip.slept = false;
             return true;
         }
-        sleep(world, host);
+        schedule_wakeup(world, host);
         return false;
     };
-    perform(world, host, work, slept);
+    execute_work_item(world, host, work, slept);
     true
 }
 
-/// One piece of work, and what it costs.
-fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
+/// Executes `work` and charges its CPU cost. `slept` is set if the thread has just woken up.
+fn execute_work_item(world: &mut World, host: usize, work: Work, slept: bool) {
     let costs = world.cpu.gossip_costs();
     let now_us = world.now_us;
     let Some(gossip) = &mut world.hosts[host].gossip else {
@@ -82,7 +82,7 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
                 bounds::check_datagram_wait(world, host, age_us);
                 world.cpu.charge_us(costs.receive_us + costs.open_us);
                 let age = Duration::from_micros(age_us);
-                feed::receive(world, host, datagram.from, &datagram.bytes, age);
+                inputs::deliver_datagram(world, host, datagram.from, &datagram.bytes, age);
             }
         }
         Work::Stream => {
@@ -93,32 +93,32 @@ fn perform(world: &mut World, host: usize, work: Work, slept: bool) {
                 world
                     .cpu
                     .charge_us(bytes as f64 * costs.crypt_ns_per_byte / 1e3);
-                feed::stream(world, host, conn, frame);
+                inputs::deliver_stream_event(world, host, conn, frame);
             }
         }
         Work::Report => {
             if let Some(report) = gossip.reports.pop_front() {
-                feed::report(world, host, report);
+                inputs::deliver_probe_report(world, host, report);
             }
         }
         Work::Command => {
             if let Some(command) = gossip.commands.pop_front() {
-                command::obey(world, host, command);
+                command::execute_command(world, host, command);
             }
         }
-        Work::Tick => feed::input(world, host, Input::Tick),
+        Work::Tick => inputs::deliver_input(world, host, Input::Tick),
         Work::Heartbeat => {
             gossip.last_heartbeat_us = now_us;
             let used = Duration::from_nanos(world.cpu.cpu_time_used(gossip_task(host)));
             gossip.cpu.charge_cpu_time(Time::from_micros(now_us), used);
             world.cpu.charge_us(costs.heartbeat_us);
-            feed::with(world, host, |agent, now| agent.write_heartbeat(now));
-            watch_prober(world, host);
+            inputs::with_agent(world, host, |agent, now| agent.write_heartbeat(now));
+            report_prober_health(world, host);
         }
     }
 }
 
-fn ready(world: &World, host: usize) -> Ready {
+fn pending_inputs(world: &World, host: usize) -> Ready {
     let it = &world.hosts[host];
     let (Some(gossip), Some(agent)) = (&it.gossip, &it.agent) else {
         return Ready::default();
@@ -135,8 +135,8 @@ fn ready(world: &World, host: usize) -> Ready {
     }
 }
 
-/// The thread sleeps until the node or the heartbeat wants it.
-fn sleep(world: &mut World, host: usize) {
+/// Schedules the thread's wake-up for the next node timeout, heartbeat or throttled bulk frame.
+fn schedule_wakeup(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
     let (Some(gossip), Some(agent)) = (&mut it.gossip, &it.agent) else {
         return;
@@ -158,8 +158,8 @@ fn sleep(world: &mut World, host: usize) {
     }
 }
 
-/// Tells the node when its probe threads fall ill or recover.
-fn watch_prober(world: &mut World, host: usize) {
+/// Reports the health, the scheduling delay and the lateness of the probe thread to the node.
+fn report_prober_health(world: &mut World, host: usize) {
     let now = world.monotonic_time(host);
     let it = &mut world.hosts[host];
     let Some(probes) = &mut it.probes else {
@@ -168,16 +168,16 @@ fn watch_prober(world: &mut World, host: usize) {
     let late = probes.take_lateness();
     let healthy = probes.is_healthy(now) && !it.prober_unhealthy;
     let delay = probes.engine.schedule_delay();
-    let mut is_news = false;
-    feed::with(world, host, |agent, now| {
+    let mut has_changed = false;
+    inputs::with_agent(world, host, |agent, now| {
         agent.observe_probe_load(now, delay);
-        is_news = agent.set_prober_healthy(now, healthy)
+        has_changed = agent.set_prober_healthy(now, healthy)
     });
-    if is_news {
+    if has_changed {
         world.cpu.charge_us(world.cpu.gossip_costs().log_us);
         world.write_trace(host, || format!("its probe thread is well: {healthy}"));
     }
     if late >= LATE {
-        feed::input(world, host, Input::Late(late));
+        inputs::deliver_input(world, host, Input::Late(late));
     }
 }

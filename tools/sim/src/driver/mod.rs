@@ -1,0 +1,60 @@
+//! Drives a run. The main loop executes the plan's actions (`actions`) and the queued events
+//! (`dispatch`) in time order, and runs the oracles periodically.
+//!
+//! Both actions and events deliver inputs to the agents (`inputs`) and execute the resulting
+//! effects (`effects`).
+
+mod actions;
+mod bulk;
+mod effects;
+mod command;
+mod cores;
+mod inputs;
+mod gossip_thread;
+mod forgery;
+mod resolver;
+mod operators;
+mod phases;
+pub(crate) mod probing;
+mod process;
+mod proxies;
+mod dispatch;
+mod probe_thread;
+
+use crate::action::Plan;
+use crate::world::World;
+use crate::{limits, oracle};
+
+/// Runs `plan` until it ends or the limit on violations is reached.
+pub(crate) fn run_plan(world: &mut World, plan: Plan) {
+    run_plan_with_observer(world, plan, &mut |_| {});
+}
+
+/// Runs `plan` like [`run_plan`], and calls `watch` after every sweep of the oracles.
+pub(crate) fn run_plan_with_observer(world: &mut World, plan: Plan, watch: &mut dyn FnMut(&World)) {
+    let mut plan = plan.into_iter();
+    let mut action = plan.next();
+    let mut sweep_us = limits::SWEEP_US;
+    while let Some((action_us, _)) = action {
+        let next_us = world.queue.next_us().unwrap_or(u64::MAX);
+        if sweep_us <= action_us && sweep_us <= next_us {
+            world.now_us = sweep_us;
+            oracle::run_periodic_checks(world);
+            watch(world);
+            sweep_us += limits::SWEEP_US;
+        } else if action_us <= next_us {
+            world.now_us = action_us;
+            let (_, next) = action.take().expect("the loop condition matched an action");
+            actions::execute_action(world, next);
+            action = plan.next();
+        } else {
+            let (at_us, event) = world.queue.pop().expect("the queue has a due event");
+            world.now_us = at_us;
+            world.measures.steps += 1;
+            dispatch::dispatch_event(world, event);
+        }
+        if world.oracles.has_reached_violation_limit() {
+            return;
+        }
+    }
+}
