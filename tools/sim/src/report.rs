@@ -315,7 +315,7 @@ impl Report<'_> {
             let mut cells = String::new();
             for (contestant, line) in Contestant::ALL.iter().zip(&mut series) {
                 (self.step)(&format!("{n} idle members, {}", contestant.as_str()));
-                let idle = contestant.idle(n, LinkQuality::default(), 0);
+                let idle = contestant.measure_idle_traffic(n, LinkQuality::default(), 0);
                 line.points.push((n as f64, idle.bytes_per_s));
                 let _ = write!(
                     cells,
@@ -347,7 +347,7 @@ impl Report<'_> {
         let mut series = Vec::new();
         for contestant in Contestant::ALL {
             (self.step)(&format!("{crashes} crashes, {}", contestant.as_str()));
-            let found = contestant.detection(n, LinkQuality::default(), 0..crashes);
+            let found = contestant.measure_detection(n, LinkQuality::default(), 0..crashes);
             self.append_line(&format!(
                 "| {} | {} | {} | {} |",
                 contestant.as_str(),
@@ -394,7 +394,7 @@ impl Report<'_> {
                     loss,
                     ..LinkQuality::default()
                 };
-                let found: scenario::Mistakes = contestant.mistakes(n, impairment, slowness, seconds, 0);
+                let found: scenario::FalsePositives = contestant.count_false_positives(n, impairment, slowness, seconds, 0);
                 let _ = write!(cells, " {} ({}) |", found.false_positives, found.at_healthy);
                 if loss == 0.0 {
                     line.points
@@ -430,12 +430,12 @@ impl Report<'_> {
         (self.step)(&format!("{changes} changes, watchfire"));
         let mut rows = vec![(
             "watchfire".to_owned(),
-            change::watchfire(nodes, values, changes, 0),
+            change::measure_watchfire(nodes, values, changes, 0),
         )];
         for period in [Duration::from_secs(1), Duration::from_millis(200)] {
             let name = format!("chitchat, a round per {} ms", period.as_millis());
             (self.step)(&format!("{changes} changes, {name}"));
-            let found = change::chitchat(nodes, values, changes, period);
+            let found = change::measure_chitchat(nodes, values, changes, period);
             rows.push((name, found.map_err(ReportError::Peer)?));
         }
         for (name, found) in rows {

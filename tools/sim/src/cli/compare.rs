@@ -51,7 +51,7 @@ impl Compare {
         for contestant in Contestant::ALL {
             let who = contestant.as_str();
             for &n in &self.nodes {
-                let found = contestant.detection(n, LinkQuality::default(), 0..self.seeds);
+                let found = contestant.measure_detection(n, LinkQuality::default(), 0..self.seeds);
                 let ms = |sample: &watchfire_sim::stats::Sample, share| {
                     sample.percentile(share).map(f64::round)
                 };
@@ -67,7 +67,7 @@ impl Compare {
                     ),
                     row,
                 );
-                let idle = contestant.idle(n, LinkQuality::default(), 0);
+                let idle = contestant.measure_idle_traffic(n, LinkQuality::default(), 0);
                 add(
                     format!(
                         "{who:<20} {n:>5} members, idle: {:.1} packets/s, {:.0} bytes/s",
@@ -91,7 +91,7 @@ impl Compare {
                     loss,
                     ..LinkQuality::default()
                 };
-                let mistakes = contestant.mistakes(n, impairment, slowness, self.mistakes_s, 0);
+                let mistakes = contestant.count_false_positives(n, impairment, slowness, self.mistakes_s, 0);
                 add(
                     format!(
                         "{who:<20} {n:>5} members, {members} slow, {:.0} % loss, {} s: {} suspicions, {} deaths of healthy members ({} at healthy ones)",

@@ -1,9 +1,8 @@
-//! One change after another, and what each costs until everybody has it:
-//! Watchfire's replication beside that of the crate `chitchat`, which spreads
-//! key-value maps by Scuttlebutt reconciliation.
+//! Measures the propagation time and the traffic of successive changes, for Watchfire's replication
+//! and for the `chitchat` crate, which replicates key-value maps by Scuttlebutt reconciliation.
 //!
-//! Both run in virtual time and hold as many values. A change of Watchfire's is
-//! an origin that turns, so its second opinions count among its bytes.
+//! Both run in virtual time and store the same number of values. For Watchfire, a change is the
+//! failure of an origin, so its traffic includes the second opinions.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -24,39 +23,38 @@ use crate::trace::History;
 use crate::world::World;
 use crate::world::origin::OriginHealth;
 
-/// What changes cost.
+/// The propagation time and the traffic of replicated changes.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeCosts {
-    /// From a change to the last replica that has it, milliseconds.
+    /// The time from each change until the last replica has it, in milliseconds.
     pub spread_ms: Sample,
-    /// What a node sends while nothing changes, bytes per second, headers
-    /// counted.
+    /// The bytes per second that a node sends while nothing changes, including headers.
     pub idle_bytes_per_s: f64,
-    /// What all nodes send on top of that, per change and replica, bytes.
+    /// The bytes that all nodes send in excess of the idle traffic, per change and replica.
     pub bytes_per_change: f64,
 }
 
-/// Time to form, seconds.
+/// The time that a cluster gets to form, in seconds.
 const SETTLE_S: u64 = 20;
-/// From one change to the next, seconds; also the length of the idle stretch,
-/// as many times as there are changes.
+/// The time between two changes, in seconds. The idle measurement lasts this long for each change.
 const PACE_S: u64 = 2;
-/// After the last change, seconds: an origin's takes three probes.
+/// The time that a run continues after the last change, in seconds. A transition needs three
+/// probes.
 const LAST_S: u64 = 4;
-/// Headers of IP and UDP.
+/// The size of the IP and UDP headers of a datagram.
 const UDP_HEADER_BYTES: u64 = 28;
 
-/// `changes` origins turn bad, one after the other, among `nodes` nodes with
-/// `values` checks.
+/// Measures Watchfire while `changes` origins fail one after another, in a POP with `nodes` nodes
+/// and `values` checks.
 #[must_use]
-pub fn watchfire(nodes: usize, values: usize, changes: usize, seed: u64) -> ChangeCosts {
+pub fn measure_watchfire(nodes: usize, values: usize, changes: usize, seed: u64) -> ChangeCosts {
     let options = Options {
         nodes,
         checks: values,
         ..Options::default()
     };
-    let run = |turned: usize| {
-        let plan = turning(nodes, turned, changes);
+    let run = |failures: usize| {
+        let plan = plan_origin_failures(nodes, failures, changes);
         let mut world = World::new(options, seed, History::default());
         driver::run_plan(&mut world, plan);
         world
@@ -72,17 +70,17 @@ pub fn watchfire(nodes: usize, values: usize, changes: usize, seed: u64) -> Chan
     }
 }
 
-/// All nodes start; then the first `turned` origins turn bad, and it goes on as
-/// long as if `changes` had. What is sent while the POP forms is forgotten when
-/// the mass phase begins, and transitions are watched in the single phase.
-fn turning(nodes: usize, turned: usize, changes: usize) -> Plan {
+/// Returns a plan in which all nodes start and the first `failures` origins fail. The plan lasts as
+/// long as it would with `changes` failures. Entering the mass phase resets the traffic counters,
+/// and the single phase enables the measurement of transitions.
+fn plan_origin_failures(nodes: usize, failures: usize, changes: usize) -> Plan {
     let mut plan: Plan = vec![(0, Action::Phase(Phase::Settle))];
     plan.extend((0..nodes).map(|host| (1_000 * host as u64, Action::Boot { host })));
     let mut at_us = SETTLE_S * SECOND_US;
     plan.push((at_us, Action::Phase(Phase::Mass)));
     plan.push((at_us, Action::Phase(Phase::Single)));
     for check in 0..changes {
-        if check < turned {
+        if check < failures {
             let origins = Action::Origins {
                 checks: vec![check as u32],
                 health: OriginHealth::Refusing,
@@ -96,13 +94,13 @@ fn turning(nodes: usize, turned: usize, changes: usize) -> Plan {
     plan
 }
 
-/// The same number of changes in as large a map of chitchat's, one gossip round
-/// per `period`, over its own in-memory transport (which takes no time).
+/// Measures chitchat with `changes` changes in a map of `values` values, and with one gossip round
+/// per `period`. The nodes use chitchat's in-memory transport, which has no latency.
 ///
 /// # Errors
 ///
-/// If the runtime or a node cannot be started.
-pub fn chitchat(
+/// Returns an error if the runtime or a node cannot be started.
+pub fn measure_chitchat(
     nodes: usize,
     values: usize,
     changes: usize,
@@ -117,8 +115,8 @@ pub fn chitchat(
         let mut peers = Vec::new();
         for node in 0..nodes {
             let own = (node..values).step_by(nodes);
-            let values = own.map(|value| (key(value), "up".to_owned())).collect();
-            peers.push(spawn_chitchat(config(node, period), values, &network).await?);
+            let values = own.map(|value| (origin_key(value), "up".to_owned())).collect();
+            peers.push(spawn_chitchat(chitchat_config(node, period), values, &network).await?);
         }
         let sent = || {
             let so_far = network.statistics();
@@ -134,10 +132,10 @@ pub fn chitchat(
         for change in 0..changes {
             let author = &peers[change % nodes];
             author
-                .with_chitchat(|node| node.self_node_state().set(key(change), "down"))
+                .with_chitchat(|node| node.self_node_state().set(origin_key(change), "down"))
                 .await;
             let at = Instant::now();
-            until_everywhere(&peers, author.chitchat_id(), &key(change)).await;
+            wait_until_replicated(&peers, author.chitchat_id(), &origin_key(change)).await;
             found.spread_ms.push(at.elapsed().as_secs_f64() * 1e3);
             let next = began + Duration::from_secs(PACE_S) * (change as u32 + 1);
             tokio::time::sleep_until(next).await;
@@ -150,7 +148,7 @@ pub fn chitchat(
     })
 }
 
-fn config(node: usize, period: Duration) -> ChitchatConfig {
+fn chitchat_config(node: usize, period: Duration) -> ChitchatConfig {
     let addr = |node: usize| SocketAddr::from((Ipv4Addr::LOCALHOST, 1_000 + node as u16));
     ChitchatConfig {
         chitchat_id: ChitchatId::new(format!("edge-{node}"), 0, addr(node)),
@@ -166,11 +164,11 @@ fn config(node: usize, period: Duration) -> ChitchatConfig {
     }
 }
 
-fn key(value: usize) -> String {
+fn origin_key(value: usize) -> String {
     format!("origin-{value}")
 }
 
-async fn until_everywhere(peers: &[ChitchatHandle], author: &ChitchatId, key: &str) {
+async fn wait_until_replicated(peers: &[ChitchatHandle], author: &ChitchatId, key: &str) {
     for peer in peers {
         let has = || async {
             peer.with_chitchat(|node| {
@@ -190,9 +188,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_spread_every_change() {
-        let ours = watchfire(8, 40, 3, 1);
-        let theirs = chitchat(8, 40, 3, Duration::from_secs(1)).unwrap();
+    fn both_implementations_replicate_every_change() {
+        let ours = measure_watchfire(8, 40, 3, 1);
+        let theirs = measure_chitchat(8, 40, 3, Duration::from_secs(1)).unwrap();
         assert_eq!((ours.spread_ms.len(), theirs.spread_ms.len()), (3, 3));
         assert!(ours.spread_ms.percentile(1.0) < theirs.spread_ms.percentile(1.0));
         assert!(ours.bytes_per_change > 0.0 && theirs.idle_bytes_per_s > 0.0);

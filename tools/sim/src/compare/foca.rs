@@ -1,4 +1,4 @@
-//! The `foca` crate as a contestant: its own code, driven in virtual time.
+//! Runs the `foca` crate in virtual time for the membership comparison.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use watchfire_testkit::SeededRng;
 
 use super::net::{ContestMember, PeerEffect};
 
-/// A member of foca's cluster: its number, and how often it was renewed.
+/// The identity of a foca member: an address that encodes its index, and a renewal counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FocaId {
     at: [u8; 6],
@@ -18,7 +18,7 @@ pub struct FocaId {
 }
 
 impl FocaId {
-    fn of(member: usize) -> Self {
+    fn from_index(member: usize) -> Self {
         let [a, b, ..] = (member as u32).to_le_bytes();
         Self {
             at: [10, 0, b, a, 0x1f, 0x0a],
@@ -26,7 +26,7 @@ impl FocaId {
         }
     }
 
-    fn member(self) -> usize {
+    fn member_index(self) -> usize {
         usize::from(self.at[2]) << 8 | usize::from(self.at[3])
     }
 }
@@ -50,7 +50,7 @@ impl Identity for FocaId {
     }
 }
 
-/// One member.
+/// A cluster member that runs foca.
 pub struct FocaPeer {
     foca: Foca<FocaId, PostcardCodec, SeededRng, NoCustomBroadcast>,
     runtime: AccumulatingRuntime<FocaId>,
@@ -59,11 +59,12 @@ pub struct FocaPeer {
 }
 
 impl FocaPeer {
-    /// Member `me` of `n` that know each other.
+    /// Creates the member with the index `me` in a cluster of `n` members that already know each
+    /// other.
     #[must_use]
     pub fn new(me: usize, n: usize, config: Config, mut rng: SeededRng) -> Self {
         let stagger_us = rng.below(1_000_000);
-        let foca = Foca::new(FocaId::of(me), config, rng, PostcardCodec);
+        let foca = Foca::new(FocaId::from_index(me), config, rng, PostcardCodec);
         let runtime = AccumulatingRuntime::default();
         let mut peer = Self {
             foca,
@@ -73,19 +74,19 @@ impl FocaPeer {
         };
         let others = (0..n)
             .filter(|&i| i != me)
-            .map(|i| FocaMember::alive(FocaId::of(i)));
+            .map(|i| FocaMember::alive(FocaId::from_index(i)));
         peer.foca
             .apply_many(others, false, &mut peer.runtime)
             .expect("fresh members can be applied");
-        peer.drain(stagger_us, &mut Vec::new());
+        peer.drain_runtime(stagger_us, &mut Vec::new());
         peer
     }
 
-    fn drain(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Vec<u8>>>) {
+    fn drain_runtime(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Vec<u8>>>) {
         while let Some((to, bytes)) = self.runtime.to_send() {
             let message = bytes.to_vec();
             out.push(PeerEffect::Send {
-                to: to.member(),
+                to: to.member_index(),
                 bytes: message.len(),
                 message,
             });
@@ -97,8 +98,8 @@ impl FocaPeer {
         }
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
-                OwnedNotification::MemberUp(who) => out.push(PeerEffect::Alive(who.member())),
-                OwnedNotification::MemberDown(who) => out.push(PeerEffect::Died(who.member())),
+                OwnedNotification::MemberUp(who) => out.push(PeerEffect::Alive(who.member_index())),
+                OwnedNotification::MemberDown(who) => out.push(PeerEffect::Died(who.member_index())),
                 _ => {}
             }
         }
@@ -115,9 +116,9 @@ impl ContestMember for FocaPeer {
         bytes: Vec<u8>,
         out: &mut Vec<PeerEffect<Vec<u8>>>,
     ) {
-        // Its errors speak of stale or foreign data, which it has dropped.
+        // An error means that foca has dropped stale or foreign data.
         drop(self.foca.handle_data(&bytes, &mut self.runtime));
-        self.drain(now_us, out);
+        self.drain_runtime(now_us, out);
     }
 
     fn wake(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Vec<u8>>>) {
@@ -126,10 +127,10 @@ impl ContestMember for FocaPeer {
                 break;
             }
             let timer = entry.remove();
-            // An incomplete probe cycle, which a blocked process leaves
-            // behind, is an error that foca recovers from by itself.
+            // A blocked process leaves a probe cycle incomplete. foca reports that as an error and
+            // recovers by itself.
             drop(self.foca.handle_timer(timer, &mut self.runtime));
-            self.drain(now_us, out);
+            self.drain_runtime(now_us, out);
         }
     }
 

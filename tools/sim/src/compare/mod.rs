@@ -12,25 +12,25 @@ use serde::Serialize;
 
 use self::foca::FocaPeer;
 use self::net::LinkQuality;
-use self::scenario::{Detection, Idle, Mistakes, Slowness};
+use self::scenario::{Detection, IdleTraffic, FalsePositives, Slowness};
 
 use watchfire_testkit::SeededRng;
 
-/// Who is compared.
+/// A membership implementation in the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Contestant {
-    /// The production core with its defaults (a period of 200 ms).
+    /// Watchfire's production core with its defaults (a period of 200 ms).
     Watchfire,
-    /// The crate `foca` with its LAN defaults (a period of 1 s).
+    /// The `foca` crate with its LAN defaults (a period of 1 s).
     Foca,
 }
 
 impl Contestant {
-    /// All of them.
+    /// All compared implementations.
     pub const ALL: [Self; 2] = [Self::Watchfire, Self::Foca];
 
-    /// As people read it.
+    /// Returns the name of the implementation for use in reports.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -39,51 +39,51 @@ impl Contestant {
         }
     }
 
-    /// Crashes, one per seed.
+    /// Measures the time to detect a crash among `n` members, with one crash per seed.
     #[must_use]
-    pub fn detection(
+    pub fn measure_detection(
         self,
         n: usize,
         impairment: LinkQuality,
         seeds: std::ops::Range<u64>,
     ) -> Detection {
         match self {
-            Self::Watchfire => scenario::detection(&watchfire::maker(n), n, impairment, seeds),
-            Self::Foca => scenario::detection(&foca_maker(n), n, impairment, seeds),
+            Self::Watchfire => scenario::measure_detection(&watchfire::member_factory(n), n, impairment, seeds),
+            Self::Foca => scenario::measure_detection(&foca_member_factory(n), n, impairment, seeds),
         }
     }
 
-    /// Slow members and losses.
+    /// Counts the false positives among `n` members with slow members or packet loss.
     #[must_use]
-    pub fn mistakes(
+    pub fn count_false_positives(
         self,
         n: usize,
         impairment: LinkQuality,
         slowness: Slowness,
         seconds: u64,
         seed: u64,
-    ) -> Mistakes {
+    ) -> FalsePositives {
         match self {
             Self::Watchfire => {
-                scenario::mistakes(&watchfire::maker(n), n, impairment, slowness, seconds, seed)
+                scenario::count_false_positives(&watchfire::member_factory(n), n, impairment, slowness, seconds, seed)
             }
             Self::Foca => {
-                scenario::mistakes(&foca_maker(n), n, impairment, slowness, seconds, seed)
+                scenario::count_false_positives(&foca_member_factory(n), n, impairment, slowness, seconds, seed)
             }
         }
     }
 
-    /// Idleness.
+    /// Measures the traffic of `n` idle members.
     #[must_use]
-    pub fn idle(self, n: usize, impairment: LinkQuality, seed: u64) -> Idle {
+    pub fn measure_idle_traffic(self, n: usize, impairment: LinkQuality, seed: u64) -> IdleTraffic {
         match self {
-            Self::Watchfire => scenario::idle(&watchfire::maker(n), n, impairment, seed),
-            Self::Foca => scenario::idle(&foca_maker(n), n, impairment, seed),
+            Self::Watchfire => scenario::measure_idle_traffic(&watchfire::member_factory(n), n, impairment, seed),
+            Self::Foca => scenario::measure_idle_traffic(&foca_member_factory(n), n, impairment, seed),
         }
     }
 }
 
-fn foca_maker(n: usize) -> impl Fn(usize, usize, SeededRng) -> FocaPeer {
+fn foca_member_factory(n: usize) -> impl Fn(usize, usize, SeededRng) -> FocaPeer {
     let size = NonZeroU32::new(n.max(1) as u32).expect("at least one");
     let config = ::foca::Config::new_lan(size);
     move |me, n, rng| FocaPeer::new(me, n, config.clone(), rng)

@@ -1,37 +1,37 @@
-//! One network for all contestants: N members, the same delays, the same
-//! losses, the same slow members. It knows nothing of any protocol.
+//! A protocol-independent network, which gives every compared implementation the same delays,
+//! packet loss and slow members.
 
 use watchfire_testkit::{EventQueue, SeededRng};
 
-/// Bytes of IP and UDP headers per datagram.
+/// The size of the IP and UDP headers of a datagram.
 pub const UDP_HEADER_BYTES: u64 = 28;
 
-/// What a member wants done.
+/// An output of a member: a datagram to send or a change in its view.
 #[derive(Debug)]
 pub enum PeerEffect<M> {
-    /// Send a datagram.
+    /// Sends a datagram to another member.
     Send {
-        /// To which member.
+        /// The index of the recipient.
         to: usize,
-        /// What.
+        /// The payload of the datagram.
         message: M,
-        /// Its size without headers.
+        /// The size of the payload, in bytes.
         bytes: usize,
     },
-    /// The member holds this one for dead.
+    /// The member has declared the member with this index dead.
     Died(usize),
-    /// The member suspects this one.
+    /// The member suspects the member with this index.
     Suspected(usize),
-    /// The member holds this one for alive.
+    /// The member considers the member with this index alive.
     Alive(usize),
 }
 
-/// A contestant's member, driven in virtual time.
+/// A member of a compared implementation, which is driven in virtual time.
 pub trait ContestMember {
-    /// What goes over the network.
+    /// The payload type of the implementation's datagrams.
     type Message;
 
-    /// A message arrived.
+    /// Handles `message` from the member `from`, and appends the resulting effects to `out`.
     fn receive(
         &mut self,
         now_us: u64,
@@ -40,26 +40,29 @@ pub trait ContestMember {
         out: &mut Vec<PeerEffect<Self::Message>>,
     );
 
-    /// The time that [`ContestMember::next_us`] named has come.
+    /// Handles the timers that have expired by `now_us`, and appends the resulting effects to
+    /// `out`.
+    #[doc(alias = "handle_timeout")]
     fn wake(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Self::Message>>);
 
-    /// When to wake the member next.
+    /// Returns the time of the member's next timer, or `u64::MAX` if it has none.
+    #[doc(alias = "next_timeout_us")]
     fn next_us(&self) -> u64;
 }
 
-/// The weather.
+/// The delay and the packet loss of the network.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkQuality {
-    /// Least one-way delay, microseconds.
+    /// The minimum one-way delay, in microseconds.
     pub delay_us: u64,
-    /// Mean of what is added to it, exponentially distributed, microseconds.
+    /// The mean of the exponentially distributed extra delay, in microseconds.
     pub jitter_us: u64,
-    /// Share of datagrams lost.
+    /// The fraction of datagrams that are dropped.
     pub loss: f64,
 }
 
 impl Default for LinkQuality {
-    /// 0.2 ms round trip, no loss.
+    /// Returns a lossless network with a round-trip time of 0.2 ms.
     fn default() -> Self {
         Self {
             delay_us: 95,
@@ -69,64 +72,65 @@ impl Default for LinkQuality {
     }
 }
 
-/// What the network counted for one member.
+/// The traffic that one member has sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemberTraffic {
-    /// Packets sent.
+    /// The number of packets sent.
     pub packets: u64,
-    /// Bytes sent, headers counted.
+    /// The number of bytes sent, including headers.
     pub bytes: u64,
 }
 
-/// Something that a member came to believe.
+/// A change in one member's view of another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observation {
-    /// When, microseconds.
+    /// The virtual time of the change, in microseconds.
     pub at_us: u64,
-    /// Who believes it.
+    /// The index of the member whose view has changed.
     pub observer: usize,
-    /// Of whom.
+    /// The index of the member that the change is about.
     pub subject: usize,
-    /// What.
-    pub what: What,
+    /// The new state of `subject` in the view of `observer`.
+    #[doc(alias = "state")]
+    pub what: ObservedState,
 }
 
-/// What can be believed of a member.
+/// The state of a member in another member's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
-    /// It lives.
+pub enum ObservedState {
+    /// The member is considered alive.
     Alive,
-    /// It may be dead.
+    /// The member is suspected of having failed.
     Suspect,
-    /// It is dead.
+    /// The member has been declared dead.
     Dead,
 }
 
-/// Members in one network.
+/// A set of members on one simulated network.
 pub struct Cluster<T: ContestMember> {
     members: Vec<Option<T>>,
     blocked_until_us: Vec<u64>,
     woken_for_us: Vec<u64>,
-    queue: EventQueue<Happening<T::Message>>,
+    queue: EventQueue<ClusterEvent<T::Message>>,
     impairment: LinkQuality,
     rng: SeededRng,
     now_us: u64,
     traffic: Vec<MemberTraffic>,
-    beliefs: Vec<Observation>,
+    observations: Vec<Observation>,
     out: Vec<PeerEffect<T::Message>>,
 }
 
-enum Happening<M> {
+enum ClusterEvent<M> {
     Wake(usize),
     Arrive { to: usize, from: usize, message: M },
 }
 
 impl<T: ContestMember> Cluster<T> {
-    /// Members that exist from the start.
+    /// Creates a cluster in which all `members` are running at time zero.
     #[must_use]
     pub fn new(members: Vec<T>, impairment: LinkQuality, rng: SeededRng) -> Self {
         let n = members.len();
-        let mut arena = Self {
+        let mut cluster = Self {
             members: members.into_iter().map(Some).collect(),
             blocked_until_us: vec![0; n],
             woken_for_us: vec![u64::MAX; n],
@@ -135,61 +139,60 @@ impl<T: ContestMember> Cluster<T> {
             rng,
             now_us: 0,
             traffic: vec![MemberTraffic::default(); n],
-            beliefs: Vec::new(),
+            observations: Vec::new(),
             out: Vec::new(),
         };
         for i in 0..n {
-            arena.arm(i);
+            cluster.schedule_wakeup(i);
         }
-        arena
+        cluster
     }
 
-    /// Virtual time, microseconds.
+    /// Returns the current virtual time, in microseconds.
     #[must_use]
     pub fn now_us(&self) -> u64 {
         self.now_us
     }
 
-    /// Runs until this time, and to its very end.
+    /// Processes all events up to `end_us`, and advances the virtual time to `end_us`.
     pub fn run_until(&mut self, end_us: u64) {
-        while let Some((at_us, happening)) = self.queue.pop_due(end_us) {
+        while let Some((at_us, event)) = self.queue.pop_due(end_us) {
             self.now_us = at_us;
-            self.step(happening);
+            self.handle_event(event);
         }
         self.now_us = end_us;
     }
 
-    /// Ends a member's process without a word.
-    pub fn crash(&mut self, member: usize) {
+    /// Kills `member` without notifying the other members.
+    pub fn crash_member(&mut self, member: usize) {
         self.members[member] = None;
     }
 
-    /// Blocks a member: what it sends and what arrives is held back until then,
-    /// while its timers go on. So were slow members made in the evaluation of
-    /// Lifeguard (arXiv 1707.00788): a starved process that still thinks that
-    /// time is passing.
-    pub fn block(&mut self, member: usize, until_us: u64) {
+    /// Delays all traffic to and from `member` until `until_us`, while its timers keep running. The
+    /// Lifeguard paper (arXiv 1707.00788) models a CPU-starved member in this way.
+    pub fn block_member(&mut self, member: usize, until_us: u64) {
         self.blocked_until_us[member] = until_us;
     }
 
-    /// Changes the weather from now on.
+    /// Sets the delay and the packet loss for all later datagrams.
     pub fn set_impairment(&mut self, impairment: LinkQuality) {
         self.impairment = impairment;
     }
 
-    /// What was believed since the last call.
-    pub fn take_beliefs(&mut self) -> Vec<Observation> {
-        std::mem::take(&mut self.beliefs)
+    /// Returns the view changes since the previous call.
+    pub fn take_observations(&mut self) -> Vec<Observation> {
+        std::mem::take(&mut self.observations)
     }
 
-    /// What was sent since the last call, by member.
+    /// Returns each member's traffic since the previous call.
     pub fn take_traffic(&mut self) -> Vec<MemberTraffic> {
         let fresh = vec![MemberTraffic::default(); self.traffic.len()];
         std::mem::replace(&mut self.traffic, fresh)
     }
 
-    /// A member, for a scenario's own commands; `None` once it has crashed.
-    pub fn with(
+    /// Calls `act` with `member` and executes the resulting effects. Does nothing if the member has
+    /// crashed.
+    pub fn with_member(
         &mut self,
         member: usize,
         act: impl FnOnce(&mut T, u64, &mut Vec<PeerEffect<T::Message>>),
@@ -198,84 +201,84 @@ impl<T: ContestMember> Cluster<T> {
             return;
         };
         act(it, self.now_us, &mut self.out);
-        self.carry_out(member);
-        self.arm(member);
+        self.execute_effects(member);
+        self.schedule_wakeup(member);
     }
 
-    fn step(&mut self, happening: Happening<T::Message>) {
-        let i = match &happening {
-            Happening::Wake(i) => *i,
-            Happening::Arrive { to, .. } => *to,
+    fn handle_event(&mut self, event: ClusterEvent<T::Message>) {
+        let i = match &event {
+            ClusterEvent::Wake(i) => *i,
+            ClusterEvent::Arrive { to, .. } => *to,
         };
-        let stale = matches!(happening, Happening::Wake(_)) && self.woken_for_us[i] != self.now_us;
+        let stale = matches!(event, ClusterEvent::Wake(_)) && self.woken_for_us[i] != self.now_us;
         let Some(member) = self.members[i].as_mut().filter(|_| !stale) else {
             return;
         };
         let blocked_until_us = self.blocked_until_us[i];
-        if blocked_until_us > self.now_us && matches!(happening, Happening::Arrive { .. }) {
-            self.queue.push(blocked_until_us, happening);
+        if blocked_until_us > self.now_us && matches!(event, ClusterEvent::Arrive { .. }) {
+            self.queue.push(blocked_until_us, event);
             return;
         }
-        match happening {
-            Happening::Wake(_) => {
+        match event {
+            ClusterEvent::Wake(_) => {
                 self.woken_for_us[i] = u64::MAX;
                 member.wake(self.now_us, &mut self.out);
             }
-            Happening::Arrive { from, message, .. } => {
+            ClusterEvent::Arrive { from, message, .. } => {
                 member.receive(self.now_us, from, message, &mut self.out);
             }
         }
-        self.carry_out(i);
-        self.arm(i);
+        self.execute_effects(i);
+        self.schedule_wakeup(i);
     }
 
-    fn arm(&mut self, i: usize) {
+    fn schedule_wakeup(&mut self, i: usize) {
         let Some(member) = &self.members[i] else {
             return;
         };
         let next_us = member.next_us();
         if next_us != u64::MAX && next_us < self.woken_for_us[i] {
             self.woken_for_us[i] = next_us.max(self.now_us);
-            self.queue.push(self.woken_for_us[i], Happening::Wake(i));
+            self.queue.push(self.woken_for_us[i], ClusterEvent::Wake(i));
         }
     }
 
-    fn carry_out(&mut self, from: usize) {
+    fn execute_effects(&mut self, from: usize) {
         let mut out = std::mem::take(&mut self.out);
         for effect in out.drain(..) {
             match effect {
                 PeerEffect::Send { to, message, bytes } => {
-                    self.count(from, 1, bytes as u64 + UDP_HEADER_BYTES);
+                    self.record_traffic(from, 1, bytes as u64 + UDP_HEADER_BYTES);
                     if !self.rng.chance(self.impairment.loss) {
-                        let at_us = self.sent_us(from) + self.delay_us();
+                        let at_us = self.departure_time_us(from) + self.sample_delay_us();
                         self.queue
-                            .push(at_us, Happening::Arrive { to, from, message });
+                            .push(at_us, ClusterEvent::Arrive { to, from, message });
                     }
                 }
-                PeerEffect::Died(subject) => self.believe(from, subject, What::Dead),
-                PeerEffect::Suspected(subject) => self.believe(from, subject, What::Suspect),
-                PeerEffect::Alive(subject) => self.believe(from, subject, What::Alive),
+                PeerEffect::Died(subject) => self.record_observation(from, subject, ObservedState::Dead),
+                PeerEffect::Suspected(subject) => self.record_observation(from, subject, ObservedState::Suspect),
+                PeerEffect::Alive(subject) => self.record_observation(from, subject, ObservedState::Alive),
             }
         }
         self.out = out;
     }
 
-    /// When what a member sends now really leaves it.
-    fn sent_us(&self, from: usize) -> u64 {
+    /// Returns the time at which a datagram that the member `from` sends now leaves it.
+    fn departure_time_us(&self, from: usize) -> u64 {
         self.now_us.max(self.blocked_until_us[from])
     }
 
-    fn delay_us(&mut self) -> u64 {
+    fn sample_delay_us(&mut self) -> u64 {
         self.impairment.delay_us + self.rng.exponential(self.impairment.jitter_us as f64) as u64
     }
 
-    fn count(&mut self, member: usize, packets: u64, bytes: u64) {
+    fn record_traffic(&mut self, member: usize, packets: u64, bytes: u64) {
         self.traffic[member].packets += packets;
         self.traffic[member].bytes += bytes;
     }
 
-    fn believe(&mut self, observer: usize, subject: usize, what: What) {
-        self.beliefs.push(Observation {
+    fn record_observation(&mut self, observer: usize, subject: usize, what: ObservedState) {
+        self.observations.push(Observation {
             at_us: self.now_us,
             observer,
             subject,

@@ -1,65 +1,65 @@
-//! What contestants go through: a crash, slow members, losses, an idle minute.
-//! The same for all, and measured by what members come to believe.
+//! The scenarios of the membership comparison: a crash, slow members, packet loss and an idle
+//! minute. Every implementation runs the same scenarios and is measured by its members' views.
 
 use watchfire_testkit::SeededRng;
 
-use super::net::{Cluster, ContestMember, LinkQuality, Observation, What};
+use super::net::{Cluster, ContestMember, LinkQuality, Observation, ObservedState};
 use crate::stats::Sample;
 
-/// Time for a contestant to form and to calm down, microseconds.
+/// The time that a cluster gets to form and converge, in microseconds.
 const SETTLE_US: u64 = 20_000_000;
-/// A crash that is not known to all by then counts as never known.
+/// A crash counts as missed if some member has not detected it within this time.
 const DETECT_LIMIT_US: u64 = 120_000_000;
 
-/// How long a slow member is blocked, and how long it runs in between: one of
-/// the settings of the Lifeguard paper (arXiv 1707.00788, section V).
+/// The number of slow members and their cycle of blocking and running, as in the Lifeguard paper
+/// (arXiv 1707.00788, section V).
 #[derive(Clone, Copy, Debug)]
 pub struct Slowness {
-    /// Members that are slow at the same time.
+    /// The number of members that are slow at the same time.
     pub members: usize,
-    /// Blocked for this long, microseconds.
+    /// The time for which a slow member is blocked in each cycle, in microseconds.
     pub blocked_us: u64,
-    /// Running for this long in between, microseconds.
+    /// The time for which a slow member runs in each cycle, in microseconds.
     pub running_us: u64,
 }
 
-/// Makes member `me` of `n`.
+/// A function that creates a member from its index, the cluster size and a random number generator.
 pub trait Maker<T>: Fn(usize, usize, SeededRng) -> T {}
 impl<T, F: Fn(usize, usize, SeededRng) -> T> Maker<T> for F {}
 
-/// How long a crash took to be known.
+/// The measured times to detect crashes.
 #[derive(Clone, Debug, Default)]
 pub struct Detection {
-    /// To the first member that held it for dead, milliseconds.
+    /// The time until the first member declared the crashed member dead, in milliseconds.
     pub first_ms: Sample,
-    /// To the last, milliseconds.
+    /// The time until the last member declared the crashed member dead, in milliseconds.
     pub all_ms: Sample,
-    /// Crashes that some member never learnt of.
+    /// The number of crashes that at least one member never detected.
     pub missed: u32,
 }
 
-/// Beliefs that were wrong.
+/// The false suspicions and false death declarations of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mistakes {
-    /// Healthy members held for dead, counted at each member that did.
+pub struct FalsePositives {
+    /// The number of times that any member declared a healthy member dead.
     pub false_positives: u64,
-    /// Of those, the ones held by a member that was itself healthy.
+    /// The number of false positives in which the declaring member was itself healthy.
     pub at_healthy: u64,
-    /// Suspicions of healthy members, counted at each member.
+    /// The number of times that any member suspected a healthy member.
     pub suspicions: u64,
 }
 
-/// What an idle member sends.
+/// The traffic that an idle member sends.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Idle {
-    /// Packets per second and member.
+pub struct IdleTraffic {
+    /// The packets sent per member and second.
     pub packets_per_s: f64,
-    /// Bytes per second and member, headers counted.
+    /// The bytes sent per member and second, including headers.
     pub bytes_per_s: f64,
 }
 
-/// One crash per seed.
-pub fn detection<T: ContestMember>(
+/// Crashes one of `n` members for each of `seeds`, and measures the detection times.
+pub fn measure_detection<T: ContestMember>(
     make: &impl Maker<T>,
     n: usize,
     impairment: LinkQuality,
@@ -67,25 +67,25 @@ pub fn detection<T: ContestMember>(
 ) -> Detection {
     let mut found = Detection::default();
     for seed in seeds {
-        let (mut arena, mut rng) = settled(make, n, impairment, seed);
+        let (mut cluster, mut rng) = converged_cluster(make, n, impairment, seed);
         let victim = rng.index(n);
-        arena.run_until(SETTLE_US + rng.below(1_000_000));
-        let crashed_us = arena.now_us();
-        arena.crash(victim);
-        arena.take_beliefs();
-        let mut told = vec![None; n];
-        while arena.now_us() < crashed_us + DETECT_LIMIT_US && told.iter().flatten().count() < n - 1
+        cluster.run_until(SETTLE_US + rng.below(1_000_000));
+        let crashed_us = cluster.now_us();
+        cluster.crash_member(victim);
+        cluster.take_observations();
+        let mut detected_us = vec![None; n];
+        while cluster.now_us() < crashed_us + DETECT_LIMIT_US && detected_us.iter().flatten().count() < n - 1
         {
-            let next_us = arena.now_us() + 100_000;
-            arena.run_until(next_us);
-            for belief in arena.take_beliefs() {
-                if belief.subject == victim {
-                    told[belief.observer] = (belief.what == What::Dead).then_some(belief.at_us);
+            let next_us = cluster.now_us() + 100_000;
+            cluster.run_until(next_us);
+            for observation in cluster.take_observations() {
+                if observation.subject == victim {
+                    detected_us[observation.observer] = (observation.what == ObservedState::Dead).then_some(observation.at_us);
                 }
             }
         }
         let times = || {
-            told.iter()
+            detected_us.iter()
                 .flatten()
                 .map(|at_us| (at_us - crashed_us) as f64 / 1e3)
         };
@@ -99,58 +99,58 @@ pub fn detection<T: ContestMember>(
     found
 }
 
-/// Slow members among healthy ones, and losses, for a while.
-pub fn mistakes<T: ContestMember>(
+/// Runs `n` members for `seconds` with slow members or packet loss, and counts the false positives.
+pub fn count_false_positives<T: ContestMember>(
     make: &impl Maker<T>,
     n: usize,
     impairment: LinkQuality,
     slowness: Slowness,
     seconds: u64,
     seed: u64,
-) -> Mistakes {
-    let (mut arena, mut rng) = settled(make, n, impairment, seed);
-    arena.take_beliefs();
+) -> FalsePositives {
+    let (mut cluster, mut rng) = converged_cluster(make, n, impairment, seed);
+    cluster.take_observations();
     let mut slow = vec![false; n];
     for i in rng.sample(n, slowness.members) {
         slow[i] = true;
     }
-    let end_us = arena.now_us() + seconds * 1_000_000;
-    let mut mistakes = Mistakes::default();
-    while arena.now_us() < end_us {
-        let now_us = arena.now_us();
+    let end_us = cluster.now_us() + seconds * 1_000_000;
+    let mut mistakes = FalsePositives::default();
+    while cluster.now_us() < end_us {
+        let now_us = cluster.now_us();
         for i in (0..n).filter(|&i| slow[i]) {
-            arena.block(i, now_us + slowness.blocked_us);
+            cluster.block_member(i, now_us + slowness.blocked_us);
         }
         let period_us = (slowness.blocked_us + slowness.running_us).max(100_000);
-        arena.run_until(now_us + period_us);
-        mistakes.count(&arena.take_beliefs(), &slow);
+        cluster.run_until(now_us + period_us);
+        mistakes.record_observations(&cluster.take_observations(), &slow);
     }
     mistakes
 }
 
-/// Nothing happens; what does it cost?
-pub fn idle<T: ContestMember>(
+/// Measures the traffic of `n` idle members for one minute.
+pub fn measure_idle_traffic<T: ContestMember>(
     make: &impl Maker<T>,
     n: usize,
     impairment: LinkQuality,
     seed: u64,
-) -> Idle {
+) -> IdleTraffic {
     const WINDOW_S: u64 = 60;
-    let (mut arena, _) = settled(make, n, impairment, seed);
-    // On a bounded budget, the news of n members who start at once takes a time that grows with n.
+    let (mut cluster, _) = converged_cluster(make, n, impairment, seed);
+    // The gossip budget is bounded, so the rumors of a simultaneous start take longer as `n` grows.
     let quiet_us = SETTLE_US.max(n as u64 * 100_000);
-    arena.run_until(quiet_us);
-    arena.take_traffic();
-    arena.run_until(quiet_us + WINDOW_S * 1_000_000);
-    let traffic = arena.take_traffic();
+    cluster.run_until(quiet_us);
+    cluster.take_traffic();
+    cluster.run_until(quiet_us + WINDOW_S * 1_000_000);
+    let traffic = cluster.take_traffic();
     let share = |total: u64| total as f64 / (n as u64 * WINDOW_S) as f64;
-    Idle {
+    IdleTraffic {
         packets_per_s: share(traffic.iter().map(|t| t.packets).sum()),
         bytes_per_s: share(traffic.iter().map(|t| t.bytes).sum()),
     }
 }
 
-fn settled<T: ContestMember>(
+fn converged_cluster<T: ContestMember>(
     make: &impl Maker<T>,
     n: usize,
     impairment: LinkQuality,
@@ -158,27 +158,27 @@ fn settled<T: ContestMember>(
 ) -> (Cluster<T>, SeededRng) {
     let rng = SeededRng::new(seed);
     let members = (0..n).map(|i| make(i, n, rng.fork(i as u64))).collect();
-    // Everybody forms in fair weather, so that all start from the same place.
-    let fair = LinkQuality {
+    // The cluster forms without packet loss, so that all implementations start from the same state.
+    let lossless = LinkQuality {
         loss: 0.0,
         ..impairment
     };
-    let mut arena = Cluster::new(members, fair, rng.fork(u64::MAX));
-    arena.run_until(SETTLE_US);
-    arena.set_impairment(impairment);
-    (arena, rng.fork(u64::MAX - 1))
+    let mut cluster = Cluster::new(members, lossless, rng.fork(u64::MAX));
+    cluster.run_until(SETTLE_US);
+    cluster.set_impairment(impairment);
+    (cluster, rng.fork(u64::MAX - 1))
 }
 
-impl Mistakes {
-    fn count(&mut self, beliefs: &[Observation], slow: &[bool]) {
-        for belief in beliefs.iter().filter(|belief| !slow[belief.subject]) {
-            match belief.what {
-                What::Dead => {
+impl FalsePositives {
+    fn record_observations(&mut self, observations: &[Observation], slow: &[bool]) {
+        for observation in observations.iter().filter(|observation| !slow[observation.subject]) {
+            match observation.what {
+                ObservedState::Dead => {
                     self.false_positives += 1;
-                    self.at_healthy += u64::from(!slow[belief.observer]);
+                    self.at_healthy += u64::from(!slow[observation.observer]);
                 }
-                What::Suspect => self.suspicions += 1,
-                What::Alive => {}
+                ObservedState::Suspect => self.suspicions += 1,
+                ObservedState::Alive => {}
             }
         }
     }
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn every_member_detects_a_crash_within_the_bound() {
-        let found = detection(&watchfire::maker(16), 16, LinkQuality::default(), 0..5);
+        let found = measure_detection(&watchfire::member_factory(16), 16, LinkQuality::default(), 0..5);
         assert_eq!(found.missed, 0);
         let median = found.all_ms.median().unwrap();
         assert!((1_000.0..3_500.0).contains(&median), "{median} ms");
@@ -204,8 +204,8 @@ mod tests {
             blocked_us: 0,
             running_us: 0,
         };
-        let make = watchfire::maker(32);
-        let mistakes = mistakes(&make, 32, LinkQuality::default(), none, 60, 1);
-        assert_eq!(mistakes, Mistakes::default());
+        let make = watchfire::member_factory(32);
+        let mistakes = count_false_positives(&make, 32, LinkQuality::default(), none, 60, 1);
+        assert_eq!(mistakes, FalsePositives::default());
     }
 }

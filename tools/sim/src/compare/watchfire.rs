@@ -1,8 +1,8 @@
-//! Watchfire's own node as a contestant: the production core without checks.
+//! Runs Watchfire's production core, without checks, for the membership comparison.
 
 use rkyv::util::AlignedVec;
 use watchfire_core::io::{Event, Input};
-use watchfire_host::Effect as Wanted;
+use watchfire_host::Effect as HostEffect;
 use watchfire_testkit::SeededRng;
 use watchfire_wire::{Actor, NodeId, Time};
 
@@ -10,29 +10,29 @@ use super::net::{ContestMember, PeerEffect};
 use crate::agent::{Agent, AgentConfig};
 use crate::world::addresses::{Endpoint, host_addr};
 
-/// Seeds that every member joins through.
+/// The number of members that serve as join seeds.
 const JOIN_SEEDS: usize = 3;
-/// The wall clock at time zero, milliseconds since 1970.
+/// The wall-clock time at virtual time zero, in Unix milliseconds.
 const WALL_AT_ZERO_MS: u64 = 1_800_000_000_000;
 
-/// One member.
+/// A cluster member that runs Watchfire.
 #[derive(Debug)]
 pub struct WatchfirePeer {
     agent: Agent,
     members: usize,
-    /// Names are looked up this way round only.
+    /// The index of each member, keyed by node ID.
     numbers: std::sync::Arc<std::collections::HashMap<NodeId, usize>>,
     buffer: AlignedVec<16>,
 }
 
-/// Makes members that share one list of names.
-pub fn maker(n: usize) -> impl Fn(usize, usize, SeededRng) -> WatchfirePeer {
+/// Returns a factory for the members of a cluster of size `n`, which share one index of node IDs.
+pub fn member_factory(n: usize) -> impl Fn(usize, usize, SeededRng) -> WatchfirePeer {
     let numbers: std::collections::HashMap<NodeId, usize> =
-        (0..n).map(|i| (NodeId::of_name(&name(i)), i)).collect();
+        (0..n).map(|i| (NodeId::of_name(&member_name(i)), i)).collect();
     let numbers = std::sync::Arc::new(numbers);
     move |me, n, mut rng| {
         let boot = AgentConfig {
-            name: name(me),
+            name: member_name(me),
             addr: host_addr(me),
             boot: rng.bits(),
             persisted_epoch: 0,
@@ -60,15 +60,15 @@ pub fn maker(n: usize) -> impl Fn(usize, usize, SeededRng) -> WatchfirePeer {
     }
 }
 
-fn name(i: usize) -> String {
+fn member_name(i: usize) -> String {
     format!("edge-{i}")
 }
 
 impl WatchfirePeer {
-    fn drain(&mut self, out: &mut Vec<PeerEffect<Vec<u8>>>) {
+    fn drain_effects(&mut self, out: &mut Vec<PeerEffect<Vec<u8>>>) {
         while let Some(output) = self.agent.poll_effect() {
             match output {
-                Wanted::Datagram { to, bytes } => {
+                HostEffect::Datagram { to, bytes } => {
                     if let Some(Endpoint::Host(to)) = Endpoint::from_addr(to, self.members) {
                         out.push(PeerEffect::Send {
                             to,
@@ -77,18 +77,18 @@ impl WatchfirePeer {
                         });
                     }
                 }
-                Wanted::Event(Event::Died(who)) => self.tell(who, PeerEffect::Died, out),
-                Wanted::Event(Event::Suspected(who)) => self.tell(who, PeerEffect::Suspected, out),
-                Wanted::Event(Event::Joined(who, _) | Event::Refuted(who)) => {
-                    self.tell(who, PeerEffect::Alive, out);
+                HostEffect::Event(Event::Died(who)) => self.push_view_change(who, PeerEffect::Died, out),
+                HostEffect::Event(Event::Suspected(who)) => self.push_view_change(who, PeerEffect::Suspected, out),
+                HostEffect::Event(Event::Joined(who, _) | Event::Refuted(who)) => {
+                    self.push_view_change(who, PeerEffect::Alive, out);
                 }
-                // Without checks nothing is replicated, probed or published.
+                // Without checks, the agent does not replicate, probe or publish anything.
                 _ => {}
             }
         }
     }
 
-    fn tell(
+    fn push_view_change(
         &self,
         who: Actor,
         effect: fn(usize) -> PeerEffect<Vec<u8>>,
@@ -121,12 +121,12 @@ impl ContestMember for WatchfirePeer {
                 age: core::time::Duration::ZERO,
             },
         );
-        self.drain(out);
+        self.drain_effects(out);
     }
 
     fn wake(&mut self, now_us: u64, out: &mut Vec<PeerEffect<Vec<u8>>>) {
         self.agent.handle_input(Time(now_us), Input::Tick);
-        self.drain(out);
+        self.drain_effects(out);
     }
 
     fn next_us(&self) -> u64 {
