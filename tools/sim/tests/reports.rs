@@ -10,11 +10,11 @@ use watchfire_sim::trace::History;
 const SECOND_US: u64 = 1_000_000;
 
 /// Runs one seed, requires that no oracle fails, and returns the measurements.
-fn measure(options: Options) -> Measures {
-    measure_seed(options, 1)
+fn run_and_measure(options: Options) -> Measures {
+    run_and_measure_seed(options, 1)
 }
 
-fn measure_seed(options: Options, seed: u64) -> Measures {
+fn run_and_measure_seed(options: Options, seed: u64) -> Measures {
     let (result, _) = run::run_seed(options, seed, History::default());
     assert!(
         result.violations.is_empty(),
@@ -25,7 +25,7 @@ fn measure_seed(options: Options, seed: u64) -> Measures {
     result.measures
 }
 
-fn pop(nodes: usize, checks: usize, reports: ReportOptions) -> Options {
+fn pop_options(nodes: usize, checks: usize, reports: ReportOptions) -> Options {
     Options {
         nodes,
         checks,
@@ -35,7 +35,7 @@ fn pop(nodes: usize, checks: usize, reports: ReportOptions) -> Options {
 
 #[test]
 fn a_reported_origin_is_down_in_all_tables_within_a_second() {
-    let measures = measure(Options::with_reports(ReportOptions::new(
+    let measures = run_and_measure(Options::with_reports(ReportOptions::new(
         ReportScenario::Single,
     )));
     assert_eq!(measures.report_to_down_ms.len(), 10);
@@ -46,7 +46,7 @@ fn a_reported_origin_is_down_in_all_tables_within_a_second() {
 
 #[test]
 fn an_origin_that_responds_with_503_needs_no_control_probes() {
-    let measures = measure(pop(4, 200, ReportOptions::new(ReportScenario::SingleHttp)));
+    let measures = run_and_measure(pop_options(4, 200, ReportOptions::new(ReportScenario::SingleHttp)));
     assert_eq!(measures.report_to_down_ms.len(), 10);
     assert_eq!(measures.control_probes, 0);
 }
@@ -55,9 +55,9 @@ fn an_origin_that_responds_with_503_needs_no_control_probes() {
 fn reports_from_168_servers_cause_one_probe() {
     let options = Options {
         interval_us: 5 * SECOND_US,
-        ..pop(168, 4, ReportOptions::new(ReportScenario::Burst))
+        ..pop_options(168, 4, ReportOptions::new(ReportScenario::Burst))
     };
-    let measures = measure(options);
+    let measures = run_and_measure(options);
     assert_eq!(measures.proxy_reports, 168);
     assert_eq!(measures.report_datagrams, 167);
     assert_eq!(measures.triggered_probes, 1);
@@ -69,7 +69,7 @@ fn endless_reports_about_a_healthy_origin_back_off() {
         duration_us: 300 * SECOND_US,
         ..ReportOptions::new(ReportScenario::Healthy)
     };
-    let measures = measure(pop(6, 12, reports));
+    let measures = run_and_measure(pop_options(6, 12, reports));
     let probes_ms = measures.report_to_probe_ms.values().iter();
     let probes = probes_ms.filter(|ms| (10_000.0..300_000.0).contains(*ms));
     let (probes, scheduled) = (probes.count(), 10);
@@ -91,14 +91,14 @@ fn a_long_uplink_outage_causes_no_down() {
             delay_us,
             ..ReportOptions::new(scenario)
         };
-        assert_eq!(measure(pop(4, 200, reports)).false_downs, 0);
+        assert_eq!(run_and_measure(pop_options(4, 200, reports)).false_downs, 0);
     }
 }
 
 #[test]
 fn members_with_few_checks_release_their_brakes_after_an_outage() {
     let reports = ReportOptions::new(ReportScenario::UplinkDrops);
-    assert_eq!(measure(pop(3, 30, reports)).report_to_down_ms.len(), 1);
+    assert_eq!(run_and_measure(pop_options(3, 30, reports)).report_to_down_ms.len(), 1);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn the_end_of_a_short_outage_makes_no_member_blind() {
         ..ReportOptions::new(ReportScenario::UplinkRefuses)
     };
     for seed in [1, 2] {
-        assert_eq!(measure_seed(pop(4, 200, reports), seed).false_downs, 0);
+        assert_eq!(run_and_measure_seed(pop_options(4, 200, reports), seed).false_downs, 0);
     }
 }
 
@@ -119,14 +119,14 @@ fn control_probes_reveal_a_refusing_uplink_before_the_first_down() {
         reported_percent: 10,
         ..ReportOptions::new(ReportScenario::UplinkRefuses)
     };
-    let measures = measure_seed(Options::with_reports(reports), 0);
+    let measures = run_and_measure_seed(Options::with_reports(reports), 0);
     assert!(measures.control_probes > 0);
     assert_eq!(measures.false_downs, 0);
 }
 
 #[test]
 fn a_reported_mass_failure_does_not_engage_the_brake() {
-    let measures = measure(pop(4, 400, ReportOptions::new(ReportScenario::Mass)));
+    let measures = run_and_measure(pop_options(4, 400, ReportOptions::new(ReportScenario::Mass)));
     assert_eq!(measures.report_to_down_ms.len(), 20);
 }
 
@@ -142,8 +142,8 @@ fn reports_stay_bounded_during_faults_in_a_mixed_pop() {
     ];
     let options = Options {
         faults: faults.into_iter().collect(),
-        ..pop(6, 40, ReportOptions::new(ReportScenario::Faults))
+        ..pop_options(6, 40, ReportOptions::new(ReportScenario::Faults))
     };
-    let measures = measure(options);
+    let measures = run_and_measure(options);
     assert!(measures.report_datagrams > 0 && measures.triggered_probes > 0);
 }

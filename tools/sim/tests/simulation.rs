@@ -1,4 +1,4 @@
-//! The simulator over the production core: small POPs, few seeds, every fault.
+//! Runs the production core in small simulated POPs, with a few seeds and every fault.
 
 use watchfire_sim::faults::{Fault, FaultSet};
 use watchfire_sim::options::Options;
@@ -7,7 +7,7 @@ use watchfire_sim::run::{self, SeedResult};
 use watchfire_sim::trace::History;
 use watchfire_sim::uplink::Uplink;
 
-fn small() -> Options {
+fn small_pop_options() -> Options {
     Options {
         nodes: 6,
         checks: 24,
@@ -16,52 +16,53 @@ fn small() -> Options {
     }
 }
 
-fn run(options: Options, seed: u64) -> SeedResult {
+fn run_seed(options: Options, seed: u64) -> SeedResult {
     run::run_seed(options, seed, History::default()).0
 }
 
-/// Fails with what went wrong and how to see it again.
-fn expect_peace(options: Options, seed: u64) -> SeedResult {
-    let verdict = run(options, seed);
+/// Runs `seed` and returns its result. Panics with the violations and the replay command if an
+/// oracle fails.
+fn assert_no_violations(options: Options, seed: u64) -> SeedResult {
+    let result = run_seed(options, seed);
     assert!(
-        verdict.violations.is_empty(),
+        result.violations.is_empty(),
         "seed {seed}: {:#?}\n{}",
-        verdict.violations,
+        result.violations,
         run::replay_command(&options, seed)
     );
-    verdict
+    result
 }
 
 #[test]
 fn a_seed_is_one_history() {
     let options = Options {
         faults: FaultSet::ALL,
-        ..small()
+        ..small_pop_options()
     };
-    let first = run(options, 1);
-    assert_eq!(first.fingerprint, run(options, 1).fingerprint);
-    assert_ne!(first.fingerprint, run(options, 2).fingerprint);
+    let first = run_seed(options, 1);
+    assert_eq!(first.fingerprint, run_seed(options, 1).fingerprint);
+    assert_ne!(first.fingerprint, run_seed(options, 2).fingerprint);
 }
 
 #[test]
 fn threads_do_not_change_a_history() {
-    let options = small();
+    let options = small_pop_options();
     let alone: Vec<u64> = run::run_seeds(options, 0..3, 1, &|_| true)
         .iter()
-        .map(|verdict| verdict.fingerprint)
+        .map(|result| result.fingerprint)
         .collect();
     let together = run::run_seeds(options, 0..3, 3, &|_| true);
-    assert!(together.iter().map(|verdict| verdict.fingerprint).eq(alone));
+    assert!(together.iter().map(|result| result.fingerprint).eq(alone));
 }
 
 #[test]
 fn nothing_goes_wrong_when_nothing_is_asked_for() {
-    let verdict = expect_peace(small(), 3);
-    assert_eq!(verdict.measures.detect_all_ms.len(), 1);
-    assert!(!verdict.measures.takeover_gap_ms.is_empty());
-    assert_eq!(verdict.measures.spread_ms.len(), 2);
-    assert_eq!(verdict.measures.quiet_duplicates, 0);
-    assert!(verdict.measures.quiet_probes >= 24 * 9);
+    let result = assert_no_violations(small_pop_options(), 3);
+    assert_eq!(result.measures.detect_all_ms.len(), 1);
+    assert!(!result.measures.takeover_gap_ms.is_empty());
+    assert_eq!(result.measures.spread_ms.len(), 2);
+    assert_eq!(result.measures.quiet_duplicates, 0);
+    assert!(result.measures.quiet_probes >= 24 * 9);
 }
 
 #[test]
@@ -69,20 +70,20 @@ fn each_fault_fires_and_is_survived() {
     for &fault in Fault::ALL {
         let options = Options {
             faults: FaultSet::NONE.with(fault),
-            ..small()
+            ..small_pop_options()
         };
-        let verdict = expect_peace(options, 4);
-        assert!(verdict.fired.occurrences(fault) > 0, "{fault} did not fire");
+        let result = assert_no_violations(options, 4);
+        assert!(result.fired.occurrences(fault) > 0, "{fault} did not fire");
     }
 }
 
 #[test]
 fn all_faults_together_are_survived() {
     for seed in 0..4 {
-        expect_peace(
+        assert_no_violations(
             Options {
                 faults: FaultSet::ALL,
-                ..small()
+                ..small_pop_options()
             },
             seed,
         );
@@ -97,7 +98,7 @@ fn a_stall_behind_a_one_way_partition_marks_no_healthy_origin_down() {
         faults: FaultSet::ALL,
         ..Options::default()
     };
-    assert_eq!(expect_peace(options, 5_073).measures.isolated_downs, 0);
+    assert_eq!(assert_no_violations(options, 5_073).measures.isolated_downs, 0);
 }
 
 /// In these seeds, a member's network stalls while its only peer abstains or is unreachable.
@@ -113,7 +114,7 @@ fn a_stall_in_a_pop_of_two_marks_no_healthy_origin_down() {
         ..Options::default()
     };
     for seed in [16, 38, 59, 82, 96, 130] {
-        expect_peace(options, seed);
+        assert_no_violations(options, seed);
     }
 }
 
@@ -138,16 +139,17 @@ fn sealed_frames_live_through_the_same() {
     let options = Options {
         faults: FaultSet::ALL,
         sealed: true,
-        ..small()
+        ..small_pop_options()
     };
-    expect_peace(options, 5);
+    assert_no_violations(options, 5);
 }
 
-/// The example's timing: an interval of 1 s and a timeout of 2 s.
-fn distant() -> Options {
+/// Returns a small POP with the timing of the example configuration: an interval of 1 s and a
+/// timeout of 2 s.
+fn long_timeout_options() -> Options {
     Options {
         timeout_us: Some(2_000_000),
-        ..small()
+        ..small_pop_options()
     }
 }
 
@@ -157,9 +159,9 @@ fn a_timeout_above_the_interval_survives_all_faults() {
         let options = Options {
             faults: FaultSet::ALL,
             timeout_us: Some(timeout_us),
-            ..small()
+            ..small_pop_options()
         };
-        assert_eq!(expect_peace(options, seed).measures.false_downs, 0);
+        assert_eq!(assert_no_violations(options, seed).measures.false_downs, 0);
     }
 }
 
@@ -175,9 +177,9 @@ fn the_brake_tells_the_uplink_from_origins_with_long_timeouts() {
             nodes: 8,
             checks: 160,
             uplink: Some(uplink),
-            ..distant()
+            ..long_timeout_options()
         };
-        expect_peace(options, 1);
+        assert_no_violations(options, 1);
     }
 }
 
@@ -190,9 +192,9 @@ fn probes_still_in_flight_do_not_hide_a_dead_uplink() {
             uplink: Some(uplink),
             timeout_us: Some(10_000_000),
             mixed_timeouts: true,
-            ..small()
+            ..small_pop_options()
         };
-        expect_peace(options, 1);
+        assert_no_violations(options, 1);
     }
 }
 
@@ -206,7 +208,7 @@ fn a_member_that_has_just_released_its_brake_confirms_no_false_down() {
         uplink: Some(Uplink::HalfOfPop),
         ..Options::default()
     };
-    expect_peace(options, 69);
+    assert_no_violations(options, 69);
 }
 
 #[test]
@@ -215,7 +217,7 @@ fn the_brake_waits_for_references_that_no_peer_can_confirm() {
         nodes: 8,
         checks: 240,
         uplink: Some(Uplink::Half),
-        ..small()
+        ..small_pop_options()
     };
-    expect_peace(options, 1);
+    assert_no_violations(options, 1);
 }

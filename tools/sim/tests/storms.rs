@@ -1,11 +1,11 @@
-//! Processors that cost time: small POPs that are tried, and become calm.
+//! Tests that small POPs recover from overload when work costs simulated CPU time.
 
 use watchfire_sim::cpu::{Cores, Costs};
 use watchfire_sim::options::{CpuOptions, Options};
 use watchfire_sim::storm::{self, Storm, StormResult, StormScenario};
 use watchfire_sim::trace::History;
 
-fn storm(scenario: StormScenario, cores: Cores) -> Storm {
+fn small_storm(scenario: StormScenario, cores: Cores) -> Storm {
     Storm {
         scenario,
         options: Options {
@@ -19,12 +19,12 @@ fn storm(scenario: StormScenario, cores: Cores) -> Storm {
         cpu: CpuOptions::with_cores(cores),
         start_within_us: 400_000,
         at_s: 15,
-        // What was given up is taken back after half a minute or a whole one.
+        // An agent resumes a check that it gave up after 30 or 60 s.
         until_s: if scenario == StormScenario::NoPorts { 120 } else { 50 },
     }
 }
 
-fn run(storm: &Storm) -> StormResult {
+fn run_storm(storm: &Storm) -> StormResult {
     storm::run_storm(storm, 1, History::default()).0
 }
 
@@ -32,7 +32,7 @@ fn run(storm: &Storm) -> StormResult {
 fn a_small_pop_rides_out_every_trial() {
     for scenario in StormScenario::ALL {
         for cores in [Cores::Own, Cores::Shared(2)] {
-            let result = run(&storm(scenario, cores));
+            let result = run_storm(&small_storm(scenario, cores));
             let complaints = result.failure_messages();
             assert!(
                 complaints.is_empty(),
@@ -44,18 +44,18 @@ fn a_small_pop_rides_out_every_trial() {
 
 #[test]
 fn a_storm_is_one_history() {
-    let trial = storm(StormScenario::SlowHalf, Cores::Shared(2));
-    assert_eq!(run(&trial).fingerprint, run(&trial).fingerprint);
+    let trial = small_storm(StormScenario::SlowHalf, Cores::Shared(2));
+    assert_eq!(run_storm(&trial).fingerprint, run_storm(&trial).fingerprint);
 }
 
 #[test]
 fn a_processor_that_cannot_keep_up_shows() {
-    let mut trial = storm(StormScenario::Start, Cores::Shared(1));
+    let mut trial = small_storm(StormScenario::Start, Cores::Shared(1));
     let mut costs = Costs::default();
     costs.machine.shared_times = 60.0;
     trial.cpu.costs = costs;
-    let result = run(&trial);
-    let last = result.rows.last().expect("it ran for 50 s");
+    let result = run_storm(&trial);
+    let last = result.rows.last().expect("a run of 50 s has windows");
     assert!(last.busy_percent > 80.0, "{last:?}");
     assert!(result.calm_since_s.is_none());
     assert!(last.oldest_ms > 100.0, "{last:?}");
@@ -64,11 +64,11 @@ fn a_processor_that_cannot_keep_up_shows() {
 #[test]
 fn threads_that_have_no_cpu_time_left_still_get_all_verdicts() {
     let paced = |heartbeat_us| {
-        let mut trial = storm(StormScenario::Reload, Cores::Own);
+        let mut trial = small_storm(StormScenario::Reload, Cores::Own);
         trial.options.checks = 800;
         trial.cpu.costs.gossip.heartbeat_us = heartbeat_us;
         (trial.at_s, trial.until_s) = (30, 50);
-        let result = run(&trial);
+        let result = run_storm(&trial);
         assert_eq!(result.failure_messages(), [""; 0]);
         let mut counters = result.counters.into_iter();
         counters.find_map(|(name, count)| (name == "bulk_paced").then_some(count))
@@ -77,8 +77,9 @@ fn threads_that_have_no_cpu_time_left_still_get_all_verdicts() {
     assert!(paced(18_000.0) > Some(0));
 }
 
-/// Of a thousand. In 869 checks that many had given up moved twice within ten seconds, each time
-/// for a probe; in 993 two long stalls in a row made a probe of a hanging origin measure nothing.
+/// Runs two regression seeds, found among a thousand. In seed 869, checks that many agents had
+/// given up moved twice within 10 s, and each move cost a probe. In seed 993, two consecutive long
+/// stalls made the probe of a hanging origin end as *not measured*.
 #[test]
 fn storms_that_once_broke_a_bound_do_not() {
     for seed in [869, 993] {
@@ -93,7 +94,7 @@ fn storms_that_once_broke_a_bound_do_not() {
 #[test]
 fn overloaded_agents_keep_their_checks_and_their_verdicts() {
     for scenario in [StormScenario::Start, StormScenario::KillThird] {
-        let mut trial = storm(scenario, Cores::Own);
+        let mut trial = small_storm(scenario, Cores::Own);
         trial.options.nodes = 4;
         trial.options.checks = 8_000;
         trial.options.interval_us = 500_000;
@@ -101,7 +102,7 @@ fn overloaded_agents_keep_their_checks_and_their_verdicts() {
         trial.options.fast_us = None;
         trial.cpu.costs.probe.start_us = 485.0;
         (trial.at_s, trial.until_s) = (20, 60);
-        let result = run(&trial);
+        let result = run_storm(&trial);
         let counter = |name| result.counters.iter().find(|it| it.0 == name).unwrap().1;
         for name in [
             "checks_unmeasurable",

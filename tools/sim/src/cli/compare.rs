@@ -39,9 +39,9 @@ pub(crate) struct Compare {
 
 impl Compare {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
-        let weathers = [0.05, 0.2];
-        let each = self.nodes.len() * 2 + self.slow.len() + weathers.len();
-        let bar = progress::bar((each * Contestant::ALL.len()) as u64, "runs");
+        let loss_rates = [0.05, 0.2];
+        let each = self.nodes.len() * 2 + self.slow.len() + loss_rates.len();
+        let bar = progress::create_bar((each * Contestant::ALL.len()) as u64, "runs");
         let mut rows = Vec::new();
         let mut add = |line: String, row: Value| {
             bar.inc(1);
@@ -81,7 +81,7 @@ impl Compare {
             }
             let n = self.mistakes_nodes;
             let settings = self.slow.iter().map(|&members| (members, 0.0));
-            for (members, loss) in settings.chain(weathers.map(|loss| (0, loss))) {
+            for (members, loss) in settings.chain(loss_rates.map(|loss| (0, loss))) {
                 let slowness = Slowness {
                     members,
                     blocked_us: self.blocked_ms * 1_000,

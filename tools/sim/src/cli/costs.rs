@@ -1,4 +1,4 @@
-//! `costs`: what work costs, for the simulator's processors.
+//! The `costs` subcommand, which prints the CPU costs for the simulator's CPU model.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use watchfire_sim::cpu::Costs;
 
 /// Options of `costs`.
 #[derive(Debug, Args)]
-pub(crate) struct CostsOf {
+pub(crate) struct CostsArgs {
     /// Also write the costs to this file, for use with `storm --costs`.
     #[arg(long, value_name = "FILE")]
     write: Option<PathBuf>,
@@ -20,13 +20,13 @@ pub(crate) struct CostsOf {
     json: bool,
 }
 
-impl CostsOf {
+impl CostsArgs {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         let shipped = Costs::default();
         let costs = if self.shipped {
             shipped
         } else {
-            super::measured::costs(shipped)
+            super::cost_benchmarks::measure_costs(shipped)
         };
         let text = toml::to_string(&costs)?;
         if let Some(path) = &self.write {
@@ -42,7 +42,7 @@ impl CostsOf {
     }
 }
 
-pub(super) fn read(path: &Path) -> anyhow::Result<Costs> {
+pub(super) fn read_cost_file(path: &Path) -> anyhow::Result<Costs> {
     let text = std::fs::read_to_string(path)
         .with_context(|| format!("cannot read the costs in {}", path.display()))?;
     Costs::parse(&text).with_context(|| format!("{} is of no use", path.display()))

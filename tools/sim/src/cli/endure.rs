@@ -1,4 +1,4 @@
-//! `endure`: thousands of restarts.
+//! The `endure` subcommand, which checks that restarts of an agent do not grow its peers' state.
 
 use clap::Args;
 use serde_json::json;
@@ -22,7 +22,7 @@ impl Endure {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         let few = endure::measure_restarts(self.restarts.min(100), self.seed);
         let many = endure::measure_restarts(self.restarts, self.seed);
-        let well = few.after == many.after;
+        let is_bounded = few.after == many.after;
         if self.json {
             let sizes = |of: &[(&'static str, usize)]| -> serde_json::Map<_, _> {
                 of.iter()
@@ -33,7 +33,7 @@ impl Endure {
                 "{}",
                 json!({
                     "restarts": many.restarts, "after_few": sizes(&few.after),
-                    "after_all": sizes(&many.after), "worst": sizes(&many.worst), "bounded": well,
+                    "after_all": sizes(&many.after), "worst": sizes(&many.worst), "bounded": is_bounded,
                 })
             );
         } else {
@@ -41,6 +41,6 @@ impl Endure {
             println!("after {} restarts: {:?}", many.restarts, many.after);
             println!("at worst on the way: {:?}", many.worst);
         }
-        Ok(well)
+        Ok(is_bounded)
     }
 }

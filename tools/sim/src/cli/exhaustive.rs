@@ -1,4 +1,4 @@
-//! `exhaustive`: every schedule of a small world.
+//! The `exhaustive` subcommand, which explores every ordering of replication events in a small POP.
 
 use clap::Args;
 use serde_json::json;

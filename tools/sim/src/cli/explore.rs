@@ -10,7 +10,7 @@ use watchfire_sim::options::Options;
 use watchfire_sim::run::{self, SeedResult};
 use watchfire_sim::trace::History;
 
-use super::run::describe;
+use super::run::print_violation;
 
 /// The time between two progress lines.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(30);
@@ -59,23 +59,23 @@ struct Totals {
 
 impl Totals {
     /// Adds `result`, and prints its first violation and any progress line that is due.
-    fn record(&mut self, options: &Options, result: &SeedResult, elapsed: Duration) {
+    fn record_result(&mut self, options: &Options, result: &SeedResult, elapsed: Duration) {
         self.seeds += 1;
         self.false_downs += result.measures.false_downs;
         if let Some(violation) = result.violations.first() {
             self.failed.push(result.seed);
-            describe(options, result.seed, violation);
+            print_violation(options, result.seed, violation);
         }
         if result.measures.isolated_downs > 0 {
             self.isolated.push(result.seed);
         }
         if elapsed >= self.printed_at + PROGRESS_PERIOD {
             self.printed_at = elapsed;
-            eprintln!("after {} s: {}", elapsed.as_secs(), self.summary());
+            eprintln!("after {} s: {}", elapsed.as_secs(), self.format_summary());
         }
     }
 
-    fn summary(&self) -> String {
+    fn format_summary(&self) -> String {
         format!(
             "{} seeds, {} failed, {} false Downs; an isolated member decided wrongly in {} seeds",
             self.seeds,
@@ -105,7 +105,7 @@ impl ExploreArgs {
         let run_seed = |seed| {
             let (result, _) = run::run_seed(options, seed, History::default());
             let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
-            totals.record(&options, &result, started.elapsed());
+            totals.record_result(&options, &result, started.elapsed());
         };
         let seeds = first_seed..first_seed.saturating_add(self.seeds.unwrap_or(u64::MAX));
         let threads = self.threads.unwrap_or_else(run::default_thread_count);
@@ -131,7 +131,7 @@ impl ExploreArgs {
             });
             println!("{result}");
         } else {
-            println!("{}", totals.summary());
+            println!("{}", totals.format_summary());
             for replay in &replays {
                 println!("replay a failure: {replay}");
             }

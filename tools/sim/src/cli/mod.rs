@@ -1,11 +1,11 @@
-//! Commands: what can be asked for, and how the answer is shown.
+//! Defines the command line and dispatches to the subcommands.
 
 mod compare;
 mod costs;
 mod endure;
 mod exhaustive;
 mod explore;
-mod measured;
+mod cost_benchmarks;
 mod mutations;
 mod progress;
 mod report;
@@ -55,7 +55,7 @@ enum Command {
     ///
     /// Some faults, such as packet loss, last for the whole run. The other faults occur in an
     /// additional phase before the first origin fails.
-    Run(run::RunVerb),
+    Run(run::RunArgs),
     /// Run fresh seeds of the standard workload for a given time.
     ///
     /// The first seed is taken from the clock, so each call covers new schedules. For each seed
@@ -65,23 +65,23 @@ enum Command {
     ///
     /// Each bug (a mutation) is enabled in turn until a seed detects it. The command fails if a bug
     /// remains undetected after all of its seeds.
-    Mutations(mutations::MutationsVerb),
+    Mutations(mutations::MutationsArgs),
     /// Run one overload scenario, in which every operation costs simulated CPU time.
     ///
     /// The output shows the traffic, probes and CPU use of the agents in windows of 10 s. The run
     /// passes if all bounds are met and, at the end, no member is suspected and exactly one agent
     /// probes each check.
-    Storm(storm::StormVerb),
+    Storm(storm::StormArgs),
     /// Run many overload scenarios, one per seed.
     ///
     /// The seed selects the scenario, the size of the POP, and whether the agents have one core
     /// each or share two cores. For each failed run, the output includes a command that replays it.
-    Storms(storms::StormsVerb),
+    Storms(storms::StormsArgs),
     /// Measure the CPU costs that `storm` simulates.
     ///
     /// The command measures encryption, decryption, replication and membership changes on this
     /// machine. It prints a cost file in which the other values keep their built-in defaults.
-    Costs(costs::CostsOf),
+    Costs(costs::CostsArgs),
     /// Explore every ordering of replication events among three agents.
     ///
     /// The events are writes, releases, pulls, message loss and duplication, restarts and garbage
@@ -104,11 +104,11 @@ enum Command {
     /// measures crash detection, idle traffic, and false positives with slow members or packet loss.
     Compare(compare::Compare),
     /// Run the benchmark simulations and write `simulation.md` with SVG charts.
-    Report(report::ReportVerb),
+    Report(report::ReportArgs),
 }
 
 impl Cli {
-    /// Does what was asked; whether all is well.
+    /// Runs the selected subcommand, and returns whether all of its checks passed.
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         match self.command {
             Command::Run(run) => run.run(),

@@ -1,4 +1,4 @@
-//! `mutations`: does the simulator find the bugs that it is there to find?
+//! The `mutations` subcommand, which verifies that the oracles detect deliberately injected bugs.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -13,9 +13,9 @@ use super::progress;
 
 /// Options of `mutations`.
 #[derive(Debug, Args)]
-pub(crate) struct MutationsVerb {
+pub(crate) struct MutationsArgs {
     /// Test only the mutations in this comma-separated list.
-    #[arg(long, value_delimiter = ',', value_parser = super::run::mutation)]
+    #[arg(long, value_delimiter = ',', value_parser = super::run::parse_mutation)]
     only: Vec<Mutation>,
     /// Number of worker threads [default: one per CPU].
     #[arg(long)]
@@ -25,7 +25,7 @@ pub(crate) struct MutationsVerb {
     json: bool,
 }
 
-impl MutationsVerb {
+impl MutationsArgs {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         ensure_mutations_supported().map_err(anyhow::Error::msg)?;
         let wanted: Vec<Mutation> = Mutation::ALL
@@ -33,26 +33,26 @@ impl MutationsVerb {
             .copied()
             .filter(|mutation| self.only.is_empty() || self.only.contains(mutation))
             .collect();
-        let bar = progress::bar(wanted.len() as u64, "bugs");
+        let bar = progress::create_bar(wanted.len() as u64, "bugs");
         let next = AtomicUsize::new(0);
-        let catches = Mutex::new(Vec::new());
+        let results = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
             for _ in 0..self.threads.unwrap_or_else(run::default_thread_count).max(1) {
                 scope.spawn(|| {
                     while let Some(&mutation) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        let caught = mutate::test_mutation(mutation);
+                        let result = mutate::test_mutation(mutation);
                         bar.inc(1);
-                        bar.suspend(|| describe(&caught));
-                        catches.lock().expect("no holder panics").push(caught);
+                        bar.suspend(|| print_mutation_result(&result));
+                        results.lock().expect("the mutex is not poisoned").push(result);
                     }
                 });
             }
         });
         bar.finish_and_clear();
-        let catches = catches.into_inner().expect("no holder panics");
-        let found: BTreeMap<&str, u64> = catches
+        let results = results.into_inner().expect("the mutex is not poisoned");
+        let found: BTreeMap<&str, u64> = results
             .iter()
-            .filter_map(|caught| Some((caught.mutation.as_str(), caught.seeds?)))
+            .filter_map(|result| Some((result.mutation.as_str(), result.seeds?)))
             .collect();
         let names: Vec<&str> = wanted.iter().map(|mutation| mutation.as_str()).collect();
         let missed: Vec<&str> = names
@@ -76,13 +76,13 @@ impl MutationsVerb {
     }
 }
 
-fn describe(caught: &mutate::MutationResult) {
-    let name = caught.mutation.as_str();
-    match (&caught.seeds, &caught.words) {
+fn print_mutation_result(result: &mutate::MutationResult) {
+    let name = result.mutation.as_str();
+    match (&result.seeds, &result.words) {
         (Some(seeds), Some(words)) => eprintln!("{name:<26} found after {seeds} seeds: {words}"),
         _ => eprintln!(
             "{name:<26} SURVIVED {} seeds",
-            mutate::seed_limit(caught.mutation)
+            mutate::seed_limit(result.mutation)
         ),
     }
 }

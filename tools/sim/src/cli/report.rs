@@ -1,4 +1,4 @@
-//! `report`: writes tables and charts.
+//! The `report` subcommand, which writes the benchmark tables and charts.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use watchfire_sim::run;
 
 /// Options of `report`.
 #[derive(Debug, Args)]
-pub(crate) struct ReportVerb {
+pub(crate) struct ReportArgs {
     /// Directory for the report.
     #[arg(long, default_value = "target/sim-report")]
     into: PathBuf,
@@ -21,7 +21,7 @@ pub(crate) struct ReportVerb {
     quick: bool,
 }
 
-impl ReportVerb {
+impl ReportArgs {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         std::fs::create_dir_all(&self.into)
             .with_context(|| format!("failed to create the directory {}", self.into.display()))?;

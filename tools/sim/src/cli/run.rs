@@ -1,4 +1,4 @@
-//! `run`: seeds of the standard workload.
+//! The `run` subcommand, which runs a range of seeds and prints a summary.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -23,7 +23,7 @@ use super::progress;
 /// Options of `run`.
 #[derive(Debug, Args)]
 #[command(after_long_help = faults_help())]
-pub(crate) struct RunVerb {
+pub(crate) struct RunArgs {
     /// Number of agents in the POP.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u16).range(2..=1_024))]
     nodes: u16,
@@ -41,7 +41,7 @@ pub(crate) struct RunVerb {
     #[arg(long, default_value = "none", allow_hyphen_values = true)]
     faults: FaultSet,
     /// Fraction of datagrams that the fault `loss` drops, from 0 to 1.
-    #[arg(long, default_value_t = 0.05, value_parser = share)]
+    #[arg(long, default_value_t = 0.05, value_parser = parse_fraction)]
     loss: f64,
     /// Check interval, in milliseconds.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(100..=600_000))]
@@ -98,7 +98,7 @@ pub(crate) struct RunVerb {
     #[arg(long)]
     cores: Option<Cores>,
     /// Inject the named bug. The `mutations` subcommand lists the names.
-    #[arg(long, value_parser = mutation)]
+    #[arg(long, value_parser = parse_mutation)]
     mutation: Option<Mutation>,
     /// Run only the first seed, and write its events to this file.
     #[arg(long, value_name = "FILE")]
@@ -111,7 +111,7 @@ pub(crate) struct RunVerb {
     json: bool,
 }
 
-impl RunVerb {
+impl RunArgs {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         anyhow::ensure!(
             self.fast_interval_ms <= Some(self.interval_ms),
@@ -143,28 +143,28 @@ impl RunVerb {
             ..Options::default()
         };
         let results = match &self.trace {
-            Some(path) => vec![traced(options, self.first_seed, path)?],
-            None => self.all(options),
+            Some(path) => vec![run_traced_seed(options, self.first_seed, path)?],
+            None => self.run_seeds(options),
         };
         let summary = Summary::from_results(&options, &results);
         if self.json {
             println!("{}", summary.to_json());
         } else {
-            show(&options, &summary);
+            print_summary(&options, &summary);
         }
         Ok(summary.violations == 0)
     }
 
-    fn all(&self, options: Options) -> Vec<SeedResult> {
+    fn run_seeds(&self, options: Options) -> Vec<SeedResult> {
         let seeds = self.first_seed..self.first_seed.saturating_add(self.seeds);
-        let bar = progress::bar(self.seeds, "seeds");
+        let bar = progress::create_bar(self.seeds, "seeds");
         let failed = AtomicUsize::new(0);
         let done = |result: &SeedResult| {
             bar.inc(1);
             for violation in result.violations.iter().take(1) {
                 let failed = failed.fetch_add(1, Ordering::Relaxed) + 1;
                 bar.set_prefix(format!("{failed} failed"));
-                bar.suspend(|| describe(&options, result.seed, violation));
+                bar.suspend(|| print_violation(&options, result.seed, violation));
             }
             true
         };
@@ -175,7 +175,7 @@ impl RunVerb {
     }
 }
 
-fn traced(options: Options, seed: u64, path: &PathBuf) -> anyhow::Result<SeedResult> {
+fn run_traced_seed(options: Options, seed: u64, path: &PathBuf) -> anyhow::Result<SeedResult> {
     let file = File::create(path)
         .with_context(|| format!("cannot write the history to {}", path.display()))?;
     let (result, trace) = run::run_seed(options, seed, History::with_sink(Box::new(BufWriter::new(file))));
@@ -183,12 +183,12 @@ fn traced(options: Options, seed: u64, path: &PathBuf) -> anyhow::Result<SeedRes
         .finish()
         .with_context(|| format!("cannot write the history to {}", path.display()))?;
     for violation in &result.violations {
-        describe(&options, seed, violation);
+        print_violation(&options, seed, violation);
     }
     Ok(result)
 }
 
-pub(super) fn describe(options: &Options, seed: u64, violation: &watchfire_sim::oracle::Violation) {
+pub(super) fn print_violation(options: &Options, seed: u64, violation: &watchfire_sim::oracle::Violation) {
     let at_s = violation.at_us as f64 / 1e6;
     let node = violation
         .node
@@ -201,16 +201,16 @@ pub(super) fn describe(options: &Options, seed: u64, violation: &watchfire_sim::
     );
 }
 
-fn show(options: &Options, summary: &Summary) {
+fn print_summary(options: &Options, summary: &Summary) {
     let m = &summary.measures;
     println!(
         "{} nodes, {} checks, {} seeds, faults: {}",
         options.nodes, options.checks, summary.seeds, options.faults
     );
     if options.reports.is_some() {
-        show_reports(m);
+        print_report_measures(m);
     } else {
-        show_workload(options, m);
+        print_workload_measures(options, m);
     }
     if !options.faults.is_empty() {
         println!("  faults fired: {:?}", summary.fired.counts_by_name());
@@ -225,12 +225,12 @@ fn show(options: &Options, summary: &Summary) {
     }
 }
 
-fn show_workload(options: &Options, m: &Measures) {
-    show_sample("crash to the first member that knows", &m.detect_first_ms);
-    show_sample("crash to the last", &m.detect_all_ms);
-    show_sample("takeover gap beyond the interval", &m.takeover_gap_ms);
-    show_sample("one transition, written to in every table", &m.spread_ms);
-    show_sample("a mass of them, each", &m.mass_spread_ms);
+fn print_workload_measures(options: &Options, m: &Measures) {
+    print_percentiles("crash to the first member that knows", &m.detect_first_ms);
+    print_percentiles("crash to the last", &m.detect_all_ms);
+    print_percentiles("takeover gap beyond the interval", &m.takeover_gap_ms);
+    print_percentiles("one transition, written to in every table", &m.spread_ms);
+    print_percentiles("a mass of them, each", &m.mass_spread_ms);
     println!("  living members held for dead: {}", m.false_positives);
     println!("  good origins called Down: {}", m.false_downs);
     println!(
@@ -248,8 +248,8 @@ fn show_workload(options: &Options, m: &Measures) {
     );
 }
 
-fn show_reports(m: &Measures) {
-    show_sample("first report to Down in every table", &m.report_to_down_ms);
+fn print_report_measures(m: &Measures) {
+    print_percentiles("first report to Down in every table", &m.report_to_down_ms);
     println!(
         "  {} reports, forwarded in {} datagrams; {} triggered probes; {} control probes",
         m.proxy_reports, m.report_datagrams, m.triggered_probes, m.control_probes
@@ -257,7 +257,7 @@ fn show_reports(m: &Measures) {
     println!("  good origins called Down: {}", m.false_downs);
 }
 
-fn show_sample(name: &str, sample: &Sample) {
+fn print_percentiles(name: &str, sample: &Sample) {
     let at = |share| {
         sample
             .percentile(share)
@@ -272,7 +272,7 @@ fn show_sample(name: &str, sample: &Sample) {
     );
 }
 
-fn share(text: &str) -> Result<f64, String> {
+fn parse_fraction(text: &str) -> Result<f64, String> {
     let share: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
     let is_share = (0.0..=1.0).contains(&share);
     is_share
@@ -280,7 +280,7 @@ fn share(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "a share lies between 0 and 1".to_owned())
 }
 
-pub(super) fn mutation(name: &str) -> Result<Mutation, String> {
+pub(super) fn parse_mutation(name: &str) -> Result<Mutation, String> {
     ensure_mutations_supported()?;
     Mutation::ALL
         .iter()

@@ -1,4 +1,4 @@
-//! `storm`: a POP whose processors cost time, tried in one way.
+//! The `storm` subcommand, which runs one overload scenario with simulated CPU time.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -18,7 +18,7 @@ use watchfire_sim::trace::History;
 
 /// Options of `storm`.
 #[derive(Debug, Args)]
-pub(crate) struct StormVerb {
+pub(crate) struct StormArgs {
     /// Scenario to run: start, cold-start, slow-all, slow-half, slow-one, hogs, restart-all,
     /// reload, kill-third, half-down, pulls-lost, no-ports or slow-network.
     #[arg(long, default_value = "start")]
@@ -64,17 +64,17 @@ pub(crate) struct StormVerb {
     #[arg(long)]
     sockets_first: bool,
     /// Inject the named bug. The `mutations` subcommand lists the names.
-    #[arg(long, value_parser = super::run::mutation)]
+    #[arg(long, value_parser = super::run::parse_mutation)]
     mutation: Option<Mutation>,
     /// Print the result as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-impl StormVerb {
+impl StormArgs {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         let costs = match &self.costs {
-            Some(path) => super::costs::read(path)?,
+            Some(path) => super::costs::read_cost_file(path)?,
             None => Costs::default(),
         };
         let storm = storm::Storm {
@@ -139,13 +139,13 @@ impl StormVerb {
                 self.seed,
                 result.steps,
             );
-            show(&result);
+            print_result(&result);
         }
         Ok(result.has_passed())
     }
 }
 
-fn show(result: &StormResult) {
+fn print_result(result: &StormResult) {
     println!(
         "{:>5} {:>6} {:>6} {:>7} {:>6} {:>6} {:>6} {:>5} {:>12} {:>6} {:>6} {:>5} {:>5} {:>6} {:>5} {:>6} {:>10} {:>6} {:>12}",
         "until",
@@ -169,7 +169,7 @@ fn show(result: &StormResult) {
         "turn/cpu ms"
     );
     for row in &result.rows {
-        show_row(row);
+        print_window_row(row);
     }
     let kinds = result.kinds.iter().filter(|(_, rate)| *rate >= 0.05);
     let kinds: Vec<String> = kinds
@@ -204,7 +204,7 @@ fn show(result: &StormResult) {
     );
 }
 
-fn show_row(row: &Row) {
+fn print_window_row(row: &Row) {
     println!(
         "{:>4}s {:>6.1} {:>6} {:>7.0} {:>6.0} {:>5.2}% {:>5.2}% {:>4.0}% {:>6}/{:<5} {:>6} {:>6} {:>5} {:>5} {:>6} {:>5} {:>6} {:>10} {:>6} {:>6.0}/{:<5.1}",
         row.until_s,

@@ -1,4 +1,4 @@
-//! `storms`: many storms, each drawn from its seed.
+//! The `storms` subcommand, which runs one random overload scenario per seed.
 
 use clap::Args;
 use serde_json::json;
@@ -10,7 +10,7 @@ use super::progress;
 
 /// Options of `storms`.
 #[derive(Debug, Args)]
-pub(crate) struct StormsVerb {
+pub(crate) struct StormsArgs {
     /// Number of consecutive seeds to run. Any 26 consecutive seeds cover every scenario with both
     /// core configurations.
     #[arg(long, default_value_t = 26)]
@@ -35,13 +35,13 @@ pub(crate) struct StormsVerb {
     json: bool,
 }
 
-struct Played {
+struct StormRun {
     seed: u64,
     storm: Storm,
     result: StormResult,
 }
 
-impl StormsVerb {
+impl StormsArgs {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         let nodes = usize::from(self.least_nodes)..=usize::from(self.most_nodes);
         anyhow::ensure!(
@@ -51,18 +51,18 @@ impl StormsVerb {
         let play = |seed| {
             let storm = Storm::from_seed(seed, nodes.clone(), self.checks_each.into());
             let (result, _) = storm::run_storm(&storm, seed, History::default());
-            Played {
+            StormRun {
                 seed,
                 storm,
                 result,
             }
         };
-        let bar = progress::bar(self.seeds, "storms");
-        let done = |played: &Played| {
+        let bar = progress::create_bar(self.seeds, "storms");
+        let done = |played: &StormRun| {
             bar.inc(1);
             if !played.result.has_passed() {
                 let complaints = played.result.failure_messages().join("\n  ");
-                bar.suspend(|| eprintln!("{}\n  {complaints}", played.replay()));
+                bar.suspend(|| eprintln!("{}\n  {complaints}", played.replay_command()));
             }
             true
         };
@@ -71,18 +71,18 @@ impl StormsVerb {
         let all = run::run_in_parallel(seeds, threads, &play, &done);
         bar.finish_and_clear();
         let failed = all.iter().filter(|it| !it.result.has_passed());
-        let failed: Vec<String> = failed.map(Played::replay).collect();
+        let failed: Vec<String> = failed.map(StormRun::replay_command).collect();
         if self.json {
             println!("{}", json!({ "seeds": all.len(), "failed": failed }));
         } else {
-            show(&all);
+            print_summary_table(&all);
         }
         Ok(failed.is_empty())
     }
 }
 
-impl Played {
-    fn replay(&self) -> String {
+impl StormRun {
+    fn replay_command(&self) -> String {
         let Storm {
             scenario,
             options,
@@ -98,15 +98,16 @@ impl Played {
         )
     }
 
-    /// From the end of the trial, or from when all had joined, to the calm that lasted.
-    fn calm_after_s(&self) -> Option<f64> {
+    /// Returns the time from the end of the disturbance until the final steady state, in seconds.
+    /// Without a disturbance, the time starts when the POP has formed.
+    fn recovery_time_s(&self) -> Option<f64> {
         let since_s = self.result.trial_ended_s.or(self.result.formed_s)?;
         Some(self.result.calm_since_s? - since_s)
     }
 }
 
-/// A table in Markdown.
-fn show(all: &[Played]) {
+/// Prints a Markdown table that summarizes the runs of each scenario.
+fn print_summary_table(all: &[StormRun]) {
     println!(
         "| trial        | storms | not well |      nodes | calm after, at most | Down within |"
     );
@@ -128,7 +129,7 @@ fn show(all: &[Played]) {
             played().count(),
             played().filter(|it| !it.result.has_passed()).count(),
             played()
-                .filter_map(Played::calm_after_s)
+                .filter_map(StormRun::recovery_time_s)
                 .fold(0.0, f64::max),
         );
     }

@@ -1,4 +1,4 @@
-//! What work costs on this machine, measured within one process.
+//! Measures the CPU costs of gossip operations on this machine, within one process.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -17,110 +17,110 @@ use watchfire_wire::message::swim::Swim;
 use watchfire_wire::message::{Body, Packet};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
-/// Each figure is the median of so many runs.
+/// The number of runs of each benchmark, of which the median is reported.
 const RUNS: usize = 9;
 const NODES: u64 = 96;
 const CHECKS: u32 = 2_000;
 
-/// These costs, with what can be measured here in place of what they say.
-pub(super) fn costs(mut costs: Costs) -> Costs {
+/// Returns `costs` with the values that can be measured on this machine replaced by measurements.
+pub(super) fn measure_costs(mut costs: Costs) -> Costs {
     let gossip = &mut costs.gossip;
-    (gossip.seal_us, gossip.open_us) = gate_us();
-    gossip.pull_answered_us = answer_us() + gossip.seal_us;
-    gossip.slot_taken_us = slot_us();
-    gossip.rank_ns_per_check = rank_ns();
+    (gossip.seal_us, gossip.open_us) = measure_seal_and_open_us();
+    gossip.pull_answered_us = measure_pull_reply_us() + gossip.seal_us;
+    gossip.slot_taken_us = measure_slot_apply_us();
+    gossip.rank_ns_per_check = measure_rank_update_ns();
     costs
 }
 
-/// Sealing a ping and opening it.
-fn gate_us() -> (f64, f64) {
-    let id = KeyId::new(1).expect("1 is a key's id");
+/// Returns the times to encrypt and to decrypt a small datagram, in microseconds.
+fn measure_seal_and_open_us() -> (f64, f64) {
+    let id = KeyId::new(1).expect("1 is a valid key ID");
     let ring = KeyRing::of(id, Key::from_bytes(&[7; 32]));
     let mut gate = Gate::new(Sealing::Sealed(ring), Rng::from_seed([1; 32]));
     let packet = Packet {
-        from: actor(1),
+        from: sample_actor(1),
         body: Body::Swim(Swim::News),
         rumors: Vec::new(),
     };
     let rounds = 5_000;
-    let seal = median(|| {
+    let seal = median_duration(|| {
         let begun = Instant::now();
         for _ in 0..rounds {
-            black_box(gate.seal(black_box(&packet), DATAGRAM_BYTES)).expect("it fits");
+            black_box(gate.seal(black_box(&packet), DATAGRAM_BYTES)).expect("the packet fits in a datagram");
         }
         begun.elapsed()
     });
-    let sealed = gate.seal(&packet, DATAGRAM_BYTES).expect("it fits");
+    let sealed = gate.seal(&packet, DATAGRAM_BYTES).expect("the packet fits in a datagram");
     let mut buffer = FrameBuf::new();
-    let open = median(|| {
+    let open = median_duration(|| {
         let begun = Instant::now();
         for _ in 0..rounds {
             buffer.copy_from(&sealed);
-            black_box(gate.open(buffer.as_mut_slice())).expect("it was just sealed");
+            black_box(gate.open(buffer.as_mut_slice())).expect("the frame is valid");
         }
         begun.elapsed()
     });
-    (each_us(seal, rounds), each_us(open, rounds))
+    (micros_per_round(seal, rounds), micros_per_round(open, rounds))
 }
 
-/// Answering a pull that lacks a slot of each of as many actors as one asks
-/// for.
-fn answer_us() -> f64 {
-    let mut store = Store::new(actor(1), Mutations::NONE);
+/// Returns the time to answer a pull with 20 claims that are each ten slots behind, in
+/// microseconds.
+fn measure_pull_reply_us() -> f64 {
+    let mut store = Store::new(sample_actor(1), Mutations::NONE);
     for at in 0..CHECKS {
-        store.write_slot(check(at), u64::from(at), value());
+        store.write_slot(sample_check_id(at), u64::from(at), sample_slot_value());
     }
-    let (seq, digest) = store.log_seq_and_digest(actor(1)).expect("it wrote");
+    let (seq, digest) = store.log_seq_and_digest(sample_actor(1)).expect("the store has its own log");
     let claim = Claim {
-        actor: actor(1),
+        actor: sample_actor(1),
         seq,
         digest,
     };
     for at in 0..10 {
-        store.write_slot(check(at * 100), 1, value());
+        store.write_slot(sample_check_id(at * 100), 1, sample_slot_value());
     }
     let claims: Vec<Claim> = (0..20).map(|_| claim).collect();
     let rounds = 2_000;
-    let answers = median(|| {
+    let answers = median_duration(|| {
         let begun = Instant::now();
         for _ in 0..rounds {
-            black_box(store.build_pull_reply(actor(2), black_box(&claims), None));
+            black_box(store.build_pull_reply(sample_actor(2), black_box(&claims), None));
         }
         begun.elapsed()
     });
-    each_us(answers, rounds)
+    micros_per_round(answers, rounds)
 }
 
-fn slot_us() -> f64 {
-    let mut author = Store::new(actor(1), Mutations::NONE);
+fn measure_slot_apply_us() -> f64 {
+    let mut author = Store::new(sample_actor(1), Mutations::NONE);
     for at in 0..CHECKS {
-        author.write_slot(check(at), u64::from(at), value());
+        author.write_slot(sample_check_id(at), u64::from(at), sample_slot_value());
     }
     let claim = Claim {
-        actor: actor(1),
+        actor: sample_actor(1),
         seq: 0,
         digest: 0,
     };
-    let deltas = author.build_pull_reply(actor(2), &[claim], None).deltas;
-    let taken = median(|| {
-        let mut reader = Store::new(actor(2), Mutations::NONE);
+    let deltas = author.build_pull_reply(sample_actor(2), &[claim], None).deltas;
+    let taken = median_duration(|| {
+        let mut reader = Store::new(sample_actor(2), Mutations::NONE);
         let begun = Instant::now();
         reader.apply_delta(black_box(&deltas[0]));
         begun.elapsed()
     });
-    each_us(taken, CHECKS)
+    micros_per_round(taken, CHECKS)
 }
 
-fn rank_ns() -> f64 {
+fn measure_rank_update_ns() -> f64 {
     let mut ranks = Ranks::default();
     for at in 0..CHECKS {
-        ranks.insert(at, check(at));
+        ranks.insert(at, sample_check_id(at));
     }
     for node in 0..NODES {
         ranks.set(&[(NodeId(node), 100)], |_, _| {});
     }
     let rounds = 20;
-    let changes = median(|| {
+    let changes = median_duration(|| {
         let begun = Instant::now();
         for round in 0..rounds {
             ranks.set(&[(NodeId(u64::from(round) * 3), 0)], |_, _| {});
@@ -128,20 +128,20 @@ fn rank_ns() -> f64 {
         }
         begun.elapsed()
     });
-    each_us(changes, 2 * rounds) * 1e3 / f64::from(CHECKS)
+    micros_per_round(changes, 2 * rounds) * 1e3 / f64::from(CHECKS)
 }
 
-fn each_us(all: Duration, rounds: u32) -> f64 {
+fn micros_per_round(all: Duration, rounds: u32) -> f64 {
     all.as_secs_f64() * 1e6 / f64::from(rounds)
 }
 
-fn median(mut run: impl FnMut() -> Duration) -> Duration {
+fn median_duration(mut run: impl FnMut() -> Duration) -> Duration {
     let mut runs: Vec<Duration> = (0..RUNS).map(|_| run()).collect();
     runs.sort_unstable();
     runs[RUNS / 2]
 }
 
-fn actor(node: u64) -> Actor {
+fn sample_actor(node: u64) -> Actor {
     Actor {
         node: NodeId(node),
         epoch: 1,
@@ -149,11 +149,11 @@ fn actor(node: u64) -> Actor {
     }
 }
 
-fn check(at: u32) -> CheckId {
+fn sample_check_id(at: u32) -> CheckId {
     CheckId::of_canonical(&at.to_le_bytes())
 }
 
-const fn value() -> Value {
+const fn sample_slot_value() -> Value {
     Value {
         verdict: Verdict::Up,
         reason: Cause::PASSED,
