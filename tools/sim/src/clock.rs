@@ -39,8 +39,8 @@ impl Clock {
         Time(self.local_us + u64::try_from(run).expect("clocks run forward"))
     }
 
-    /// Returns the earliest virtual time at which the monotonic clock reads at least `monotonic_time`, or
-    /// `u64::MAX` if `monotonic_time` is [`Time::NEVER`].
+    /// Returns the earliest virtual time at which the monotonic clock reads at least
+    /// `local`, or `u64::MAX` if `local` is [`Time::NEVER`].
     #[must_use]
     pub fn virtual_time_us(&self, local: Time) -> u64 {
         if local == Time::NEVER {

@@ -69,7 +69,9 @@ pub fn measure_restarts(restarts: u64, seed: u64) -> Endurance {
 }
 
 fn max_state_sizes<'a>(agents: impl Iterator<Item = &'a Agent>) -> Vec<(&'static str, usize)> {
-    agents.fold(Vec::new(), |most, agent| elementwise_max(&most, &state_sizes(agent.node())))
+    agents.fold(Vec::new(), |most, agent| {
+        elementwise_max(&most, &state_sizes(agent.node()))
+    })
 }
 
 /// Returns the name and the size of each collection of `node` that could grow with restarts.
@@ -81,7 +83,10 @@ fn state_sizes(node: &Node) -> Vec<(&'static str, usize)> {
     ]
 }
 
-fn elementwise_max(a: &[(&'static str, usize)], b: &[(&'static str, usize)]) -> Vec<(&'static str, usize)> {
+fn elementwise_max(
+    a: &[(&'static str, usize)],
+    b: &[(&'static str, usize)],
+) -> Vec<(&'static str, usize)> {
     if a.is_empty() {
         return b.to_vec();
     }

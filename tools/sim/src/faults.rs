@@ -170,7 +170,10 @@ impl FromStr for FaultSet {
             .filter(|name| !name.is_empty())
         {
             let find = |name: &str| {
-                let found = Fault::ALL.iter().copied().find(|fault| fault.as_str() == name);
+                let found = Fault::ALL
+                    .iter()
+                    .copied()
+                    .find(|fault| fault.as_str() == name);
                 found.ok_or_else(|| UnknownFault(name.to_owned()))
             };
             set = match name {
@@ -256,7 +259,10 @@ mod tests {
         let mut fired = FaultCounts::default();
         fired.record(Fault::Loss);
         let requested = [Fault::Loss, Fault::Junk].into_iter().collect();
-        assert_eq!(fired.never_occurred(requested), FaultSet::NONE.with(Fault::Junk));
+        assert_eq!(
+            fired.never_occurred(requested),
+            FaultSet::NONE.with(Fault::Junk)
+        );
         assert_eq!(fired.counts_by_name(), BTreeMap::from([("loss", 1)]));
     }
 }

@@ -190,7 +190,11 @@ fn detect_in_storms(mutated: &Storm, seeds: u64) -> Option<(u64, String)> {
     healthy.cpu.order = TurnOrder::default();
     (0..seeds).find_map(|seed| {
         let (result, _) = storm::run_storm(mutated, seed, History::default());
-        if result.has_passed() || !storm::run_storm(&healthy, seed, History::default()).0.has_passed() {
+        if result.has_passed()
+            || !storm::run_storm(&healthy, seed, History::default())
+                .0
+                .has_passed()
+        {
             return None;
         }
         let words = match result.broken.first() {

@@ -148,7 +148,8 @@ mod tests {
             log_x: false,
         };
         let path = Path::new("no-such-folder/chart.svg");
-        let error = write_line_chart(path, chart, &[cumulative_distribution("d", &[1.0])]).unwrap_err();
+        let error =
+            write_line_chart(path, chart, &[cumulative_distribution("d", &[1.0])]).unwrap_err();
         assert!(error.to_string().contains("no-such-folder/chart.svg"));
     }
 }

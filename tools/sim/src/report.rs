@@ -143,7 +143,12 @@ impl Report<'_> {
         self.text.push('\n');
     }
 
-    fn append_chart(&mut self, file: &str, chart: Chart<'_>, series: &[Series]) -> Result<(), PlotError> {
+    fn append_chart(
+        &mut self,
+        file: &str,
+        chart: Chart<'_>,
+        series: &[Series],
+    ) -> Result<(), PlotError> {
         plot::write_line_chart(&self.folder.join(file), chart, series)?;
         self.append_line(&format!("\n![{}]({file})\n", chart.title));
         Ok(())
@@ -276,7 +281,9 @@ impl Report<'_> {
         let mut mass = Vec::new();
         for n in self.scale.sizes.clone() {
             (self.step)(&format!("{n} nodes"));
-            let m = self.run_and_summarize(&options_with_loss(n, 10 * n, 0.0), seeds).measures;
+            let m = self
+                .run_and_summarize(&options_with_loss(n, 10 * n, 0.0), seeds)
+                .measures;
             self.append_line(&format!(
                 "| {n} | {} | {} | {} | {} |",
                 format_percentiles(&m.detect_all_ms),
@@ -342,7 +349,9 @@ impl Report<'_> {
             "\n## Crash detection among {n} members (seeds 0 to {})\n",
             crashes - 1
         ));
-        self.append_line("| | first member, ms | all members, ms | crashes that some member missed |");
+        self.append_line(
+            "| | first member, ms | all members, ms | crashes that some member missed |",
+        );
         self.append_line("| --- | --- | --- | --- |");
         let mut series = Vec::new();
         for contestant in Contestant::ALL {
@@ -355,7 +364,10 @@ impl Report<'_> {
                 format_percentiles(&found.all_ms),
                 found.missed
             ));
-            series.push(cumulative_distribution(contestant.as_str(), found.all_ms.values()));
+            series.push(cumulative_distribution(
+                contestant.as_str(),
+                found.all_ms.values(),
+            ));
         }
         let chart = Chart {
             title: "Time until all members detect a crash",
@@ -384,7 +396,10 @@ impl Report<'_> {
         for (members, loss) in settings {
             let mut cells = String::new();
             for (contestant, line) in Contestant::ALL.iter().zip(&mut series) {
-                (self.step)(&format!("{members} slow, loss {loss}, {}", contestant.as_str()));
+                (self.step)(&format!(
+                    "{members} slow, loss {loss}, {}",
+                    contestant.as_str()
+                ));
                 let slowness = Slowness {
                     members,
                     blocked_us: SLOW.0,
@@ -394,7 +409,8 @@ impl Report<'_> {
                     loss,
                     ..LinkQuality::default()
                 };
-                let found: scenario::FalsePositives = contestant.count_false_positives(n, impairment, slowness, seconds, 0);
+                let found: scenario::FalsePositives =
+                    contestant.count_false_positives(n, impairment, slowness, seconds, 0);
                 let _ = write!(cells, " {} ({}) |", found.false_positives, found.at_healthy);
                 if loss == 0.0 {
                     line.points

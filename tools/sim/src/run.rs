@@ -93,9 +93,7 @@ pub fn run_in_parallel<T: Send>(
             });
         }
     });
-    let mut results = results
-        .into_inner()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
     results.sort_by_key(|&(seed, _)| seed);
     results.into_iter().map(|(_, result)| result).collect()
 }

@@ -15,8 +15,8 @@ use watchfire_testkit::SeededRng;
 
 use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
-use crate::driver;
 use crate::cpu::Cores;
+use crate::driver;
 use crate::faults::Fault;
 use crate::load::{BrokenBound, MESSAGE_KINDS, Row};
 use crate::options::{CpuOptions, Options};
@@ -308,7 +308,10 @@ fn collect_result(world: World, storm: &Storm) -> (StormResult, History) {
     let result = StormResult {
         formed_s: load.calm.formed_us.map(seconds),
         calm_since_s: load.calm.since_us.map(seconds),
-        trial_ended_s: load.overload_period.and_then(|(_, ended)| ended).map(seconds),
+        trial_ended_s: load
+            .overload_period
+            .and_then(|(_, ended)| ended)
+            .map(seconds),
         down_within_s: load.slowest_down_us.map(seconds),
         rows: load.rows.clone(),
         broken: load.broken.clone(),

@@ -46,7 +46,11 @@ fn a_reported_origin_is_down_in_all_tables_within_a_second() {
 
 #[test]
 fn an_origin_that_responds_with_503_needs_no_control_probes() {
-    let measures = run_and_measure(pop_options(4, 200, ReportOptions::new(ReportScenario::SingleHttp)));
+    let measures = run_and_measure(pop_options(
+        4,
+        200,
+        ReportOptions::new(ReportScenario::SingleHttp),
+    ));
     assert_eq!(measures.report_to_down_ms.len(), 10);
     assert_eq!(measures.control_probes, 0);
 }
@@ -98,7 +102,12 @@ fn a_long_uplink_outage_causes_no_down() {
 #[test]
 fn members_with_few_checks_release_their_brakes_after_an_outage() {
     let reports = ReportOptions::new(ReportScenario::UplinkDrops);
-    assert_eq!(run_and_measure(pop_options(3, 30, reports)).report_to_down_ms.len(), 1);
+    assert_eq!(
+        run_and_measure(pop_options(3, 30, reports))
+            .report_to_down_ms
+            .len(),
+        1
+    );
 }
 
 #[test]
@@ -109,7 +118,10 @@ fn the_end_of_a_short_outage_makes_no_member_blind() {
         ..ReportOptions::new(ReportScenario::UplinkRefuses)
     };
     for seed in [1, 2] {
-        assert_eq!(run_and_measure_seed(pop_options(4, 200, reports), seed).false_downs, 0);
+        assert_eq!(
+            run_and_measure_seed(pop_options(4, 200, reports), seed).false_downs,
+            0
+        );
     }
 }
 
@@ -126,7 +138,11 @@ fn control_probes_reveal_a_refusing_uplink_before_the_first_down() {
 
 #[test]
 fn a_reported_mass_failure_does_not_engage_the_brake() {
-    let measures = run_and_measure(pop_options(4, 400, ReportOptions::new(ReportScenario::Mass)));
+    let measures = run_and_measure(pop_options(
+        4,
+        400,
+        ReportOptions::new(ReportScenario::Mass),
+    ));
     assert_eq!(measures.report_to_down_ms.len(), 20);
 }
 

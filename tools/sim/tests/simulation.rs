@@ -98,7 +98,10 @@ fn a_stall_behind_a_one_way_partition_marks_no_healthy_origin_down() {
         faults: FaultSet::ALL,
         ..Options::default()
     };
-    assert_eq!(assert_no_violations(options, 5_073).measures.isolated_downs, 0);
+    assert_eq!(
+        assert_no_violations(options, 5_073).measures.isolated_downs,
+        0
+    );
 }
 
 /// In these seeds, a member's network stalls while its only peer abstains or is unreachable.

@@ -20,7 +20,11 @@ fn small_storm(scenario: StormScenario, cores: Cores) -> Storm {
         start_within_us: 400_000,
         at_s: 15,
         // An agent resumes a check that it gave up after 30 or 60 s.
-        until_s: if scenario == StormScenario::NoPorts { 120 } else { 50 },
+        until_s: if scenario == StormScenario::NoPorts {
+            120
+        } else {
+            50
+        },
     }
 }
 
@@ -85,7 +89,11 @@ fn storms_that_once_broke_a_bound_do_not() {
     for seed in [869, 993] {
         let drawn = Storm::from_seed(seed, 24..=168, 30);
         let (result, _) = storm::run_storm(&drawn, seed, History::default());
-        assert!(result.has_passed(), "{seed}: {:?}", result.failure_messages());
+        assert!(
+            result.has_passed(),
+            "{seed}: {:?}",
+            result.failure_messages()
+        );
     }
 }
 

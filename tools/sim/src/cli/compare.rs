@@ -91,7 +91,8 @@ impl Compare {
                     loss,
                     ..LinkQuality::default()
                 };
-                let mistakes = contestant.count_false_positives(n, impairment, slowness, self.mistakes_s, 0);
+                let mistakes =
+                    contestant.count_false_positives(n, impairment, slowness, self.mistakes_s, 0);
                 add(
                     format!(
                         "{who:<20} {n:>5} members, {members} slow, {:.0} % loss, {} s: {} suspicions, {} deaths of healthy members ({} at healthy ones)",

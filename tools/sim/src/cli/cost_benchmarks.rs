@@ -46,11 +46,14 @@ fn measure_seal_and_open_us() -> (f64, f64) {
     let seal = median_duration(|| {
         let begun = Instant::now();
         for _ in 0..rounds {
-            black_box(gate.seal(black_box(&packet), DATAGRAM_BYTES)).expect("the packet fits in a datagram");
+            black_box(gate.seal(black_box(&packet), DATAGRAM_BYTES))
+                .expect("the packet fits in a datagram");
         }
         begun.elapsed()
     });
-    let sealed = gate.seal(&packet, DATAGRAM_BYTES).expect("the packet fits in a datagram");
+    let sealed = gate
+        .seal(&packet, DATAGRAM_BYTES)
+        .expect("the packet fits in a datagram");
     let mut buffer = FrameBuf::new();
     let open = median_duration(|| {
         let begun = Instant::now();
@@ -60,7 +63,10 @@ fn measure_seal_and_open_us() -> (f64, f64) {
         }
         begun.elapsed()
     });
-    (micros_per_round(seal, rounds), micros_per_round(open, rounds))
+    (
+        micros_per_round(seal, rounds),
+        micros_per_round(open, rounds),
+    )
 }
 
 /// Returns the time to answer a pull with 20 claims that are each ten slots behind, in
@@ -70,7 +76,9 @@ fn measure_pull_reply_us() -> f64 {
     for at in 0..CHECKS {
         store.write_slot(sample_check_id(at), u64::from(at), sample_slot_value());
     }
-    let (seq, digest) = store.log_seq_and_digest(sample_actor(1)).expect("the store has its own log");
+    let (seq, digest) = store
+        .log_seq_and_digest(sample_actor(1))
+        .expect("the store has its own log");
     let claim = Claim {
         actor: sample_actor(1),
         seq,
@@ -101,7 +109,9 @@ fn measure_slot_apply_us() -> f64 {
         seq: 0,
         digest: 0,
     };
-    let deltas = author.build_pull_reply(sample_actor(2), &[claim], None).deltas;
+    let deltas = author
+        .build_pull_reply(sample_actor(2), &[claim], None)
+        .deltas;
     let taken = median_duration(|| {
         let mut reader = Store::new(sample_actor(2), Mutations::NONE);
         let begun = Instant::now();

@@ -1,11 +1,11 @@
 //! Defines the command line and dispatches to the subcommands.
 
 mod compare;
+mod cost_benchmarks;
 mod costs;
 mod endure;
 mod exhaustive;
 mod explore;
-mod cost_benchmarks;
 mod mutations;
 mod progress;
 mod report;

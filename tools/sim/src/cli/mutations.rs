@@ -37,13 +37,20 @@ impl MutationsArgs {
         let next = AtomicUsize::new(0);
         let results = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
-            for _ in 0..self.threads.unwrap_or_else(run::default_thread_count).max(1) {
+            for _ in 0..self
+                .threads
+                .unwrap_or_else(run::default_thread_count)
+                .max(1)
+            {
                 scope.spawn(|| {
                     while let Some(&mutation) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
                         let result = mutate::test_mutation(mutation);
                         bar.inc(1);
                         bar.suspend(|| print_mutation_result(&result));
-                        results.lock().expect("the mutex is not poisoned").push(result);
+                        results
+                            .lock()
+                            .expect("the mutex is not poisoned")
+                            .push(result);
                     }
                 });
             }

@@ -13,7 +13,9 @@ pub(crate) fn create_bar(steps: u64, label: &'static str) -> ProgressBar {
     }
     let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} {prefix} ({eta})")
         .expect("the template is well-formed");
-    let bar = ProgressBar::new(steps).with_style(style).with_message(label);
+    let bar = ProgressBar::new(steps)
+        .with_style(style)
+        .with_message(label);
     bar.enable_steady_tick(Duration::from_millis(200));
     bar
 }

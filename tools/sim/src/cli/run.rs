@@ -178,7 +178,11 @@ impl RunArgs {
 fn run_traced_seed(options: Options, seed: u64, path: &PathBuf) -> anyhow::Result<SeedResult> {
     let file = File::create(path)
         .with_context(|| format!("cannot write the history to {}", path.display()))?;
-    let (result, trace) = run::run_seed(options, seed, History::with_sink(Box::new(BufWriter::new(file))));
+    let (result, trace) = run::run_seed(
+        options,
+        seed,
+        History::with_sink(Box::new(BufWriter::new(file))),
+    );
     trace
         .finish()
         .with_context(|| format!("cannot write the history to {}", path.display()))?;
@@ -188,7 +192,11 @@ fn run_traced_seed(options: Options, seed: u64, path: &PathBuf) -> anyhow::Resul
     Ok(result)
 }
 
-pub(super) fn print_violation(options: &Options, seed: u64, violation: &watchfire_sim::oracle::Violation) {
+pub(super) fn print_violation(
+    options: &Options,
+    seed: u64,
+    violation: &watchfire_sim::oracle::Violation,
+) {
     let at_s = violation.at_us as f64 / 1e6;
     let node = violation
         .node

@@ -115,7 +115,9 @@ pub fn measure_chitchat(
         let mut peers = Vec::new();
         for node in 0..nodes {
             let own = (node..values).step_by(nodes);
-            let values = own.map(|value| (origin_key(value), "up".to_owned())).collect();
+            let values = own
+                .map(|value| (origin_key(value), "up".to_owned()))
+                .collect();
             peers.push(spawn_chitchat(chitchat_config(node, period), values, &network).await?);
         }
         let sent = || {

@@ -99,7 +99,9 @@ impl FocaPeer {
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
                 OwnedNotification::MemberUp(who) => out.push(PeerEffect::Alive(who.member_index())),
-                OwnedNotification::MemberDown(who) => out.push(PeerEffect::Died(who.member_index())),
+                OwnedNotification::MemberDown(who) => {
+                    out.push(PeerEffect::Died(who.member_index()))
+                }
                 _ => {}
             }
         }

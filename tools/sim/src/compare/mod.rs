@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use self::foca::FocaPeer;
 use self::net::LinkQuality;
-use self::scenario::{Detection, IdleTraffic, FalsePositives, Slowness};
+use self::scenario::{Detection, FalsePositives, IdleTraffic, Slowness};
 
 use watchfire_testkit::SeededRng;
 
@@ -48,8 +48,12 @@ impl Contestant {
         seeds: std::ops::Range<u64>,
     ) -> Detection {
         match self {
-            Self::Watchfire => scenario::measure_detection(&watchfire::member_factory(n), n, impairment, seeds),
-            Self::Foca => scenario::measure_detection(&foca_member_factory(n), n, impairment, seeds),
+            Self::Watchfire => {
+                scenario::measure_detection(&watchfire::member_factory(n), n, impairment, seeds)
+            }
+            Self::Foca => {
+                scenario::measure_detection(&foca_member_factory(n), n, impairment, seeds)
+            }
         }
     }
 
@@ -64,12 +68,22 @@ impl Contestant {
         seed: u64,
     ) -> FalsePositives {
         match self {
-            Self::Watchfire => {
-                scenario::count_false_positives(&watchfire::member_factory(n), n, impairment, slowness, seconds, seed)
-            }
-            Self::Foca => {
-                scenario::count_false_positives(&foca_member_factory(n), n, impairment, slowness, seconds, seed)
-            }
+            Self::Watchfire => scenario::count_false_positives(
+                &watchfire::member_factory(n),
+                n,
+                impairment,
+                slowness,
+                seconds,
+                seed,
+            ),
+            Self::Foca => scenario::count_false_positives(
+                &foca_member_factory(n),
+                n,
+                impairment,
+                slowness,
+                seconds,
+                seed,
+            ),
         }
     }
 
@@ -77,8 +91,12 @@ impl Contestant {
     #[must_use]
     pub fn measure_idle_traffic(self, n: usize, impairment: LinkQuality, seed: u64) -> IdleTraffic {
         match self {
-            Self::Watchfire => scenario::measure_idle_traffic(&watchfire::member_factory(n), n, impairment, seed),
-            Self::Foca => scenario::measure_idle_traffic(&foca_member_factory(n), n, impairment, seed),
+            Self::Watchfire => {
+                scenario::measure_idle_traffic(&watchfire::member_factory(n), n, impairment, seed)
+            }
+            Self::Foca => {
+                scenario::measure_idle_traffic(&foca_member_factory(n), n, impairment, seed)
+            }
         }
     }
 }

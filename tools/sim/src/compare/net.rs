@@ -255,9 +255,15 @@ impl<T: ContestMember> Cluster<T> {
                             .push(at_us, ClusterEvent::Arrive { to, from, message });
                     }
                 }
-                PeerEffect::Died(subject) => self.record_observation(from, subject, ObservedState::Dead),
-                PeerEffect::Suspected(subject) => self.record_observation(from, subject, ObservedState::Suspect),
-                PeerEffect::Alive(subject) => self.record_observation(from, subject, ObservedState::Alive),
+                PeerEffect::Died(subject) => {
+                    self.record_observation(from, subject, ObservedState::Dead)
+                }
+                PeerEffect::Suspected(subject) => {
+                    self.record_observation(from, subject, ObservedState::Suspect)
+                }
+                PeerEffect::Alive(subject) => {
+                    self.record_observation(from, subject, ObservedState::Alive)
+                }
             }
         }
         self.out = out;

@@ -74,18 +74,21 @@ pub fn measure_detection<T: ContestMember>(
         cluster.crash_member(victim);
         cluster.take_observations();
         let mut detected_us = vec![None; n];
-        while cluster.now_us() < crashed_us + DETECT_LIMIT_US && detected_us.iter().flatten().count() < n - 1
+        while cluster.now_us() < crashed_us + DETECT_LIMIT_US
+            && detected_us.iter().flatten().count() < n - 1
         {
             let next_us = cluster.now_us() + 100_000;
             cluster.run_until(next_us);
             for observation in cluster.take_observations() {
                 if observation.subject == victim {
-                    detected_us[observation.observer] = (observation.what == ObservedState::Dead).then_some(observation.at_us);
+                    detected_us[observation.observer] =
+                        (observation.what == ObservedState::Dead).then_some(observation.at_us);
                 }
             }
         }
         let times = || {
-            detected_us.iter()
+            detected_us
+                .iter()
                 .flatten()
                 .map(|at_us| (at_us - crashed_us) as f64 / 1e3)
         };
@@ -171,7 +174,10 @@ fn converged_cluster<T: ContestMember>(
 
 impl FalsePositives {
     fn record_observations(&mut self, observations: &[Observation], slow: &[bool]) {
-        for observation in observations.iter().filter(|observation| !slow[observation.subject]) {
+        for observation in observations
+            .iter()
+            .filter(|observation| !slow[observation.subject])
+        {
             match observation.what {
                 ObservedState::Dead => {
                     self.false_positives += 1;
@@ -191,7 +197,12 @@ mod tests {
 
     #[test]
     fn every_member_detects_a_crash_within_the_bound() {
-        let found = measure_detection(&watchfire::member_factory(16), 16, LinkQuality::default(), 0..5);
+        let found = measure_detection(
+            &watchfire::member_factory(16),
+            16,
+            LinkQuality::default(),
+            0..5,
+        );
         assert_eq!(found.missed, 0);
         let median = found.all_ms.median().unwrap();
         assert!((1_000.0..3_500.0).contains(&median), "{median} ms");

@@ -27,8 +27,9 @@ pub struct WatchfirePeer {
 
 /// Returns a factory for the members of a cluster of size `n`, which share one index of node IDs.
 pub fn member_factory(n: usize) -> impl Fn(usize, usize, SeededRng) -> WatchfirePeer {
-    let numbers: std::collections::HashMap<NodeId, usize> =
-        (0..n).map(|i| (NodeId::of_name(&member_name(i)), i)).collect();
+    let numbers: std::collections::HashMap<NodeId, usize> = (0..n)
+        .map(|i| (NodeId::of_name(&member_name(i)), i))
+        .collect();
     let numbers = std::sync::Arc::new(numbers);
     move |me, n, mut rng| {
         let boot = AgentConfig {
@@ -77,8 +78,12 @@ impl WatchfirePeer {
                         });
                     }
                 }
-                HostEffect::Event(Event::Died(who)) => self.push_view_change(who, PeerEffect::Died, out),
-                HostEffect::Event(Event::Suspected(who)) => self.push_view_change(who, PeerEffect::Suspected, out),
+                HostEffect::Event(Event::Died(who)) => {
+                    self.push_view_change(who, PeerEffect::Died, out)
+                }
+                HostEffect::Event(Event::Suspected(who)) => {
+                    self.push_view_change(who, PeerEffect::Suspected, out)
+                }
                 HostEffect::Event(Event::Joined(who, _) | Event::Refuted(who)) => {
                     self.push_view_change(who, PeerEffect::Alive, out);
                 }

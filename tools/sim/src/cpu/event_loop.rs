@@ -137,7 +137,10 @@ impl GossipTurn {
                 self.enter_stage(0, stages[0], ready);
                 return Some(Work::Look);
             };
-            if self.done < self.stage_limit && self.is_pending(work, ready) && !self.is_stage_time_exhausted(work, ready) {
+            if self.done < self.stage_limit
+                && self.is_pending(work, ready)
+                && !self.is_stage_time_exhausted(work, ready)
+            {
                 self.done += 1;
                 if work == Work::Tick {
                     self.ticked_us = ready.now_us;

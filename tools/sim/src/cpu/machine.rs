@@ -246,8 +246,16 @@ mod tests {
         assert_eq!(machines.wake_thread(0), Some(0));
         assert_eq!(machines.wake_thread(2), Some(1));
         assert_eq!(machines.wake_thread(4), Some(2));
-        assert_eq!(machines.wake_thread(5), None, "the threads of one node share its core");
-        assert_eq!(machines.wake_thread(5), None, "the thread is already runnable");
+        assert_eq!(
+            machines.wake_thread(5),
+            None,
+            "the threads of one node share its core"
+        );
+        assert_eq!(
+            machines.wake_thread(5),
+            None,
+            "the thread is already runnable"
+        );
     }
 
     #[test]

@@ -7,14 +7,14 @@
 //! all operations come from one file.
 
 pub mod costs;
+pub mod event_loop;
 pub mod machine;
 pub(crate) mod probes;
 mod processors;
 pub mod socket;
 pub(crate) mod threads;
-pub mod event_loop;
 
-pub use costs::{InvalidCosts, Costs};
+pub use costs::{Costs, InvalidCosts};
 pub use machine::Cores;
 pub(crate) use machine::{Task, gossip_task, probe_task};
 pub(crate) use probes::{ProbeCommand, ProbeThread, SocketEvent};

@@ -203,7 +203,12 @@ impl ProbeThread {
 
     /// Queues the result of `operation` for the engine. Returns `false` if `operation` is no longer
     /// the pending operation of `slot`.
-    pub(crate) fn complete_operation(&mut self, slot: Slot, operation: u32, result: SocketEvent) -> bool {
+    pub(crate) fn complete_operation(
+        &mut self,
+        slot: Slot,
+        operation: u32,
+        result: SocketEvent,
+    ) -> bool {
         let at = slot as usize;
         if self.operations.get(at) != Some(&operation) {
             return false;

@@ -36,7 +36,9 @@ impl Processors {
 
     /// Returns the total CPU time that has been charged to `task`.
     pub(crate) fn cpu_time_used(&self, task: Task) -> Nanos {
-        self.machines.as_ref().map_or(0, |it| it.cpu_time_used(task))
+        self.machines
+            .as_ref()
+            .map_or(0, |it| it.cpu_time_used(task))
     }
 
     /// Returns the costs of the gossip thread's operations.

@@ -43,7 +43,8 @@ impl<P> Socket<P> {
             return;
         }
         self.bytes += takes;
-        self.waiting.push_back(QueuedDatagram { at_us, from, bytes });
+        self.waiting
+            .push_back(QueuedDatagram { at_us, from, bytes });
     }
 
     /// Removes and returns the oldest datagram.

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::costs::Nanos;
-use super::socket::Socket;
 use super::event_loop::GossipTurn;
+use super::socket::Socket;
 use watchfire_core::io::ConnId;
 use watchfire_host::CpuBudget;
 use watchfire_probe_core::engine::Report;
@@ -73,8 +73,8 @@ pub(crate) struct Charged {
 }
 
 impl GossipThread {
-    /// Creates the thread of a new process. `cpu_time_used` is the CPU time that the gossip threads of the
-    /// host's earlier processes have used.
+    /// Creates the thread of a new process. `used` is the CPU time that the gossip threads
+    /// of the host's earlier processes have used.
     pub(crate) fn new(options: &CpuOptions, now_us: u64, used: Nanos) -> Self {
         let machine = options.costs.machine;
         Self {

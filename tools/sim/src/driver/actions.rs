@@ -4,16 +4,16 @@ use watchfire_core::io::Input;
 
 use crate::action::Action;
 use crate::agent::shared_keys;
-use crate::driver::probing::is_unmeasurable;
-use crate::driver::{command, inputs, forgery, operators, phases, process, proxies};
 use crate::cpu::{ProcessCommand, gossip_task, probe_task};
+use crate::driver::probing::is_unmeasurable;
+use crate::driver::{command, forgery, inputs, operators, phases, process, proxies};
 use crate::faults::Fault;
 use crate::oracle::{forged_state, uplink};
 use crate::world::World;
+use crate::world::addresses::Endpoint;
 use crate::world::event::WorldEvent;
 use crate::world::liar::Liar;
 use crate::world::origin::OriginHealth;
-use crate::world::addresses::Endpoint;
 
 /// The wall clock offset of an agent that restarts without its state. An hour is a multiple of
 /// every common check interval.
@@ -337,7 +337,11 @@ fn inject_junk_and_replays(world: &mut World) {
         let mut junk: Vec<u8> = (0..world.rng.index(600))
             .map(|_| world.rng.bits() as u8)
             .collect();
-        if let Some(recorded) = world.net.random_recorded_datagram().filter(|_| world.rng.chance(0.5)) {
+        if let Some(recorded) = world
+            .net
+            .random_recorded_datagram()
+            .filter(|_| world.rng.chance(0.5))
+        {
             // Use a real frame with a valid header and a corrupted last byte.
             junk = recorded.bytes;
             if let Some(last) = junk.last_mut() {
@@ -350,7 +354,9 @@ fn inject_junk_and_replays(world: &mut World) {
         let before = state_digest(world, host);
         let sent_bytes = world.oracles.gate.total_sent_bytes();
         inputs::deliver_datagram(world, host, outsider, &junk, std::time::Duration::ZERO);
-        if state_digest(world, host) != before || world.oracles.gate.total_sent_bytes() != sent_bytes {
+        if state_digest(world, host) != before
+            || world.oracles.gate.total_sent_bytes() != sent_bytes
+        {
             world.record_violation(Some(host), "gate", || {
                 format!("{} bytes of junk were not ignored", junk.len())
             });

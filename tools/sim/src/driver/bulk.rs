@@ -4,8 +4,8 @@
 use watchfire_core::io::ConnId;
 
 use crate::world::World;
-use crate::world::net::STREAM_TIMEOUT_US;
 use crate::world::addresses::Endpoint;
+use crate::world::net::STREAM_TIMEOUT_US;
 use crate::world::streams::StreamEnd;
 
 /// The size of the IP and TCP headers of a segment, including the timestamp option.
@@ -18,7 +18,13 @@ const SEGMENT_BYTES: u64 = 1_448;
 const REFUSED_US: u64 = 200;
 
 /// Opens a stream from `host` to `to`, and sends `hello` as its first frame.
-pub(crate) fn open_stream(world: &mut World, host: usize, conn: ConnId, to: Endpoint, hello: Vec<u8>) {
+pub(crate) fn open_stream(
+    world: &mut World,
+    host: usize,
+    conn: ConnId,
+    to: Endpoint,
+    hello: Vec<u8>,
+) {
     let end = |host: usize, conn| StreamEnd {
         host,
         boots: world.hosts[host].boots,
@@ -88,9 +94,10 @@ fn transmit_frame(world: &mut World, number: u64, side: usize, bytes: Vec<u8>, f
     world
         .load
         .record_bulk_frame(world.now_us, near.host, bytes.len(), headers);
-    let took = world
-        .net
-        .stream_delivery_us(near.host, far.host, bytes.len(), first, &mut world.fired);
+    let took =
+        world
+            .net
+            .stream_delivery_us(near.host, far.host, bytes.len(), first, &mut world.fired);
     let Some(took_us) = took else {
         for end in world.streams.remove(number, side) {
             let at_us = world.now_us + STREAM_TIMEOUT_US;

@@ -10,14 +10,14 @@ use watchfire_probe_core::schedule::Schedule;
 use watchfire_wire::Time;
 
 use crate::agent::{Agent, AgentConfig};
-use crate::driver::{inputs, resolver};
 use crate::cpu::{GossipThread, ProbeThread, ProcessCommand, gossip_task, probe_task};
+use crate::driver::{inputs, resolver};
 use crate::faults::Fault;
 use crate::limits;
 use crate::uplink::Uplink;
 use crate::world::World;
-use crate::world::host::CAPACITY;
 use crate::world::addresses::host_addr;
+use crate::world::host::CAPACITY;
 
 /// The number of hosts that serve as join seeds for every node.
 const JOIN_SEEDS: usize = 3;
@@ -61,7 +61,8 @@ pub(crate) fn start_agent(world: &mut World, host: usize) {
         protocol_max: world.options.protocol_max(host),
         brake: world.options.has_many_networks()
             && world.options.uplink != Some(Uplink::CalmWithoutBrake),
-        foreign_least: (world.options.faults.contains(Fault::Liar)).then_some(limits::FOREIGN_LEAST),
+        foreign_least: (world.options.faults.contains(Fault::Liar))
+            .then_some(limits::FOREIGN_LEAST),
         mutation: world.options.mutation,
     };
     let now = it.clock.monotonic_time(world.now_us);
@@ -108,7 +109,12 @@ pub(crate) fn send_config_change(world: &mut World, host: usize, add: &[u32], re
     };
     let steps = add.len().max(remove.len()).div_ceil(batch_size).max(1);
     for step in 1..=steps {
-        let part = |all: &[u32]| all.chunks(batch_size).nth(step - 1).unwrap_or_default().to_vec();
+        let part = |all: &[u32]| {
+            all.chunks(batch_size)
+                .nth(step - 1)
+                .unwrap_or_default()
+                .to_vec()
+        };
         let checks = ProcessCommand::Checks {
             add: part(add),
             remove: part(remove),
@@ -135,19 +141,25 @@ pub(crate) fn execute_command(world: &mut World, host: usize, command: ProcessCo
     match command {
         ProcessCommand::Checks { add, remove, more } => {
             let each_us = world.cpu.gossip_costs().configure_us;
-            world.cpu.charge_us((add.len() + remove.len()) as f64 * each_us);
+            world
+                .cpu
+                .charge_us((add.len() + remove.len()) as f64 * each_us);
             // Until now, the process has probed the definitions that these checks replace.
             for &check in add.iter().take(remove.len()) {
                 world.oracles.coverage.reset_deadline(check, world.now_us);
             }
             apply_check_changes(world, host, &add, &remove, more);
         }
-        ProcessCommand::Capacity(capacity) => inputs::deliver_input(world, host, Input::Capacity(capacity)),
+        ProcessCommand::Capacity(capacity) => {
+            inputs::deliver_input(world, host, Input::Capacity(capacity))
+        }
         ProcessCommand::Drain(on) => inputs::deliver_input(world, host, Input::Drain(on)),
         ProcessCommand::Leave => inputs::deliver_input(world, host, Input::Leave),
         // With a CPU model, the gossip thread polls the probe thread's health itself.
         ProcessCommand::Healthy(_) if world.simulates_cpu() => {}
-        ProcessCommand::Healthy(healthy) => inputs::deliver_input(world, host, Input::ProberHealthy(healthy)),
+        ProcessCommand::Healthy(healthy) => {
+            inputs::deliver_input(world, host, Input::ProberHealthy(healthy))
+        }
         ProcessCommand::Tick => inputs::deliver_input(world, host, Input::Tick),
     }
 }
@@ -184,5 +196,7 @@ fn apply_check_changes(world: &mut World, host: usize, add: &[u32], remove: &[u3
         references: (0..world.options.reference_count()).map(id).collect(),
         ..OriginChange::default()
     };
-    inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &change));
+    inputs::with_agent(world, host, |agent, now| {
+        agent.configure_origins(now, &change)
+    });
 }

@@ -2,9 +2,9 @@
 
 use crate::cpu::machine::CoreAction;
 
-use crate::driver::{gossip_thread, probe_thread};
 use crate::cpu::costs::Nanos;
 use crate::cpu::{Task, gossip_task};
+use crate::driver::{gossip_thread, probe_thread};
 use crate::world::World;
 use crate::world::event::WorldEvent;
 
@@ -26,7 +26,11 @@ pub(crate) fn advance_core(world: &mut World, core: usize) {
             }
             CoreAction::Free(task) => {
                 let cost = run_next_work_item(world, task);
-                let machines = world.cpu.machines.as_mut().expect("core events require a CPU model");
+                let machines = world
+                    .cpu
+                    .machines
+                    .as_mut()
+                    .expect("core events require a CPU model");
                 match cost {
                     Some(cost) => machines.add_work(task, cost),
                     None => machines.put_to_sleep(core, task),

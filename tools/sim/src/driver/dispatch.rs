@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use watchfire_core::io::{ConnId, Input};
 
-use crate::driver::cores;
-use crate::driver::{inputs, resolver, probe_thread};
 use crate::cpu::{Task, gossip_task, probe_task};
+use crate::driver::cores;
+use crate::driver::{inputs, probe_thread, resolver};
 use crate::limits;
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
@@ -55,7 +55,9 @@ fn wake_thread(world: &mut World, task: Task) {
         return world.wake_thread(task);
     }
     let host = task / 2;
-    while world.hosts[host].stalled_until_us <= world.now_us && probe_thread::poll_probe_thread(world, host) {}
+    while world.hosts[host].stalled_until_us <= world.now_us
+        && probe_thread::poll_probe_thread(world, host)
+    {}
 }
 
 /// Returns whether `event` must wait while its process is paused. The kernel completes socket
@@ -104,7 +106,9 @@ fn handle_tick(world: &mut World, host: usize) {
         return;
     }
     world.hosts[host].tick_due_us = u64::MAX;
-    world.trace.update_fingerprint(1, world.now_us ^ (host as u64) << 48);
+    world
+        .trace
+        .update_fingerprint(1, world.now_us ^ (host as u64) << 48);
     if world.simulates_cpu() {
         world.wake_thread(gossip_task(host));
     } else {
@@ -145,7 +149,9 @@ fn handle_stream_event(world: &mut World, host: usize, conn: ConnId, frame: Opti
     if world.hosts[host].agent.is_none() {
         return;
     }
-    world.trace.update_fingerprint(3, world.now_us ^ (host as u64) << 48);
+    world
+        .trace
+        .update_fingerprint(3, world.now_us ^ (host as u64) << 48);
     match &mut world.hosts[host].gossip {
         Some(gossip) => {
             gossip.streams.push_back((conn, frame));

@@ -7,13 +7,13 @@ use watchfire_probe_core::engine::Inherited;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::{CheckId, First, Verdict};
 
-use crate::driver::{bulk, forgery, probing, process};
 use crate::cpu::ProbeCommand;
+use crate::driver::{bulk, forgery, probing, process};
 use crate::faults::Fault;
 use crate::oracle::{events, reports, truth, writes};
 use crate::world::World;
-use crate::world::event::WorldEvent;
 use crate::world::addresses::Endpoint;
+use crate::world::event::WorldEvent;
 
 /// The size of the IP and UDP headers of a datagram.
 const UDP_HEADER_BYTES: u64 = 28;
@@ -157,7 +157,9 @@ fn send_datagram(world: &mut World, host: usize, to: std::net::SocketAddr, bytes
         Some(Endpoint::Host(target)) => {
             reports::check_sent_datagram(world, host, target, &bytes);
             let sent_us = world.departure_time_us(host);
-            let arrivals = world.net.transmit_datagram(host, target, bytes, &mut world.fired);
+            let arrivals = world
+                .net
+                .transmit_datagram(host, target, bytes, &mut world.fired);
             for arrival in arrivals.into_iter().flatten() {
                 let from = Endpoint::Host(host);
                 let event = WorldEvent::Datagram {

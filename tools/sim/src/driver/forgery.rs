@@ -5,10 +5,10 @@ use watchfire_wire::message::Body;
 
 use crate::faults::Fault;
 use crate::world::World;
+use crate::world::addresses::Endpoint;
 use crate::world::event::WorldEvent;
 use crate::world::host::SimHost;
 use crate::world::liar::Liar;
-use crate::world::addresses::Endpoint;
 
 /// Forges new state and sends it to all running members.
 pub(crate) fn broadcast_forged_state(world: &mut World) {
@@ -34,7 +34,12 @@ pub(crate) fn broadcast_forged_state(world: &mut World) {
 
 /// Answers a replication message on behalf of the malicious member. Returns `false` if the datagram
 /// must go to the honest agent on `host` instead.
-pub(crate) fn intercept_request(world: &mut World, host: usize, from: Endpoint, bytes: &[u8]) -> bool {
+pub(crate) fn intercept_request(
+    world: &mut World,
+    host: usize,
+    from: Endpoint,
+    bytes: &[u8],
+) -> bool {
     let Endpoint::Host(asker) = from else {
         return false;
     };
@@ -58,7 +63,11 @@ pub(crate) fn intercept_request(world: &mut World, host: usize, from: Endpoint, 
 /// Returns whether the datagram is a replication message from the honest agent behind the malicious
 /// member, which must be dropped.
 pub(crate) fn is_suppressed_by_liar(world: &mut World, host: usize, bytes: &[u8]) -> bool {
-    world.is_liar(host) && world.liar.as_mut().is_some_and(|it| it.is_replication_message(bytes))
+    world.is_liar(host)
+        && world
+            .liar
+            .as_mut()
+            .is_some_and(|it| it.is_replication_message(bytes))
 }
 
 fn send_forged_message(world: &mut World, liar: &mut Liar, to: usize, body: &Body) {
@@ -74,7 +83,9 @@ fn send_forged_message(world: &mut World, liar: &mut Liar, to: usize, body: &Bod
 }
 
 fn transmit_datagram(world: &mut World, host: usize, to: usize, bytes: Vec<u8>) {
-    let arrivals = world.net.transmit_datagram(host, to, bytes, &mut world.fired);
+    let arrivals = world
+        .net
+        .transmit_datagram(host, to, bytes, &mut world.fired);
     for arrival in arrivals.into_iter().flatten() {
         let event = WorldEvent::Datagram {
             host: to,

@@ -7,9 +7,9 @@ use watchfire_core::limits::LATE;
 use watchfire_host::limits::{TABLE_HEARTBEAT, TABLE_HEARTBEAT_LATEST};
 use watchfire_wire::Time;
 
-use crate::driver::{command, inputs};
-use crate::cpu::gossip_task;
 use crate::cpu::event_loop::{Ready, Work};
+use crate::cpu::gossip_task;
+use crate::driver::{command, inputs};
 use crate::oracle::bounds;
 use crate::world::World;
 use crate::world::event::WorldEvent;

@@ -10,13 +10,13 @@ use watchfire_probe_core::engine;
 use watchfire_wire::{Reason, Time, Verdict};
 
 use crate::agent::Agent;
-use crate::driver::{bulk, effects, forgery};
 use crate::cpu::threads::Charged;
+use crate::driver::{bulk, effects, forgery};
 use crate::limits;
 use crate::oracle::writes;
 use crate::world::World;
-use crate::world::event::{ProcessEvent, WorldEvent};
 use crate::world::addresses::Endpoint;
+use crate::world::event::{ProcessEvent, WorldEvent};
 
 /// Passes `input` to the agent on `host`, and executes the resulting effects.
 pub(crate) fn deliver_input(world: &mut World, host: usize, input: Input<'_>) {
@@ -75,7 +75,10 @@ fn update_name_demand(world: &mut World, host: usize) {
     if changes.is_empty() {
         return;
     }
-    for (name, demand) in resolver.addresses_by_check.set_demand(&changes, &resolver.origins) {
+    for (name, demand) in resolver
+        .addresses_by_check
+        .set_demand(&changes, &resolver.origins)
+    {
         resolver.names.set_demand(now, &name, demand);
     }
     // The control thread acts after the gossip thread's turn.
@@ -89,7 +92,10 @@ pub(crate) fn schedule_tick(world: &mut World, host: usize) {
     let Some(agent) = it.agent.as_ref().filter(|_| it.gossip.is_none()) else {
         return;
     };
-    let due_us = it.clock.virtual_time_us(agent.next_timeout()).max(world.now_us);
+    let due_us = it
+        .clock
+        .virtual_time_us(agent.next_timeout())
+        .max(world.now_us);
     if due_us < it.tick_due_us {
         it.tick_due_us = due_us;
         world.queue.push(due_us, WorldEvent::Tick { host });
@@ -97,7 +103,13 @@ pub(crate) fn schedule_tick(world: &mut World, host: usize) {
 }
 
 /// Delivers a datagram to the agent on `host`, if one is running.
-pub(crate) fn deliver_datagram(world: &mut World, host: usize, from: Endpoint, bytes: &[u8], age: Duration) {
+pub(crate) fn deliver_datagram(
+    world: &mut World,
+    host: usize,
+    from: Endpoint,
+    bytes: &[u8],
+    age: Duration,
+) {
     if world.hosts[host].agent.is_none() || forgery::intercept_request(world, host, from, bytes) {
         return;
     }
@@ -122,7 +134,12 @@ pub(crate) fn deliver_datagram(world: &mut World, host: usize, from: Endpoint, b
 }
 
 /// Delivers a bulk frame to the agent on `host`, or a close event if `frame` is `None`.
-pub(crate) fn deliver_stream_event(world: &mut World, host: usize, conn: ConnId, frame: Option<Vec<u8>>) {
+pub(crate) fn deliver_stream_event(
+    world: &mut World,
+    host: usize,
+    conn: ConnId,
+    frame: Option<Vec<u8>>,
+) {
     match frame {
         // The honest agent behind the liar would discover the forged log and start a new epoch.
         Some(_) if world.is_liar(host) => bulk::close_stream(world, host, conn),
@@ -177,7 +194,9 @@ pub(crate) fn deliver_probe_report(world: &mut World, host: usize, report: engin
         .trace
         .update_fingerprint(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
     world.write_trace(host, || format!("reports of check {check}: {kind:?}"));
-    with_agent(world, host, |agent, now| agent.handle_probe_report(now, report));
+    with_agent(world, host, |agent, now| {
+        agent.handle_probe_report(now, report)
+    });
 }
 
 /// Charges the CPU cost of handling an input, and of the work that shows only in the node's

@@ -6,20 +6,20 @@
 
 mod actions;
 mod bulk;
-mod effects;
 mod command;
 mod cores;
-mod inputs;
-mod gossip_thread;
+mod dispatch;
+mod effects;
 mod forgery;
-mod resolver;
+mod gossip_thread;
+mod inputs;
 mod operators;
 mod phases;
+mod probe_thread;
 pub(crate) mod probing;
 mod process;
 mod proxies;
-mod dispatch;
-mod probe_thread;
+mod resolver;
 
 use crate::action::Plan;
 use crate::world::World;

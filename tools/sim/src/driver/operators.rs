@@ -10,7 +10,13 @@ use crate::world::World;
 
 /// Submits an override to the first running agent at or after `host`, and records it for the
 /// oracle. Does nothing if that agent is paused.
-pub(crate) fn submit_override(world: &mut World, host: usize, name: usize, op: Op, for_ms: Option<u64>) {
+pub(crate) fn submit_override(
+    world: &mut World,
+    host: usize,
+    name: usize,
+    op: Op,
+    for_ms: Option<u64>,
+) {
     let host = world.next_running_host(host);
     let stalled = world.hosts[host].stalled_until_us > world.now_us;
     if world.hosts[host].agent.is_none() || stalled {
@@ -73,6 +79,9 @@ fn submit_member_operation(world: &mut World, op: Op, member: usize, why: &str) 
     };
     inputs::with_agent(world, at, |agent, now| {
         let decided = agent.submit_override(now, request);
-        assert!(decided.is_ok() || op != Op::Evict, "the eviction was rejected");
+        assert!(
+            decided.is_ok() || op != Op::Evict,
+            "the eviction was rejected"
+        );
     });
 }

@@ -30,7 +30,8 @@ pub(crate) fn enter_phase(world: &mut World, phase: Phase) {
         }
         Phase::Quiet => {
             reset_traffic(world);
-            world.oracles.written_before = world.agents().map(|agent| agent.last_written_seq()).sum();
+            world.oracles.written_before =
+                world.agents().map(|agent| agent.last_written_seq()).sum();
         }
         Phase::Mass => reset_traffic(world),
         Phase::Rest => {

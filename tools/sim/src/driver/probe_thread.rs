@@ -6,14 +6,14 @@ use std::time::Duration;
 use watchfire_probe_core::engine::{Completion, During, Slot, SocketAction};
 use watchfire_wire::{Reason, Time, Unmeasured};
 
-use crate::driver::inputs;
-use crate::driver::probing::{self, SimOutcome};
 use crate::cpu::probes::{ProbeStage, ProbeThread};
 use crate::cpu::{SocketEvent, gossip_task, probe_task};
+use crate::driver::inputs;
+use crate::driver::probing::{self, SimOutcome};
 use crate::world::World;
+use crate::world::addresses::check_index_at;
 use crate::world::event::{ProcessEvent, WorldEvent};
 use crate::world::host::SimHost;
-use crate::world::addresses::check_index_at;
 
 const EMFILE: i32 = 24;
 
@@ -128,9 +128,10 @@ fn execute_socket_action(world: &mut World, host: usize, action: SocketAction, s
             let result = SocketEvent::Failed(During::Connect, ECANCELED);
             (slot, Some((1, result)))
         }
-        SocketAction::Exchange(slot) if world.options.uses_http() => {
-            (slot, Some((RESPONSE_US, simulate_http_response(world, host, slot))))
-        }
+        SocketAction::Exchange(slot) if world.options.uses_http() => (
+            slot,
+            Some((RESPONSE_US, simulate_http_response(world, host, slot))),
+        ),
         // A half-open probe closes its own socket and exchanges no data.
         SocketAction::Close { slot, .. }
         | SocketAction::Exchange(slot)
@@ -191,7 +192,9 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
 
 /// Returns the origin's response to an HTTP request.
 fn simulate_http_response(world: &mut World, host: usize, slot: Slot) -> SocketEvent {
-    let target = running_probe_thread(&mut world.hosts[host]).engine.target(slot);
+    let target = running_probe_thread(&mut world.hosts[host])
+        .engine
+        .target(slot);
     let check = check_index_at(target.addr, &world.options);
     SocketEvent::Received(if world.origins.health(check).is_healthy() {
         b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
@@ -215,5 +218,7 @@ fn forward_reports(world: &mut World, host: usize) {
 }
 
 fn running_probe_thread(host: &mut SimHost) -> &mut ProbeThread {
-    host.probes.as_mut().expect("a process does not end during an iteration")
+    host.probes
+        .as_mut()
+        .expect("a process does not end during an iteration")
 }

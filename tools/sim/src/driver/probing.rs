@@ -10,8 +10,8 @@ use crate::faults::Fault;
 use crate::oracle::reports;
 use crate::uplink::Uplink;
 use crate::world::World;
-use crate::world::origin::OriginHealth;
 use crate::world::addresses::has_ipv6;
+use crate::world::origin::OriginHealth;
 
 /// The minimum and the maximum latency of a probe of a healthy origin, in microseconds.
 const LATENCY_US: (u64, u64) = (500, 5_000);
@@ -135,7 +135,10 @@ pub(crate) fn record_probe(world: &mut World, host: usize, check: u32) {
     if world.trace.is_enabled() {
         world.write_trace(host, || format!("probes check {check}"));
     }
-    let is_duplicate = world.oracles.coverage.record_probe(check, component, now_us);
+    let is_duplicate = world
+        .oracles
+        .coverage
+        .record_probe(check, component, now_us);
     if world.phase == Phase::Quiet {
         world.measures.quiet_probes += 1;
         world.measures.quiet_duplicates += u64::from(is_duplicate);

@@ -1,7 +1,7 @@
 //! Terminates agent processes.
 
-use crate::driver::bulk;
 use crate::cpu::{gossip_task, probe_task};
+use crate::driver::bulk;
 use crate::world::World;
 
 /// Kills the agent on `host` without notifying its peers.

@@ -21,7 +21,13 @@ const TTL_S: u64 = 1;
 
 /// Adds and removes checks on `host`, and applies the cached addresses of their names. `first`
 /// marks the initial configuration of a process, which resets the resolver.
-pub(crate) fn configure_named_origins(world: &mut World, host: usize, add: &[u32], remove: &[u32], first: bool) {
+pub(crate) fn configure_named_origins(
+    world: &mut World,
+    host: usize,
+    add: &[u32],
+    remove: &[u32],
+    first: bool,
+) {
     let it = &mut world.hosts[host];
     let Some(resolver) = &mut it.resolver else {
         return;
@@ -53,7 +59,9 @@ pub(crate) fn configure_named_origins(world: &mut World, host: usize, add: &[u32
         .names
         .set_names(&wanted, |name| resolver.addresses_by_check.resolution(name));
     let change = OriginChange::between((!first).then_some(&old), &resolver.origins);
-    inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &change));
+    inputs::with_agent(world, host, |agent, now| {
+        agent.configure_origins(now, &change)
+    });
     send_due_queries(world, host);
 }
 
@@ -122,7 +130,9 @@ pub(crate) fn complete_query(world: &mut World, host: usize, question: &DnsQuest
 
 fn apply_address_change(world: &mut World, host: usize, change: OriginChange) {
     if world.options.mutation != Some(Mutation::NewAddressIsNewCheck) {
-        return inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &change));
+        return inputs::with_agent(world, host, |agent, now| {
+            agent.configure_origins(now, &change)
+        });
     }
     // The mutation treats the address as part of the check's identity.
     let moved = change
@@ -143,7 +153,11 @@ fn apply_address_change(world: &mut World, host: usize, change: OriginChange) {
             checks_added: spec.into_iter().cloned().collect(),
             ..OriginChange::default()
         };
-        inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &gone));
-        inputs::with_agent(world, host, |agent, now| agent.configure_origins(now, &back));
+        inputs::with_agent(world, host, |agent, now| {
+            agent.configure_origins(now, &gone)
+        });
+        inputs::with_agent(world, host, |agent, now| {
+            agent.configure_origins(now, &back)
+        });
     }
 }

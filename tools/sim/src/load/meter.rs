@@ -80,7 +80,9 @@ mod tests {
     #[test]
     fn traffic_beyond_the_burst_is_reported() {
         let mut bucket = TokenBucket::new(50.0, 200.0);
-        let over = (0..250).filter(|_| bucket.consume(0, 1.0).is_some()).count();
+        let over = (0..250)
+            .filter(|_| bucket.consume(0, 1.0).is_some())
+            .count();
         assert_eq!(over, 50);
         assert!(bucket.consume(10_000_000, 1.0).is_none());
     }

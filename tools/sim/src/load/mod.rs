@@ -4,9 +4,9 @@
 mod kinds;
 mod meter;
 
-pub(crate) use kinds::MessageClassifier;
 pub use kinds::MESSAGE_KINDS;
-pub(crate) use meter::{TokenBucket, PeakMeter};
+pub(crate) use kinds::MessageClassifier;
+pub(crate) use meter::{PeakMeter, TokenBucket};
 
 use std::collections::VecDeque;
 
@@ -235,7 +235,13 @@ impl LoadMonitor {
 
     /// Records a bulk frame of `frame` bytes plus `headers` bytes from `host`, and checks the rate
     /// bound.
-    pub(crate) fn record_bulk_frame(&mut self, now_us: u64, host: usize, frame: usize, headers: u64) {
+    pub(crate) fn record_bulk_frame(
+        &mut self,
+        now_us: u64,
+        host: usize,
+        frame: usize,
+        headers: u64,
+    ) {
         let it = &mut self.hosts[host];
         it.bulk_bytes += frame as u64 + headers;
         let over = it.bulk.consume(now_us, frame as f64);

@@ -55,7 +55,11 @@ pub(crate) fn check_datagram_wait(world: &mut World, host: usize, waited_us: u64
 /// Returns the number of probes that all configured checks call for in one window.
 fn expected_probe_count(world: &World) -> u64 {
     let window_us = WINDOW_S * SECOND_US;
-    let configured = |check: &usize| world.running_hosts().any(|host| world.hosts[host].config[*check]);
+    let configured = |check: &usize| {
+        world
+            .running_hosts()
+            .any(|host| world.hosts[host].config[*check])
+    };
     let since_us = world.now_us.saturating_sub(window_us);
     let fast_us = world.options.fast_us.unwrap_or(world.options.interval_us);
     (0..world.options.checks)
@@ -156,7 +160,11 @@ fn check_probers_per_check(world: &mut World) {
     }
     let over = (worst > 0).then_some(f64::from(worst));
     world.load.record_excess(now_us, "probers of a check", over);
-    let configured = |check: usize| world.running_hosts().any(|host| world.hosts[host].config[check]);
+    let configured = |check: usize| {
+        world
+            .running_hosts()
+            .any(|host| world.hosts[host].config[check])
+    };
     let uneven: Vec<usize> = (0..probers.len())
         .filter(|&check| probers[check] != 1 && configured(check))
         .collect();

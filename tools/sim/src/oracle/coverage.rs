@@ -15,10 +15,11 @@ pub(crate) fn check_coverage(world: &mut World) {
     let limits_us = [0, 1].map(|component| max_probe_gap_us(world, component));
     for check in 0..world.options.checks as u32 {
         for (component, &limit_us) in limits_us.iter().enumerate().take(components) {
-            let unprobed_us = world
-                .oracles
-                .coverage
-                .time_since_probe_us(check, component, world.now_us);
+            let unprobed_us =
+                world
+                    .oracles
+                    .coverage
+                    .time_since_probe_us(check, component, world.now_us);
             if unprobed_us <= limit_us {
                 continue;
             }
@@ -112,7 +113,12 @@ fn capable_hosts(world: &World, check: u32, component: usize) -> impl Iterator<I
     let resolves = (world.dns.as_ref()).is_none_or(|dns| !dns.is_dead && long_ago(dns.changed_us));
     world.running_hosts().filter(move |&host| {
         let it = &world.hosts[host];
-        let has_address = |it: &HostResolver| !it.addresses_by_check.resolution(&origin_host_name(check)).addresses.is_empty();
+        let has_address = |it: &HostResolver| {
+            !it.addresses_by_check
+                .resolution(&origin_host_name(check))
+                .addresses
+                .is_empty()
+        };
         it.config[check as usize]
             && world.net.component_index(host) == component
             && long_ago(it.started_us)

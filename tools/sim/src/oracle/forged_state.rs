@@ -16,7 +16,10 @@ pub(crate) fn check_dead_liar_is_outranked(world: &mut World) {
     let node = liar.actor.node;
     let wrong = world.running_hosts().find_map(|host| {
         let agent = world.hosts[host].agent.as_ref()?;
-        (host != liar.host).then_some((host, find_check_won_by_dead_member(agent.node(), node, &world.catalog.ids)?))
+        (host != liar.host).then_some((
+            host,
+            find_check_won_by_dead_member(agent.node(), node, &world.catalog.ids)?,
+        ))
     });
     if let Some((host, check)) = wrong {
         world.record_violation(Some(host), "lies", || {
@@ -27,8 +30,12 @@ pub(crate) fn check_dead_liar_is_outranked(world: &mut World) {
 
 /// Checks that no honest agent's state or table still contains forged data from `liar`.
 pub(crate) fn check_forged_state_is_gone(world: &mut World, liar: &Liar) {
-    let honest: Vec<usize> = world.running_hosts().filter(|&it| it != liar.host).collect();
-    let remains = find_forged_state(world, liar, &honest).or_else(|| find_wrong_verdict(world, &honest));
+    let honest: Vec<usize> = world
+        .running_hosts()
+        .filter(|&it| it != liar.host)
+        .collect();
+    let remains =
+        find_forged_state(world, liar, &honest).or_else(|| find_wrong_verdict(world, &honest));
     if let Some((host, description)) = remains {
         let strategy = liar.strategy;
         world.record_violation(Some(host), "lies", || {

@@ -44,7 +44,11 @@ pub(crate) fn on_death(world: &mut World, observer: usize, dead: Actor) {
     let calm_since_us = world.last_disturbance_us() + limits::HEALTHY_AFTER_US;
     // An evicted member receives no replies, so it is right to declare the others dead.
     let receives_replies = !world.is_liar(observer);
-    if receives_replies && is_running && world.net.is_fully_connected() && calm_since_us < world.now_us {
+    if receives_replies
+        && is_running
+        && world.net.is_fully_connected()
+        && calm_since_us < world.now_us
+    {
         world.measures.false_positives += 1;
         world.record_violation(Some(observer), "membership", || {
             format!("holds n{subject} for dead, which is alive and well")
@@ -60,7 +64,10 @@ fn check_death_after_stall(world: &mut World, observer: usize, subject: usize, i
     let resumed_us = world.hosts[observer].stalled_until_us;
     let just_resumed = resumed_us > 0 && now_us - resumed_us.min(now_us) < RESUMED_US;
     let it = &world.hosts[subject];
-    let healthy_since_us = it.started_us.max(it.stalled_until_us).max(it.delayed_until_us);
+    let healthy_since_us = it
+        .started_us
+        .max(it.stalled_until_us)
+        .max(it.delayed_until_us);
     let is_healthy = is_running && healthy_since_us + HEALTHY_US < now_us;
     let is_first_to_declare = previous_us + RUMOR_US < now_us;
     let is_reliable = !world.options.faults.contains(Fault::Loss) && world.net.is_fully_connected();

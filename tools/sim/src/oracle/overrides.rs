@@ -47,7 +47,11 @@ pub(crate) fn check_overrides(world: &mut World) {
         let expected = (!decision.is_inactive(Some(pop_ms))).then_some(decision);
         for host in world.running_hosts() {
             let it = &world.hosts[host];
-            let Some(agent) = it.agent.as_ref().filter(|_| since(it.started_us) > GRACE_US) else {
+            let Some(agent) = it
+                .agent
+                .as_ref()
+                .filter(|_| since(it.started_us) > GRACE_US)
+            else {
                 continue;
             };
             let actual = agent.active_override(name);
@@ -58,7 +62,12 @@ pub(crate) fn check_overrides(world: &mut World) {
                 compare_table_override(agent, name, expected, now)
             };
             if actual != expected || !shows_it {
-                wrong = Some((host, name, format!("{actual:?}, shown as {shows}"), expected));
+                wrong = Some((
+                    host,
+                    name,
+                    format!("{actual:?}, shown as {shows}"),
+                    expected,
+                ));
             }
         }
     }
@@ -96,7 +105,10 @@ fn compare_table_freeze(agent: &Agent, expected: bool, now: Time) -> (String, bo
         let flags = agent.table_entry(name, now).map(|shown| shown.flags);
         flags.is_none_or(|flags| flags.contains(Flags::FROZEN) || flags.contains(Flags::FORCED))
     };
-    let keeps = OVERRIDE_TARGETS.iter().filter(|&&name| name != POP).all(kept);
+    let keeps = OVERRIDE_TARGETS
+        .iter()
+        .filter(|&&name| name != POP)
+        .all(kept);
     let shows_it = (actual == Condition::Frozen) == expected && (keeps || !expected);
     (format!("{actual}, names kept: {keeps}"), shows_it)
 }

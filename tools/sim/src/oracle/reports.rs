@@ -185,7 +185,10 @@ pub(crate) fn record_down_verdict(world: &mut World, host: usize, check: u32) {
     let Some(&first_us) = world.oracles.reports.first_report_us.get(&check) else {
         return;
     };
-    if let Some((_, earlier)) = Process::get_or_insert(world, host).triggered.get_mut(&check) {
+    if let Some((_, earlier)) = Process::get_or_insert(world, host)
+        .triggered
+        .get_mut(&check)
+    {
         *earlier = 0;
     }
     let shows_down = |host: usize| {

@@ -106,7 +106,8 @@ impl FaultPlanner<'_> {
                     .extend(times.map(|at_us| (at_us, Action::Mischief)));
             }
             Fault::Liar => {
-                let lies = liar::plan_attack(self.options.nodes, self.rng, self.from_us, self.end_us);
+                let lies =
+                    liar::plan_attack(self.options.nodes, self.rng, self.from_us, self.end_us);
                 self.plan.extend(lies);
             }
             // These faults last for the whole run or occur during startup.
@@ -245,7 +246,13 @@ impl FaultPlanner<'_> {
     }
 
     /// Schedules a change of the origins of `checks` to `health` at `at_us`.
-    fn schedule_origin_health(&mut self, at_us: u64, checks: Vec<u32>, health: OriginHealth, why: Fault) {
+    fn schedule_origin_health(
+        &mut self,
+        at_us: u64,
+        checks: Vec<u32>,
+        health: OriginHealth,
+        why: Fault,
+    ) {
         let why = Some(why);
         let origins = Action::Origins {
             checks,

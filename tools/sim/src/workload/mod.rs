@@ -2,12 +2,12 @@
 //! phase if any scheduled faults are enabled.
 //!
 //! This module only schedules actions. The [driver](crate::driver) executes them.
-mod liar;
 mod dns;
+mod fault_phase;
+mod liar;
+mod outage_series;
 pub(crate) mod overrides;
 mod reports;
-mod outage_series;
-mod fault_phase;
 mod uplink;
 
 use watchfire_testkit::SeededRng;
@@ -49,8 +49,12 @@ pub(crate) fn plan_run(options: &Options, rng: &mut SeededRng) -> Plan {
         at_us = at_us.max(dns::plan_dns_faults(settled_us, &mut plan));
     }
     match (options.reports, options.uplink) {
-        (Some(it), _) => reports::plan_report_scenario(options, it, rng, (settled_us, at_us), &mut plan),
-        (None, Some(Uplink::Series)) => outage_series::plan_outage_series(options, rng, at_us, &mut plan),
+        (Some(it), _) => {
+            reports::plan_report_scenario(options, it, rng, (settled_us, at_us), &mut plan)
+        }
+        (None, Some(Uplink::Series)) => {
+            outage_series::plan_outage_series(options, rng, at_us, &mut plan)
+        }
         (None, Some(uplink)) => uplink::plan_uplink_scenario(options, uplink, at_us, &mut plan),
         (None, None) => plan_standard_workload(options, rng, at_us, &mut plan),
     }

@@ -10,8 +10,8 @@ use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
-use crate::world::origin::OriginHealth;
 use crate::world::addresses::network_index;
+use crate::world::origin::OriginHealth;
 
 /// A type of outage. Every type occurs once before any type repeats.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,12 @@ const TAKE_BACK_US: u64 = 10 * SECOND_US;
 const FREEZES: f64 = 0.05;
 
 /// Appends all outages and the final convergence phase to `plan`.
-pub(super) fn plan_outage_series(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Plan) {
+pub(super) fn plan_outage_series(
+    options: &Options,
+    rng: &mut SeededRng,
+    from_us: u64,
+    plan: &mut Plan,
+) {
     if options.overrides {
         overrides::plan_wall_clock_offset(options, rng, plan);
     }
@@ -123,7 +128,12 @@ fn choose_failing_checks(outage: Outage, options: &Options, rng: &mut SeededRng)
 }
 
 /// Schedules an override for each origin name during an outage, and occasionally a freeze.
-fn plan_overrides_during_outage(options: &Options, rng: &mut SeededRng, (from_us, to_us): (u64, u64), plan: &mut Plan) {
+fn plan_overrides_during_outage(
+    options: &Options,
+    rng: &mut SeededRng,
+    (from_us, to_us): (u64, u64),
+    plan: &mut Plan,
+) {
     for (name, &text) in OVERRIDE_TARGETS.iter().enumerate() {
         let at_us = rng.range(from_us, to_us);
         if text != POP {

@@ -16,7 +16,12 @@ pub(crate) const OVERRIDE_TARGETS: [&str; 4] = ["origin-0", "origin-1", "not-con
 const OVERRIDE_PERIOD_US: u64 = 100 * SECOND_US;
 
 /// Appends 40 random overrides to `plan`, and sets one wall clock wrong.
-pub(super) fn plan_random_overrides(options: &Options, rng: &mut SeededRng, from_us: u64, plan: &mut Plan) {
+pub(super) fn plan_random_overrides(
+    options: &Options,
+    rng: &mut SeededRng,
+    from_us: u64,
+    plan: &mut Plan,
+) {
     plan_wall_clock_offset(options, rng, plan);
     for _ in 0..40 {
         let at_us = from_us + rng.below(OVERRIDE_PERIOD_US);
@@ -42,8 +47,8 @@ pub(super) fn plan_wall_clock_offset(options: &Options, rng: &mut SeededRng, pla
     plan.insert(0, (0, Action::WallOff { host: wrong, by_ms }));
 }
 
-/// Schedules a random override for the entry `name` of [`OVERRIDE_TARGETS`], and sometimes a conflicting
-/// override on another host at the same time.
+/// Schedules a random override for the entry `name` of [`OVERRIDE_TARGETS`], and sometimes a
+/// conflicting override on another host at the same time.
 pub(super) fn plan_override(
     options: &Options,
     rng: &mut SeededRng,

@@ -40,9 +40,15 @@ pub(super) fn plan_report_scenario(
     // The handovers of a new POP take up to two intervals.
     let from_us = calm_us + 2 * options.interval_us + planner.rng.below(options.interval_us);
     let end_us = match reports.scenario {
-        ReportScenario::Single | ReportScenario::SingleHttp => planner.plan_single_failures(from_us),
-        ReportScenario::Burst => planner.plan_reports_of_healthy_origin(from_us..from_us + SECOND_US),
-        ReportScenario::Healthy => planner.plan_reports_of_healthy_origin(from_us..from_us + reports.duration_us),
+        ReportScenario::Single | ReportScenario::SingleHttp => {
+            planner.plan_single_failures(from_us)
+        }
+        ReportScenario::Burst => {
+            planner.plan_reports_of_healthy_origin(from_us..from_us + SECOND_US)
+        }
+        ReportScenario::Healthy => {
+            planner.plan_reports_of_healthy_origin(from_us..from_us + reports.duration_us)
+        }
         ReportScenario::UplinkDrops => planner.plan_uplink_outage(from_us, Uplink::Dead),
         ReportScenario::UplinkRefuses => planner.plan_uplink_outage(from_us, Uplink::Refusing),
         ReportScenario::Mass => planner.plan_mass_failure(from_us),

@@ -4,8 +4,8 @@ use crate::action::{Action, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
-use crate::world::origin::OriginHealth;
 use crate::world::addresses::network_index;
+use crate::world::origin::OriginHealth;
 
 /// The minimum duration of the outage.
 const OUTAGE_MIN_US: u64 = 40 * SECOND_US;
@@ -15,7 +15,12 @@ const OUTAGE_MIN_US: u64 = 40 * SECOND_US;
 const DOWN_WITHIN_US: u64 = 8 * SECOND_US;
 
 /// Appends the scenario `uplink` to `plan`: a steady period, the outage and the recovery.
-pub(super) fn plan_uplink_scenario(options: &Options, uplink: Uplink, from_us: u64, plan: &mut Plan) {
+pub(super) fn plan_uplink_scenario(
+    options: &Options,
+    uplink: Uplink,
+    from_us: u64,
+    plan: &mut Plan,
+) {
     let mut at_us = from_us;
     let lasts_us = OUTAGE_MIN_US.max(max_time_to_down_us(options) + SECOND_US);
     if uplink.has_no_outage() {

@@ -10,8 +10,8 @@ use watchfire_probe_core::{CheckDraft, CheckSpec};
 use watchfire_wire::CheckId;
 
 use crate::options::Options;
-use crate::world::dns;
 use crate::world::addresses::origin_addr;
+use crate::world::dns;
 
 /// All checks of a run, indexed by check number.
 #[derive(Debug)]
@@ -42,7 +42,9 @@ impl Catalog {
                 by_name: false,
                 ..*options
             }),
-            names: (0..options.name_count()).map(|i| origin(i).into()).collect(),
+            names: (0..options.name_count())
+                .map(|i| origin(i).into())
+                .collect(),
         }
     }
 

@@ -64,7 +64,11 @@ impl Liar {
         slots_before: usize,
     ) -> Self {
         let seed = rng.seed_bytes();
-        let strategies = [ForgeryStrategy::Saturated, ForgeryStrategy::Plausible, ForgeryStrategy::Foreign];
+        let strategies = [
+            ForgeryStrategy::Saturated,
+            ForgeryStrategy::Plausible,
+            ForgeryStrategy::Foreign,
+        ];
         Self {
             host,
             actor,
@@ -224,7 +228,10 @@ impl Liar {
         let ArchivedBody::Replica(body) = &packet.body else {
             return (false, Vec::new());
         };
-        (true, Self::forge_pull_reply(&self.log, self.actor, body.get()))
+        (
+            true,
+            Self::forge_pull_reply(&self.log, self.actor, body.get()),
+        )
     }
 
     fn forge_pull_reply(log: &[Slot], actor: Actor, body: &ArchivedReplica) -> Vec<Replica> {

@@ -4,6 +4,7 @@
 //! This module holds state and answers queries about it. The [driver](crate::driver) advances the
 //! simulation.
 
+pub(crate) mod addresses;
 pub(crate) mod catalog;
 pub(crate) mod dns;
 pub(crate) mod event;
@@ -12,7 +13,6 @@ pub(crate) mod host;
 pub(crate) mod liar;
 pub(crate) mod net;
 pub(crate) mod origin;
-pub(crate) mod addresses;
 pub(crate) mod streams;
 
 use std::collections::HashMap;
@@ -33,6 +33,7 @@ use crate::options::Options;
 use crate::oracle::state::Oracles;
 use crate::trace::History;
 use crate::uplink::Uplink;
+use crate::world::addresses::host_addr;
 use crate::world::catalog::Catalog;
 use crate::world::dns::Dns;
 use crate::world::event::{ProcessEvent, WorldEvent};
@@ -41,7 +42,6 @@ use crate::world::host::SimHost;
 use crate::world::liar::Liar;
 use crate::world::net::Net;
 use crate::world::origin::SimOrigins;
-use crate::world::addresses::host_addr;
 use crate::world::streams::Streams;
 
 /// The complete state of one simulation run.
@@ -171,10 +171,11 @@ impl World {
     /// Returns the latest time at which an agent started, or a pause, a traffic delay or a
     /// partition ended. The time is in the future while a pause or a delay lasts.
     pub(crate) fn last_disturbance_us(&self) -> u64 {
-        let hosts = self
-            .hosts
-            .iter()
-            .map(|it| it.started_us.max(it.stalled_until_us).max(it.delayed_until_us));
+        let hosts = self.hosts.iter().map(|it| {
+            it.started_us
+                .max(it.stalled_until_us)
+                .max(it.delayed_until_us)
+        });
         hosts.max().unwrap_or(0).max(self.healed_us)
     }
 
@@ -203,7 +204,8 @@ impl World {
         invariant: &'static str,
         message: impl FnOnce() -> String,
     ) {
-        self.oracles.record_violation(self.now_us, node, invariant, message);
+        self.oracles
+            .record_violation(self.now_us, node, invariant, message);
     }
 
     /// Writes a trace line for `host` if tracing is enabled.

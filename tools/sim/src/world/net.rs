@@ -232,7 +232,12 @@ impl Net {
     /// Returns the delay that random losses add to one segment, in microseconds. The first loss
     /// costs `noticed_us`, the second costs `retry_us`, and each further loss costs twice as much
     /// as the previous one.
-    fn retransmission_delay_us(&mut self, noticed_us: u64, retry_us: u64, fired: &mut FaultCounts) -> u64 {
+    fn retransmission_delay_us(
+        &mut self,
+        noticed_us: u64,
+        retry_us: u64,
+        fired: &mut FaultCounts,
+    ) -> u64 {
         let mut cost_us = 0;
         for tries in 0..STREAM_TRIES {
             if !self.rng.chance(self.impairment.loss) {
@@ -347,7 +352,10 @@ mod tests {
         net.heal_partition();
         assert_eq!(count_arrivals(&mut net, &mut fired, 2, 0), 1);
         assert_eq!(
-            (fired.occurrences(Fault::Partition), fired.occurrences(Fault::OneWay)),
+            (
+                fired.occurrences(Fault::Partition),
+                fired.occurrences(Fault::OneWay)
+            ),
             (2, 1)
         );
     }
