@@ -1,5 +1,9 @@
 //! Wraps the production [`Host`] for the simulator. No other module constructs a `Host`.
 
+mod deprecated;
+
+pub use self::deprecated::*;
+
 use core::net::SocketAddr;
 use std::sync::Arc;
 

@@ -29,6 +29,7 @@ pub mod agent;
 pub mod clock;
 pub mod compare;
 pub mod cpu;
+mod deprecated;
 mod driver;
 pub mod endure;
 pub mod faults;

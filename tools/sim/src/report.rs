@@ -1,5 +1,9 @@
 //! Writes the simulator's measurements as Markdown tables and SVG charts, with their seeds.
 
+mod deprecated;
+
+pub use self::deprecated::*;
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -4,6 +4,10 @@
 //! Both run in virtual time and store the same number of values. For Watchfire, a change is the
 //! failure of an origin, so its traffic includes the second opinions.
 
+mod deprecated;
+
+pub use self::deprecated::*;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 

@@ -1,6 +1,10 @@
 //! A protocol-independent network, which gives every compared implementation the same delays,
 //! packet loss and slow members.
 
+mod deprecated;
+
+pub use self::deprecated::*;
+
 use watchfire_testkit::{EventQueue, SeededRng};
 
 /// The size of the IP and UDP headers of a datagram.

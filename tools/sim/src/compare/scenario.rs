@@ -1,6 +1,10 @@
 //! The scenarios of the membership comparison: a crash, slow members, packet loss and an idle
 //! minute. Every implementation runs the same scenarios and is measured by its members' views.
 
+mod deprecated;
+
+pub use self::deprecated::*;
+
 use watchfire_testkit::SeededRng;
 
 use super::net::{Cluster, ContestMember, LinkQuality, Observation, ObservedState};

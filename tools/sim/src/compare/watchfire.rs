@@ -1,5 +1,9 @@
 //! Runs Watchfire's production core, without checks, for the membership comparison.
 
+mod deprecated;
+
+pub use self::deprecated::*;
+
 use rkyv::util::AlignedVec;
 use watchfire_core::io::{Event, Input};
 use watchfire_host::Effect as HostEffect;
