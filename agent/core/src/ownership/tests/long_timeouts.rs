@@ -34,7 +34,8 @@ fn a_backup_on_a_small_budget_finishes_its_first_probe() {
         assert!(bench.now < Time::ZERO + 6 * LONG, "no backup starts");
         bench.advance(Duration::from_millis(100));
     }
-    bench.advance(LONG / 2);
+    // The backup budget has not refilled by then.
+    bench.advance(LONG / 5);
     bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check_id(other)]));
     assert_eq!(bench.counters.stops, 0);
     bench.report_verdict(other, Verdict::Up);
