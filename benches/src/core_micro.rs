@@ -177,18 +177,18 @@ fn ranks_ms() -> (f64, f64) {
         ranks.insert(at, check(at));
     }
     for node in 0..NODES {
-        ranks.set(&[(NodeId(node), 100)], |_, _| {});
+        ranks.update_capacities(&[(NodeId(node), 100)], |_, _| {});
     }
     let mut joins = Vec::new();
     let mut leaves = Vec::new();
     for node in (0..RUNS as u64).map(|run| run * 7) {
         let start = Instant::now();
-        ranks.set(&[(NodeId(node), 0)], |ix, _| {
+        ranks.update_capacities(&[(NodeId(node), 0)], |ix, _| {
             black_box(ix);
         });
         leaves.push(start.elapsed());
         let start = Instant::now();
-        ranks.set(&[(NodeId(node), 100)], |ix, _| {
+        ranks.update_capacities(&[(NodeId(node), 100)], |ix, _| {
             black_box(ix);
         });
         joins.push(start.elapsed());
@@ -230,12 +230,12 @@ fn ownership_ms() -> (f64, f64, f64) {
         ownership.set_member(&mut ctx, NodeId(node), Some(view(node)));
     }
     ctx.now += Duration::from_secs(1);
-    ownership.take_members(&mut ctx);
-    ownership.change(&mut ctx, &all, &[]);
+    ownership.apply_member_changes(&mut ctx);
+    ownership.update_checks(&mut ctx, &all, &[]);
     write_as_owners(&ownership, ctx.store, &all);
     let changed = ctx.store.take_changed_checks();
     ownership.set_ready(&mut ctx);
-    ownership.changed(&mut ctx, &changed);
+    ownership.on_slots_changed(&mut ctx, &changed);
     work_off(&mut ownership, &mut ctx);
     ctx.out.clear();
     let mut times = [Vec::new(), Vec::new(), Vec::new()];
@@ -252,7 +252,7 @@ fn ownership_ms() -> (f64, f64, f64) {
             let start = Instant::now();
             ownership.set_member(&mut ctx, NodeId(node), Some(view));
             ctx.now += Duration::from_secs(1);
-            ownership.take_members(&mut ctx);
+            ownership.apply_member_changes(&mut ctx);
             work_off(&mut ownership, &mut ctx);
             times.push(start.elapsed());
             ctx.out.clear();
@@ -268,8 +268,8 @@ fn ownership_ms() -> (f64, f64, f64) {
 
 /// What an agent does in its next turns is part of the cost.
 fn work_off(ownership: &mut Ownership, ctx: &mut Ctx<'_>) {
-    while ownership.backlog_due() <= ctx.now {
-        ownership.work_off(ctx);
+    while ownership.backlog_deadline() <= ctx.now {
+        ownership.process_backlog(ctx);
     }
 }
 
@@ -281,7 +281,7 @@ fn write_as_owners(ownership: &Ownership, store: &mut Store, all: &[(CheckId, Ch
     for (ix, &(id, _)) in (0..).zip(all) {
         let owner = ownership
             .ranks()
-            .first(ix, |_| true)
+            .find_first(ix, |_| true)
             .expect("all are eligible");
         authors[usize::try_from(owner.0).expect("small")].write_slot(id, 1, value());
     }

@@ -127,14 +127,14 @@ fn measure_rank_update_ns() -> f64 {
         ranks.insert(at, sample_check_id(at));
     }
     for node in 0..NODES {
-        ranks.set(&[(NodeId(node), 100)], |_, _| {});
+        ranks.update_capacities(&[(NodeId(node), 100)], |_, _| {});
     }
     let rounds = 20;
     let changes = median_duration(|| {
         let begun = Instant::now();
         for round in 0..rounds {
-            ranks.set(&[(NodeId(u64::from(round) * 3), 0)], |_, _| {});
-            ranks.set(&[(NodeId(u64::from(round) * 3), 100)], |_, _| {});
+            ranks.update_capacities(&[(NodeId(u64::from(round) * 3), 0)], |_, _| {});
+            ranks.update_capacities(&[(NodeId(u64::from(round) * 3), 100)], |_, _| {});
         }
         begun.elapsed()
     });
