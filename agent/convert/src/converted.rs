@@ -1,4 +1,4 @@
-//! What another program's configuration becomes.
+//! The result of converting another program's configuration: origins and remarks.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use watchfire_config::limits::{EXPANDED_BYTES, ORIGINS};
 use super::keys::KeyValues;
 use super::remark::{ConvertError, Remark};
 
-/// A program whose configuration is understood.
+/// A proxy program whose health check configuration can be converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Program {
     /// HAProxy: `defaults`, `backend` and `listen` sections.
@@ -22,7 +22,7 @@ pub enum Program {
 }
 
 impl Program {
-    /// Its name, as it writes it.
+    /// Returns the program's name in its official spelling, such as `HAProxy`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Haproxy => "HAProxy",
@@ -33,34 +33,35 @@ impl Program {
     }
 }
 
-/// What a configuration became.
+/// The origins that were converted from a proxy's configuration, with remarks about differences.
 #[derive(Debug, Default)]
 pub struct Converted {
     /// The converted origins, including those that are commented out.
     pub origins: Vec<ConvertedOrigin>,
-    /// In the order of their lines.
+    /// The remarks about settings that were not converted exactly, sorted by line number.
     pub remarks: Vec<Remark>,
     /// Lines that are written as comments at the top of the origins file. They are not remarks.
     pub(super) comments: Vec<String>,
     /// The `FILE:LINE` of each origin that an included file defines, by its index in `origins`.
     pub(super) locations: HashMap<usize, String>,
-    /// The size of all names and values. An inherited value counts once for each origin.
+    /// The total size of all origin names and key values, in bytes. An inherited value counts once
+    /// for each origin.
     pub(super) expanded_bytes: usize,
 }
 
-/// One server of the other program.
+/// An origin that was converted from one server in a proxy's configuration.
 #[derive(Debug, Serialize)]
 pub struct ConvertedOrigin {
-    /// What the proxy looks up.
+    /// The name that the proxy uses to look up the origin.
     pub name: String,
-    /// Where it stands in the other configuration.
+    /// The line that defines the server in the proxy's configuration.
     pub line: usize,
     /// The origin's keys, except for its name.
     pub keys: KeyValues,
-    /// Its checks, if there are several; `keys` has what they have in common.
+    /// The keys of each check, if the origin has several checks. `keys` then holds the shared keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<KeyValues>,
-    /// Why it is written as comments, if it is.
+    /// The reason why the origin is commented out in the origins file, or `None` if it is active.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub off: Option<String>,
 }
@@ -77,7 +78,7 @@ impl Converted {
         self.remarks.push(Remark::new(line, what, help));
     }
 
-    /// Whether something like this is said of a line, with what to do.
+    /// Returns whether `line` has a remark that contains `what` and has a help text.
     #[cfg(test)]
     pub(super) fn says(&self, line: usize, what: &str) -> bool {
         let is_it = |it: &Remark| it.line == line && it.what.contains(what) && !it.help.is_empty();

@@ -6,17 +6,18 @@ use crate::remark::Remark;
 #[derive(Default)]
 pub(crate) struct Findings {
     pub(crate) remarks: Vec<Remark>,
-    /// The first reason to comment out the origins.
+    /// The first recorded reason to comment out the affected origins, if there is one.
     disabled: Option<String>,
 }
 
 impl Findings {
-    /// Reports a difference that leaves the verdicts usable.
+    /// Records a remark about an inexact conversion that does not require commenting out origins.
     pub(crate) fn remark(&mut self, line: usize, what: impl Into<String>, help: &str) {
         self.remarks.push(Remark::new(line, what, help));
     }
 
-    /// Reports a difference that can cause wrong verdicts, which comments out the origins.
+    /// Records a remark about an inexact conversion that can cause wrong verdicts. The affected
+    /// origins are commented out.
     pub(crate) fn disable(&mut self, line: usize, what: impl Into<String>, help: &str) {
         let mut remark = Remark::new(line, what, help);
         self.disabled.get_or_insert_with(|| remark.what.clone());

@@ -31,10 +31,12 @@ const SYSTEM_CA_PATHS: [&str; 8] = [
     "/etc/ssl/certs/ca-certificates.crt",
 ];
 
-/// Maximum number of remarks that the error for an empty result lists. The rest are counted.
+/// The maximum number of additional remarks that are listed in the error when no origin was
+/// converted. Further remarks are only counted.
 const REMARKS_LISTED: usize = 20;
 
-/// Completes the result of the converter for `program`, which has read the file at `path`.
+/// Post-processes the origins that were converted from the file at `path`: makes names unique,
+/// makes paths absolute and comments out invalid origins. Fails if there is no origin.
 pub(super) fn finish(
     mut converted: Converted,
     program: Program,
@@ -80,7 +82,7 @@ fn nothing_converted(remarks: &[Remark], program: Program, path: &Path) -> Confi
     }
 }
 
-/// Appends a number to each name that an earlier origin already has.
+/// Makes origin names unique by appending a number to each duplicate.
 fn rename_duplicates(converted: &mut Converted) {
     // The value is the highest number that was tried for the name, or 0 before its first use.
     let names = converted.origins.iter().map(|it| (it.name.clone(), 0));
@@ -159,7 +161,7 @@ fn use_system_roots(converted: &mut Converted) {
     }
 }
 
-/// Comments out the origins in which decoding replaced bytes that were not UTF-8.
+/// Comments out each origin whose name or values came from input that is not valid UTF-8.
 fn comment_out_undecodable(converted: &mut Converted) {
     for (index, origin) in active(&mut converted.origins) {
         let key = match origin.name.contains(char::REPLACEMENT_CHARACTER) {
@@ -182,7 +184,7 @@ fn active(origins: &mut [ConvertedOrigin]) -> impl Iterator<Item = (usize, &mut 
     all.filter(|(_, origin)| origin.off.is_none())
 }
 
-/// Starts `remark` with the `location` in an included file, if there is one.
+/// Prefixes the message of `remark` with `location`, the `FILE:LINE` in an included file, if given.
 fn locate(mut remark: Remark, location: Option<&String>) -> Remark {
     if let Some(location) = location {
         remark.what = format!("{location}: {}", remark.what);

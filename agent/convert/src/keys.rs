@@ -1,4 +1,4 @@
-//! The keys of an origin, as the programs' folders write them.
+//! The keys of a converted origin, and the functions that all converters use to set them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::Ipv6Addr;
@@ -26,16 +26,16 @@ pub struct KeyValues(Rc<Vec<(&'static str, Rc<Value>)>>);
 #[derive(Debug)]
 struct Value {
     toml: Toml,
-    /// The total length of its strings.
+    /// The total length of the strings in the value, in bytes.
     bytes: usize,
-    /// A hash of its strings.
+    /// A hash of the strings in the value.
     digest: u64,
-    /// Whether it contains U+FFFD, which replaces input that is not UTF-8.
+    /// Whether the value contains U+FFFD, which replaces input that is not UTF-8.
     is_undecodable: bool,
 }
 
-/// A value as the key of a map. Hashing it takes constant time, and so does comparing it with a
-/// clone.
+/// A handle that lets the value of an origin key serve as a `HashMap` key. Hashing a handle takes
+/// constant time, and so does comparing it with its clone.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ValueId(Rc<Value>);
 
@@ -88,8 +88,8 @@ impl Serialize for KeyValues {
     }
 }
 
-/// Adds a header that is sent. Several of one name are one with all their values (RFC 9110,
-/// section 5.2).
+/// Adds a request header to `headers`. If a header with this name exists, `value` is appended to
+/// its value (RFC 9110, section 5.2).
 pub(super) fn add_header(headers: &mut Table, name: String, value: String) {
     let known = headers
         .iter_mut()
@@ -165,7 +165,8 @@ impl KeyValues {
         Self(Rc::new(kept.cloned().collect()))
     }
 
-    /// The program sends no server name: nor does a check in TLS whose name is an address.
+    /// Disables SNI for a TLS check that has an IP address and no `server_name`. Sets `server_name`
+    /// to that address, because a probe sends no SNI for an IP address.
     pub(super) fn without_sni(&mut self) {
         let address = match self.get("address") {
             Some(Toml::String(text)) => text.parse::<std::net::SocketAddr>().ok(),
@@ -181,14 +182,15 @@ impl KeyValues {
         self.0.iter().map(|(name, value)| (*name, &value.toml))
     }
 
-    /// Keeps those that another set has with the same value.
+    /// Removes every key that `other` lacks or sets to a different value.
     pub(super) fn retain_common(&mut self, other: &Self) {
         if self != other {
             Rc::make_mut(&mut self.0).retain(|entry| other.0.contains(entry));
         }
     }
 
-    /// Writes how often is probed, and how long a probe may take.
+    /// Sets the interval and timeout keys from `pace`. A value that is out of range is clamped, and
+    /// a remark about `line` is appended to `said`.
     pub(super) fn set_pace(&mut self, pace: &Timing, line: usize, said: &mut Vec<Remark>) {
         let timeout = pace.timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         if timeout != pace.timeout {
@@ -202,7 +204,7 @@ impl KeyValues {
                 "no action is needed if the origin responds within the new timeout",
             ));
         }
-        // The interval stands first.
+        // `interval` is set first, so that it precedes `timeout` in the origins file.
         self.set("interval", span(pace.interval));
         self.set("timeout", span(timeout));
         let intervals = [
@@ -232,7 +234,8 @@ impl KeyValues {
         }
     }
 
-    /// Writes that a PROXY header stands before all else. The kind is known by then.
+    /// Sets `proxy_protocol` to version 2 if `v2` is true, and to version 1 otherwise. A `tcp`
+    /// check sends no data, so it gets a remark in `said` instead. `kind` must already be set.
     pub(super) fn set_proxy(&mut self, v2: bool, line: usize, said: &mut Vec<Remark>) {
         if self.get("kind").and_then(Toml::as_str) == Some("tcp") {
             said.push(Remark::new(
@@ -246,7 +249,8 @@ impl KeyValues {
         }
     }
 
-    /// Writes how many outcomes in a row change the verdict.
+    /// Sets `rise` and `fall`, the numbers of consecutive outcomes that change the verdict. A value
+    /// that is out of range is clamped, and a remark about `line` is appended to `said`.
     pub(super) fn set_counts(&mut self, rise: u64, fall: u64, line: usize, said: &mut Vec<Remark>) {
         for (key, wanted) in [("rise", rise), ("fall", fall)] {
             let given = wanted.clamp(1, RISE_FALL_MAX.into());
@@ -264,7 +268,7 @@ impl KeyValues {
 
 #[cfg(test)]
 impl KeyValues {
-    /// Some of them as an origins file has them, and those that are missing.
+    /// Formats the keys in `names` as `name=value`, or as `no name` if a key is not set.
     pub(super) fn shown(&self, names: &[&str]) -> String {
         let shown = names.iter().map(|name| match self.get(name) {
             Some(value) => format!("{name}={}", super::value::value(value)),
@@ -274,7 +278,7 @@ impl KeyValues {
     }
 }
 
-/// How often is probed, and how long a probe may take.
+/// The probe intervals and the timeout of a check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
     pub(super) interval: Duration,
@@ -283,22 +287,23 @@ pub(super) struct Timing {
     pub(super) down: Option<Duration>,
 }
 
-/// Host and port as origins files have them.
+/// Formats `host` and `port` as `host:port`, with brackets around an IPv6 address.
 pub(super) fn join(host: &str, port: u16) -> String {
     match host.parse::<Ipv6Addr>() {
         Ok(ip) => format!("[{ip}]:{port}"),
-        // An address of IPv6 that names its interface.
+        // This is an IPv6 address with a zone.
         Err(_) if host.contains(':') => format!("[{host}]:{port}"),
         Err(_) => format!("{host}:{port}"),
     }
 }
 
-/// A duration as origins files have it.
+/// Formats `duration` in the syntax of origins files, such as `500ms`.
 pub(super) fn span(duration: Duration) -> String {
     humantime::format_duration(duration).to_string()
 }
 
-/// The statuses that hold, as `expect` has them: `200-299,304`.
+/// Formats the HTTP status codes for which `holds` returns `true` as a list of ranges, such as
+/// `200-299,304`.
 pub(super) fn statuses(holds: impl Fn(u16) -> bool) -> String {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
     for status in (100..=999).filter(|status| holds(*status)) {
@@ -314,7 +319,7 @@ pub(super) fn statuses(holds: impl Fn(u16) -> bool) -> String {
     ranges.iter().map(text).collect::<Vec<_>>().join(",")
 }
 
-/// A text with nothing in it that a regular expression would take for more.
+/// Escapes the metacharacters in `text`, so that a regular expression matches it literally.
 pub(super) fn literally(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -326,7 +331,7 @@ pub(super) fn literally(text: &str) -> String {
     out
 }
 
-/// The bytes that pairs of hexadecimal digits stand for.
+/// Decodes pairs of hexadecimal `digits` to bytes. Returns `None` if the input is malformed.
 pub(super) fn hex(digits: &[u8]) -> Option<Vec<u8>> {
     let pairs = digits.chunks(2).map(|pair| {
         let text = std::str::from_utf8(pair)
@@ -337,7 +342,8 @@ pub(super) fn hex(digits: &[u8]) -> Option<Vec<u8>> {
     pairs.collect()
 }
 
-/// Bytes as one step of `send-expect` has them: a text, or else hexadecimal digits.
+/// Creates a step of a `send-expect` check, where `verb` is `send` or `expect`. `bytes` are written
+/// as text if they are printable, and in hexadecimal otherwise.
 pub(super) fn step(verb: &str, bytes: &[u8]) -> Toml {
     let (key, text) = match std::str::from_utf8(bytes) {
         Ok(text)

@@ -46,7 +46,7 @@ pub fn convert_path(program: Program, path: &Path) -> Result<Converted, ConfigEr
 ///
 /// # Errors
 ///
-/// The configuration is invalid, defines no origin, or defines more than one origins file holds.
+/// The configuration is invalid, defines no origin, or exceeds the limits of one origins file.
 pub fn convert(program: Program, source: &Source) -> Result<Converted, ConfigError> {
     convert_text(program, source.path(), source.text())
 }

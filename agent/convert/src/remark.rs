@@ -30,14 +30,14 @@ fn shortened(text: String) -> String {
     }
 }
 
-/// A setting that was not converted, or not exactly.
+/// A message about a setting in a proxy's configuration that was skipped or converted inexactly.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Remark {
-    /// In the other configuration, counted from 1.
+    /// The line of the setting in the proxy's configuration, counted from 1.
     pub line: usize,
-    /// The setting that was not converted exactly.
+    /// The description of the setting that was not converted exactly.
     pub what: String,
-    /// What to do about it.
+    /// The action that the operator should take.
     pub help: String,
 }
 
@@ -51,7 +51,8 @@ impl Remark {
     }
 }
 
-/// A configuration that the program itself would refuse, or that cannot be read.
+/// An error that stops a conversion, because the proxy's configuration is invalid, cannot be read
+/// or exceeds a limit.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ConvertError {
     pub(super) line: usize,

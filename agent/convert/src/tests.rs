@@ -1,4 +1,4 @@
-//! The file that origins become, whatever program they come from.
+//! Tests of the generated origins file that apply to all converters.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ fn haproxy(text: &str) -> (String, Converted) {
     (file(&converted, Program::Haproxy, path), converted)
 }
 
-/// The names that our own reader finds in a file.
+/// Parses `text` with the agent's parser for origins files, and returns the origin names.
 fn names(text: &str) -> Vec<String> {
     let source = Source::from_text(Path::new("origins.toml"), text.to_owned()).unwrap();
     let read = watchfire_config::parse(&source, &OriginDefaults::default());
@@ -55,7 +55,7 @@ fn the_system_ca_bundle_needs_no_ca_file() {
     assert!(text.contains("verify = true") && !text.contains("ca_file"));
 }
 
-/// One origin that our own reader refuses would take all others along.
+/// A single invalid origin would make the agent reject the whole origins file.
 #[test]
 fn what_our_own_reader_refuses_is_written_as_comments() {
     let (text, converted) = haproxy(
@@ -89,7 +89,7 @@ fn bytes_of_any_kind_stay_on_one_line() {
     );
 }
 
-/// The configurations that the programs themselves are tried with.
+/// Returns the sample configurations that the integration tests run with the real proxies.
 fn configurations() -> Vec<(Program, String)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/agent/convert");
     let programs = [
@@ -102,7 +102,7 @@ fn configurations() -> Vec<(Program, String)> {
         files.map(move |file| (program, file.unwrap().path()))
     });
     let read = |(program, path)| {
-        // Variables would be refused before anything else.
+        // Variables are removed, because they would be rejected before any other error is reached.
         let text = std::fs::read_to_string(path).unwrap();
         (program, text.replace("${", "").replace("$", ""))
     };
@@ -119,8 +119,7 @@ fn an_origin_that_is_refused_is_told_in_a_comment_whatever_letters_it_has() {
 }
 
 proptest! {
-    /// Whatever a file holds, it ends in an origins file that is accepted, or in an
-    /// error with a line.
+    /// Any input yields either a valid origins file or an error with a line number.
     #[test]
     fn what_is_broken_is_an_error_with_its_line(
         file in any::<prop::sample::Index>(),

@@ -1,10 +1,10 @@
-//! Values as a configuration has them.
+//! Formats TOML values for an origins file.
 
 use std::fmt::Write as _;
 
 use toml::Value as Toml;
 
-/// A value on one line, so that it can be commented out.
+/// Formats `value` as TOML on a single line, so that it can be commented out.
 pub(super) fn value(value: &Toml) -> String {
     match value {
         Toml::String(text) => quoted(text),

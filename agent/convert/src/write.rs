@@ -53,7 +53,7 @@ pub fn file(converted: &Converted, program: Program, from: &Path) -> String {
     text
 }
 
-/// Returns the table of `origin` with all of its keys.
+/// Formats `origin` as a self-contained `[[origin]]` table, which inherits no keys.
 pub(super) fn origin_alone(origin: &ConvertedOrigin) -> String {
     table(origin, &KeyValues::default(), &NamedChecks::default())
 }
@@ -77,7 +77,8 @@ fn table(origin: &ConvertedOrigin, common: &KeyValues, named: &NamedChecks) -> S
     text
 }
 
-/// Returns the keys that `origin` does not inherit, and then those of each of its checks.
+/// Returns the keys of `origin` that differ from `common`, followed by the keys of each check that
+/// differ from the origin's.
 fn own_keys<'a>(
     origin: &'a ConvertedOrigin,
     common: &KeyValues,
@@ -86,7 +87,8 @@ fn own_keys<'a>(
     std::iter::once(origin.keys.without(common)).chain(checks)
 }
 
-/// The number of the named check for each set of large values that occurs more than once.
+/// Maps each set of large values that occurs more than once to the number `N` of the
+/// `[check.shared-N]` table that holds it.
 #[derive(Default)]
 struct NamedChecks(HashMap<Vec<(&'static str, ValueId)>, usize>);
 
@@ -116,8 +118,8 @@ fn append_keys(keys: &KeyValues, text: &mut String) {
     }
 }
 
-/// Returns the keys that all origins share, if there are several. An origin that is commented out
-/// counts too, so that it is correct once it is uncommented.
+/// Returns the keys that all `origins` share, or no keys if there is only one origin. Origins that
+/// are commented out are included, so that they are correct when they are uncommented.
 fn common(origins: &[ConvertedOrigin]) -> KeyValues {
     let [first, rest @ ..] = origins else {
         return KeyValues::default();

@@ -7,9 +7,11 @@ use std::cell::Cell;
 
 use crate::remark::ConvertError;
 
-/// The work that is allowed per byte of input. One unit is about one byte or field visited.
+/// The units of work that a conversion may spend per byte of input. Visiting one byte or field
+/// costs about one unit.
 const WORK_PER_BYTE: usize = 32;
-/// The work that is allowed for any input, which is enough for about 20,000 aliased endpoints.
+/// The units of work that a conversion may spend regardless of the input size. This is enough for
+/// about 20,000 endpoints that YAML aliases refer to.
 const WORK_BASE: usize = 1 << 22;
 
 pub(super) struct Budget(Cell<usize>);
@@ -19,7 +21,7 @@ impl Budget {
         Self(Cell::new(WORK_BASE + WORK_PER_BYTE * input_bytes))
     }
 
-    /// Charges `work`, and returns `false` if the budget is exhausted.
+    /// Subtracts `work` from the remaining budget. Returns `false` if the budget is exhausted.
     pub(super) fn spend(&self, work: usize) -> bool {
         self.0.set(self.0.get().saturating_sub(work));
         self.0.get() > 0

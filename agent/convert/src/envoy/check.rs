@@ -32,7 +32,7 @@ pub(super) struct Check {
     pub(super) line: usize,
     pub(super) protocol: Protocol,
     pub(super) keys: KeyValues,
-    /// The ALPN protocols that replace those of the transport socket.
+    /// The check's own ALPN protocols, which override those of Envoy's transport socket.
     pub(super) alpn: Option<Toml>,
     /// Whether Envoy uses the HTTP version that ALPN selects.
     pub(super) follows_alpn: bool,

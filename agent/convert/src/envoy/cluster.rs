@@ -12,7 +12,7 @@ use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::{KeyValues, join};
 use crate::remark::ConvertError;
 
-/// The budget that one check of one origin costs.
+/// The units of the conversion's work budget that are charged for each check of each origin.
 const CHECK_WORK: usize = 100;
 
 /// The fields of a cluster that affect only traffic, statistics or the timing of DNS queries.
@@ -81,7 +81,8 @@ struct Cluster<'a> {
     binding: Binding,
     /// Whether each address of a host name is a separate endpoint.
     checks_each_address: bool,
-    /// Whether `health_status` includes the result of Envoy's own checks.
+    /// Whether an endpoint's `health_status` reflects the health checks of a running Envoy, and not
+    /// only the configuration.
     has_live_status: bool,
     /// The reason to comment out all origins of the cluster.
     off: Option<String>,
@@ -196,7 +197,8 @@ fn read_discovery(cluster: Field<'_>, untracked: Field<'_>) -> (bool, bool) {
     (each, false)
 }
 
-/// An `LbEndpoint` with the transport socket metadata of its locality, or a v2 `Address`.
+/// An endpoint of a cluster: either an `LbEndpoint` with the transport socket metadata of its
+/// locality, or an `Address` of Envoy's v2 API.
 type Member<'a> = (Field<'a>, Option<Rc<Vec<String>>>);
 
 fn read_members(assignment: Field<'_>) -> Vec<Member<'_>> {

@@ -19,15 +19,17 @@ use crate::findings::Findings;
 
 use crate::remark::Remark;
 
-/// The budget that one remark costs.
+/// The units of the conversion's work budget that are charged for each remark.
 const REMARK_WORK: usize = 100;
-/// The budget that one item of a list costs.
+/// The units of the conversion's work budget that are charged for each list item.
 const ITEM_WORK: usize = 32;
 
-/// Collects the findings about one part of the configuration.
+/// Tracks which fields were read in one part of an Envoy configuration, and collects the remarks
+/// about that part.
 pub(super) struct Scope {
     budget: Rc<Budget>,
-    /// The opened maps, each with a flag for every entry that was read.
+    /// The YAML maps that the converter has accessed, each with one flag per entry that records
+    /// whether the entry was read.
     opened: RefCell<Vec<(Rc<Node>, Vec<bool>)>>,
     indices: RefCell<HashMap<*const Node, usize>>,
     findings: RefCell<Findings>,
@@ -36,9 +38,10 @@ pub(super) struct Scope {
 /// The effect of an unknown field on the origins that depend on a [`Scope`].
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Unknown {
-    /// Any field in the scope can change a verdict.
+    /// An unknown field comments out the origins, because it could change a verdict.
     Disables,
-    /// Most fields in the scope concern only traffic.
+    /// An unknown field only produces a remark, because most fields in the scope affect only
+    /// traffic.
     IsReported,
 }
 
@@ -106,7 +109,7 @@ impl Scope {
     }
 }
 
-/// A value, with the name and the line of the key that leads to it.
+/// A value in an Envoy configuration, with the name and the line of its key.
 #[derive(Clone, Copy)]
 pub(super) struct Field<'a> {
     scope: &'a Scope,
@@ -116,12 +119,12 @@ pub(super) struct Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// Returns this field with `scope` as the collector of its findings.
+    /// Returns a copy of this field that records its reads and remarks in `scope`.
     pub(super) const fn within(self, scope: &'a Scope) -> Self {
         Self { scope, ..self }
     }
 
-    /// Reports a difference that leaves the verdicts usable.
+    /// Records a remark about a difference from Envoy that does not require commenting out origins.
     pub(super) fn remark(self, what: impl Into<String>, help: &str) {
         if self.scope.budget.spend(REMARK_WORK) {
             let mut findings = self.scope.findings.borrow_mut();
@@ -129,7 +132,8 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Reports a difference that can cause wrong verdicts, which comments out the origins.
+    /// Records a remark about a difference from Envoy that can cause wrong verdicts. The affected
+    /// origins are commented out.
     pub(super) fn disable(self, what: impl Into<String>, help: &str) {
         if self.scope.budget.spend(REMARK_WORK) {
             let mut findings = self.scope.findings.borrow_mut();
@@ -137,7 +141,8 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Passes a list of remarks to `write`, for the functions that all converters share.
+    /// Calls `write` with the list of remarks of this field's scope, so that `write` can append to
+    /// it.
     pub(super) fn with_remarks(self, write: impl FnOnce(&mut Vec<Remark>)) {
         write(&mut self.scope.findings.borrow_mut().remarks);
     }
@@ -151,7 +156,7 @@ impl<'a> Field<'a> {
         value
     }
 
-    /// Returns the entries of a map without opening it.
+    /// Returns the entries of this map, without enabling remarks about its unread fields.
     pub(super) fn entries(self) -> &'a [Entry] {
         let map = match &self.node.value {
             Value::Map(map) => Some(map.as_slice()),
@@ -215,8 +220,8 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Returns the items of a list. Like Envoy, it treats a single value as a list of one, and
-    /// flattens nested lists.
+    /// Returns the items of this list. As in Envoy, a single value counts as a list of one item,
+    /// and nested lists are flattened.
     pub(super) fn items(self) -> Vec<Self> {
         let Value::List(list) = &self.node.value else {
             return vec![self];
@@ -250,8 +255,8 @@ impl<'a> Field<'a> {
         self.get(name)?.as_text().filter(|text| !text.is_empty())
     }
 
-    /// Returns a scalar or the content of a protobuf wrapper (`{value: 3}`), and whether it is
-    /// unquoted. Any other value becomes an empty string.
+    /// Returns the text of a scalar or of a protobuf wrapper (`{value: 3}`), and whether the text
+    /// is unquoted. Returns an empty string for any other value.
     fn scalar(self) -> (&'a str, bool) {
         let value = match &self.node.value {
             Value::Map(map) if map.len() == 1 && map[0].is("value") => &map[0].node.value,
@@ -336,7 +341,8 @@ impl<'a> Field<'a> {
         self.text("@type")?.rsplit('.').next()
     }
 
-    /// Returns a text that is equal for equal `google.protobuf.Value`s.
+    /// Serializes this `google.protobuf.Value` in a canonical form, so that equal values give equal
+    /// strings.
     pub(super) fn canonical(self) -> String {
         match &self.node.value {
             Value::Null => "null".to_owned(),
@@ -356,7 +362,8 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Returns the entries of a `google.protobuf.Struct` as sorted, comparable texts.
+    /// Returns the entries of a `google.protobuf.Struct` as sorted `key:value` strings in canonical
+    /// form.
     pub(super) fn pairs(self) -> Vec<String> {
         let entries = self.entries().iter();
         let mut pairs: Vec<String> = entries

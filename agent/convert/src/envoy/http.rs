@@ -193,7 +193,8 @@ fn read_receive(http: Field<'_>, keys: &mut KeyValues) {
     }
 }
 
-/// Converts `HeaderValueOption`s. `removal` is the entry that removes Envoy's User-Agent, if any.
+/// Converts Envoy's `HeaderValueOption` list to the `headers` and `host` keys. `removal` is the
+/// item of `request_headers_to_remove` that names User-Agent, if there is one.
 ///
 /// Envoy evaluates each action against the original request, in which only User-Agent exists. It
 /// then applies the overwrites, and finally the appends.

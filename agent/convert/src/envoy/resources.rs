@@ -13,7 +13,7 @@ pub(super) struct Resources<'a> {
     pub(super) secrets: HashMap<&'a str, Field<'a>>,
     /// The `upstream_bind_config` for clusters that have none.
     pub(super) bind_config: Option<Field<'a>>,
-    /// Whether the file describes a running Envoy.
+    /// Whether the input is the `/config_dump` output of a running Envoy.
     pub(super) is_dump: bool,
 }
 
@@ -62,7 +62,8 @@ impl<'a> Resources<'a> {
         }
     }
 
-    /// Adds an xDS resource. Without `@type`, its fields identify it.
+    /// Adds `resource` if it is an xDS cluster or endpoint assignment. If it has no `@type`, the
+    /// type is inferred from its fields.
     fn add_resource(&mut self, resource: Field<'a>) {
         let kind = resource.type_name();
         let has = |name| kind.is_none() && resource.get(name).is_some();
@@ -74,7 +75,8 @@ impl<'a> Resources<'a> {
         }
     }
 
-    /// Adds the sections of `/config_dump`. With `?resource=`, a section is a single resource.
+    /// Adds the resources in the `sections` of Envoy's `/config_dump` output. If the dump was
+    /// requested with `?resource=`, each section is a single resource.
     fn add_dump(&mut self, sections: &[Field<'a>]) {
         if sections.is_empty() {
             return;

@@ -366,7 +366,7 @@ fn an_unreadable_file_is_an_error_with_a_line() {
     }
 }
 
-/// The aliases stand for 10^30 endpoints.
+/// Uses nested YAML aliases that would expand to 10^30 endpoints.
 #[test]
 fn alias_expansion_is_limited_only_where_it_is_read() {
     let mut anchors = format!("a0: &a0 {ENDPOINT}\n");
@@ -382,7 +382,7 @@ fn alias_expansion_is_limited_only_where_it_is_read() {
     assert!(read(&text).unwrap_err().what.contains("times its size"));
 }
 
-/// Returns clusters in which every map can affect a check.
+/// Returns sample Envoy clusters in which every YAML map can affect a health check.
 fn samples() -> Vec<String> {
     let proxy = format!(
         "transport_socket: {{ name: upstream_proxy_protocol, typed_config: {{ config: {{ version: V2 }}, {} }} }}",
@@ -428,7 +428,7 @@ fn samples() -> Vec<String> {
 }
 
 proptest! {
-    /// Inserts the field into each map of a sample in turn.
+    /// Inserts an unknown field into each YAML map of a sample cluster in turn.
     #[test]
     fn an_unknown_field_always_has_a_remark_with_its_line(
         sample in prop::sample::select(samples()),

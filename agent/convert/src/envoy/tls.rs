@@ -17,7 +17,7 @@ pub(super) struct Tls {
     pub(super) alpn: Option<Toml>,
     /// Whether the host name of an endpoint replaces `server_name`.
     uses_host_name: bool,
-    /// Whether the certificate must match whichever name is sent.
+    /// Whether the origin's certificate must match the name that is sent in SNI.
     verifies_sni: bool,
 }
 
@@ -111,8 +111,8 @@ impl Tls {
         }
     }
 
-    /// Converts the union of the `CertificateValidationContext`s in `contexts`. `has_unknown_ca`
-    /// specifies that another context exists, whose content is not in the file.
+    /// Converts the certificate verification settings of all `contexts` together. `has_unknown_ca`
+    /// is true if Envoy also uses a validation context whose content is not in the input file.
     fn read_validation(&mut self, contexts: &[Field<'_>], has_unknown_ca: bool) {
         let (mut has_ca, mut accepts_any, mut ca, mut matchers) =
             (has_unknown_ca, false, None, vec![]);
@@ -196,7 +196,8 @@ impl Tls {
         false
     }
 
-    /// Writes the keys for an endpoint with this `hostname`, which is checked at `ip`.
+    /// Adds the TLS settings to `keys`, for an endpoint that is named `hostname` and probed at
+    /// `ip`.
     pub(super) fn write(&self, hostname: Option<&str>, ip: Option<IpAddr>, keys: &mut KeyValues) {
         keys.extend(&self.keys);
         if let Some(hostname) = hostname.filter(|_| self.uses_host_name) {

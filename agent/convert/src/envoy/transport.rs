@@ -66,8 +66,9 @@ impl Transports {
         }
     }
 
-    /// Returns the first match for the metadata of an `endpoint`, or else for that of its
-    /// `locality`, or else the default. Both arguments are sorted.
+    /// Returns the first transport socket that matches the `endpoint` metadata. Falls back to the
+    /// first that matches the `locality` metadata, and then to the default. Both slices must be
+    /// sorted.
     pub(super) fn select(&self, endpoint: &[String], locality: &[String]) -> &Transport {
         let found = [endpoint, locality].into_iter().find_map(|metadata| {
             let has = |pair: &String| {
@@ -161,7 +162,8 @@ impl Transport {
     }
 }
 
-/// Writes the ALPN protocols. Unlike a probe, Envoy offers none by default.
+/// Adds the ALPN protocols of `check` to `keys`. Envoy offers no protocol by default, whereas a
+/// Watchfire probe does.
 fn write_alpn(check: &Check, alpn: Option<&Toml>, at: Field<'_>, keys: &mut KeyValues) {
     let names = alpn.and_then(Toml::as_array).map_or(&[][..], Vec::as_slice);
     // One more than a check accepts is enough to have the origin rejected.
@@ -197,7 +199,7 @@ pub(super) fn read_proxy_version(config: Field<'_>) -> &'static str {
     }
 }
 
-/// An `upstream_bind_config`.
+/// The source addresses and the firewall mark from Envoy's `upstream_bind_config`.
 #[derive(Default)]
 pub(super) struct Binding {
     /// The first IPv4 and the first IPv6 source address, in the order of the configuration.
@@ -245,7 +247,8 @@ impl Binding {
         binding
     }
 
-    /// Writes the keys for a check that connects to `target`, which is `None` for a host name.
+    /// Adds `source_address` and `mark` to `keys`. `target` is the IP address that the check
+    /// connects to, or `None` for a host name.
     pub(super) fn write(&self, target: Option<IpAddr>, keys: &mut KeyValues) {
         let fits = |source: &&IpAddr| target.is_none_or(|it| it.is_ipv4() == source.is_ipv4());
         let source = self.sources.iter().find(fits).or(self.sources.first());

@@ -16,11 +16,11 @@ const DEPTH: usize = 100;
 pub(super) struct Node {
     pub(super) line: usize,
     pub(super) value: Value,
-    /// The number of levels below this node, including those that aliases add.
+    /// The nesting depth below this node, with YAML aliases expanded.
     levels: usize,
 }
 
-/// An alias shares the node of its anchor.
+/// The content of a YAML or JSON node. A YAML alias shares the node of its anchor.
 #[derive(Debug)]
 pub(super) enum Value {
     Null,
@@ -61,7 +61,7 @@ impl Entry {
 
 pub(super) struct Document {
     pub(super) root: Rc<Node>,
-    /// A remark about content after the first document.
+    /// The remark that later YAML documents are ignored, if the file has more than one document.
     pub(super) trailing: Option<Remark>,
 }
 
@@ -93,7 +93,8 @@ pub(super) fn parse(text: &str, budget: &Budget) -> Result<Document, ConvertErro
     }
 }
 
-/// Rewrites the surrogate pair escapes of a JSON document, which YAML lacks.
+/// Replaces the `\u` escapes of surrogate pairs in a JSON document with their characters, because
+/// YAML does not support such escapes.
 fn json_as_yaml(text: &str) -> Cow<'_, str> {
     if !text.trim_start().starts_with(['{', '[']) || !text.contains("\\u") {
         return text.into();
@@ -145,7 +146,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Builds the first document. The inner error is a syntax error.
+    /// Builds the tree of the first YAML document in `text`. A syntax error is returned in the
+    /// inner `Result`, and any other error in the outer one.
     fn build(mut self, text: &str) -> Result<Result<Document, ScanError>, ConvertError> {
         let mut events = Parser::new_from_str(text);
         for event in events.by_ref() {

@@ -14,12 +14,12 @@ use super::server::Server;
 use crate::keys::{KeyValues, Timing, join};
 use crate::remark::Remark;
 
-/// HAProxy's defaults (configuration manual, section 5.2).
+/// HAProxy's defaults for `inter`, `rise` and `fall` (configuration manual, section 5.2).
 const INTER: Duration = Duration::from_secs(2);
 const RISE: u64 = 2;
 const FALL: u64 = 3;
 
-/// A server with a check.
+/// An HAProxy server that has health checks enabled, with the context that its conversion needs.
 pub(super) struct CheckedServer<'a> {
     pub(super) config: &'a Config,
     pub(super) proxy: &'a Proxy,
@@ -28,12 +28,13 @@ pub(super) struct CheckedServer<'a> {
     pub(super) has_automatic_sni: bool,
     /// Whether the check would send its Host header in SNI if HAProxy were newer.
     pub(super) sni_depends_on_version: bool,
-    /// The findings about this server alone.
+    /// The conversion remarks that concern only this server.
     pub(super) findings: Findings,
 }
 
 impl CheckedServer<'_> {
-    /// Returns the keys for `connection`, or the reason why the server cannot have an origin.
+    /// Returns the origin keys for one `connection` of the server's health check. Fails with a
+    /// remark if the server has no address that can be probed.
     pub(super) fn keys(&mut self, connection: &Connection) -> Result<KeyValues, Remark> {
         let Connection { connect, exchange } = connection;
         let (settings, line) = (&self.server.settings, self.server.line);
@@ -272,9 +273,12 @@ impl CheckedServer<'_> {
         }
     }
 
+    /// Returns the intervals and the timeout of the converted check.
+    ///
     /// Without `timeout check`, HAProxy limits the whole check to `inter`. With it, HAProxy limits
-    /// the connection to the shorter of `inter` and `timeout connect`, and the exchange to
-    /// `timeout check`. A probe has one timeout, which is the longer of the limits that apply.
+    /// connecting to the shorter of `inter` and `timeout connect`, and the data exchange to
+    /// `timeout check`. A probe has only one timeout, so it uses the longer of the limits that
+    /// apply.
     fn timing(&self, exchange: &Exchange) -> Timing {
         let settings = &self.server.settings;
         let interval = settings.inter.unwrap_or(INTER);

@@ -8,13 +8,14 @@ use super::lexer::Line;
 use super::variables::Variables;
 use crate::remark::{ConvertError, Remark};
 
-/// The variable that gives HAProxy's version, such as `3.2`. HAProxy itself sets it too.
+/// The environment variable that specifies HAProxy's version, such as `3.2`. HAProxy sets the same
+/// variable when it runs.
 pub(super) const VERSION_VARIABLE: &str = "HAPROXY_BRANCH";
 
 /// Maximum nesting of parentheses and negations. A deeper condition is not evaluated.
 const CONDITION_DEPTH: usize = 64;
 
-/// The reason why the result of a condition is uncertain.
+/// The reason why the converter had to assume the result of an `.if` or `.elif` condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Doubt {
     cause: Cause,
@@ -29,7 +30,8 @@ enum Cause {
 }
 
 impl Doubt {
-    /// Records that a line that affects a check depends on the condition.
+    /// Adds a remark to `findings` that a health check depends on a condition with an assumed
+    /// result.
     pub(super) fn record(self, findings: &mut Findings) {
         match self.cause {
             Cause::UnsetVariable => findings.warn(Remark::new(
@@ -50,7 +52,7 @@ impl Doubt {
     }
 }
 
-/// The result of a condition.
+/// The result of an `.if` or `.elif` condition, with the reason why it is uncertain, if it is.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Truth {
     pub(super) value: bool,
@@ -91,19 +93,20 @@ pub(super) struct Blocks(Vec<Block>);
 
 struct Block {
     line: usize,
-    /// Whether the current branch applies.
+    /// Whether the current branch of this `.if` block is taken.
     current: Truth,
-    /// Whether a later branch can still apply.
+    /// Whether a later `.elif` or `.else` branch of this block can still be taken.
     remaining: Truth,
 }
 
 impl Blocks {
-    /// Returns whether the current line applies.
+    /// Returns whether all enclosing conditional branches of the current line are taken.
     pub(super) fn current(&self) -> Truth {
         self.0.last().map_or(Truth::certain(true), |it| it.current)
     }
 
-    /// Applies `line` and returns `true` if it is a preprocessor directive.
+    /// Updates the open blocks if `line` is a conditional directive such as `.if`. Returns whether
+    /// `line` is a preprocessor directive of any kind.
     pub(super) fn apply(
         &mut self,
         line: &Line,

@@ -9,7 +9,7 @@ use crate::remark::Remark;
 pub(super) const NEGATED_HELP: &str =
     "negated rules are not supported; match something that a healthy response contains";
 
-/// One `expect` rule.
+/// A parsed `http-check expect` or `tcp-check expect` rule of HAProxy.
 pub(super) struct Expect {
     pub(super) line: usize,
     /// Whether a match fails the check.
@@ -24,13 +24,13 @@ pub(super) struct Expect {
 
 /// A comparison with a header's name or value.
 pub(super) struct Comparison {
-    /// `str`, `beg`, `end`, `sub` or `reg`.
+    /// HAProxy's match method: `str`, `beg`, `end`, `sub` or `reg`.
     pub(super) method: String,
     pub(super) text: String,
 }
 
 impl Expect {
-    /// Reads the words after `expect`.
+    /// Parses the arguments of an `expect` rule from `words`.
     pub(super) fn read(
         words: &mut Words<'_>,
         formats: &Formats<'_>,
@@ -90,7 +90,7 @@ impl Expect {
         Pattern::new("expect", regex).map_err(|error| self.unsupported(&error.hint))
     }
 
-    /// Returns the remark that this rule is not converted.
+    /// Creates a remark which states that this rule is not converted, with `help` as the remedy.
     pub(super) fn unsupported(&self, help: &str) -> Remark {
         let not = if self.is_negated { "! " } else { "" };
         let pattern = String::from_utf8_lossy(&self.pattern);
@@ -109,7 +109,8 @@ fn read_header_name(words: &mut Words<'_>, formats: &Formats<'_>) -> Result<Vec<
     }
 }
 
-/// Reads `PART [-m METHOD] TEXT`, where `PART` is `part` with an optional `-lf`.
+/// Parses `PART [-m METHOD] TEXT` from `words`, where `PART` is the keyword `part` with an optional
+/// `-lf` suffix. Returns `None` if the next word is not that keyword.
 fn read_comparison(
     part: &str,
     words: &mut Words<'_>,

@@ -21,7 +21,8 @@ const SETTING_BYTES: usize = 1_024;
 #[derive(Clone, Default)]
 pub(super) struct Findings {
     last: Option<Rc<Node>>,
-    /// The first remark that would make the converted check give wrong verdicts.
+    /// The first remark about a difference that could cause wrong verdicts. If it is set, the
+    /// affected origins are commented out.
     blocker: Option<Rc<Remark>>,
 }
 
@@ -41,7 +42,8 @@ impl Drop for Node {
 }
 
 impl Findings {
-    /// Records a difference that leaves the origins usable.
+    /// Records a remark about a difference from HAProxy that does not require commenting out
+    /// origins.
     pub(super) fn warn(&mut self, remark: Remark) {
         self.last = Some(Rc::new(Node {
             remark: Cell::new(Some(Box::new(remark))),
@@ -49,7 +51,8 @@ impl Findings {
         }));
     }
 
-    /// Records a difference that could give wrong verdicts, which comments the origins out.
+    /// Records a remark about a difference from HAProxy that could cause wrong verdicts. The
+    /// affected origins are commented out.
     pub(super) fn block(&mut self, mut remark: Remark) {
         self.blocker.get_or_insert_with(|| Rc::new(remark.clone()));
         remark.what += "; the affected origins are commented out";
@@ -71,8 +74,9 @@ impl Findings {
         Some(format!("{} (line {})", blocker.what, blocker.line))
     }
 
-    /// Passes the words of `line` after the first `skip` to `reader`, and returns its result.
-    /// Records a blocker if `reader` fails, rejects a word or leaves a word unread.
+    /// Calls `reader` with the words of `line`, omitting the first `skip` words, and returns its
+    /// result. If `reader` fails, rejects a word or leaves a word unread, records a remark that
+    /// comments out the affected origins.
     pub(super) fn read<'a, T>(
         &mut self,
         line: &'a Line,
@@ -130,7 +134,7 @@ pub(super) struct Words<'a> {
     line: &'a Line,
     at: usize,
     rejected: Vec<&'a Word>,
-    /// A consumed value that looks like a variable.
+    /// A consumed value that contains an unquoted `${...}`, which HAProxy uses literally.
     unexpanded: Option<&'a Word>,
 }
 
@@ -196,7 +200,7 @@ impl<'a> Words<'a> {
         unset.map_or(Ok(word), |name| Err(self.unset_error(name)))
     }
 
-    /// Consumes the value of the keyword `after`.
+    /// Consumes the next word as raw bytes. `after` names the preceding keyword in error messages.
     pub(super) fn bytes(&mut self, after: &str) -> Result<&'a [u8], Remark> {
         let word = self.next_word(after)?;
         if word.as_address.is_some() && word.bytes.windows(2).any(|pair| pair == b"${") {
@@ -209,7 +213,8 @@ impl<'a> Words<'a> {
         Ok(String::from_utf8_lossy(self.bytes(after)?).into_owned())
     }
 
-    /// Consumes a short value that many servers can inherit.
+    /// Consumes the value of the keyword `after` as a shared string, which many servers can
+    /// inherit. Fails if the value is longer than `SETTING_BYTES`.
     pub(super) fn setting(&mut self, after: &str) -> Result<Rc<str>, Remark> {
         let text = self.text(after)?;
         self.limited(&text, after)
@@ -267,8 +272,8 @@ pub(super) fn leading_number(text: &str) -> Option<(u64, &str)> {
     Some((text[..text.len() - rest.len()].parse().ok()?, rest))
 }
 
-/// HAProxy reads only the start of a unit, so `2sec` and `1min` are valid. It rounds up to whole
-/// milliseconds.
+/// Parses an HAProxy duration, and rounds it up to whole milliseconds. As in HAProxy, only the
+/// start of the unit is read, so `2sec` and `1min` are valid.
 fn duration(text: &str) -> Option<Duration> {
     let (count, unit) = leading_number(text)?;
     let millis = match unit.as_bytes() {

@@ -11,15 +11,15 @@ use super::variables::Env;
 use crate::keys::KeyValues;
 use crate::remark::Remark;
 
-/// Unicode noncharacters that stand for the names of the server and the backend, so that rules are
-/// converted once for all servers.
+/// The placeholders for the names of the server and the backend, which are Unicode noncharacters.
+/// They allow a rule to be converted once, and the names to be substituted for each server later.
 const SERVER_NAME: &str = "\u{fdd0}";
 const BACKEND_NAME: &str = "\u{fdd1}";
 
 /// Maximum length of the value of one expression, in bytes. A longer value is not converted.
 const EXPRESSION_BYTES: usize = 1_024;
 
-/// Evaluates the formats of one list of rules.
+/// Evaluates the HAProxy log-format strings in one list of `http-check` or `tcp-check` rules.
 pub(super) struct Formats<'a> {
     env: Env<'a>,
     /// The variables that `set-var` has set to a constant.
@@ -32,7 +32,8 @@ impl<'a> Formats<'a> {
         Self { env, variables }
     }
 
-    /// Reads the rule `action` if it is `set-var`, `set-var-fmt` or `unset-var`.
+    /// Applies the rule if `action` is `set-var`, `set-var-fmt` or `unset-var`. Returns `false` for
+    /// any other action.
     pub(super) fn read_action(
         &mut self,
         action: &str,
@@ -56,7 +57,7 @@ impl<'a> Formats<'a> {
         Ok(true)
     }
 
-    /// Consumes the format after the keyword `after`, and returns its value.
+    /// Consumes the log-format string that follows the keyword `after`, and evaluates it.
     pub(super) fn read(&self, after: &str, words: &mut Words<'_>) -> Result<String, Remark> {
         let format = words.text(after)?;
         self.require(&format, words)
@@ -66,7 +67,8 @@ impl<'a> Formats<'a> {
         self.evaluate(format).ok_or_else(|| computed(format, words))
     }
 
-    /// Like [`Self::read`], for a place where names cannot be filled in later.
+    /// Consumes and evaluates a log-format string like [`Self::read`], but fails if it refers to
+    /// the name of the server or the backend.
     pub(super) fn read_constant(
         &self,
         after: &str,
@@ -100,7 +102,8 @@ impl<'a> Formats<'a> {
         Some(value + rest)
     }
 
-    /// Returns the value of a sample expression without converters.
+    /// Evaluates an HAProxy sample expression such as `str(a)`. Returns `None` if the expression
+    /// uses an HAProxy converter or its value is known only at run time.
     pub(super) fn expression(&self, text: &str) -> Option<String> {
         let value = match call(text).unwrap_or((text, "")) {
             ("srv_name", "") => SERVER_NAME,
@@ -140,7 +143,7 @@ fn any_string(value: &Toml, test: &impl Fn(&str) -> bool) -> bool {
     }
 }
 
-/// Returns whether a value in `keys` contains the name of the server or the backend.
+/// Returns whether a value in `keys` contains a placeholder for the server's or the backend's name.
 pub(super) fn uses_names(keys: &KeyValues) -> bool {
     keys.iter().any(|(_, value)| any_string(value, &has_names))
 }
@@ -150,7 +153,8 @@ pub(super) fn uses_server_name(keys: &KeyValues) -> bool {
     keys.iter().any(|(_, value)| any_string(value, &test))
 }
 
-/// Returns `keys` with the names of `backend` and `server` filled in.
+/// Returns a copy of `keys` in which the name placeholders are replaced with `backend` and
+/// `server`.
 pub(super) fn fill_names(keys: &KeyValues, backend: &str, server: &str) -> KeyValues {
     fn fill(value: &mut Toml, backend: &str, server: &str) {
         match value {

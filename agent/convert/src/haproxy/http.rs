@@ -66,7 +66,7 @@ impl Request {
         Ok(request)
     }
 
-    /// Reads the words after `http-check send`.
+    /// Parses the arguments of an `http-check send` rule from `words`.
     pub(super) fn read_rule(words: &mut Words<'_>, formats: &Formats<'_>) -> Result<Self, Remark> {
         let mut request = Self {
             line: words.line(),
@@ -92,7 +92,8 @@ impl Request {
         Ok(request)
     }
 
-    /// Merges two lines as HAProxy does: each part of the later line replaces that of the earlier.
+    /// Merges two definitions of a request as HAProxy does: each part that the later configuration
+    /// line specifies replaces that part of the earlier line.
     pub(super) fn merge(self, other: Self, findings: &mut Findings) -> Self {
         let (earlier, later) = match self.line < other.line {
             true => (self, other),
@@ -122,7 +123,8 @@ impl Request {
         }
     }
 
-    /// Returns the keys of the request. They have no `host` if HAProxy sends no Host header.
+    /// Converts the request to origin keys. The `host` key is omitted if HAProxy sends no Host
+    /// header.
     pub(super) fn into_keys(self, findings: &mut Findings) -> KeyValues {
         let remark = |what: String, help: &str| Remark::new(self.line, what, help);
         let mut keys = KeyValues::default();
@@ -205,8 +207,9 @@ impl Request {
     }
 }
 
-/// Adds the keys for `expects` to `keys`. Returns whether the rules reject status 200 and accept
-/// 400, which is the usual response to a request without a Host header.
+/// Converts the `http-check expect` rules in `expects`, and adds the result to `keys`. Returns
+/// whether the rules reject status 200 but accept 400, the usual response to a request without a
+/// Host header.
 pub(super) fn set_expectations(
     keys: &mut KeyValues,
     expects: &[Expect],
@@ -297,7 +300,8 @@ fn add_expected_header(expect: &Expect, headers: &mut Table) -> Result<(), Remar
     Ok(())
 }
 
-/// A check can expect one string and one regular expression in the body.
+/// Adds the body match of `expect` to `keys`. A check can expect at most one string and one regular
+/// expression in the body.
 fn add_expected_body(expect: &Expect, keys: &mut KeyValues) -> Result<(), Remark> {
     let text = expect.text()?;
     let regex = match expect.kind.as_str() {

@@ -11,8 +11,9 @@ const SECTIONS: &str = "acme backend cache crt-store defaults fcgi-app frontend 
     healthcheck http-errors listen log-forward log-profile mailers peers program resolvers ring \
     traces userlist";
 
-/// Directives of `defaults`, `backend` and `listen` sections. The `external-check` directives
-/// matter only with `option external-check`, which has its own remark.
+/// The directives of `defaults`, `backend` and `listen` sections that do not affect health checks.
+/// `external-check` is listed because it matters only with `option external-check`, which is
+/// reported separately.
 const DIRECTIVES: &str = "acl appsession backlog balance be-unpublished bind bind-process block \
     capture clitcpka-cnt clitcpka-idle clitcpka-intvl clitimeout compression cookie declare \
     default_backend description dispatch dynamic-cookie-key email-alert error-log-format \
@@ -43,12 +44,12 @@ const OPTIONS: &str = "abortonclose accept-invalid-http-request \
 const TIMEOUTS: &str = "client client-fin client-hs clitimeout http-keep-alive http-request \
     queue server server-fin srvtimeout tarpit tunnel";
 
-/// Server keywords without a value.
+/// The `server` keywords that take no value and do not affect health checks.
 const SERVER_FLAGS: &str = "allow-0rtt backup no-agent-check no-backup no-check-reuse-pool \
     no-renegotiate no-sni-auto no-sslv3 no-tfo no-tls-tickets no-tlsv10 no-tlsv11 non-stick \
     renegotiate sni-auto stick strict-maxconn tfo tls-tickets";
 
-/// Server keywords with one value.
+/// The `server` keywords that take one value and do not affect health checks.
 const SERVER_SETTINGS: &str = "alpn cc check-pool-conn-name cookie guid hash-key id idle-ping \
     init-addr ktls log-bufsize log-proto max-reuse maxconn maxqueue minconn npn on-marked-down \
     on-marked-up pool-conn-name pool-low-conn pool-max-conn pool-purge-delay proxy-v2-options \
@@ -77,7 +78,8 @@ pub(super) fn is_unrelated(line: &Line) -> bool {
     }
 }
 
-/// Returns the number of values of a server keyword that cannot affect a check.
+/// Returns the number of values that the server `keyword` takes, or `None` unless the keyword is
+/// known not to affect health checks.
 pub(super) fn unrelated_server_values(keyword: &str) -> Option<usize> {
     let keyword = keyword.split('(').next().unwrap_or_default();
     if contains!(SERVER_FLAGS, keyword) {

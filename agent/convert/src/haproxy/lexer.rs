@@ -35,18 +35,18 @@ impl Word {
     }
 }
 
-/// A line with at least one word.
+/// A line of an HAProxy configuration, split into one or more words.
 #[derive(Debug, Default)]
 pub(super) struct Line {
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub(super) number: usize,
     pub(super) words: Vec<Word>,
     pub(super) is_indented: bool,
     /// The syntax error that ended the line early. It matters only if the line affects a check.
     pub(super) error: Option<Remark>,
-    /// The condition that the line depends on, if its result is uncertain.
+    /// The uncertain `.if` or `.elif` condition that this line depends on, if there is one.
     pub(super) doubt: Option<Doubt>,
-    /// Whether the line is in a branch that was assumed not to apply.
+    /// Whether the line is in a conditional branch that the converter assumed is not taken.
     pub(super) is_skipped: bool,
 }
 
@@ -61,7 +61,8 @@ impl Line {
     }
 }
 
-/// Passes each line of `text` to `accept`, except for the lines that certainly do not apply.
+/// Splits each line of `text` into words and passes it to `accept`. Omits preprocessor directives,
+/// and the lines in conditional branches that are certainly not taken.
 ///
 /// # Errors
 ///

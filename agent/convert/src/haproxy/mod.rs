@@ -82,7 +82,7 @@ struct Converter<'a> {
     env: Env<'a>,
     has_automatic_sni: bool,
     sni_depends_on_version: bool,
-    /// The plan of a section without rules.
+    /// The connect-only check that is used for sections without health check rules.
     connect_only: &'a Plan,
     out: Converted,
 }
@@ -160,8 +160,8 @@ impl Converter<'_> {
         slot_names(server).try_for_each(|name| add(format!("{}/{name}", proxy.name), &name))
     }
 
-    /// Reports the findings that `server` depends on, including those of `scopes`. Returns the
-    /// reason to comment its origins out, if any.
+    /// Adds the remarks that affect `server` to the output, including the remarks in `scopes`.
+    /// Returns the reason to comment out the server's origins, if there is one.
     fn report(&mut self, proxy: &Proxy, server: &Server, scopes: &[&Findings]) -> Option<String> {
         let mut off = None;
         let inherited = [
@@ -184,8 +184,8 @@ impl Converter<'_> {
         off
     }
 
-    /// Gives each server with `track` the check of the server that it follows. The agent probes a
-    /// check only once, however many names it has.
+    /// Adds origins for each server that has `track`, with a copy of the tracked server's checks.
+    /// The copies cause no extra probes, because origins with identical checks share them.
     fn add_trackers(&mut self, trackers: &[(&Proxy, &Server, String)]) -> Result<(), ConvertError> {
         let mut waiting: HashMap<&str, Vec<usize>> = HashMap::new();
         for (index, (.., target)) in trackers.iter().enumerate() {
@@ -248,7 +248,7 @@ fn full_name(proxy: &Proxy, name: &str) -> String {
     }
 }
 
-/// Returns the name of a server, or the names of all slots of a template.
+/// Returns the name of `server`, or the name of each server that a `server-template` line creates.
 fn slot_names(server: &Server) -> impl Iterator<Item = String> {
     let (first, last) = server.slots.unwrap_or((0, 0));
     (first..=last).map(|number| match server.slots {

@@ -20,9 +20,10 @@ use crate::remark::Remark;
 pub(super) struct RuleSet {
     /// The name of the option, such as `httpchk`.
     pub(super) option: Rc<str>,
-    /// The option's line, unless the section's own rules have replaced it, followed by the rules.
+    /// The `option` line, followed by the section's `http-check` or `tcp-check` rules. The `option`
+    /// line is absent if the section inherits the option but has its own rules.
     lines: Vec<Rc<Line>>,
-    /// The plan without and with `disable-on-404`.
+    /// The cached conversions of the rules: index 0 without `disable-on-404`, and index 1 with it.
     plans: [OnceCell<Plan>; 2],
 }
 
@@ -40,10 +41,10 @@ impl RuleSet {
     }
 }
 
-/// The connections of a check. All of them must pass.
+/// The connections that an HAProxy health check opens. The check passes only if all of them pass.
 pub(super) struct Plan {
     pub(super) connections: Vec<Connection>,
-    /// Whether the keys contain the name of the server or the backend.
+    /// Whether the converted keys contain a placeholder for the server's or the backend's name.
     pub(super) uses_names: bool,
     pub(super) findings: Findings,
 }
@@ -61,17 +62,17 @@ pub(super) enum Exchange {
     Steps(KeyValues),
     Http {
         keys: KeyValues,
-        /// The line of the request.
+        /// The configuration line that defines the HTTP request.
         line: usize,
         /// Whether the check expects the origin to reject the request as invalid.
         expects_400: bool,
     },
 }
 
-/// A `connect` rule.
+/// The parameters of an `http-check connect` or `tcp-check connect` rule.
 #[derive(Default)]
 pub(super) struct Connect {
-    /// The line of the rule, or `None` for the implicit connection.
+    /// The line of the `connect` rule, or `None` if HAProxy connects without an explicit rule.
     pub(super) line: Option<usize>,
     /// Whether the rule has the keyword `default`.
     is_default: bool,
@@ -120,7 +121,8 @@ impl Connect {
 }
 
 impl Plan {
-    /// Returns a plan with one implicit connection.
+    /// Creates a plan that performs `exchange` on one connection, without an explicit `connect`
+    /// rule.
     pub(super) fn single(exchange: Exchange, findings: Findings) -> Self {
         let connect = Connect::default();
         Self {
@@ -200,7 +202,7 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Reads a rule or an option, starting at its second word.
+    /// Parses one health check rule or `option` line. `words` starts at the line's second word.
     fn read(&mut self, words: &mut Words<'_>, findings: &mut Findings) -> Result<(), Remark> {
         let action = words
             .keyword()
@@ -251,7 +253,7 @@ impl Builder<'_> {
     }
 }
 
-/// The rules of one connection.
+/// The HAProxy check rules that have been parsed so far for one connection.
 #[derive(Default)]
 struct Draft {
     /// The line of the last rule, or 0 before the first rule.

@@ -25,12 +25,13 @@ const CHECK_OPTIONS: [&str; 11] = [
     "tcp-check",
 ];
 
-/// The settings of a section. A section starts as a clone of its `defaults`.
+/// The health check settings of an HAProxy section, such as a `backend`. A section starts with a
+/// copy of the settings of its `defaults` section.
 #[derive(Clone, Default)]
 pub(super) struct Proxy {
     pub(super) name: Rc<str>,
     pub(super) disabled: bool,
-    /// Without rules, a check only connects.
+    /// The section's health check option and rules. If this is `None`, a check only connects.
     pub(super) rules: Option<Rc<RuleSet>>,
     pub(super) disable_on_404: bool,
     pub(super) timeout_check: Option<Duration>,
@@ -38,22 +39,23 @@ pub(super) struct Proxy {
     pub(super) source: Option<SourceAddress>,
     default_server: Settings,
     pub(super) findings: Findings,
-    /// The findings that matter only for an HTTP check.
+    /// The conversion remarks that are reported only for servers with an HTTP check.
     pub(super) http_findings: Findings,
 }
 
-/// A section that is being read.
+/// Accumulates the settings and servers of an HAProxy section while its lines are parsed.
 pub(super) struct ProxyBuilder {
     pub(super) proxy: Proxy,
     servers: Vec<Server>,
-    /// `option` in a proxy section, or `type` in a `healthcheck` section.
+    /// The keyword that selects the kind of check: `type` in a `healthcheck` section, and `option`
+    /// in any other section.
     option_keyword: &'static str,
     /// The section's last option that selects a check.
     option: Option<Rc<Line>>,
     http_rules: Vec<Rc<Line>>,
     tcp_rules: Vec<Rc<Line>>,
     has_indentation: bool,
-    /// An unknown directive that looks like the start of a section.
+    /// The pending remark about an unknown directive that looks like the start of a new section.
     unknown_section: Option<Remark>,
 }
 
@@ -71,7 +73,8 @@ impl ProxyBuilder {
         }
     }
 
-    /// Reads `line`. Remarks that concern no origin go to `general`.
+    /// Parses one `line` of the section. Remarks that affect no specific origin are added to
+    /// `general`.
     pub(super) fn read(&mut self, line: Line, general: &mut Findings) {
         self.has_indentation |= line.is_indented;
         if super::keywords::is_unrelated(&line) {
@@ -96,7 +99,7 @@ impl ProxyBuilder {
         }
     }
 
-    /// Returns `false` if the directive is unknown.
+    /// Applies the directive in `line` to the section. Returns `false` if the directive is unknown.
     fn read_directive(&mut self, line: &Rc<Line>) -> bool {
         let proxy = &mut self.proxy;
         let findings = &mut proxy.findings;

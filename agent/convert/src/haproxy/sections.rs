@@ -18,18 +18,18 @@ pub(super) struct Config {
     /// The `backend` and `listen` sections.
     pub(super) backends: Vec<(Proxy, Vec<Server>)>,
     pub(super) healthchecks: HashMap<Rc<str>, Proxy>,
-    /// The findings about each `resolvers` section.
+    /// The conversion remarks about each `resolvers` section, by section name.
     pub(super) resolvers: HashMap<String, Findings>,
-    /// The findings that affect every origin.
+    /// The conversion remarks that affect every origin.
     pub(super) findings: Findings,
-    /// The findings that affect no origin, and are always reported.
+    /// The conversion remarks that affect no specific origin. They are always reported.
     pub(super) general: Findings,
 }
 
 /// The settings of the `global` section.
 #[derive(Default)]
 pub(super) struct Global {
-    /// The defaults for all servers.
+    /// The default TLS settings of all servers.
     pub(super) tls: Tls,
     pub(super) ca_base: Option<Rc<str>>,
     pub(super) crt_base: Option<Rc<str>>,
@@ -54,7 +54,8 @@ struct Reader {
     section: Section,
     last_defaults: Proxy,
     named_defaults: HashMap<Rc<str>, Proxy>,
-    /// The keyword of the current section, if that section is in a skipped branch.
+    /// The keyword of the current section, if the section starts in a conditional branch that is
+    /// assumed not to be taken.
     skipped_section: Option<String>,
 }
 

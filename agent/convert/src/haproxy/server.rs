@@ -12,7 +12,8 @@ use crate::remark::Remark;
 pub(super) struct Server {
     pub(super) line: usize,
     pub(super) name: Rc<str>,
-    /// The first and the last number that a template appends to the name.
+    /// The first and the last number that a `server-template` appends to the name, or `None` for a
+    /// plain `server` line.
     pub(super) slots: Option<(u64, u64)>,
     pub(super) address: Rc<str>,
     pub(super) settings: Settings,
@@ -54,7 +55,8 @@ impl Server {
     }
 }
 
-/// Reads the slots of a template: `3` for 1 to 3, or `5-7`.
+/// Parses the range of server numbers in a `server-template` line, such as `5-7`. A single count
+/// such as `3` means 1 to 3.
 fn slots(words: &mut Words<'_>) -> Result<(u64, u64), Remark> {
     let text = words.text("the template's prefix")?;
     let range = leading_number(&text).and_then(|(first, rest)| match rest.strip_prefix('-') {
@@ -97,8 +99,8 @@ pub(super) struct Settings {
     pub(super) findings: Findings,
 }
 
-/// Keywords that have no equivalent, the number of values of each, whether the check would give
-/// wrong verdicts without it, and the remedy.
+/// The `server` keywords that have no equivalent in Watchfire. Each tuple holds the keyword, its
+/// number of values, whether ignoring it could cause wrong verdicts, and the help text.
 const UNSUPPORTED: &[(&str, usize, bool, &str)] = &[
     ("agent-addr", 1, false, AGENT_HELP),
     ("agent-check", 0, false, AGENT_HELP),
@@ -156,12 +158,14 @@ impl Settings {
         self.findings = findings;
     }
 
-    /// Returns whether the check inherits TLS and the PROXY protocol from the traffic.
+    /// Returns whether the health check inherits the server's TLS and PROXY protocol settings. It
+    /// does so unless it has its own `port` or `addr`.
     pub(super) const fn check_follows_traffic(&self) -> bool {
         self.port.is_none() && self.addr.is_none()
     }
 
-    /// Continues after an invalid value, because a later keyword can still enable the check.
+    /// Parses all remaining server keywords in `words`. Continues after an invalid value, because a
+    /// later keyword can still enable the check.
     fn read_keywords(&mut self, words: &mut Words<'_>, findings: &mut Findings) {
         while let Some(keyword) = words.keyword() {
             if let Err(error) = self.read_keyword(keyword, words, findings) {
@@ -229,7 +233,7 @@ fn skip_keyword(keyword: &str, words: &mut Words<'_>, findings: &mut Findings) {
 /// The TLS settings of a server.
 #[derive(Clone, Default)]
 pub(super) struct Tls {
-    /// Whether the traffic uses TLS.
+    /// Whether HAProxy uses TLS for regular traffic to the server (the `ssl` keyword).
     pub(super) ssl: bool,
     pub(super) check_ssl: Option<bool>,
     pub(super) check_sni: Option<Rc<str>>,
@@ -241,7 +245,7 @@ pub(super) struct Tls {
     pub(super) certificate: Option<Rc<str>>,
     pub(super) requires_tls13: Option<bool>,
     pub(super) resumption: Option<bool>,
-    /// The findings that matter only if the check uses TLS.
+    /// The conversion remarks that are reported only if the check uses TLS.
     pub(super) findings: Findings,
 }
 
@@ -333,7 +337,7 @@ pub(super) fn read_verify(words: &mut Words<'_>) -> Result<bool, Remark> {
     Ok(value != "none")
 }
 
-/// The local end of a connection, from `source`.
+/// The local address and interface that HAProxy's `source` keyword selects for connections.
 #[derive(Clone, Default)]
 pub(super) struct SourceAddress {
     pub(super) address: Option<Rc<str>>,

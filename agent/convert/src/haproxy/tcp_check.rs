@@ -18,13 +18,15 @@ pub(super) struct Steps {
     reply: Reply,
 }
 
-/// The `expect` rules since the last `send` rule. HAProxy matches each against the whole reply,
-/// whereas a step continues after the previous match.
+/// Tracks the `expect` rules since the last `send` rule, so that two of them can be merged. HAProxy
+/// matches each rule against the whole reply, whereas a Watchfire step searches only after the
+/// previous match.
 #[derive(Default)]
 enum Reply {
     #[default]
     Unmatched,
-    /// One rule, with its pattern as an unanchored regular expression.
+    /// Exactly one `expect` rule was read, and it can be merged with the next. The value is its
+    /// pattern as an unanchored regular expression.
     Combinable(String),
     Complete,
 }
@@ -97,7 +99,8 @@ impl Steps {
         Ok(())
     }
 
-    /// Returns the step for `expect`, and its pattern as an unanchored expression if possible.
+    /// Converts `expect` to a `send-expect` step. Also returns the rule's pattern as an unanchored
+    /// regular expression, if it can be written as one.
     fn convert(&self, expect: &Expect) -> Result<(Toml, Option<String>), Remark> {
         match expect.kind.as_str() {
             _ if expect.is_negated => Err(expect.unsupported(NEGATED_HELP)),
@@ -131,7 +134,8 @@ impl Steps {
         }
     }
 
-    /// Returns the keys, or `None` if the check only connects.
+    /// Converts the steps to origin keys. Returns `None` if no step expects a reply, in which case
+    /// the check only connects.
     pub(super) fn into_keys(self, findings: &mut Findings) -> Option<KeyValues> {
         if !self.expects_anything {
             if !self.steps.is_empty() {

@@ -1,5 +1,5 @@
-//! The keys and remarks that lines become. `agent/tests/agent/convert.rs` compares them with the
-//! behaviour of a real HAProxy.
+//! Tests the origin keys and remarks that HAProxy configuration lines are converted to.
+//! `agent/tests/agent/convert.rs` compares the results with the behaviour of a real HAProxy.
 
 use proptest::prelude::*;
 

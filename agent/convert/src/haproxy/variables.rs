@@ -11,15 +11,16 @@ use crate::remark::ConvertError;
 /// configuration that exceeds the limit is rejected.
 const EXPANSION_BYTES: usize = 16 << 20;
 
-/// Returns the value of an environment variable.
+/// A function that looks up an environment variable by name.
 pub(super) type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The variables at one line of the configuration.
+/// The environment variables as HAProxy would see them at the current line of the configuration.
 pub(super) struct Variables<'a> {
     env: Env<'a>,
-    /// The variables that directives have changed. An error names the variable that is missing.
+    /// The variables that directives such as `setenv` have changed. `Err` means that the variable
+    /// has no value, and holds the name of the unset variable that is the cause.
     changed: HashMap<String, Result<String, String>>,
-    /// The variables that an uncertain branch changes.
+    /// The variables that are changed under an `.if` condition whose result is uncertain.
     doubts: HashMap<String, Doubt>,
     /// Whether `resetenv` has removed the environment.
     is_reset: bool,
@@ -51,7 +52,8 @@ impl<'a> Variables<'a> {
         Some(value)
     }
 
-    /// Returns the variable that must be set for the variable `name` to have a value.
+    /// Returns the name of the unset variable that causes `name` to have no value. The result is
+    /// `name` itself, unless `setenv` defined `name` from another unset variable.
     pub(super) fn missing(&self, name: String) -> String {
         match self.changed.get(&name) {
             Some(Err(cause)) => cause.chars().take(256).collect(),

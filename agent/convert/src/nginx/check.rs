@@ -14,7 +14,8 @@ pub(super) struct Check {
     pub(super) port: Option<u16>,
     /// Whether the check uses TLS without SNI.
     pub(super) omits_sni: bool,
-    /// The reason why the check would give wrong verdicts.
+    /// The reason why the converted check could give wrong verdicts. If it is set, the origins that
+    /// use the check are commented out.
     pub(super) defect: Option<String>,
 }
 
@@ -39,7 +40,7 @@ impl Check {
     }
 }
 
-/// Returns one element of the key `steps`.
+/// Creates the `send-expect` step `{ verb = text }`, for the origin key `steps`.
 pub(super) fn text_step(verb: &str, text: impl Into<Toml>) -> Toml {
     Toml::Table(Table::from_iter([(verb.to_owned(), text.into())]))
 }

@@ -14,11 +14,11 @@ use super::report::Report;
 use super::syntax::{Directive, Lexer, Statement, syntax_error};
 use crate::remark::ConvertError;
 
-/// The deepest nesting of blocks and included files, taken together.
+/// The maximum nesting depth of blocks and included files, counted together.
 const DEPTH_MAX: usize = 64;
-/// The most paths that `include` directives may open or compare with a pattern.
+/// The maximum number of paths that `include` directives may open or compare with a pattern.
 const INCLUDE_PATHS_MAX: usize = 1_000_000;
-/// The most bytes in included files. A file counts each time that it is included.
+/// The maximum total size of included files, in bytes. A file counts each time that it is included.
 const INCLUDED_BYTES_MAX: usize = 64 << 20;
 
 const DUMP_HEADER: &str = "# configuration file ";
@@ -58,7 +58,8 @@ struct File {
 /// The input and the files that it includes, in the order of their line numbers.
 pub(super) struct Files {
     files: Vec<File>,
-    /// The index of each file of an `nginx -T` dump. It is empty for any other input.
+    /// The index in `files` of each file in an `nginx -T` dump, by path. The map is empty if the
+    /// input is not a dump.
     dumped: BTreeMap<String, usize>,
     from_disk: HashMap<PathBuf, usize>,
     /// The directory that relative paths start from.
@@ -117,8 +118,9 @@ impl Files {
         })
     }
 
-    /// Returns the line of the input that leads to `line`. If `line` is in a dumped or included
-    /// file, also returns its position there as `FILE:LINE`.
+    /// Maps `line`, in the numbering that all files share, to a line of the top-level input. If
+    /// `line` is in an included file or in a file of an `nginx -T` dump, also returns its
+    /// `FILE:LINE` position.
     pub(super) fn locate(&self, line: usize) -> (usize, Option<String>) {
         let index = self.files.partition_point(|file| file.first_line <= line);
         if index <= 1 {
@@ -159,7 +161,8 @@ impl Files {
         self.parse_block(&mut lexer, None, nesting, into, report)
     }
 
-    /// Parses up to the end of the block that starts at `opened_at`, or else of the file.
+    /// Parses directives into `into` until the block that was opened on line `opened_at` ends. If
+    /// `opened_at` is `None`, parses until the end of the file.
     fn parse_block(
         &mut self,
         lexer: &mut Lexer<'_>,

@@ -9,15 +9,15 @@ use super::syntax::{Directive, parse_number};
 use super::tracking::Scope;
 use crate::keys::{KeyValues, hex, literally, statuses, step};
 
-/// The tests of one `match` block.
+/// The converted response conditions of one NGINX Plus `match` block.
 #[derive(Default)]
 pub(super) struct Match {
-    /// The tests of an HTTP response.
+    /// The origin keys that specify the expected HTTP response.
     pub(super) keys: KeyValues,
-    /// The steps of a `stream` check.
+    /// The `send` step of a check in a `stream` block, if there is one.
     pub(super) send: Option<Toml>,
     pub(super) expect: Option<Toml>,
-    /// The reason why the converted tests would give wrong verdicts.
+    /// The reason why the converted `match` block could give wrong verdicts, if there is one.
     pub(super) defect: Option<String>,
 }
 
@@ -52,7 +52,8 @@ fn only<'a>(scope: &Scope<'a>, name: &str, report: &mut Report) -> Option<&'a Di
     Some(first)
 }
 
-/// Sets `expect`. A block without `status` accepts every status.
+/// Converts the `status` directive of a `match` block to the `expect` key. A block without that
+/// directive accepts every status.
 fn read_status(scope: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
     let (mut ranges, mut is_negated) = (Vec::new(), true);
     if let Some(directive) = only(scope, "status", report) {
@@ -69,7 +70,8 @@ fn read_status(scope: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
     keys.set("expect", statuses(|code| is_listed(code) != is_negated));
 }
 
-/// Sets `expect_headers`, and `down_at_once_headers` for the negated tests.
+/// Converts the `header` directives of a `match` block to the `expect_headers` key. Negated
+/// conditions become `down_at_once_headers`.
 fn read_headers(scope: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
     let (mut required, mut forbidden) = (Table::new(), Table::new());
     for directive in scope.own("header") {

@@ -114,7 +114,8 @@ fn convert(
     Ok(converted)
 }
 
-/// Explains why a configuration that proxies requests without `upstream` blocks has no origins.
+/// Adds a remark for each directive such as `proxy_pass`, to explain why a configuration without
+/// `upstream` blocks yields no origins.
 fn report_passes(directives: &[Directive], report: &mut Report) {
     for directive in directives {
         if directive.name.ends_with("_pass") {

@@ -18,7 +18,7 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);
 const DEFAULT_STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_UDP_PAYLOAD: &str = "nginx health check";
 
-/// The most `proxy_set_header` directives that one check reads.
+/// The maximum number of `proxy_set_header` directives that are converted for one check.
 const HEADER_DIRECTIVES_MAX: usize = 64;
 
 /// The name prefixes of the variables that describe a client, which a health check does not have.
@@ -118,7 +118,8 @@ impl<'a> HealthCheckReader<'a, '_> {
         self.report.value(directive, parse)
     }
 
-    /// Sets the keys of a check in a location, and returns its timeout.
+    /// Sets the keys of a `health_check` in an HTTP `location` block, and returns the check's
+    /// timeout.
     fn read_http(&mut self, parameters: &mut Parameters<'a>) -> Duration {
         let is_grpc = self.tests.is_none() && parameters.flag("type=grpc");
         let keepalive_time = parameters.value("keepalive_time", parse_time);

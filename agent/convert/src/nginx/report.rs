@@ -5,28 +5,32 @@ use std::collections::BTreeSet;
 use super::syntax::{Directive, Word};
 use crate::remark::Remark;
 
-/// The most arguments that are examined in a directive that many checks can inherit.
+/// The maximum number of arguments that are examined in one directive. The limit bounds the work,
+/// because many checks can inherit the same directive.
 pub(super) const ARGUMENTS_MAX: usize = 16;
 
 pub(super) const SET_KEYS: &str = "set origin keys that have the same effect";
 
 #[derive(Default)]
 pub(super) struct Report {
-    /// A set, because many checks can inherit one directive.
+    /// The line, message and help text of each remark. The set removes the duplicates that arise
+    /// when many checks inherit one directive.
     remarks: BTreeSet<(usize, String, String)>,
     /// The first reason why the check that is being converted would give wrong verdicts.
     pub(super) defect: Option<String>,
-    /// The size of the arguments that were read. An inherited one counts once for each check.
+    /// The total size of the directive arguments that were read, in bytes. An inherited argument
+    /// counts once for each check.
     pub(super) argument_bytes: usize,
 }
 
 impl Report {
-    /// Reports a difference that leaves the verdicts intact.
+    /// Records a remark about a difference from nginx that does not affect verdicts.
     pub(super) fn warn(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {
         self.remarks.insert((line, what.into(), help.into()));
     }
 
-    /// Reports a difference that can change a verdict, so that the origins are commented out.
+    /// Records a remark about a difference from nginx that can change a verdict. The affected
+    /// origins are commented out.
     pub(super) fn reject(&mut self, line: usize, what: impl Into<String>, help: &str) {
         let what = what.into();
         self.warn(

@@ -14,15 +14,16 @@ use super::tracking::{Parameters, Scope};
 use super::upstream::{Upstream, report_resolver};
 use crate::remark::ConvertError;
 
-/// Directives beside `health_check` that apply only to clients. A `*` matches any ending.
+/// The directives that can share a block with `health_check` but affect only client requests. A
+/// trailing `*` matches any suffix.
 const CLIENT_DIRECTIVES: &str = "access_log add_header add_trailer alias allow auth_* break \
     charset chunked_transfer_encoding client_* default_type deny error_log error_page expires \
     gzip* if include index internal js_* keepalive_* limit_* listen location log_* preread_* \
     real_ip_* resolver* return rewrite root satisfy send_timeout sendfile server_name set \
     set_real_ip_from ssl_* status_zone sub_filter* tcp_no* try_files";
 
-/// Directives of modules such as `proxy` that cannot change a verdict, without the module's name.
-/// The TLS directives are here because they have no effect on a check without TLS.
+/// The directives of modules such as `proxy` that cannot change a verdict, listed without the
+/// module prefix. The TLS directives are listed because they have no effect on a check without TLS.
 const NEUTRAL_SUFFIXES: &str = "buffer* busy_buffers_size cache* cookie_* download_rate \
     force_ranges half_close headers_hash_* hide_header ignore_* intercept_errors limit_rate \
     max_temp_file_size next_upstream* no_cache pass_header pass_request_* pass_trailers \
@@ -156,7 +157,8 @@ impl<'a, 'b> Section<'a, 'b> {
         Ok(())
     }
 
-    /// Records how a block connects to the upstream at `index`, for the fallback check.
+    /// Records how the block `scope` connects to the upstream at `index`. An upstream without a
+    /// health check derives its default check from this information.
     fn record_use(&mut self, scope: &Scope<'_>, pass: &Pass<'_>, index: Option<usize>) {
         let listeners = scope.own("listen");
         let is_udp = |listen: &Directive| listen.args.iter().any(|word| word.text == "udp");

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::remark::ConvertError;
 
-/// The longest argument. nginx's own limit is 4 KiB, before invalid UTF-8 is replaced.
+/// The maximum length of a directive's argument, in bytes. It exceeds nginx's own limit of 4 KiB,
+/// because replacing invalid UTF-8 can lengthen an argument.
 pub(super) const WORD_BYTES_MAX: usize = 16 << 10;
 
 /// A directive's name or argument, without quotes and escapes.
@@ -209,7 +210,8 @@ pub(super) fn syntax_error(line: usize, what: impl Into<String>) -> ConvertError
     )
 }
 
-/// Replaces nginx's escapes. Any other backslash stays, so regular expressions keep theirs.
+/// Decodes nginx's backslash escapes. An unknown escape keeps its backslash, so that regular
+/// expressions remain intact.
 fn unescape(mut raw: &[u8]) -> String {
     let mut bytes = Vec::with_capacity(raw.len());
     loop {

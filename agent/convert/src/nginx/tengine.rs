@@ -144,7 +144,8 @@ fn read_http(upstream: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
     );
 }
 
-/// Returns the keys of an `http` check that sends `request`, if there is such a check.
+/// Converts the raw HTTP `request` to the keys of an `http` check. Returns `None` if an `http`
+/// check cannot send that request.
 fn parse_request(request: &str, may_reuse: bool) -> Option<KeyValues> {
     const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE"];
     let (head, body) = request.split_once("\r\n\r\n")?;

@@ -359,7 +359,8 @@ fn tengine_checks_are_converted() {
     assert_rejected(&tengine("check interval=3s;"), 2, "interval=3s");
 }
 
-/// A configuration without remarks. Each line is a statement, and all blocks are part of a check.
+/// An nginx configuration that converts without remarks. It has one statement per line, and every
+/// block affects a health check.
 const CHECKED: &str = r#"upstream a {
 server 192.0.2.1 weight=2;
 check interval=1000 type=http;

@@ -9,7 +9,8 @@ use std::collections::{BTreeSet, HashMap};
 use super::report::Report;
 use super::syntax::{Directive, Word};
 
-/// The directives of one block, and the blocks around it.
+/// The directives of one nginx block, with a link to the enclosing block. It tracks which
+/// directives the converter has consumed.
 pub(super) struct Scope<'a> {
     parent: Option<&'a Scope<'a>>,
     by_name: HashMap<&'a str, Group<'a>>,
@@ -45,8 +46,8 @@ impl<'a> Scope<'a> {
         })
     }
 
-    /// Returns the directives called `name` in the innermost block that has any. Also consumes
-    /// the directives that they override.
+    /// Returns the directives called `name` from the innermost enclosing block that has any. Marks
+    /// them as consumed, along with the overridden directives in outer blocks.
     pub(super) fn inherited(&self, name: &str) -> &[&'a Directive] {
         let outer = self.parent.map_or(&[][..], |parent| parent.inherited(name));
         match self.own(name) {
@@ -95,7 +96,7 @@ pub(super) struct Parameters<'a> {
 }
 
 impl<'a> Parameters<'a> {
-    /// Starts after the first `positional` arguments.
+    /// Collects the parameters of `directive`, skipping its first `positional` arguments.
     pub(super) fn new(directive: &'a Directive, positional: usize) -> Self {
         Self {
             directive,

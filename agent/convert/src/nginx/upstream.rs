@@ -24,7 +24,7 @@ pub(super) struct Upstream<'a> {
     pub(super) name: &'a str,
     pub(super) servers: Vec<Server<'a>>,
     pub(super) checks: Vec<Check>,
-    /// The reason why no origin of this upstream would get correct verdicts.
+    /// The reason to comment out all origins of this upstream, if their verdicts could be wrong.
     pub(super) defect: Option<String>,
     /// Whether a server is resolved by the `resolver` of the enclosing block.
     pub(super) needs_outer_resolver: bool,
@@ -117,8 +117,9 @@ impl<'a> Upstream<'a> {
         }
     }
 
-    /// Returns the check for an upstream that has none in nginx. The protocol and the paths of
-    /// its servers are unknown, so only a connection attempt cannot fail on a healthy server.
+    /// Returns the default check for an upstream that has no health check in nginx. The check only
+    /// connects, because the servers' protocol is unknown and a guessed request could fail on a
+    /// healthy server.
     pub(super) fn fallback_check(&self, report: &mut Report) -> Check {
         let mut check = Check::default();
         if let Some(line) = self.udp_listener.filter(|_| !self.has_tcp_listener) {

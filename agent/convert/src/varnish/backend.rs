@@ -9,7 +9,7 @@ use crate::findings::Findings;
 use crate::keys::{KeyValues, join};
 use crate::remark::ConvertError;
 
-/// The attributes that affect only traffic.
+/// The VCL backend attributes that affect only regular traffic, and not probes.
 const UNRELATED: &[&str] = &[
     "always_use_host_header",
     "between_bytes_timeout",
@@ -152,7 +152,8 @@ fn read_host_header(
     }
 }
 
-/// Converts the attributes that put something between the connection and the request.
+/// Converts the backend's `.proxy_header`. Comments out the origin if the backend has `.via`,
+/// `.authority` or `.preamble`, which have no equivalent.
 fn read_route(
     backend: &Block<'_>,
     keys: &mut KeyValues,
@@ -208,7 +209,8 @@ fn parse_port(service: &str) -> Option<u16> {
     }
 }
 
-/// Converts the TLS attributes of Varnish Enterprise, which sends and verifies `name`.
+/// Converts the TLS attributes of a Varnish Enterprise backend. `name` is the host name for SNI and
+/// for certificate verification.
 fn read_enterprise_tls(
     backend: &Block<'_>,
     name: &str,

@@ -11,8 +11,8 @@ use crate::findings::Findings;
 use crate::keys::{KeyValues, Timing, add_header};
 use crate::remark::ConvertError;
 
-/// The number of distinct headers after which `.request` is not read further. A check accepts
-/// fewer, so such an origin is commented out.
+/// The maximum number of distinct headers that are parsed from a VCL probe's `.request`. A check
+/// accepts fewer headers, so an origin that reaches this limit is commented out.
 const HEADERS_READ: usize = 64;
 
 const REQUEST_HELP: &str = "set method, path, host, headers and body by hand";
@@ -154,7 +154,7 @@ fn read_request(
     }
 }
 
-/// Converts the first `length` bytes of `rest`, which is the text after the headers.
+/// Sets the `body` key to the first `length` bytes of `rest`, the request text after the headers.
 fn read_body(
     rest: &str,
     length: Option<usize>,

@@ -156,7 +156,8 @@ fn single<'a>(words: &[&'a str]) -> Option<&'a str> {
     words.first().copied().filter(|_| words.len() == 1)
 }
 
-/// Parses the declarations, and adds a remark to `out` for each statement that may hide one.
+/// Parses the backend and probe declarations in `tokens`. Adds a remark to `out` for each skipped
+/// statement, such as `include`, that may contain further declarations.
 pub(super) fn parse<'a>(
     tokens: &'a [Token],
     out: &mut Converted,

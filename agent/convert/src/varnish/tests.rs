@@ -212,7 +212,7 @@ fn invalid_vcl_is_an_error_with_a_line() {
     }
 }
 
-/// Programs with one attribute per line. A line that is indented is inside a block.
+/// Sample VCL programs with one attribute per line. An indented line is inside a block.
 const SAMPLES: [&str; 3] = [
     "backend b {\n .host = \"a\";\n .probe = {\n .url = \"/\";\n .threshold = 2;\n }\n }",
     "probe p {\n .request = \"GET / HTTP/1.0\";\n }\nbackend b {\n .probe = p;\n .host = \"a\";\n }",
@@ -220,7 +220,7 @@ const SAMPLES: [&str; 3] = [
 ];
 
 proptest! {
-    /// Inserts the attribute at each position of a sample in turn.
+    /// Inserts an unknown attribute at each position of a sample VCL program in turn.
     #[test]
     fn an_unknown_attribute_always_has_a_remark_with_its_line(
         sample in prop::sample::select(&SAMPLES[..]),

@@ -2,7 +2,7 @@
 
 use crate::remark::ConvertError;
 
-/// One word and its line.
+/// A VCL token with its line number.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Token {
     pub(super) line: usize,
@@ -11,15 +11,15 @@ pub(super) struct Token {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Text {
-    /// A name or a number with its unit; a dot in front of an attribute is a word of
-    /// its own.
+    /// An identifier, or a number with its unit. The dot before an attribute name is a separate
+    /// token.
     Word(String),
-    /// What stood in quotes.
+    /// The content of a string literal, without its delimiters.
     Quoted(String),
     Sign(char),
 }
 
-/// The words of a program. Comments and inline C are none.
+/// Splits the VCL source `text` into tokens. Skips comments and inline C.
 pub(super) fn read(text: &str) -> Result<Vec<Token>, ConvertError> {
     let mut reader = Reader {
         rest: text,
@@ -102,7 +102,8 @@ impl<'a> Reader<'a> {
         self.rest = rest;
     }
 
-    /// What stands between an opening of so many bytes and its end.
+    /// Consumes an opening delimiter of `opening` bytes and all text through `end`. Returns the
+    /// text between the delimiters. `what` names the construct in the error if `end` is missing.
     fn until(&mut self, opening: usize, end: &str, what: &str) -> Result<&'a str, ConvertError> {
         let inner = &self.rest[opening..];
         let length = inner.find(end).ok_or_else(|| {
