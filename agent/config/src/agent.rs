@@ -43,8 +43,9 @@ pub struct AgentConfig {
     pub name: String,
     /// Whether `name` is the host name, because the file does not set `node.name`.
     pub is_host_name: bool,
-    /// The errors from detecting the node name and the gossip address on this host. They prevent a
-    /// start, but a client that needs only a path from the file can ignore them.
+    /// The errors from detecting this host's node name and gossip address. They prevent the agent
+    /// from starting. A subcommand that only needs a path from `agent.toml`, such as the admin
+    /// socket's, can ignore them.
     pub host_errors: Vec<ConfigError>,
     /// The agent's weight in rendezvous hashing. An agent with capacity 0 owns no checks.
     pub capacity: u16,
@@ -81,11 +82,12 @@ pub struct AgentConfig {
     pub agent_check_listen: Option<SocketAddr>,
     /// The socket for failure reports, if it is enabled.
     pub reports: Option<ReportsConfig>,
-    /// Origins files or patterns, relative to [`AgentConfig::base_dir`].
+    /// The paths or glob patterns of the origins files, relative to [`AgentConfig::base_dir`].
     pub origins: Vec<String>,
     /// The control plane from which the agent fetches additional origins, if one is configured.
     pub remote: Option<Remote>,
-    /// The running proxies whose servers are followed as origins.
+    /// The running proxies that the agent polls for their server lists, to check those servers as
+    /// origins.
     pub proxy_sources: Vec<ProxySource>,
     /// The limits on each tenant's checks.
     pub quotas: Quotas,
@@ -176,9 +178,9 @@ struct Raw {
 }
 
 impl Raw {
-    /// Returns whether the file has `node.name`, `gossip.bind`, `[table]` and `[origins]`. Every
-    /// file for the first release has all four, and in such a file an omitted `table.group` or
-    /// `origins.files` must keep meaning "none".
+    /// Returns whether `agent.toml` is an explicit file, which is one that has `node.name`,
+    /// `gossip.bind`, `[table]` and `[origins]`. Every file for the first release has all four, so
+    /// in such a file an omitted `table.group` or `origins.files` must keep meaning "none".
     const fn is_explicit(&self) -> bool {
         self.node.name.is_some()
             && self.gossip.bind.is_some()
@@ -256,7 +258,8 @@ struct RawOrigins {
 }
 
 impl RawOrigins {
-    /// Returns the patterns of the origins files. `is_explicit` is [`Raw::is_explicit`].
+    /// Returns `origins.files`, or its default relative to the directory `base`. `is_explicit` is
+    /// the result of [`Raw::is_explicit`].
     fn file_patterns(&self, base: &Path, is_explicit: bool) -> Vec<String> {
         let is_remote_only = is_explicit && self.remote.is_some();
         match &self.files {
@@ -279,7 +282,8 @@ impl RawOrigins {
 
 impl AgentConfig {
     /// Returns a function that gives the reason why this agent cannot probe a check, or `None` if
-    /// it can. The function applies the address policy and this host's current abilities.
+    /// it can. The function considers the address policy, and whether this host currently supports
+    /// the check's egress settings and protocol.
     pub fn refusal_checker(&self) -> impl Fn(&CheckSpec) -> Option<Refusal> {
         let ability = Ability::new(&self.probe);
         move |spec| refusal_reason(&self.policy, &ability, spec)

@@ -27,7 +27,8 @@ pub struct Cost {
     pub networks: usize,
     /// The number of distinct host names, which the agent resolves at run time.
     pub names: usize,
-    /// Checks with `addresses = "each"`. The other fields count each of them as one address.
+    /// The number of checks with `addresses = "each"`. The other fields count each such check as if
+    /// it had one address.
     pub per_address: usize,
     /// The checks grouped by kind and timing, with the slowest failure detection first.
     pub classes: Vec<CostClass>,

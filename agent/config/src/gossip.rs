@@ -32,11 +32,12 @@ pub struct GossipConfig {
     pub bind: SocketAddr,
     /// The address that other members use to reach this agent. The default is `bind`.
     pub advertise: SocketAddr,
-    /// The IP addresses in `gossip.join`. The agent never forgets these seed members.
+    /// The seed members that `gossip.join` lists by IP address. The agent never forgets them.
     pub join: Vec<SocketAddr>,
     /// The DNS names in `gossip.join`, which the running agent resolves.
     pub join_names: Vec<JoinName>,
-    /// The settings that selected the address, if the file does not specify it.
+    /// The settings with which the gossip address was detected, or `None` if `agent.toml` specifies
+    /// the address.
     pub detection: Option<Detection>,
     /// The file with the POP's gossip keys, or `None` if gossip is not encrypted.
     pub key_file: Option<PathBuf>,
@@ -62,7 +63,8 @@ impl GossipConfig {
         self.detection.as_ref()?.selector.as_ref()
     }
 
-    /// Returns the detected address, or `None` if the file specifies the address.
+    /// Returns the automatically detected gossip address, or `None` if `agent.toml` specifies the
+    /// address.
     pub fn detected_ip(&self) -> Option<IpAddr> {
         let is_wildcard = self.bind.ip().is_unspecified();
         let detected = if is_wildcard {
@@ -162,8 +164,8 @@ pub(super) struct RawGossip {
     datagram_bytes: Option<Spanned<usize>>,
 }
 
-/// Validates the section, and detects the address if the file does not specify it. `running` is the
-/// configuration of the running agent, whose detected address a reload keeps.
+/// Validates the `[gossip]` section, and detects the gossip address if the section does not specify
+/// it. On a reload, `running` is the active configuration, whose detected address is kept.
 ///
 /// If the detection fails, the error is appended to `host_errors` and the address is a wildcard.
 pub(super) fn parse_gossip_config(
@@ -276,7 +278,8 @@ impl RawGossip {
         Ok(Some(addr))
     }
 
-    /// Returns `None` if `bind` and `advertise` leave no address to detect.
+    /// Returns the settings for detecting the gossip address, or `None` if `bind` and `advertise`
+    /// already specify the address.
     fn parse_detection(
         &self,
         source: &Source,

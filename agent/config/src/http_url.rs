@@ -18,7 +18,7 @@ pub struct HttpUrl {
     authorization: Option<HeaderValue>,
 }
 
-/// Why a text is not an [`HttpUrl`]. The messages never quote the text.
+/// The reason why a string is not a valid [`HttpUrl`]. The messages never quote the string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HttpUrlError {
     /// The scheme is missing, or is neither `http` nor `https`.
@@ -107,8 +107,9 @@ impl HttpUrl {
         format!("{scheme}://{host}:{}", self.port())
     }
 
-    /// Returns whether secrets for this URL may follow a redirect to `target`. They may if
-    /// the scheme, host and port are equal, or if `target` is the same host's HTTPS port.
+    /// Returns whether the credentials for this URL may also be sent to the redirect `target`. That
+    /// is allowed if the scheme, host and port are equal, or if `target` is the same host's HTTPS
+    /// port.
     pub fn shares_secrets_with(&self, target: &Self) -> bool {
         let (from, to) = (
             (self.is_tls(), self.port()),

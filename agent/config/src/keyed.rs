@@ -15,7 +15,8 @@ use crate::url_key::{self, URL};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct KeyTable {
     entries: Vec<(Spanned<String>, Spanned<Value>)>,
-    /// The keys that a valid `url` stands for, each with the position of the URL.
+    /// The keys that a valid `url` key implies, such as `kind` and `address`. Each value has the
+    /// URL's position in the file.
     implied: Vec<(&'static str, Spanned<Value>)>,
     /// A Bloom filter with the [`bloom_bit`] of each key. It speeds up lookups, most of which are
     /// for absent keys.

@@ -25,7 +25,7 @@ use super::source::{ConfigError, Source};
 use super::toml_value::{to_key_value, total_string_bytes};
 use super::url_key::{self, URL};
 
-/// The keys that every kind of check has, beside name and address.
+/// The origin keys that every kind of check accepts, in addition to `name` and `address`.
 const COMMON: &[&str] = &[
     "addresses",
     "kind",
@@ -143,8 +143,8 @@ impl NamedChecks {
         }
     }
 
-    /// Returns the name and the keys of the named check that the `use` key in `by` selects, or
-    /// `None` if `by` has no such key.
+    /// Returns the name and the keys of the `[check.NAME]` table that the `use` key of the table
+    /// `by` refers to. Returns `None` if `by` has no `use` key.
     fn resolve_use_key<'a>(
         &'a self,
         source: &Source,
@@ -186,11 +186,11 @@ const ORIGIN_LEVEL_KEYS: [&str; 4] = ["name", "tenant", "combine", USE];
 /// The level of the configuration at which a layer of keys is defined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyLevel {
-    /// The keys of the check itself, or of a named check that it uses. The check must consume every
-    /// one of them.
+    /// The keys of the check itself, or of a named check that it uses. Each key must be valid for
+    /// the check's kind.
     Check,
-    /// The keys that an origin sets for all of its checks. At least one check must consume each
-    /// key.
+    /// The keys that an origin sets for all of its checks. Each key must be valid for at least one
+    /// of those checks.
     Origin,
     /// The `[defaults]` table of the origins file.
     File,
@@ -209,8 +209,8 @@ pub(super) struct InheritedKeys<'a> {
     pub(super) expanded_bytes: &'a Cell<usize>,
 }
 
-/// The layers of keys that define one check, in order of precedence, and the keys that the parser
-/// has consumed.
+/// The TOML tables (layers) that supply the keys of one check, in order of precedence. Also tracks
+/// which keys the parser has consumed.
 pub(super) struct Layers<'a> {
     source: &'a Source,
     origin: &'a Spanned<RawOrigin>,
@@ -230,8 +230,8 @@ pub(super) struct Layers<'a> {
 }
 
 impl<'a> Layers<'a> {
-    /// Collects the layers for `check`, which is one `[[origin.check]]` of `origin`. If `check` is
-    /// `None`, the origin's own keys define its only check.
+    /// Collects the TOML tables that supply the keys of `check`, which is one `[[origin.check]]` of
+    /// `origin`. If `check` is `None`, the origin's own keys define its only check.
     pub(super) fn new(
         source: &'a Source,
         origin: &'a Spanned<RawOrigin>,
@@ -277,8 +277,8 @@ impl<'a> Layers<'a> {
         })
     }
 
-    /// Collects the layers for a reference address, which inherits neither defaults nor named
-    /// checks.
+    /// Creates the key lookup for a `[[reference]]` table, which inherits no keys from defaults or
+    /// named checks.
     pub(super) fn for_reference(
         source: &'a Source,
         reference: &'a Spanned<RawOrigin>,
@@ -323,7 +323,7 @@ impl<'a> Layers<'a> {
         misspelt.unwrap_or_else(|| self.check_error(&format!("missing field `{key}`"), hint))
     }
 
-    /// Validates the `url` of each layer that has one.
+    /// Validates the `url` key in each of the tables that supply this check's keys.
     pub(super) fn validate_urls(&mut self) -> Result<(), ConfigError> {
         self.taken.take(URL);
         for (_, table) in &self.tables {
@@ -381,7 +381,8 @@ impl<'a> Layers<'a> {
         self.tables[layer].1.has(key)
     }
 
-    /// Rejects the first key of the check that the parser has not consumed.
+    /// Fails if the check has a key that the parser has not consumed, which means that the key is
+    /// unknown or does not apply to `kind`.
     ///
     /// A key that the origin sets for all of its checks only has to be consumed by one of them.
     /// `taken` accumulates the keys that the origin's checks have consumed, and the origin's keys

@@ -24,11 +24,11 @@ pub struct NatsConfig {
     pub servers: Vec<NatsServer>,
     /// The subject that events are published to.
     pub subject: String,
-    /// A user JWT with its NKey seed.
+    /// The file that contains a NATS user JWT and its NKey seed.
     pub credentials_file: Option<PathBuf>,
-    /// An NKey seed without a JWT.
+    /// The file that contains an NKey seed, for authentication without a JWT.
     pub nkey_file: Option<PathBuf>,
-    /// The certificates to trust instead of the system's.
+    /// The file with the CA certificates to trust instead of the system's.
     pub ca_file: Option<PathBuf>,
     /// The TLS client certificate, if one is configured.
     pub identity: Option<NatsIdentity>,
@@ -42,7 +42,8 @@ pub struct NatsConfig {
 pub struct NatsServer {
     /// The URL without its credentials.
     pub address: ServerAddr,
-    /// The credentials from this URL, or from the first URL that has any.
+    /// The credentials from this server's URL. If the URL has none, they come from the first URL in
+    /// `events.nats.servers` that has credentials.
     pub login: Option<NatsLogin>,
 }
 

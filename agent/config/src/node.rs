@@ -73,8 +73,8 @@ pub(super) fn host_name() -> String {
     )
 }
 
-/// Verifies that the host name `name` can serve as the node name. If `joins_others` is true, it
-/// must not be a placeholder that other servers may have too.
+/// Verifies that the host name `name` can serve as the node name. If the agent joins other members
+/// (`joins_others`), a placeholder such as `localhost` is rejected, because it may not be unique.
 pub(super) fn check_host_name(
     source: &Source,
     name: &str,

@@ -26,7 +26,7 @@ const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// they require a named check.
 const RESERVED_KEYS: [&str; 5] = ["name", "address", "addresses", "url", "use"];
 
-/// A running proxy whose servers are origins.
+/// The settings for polling a running proxy for its servers, which the agent checks as origins.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ProxySource {
@@ -41,18 +41,19 @@ pub struct ProxySource {
     pub every: Duration,
     /// Whether HAProxy's servers are named by their address instead of their name.
     pub name_by_address: bool,
-    /// The check templates, in order of precedence.
+    /// The templates that define the checks for the proxy's backends or clusters. The first
+    /// matching template applies.
     pub pools: Vec<PoolTemplate>,
 }
 
-/// A proxy program that the agent can follow.
+/// A proxy program from which the agent can fetch a list of servers.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyKind {
-    /// HAProxy, through `show servers state`.
+    /// HAProxy, whose servers are listed with the `show servers state` command.
     #[serde(alias = "HAProxy")]
     Haproxy,
-    /// Envoy, through `/clusters`.
+    /// Envoy, whose hosts are listed by the `/clusters` admin endpoint.
     #[serde(alias = "Envoy")]
     Envoy,
 }
@@ -85,13 +86,14 @@ impl fmt::Display for ProxySource {
     }
 }
 
-/// The check for the servers of all pools that match a pattern.
+/// The check settings for the servers of every pool (HAProxy backend or Envoy cluster) whose name
+/// matches a pattern.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct PoolTemplate {
-    /// The glob patterns of pool names.
+    /// The glob patterns that select backends or clusters by name.
     pub patterns: Vec<Pattern>,
-    /// Whether the matching pools are excluded.
+    /// Whether the servers of the matching backends or clusters are excluded from checking.
     pub skip: bool,
     /// The port to probe instead of the port that the proxy reports.
     pub port: Option<u16>,
@@ -132,7 +134,7 @@ impl PoolTemplate {
             .or_else(|error| validate(address.ip().to_string()).map_err(|_| error))
     }
 
-    /// Validates the template without a server.
+    /// Validates the template with a placeholder address, before any real server is known.
     ///
     /// # Errors
     ///
@@ -191,7 +193,8 @@ pub(crate) struct RawProxySource {
     pool: Spanned<Vec<Spanned<Table>>>,
 }
 
-/// The part of `agent.toml` that templates inherit from.
+/// The `[defaults]` section of `agent.toml`, from which `[[origins.proxy.pool]]` tables inherit
+/// keys.
 #[derive(Deserialize)]
 struct Inherited {
     #[serde(default)]
@@ -331,7 +334,7 @@ fn parse_pool_template(
     Ok(PoolTemplate { keys, ..template })
 }
 
-/// Returns a reserved key that `keys` or one of their checks sets.
+/// Returns a key from `RESERVED_KEYS` that is set in `keys` or in one of its nested checks.
 fn find_reserved_key(keys: &Table) -> Option<&'static str> {
     let checks = keys.get("check").and_then(Value::as_array).into_iter();
     let mut tables = checks.flatten().filter_map(Value::as_table).chain([keys]);

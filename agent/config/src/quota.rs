@@ -183,8 +183,8 @@ impl Quotas {
         over.fold(None, Option::or)
     }
 
-    /// Returns the quota for triggered probes of each tenant in `usage` that has a limit on its
-    /// probe rate or its interval.
+    /// Returns each tenant's quota for the extra probes that failure reports trigger. Includes only
+    /// the tenants in `usage` that have a limit on their probe rate or interval.
     pub fn for_triggered_probes(&self, usage: &QuotaUsage) -> BTreeMap<Tenant, TriggerQuota> {
         let quotas = usage.0.iter().map(|(tenant, used)| {
             let (quota, mut trigger) = (self.quota_for(tenant), TriggerQuota::default());

@@ -25,9 +25,9 @@ pub struct Remote {
     pub every: Duration,
     /// A file with additional request headers, one `Name: value` per line.
     pub headers_file: Option<PathBuf>,
-    /// The template for the names of target groups.
+    /// The template that builds the name of a service discovery target group from its labels.
     pub name: Option<NameTemplate>,
-    /// The port of targets that have none.
+    /// The port to probe for discovered targets that do not specify one.
     pub default_port: Option<u16>,
     ignore_labels: Vec<String>,
     /// The value of `probe.tls_roots`, which is also used to verify the control plane's
@@ -187,7 +187,8 @@ impl NameTemplate {
 }
 
 impl Remote {
-    /// Returns whether `label` must not be used as an origin key.
+    /// Returns whether the service discovery `label` is listed in `origins.remote.ignore_labels`,
+    /// so that it must not set an origin key.
     pub fn ignores(&self, label: &str) -> bool {
         self.ignore_labels.iter().any(|ignored| ignored == label)
     }

@@ -6,7 +6,8 @@ use serde::Deserialize;
 
 use super::table::TableConfig;
 
-/// The path of the reports socket in the guides, and the default of `watchfire origin report`.
+/// The default path of the failure report socket for `watchfire origin report`. The guides use the
+/// same path.
 pub const REPORTS_SOCKET: &str = "/run/watchfire/reports.sock";
 
 /// The socket on which the agent receives failure reports.

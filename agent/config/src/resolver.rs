@@ -20,7 +20,8 @@ pub struct ResolverConfig {
     pub nameservers: Vec<SocketAddr>,
     /// The timeout of one query to one server.
     pub timeout: Duration,
-    /// The TTL bounds, the query rate limit and the use of local names.
+    /// The DNS cache settings: TTL bounds, the query rate limit, and which origins use the hosts
+    /// file and the search list.
     pub cache: CacheConfig,
     /// The file that lists the system's name servers and search domains.
     pub resolv_conf: PathBuf,

@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 use super::limits::FILE_BYTES;
 use super::stamp::ReferencedFiles;
 
-/// The reason why a configuration was rejected, with its location and a remedy. The error has not
-/// changed the agent's state.
+/// The reason why a configuration was rejected, with its location and a remedy. A rejected
+/// configuration does not change the agent's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     /// The file that contains the error.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::limits::WATCHED_FILES;
 
-/// A snapshot of a file's metadata, for detecting changes. A new content with the same size and
-/// modification time still changes the ctime or the inode.
+/// A snapshot of a file's metadata, for detecting changes. It includes the ctime and the inode,
+/// which reveal a change even if the size and the modification time stay the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileStamp {
     /// The file does not exist, or its metadata cannot be read.

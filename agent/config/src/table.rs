@@ -77,7 +77,8 @@ fn default_table() -> PathBuf {
     TABLE.into()
 }
 
-/// Returns the packages' group for readers of the table, if this process can assign files to it.
+/// Returns the group `watchfire-readers`, which the packages create, if it exists and this process
+/// runs as root or as a member of it.
 fn readers_group() -> Option<String> {
     let group = Group::from_name("watchfire-readers").ok()??;
     let is_member =
@@ -85,7 +86,8 @@ fn readers_group() -> Option<String> {
     (is_member || geteuid().is_root()).then_some(group.name)
 }
 
-/// Validates the section. Unless `is_explicit` is true, the group defaults to [`readers_group`].
+/// Validates the `[table]` section. `table.group` defaults to [`readers_group`], unless
+/// `agent.toml` is an explicit file (`is_explicit`, see `Raw::is_explicit`).
 pub(super) fn parse_table_config(
     source: &Source,
     base: &Path,

@@ -11,10 +11,11 @@ use crate::keys::{kinds_accepting_key, quoted_kind_names};
 
 pub(crate) const URL: &str = "url";
 
-/// The keys that the path of a URL can set. A kind has at most one of them.
+/// The origin keys that the path of a URL can set. Each kind of check accepts at most one of them.
 const PATH_KEYS: [&str; 3] = ["path", "service", "query"];
 
-/// Returns the keys that `url` stands for. Errors never quote the URL, which may hold a password.
+/// Splits `url` into the origin keys that it implies, such as `kind` and `address`. Errors never
+/// quote the URL, which may contain a password.
 pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyError> {
     let error = |what: &str, hint: &str| KeyError::new(URL, what, hint);
     let form = "use the form \"https://app.example/health\" or \"tcp://192.0.2.10:5432\"";
@@ -67,7 +68,8 @@ pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyErro
     Ok(keys)
 }
 
-/// Validates `url`, and that none of the `written` keys of its table is also set by it.
+/// Validates `url`. Also fails if `url` implies one of the `written` keys, which the same table
+/// sets explicitly.
 pub(crate) fn validate<'a>(
     url: &Value,
     mut written: impl Iterator<Item = &'a str>,

@@ -29,7 +29,7 @@ const CONTAINER_INTERFACES: [&str; 14] = [
 /// The longest interface name that Linux accepts, in bytes.
 const INTERFACE_NAME_BYTES: usize = 15;
 
-/// The most addresses that an error lists.
+/// The maximum number of local addresses that an error message lists.
 const ADDRESSES_SHOWN: usize = 16;
 
 /// The cause of an error, and its remedy.
@@ -38,9 +38,9 @@ pub(super) type Problem = (String, String);
 /// The value of `gossip.interface`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selector {
-    /// The name of an interface.
+    /// Selects the gossip address by the name of its network interface.
     Name(String),
-    /// A network that contains the address.
+    /// Selects the gossip address by a CIDR network that contains it.
     Network(Network),
 }
 
@@ -79,8 +79,8 @@ pub struct Detection {
 }
 
 impl Detection {
-    /// Returns the address that the settings select from `addresses`, unless there is none or the
-    /// choice is ambiguous.
+    /// Selects the gossip address from this host's `addresses`. Returns `None` if no address
+    /// qualifies or the choice is ambiguous.
     pub fn select_unique(&self, addresses: &[LocalAddress]) -> Option<IpAddr> {
         self.select(addresses).ok()
     }
@@ -151,7 +151,7 @@ impl Detection {
     }
 }
 
-/// Keeps only the preferred candidates, if there is at least one.
+/// Removes the candidate addresses that are not preferred, unless that would remove all of them.
 fn retain_preferred(
     candidates: &mut Vec<&LocalAddress>,
     is_preferred: impl Fn(&LocalAddress) -> bool,
@@ -176,8 +176,9 @@ fn is_host_internal(address: &LocalAddress) -> bool {
         || CONTAINER_INTERFACES.iter().any(|it| name.starts_with(it))
 }
 
-/// Removes the addresses that software such as keepalived adds to an interface and moves between
-/// hosts: a /32 or /128 beside an address with a network, and an IPv4 secondary address.
+/// Returns `candidates` without the virtual IP addresses that software such as keepalived moves
+/// between hosts. An address counts as virtual if it is an IPv4 secondary address, or a /32 or /128
+/// beside an address with a shorter prefix.
 fn without_virtual_ips<'a>(candidates: &[&'a LocalAddress]) -> Vec<&'a LocalAddress> {
     let mut kept: Vec<&LocalAddress> = Vec::new();
     for &address in candidates {

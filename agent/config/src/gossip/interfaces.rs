@@ -20,7 +20,8 @@ pub struct LocalAddress {
     pub ip: IpAddr,
     pub(super) prefix_bits: u8,
     pub(super) flags: InterfaceFlags,
-    /// False for an IPv6 address that is temporary, deprecated, tentative or a duplicate.
+    /// Whether the address is stable. An IPv6 address that is temporary, deprecated, tentative or a
+    /// duplicate is not stable.
     pub(super) is_stable: bool,
 }
 

@@ -12,9 +12,9 @@ use crate::source::{ConfigError, Source};
 /// A DNS name in `gossip.join`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinName {
-    /// The name, which resolves to the addresses of members.
+    /// The DNS name, which resolves to the addresses of POP members.
     pub host: HostName,
-    /// The gossip port of those members.
+    /// The gossip port of the members that `host` resolves to.
     pub port: u16,
 }
 

@@ -103,7 +103,8 @@ pub(super) fn parse_checks(
     })
 }
 
-/// Returns whether `one` and `other` are both ordinary checks, or both templates of one name.
+/// Returns whether two checks agree on `addresses = "each"`: either neither sets it, or both set it
+/// for the same host name.
 fn have_same_expansion(one: &CheckSpec, other: &CheckSpec) -> bool {
     is_template(one) == is_template(other) && (!is_template(one) || one.name == other.name)
 }

@@ -1,7 +1,8 @@
 //! Merges the names that the agent derives with those that are configured explicitly.
 //!
-//! The servers of a followed proxy and the groups of a service discovery response have the lowest
-//! precedence. If their name is in use, only that name is omitted, and no file is rejected.
+//! The agent derives origin names from the server lists of running proxies, and from the target
+//! groups of a service discovery response. These names have the lowest precedence. If such a name
+//! is in use, only that name is omitted, and no file is rejected.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -14,18 +15,20 @@ use super::file::{FileOrigin, FileOrigins};
 use super::generated::validate_name;
 use crate::limits::ORIGINS;
 
-/// A derived name that is not published, because another origin has or reserves it.
+/// An origin name from a proxy's server list or from service discovery that the agent omits,
+/// because another origin already uses or reserves the name.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ShadowedName {
-    /// The generated file that provides the name.
+    /// The agent-generated origins file that defines the omitted name.
     pub file: PathBuf,
-    /// The name.
+    /// The omitted origin name.
     pub name: Arc<str>,
 }
 
-/// Returns the servers of followed proxies whose names another file defines differently, each as
-/// the index of its file and its name.
+/// Finds the origins that were generated from a proxy's server list and must be omitted, because
+/// another file reserves the same name or defines it with different checks. Returns the index in
+/// `files` and the name of each such origin.
 pub(super) fn shadowed_servers<'a>(files: &[&'a FileOrigins]) -> HashSet<(usize, &'a str)> {
     let (followed, explicit): (Vec<_>, Vec<_>) =
         (files.iter().enumerate()).partition(|(_, file)| file.pools().is_some());
@@ -48,7 +51,8 @@ pub(super) fn shadowed_servers<'a>(files: &[&'a FileOrigins]) -> HashSet<(usize,
     shadowed
 }
 
-/// Adds the groups of `files` to `origins`. Returns the names that could not be added.
+/// Adds the service discovery target groups in `files` to `origins`, each under its own name.
+/// Returns the names that could not be added.
 pub(super) fn add_groups(origins: &mut Origins, files: &[&FileOrigins]) -> Vec<ShadowedName> {
     let mut shadowed = Vec::new();
     for file in files.iter().filter(|it| !it.annotations.groups.is_empty()) {
@@ -70,7 +74,9 @@ pub(super) fn add_groups(origins: &mut Origins, files: &[&FileOrigins]) -> Vec<S
     shadowed
 }
 
-/// Publishes `origin` as `alias` too, and turns `origin` into the group of that one member.
+/// Adds `origin` to `origins` under the second name `alias`. The original name becomes a group
+/// whose only member is `alias`, unless the origin has `addresses = "each"`. Fails if `alias` is
+/// not available.
 fn add_alias(origins: &mut Origins, origin: &FileOrigin, alias: &str) -> Result<(), Arc<str>> {
     let alias: Arc<str> = alias.into();
     let is_equal = origins.names.get(&alias) == Some(&origin.checks);

@@ -27,10 +27,11 @@ use crate::source::{ConfigError, Source, is_terminal_control_char};
 /// The maximum length of an origin's name in bytes, which the table imposes.
 pub(super) const ORIGIN_NAME_BYTES: usize = watchfire_table::limits::NAME_BYTES;
 
-/// The minimum size of a chunk, in bytes. A chunk extends to the end of its last origin.
+/// The minimum size of the chunks in which a long origins file is parsed, in bytes. A chunk extends
+/// to the end of its last origin.
 const CHUNK_BYTES: usize = 4 << 10;
 
-/// The text at which a file may be split into chunks.
+/// The table header before which an origins file may be split into chunks for parsing.
 const HEADER: &str = "\n[[origin]]";
 
 /// The parsed origins of one origins file.
@@ -44,12 +45,13 @@ pub struct FileOrigins {
 }
 
 impl FileOrigins {
-    /// Returns the pools that have origins in this file, if the file follows a proxy.
+    /// Returns the names of the backends or clusters that have origins in this file. Returns `None`
+    /// unless the file was generated from a proxy's server list.
     pub const fn pools(&self) -> Option<&BTreeSet<String>> {
         self.annotations.pools.as_ref()
     }
 
-    /// Returns the names of the file's groups and of their members.
+    /// Returns the names of the service discovery target groups in this file, and of their members.
     pub fn group_names(&self) -> impl Iterator<Item = &str> {
         let groups = self.annotations.groups.iter();
         let names = groups.flat_map(|(name, members)| std::iter::once(name).chain(members));
@@ -84,7 +86,8 @@ impl FileOrigin {
         self.specs.iter().any(|spec| is_template(spec))
     }
 
-    /// Returns whether `name` is the origin's name, or is reserved for one of its address entries.
+    /// Returns whether `name` is this origin's name, or a name that `addresses = "each"` reserves
+    /// for one of the origin's addresses.
     pub fn reserves_name(&self, name: &str) -> bool {
         let is_entry = || split_entry_name(name).is_some_and(|(origin, _)| *origin == *self.name);
         *self.name == *name || (self.is_per_address() && is_entry())
@@ -144,8 +147,8 @@ struct Chunk {
     reference: Vec<Spanned<RawOrigin>>,
 }
 
-/// Returns whether `source` is an origins file rather than an `agent.toml`: it defines origins or
-/// checks, and has no other top-level key than an origins file can have.
+/// Returns whether `source` is an origins file rather than an `agent.toml`. An origins file has at
+/// least one `origin`, `reference` or `check` table, and no other top-level key except `defaults`.
 pub fn is_origins_file(source: &Source) -> bool {
     let Ok(tables) = source.parse::<HashMap<String, IgnoredAny>>() else {
         return false;

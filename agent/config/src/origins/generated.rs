@@ -27,16 +27,18 @@ const ANNOTATIONS: &str = "#@ ";
 /// The properties of a generated file that the syntax of origins files cannot express.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Annotations {
-    /// The members of each group.
+    /// The names of the member origins of each service discovery target group, by group name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) groups: BTreeMap<String, Vec<String>>,
-    /// The pools that have at least one origin, if the file follows a proxy.
+    /// The backends or clusters that have at least one origin, or `None` unless the file was
+    /// generated from a proxy's server list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) pools: Option<BTreeSet<String>>,
 }
 
 impl Annotations {
-    /// Returns the annotations of `source`. A tenant's file has none.
+    /// Parses the annotations from the second line of `source`. They are ignored unless the file is
+    /// owned by root or the agent's user.
     pub(super) fn from_source(source: &Source) -> Self {
         let second_line = source.text().strip_prefix(HEADER);
         let second_line = second_line.and_then(|text| text.lines().nth(1));
@@ -73,7 +75,7 @@ impl ValidOrigin {
     }
 }
 
-/// The reason why keys do not define an origin.
+/// The reason why a table of keys is not a valid origin definition.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct InvalidOrigin {
@@ -163,8 +165,10 @@ impl<'a> GeneratedFile<'a> {
         Ok(())
     }
 
-    /// Publishes `name` as a group, which is Up if any of `members` is Up. Either the file defines
-    /// all members, or it defines `name`, and the only member is an alias of that origin.
+    /// Adds the group `name`, which is Up if any of the origins in `members` is Up.
+    ///
+    /// The file must define all `members` as origins. Alternatively, it may define `name` itself as
+    /// an origin, in which case the only member becomes an alias of that origin.
     pub fn add_group(&mut self, name: &str, members: Vec<String>) {
         let is_valid = |name: &str| validate_name(name, false).is_ok();
         if is_valid(name) && !members.is_empty() && members.iter().all(|it| is_valid(it)) {
@@ -172,7 +176,8 @@ impl<'a> GeneratedFile<'a> {
         }
     }
 
-    /// Marks the file as one that follows a proxy, whose `pools` have at least one origin each.
+    /// Marks the file as generated from a proxy's server list. `pools` names the backends or
+    /// clusters that have at least one origin.
     pub fn set_pools(&mut self, pools: BTreeSet<String>) {
         self.annotations.pools = Some(pools);
     }

@@ -47,11 +47,12 @@ pub struct OriginSet {
     /// The paths of the files that were merged.
     pub files: Vec<PathBuf>,
     /// The origins that this agent does not probe, because its address policy denies them or its
-    /// host lacks a required ability.
+    /// host does not support their egress settings or protocol.
     pub denied: Vec<Denied>,
     /// Settings that are valid but likely to give wrong verdicts.
     pub warnings: Vec<ConfigWarning>,
-    /// The names of generated files that are not published, because they are in use.
+    /// The origin names from proxies or service discovery that were omitted, because other origins
+    /// already use them.
     pub shadowed: Vec<ShadowedName>,
     /// The fixed-address checks that have egress settings or use ICMP. This host can gain or lose
     /// the ability to probe them at run time.
@@ -132,9 +133,12 @@ impl OriginSet {
         Some((origins, lines))
     }
 
-    /// Removes and returns the fixed checks, which only a reload can change. Checks that have a
-    /// host name or that [`judged_again`](Self::reevaluate_refusals) examines remain, but only the latter
-    /// keep their origins' names. The result has no names.
+    /// Removes and returns the checks that only a reload can change. The result has no origin
+    /// names.
+    ///
+    /// The set keeps the checks that have a host name, and the checks that
+    /// [`reevaluate_refusals`](Self::reevaluate_refusals) examines. It keeps origin names only for
+    /// the second group.
     pub fn take_fixed(&mut self) -> Origins {
         let host_dependent: BTreeSet<_> = self.host_dependent.iter().collect();
         let mut fixed = Origins {
@@ -159,8 +163,9 @@ impl OriginSet {
         fixed
     }
 
-    /// Returns all origins after [`take_fixed`](Self::take_fixed). `files` must be the files that
-    /// this set was merged from, in the same order.
+    /// Rebuilds the complete `Origins` from `files`, after [`take_fixed`](Self::take_fixed) has
+    /// removed checks from this set. `files` must be the files that the set was merged from, in the
+    /// same order.
     pub fn restore(&self, files: &[&FileOrigins]) -> Origins {
         let shadowed = derived::shadowed_servers(files);
         let mut all = Vec::new();
@@ -310,8 +315,9 @@ fn too_many_origins_error(
     }
 }
 
-/// Returns the first origin whose name is reserved for an address entry of another origin. The
-/// names are reserved for all addresses, so that a DNS response can never cause a collision.
+/// Returns a conflict for the first origin whose name is reserved by another origin with `addresses
+/// = "each"`. Such an origin reserves a name for every possible address, so that a DNS response can
+/// never cause a collision.
 fn find_reserved_name_conflict(
     all: &[&FileOrigin],
     places: &NameIndex<'_>,

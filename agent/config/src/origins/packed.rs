@@ -22,12 +22,13 @@ const HAS_SEVERAL_CHECKS: u8 = 4;
 pub struct PackedOrigins {
     path: PathBuf,
     count: usize,
-    /// One record per origin. The records refer to the lists below by index.
+    /// The compressed records, one per origin. A record refers to values in this struct's other
+    /// lists by index.
     records: Compressed,
     templates: Vec<Arc<CheckSpec>>,
     tenants: Vec<Arc<str>>,
     combinations: Vec<Arc<CombinedChecks>>,
-    /// The file's annotations as JSON, unless it has none.
+    /// The groups and proxy pools of a generated file as compressed JSON, or `None` if it has none.
     annotations: Option<Compressed>,
 }
 
@@ -119,7 +120,7 @@ impl PackedOrigins {
     }
 }
 
-/// A list with one value per key.
+/// A deduplicated list of values, in which each distinct key maps to the index of one value.
 struct Distinct<K, V> {
     indices: HashMap<K, usize>,
     values: Vec<V>,

@@ -46,8 +46,8 @@ pub(super) fn parse_check_spec(
     Ok(spec)
 }
 
-/// Rejects a key that another key makes ineffective, because its author would assume that it
-/// applies. The combination is allowed if the other key has a higher precedence, since that may be
+/// Rejects a key that has no effect because of another key, since the operator would expect it to
+/// apply. The combination is allowed if the other key has a higher precedence, because that may be
 /// a deliberate override.
 fn reject_ineffective_keys(layers: &mut Layers<'_>, spec: &CheckSpec) -> Result<(), KeyError> {
     let is_silenced = |layers: &Layers<'_>, key: &'static str, by: &str| {
@@ -321,9 +321,9 @@ impl Keys for KeysWithDefaultHost<'_, '_> {
     }
 }
 
-/// Parses the rule that turns probe outcomes into a verdict. The first layer that sets either
-/// `rise`/`fall` or a window key selects the type of rule. Keys that this layer omits are inherited
-/// from later layers.
+/// Parses the rule that turns probe outcomes into a verdict: either `rise` and `fall`, or a window.
+/// The type of rule is selected by the highest-precedence table that sets a key of either type.
+/// Keys that this table omits are inherited from tables with a lower precedence.
 fn parse_health_rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
     let counts = layers.first_layer_with(&["rise", "fall"]);
     let windows = layers.first_layer_with(&["window", "threshold", "initial"]);
@@ -401,8 +401,8 @@ fn parse_duration_key(
         .map_err(|what| KeyError::new(key, what, hint))
 }
 
-/// Returns the key to which `error` is attributed, and a fallback for the case that no layer sets
-/// that key.
+/// Returns two keys at whose line `error` can be reported. The second key is used if the
+/// configuration does not set the first.
 fn keys_to_blame(error: &SpecError) -> [&'static str; 2] {
     let span = |name: &str| match name {
         "the timeout" => "timeout",

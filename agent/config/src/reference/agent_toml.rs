@@ -9,7 +9,7 @@ use super::entry::{Entry, render_keys, sorted_keys};
 use super::{assert_page, create_example_files, expected_fields};
 use crate::AgentConfig;
 
-/// The agent's own rules for which changes a reload applies.
+/// The agent's module that determines which changed settings require a restart.
 #[path = "../../../src/sources/restart.rs"]
 mod restart;
 

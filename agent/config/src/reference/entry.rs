@@ -79,8 +79,8 @@ impl Entry {
         parse_toml_literal(self.required_fact("Example")).expect(&self.key)
     }
 
-    /// Verifies the default, the range and the values. `parse` runs the real parser with the key
-    /// set to a value, or with the key omitted.
+    /// Asserts that the parser agrees with the key's documented default, range and values. `parse`
+    /// runs the real parser with the key set to a value, or with the key omitted.
     pub(super) fn verify<T: PartialEq + Debug>(
         &self,
         parse: impl Fn(Option<&Value>) -> Result<T, String>,
@@ -115,7 +115,8 @@ impl Entry {
         }
     }
 
-    /// Renders the entry under the heading `title`, with the fact `extra` before the example.
+    /// Renders the entry as Markdown under the heading `title`. `extra` is an additional `- Label:
+    /// text` line, which precedes the example.
     fn render(&self, title: &str, extra: (&str, &str)) -> String {
         let mut text = format!("### `{title}`\n\n{}\n\n", self.description);
         for (label, fact) in &self.facts {
@@ -131,8 +132,9 @@ impl Entry {
     }
 }
 
-/// Renders a summary table of `rows`, followed by each entry. `prefix` precedes the key in each
-/// heading. The second element of a row appears in the column `column` and in the fact `label`.
+/// Renders a Markdown summary table of the keys in `rows`, followed by a section for each key.
+/// `prefix` precedes the key in each heading. The string in each row appears in the table under
+/// `column`, and in the key's section after `label`.
 pub(super) fn render_keys(
     prefix: &str,
     [column, label]: [&str; 2],

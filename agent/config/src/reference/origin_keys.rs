@@ -15,7 +15,8 @@ const TEMPLATE: &str = include_str!("origin-keys.md.in");
 /// The parsed checks and tenant of one origin, and its name.
 type Parsed = (OriginChecks, String, String);
 
-/// Splits the template at its `##` headings. Returns the text and the keys of each part.
+/// Splits `origin-keys.md.in` at its `##` headings. Returns the text and the documented keys of
+/// each section.
 pub(super) fn parse_template_groups() -> Vec<(&'static str, Vec<Entry>)> {
     let group = |text: &'static str| {
         let mut parts = text.split("\n### ");
