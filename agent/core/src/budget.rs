@@ -21,8 +21,8 @@ use crate::limits::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Class {
-    /// Notifications that are repeated in case of loss. A later digest comparison finds any update
-    /// that they would have carried.
+    /// Repeats of replication notifications, sent in case the first was lost. If they are withheld,
+    /// a later digest comparison finds the update.
     Echo,
     /// Comparisons that repair differences in replicated state. The repair can safely happen later.
     Repair,
@@ -168,9 +168,9 @@ impl Allowance {
         u32::try_from(tenths).unwrap_or(10)
     }
 
-    /// Returns the fill level in tenths that paces replication in a POP with `peers` other members.
-    /// The bucket is sized for the largest POP, so a small POP may spend more of it on a burst of
-    /// verdicts before it slows down.
+    /// Returns the bucket's fill level in tenths, adjusted for a POP with `peers` other members.
+    /// Replication slows down as this level drops. The bucket is sized for the largest POP, so a
+    /// small POP may spend more of it on a burst of verdicts first.
     #[must_use]
     pub(crate) fn fill_tenths_for_pop_size(self, peers: usize) -> u32 {
         let unneeded = if peers < TREE_HEADS {

@@ -78,7 +78,7 @@ fn hash_check_id(id: CheckId) -> u64 {
 #[derive(Clone, Debug)]
 pub struct Interner<T> {
     values: HashSet<Arc<T>>,
-    /// The number of values at which the unused ones are dropped.
+    /// The size of `values` at which the next insertion first drops the unreferenced values.
     sweep_at: usize,
 }
 

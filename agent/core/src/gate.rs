@@ -20,8 +20,8 @@ use crate::rng::Rng;
 /// least frequent one.
 pub const UNKNOWN_KEYS: usize = 8;
 
-/// The number of frames that must certainly have used one unknown key ID before the ID is reported.
-/// A real member sends that many within a second, but a sender of random IDs does not.
+/// The minimum number of frames that must use an unknown key ID before the ID is reported. A real
+/// member sends that many within a second, but a sender of random IDs does not.
 const UNKNOWN_FRAMES: u32 = 4;
 
 /// The approximate frame count of one unknown key ID (the Space-Saving algorithm by Metwally et

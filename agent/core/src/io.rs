@@ -108,8 +108,8 @@ pub struct CheckMeta {
     /// Whether the check probes a reference address, which tests the POP's uplink. See
     /// [`BrakeConfig`](crate::ownership::BrakeConfig).
     pub reference: bool,
-    /// Whether this node can probe the check. If it cannot, it only publishes the verdicts of other
-    /// members, which treat it as if it did not have the check.
+    /// Whether this node can probe the check. If not, it only publishes other members' verdicts,
+    /// and those members treat the check as not configured on this node.
     pub able: bool,
     /// Whether this node still has to resolve the check's host name. The node keeps its rank, and
     /// emits [`Output::Resolve`] instead of starting to probe.

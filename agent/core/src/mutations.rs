@@ -87,7 +87,8 @@ pub enum Mutation {
     ReportsNotDeduplicated,
     /// The hold-off for failure reports does not grow when the triggered probes pass.
     ReportsNeverBackOff,
-    /// The brake counts a triggered failure like the failure of a scheduled probe.
+    /// The brake counts the failure of a probe that a proxy's report triggered like that of a
+    /// scheduled probe, which inflates the failure ratio.
     ReportsBiasTheBrake,
 }
 

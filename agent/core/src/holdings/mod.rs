@@ -39,17 +39,17 @@ pub struct HoldingsConfig {
     /// within the delay are batched.
     #[doc(alias = "advertise_delay")]
     pub gather: Duration,
-    /// The time for which an unknown hash must have been advertised before this node queries its
-    /// set.
+    /// The time that this node waits, after a member advertises an unknown hash of its checks,
+    /// before it requests that member's list of checks.
     #[doc(alias = "query_delay")]
     pub settle: Duration,
     /// The delay between a partial reply and the request for the next part of the same set.
     #[doc(alias = "request_interval")]
     pub pace: Duration,
-    /// The initial timeout of a request for a set. It doubles with each retry.
+    /// The initial timeout of a request for a member's set of checks. It doubles with each retry.
     #[doc(alias = "retry_timeout")]
     pub repeat: Duration,
-    /// The upper limit of the timeout of a request for a set.
+    /// The maximum timeout of a request for a member's set of checks.
     #[doc(alias = "max_retry_timeout")]
     pub repeat_max: Duration,
 }
@@ -89,9 +89,9 @@ pub struct Holdings {
     own_previous: VecDeque<u64>,
     asked: BTreeMap<u64, SetQuery>,
     answers: TokenBucket,
-    /// The hashes of the resolved sets that a member has newly been found to have. The checks that
-    /// such a set lacks must be ranked again. Many members adopt the same set at once, so the work
-    /// is tracked per set.
+    /// The hashes of the known check sets that a member has newly adopted. The checks that such a
+    /// set lacks must be ranked again. Many members adopt the same set at once, so this work is
+    /// tracked per set and not per member.
     moved: BTreeSet<u64>,
     all_moved: bool,
     out: Vec<(NodeId, Replica)>,

@@ -50,8 +50,8 @@ impl OwnSet {
         known
     }
 
-    /// Rebuilds the tree with full nodes if `added` checks are a large part of it. Insertions in
-    /// random order leave a third of each node empty.
+    /// Rebuilds the B-tree compactly if the `added` checks are more than a quarter of the set.
+    /// Insertions in random order leave a third of each tree node empty.
     pub(super) fn repack_after_bulk_insert(&mut self, added: usize) {
         if added > self.by_prefix.len() / 4 {
             self.by_prefix = core::mem::take(&mut self.by_prefix).into_iter().collect();

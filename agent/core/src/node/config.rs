@@ -31,8 +31,8 @@ pub struct NodeConfig {
     pub overrides: KeptOverrides,
     /// The addresses through which the node joins. Without any, it is alone until others join it.
     pub seeds: Vec<SocketAddr>,
-    /// More seeds will arrive in an `Input::Seeds`. Until then, a node without seeds waits for
-    /// `join_patience` before it probes alone.
+    /// Whether more seed addresses will arrive in an `Input::Seeds`. Until then, a node without
+    /// seeds waits for `join_patience` before it probes alone.
     pub awaits_seeds: bool,
     /// The node's weight in rendezvous hashing. A node with capacity 0 owns no checks.
     pub capacity: u16,
@@ -67,17 +67,19 @@ pub struct NodeConfig {
 pub struct Retention {
     /// The time between two rounds of garbage collection.
     pub every: Duration,
-    /// The time for which a release that no longer wins is kept, so that members that have not yet
-    /// received the winning slot still have a verdict.
+    /// The time for which a release (a former owner's last verdict record) is kept after it is
+    /// superseded, so that members that lack the newer record still have a verdict.
     pub released: Duration,
-    /// The minimum time between two collections of this node's own releases. Each collection must
-    /// be replicated to all members.
+    /// The minimum time between two garbage collections of this node's released verdict records.
+    /// Each collection must be replicated to all members.
     pub between: Duration,
-    /// The time between two collections of own releases while this node writes nothing. A
-    /// collection is replicated like a write, and costs nothing extra if it accompanies one.
+    /// The time between two garbage collections of this node's released verdict records while it
+    /// writes nothing else. A collection is replicated like a write, so it is free only if it
+    /// accompanies one.
     pub quiet: Duration,
-    /// The time for which a release that still wins is kept. After that, the release is renewed if
-    /// this node has the check configured, and is dropped otherwise.
+    /// The time for which a release (a former owner's last verdict record) is kept if no record
+    /// supersedes it. After that, it is rewritten if this node has the check configured, and is
+    /// dropped otherwise.
     pub orphan: Duration,
     /// The time for which the log of a replaced agent instance is kept if it provides no verdict.
     pub superseded: Duration,

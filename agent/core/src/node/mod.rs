@@ -397,8 +397,9 @@ impl Node {
         self.replicator.is_serving_stream(conn)
     }
 
-    /// Records the load of the probe threads: their current `stretch`, and when overload last
-    /// delayed probes or their reports. An overloaded node keeps its checks and their verdicts.
+    /// Records the load of the probe threads: the factor `stretch` by which probe intervals are
+    /// lengthened, and when overload last delayed probes or their reports. An overloaded node keeps
+    /// its checks and their verdicts.
     pub fn set_probe_load(&mut self, stretch: Stretch, delayed_at: Option<Time>) {
         self.ownership.set_probe_load(stretch, delayed_at);
     }
@@ -482,7 +483,7 @@ impl Node {
             .unwrap_or_default()
     }
 
-    /// Returns how close this node is to probing `check`, or `None` if it is not configured.
+    /// Returns how likely this node is to have to probe `check`, or `None` if it is not configured.
     #[must_use]
     pub fn proximity_to_probing(&self, now: Time, check: CheckId) -> Option<crate::io::Proximity> {
         (self.ownership).proximity(now, check, self.store(), &self.config.ownership)

@@ -18,7 +18,7 @@ impl Node {
         &self.reports
     }
 
-    /// Handles the local proxy's report about `check`.
+    /// Handles the local proxy's report that a request to an origin of `check` has failed.
     pub(super) fn handle_local_report(&mut self, now: Time, check: CheckId) {
         let me = self.own.actor.node;
         let winner = self.published_verdict(check);
@@ -48,7 +48,8 @@ impl Node {
         }
     }
 
-    /// Returns the other member `node`, if it is alive and supports reports.
+    /// Returns the member `node`, if it is alive or suspect and its version supports failure
+    /// reports.
     fn find_member_supporting_reports(&self, node: NodeId) -> Option<&Member> {
         let member = self.swim.member(node).filter(|it| it.state.is_living())?;
         (member.profile.protocol_max >= PROTOCOL_REPORTS).then_some(member)
@@ -94,7 +95,8 @@ impl Node {
         }
     }
 
-    /// Records the result of a triggered probe. Call it before ownership handles `report`.
+    /// Updates the failure report history with the probe result in `report`. Call it before the
+    /// ownership state machine handles `report`.
     pub(super) fn record_probe_result(&mut self, now: Time, report: &Report) {
         let ReportKind::Measured { reason, .. } = report.kind else {
             return;
@@ -108,7 +110,7 @@ impl Node {
         }
     }
 
-    /// Resets the report hold-offs of each check in `changed` that is Down.
+    /// Resets the backoff for proxies' failure reports about each check in `changed` that is Down.
     pub(super) fn reset_report_backoff(&mut self, changed: &[CheckId]) {
         if self.reports.next_timeout() == Time::NEVER {
             return;
@@ -123,7 +125,7 @@ impl Node {
         }
     }
 
-    /// Sends the queued reports, after everything else that is waiting to be sent.
+    /// Sends the queued failure reports. Call it after all other pending messages have been sent.
     pub(super) fn send_reports(&mut self, now: Time) {
         self.reports.remove_expired_series(now);
         while let Some((prober, checks)) = self.reports.take_datagram(now) {

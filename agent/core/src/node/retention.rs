@@ -11,14 +11,14 @@ use crate::ownership::Ownership;
 use crate::replica::{Collect, Replicator, Store};
 use crate::swim::Membership;
 
-/// The garbage collector, which tracks the age of releases and of departed instances' logs.
+/// The garbage collector for released verdict records and for the logs of former agent instances.
 #[derive(Clone, Debug)]
 pub(super) struct Collector {
     config: Retention,
     next: Time,
     /// Periodic samples of the sequence number of this node's log, which give the age of a slot.
     marks: VecDeque<(Time, u64)>,
-    /// The time at which this node last collected its own releases.
+    /// The time at which this node last garbage-collected its own released verdict records.
     collected_at: Time,
     /// The departed instances whose logs are still stored, with the time of their departure.
     departed: BTreeMap<Actor, Time>,
@@ -65,7 +65,7 @@ impl Collector {
         self.collect_departed(now, me, replicator, ownership, swim)
     }
 
-    /// Drops or renews this node's own expired releases, if a collection is due.
+    /// Deletes or rewrites this node's expired released verdict records, if a collection is due.
     fn collect_released(&mut self, now: Time, me: Actor, store: &mut Store, ownership: &Ownership) {
         let config = &self.config;
         let own_seq = |store: &Store| store.log_seq_and_digest(me).map_or(0, |(seq, _)| seq);
@@ -184,7 +184,7 @@ fn is_obsolete(slot: Slot, ownership: &Ownership) -> bool {
         && ownership.checks().index_of(slot.check).is_none()
 }
 
-/// Returns whether the log of `actor` has a winning slot that a member may still need.
+/// Returns whether the log of `actor` holds a check's current verdict that a member may still need.
 fn provides_verdict(actor: Actor, store: &Store, ownership: &Ownership) -> bool {
     let wins = |slot: &Slot| (store.winning_slot(slot.check)).is_some_and(|it| it.actor == actor);
     let winning = store.slots_by_actor(actor).filter(wins);

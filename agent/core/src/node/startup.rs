@@ -15,8 +15,8 @@ use watchfire_wire::Time;
 
 use crate::limits::{JOIN_CALM_TIMES, JOIN_PATIENCE_TIMES, JOIN_SETUP_MAX, JOIN_SETUP_TIMES, LATE};
 
-/// The time after startup within which a node's first timer is due. Delays are measured from a
-/// timer.
+/// The time after startup within which a node's first timer is due. A stall that began within this
+/// time is attributed to loading the initial checks.
 const FIRST_TIMER: Duration = Duration::from_secs(1);
 
 /// The state of a node that is joining the POP and does not probe yet.
@@ -34,7 +34,7 @@ pub(super) struct Startup {
     /// Whether the node has run behind schedule since it started. If so, other starting nodes may
     /// be overloaded too.
     was_late: bool,
-    /// The time for which loading its initial checks stalled the node.
+    /// The time for which the node was stalled while it loaded its initial checks.
     setup: Duration,
 }
 

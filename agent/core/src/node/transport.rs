@@ -97,8 +97,8 @@ impl SealedTransport {
             .ok()
     }
 
-    /// Sends failure reports, and returns `true` unless the budget is short. They have a lower
-    /// priority than every [`Class`].
+    /// Sends the failure reports in `packet`, and returns whether it did. They have a lower
+    /// priority than every [`Class`], so they are dropped unless the send budget is nearly full.
     pub(super) fn send_report(
         &mut self,
         now: Time,

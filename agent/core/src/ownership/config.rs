@@ -4,26 +4,27 @@ use core::time::Duration;
 
 use crate::mutations::{Mutation, Mutations};
 
-/// The settings of ownership. Windows that must span a probe are given for a timeout of up to 500
-/// ms, and grow with a longer one.
+/// The settings for assigning checks to members and confirming Down verdicts. Durations that must
+/// span a probe assume a probe timeout of up to 500 ms, and are extended for longer timeouts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OwnershipConfig {
-    /// The time that a backup waits per rank in addition to the check's timeout. It allows a
-    /// higher-ranked member to start probing and to replicate its slot.
+    /// The time that a backup waits for each higher-ranked member, in addition to the check's
+    /// timeout. It lets that member start probing and replicate its verdict first.
     pub patience: Duration,
     /// The window over which the first probes after a takeover are spread.
     pub spread: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `spread`")]
     pub catch_up_within: Duration,
-    /// The window for the first probes of checks without a verdict, capped at their interval.
+    /// The time over which the first probes of checks without a verdict are spread. It is capped at
+    /// each check's interval.
     pub first_within: Duration,
     /// The delay after a membership change, during which further changes join the same batch.
     pub gather: Duration,
     /// The delay for batching membership changes before this node is ready to probe.
     pub gather_joining: Duration,
-    /// The time after a check is added here during which all members are assumed to have it
-    /// configured, because the updates about a reload take time to propagate.
+    /// The time for which all members are assumed to have a check after it is added on this node.
+    /// Their announcements of a configuration reload take time to arrive.
     #[doc(alias = "propagation_grace")]
     pub news_grace: Duration,
     #[doc(hidden)]
@@ -31,8 +32,8 @@ pub struct OwnershipConfig {
     pub news_grace_strained: Duration,
     /// The time for which the POP counts as overloaded after the last sign of overload.
     pub strained: Duration,
-    /// The minimum time for which this node must rank first for a check that another member probes
-    /// before a handover starts. The handover also waits for `settle` and `settle_rollout`.
+    /// The minimum time for which this node must rank first for a check before it takes the check
+    /// over from another member. The handover also waits for `settle` and `settle_rollout`.
     #[doc(alias = "handover_delay")]
     pub standing: Duration,
     /// The time after the last join before handovers start, so that a starting POP moves each check
@@ -41,7 +42,8 @@ pub struct OwnershipConfig {
     /// The time after a member last changed its checks before handovers start, so that a rollout
     /// does not move checks at each step. Once all members have the same checks, `settle` applies.
     pub settle_rollout: Duration,
-    /// The longest time for which joins and rollouts can delay a handover.
+    /// The longest time for which joining members and configuration rollouts can delay the handover
+    /// of a check.
     pub standing_max: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: a shadow starts without a delay")]
@@ -52,18 +54,19 @@ pub struct OwnershipConfig {
     #[doc(hidden)]
     #[deprecated(note = "has no effect: an overloaded node writes its first result at once")]
     pub undecided_silence: Duration,
-    /// The time per new check over which first probes are spread, if the total exceeds
-    /// `first_within`. With many checks, a starting agent then probes each at its regular phase,
-    /// and sends no more probes than in the steady state.
+    /// The average spacing between the first probes of new checks, if there are too many to fit in
+    /// `first_within`. A starting agent with many checks thus sends no more probes than in the
+    /// steady state.
     pub pace: Duration,
-    /// The longest time until a backup or shadow that could not start, because of its budget or
-    /// an overload, tries again.
+    /// The longest wait before this node tries again to start probing as a backup or shadow, after
+    /// a rate limit or an overload prevented it.
     pub budget_retry: Duration,
-    /// The time by which the new owner's first probe in a handover precedes the check's phase. It
-    /// is capped at a tenth of the interval.
+    /// How long before a check's regular probe time its new owner sends the first probe in a
+    /// handover. It is capped at a tenth of the interval.
     #[doc(alias = "handover_lead")]
     pub aside: Duration,
-    /// The time that backups wait for the slot of the successor that a release names.
+    /// The time that backups wait for a check's new owner to publish a verdict, if the previous
+    /// owner named that member as its successor.
     #[doc(alias = "successor_timeout")]
     pub handover_news: Duration,
     /// The longest time that a draining or leaving node waits for others to take over its checks.
@@ -82,8 +85,9 @@ pub struct OwnershipConfig {
     pub retry_late: Duration,
     /// The maximum backoff before this node retries a check that it gave up.
     pub retry_max: Duration,
-    /// The time for which unhealthy members stay eligible after most members were unable to probe.
-    /// During that time, each member gives up individual checks instead.
+    /// The time for which members with unhealthy probe threads may still own checks, after most
+    /// members were unable to probe. During that time, each member gives up individual checks
+    /// instead of all of them.
     pub common_trouble: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: `budget_retry` applies instead")]
@@ -93,7 +97,7 @@ pub struct OwnershipConfig {
     pub late_hold: Duration,
     /// The duration of continuous overload after which this node starts to shed checks.
     pub late_long: Duration,
-    /// The minimum time between two checks that an overloaded node gives up or sheds.
+    /// The minimum interval at which an overloaded node gives up checks, one at a time.
     pub late_pace: Duration,
     /// The number of peers whose votes are requested for a second opinion.
     pub opinions: usize,
@@ -103,10 +107,12 @@ pub struct OwnershipConfig {
     pub opinion_bound: Duration,
     /// The time until an unanswered vote request is first resent. Later retries back off.
     pub opinion_repeat: Duration,
-    /// The minimum number of checks on which peers must overrule this node within `blind_window`
-    /// for it to become blind. They must also make up a tenth of the checks that it probes.
+    /// The minimum number of checks whose failure peers must contradict within `blind_window`
+    /// before this node considers its own network broken (blind). They must also be at least a
+    /// tenth of the checks that it probes.
     pub blind_checks: usize,
-    /// The window in which overruled checks count towards [`blind_checks`](Self::blind_checks).
+    /// The time for which a failure that peers contradicted counts towards
+    /// [`blind_checks`](Self::blind_checks).
     pub blind_window: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `blind_window`")]
@@ -123,12 +129,13 @@ impl OwnershipConfig {
         5 * self.spread
     }
 
-    /// Returns the grace period for new checks while the POP is overloaded.
+    /// Returns for how long all members are assumed to have a new check while the POP is
+    /// overloaded.
     pub(super) fn strained_grace(&self) -> Duration {
         10 * self.news_grace
     }
 
-    /// Returns the time between two self-tests of a blind node.
+    /// Returns the interval at which a blind node tests whether it can reach origins again.
     pub(super) fn self_test_period(&self) -> Duration {
         self.blind_window / 2
     }
@@ -195,13 +202,14 @@ impl Default for OwnershipConfig {
     }
 }
 
-/// The thresholds at which the brake engages and releases.
+/// The settings of the brake, which suspends new Down verdicts while many checks fail at once.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BrakeConfig {
-    /// Whether the brake is enabled. If it is disabled, it never holds a Down.
+    /// Whether the brake may suspend Down verdicts during a mass failure.
     pub enabled: bool,
-    /// The failure ratio, in thousandths of both checks and networks, that engages the brake. It is
-    /// above the share of one hosting provider and below that of a half-failed uplink.
+    /// The failure ratio that engages the brake, in thousandths. Both the checks and the networks
+    /// must reach it. It is higher than an outage of one hosting provider would cause, and lower
+    /// than the loss of half of the uplink would.
     pub share: u64,
     /// The failure ratio, in thousandths, that engages the brake in a small, noisier sample.
     pub share_of_few: u64,
@@ -240,7 +248,8 @@ pub struct BrakeConfig {
     pub hold: Duration,
     /// The longest time for which the brake stays engaged if almost no network responds.
     pub hold_dark: Duration,
-    /// The share of checks, in thousandths, whose failure and recovery indicates packet loss.
+    /// The share of checks, in thousandths, that must have recently failed and recovered for this
+    /// node to assume packet loss.
     pub lossy: u64,
     /// The time for which a check must keep failing before it turns Down during packet loss.
     pub isolated: Duration,
@@ -250,7 +259,8 @@ pub struct BrakeConfig {
 }
 
 impl BrakeConfig {
-    /// Returns the number of probed checks from which a clear-cut failure ratio is trusted.
+    /// Returns the minimum number of probed checks for which a very high or low failure ratio is
+    /// trusted.
     pub(super) const fn min_clear_sample(&self) -> u64 {
         self.many / 2
     }

@@ -9,7 +9,7 @@ use super::config::{OwnershipConfig, OwnershipCounters};
 use crate::io::{Event, Output};
 use crate::replica::Store;
 
-/// The context in which ownership handles one event.
+/// The time, settings and node state that the ownership state machine needs to handle one event.
 #[derive(Debug)]
 pub struct Ctx<'a> {
     /// The current monotonic time.
@@ -25,7 +25,7 @@ pub struct Ctx<'a> {
     pub load: Load,
     /// The ownership settings.
     pub config: &'a OwnershipConfig,
-    /// The store of the replicated slots of all members.
+    /// This node's copy of all members' replicated verdict records (slots).
     pub store: &'a mut Store,
     /// The queue to which ownership appends its outputs.
     pub out: &'a mut VecDeque<Output>,

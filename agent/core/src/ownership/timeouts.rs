@@ -7,14 +7,15 @@ use core::time::Duration;
 
 use super::config::OwnershipConfig;
 
-/// The longest timeout that does not extend any window.
+/// The probe timeout that the configured deadlines and windows assume. A longer one extends them.
 const BASE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The number of consecutive probes that a second-opinion round has time for: those of the first
 /// peers, of their replacements if they abstain, and of a tie-breaker.
 const PROBES_PER_ROUND: u32 = 3;
 
-/// The number of consecutive timeouts that the brake's windows span, including skipped ticks.
+/// The number of consecutive timed-out probes that the brake's time windows must cover, including
+/// the scheduled probes that are skipped meanwhile.
 const PROBES_PER_BRAKE_WINDOW: u32 = 5;
 
 /// Returns by how much `timeout` exceeds [`BASE_TIMEOUT`].

@@ -19,7 +19,7 @@ use super::tables::{Cells, CheckCells, Logs};
 use crate::mutations::{Mutation, Mutations};
 use crate::prefetch::{BATCH, prefetch};
 
-/// Stores the slots of all actors, indexed by log and by check.
+/// Stores the verdict records (slots) of all agent instances, indexed by log and by check.
 #[derive(Clone, Debug)]
 pub(super) struct Arena {
     logs: Logs,

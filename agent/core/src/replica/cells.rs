@@ -15,7 +15,7 @@ pub(super) struct Log {
     pub(super) actor: Actor,
     /// The latest sequence number in this copy. The author's next write uses `seq + 1`.
     pub(super) seq: u64,
-    /// The sequence number up to which the author has garbage-collected its released slots.
+    /// The sequence number up to which the log's author has garbage-collected its released records.
     pub(super) trim: u64,
     pub(super) head: u32,
     pub(super) tail: u32,
@@ -33,7 +33,7 @@ pub(super) struct Log {
     pub(super) released: VecDeque<(u64, u32)>,
 }
 
-/// The arena's representation of one slot, with its list links.
+/// One stored verdict record (slot), with its links in the per-log and per-check lists.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cell {
     pub(super) seq: u64,

@@ -32,8 +32,8 @@ struct DigestMismatch {
 }
 
 impl Comparison {
-    /// Returns whether this node has compared all claims with a peer at least once since it
-    /// started.
+    /// Returns whether this node has compared its version vector with a peer's at least once since
+    /// it started.
     pub(super) const fn is_synced(&self) -> bool {
         self.synced
     }
@@ -109,9 +109,9 @@ impl Comparison {
         self.synced = true;
     }
 
-    /// Records a completed pull round, which counts as a comparison. It counts as the initial
-    /// comparison only if it `has_unlisted_logs`, meaning logs that the request did not list,
-    /// because older agents reply only for the listed logs.
+    /// Records a completed anti-entropy round over TCP, which counts as a comparison. It counts as
+    /// the initial synchronization only if the reply had logs that the request did not list
+    /// (`has_unlisted_logs`), because older agents reply only for the listed logs.
     pub(super) const fn on_round_completed(&mut self, now: Time, has_unlisted_logs: bool) {
         self.last = Some(now);
         self.synced |= has_unlisted_logs;

@@ -30,18 +30,19 @@ pub struct ReplicaConfig {
     /// The interval between a notification and its first repeat, and between further repeats.
     #[doc(alias = "repeat_interval")]
     pub echo_spacing: Duration,
-    /// The time for which a digest mismatch must persist, without any local change, before it
-    /// triggers a comparison of all claims.
+    /// The time for which a peer's digest must differ from this node's, without any local change,
+    /// before the two compare their version vectors.
     #[doc(alias = "mismatch_grace_period")]
     pub digest_patience: Duration,
-    /// The minimum interval between two comparisons of all claims (anti-entropy).
+    /// The minimum interval between two comparisons of version vectors with a peer (anti-entropy).
     pub sync_spacing: Duration,
-    /// The time without a comparison of all claims after which the next comparison gets a higher
-    /// priority than update notifications.
+    /// The time without a comparison of version vectors after which the next comparison gets a
+    /// higher priority than update notifications.
     pub sync_overdue: Duration,
     /// The maximum number of datagrams in one reply. A larger reply is sent over TCP.
     pub max_parts: usize,
-    /// The minimum quota of slots per node name for checks that are not configured on this node.
+    /// The minimum quota of verdict records per member for checks that this node has not
+    /// configured.
     #[doc(alias = "min_foreign_quota")]
     pub foreign_least: usize,
     /// The maximum size of a datagram, in bytes.

@@ -11,8 +11,8 @@ use super::arena::Arena;
 use super::cells::Log;
 use super::floors::Floors;
 
-/// The result of comparing the claims in a peer's pull (replication request) with this node's
-/// store.
+/// The result of comparing the version vector in a peer's pull (replication request) with this
+/// node's store.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PullReply {
     /// The slots that the requester lacks, all taken from one snapshot of the store.
@@ -47,11 +47,12 @@ pub(super) struct PullRequest<'a> {
     pub(super) floors: &'a Floors,
     /// The actor of this node, which replies.
     pub(super) me: Actor,
-    /// The actor that sent the pull. If two copies of a log differ at equal claims, both sides
-    /// prefer the author's copy, or the copy with the greater digest if neither side is the author.
+    /// The agent instance that sent the pull. If two copies of a log differ at the same sequence
+    /// number, both sides prefer the author's copy, or the copy with the greater digest if neither
+    /// side is the author.
     pub(super) requester: Actor,
     pub(super) claims: &'a [Claim],
-    /// The range of actors in which the requester also wants the logs that `claims` does not list.
+    /// The range of agent instances whose logs the requester wants even if `claims` omits them.
     pub(super) cover: Option<Cover>,
 }
 
@@ -59,7 +60,7 @@ pub(super) struct PullRequest<'a> {
 #[derive(Clone, Copy)]
 struct MissingSlots<'a> {
     log: &'a Log,
-    /// The requester's claim. It lacks the slots with greater sequence numbers.
+    /// The latest sequence number that the requester has. It lacks all later records.
     above: u64,
     /// Whether the requester needs the whole log, regardless of `above`.
     snapshot: bool,
@@ -107,7 +108,7 @@ impl<'a> PullRequest<'a> {
         count
     }
 
-    /// Iterates over the logs within `cover` for which the requester has sent no claim.
+    /// Iterates over the logs in the requested range `cover` that the request does not list.
     fn unclaimed_logs(&self) -> impl Iterator<Item = MissingSlots<'a>> + 'a {
         let &Self { arena, claims, .. } = self;
         let cover = self.cover.filter(|cover| cover.first <= cover.last);

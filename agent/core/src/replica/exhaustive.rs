@@ -90,8 +90,8 @@ const NODES: u8 = 3;
 const MAX_IN_FLIGHT: usize = 2;
 const WRITES: u8 = 2;
 const RESTARTS: u8 = 1;
-/// Convergence is tested in one of this many states. The other states are only checked for equal
-/// logs at equal claims.
+/// The sampling period of the convergence test, which runs in one of this many states. Other states
+/// are only checked for equal log copies at equal sequence numbers.
 const CONVERGENCE_SAMPLING: u64 = 16;
 
 struct Walker {

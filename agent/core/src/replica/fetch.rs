@@ -32,7 +32,7 @@ pub(super) struct Fetcher {
     comparison: Comparison,
     /// The actors whose logs are not requested because they contained implausible slots.
     suspensions: Suspensions,
-    /// The greatest epoch that is currently accepted as a floor.
+    /// The greatest value that a peer may currently announce as a node's minimum accepted epoch.
     epoch_max: u64,
     /// The earliest time for the next batch of pulls during a mass event, or while the send budget
     /// is low.
@@ -58,8 +58,8 @@ impl Fetcher {
         }
     }
 
-    /// Sets the greatest epoch that is accepted in a peer's floor, and passes `now` to the
-    /// suspension timers.
+    /// Sets the greatest value that a peer may announce as a node's minimum accepted epoch, and
+    /// passes `now` to the suspension timers.
     pub(super) fn set_epoch_max(&mut self, now: Time, epoch_max: u64) {
         self.suspensions.set_now(now);
         self.epoch_max = epoch_max.min(crate::swim::limits::EPOCH_MAX);
@@ -142,7 +142,7 @@ impl Fetcher {
         self.start_comparison(ctx, peer);
     }
 
-    /// Starts a comparison of all claims with `peer`, unless one is already running.
+    /// Starts a comparison of version vectors with `peer`, unless one is already running.
     fn start_comparison(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
         if let Some(class) = self.comparison.try_start(ctx) {
             self.send_comparison_pull(ctx, peer, MIN_ACTOR, class);

@@ -32,9 +32,9 @@ pub enum Applied {
     Gap,
     /// The delta was rejected because its sequence numbers are inconsistent.
     Malformed,
-    /// The delta was rejected because a slot's term is higher than a correct writer can have
-    /// reached. The claim is also unchanged, so equal claims still imply equal state. The same
-    /// delta may be accepted later.
+    /// The delta was rejected because a record's logical timestamp (term) is higher than a correct
+    /// writer can have reached. The log's sequence number does not advance, so the same delta may
+    /// be accepted later.
     Implausible,
     /// The delta was rejected because its author's node would exceed its quota of slots for checks
     /// that are not configured on this node.

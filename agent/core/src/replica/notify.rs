@@ -45,7 +45,7 @@ struct PendingNotification {
     due: Time,
 }
 
-/// The heads to send to one peer in one flush.
+/// The log heads (latest sequence numbers) to announce to one peer in one batch.
 #[derive(Debug)]
 struct PeerBatch {
     class: Class,

@@ -183,8 +183,8 @@ impl Pull {
             .is_ok()
     }
 
-    /// Returns whether this pull requests the log of `actor`, through either a claim or its range
-    /// of actors.
+    /// Returns whether this pull requests the log of `actor`, either explicitly or as part of a
+    /// range of actors.
     pub(super) fn requests_log_of(&self, actor: Actor) -> bool {
         self.has_claim_for(actor)
             || self

@@ -10,7 +10,7 @@ use watchfire_wire::{CheckId, NodeId};
 use super::arena::Arena;
 use crate::limits;
 
-/// The quota of slots per node name for checks that are not configured on this node.
+/// The quota of verdict records per member for checks that are not configured on this node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotQuota {
     /// The minimum quota, which applies regardless of the number of configured checks.

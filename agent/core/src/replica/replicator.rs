@@ -195,14 +195,14 @@ impl Replicator {
     }
 
     /// Handles the store `digest` of a live `peer`. If it keeps differing from this node's digest,
-    /// the two nodes compare all claims.
+    /// the two nodes compare their version vectors.
     pub fn on_peer_digest(&mut self, now: Time, peer: Peer, digest: u64) {
         let mut out = Vec::new();
         let (ctx, fetcher, _) = self.split_borrow(now, &mut out);
         fetcher.on_peer_digest(&ctx, peer, digest);
     }
 
-    /// Starts a comparison of all claims with `peer`, unless one is already running.
+    /// Starts a comparison of version vectors with `peer`, unless one is already running.
     pub fn start_sync(&mut self, now: Time, peer: Peer, out: &mut Vec<ReplicaOutput>) {
         let (mut ctx, fetcher, _) = self.split_borrow(now, out);
         fetcher.start_initial_comparison(&mut ctx, peer);

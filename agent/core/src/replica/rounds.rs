@@ -14,10 +14,12 @@ use watchfire_wire::{NodeId, Time};
 use super::output::Peer;
 use crate::limits::{ROUND_LEAST, ROUND_PER_DOUBLING, ROUNDS_UNANSWERED};
 
-/// The number of rounds for which a mass event counts as ongoing after it was last detected.
+/// The number of anti-entropy rounds for which a mass event (many logs changing at once) counts as
+/// ongoing after it was last detected.
 const MASS_EVENT_ROUNDS: u32 = 2;
 
-/// The schedule of this node's anti-entropy rounds over TCP during a mass event.
+/// The schedule of this node's anti-entropy rounds over TCP, which run while many logs change at
+/// once (a mass event).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PullRounds {
     /// The current POP time, in milliseconds since 1970.

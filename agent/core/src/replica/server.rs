@@ -24,7 +24,7 @@ pub(super) struct PullServer {
     streams: ServedStreams,
 }
 
-/// The logs that this node should fetch from the sender of a pull, according to the pull's claims.
+/// The logs that this node should fetch from the sender of a pull, according to its version vector.
 #[derive(Debug)]
 pub(super) struct PeerHeads {
     pub(super) by: NodeId,

@@ -29,8 +29,8 @@ pub struct Store {
     quota: SlotQuota,
     /// The highest sequence number of this node's own log that has been sent to a peer.
     own_seq_sent: u64,
-    /// The nodes whose live slots this node has superseded, and that have not yet been notified of
-    /// it.
+    /// The nodes whose checks this node has taken over by superseding their verdict records, and
+    /// that have not been notified yet.
     superseded: BTreeSet<NodeId>,
     /// The greatest term that is currently accepted in a delta.
     term_max: u64,
@@ -206,9 +206,9 @@ impl Store {
         cells.map(|cell| self.arena.slot_in_cell(cell))
     }
 
-    /// Writes this node's live slot for `check`, and returns the new head of its log. The slot
-    /// keeps the term if this node already has the winning slot, and otherwise uses the winning
-    /// slot's term plus one.
+    /// Writes this node's verdict record for `check`, and returns the new head of its log. If this
+    /// node's record already wins, the term (logical timestamp) stays the same. Otherwise, it is
+    /// the winning record's term plus one.
     pub fn write_slot(&mut self, check: CheckId, priority: u64, value: Value) -> Head {
         let arena = &mut self.arena;
         let me = arena.logs_mut().get_or_insert(self.me);
@@ -480,9 +480,9 @@ impl Store {
         }
     }
 
-    /// Returns up to `at_most` claims, starting at the actor `first`, and the range of actors that
-    /// they describe completely. If no logs remain after them, the range ends at the greatest
-    /// possible actor.
+    /// Returns up to `at_most` version vector entries (claims), starting at the actor `first`, and
+    /// the range of actors that they describe completely. If no logs remain after them, the range
+    /// ends at the greatest possible actor.
     #[must_use]
     pub fn claims_starting_at(&self, first: Actor, at_most: usize) -> (Vec<Claim>, Cover) {
         let mut logs = self.arena.logs().iter_range(first..);
@@ -499,8 +499,8 @@ impl Store {
         (claims, Cover { first, last })
     }
 
-    /// Returns the claim to send in a pull for the log of `actor`. Its sequence number is 0 if the
-    /// log is not stored.
+    /// Returns the version vector entry (claim) to send in a pull for the log of `actor`. Its
+    /// sequence number is 0 if the log is not stored.
     #[must_use]
     pub fn claim_for_actor(&self, actor: Actor) -> Claim {
         let (seq, digest) = self.log_seq_and_digest(actor).unwrap_or((0, 0));

@@ -70,13 +70,14 @@ impl Suspensions {
         self.until.retain(|actor, _| actor.node != node);
     }
 
-    /// Returns the number of claims to reserve for suspended actors in a pull.
+    /// Returns the number of version vector entries to reserve in a pull for suspended actors.
     pub(super) fn reserved_claim_count(&self) -> usize {
         self.until.len().min(SUSPENDED_AUTHORS_PER_PULL)
     }
 
-    /// Adds a claim to `claims` for each suspended actor in `cover`, up to [`SUSPENDED_AUTHORS_PER_PULL`]. Each
-    /// claim covers the rejected delta, so that the peer does not send that delta again.
+    /// Adds a version vector entry to `claims` for each suspended actor in `cover`, up to
+    /// [`SUSPENDED_AUTHORS_PER_PULL`]. Each entry reports the rejected delta as received, so that
+    /// the peer does not send it again.
     pub(super) fn add_claims_for_suspended(&self, claims: &mut Vec<Claim>, cover: Cover) {
         if cover.first > cover.last {
             return;

@@ -24,13 +24,14 @@ pub struct ReportSeries<T> {
 /// The reason why a failure report was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
-    /// The check's hold-off has not ended.
+    /// The previous accepted report about the same check was too recent.
     HeldOff,
     /// The limit of [`REPORTED_CHECKS`] tracked checks is reached.
     Full,
 }
 
-/// Accepts a report about a check only after a hold-off, which doubles with each accepted report.
+/// Rate-limits failure reports per check. The minimum time between two accepted reports (the
+/// hold-off) doubles with each one.
 #[derive(Clone, Debug)]
 pub(super) struct Holdoffs<T> {
     first: Duration,
@@ -94,7 +95,7 @@ impl<T> Holdoffs<T> {
         all.filter(move |(_, series)| series.is_unexpired(now))
     }
 
-    /// Starts a new series for `check` if it has one, so that its hold-off is short again.
+    /// Resets the minimum time between accepted failure reports about `check` to its initial value.
     pub(super) fn reset_holdoff(&mut self, check: CheckId) {
         if let Some(series) = self.series.get_mut(&check) {
             (series.first_at, series.count) = (series.last_at, 1);

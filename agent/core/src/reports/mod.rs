@@ -21,13 +21,14 @@ use crate::limits::{
 use crate::mutations::{Mutation, Mutations};
 use crate::rate::TokenBucket;
 
-/// The time between two datagrams when their rate limit is reached.
+/// The time between two datagrams of failure reports when their rate limit is reached.
 const SEND_GAP: Duration = Duration::from_micros(1_000_000 / REPORT_DATAGRAMS_PER_SECOND as u64);
 
 /// The interval between two sweeps that remove expired series of reports.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(REPORT_MEMORY.as_secs() / 6);
 
-/// The longest mean time between the accepted reports of a series that counts as persistent.
+/// The longest mean time between accepted failure reports for which a check still counts as
+/// persistently reported.
 const PERSISTENT_GAP: Duration = Duration::from_secs(10);
 
 crate::counters::counters! {
@@ -58,7 +59,7 @@ crate::counters::counters! {
     }
 }
 
-/// The last probe that a report triggered.
+/// The most recent early probe of a check that a proxy's failure report triggered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Trigger {
@@ -104,13 +105,14 @@ impl FailureReports {
         }
     }
 
-    /// Returns the counters since the start.
+    /// Returns the counts of failure reports by outcome since the agent started.
     #[must_use]
     pub const fn counters(&self) -> &ReportCounters {
         &self.counters
     }
 
-    /// Returns the local proxy's recent reports about `check`, with the prober of the last one.
+    /// Returns the local proxy's recent failure reports about `check`, with the member that was
+    /// probing the check at the last one.
     #[must_use]
     pub fn recent_local_reports(&self, now: Time, check: CheckId) -> Option<&ReportSeries<NodeId>> {
         self.forwarded.get(now, check)
@@ -139,7 +141,7 @@ impl FailureReports {
         })
     }
 
-    /// Records a report of the local proxy. Returns `false` if it is dropped.
+    /// Records the local proxy's failure report about `check`. Returns `false` if a limit drops it.
     pub(crate) fn try_accept_local_report(
         &mut self,
         now: Time,
@@ -155,7 +157,8 @@ impl FailureReports {
         true
     }
 
-    /// Queues `check` for `prober`. One datagram holds `capacity` checks.
+    /// Queues a failure report about `check` for `prober`, the member that probes it. Drops the
+    /// report if the queue is full, or if `capacity` reports already wait for that member.
     pub(crate) fn enqueue_for_prober(&mut self, prober: NodeId, check: CheckId, capacity: usize) {
         let has_room = self.queue.len() < REPORT_QUEUE_PROBERS;
         match self.queue.iter_mut().find(|(node, _)| *node == prober) {
@@ -165,7 +168,8 @@ impl FailureReports {
         }
     }
 
-    /// Removes and returns the next datagram, if the rate limit allows one.
+    /// Removes and returns the next recipient and its reported checks, if the rate limit allows a
+    /// datagram.
     pub(crate) fn take_datagram(&mut self, now: Time) -> Option<(NodeId, Vec<CheckId>)> {
         if self.queue.is_empty() || now < self.send_at {
             return None;
@@ -203,7 +207,7 @@ impl FailureReports {
         true
     }
 
-    /// Records the result of a triggered probe.
+    /// Records the result of the probe of `check` that a failure report triggered.
     pub(crate) fn record_triggered_probe_result(&mut self, check: CheckId, failed: bool) {
         if let Some(series) = self.triggered.get_mut(check) {
             (series.last.failed, series.last.is_failing) = (Some(failed), failed);
@@ -219,8 +223,8 @@ impl FailureReports {
         }
     }
 
-    /// Resets the hold-offs of `check`. Call it when the check becomes Down, which confirms its
-    /// reports.
+    /// Resets the backoff for failure reports about `check`. Call it when the check becomes Down,
+    /// which confirms the reports.
     pub(crate) fn reset_backoff(&mut self, check: CheckId) {
         self.forwarded.reset_holdoff(check);
         self.triggered.reset_holdoff(check);

@@ -110,12 +110,13 @@ impl Membership {
         Self { router, due: now }
     }
 
-    /// Keeps this node from starting alone before the first call of [`Self::set_seeds`].
+    /// Prevents this node from starting as a one-member POP before [`Self::set_seeds`] is first
+    /// called.
     pub(crate) const fn defer_start_until_seeds_set(&mut self) {
         self.router.identity.joining.await_seeds();
     }
 
-    /// Replaces the seeds.
+    /// Replaces the seed addresses through which this node joins the POP.
     pub(crate) fn set_seeds(&mut self, now: Time, seeds: Vec<SocketAddr>) {
         let me = self.router.local.profile().addr;
         self.router.identity.joining.set_seeds(seeds, me, now);
@@ -330,9 +331,9 @@ impl Membership {
         (self.router.detector.isolation).last_silence(now, self.living_count())
     }
 
-    /// Returns the time of the last received packet if this node appears to be isolated and no
-    /// origin has answered it since. A successful probe would then suggest that the other members
-    /// have failed, and not this node's network.
+    /// Returns when the last gossip packet arrived, if this node appears to be isolated and no
+    /// origin has answered a probe since then. A successful probe would suggest that the other
+    /// members have failed, and not this node's network.
     pub(crate) fn unexplained_isolation_start(&self, now: Time) -> Option<Time> {
         let isolation = &self.router.detector.isolation;
         let is_in_doubt = self.router.is_isolated(now) && !isolation.can_reach_origins();

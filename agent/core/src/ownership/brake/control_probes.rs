@@ -12,17 +12,18 @@ use super::rules::family_of;
 use crate::limits::{CONTROL_PROBE_PERIOD, CONTROL_PROBES};
 use crate::ownership::checks::{Check, CheckIx, Checks};
 
-/// The time from the start of a round until a waiting Down is first evaluated again.
+/// The minimum wait for a control probe's response before a pending Down verdict is re-evaluated.
 const RECHECK_MIN: Duration = Duration::from_millis(10);
 
-/// The control probes of one address family.
+/// The state of one address family's control probes: early probes of passing checks, which test
+/// this node's uplink before it marks another check Down.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ControlProbes {
-    /// The start of the latest probe, of any kind, that received a response.
+    /// The start time of the latest probe, of any kind, that received a response.
     answered_at: Option<Time>,
-    /// The start of the last round of control probes.
+    /// The start time of the last round of control probes.
     started_at: Option<Time>,
-    /// The last check that was selected. Checks are selected in round-robin order.
+    /// The last check that was selected for a control probe. Selection is round-robin.
     last: CheckIx,
 }
 
@@ -37,8 +38,9 @@ impl ControlProbes {
         self.answered_at >= Some(since)
     }
 
-    /// Starts a round for the Down of `down`, and returns the checks to probe. They are passing,
-    /// and each is in a different network. Returns none if the last round was too recent.
+    /// Selects passing checks to probe as a test of the uplink, before the check `down` is marked
+    /// Down. Each is in a different network. Returns an empty list if the last round was too
+    /// recent.
     pub(crate) fn start_round(&mut self, now: Time, checks: &Checks, down: &Check) -> Vec<CheckIx> {
         let mut selected = Vec::new();
         if (self.started_at).is_some_and(|at| now.since(at) < CONTROL_PROBE_PERIOD) {
@@ -66,7 +68,8 @@ impl ControlProbes {
         selected
     }
 
-    /// Returns when to evaluate a waiting Down again. The wait doubles until the next round is due.
+    /// Returns when to re-evaluate a Down verdict that waits for a control probe's response. The
+    /// wait doubles until the next round of control probes is due.
     pub(crate) fn recheck_at(&self, now: Time) -> Time {
         let started_at = self.started_at.unwrap_or(now);
         let doubled = now + now.since(started_at).max(RECHECK_MIN);

@@ -35,10 +35,11 @@ use super::config::BrakeConfig;
 use super::context::Ctx;
 use super::timeouts::brake_extension;
 
-/// The failure counts of one node, for IPv4 and for IPv6.
+/// One node's counts of probed and failing checks, for IPv4 and for IPv6.
 type FamilyCounts = PerFamily<FailureShare>;
 
-/// The state of this node's brake, and the failure counts that it has received from peers.
+/// The safeguard that suspends new Down verdicts while so many checks fail that the POP's uplink
+/// may be the cause. It uses the failure counts of this node and its peers.
 #[derive(Clone, Debug, Default)]
 pub struct Brake {
     holds: PerFamily<Option<BrakeHold>>,
@@ -52,46 +53,49 @@ pub struct Brake {
     outgoing: Option<FamilyCounts>,
     /// The cached result of [`Brake::path_signs`], and the time at which it was computed.
     signs: Option<(Time, PerFamily<PathSigns>)>,
-    /// The time until which this node's own path is distrusted. See [`Brake::distrust_path`].
+    /// The time until which this node's network path counts as broken unless an origin responds.
+    /// See [`Brake::distrust_path`].
     unproven_until: PerFamily<Time>,
     pub(crate) controls: PerFamily<ControlProbes>,
 }
 
-/// The brake's decision on one pending Down.
+/// The brake's decision on whether a failing check may be marked Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Clearance {
-    /// The Down may proceed.
+    /// The brake does not prevent the Down verdict.
     Open,
-    /// The Down is evaluated again at this time, because the path loses packets.
+    /// The Down verdict is postponed until this time, because this node's network loses packets.
     RetryAt(Time),
-    /// The Down waits, because too few checks have been probed to rule out an uplink failure.
+    /// The Down verdict waits, because too few checks have been probed to rule out an uplink
+    /// failure.
     NeedsEvidence(Missing),
-    /// The Down is held, because the brake is engaged.
+    /// The Down verdict is suspended, because the brake is engaged.
     Held {
-        /// Whether this Down engaged the brake, which was released for both families before.
+        /// Whether this check's failure engaged the brake, which was off for both IPv4 and IPv6.
         first: bool,
     },
 }
 
-/// The evidence that a Down is waiting for.
+/// The evidence that is still needed to rule out an uplink failure before a check is marked Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
-    /// The Down needs more scheduled probes, because checks are failing in several networks.
+    /// More results of scheduled probes are needed, because checks are failing in several networks.
     Sample,
-    /// The Down needs a response to any probe that started after the failure.
+    /// A response is needed to any probe that started after the check began to fail.
     Response,
 }
 
-/// The state of the brake for an address family while it is engaged.
+/// The state of a hold: one period in which the brake suspends an address family's Down verdicts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BrakeHold {
     pub(crate) since: Time,
     /// The time of the first failure of the check that engaged the brake.
     failed_at: Time,
-    /// Whether all references were Down during the hold, which invalidates the held failures.
+    /// Whether no reference address was Up at some time while the brake was engaged. The failures
+    /// in that period are then attributed to the uplink and not to the origins.
     pub(crate) lost_references: bool,
-    /// Whether nearly all checks failed at some time during the hold. The longer wait for the
-    /// references then still applies while the uplink recovers.
+    /// Whether nearly all checks failed at some time while the brake was engaged. If so, the brake
+    /// waits longer before it trusts the reference addresses, even while the uplink recovers.
     was_widespread: bool,
 }
 
@@ -101,23 +105,25 @@ struct CachedClearance {
     at: Time,
     /// The time of the first failure of the check for which the decision was made.
     since: Option<Time>,
-    /// Whether the path was losing packets.
+    /// Whether this node's network was losing packets when the decision was made.
     lossy: bool,
-    /// The gaps in the sample. They are computed only when a Down depends on them.
+    /// The evidence that is missing to rule out an uplink failure, or `None` until it is needed.
     sample: Option<SampleGaps>,
 }
 
-/// The reasons why the probes since a first failure cannot rule out an uplink failure.
+/// The reasons why the probe results since a check began to fail cannot rule out an uplink failure.
 #[derive(Clone, Copy, Debug)]
 struct SampleGaps {
-    /// Checks are failing in several networks, and the failure ratio is not yet conclusive.
+    /// Whether checks are failing in several networks, but too few were probed for a reliable
+    /// ratio.
     is_inconclusive: bool,
-    /// This node has probed few checks, but has enough networks for control probes.
+    /// Whether a probe response must prove that the uplink works. That applies if this node has
+    /// probed few checks, but has checks in enough networks to test the uplink.
     needs_response: bool,
 }
 
 impl Brake {
-    /// Returns the hold on `family`, or `None` if the brake is not engaged for it.
+    /// Returns the brake's state for the address `family`, or `None` if it is not engaged for it.
     pub(crate) const fn current_hold(&self, family: usize) -> Option<BrakeHold> {
         self.holds[family]
     }
@@ -138,7 +144,7 @@ impl Brake {
         self.holds.iter().flatten().map(|hold| hold.since).min()
     }
 
-    /// Returns the next time at which failure counts must be sent or a hold must be reviewed.
+    /// Returns the next time to send failure counts to peers or to re-evaluate the engaged brake.
     pub(crate) fn next_timeout(&self) -> Time {
         let at = |time: Option<Time>| time.unwrap_or(Time::NEVER);
         at(self.send_at).min(at(self.review_at))
@@ -186,9 +192,9 @@ impl Brake {
         }
     }
 
-    /// Returns the decision not to engage for a check that first failed at `since`, or `None` if
-    /// the brake must engage. The decision needs a scan of all probed checks, so it is cached for
-    /// checks that began to fail at about the same time.
+    /// Decides whether the brake can stay off for a check that first failed at `since`. Returns
+    /// `None` if the brake must engage. The decision needs a scan of all probed checks, so it is
+    /// cached for checks that began to fail at about the same time.
     fn try_clear(
         &mut self,
         survey: &Survey<'_>,
@@ -219,7 +225,8 @@ impl Brake {
         }
     }
 
-    /// Returns the gaps in the sample of probes since `since`, for the address family `family`.
+    /// Returns why the probes of the address `family` after `since` cannot rule out an uplink
+    /// failure.
     fn sample_gaps(&self, survey: &Survey<'_>, family: usize, since: Time) -> SampleGaps {
         let config = survey.config;
         let own = survey.own_failure_counts(SurveyWindow::Since(since));
@@ -235,7 +242,8 @@ impl Brake {
         }
     }
 
-    /// Re-evaluates the hold on `family`. Returns `Hold`, meaning no change, if there is none.
+    /// Decides whether the brake stays engaged for the address `family`. If it is not engaged,
+    /// returns `Hold`, which the caller treats as no change.
     pub(crate) fn review_hold(&mut self, survey: &Survey<'_>, family: usize) -> BrakeDecision {
         let Some(mut hold) = self.holds[family] else {
             return BrakeDecision::Hold;
@@ -248,8 +256,9 @@ impl Brake {
         decide_for_family(&alone, &world, survey.config)
     }
 
-    /// Returns the inputs of the rules for `family` alone and for both families together. `since`
-    /// is the first failure of the check in question, or `None` for a review of the hold.
+    /// Returns the inputs of the brake rules, first for the address `family` alone and then for
+    /// both families together. `since` is the time at which the evaluated check first failed, or
+    /// `None` when an engaged brake is re-evaluated.
     fn collect_facts(
         &self,
         survey: &Survey<'_>,
@@ -281,7 +290,7 @@ impl Brake {
         [alone, world]
     }
 
-    /// Returns the window in which this node's own probes are counted.
+    /// Returns the time window over which this node counts its own probes for the failure ratio.
     fn survey_window(
         &self,
         now: Time,
@@ -296,8 +305,9 @@ impl Brake {
         }
     }
 
-    /// Returns the state of this node's path to the address family of `ix`. The result is cached
-    /// briefly, because it takes a scan of all probed checks and a mass failure needs it often.
+    /// Returns the signs of a local network fault in the address family of the check at `ix`. The
+    /// result is cached briefly, because it takes a scan of all probed checks and a mass failure
+    /// needs it often.
     pub(crate) fn path_signs(&mut self, ctx: &Ctx<'_>, checks: &Checks, ix: CheckIx) -> PathSigns {
         let (now, config) = (ctx.now, &ctx.config.brake);
         let cached = self
@@ -318,8 +328,9 @@ impl Brake {
         signs
     }
 
-    /// Treats this node's path to `family` as broken until an origin responds, or until `until`.
-    /// This follows a release for a low failure ratio, which may rest on peers' probes alone.
+    /// Treats this node's network path for the address `family` as broken until an origin responds,
+    /// or at most until `until`. Call it when a low failure ratio releases the brake, because that
+    /// ratio may come from peers' probes alone.
     pub(crate) const fn distrust_path(&mut self, family: usize, until: Time) {
         self.unproven_until[family] = until;
     }
@@ -342,7 +353,7 @@ impl Brake {
         self.peers.remove(&node);
     }
 
-    /// Returns the age of the oldest window among the peers that report many failures.
+    /// Returns how far back the failure counts of the peers that report many failures reach.
     fn longest_peer_window(&self, now: Time, config: &BrakeConfig) -> Duration {
         let others = self
             .recent_peer_counts(now, config)
@@ -396,7 +407,8 @@ impl Brake {
         self.outgoing.take()
     }
 
-    /// Returns whether the counts `own` must be sent to peers now, and schedules the next send.
+    /// Returns whether to send this node's failure counts `own` to peers now, and schedules the
+    /// next send.
     fn poll_send_due(&mut self, now: Time, own: &FamilyCounts, config: &BrakeConfig) -> bool {
         if self.send_at.is_none_or(|at| at > now) {
             return false;
@@ -409,7 +421,8 @@ impl Brake {
         let lately = self
             .many_failed_at
             .is_some_and(|at| now.since(at) < config.peer_counts_ttl());
-        // Members that hold because others do can release only on the evidence of many checks.
+        // A member that engaged its brake because its peers did needs results from many checks to
+        // release it.
         let should_send = lately
             || self.engaged_since().is_some()
             || self

@@ -18,18 +18,18 @@ pub(crate) const fn family_of(network: u64) -> usize {
 /// The combined state of the reference checks, which fail only if the uplink or the Internet does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum References {
-    /// No reference is configured, or none has ever been Up.
+    /// No reference address is configured, or none has ever been Up.
     #[default]
     None,
-    /// No reference is Up, although some have been.
+    /// No reference address is Up now, although some were Up earlier.
     Dead,
-    /// Most of the references that have ever been Up are Up.
+    /// Of the reference addresses that have ever been Up, a majority is Up now.
     Living,
-    /// Some references are Up, but not a majority.
+    /// Some reference addresses are Up, but not a majority.
     Unsure,
 }
 
-/// The inputs of the brake rules.
+/// The measurements from which a node decides whether to suspend new Down verdicts (the brake).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BrakeFacts {
     /// The failure counts of this node's own probes.
@@ -40,13 +40,14 @@ pub(crate) struct BrakeFacts {
     pub(crate) members: usize,
     pub(crate) braked: usize,
     pub(crate) references: References,
-    /// The time that references need to turn Down after an uplink failure.
+    /// The time that the checks of reference addresses need to turn Down after an uplink failure.
     pub(crate) reference_wait: Duration,
-    /// The additional time that references need to turn Down if no peer can confirm the failure.
+    /// The additional time that a reference check needs to turn Down if no peer confirms its
+    /// failure.
     pub(crate) unconfirmed_wait: Duration,
     /// The time for which this node's brake has been engaged, if it is.
     pub(crate) held_for: Option<Duration>,
-    /// Whether nearly all checks failed at some time during the hold.
+    /// Whether nearly all checks failed at some time while the brake was engaged.
     pub(crate) was_widespread: bool,
 }
 
@@ -55,36 +56,37 @@ impl BrakeFacts {
         add_counts(&self.own, &self.peers)
     }
 
-    /// Returns whether nearly all checks in the POP are failing, or have been during the hold.
+    /// Returns whether nearly all checks in the POP are failing, or did while the brake was
+    /// engaged.
     pub(super) fn is_widespread(&self, config: &BrakeConfig) -> bool {
         self.was_widespread || has_failure_ratio(&self.pooled_counts(), config.share_of_few)
     }
 }
 
-/// The decision of the brake rules.
+/// The decision on whether the brake suspends new Down verdicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BrakeDecision {
-    /// New Downs proceed to their second opinion.
+    /// The brake is off for the given reason, so failing checks proceed to a second opinion.
     Free(ReleaseCause),
-    /// New Downs are held.
+    /// The brake is engaged, so new Down verdicts are suspended.
     Hold,
     /// The fault is local: nearly all checks fail on this node, and few fail on its peers.
     Blind,
 }
 
-/// The reason why the brake does not hold new Downs.
+/// The reason why the brake does not suspend new Down verdicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReleaseCause {
-    /// The failure ratio is below the threshold.
+    /// The share of failing checks is below the brake's threshold.
     Passing,
-    /// The references are Up, so the failures of the origins are real.
+    /// The reference addresses are Up, so the uplink works and the origins have really failed.
     References,
     /// The brake has been engaged for the maximum duration.
     Bound,
 }
 
-/// Applies the brake rules to one address `family`. Falls back to `world`, the facts for both
-/// families together, if the family's own sample is not decisive.
+/// Decides whether to suspend the Down verdicts of one address family, from its measurements
+/// `family`. If those are not decisive, uses `world`, which covers IPv4 and IPv6 together.
 pub(crate) fn decide_for_family(
     family: &BrakeFacts,
     world: &BrakeFacts,
@@ -107,8 +109,9 @@ pub(crate) fn decide_for_family(
     }
 }
 
-/// Returns the stricter thresholds for a failure of one address family alone: nearly all of many
-/// checks must fail, in many networks. The shorter hold applies, as the other family responds.
+/// Returns the stricter brake thresholds that apply if only one address family fails: nearly all of
+/// many checks must fail, in many networks. The brake's shorter time limit applies, because the
+/// other family still responds.
 fn single_family_config(config: &BrakeConfig) -> BrakeConfig {
     BrakeConfig {
         share: config.share_of_few,
@@ -119,7 +122,7 @@ fn single_family_config(config: &BrakeConfig) -> BrakeConfig {
     }
 }
 
-/// Applies the brake rules to `facts`, in order of precedence.
+/// Decides from `facts` whether to suspend new Down verdicts. The first matching rule applies.
 pub(super) fn decide_brake(facts: &BrakeFacts, config: &BrakeConfig) -> BrakeDecision {
     let BrakeFacts { own, peers, .. } = facts;
     let pooled = facts.pooled_counts();
@@ -141,7 +144,7 @@ pub(super) fn decide_brake(facts: &BrakeFacts, config: &BrakeConfig) -> BrakeDec
     let alone = far_apart(own)
         && checks_probed(own) >= config.min_clear_sample()
         && has_failure_ratio(own, config.share_of_few);
-    // Members that see nothing give no second opinion, so a dead reference still shows as Up.
+    // Members that reach no origin abstain from votes, so a failed reference may still be Up.
     let is_widespread = facts.is_widespread(config);
     let wait = facts.reference_wait + facts.unconfirmed_wait * u32::from(is_widespread);
     let waited = facts.held_for >= Some(wait);

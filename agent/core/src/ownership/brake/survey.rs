@@ -32,42 +32,45 @@ pub(crate) struct Survey<'a> {
     store: &'a Store,
 }
 
-/// The time window in which probes and first failures are counted.
+/// The time window in which probes and new failures are counted for the brake's failure ratio.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SurveyWindow {
-    /// The window since the given time.
+    /// The window from the given time until now.
     Since(Time),
-    /// A window that covers this node's recent failures, and at least the peers' given window.
+    /// A window that covers this node's recent failures and lasts at least the given duration,
+    /// which is the longest window that peers report.
     Recent(Duration),
-    /// The window since the failure that engaged the brake. Only ongoing failures count.
+    /// The window from the failure that engaged the brake until now. Only ongoing failures count.
     Held(Time),
 }
 
-/// The numbers of failing checks that the brake holds, and of their networks.
+/// The number of failing checks that the brake keeps from turning Down, and the number of networks
+/// that they are in.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HeldChecks {
     pub(crate) checks: usize,
     pub(crate) networks: usize,
 }
 
-/// A check that counts towards the failure ratio, with the state of its path.
+/// A check that counts towards the brake's failure ratio, with the state of its network path.
 struct Sample<'a> {
     check: &'a Check,
     path: &'a PathState,
 }
 
-/// The checks that fail by timing out. A check with a longer timeout shows the same fault later;
-/// until then its probe is in flight, and must not count as a pass.
+/// A summary of the checks whose probes currently time out. A check with a longer timeout detects
+/// the same outage later, so its probe in flight must not count as a pass.
 #[derive(Clone, Copy, Debug)]
 struct ExpiredProbes {
-    /// The mean timeout of these checks.
+    /// The mean configured timeout of the checks whose probes time out.
     timeout: Duration,
     /// The start time of the earliest of the probes that timed out.
     since: Time,
 }
 
 impl ExpiredProbes {
-    /// Returns `None` unless most failing checks time out.
+    /// Summarizes the checks whose probes time out. Returns `None` unless they are the majority of
+    /// the failing checks.
     fn from_checks(checks: &Checks) -> Option<Self> {
         let (mut failing, mut expired) = (0, 0);
         let (mut sum, mut since) = (Duration::ZERO, Time::NEVER);
@@ -85,19 +88,22 @@ impl ExpiredProbes {
         })
     }
 
-    /// Returns how much later than the timed-out checks `sample` would show the same fault.
+    /// Returns how much later `sample` would detect an outage than the checks that have already
+    /// timed out, because its timeout is longer.
     fn detection_lag(self, sample: &Sample<'_>) -> Duration {
         sample.check.meta.timeout.saturating_sub(self.timeout) * u32::from(!sample.path.failing)
     }
 
-    /// Returns `true` if a check cannot have shown the same fault by `now`.
+    /// Returns `true` if the timeout of `sample` is too long for it to have detected the current
+    /// outage by `now`.
     fn is_pending(self, sample: &Sample<'_>, checks: &Checks, now: Time) -> bool {
         let shows_within = checks.stretched_interval(sample.check) + sample.check.meta.timeout;
         !self.detection_lag(sample).is_zero() && now.since(self.since) < shows_within
     }
 }
 
-/// The counts for one network. `probed` and `failed` are in thousandths of a check.
+/// The probe and failure counts for the checks in one network. `probed` and `failed` are estimates,
+/// in thousandths of a check.
 #[derive(Clone, Copy, Debug, Default)]
 struct Network {
     checks: u64,
@@ -106,7 +112,8 @@ struct Network {
 }
 
 impl Network {
-    /// Sums the `networks` of `family`. In the per-network counts, each network has weight one.
+    /// Sums the counts of the `networks` in the address `family`, once with each check weighted
+    /// equally and once with each network weighted equally.
     fn sum_family(networks: &BTreeMap<u64, Self>, family: usize) -> FailureShare {
         let of_family = || (networks.iter()).filter(move |&(&id, _)| family_of(id) == family);
         let all = |part: fn(&Self) -> u64| {
@@ -125,7 +132,7 @@ impl Network {
     }
 }
 
-/// Returns the bit of `network` in a set of networks. The top bits of a product serve as a hash.
+/// Hashes `network` to one bit of a 64-bit set, by multiplicative hashing.
 const fn network_bit(network: u64) -> u64 {
     1 << (network.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58)
 }
@@ -156,8 +163,8 @@ impl<'a> Survey<'a> {
         self.roster.members.braked_count(self.roster.me, family)
     }
 
-    /// Returns the failure counts of this node's probes in `span`. Passes are not reported, so the
-    /// number of probes is estimated from each check's interval, which overload stretches.
+    /// Returns the counts of this node's probed and failing checks in `span`. Probe threads do not
+    /// report every pass, so the number of probes is estimated from each check's current interval.
     pub(super) fn own_failure_counts(&self, span: SurveyWindow) -> PerFamily<FailureShare> {
         let lasts = match span {
             SurveyWindow::Since(since) | SurveyWindow::Held(since) => self.now.since(since),
@@ -174,7 +181,8 @@ impl<'a> Survey<'a> {
             })
     }
 
-    /// Returns the time of the first failure of `sample`, if the schedule found it within `span`.
+    /// Returns when `sample` began to fail, if a regularly scheduled probe found that within
+    /// `span`.
     fn first_failure(&self, span: SurveyWindow, sample: &Sample<'_>) -> Option<Time> {
         let path = sample.path;
         if self.is_triggered(sample) {
@@ -187,14 +195,15 @@ impl<'a> Survey<'a> {
         path.failed_at.filter(|&at| self.now.since(at) <= reach)
     }
 
-    /// Returns whether an early probe, and not the schedule, has revealed the last failure.
+    /// Returns whether the last failure of `sample` was found by an early probe, not a scheduled
+    /// one.
     const fn is_triggered(&self, sample: &Sample<'_>) -> bool {
         let mutations = self.ownership.mutations;
         sample.path.was_triggered && !mutations.is_enabled(Mutation::ReportsBiasTheBrake)
     }
 
-    /// Returns whether `check`, which first failed at `since`, can have reached Down before the
-    /// schedule has probed a sample of the other checks.
+    /// Returns whether `check`, which first failed at `since`, may reach Down before enough other
+    /// checks have been probed to reveal an uplink failure.
     pub(super) fn outruns_schedule(&self, check: &Check, since: Time) -> bool {
         let was_triggered = check.probing().is_some_and(|it| it.path.was_triggered);
         self.config.enabled
@@ -212,7 +221,8 @@ impl<'a> Survey<'a> {
         bits.count_ones() >= self.config.networks
     }
 
-    /// Returns a window that covers `least` and the first failures in `span`, within the limits.
+    /// Returns the length of a window that lasts at least `least` and includes the start of each
+    /// failure in `span`, clamped to the configured bounds.
     fn recent_window(&self, span: SurveyWindow, least: Duration) -> Duration {
         let (mut longest, mut extension) = (least, Duration::ZERO);
         for sample in self.checks.probed_checks().filter_map(as_sample) {
@@ -255,8 +265,8 @@ impl<'a> Survey<'a> {
         self.config.enabled && loses_packets(self.checks, self.now, self.config)
     }
 
-    /// Returns the time that references need to turn Down on all members after an uplink failure:
-    /// two or three consecutive failures, and a second opinion.
+    /// Returns the time that the checks of reference addresses need to turn Down on all members
+    /// after an uplink failure. It covers two or three consecutive failures and a second opinion.
     pub(super) fn reference_wait(&self) -> Duration {
         let fails = self.checks.reference_checks().map(|check| {
             let timeout = check.meta.timeout;
@@ -265,13 +275,15 @@ impl<'a> Survey<'a> {
         fails.max().unwrap_or_default() + self.config.review_period()
     }
 
-    /// Returns how much longer a reference takes to turn Down if no peer can confirm it.
+    /// Returns how much longer a reference check takes to turn Down if no peer confirms its
+    /// failure.
     pub(super) fn unconfirmed_wait(&self) -> Duration {
         let timeouts = self.checks.reference_checks().map(|it| it.meta.timeout);
         unconfirmed_wait(timeouts.max().unwrap_or_default(), self.ownership)
     }
 
-    /// Returns the combined state of the references of `family`, or of all references for `None`.
+    /// Returns the combined state of the reference addresses in `family`, or in both address
+    /// families if `family` is `None`.
     pub(super) fn reference_state(&self, family: Option<usize>) -> References {
         let (mut up, mut all) = (0, 0);
         for check in self.checks.reference_checks() {
@@ -304,8 +316,8 @@ impl Sample<'_> {
         self.path.took.min(self.check.meta.timeout)
     }
 
-    /// Returns the extra time for which the first failure counts. Slow failures take longer to
-    /// cause a Down, and must still be in the brake's window then.
+    /// Returns how much longer this check's first failure stays in the brake's window. Slow
+    /// failures take longer to cause a Down verdict, and must still be counted at that point.
     fn window_extension(&self) -> Duration {
         brake_extension(self.failure_duration()) * u32::from(self.path.failing)
     }
@@ -390,8 +402,9 @@ pub(crate) fn is_failing_or_pending_down(check: &Check) -> bool {
     as_sample(check).is_some_and(|sample| sample.path.failing || down)
 }
 
-/// Returns `check` as a sample for the failure ratio if it is measured here, is not Down, and has
-/// no accepted failure. A check that passes without a response does not test the path.
+/// Returns `check` as a sample for the brake's failure ratio. Returns `None` if this node has not
+/// measured it, if it is Down, if its failure was accepted as real, or if it passes without a
+/// response and so does not test the network path.
 fn as_sample(check: &Check) -> Option<Sample<'_>> {
     let probing = check.probing().filter(|it| !it.path.is_accepted)?;
     (!check.is_down() && probing.measured.is_some() && !check.is_silent_pass()).then_some(Sample {

@@ -67,7 +67,7 @@ impl Checks {
         indices
     }
 
-    /// Loads the entries at `indices` into the CPU cache.
+    /// Loads the checks at `indices` into the CPU cache.
     pub(crate) fn prefetch(&self, indices: &[CheckIx]) {
         prefetch(indices, |&ix| {
             let check = &self[ix];
@@ -149,8 +149,9 @@ impl Checks {
         self.references.iter().map(|&ix| &self[ix])
     }
 
-    /// Adds a check and returns its index. `outdated` is the author and term of a slot that is left
-    /// over from an earlier configuration of the check. See [`Check::is_outdated`].
+    /// Adds a check and returns its index. `outdated` identifies, by author and term, a verdict
+    /// record that is left over from an earlier configuration of the check. See
+    /// [`Check::is_outdated`].
     pub(crate) fn insert(
         &mut self,
         now: Time,
@@ -221,7 +222,7 @@ impl Checks {
         true
     }
 
-    /// Returns the window over which first probes of checks without a verdict are spread.
+    /// Returns the time over which to spread the first probes of checks that have no verdict yet.
     pub(crate) fn spread_window(&self, interval: Duration, config: &OwnershipConfig) -> Duration {
         let many = u32::try_from(self.unpublished).unwrap_or(u32::MAX);
         let paced = config.pace.saturating_mul(many);

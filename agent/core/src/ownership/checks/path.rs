@@ -4,12 +4,12 @@ use core::time::Duration;
 
 use watchfire_wire::{Cause, Reason, Time};
 
-/// The state of this node's network path to one address family, according to all of its checks.
+/// The signs of a fault in this node's own network for one address family, from all its checks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PathSigns {
-    /// Nearly all checks are failing, in several networks.
+    /// Whether nearly all checks on this node are failing, in several networks.
     pub(crate) is_path_dead: bool,
-    /// Several checks have recently failed and recovered before they became Down.
+    /// Whether several checks have recently failed and then recovered before they became Down.
     pub(crate) loses_packets: bool,
 }
 
@@ -24,16 +24,17 @@ pub(crate) struct PathState {
     pub(crate) took: Duration,
     /// The last time that a failure streak ended before the check became Down.
     pub(crate) recovered_at: Option<Time>,
-    /// Whether the check failed throughout a brake hold whose failures were accepted as real. The
-    /// brake then ignores the check until it gets a response again.
+    /// Whether the check was failing when the brake released and concluded that the origins had
+    /// really failed. The brake then ignores the check until it gets a response again.
     pub(crate) is_accepted: bool,
-    /// The time until which the next result is attributed to an expedited probe.
+    /// The deadline for the result of a requested early (expedited) probe, if one is pending.
     pub(crate) expedited_until: Option<Time>,
-    /// Whether a failure report, and not the brake, triggered the last expedited probe.
+    /// Whether the last early probe was requested by a proxy's failure report and not by the brake.
     pub(crate) is_reported: bool,
-    /// The time at which the pending Down began to wait for evidence about the uplink.
+    /// The time at which the check's Down verdict began to wait for proof that the uplink works.
     pub(crate) deferred_at: Option<Time>,
-    /// Whether an expedited probe found the failure at `failed_at`, so it is not a random sample.
+    /// Whether an early probe found the failure at `failed_at`. Such a failure is not a random
+    /// sample, and would bias the brake's failure ratio.
     pub(crate) was_triggered: bool,
 }
 

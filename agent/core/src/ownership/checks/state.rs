@@ -17,7 +17,8 @@ use crate::replica::AuthoredSlot;
 /// The local index of a configured check. Indices are small and dense.
 pub type CheckIx = u32;
 
-/// One configured check. Every node has one for each check of the POP, so its size matters.
+/// This node's state for one configured check. Every node stores one for each check in the POP, so
+/// the struct must stay small.
 #[derive(Clone, Debug)]
 pub struct Check {
     pub(crate) id: CheckId,
@@ -28,7 +29,7 @@ pub struct Check {
     /// The time at which the check was added on this node.
     pub(crate) added_at: Time,
     pub(crate) role: Role,
-    /// The number of the latest start of probing. Reports with another generation are stale.
+    /// A counter that increases whenever probing starts. Results with another value are stale.
     pub(crate) generation: u32,
     /// Whether this agent instance has ever measured the check.
     pub(crate) measured_before: bool,
@@ -87,14 +88,14 @@ impl Deref for Meta {
     }
 }
 
-/// The state that few checks have, or only for a short time.
+/// The per-check state that is usually empty, and is therefore allocated separately on demand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RareState {
     pub(crate) backoff: Backoff,
     /// The verdict carried over from the origin's previous check. See [`CheckMeta::carried`].
     pub(crate) carried: Option<Carried>,
-    /// The author and term of a declined slot that already existed when the check was added. No
-    /// member was probing the check then, so the slot's verdict is out of date.
+    /// The author and term of a verdict record that was already marked as declined when the check
+    /// was added. No member was probing the check then, so that verdict is out of date.
     pub(crate) outdated: Option<(Actor, u64)>,
     /// The time since which no member has probed the check, if this node is unable to probe it.
     abandoned_at: Option<Time>,
@@ -113,7 +114,7 @@ impl RareState {
     };
 }
 
-/// This node's role for one check.
+/// Whether this node probes a check or is on standby for it, with the state of that role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// This node does not probe the check.
@@ -122,14 +123,14 @@ pub(crate) enum Role {
     Probing(Box<Probing>),
 }
 
-/// The event that a node is waiting for on a check that it does not probe.
+/// The state of a check that this node does not probe but may have to take over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standby {
     /// Another member probes the check, and nothing is pending.
     Idle,
-    /// The time since which there has been no evidence that any member measures the check.
+    /// No member has been known to measure the check since this time.
     LostAt(Time),
-    /// The time since which this node has ranked first for a check that another member probes.
+    /// Another member probes the check, but this node has ranked first for it since this time.
     FirstSince(Time),
 }
 
@@ -137,26 +138,28 @@ pub(crate) enum Standby {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Probing {
     pub(crate) basis: Basis,
-    /// The time until which the probes of a backup or shadow are paid for from its budget.
+    /// The time up to which probes have been charged to the rate limit for backup or shadow probes.
     pub(crate) paid_until: Time,
     /// The deadline for the probe thread to report a result.
     pub(crate) outcome_due: Time,
-    /// Whether the deadline was extended once, because this node was late in checking it.
+    /// Whether `outcome_due` has had its one extension, because this node was stalled when it
+    /// passed.
     pub(crate) deadline_extended: bool,
     /// The current streak of unmeasured probes, if the last probe was not measured.
     pub(crate) unmeasured: Option<UnmeasuredStreak>,
     /// The last measured result since probing started.
     pub(crate) measured: Option<Measured>,
-    /// Whether `measured` has not been used for a write yet. Each result allows one write, so two
-    /// nodes that both own a check overwrite each other once per probe and not once per datagram.
+    /// Whether `measured` has not been written to the replication log yet. Each result allows one
+    /// write, so two nodes that both own a check overwrite each other only once per probe.
     pub(crate) fresh: bool,
     /// Whether the probe thread was requested to report the next result.
     pub(crate) report_requested: bool,
-    /// The numbers of agreeing and dissenting votes, if a second opinion confirmed the Down.
+    /// The numbers of agreeing and dissenting votes, if peers have confirmed the pending Down
+    /// verdict.
     pub(crate) confirmed: Option<(u8, u8)>,
-    /// The start of the overload episode because of which a Down is held back.
+    /// The time at which this node became overloaded, if that overload delays a Down verdict.
     pub(crate) held_since: Option<Time>,
-    /// The time at which a Down that the brake has deferred is evaluated again.
+    /// The time at which to re-evaluate a Down verdict that the brake has postponed.
     pub(crate) waits_until: Option<Time>,
     pub(crate) path: PathState,
 }
@@ -164,9 +167,10 @@ pub(crate) struct Probing {
 /// The reason why this node probes a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Basis {
-    /// This node is the first candidate, or was and continues until another member takes over.
+    /// This node owns the check: it ranks first, or did so and probes until another member takes
+    /// over.
     Owner,
-    /// This node is the second or third candidate, and no member is known to probe the check.
+    /// This node ranks second or third for the check, and no other member is known to probe it.
     Backup,
     /// The check's owner is suspected of having failed.
     Shadow,
@@ -213,7 +217,8 @@ impl Check {
         measured.is_some_and(|it| it.reason == Reason::Silent.cause())
     }
 
-    /// Returns whether the last probe was answered or refused, which no local delay can cause.
+    /// Returns whether the last probe got a response or a connection refusal. Unlike a timeout,
+    /// neither can result from a delay on this node.
     pub(crate) fn has_definite_failure(&self) -> bool {
         let measured = self.probing().and_then(|probing| probing.measured);
         let reason = measured.and_then(|it| it.reason.reason());
@@ -263,7 +268,8 @@ impl Check {
         result
     }
 
-    /// Returns whether `authored` is a declined slot that predates the check's addition here.
+    /// Returns whether the verdict record `authored` is out of date, because its author had already
+    /// declined this check when the check was added on this node.
     pub(crate) fn is_outdated(&self, authored: &AuthoredSlot) -> bool {
         authored.slot.hold == Hold::Declined
             && self.rare_state().outdated == Some((authored.actor, authored.slot.term))
@@ -293,8 +299,9 @@ impl Check {
         }
     }
 
-    /// Tracks whether a check that this node cannot probe has been abandoned by all members. If so,
-    /// returns the time at which its verdict expires, which is `after` past the abandonment.
+    /// Returns when the verdict expires if no member probes this check, which is `after` from the
+    /// time that this was first noticed. Returns `None` if this node is able to probe the check, or
+    /// if a live member probes it (`held`).
     pub(crate) fn update_expiry(&mut self, now: Time, held: bool, after: Duration) -> Option<Time> {
         if self.meta.able || held {
             self.update_rare_state(|rare| rare.abandoned_at = None);
@@ -353,7 +360,8 @@ impl Backoff {
         self.until.is_some_and(|until| until > now)
     }
 
-    /// Extends an expired backoff by `wait` if overload caused it. Called while this node is late.
+    /// Extends an expired backoff to `now + wait` if overload caused it. Call it while this node is
+    /// still overloaded.
     pub(crate) fn extend_if_late(&mut self, now: Time, wait: Duration) {
         if self.was_late && self.until.is_some_and(|until| until <= now) {
             self.until = Some(now + wait);

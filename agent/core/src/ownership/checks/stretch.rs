@@ -4,18 +4,18 @@ use core::time::Duration;
 
 use watchfire_wire::Time;
 
-/// The factor by which the probe threads currently stretch all intervals.
+/// The factor by which overload currently lengthens all probe intervals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stretch {
     thousandths: u32,
 }
 
 impl Stretch {
-    /// The probe threads are on schedule.
+    /// A factor of 1, which means that the probe threads are on schedule.
     pub const NONE: Self = Self { thousandths: 1_000 };
 
-    /// Returns the stretch of a schedule that was delayed by `delay` during `period`. A schedule
-    /// that has stood still counts as stretched a thousandfold.
+    /// Returns the factor by which probe intervals grew if the schedule fell behind by `delay`
+    /// during `period`. The factor is 1,000 if the schedule made no progress.
     #[must_use]
     pub fn from_delay(delay: Duration, period: Duration) -> Self {
         let progress = period.saturating_sub(delay).max(period / 1_000);
@@ -24,19 +24,19 @@ impl Stretch {
         thousandths.map_or(Self::NONE, |thousandths| Self { thousandths })
     }
 
-    /// Returns the factor, which is at least 1.
+    /// Returns the ratio of the actual probe interval to the configured one, which is at least 1.
     #[must_use]
     pub fn ratio(self) -> f64 {
         f64::from(self.thousandths) / 1_000.0
     }
 
-    /// Returns the factor in percent, rounded to the nearest integer.
+    /// Returns the actual probe interval as a percentage of the configured one, rounded.
     #[must_use]
     pub const fn percent(self) -> u32 {
         (self.thousandths + 5) / 10
     }
 
-    /// Returns `interval` multiplied by the factor.
+    /// Returns the actual time between probes for the configured `interval`.
     #[must_use]
     pub fn apply(self, interval: Duration) -> Duration {
         if self == Self::NONE {

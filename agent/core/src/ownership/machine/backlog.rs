@@ -16,7 +16,8 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Returns a time in the past if any check is queued, and `Time::NEVER` otherwise.
+    /// Returns when the backlog must be processed: a past time if any check is queued, and
+    /// `Time::NEVER` otherwise.
     pub(super) fn deadline(&self) -> Time {
         if self.queue.is_empty() {
             Time::NEVER

@@ -19,14 +19,15 @@ impl Ownership {
         (self.find_check(check)).is_some_and(|check| check.is_passing() && !is_held(check))
     }
 
-    /// Requests the next probe of `check` now, and marks its result as triggered by a report.
+    /// Requests an immediate probe of `check` in response to a proxy's failure report.
     pub fn expedite_probe(&mut self, ctx: &mut Ctx<'_>, check: CheckId) {
         if let Some(ix) = self.checks.index_of(check) {
             request_probe(ctx, &mut self.checks[ix], true);
         }
     }
 
-    /// Returns whether the result of a triggered probe of `check` is expected.
+    /// Returns whether this node awaits the result of a probe of `check` that a failure report
+    /// triggered.
     #[must_use]
     pub fn is_expedited(&self, now: Time, check: CheckId) -> bool {
         let probing = self.find_check(check).and_then(Check::probing);
@@ -39,7 +40,8 @@ impl Ownership {
 }
 
 impl Reconciler<'_, '_> {
-    /// Defers the Down of `ix` for the `missing` evidence, and returns when to evaluate it again.
+    /// Postpones marking the check at `ix` Down until the `missing` evidence about the uplink
+    /// arrives. Returns when to evaluate the check again.
     pub(super) fn defer_down(&mut self, ix: CheckIx, missing: Missing) -> Time {
         let now = self.ctx.now;
         if let Some(probing) = self.checks[ix].probing_mut() {
@@ -55,9 +57,9 @@ impl Reconciler<'_, '_> {
         controls.recheck_at(now)
     }
 
-    /// Repeats the failed probe of `ix` if its Down was deferred for long, and returns the deadline
-    /// for the result. If an outage has ended meanwhile, second opinions would overrule this node
-    /// on all such checks, and it would consider itself blind.
+    /// Probes the check at `ix` again if its Down verdict was postponed for long, and returns the
+    /// deadline for the result. The old failure may come from an outage that has ended. Peers would
+    /// then contradict this node on all such checks, and it would consider itself blind.
     pub(super) fn reprobe_deferred_down(&mut self, ix: CheckIx) -> Option<Time> {
         let now = self.ctx.now;
         let deferred_at = self.checks[ix].probing_mut()?.path.deferred_at.take();

@@ -46,7 +46,7 @@ pub struct Ownership {
     roster: Roster,
     checks: Checks,
     timers: Timers,
-    /// The checks that are waiting to be reconciled.
+    /// The checks whose ownership and verdict are waiting to be re-evaluated (reconciled).
     backlog: Backlog,
     /// The checks whose frozen flag must be published, because their owner's brake has changed.
     flag_backlog: Backlog,
@@ -106,7 +106,7 @@ impl Ownership {
         &self.roster.ranks
     }
 
-    /// Returns how close this node is to probing `check`, or `None` if it is not configured.
+    /// Returns how likely this node is to have to probe `check`, or `None` if it is not configured.
     #[must_use]
     pub fn proximity(
         &self,
@@ -125,8 +125,8 @@ impl Ownership {
         &self.roster.holdings
     }
 
-    /// Returns the holdings for handling their protocol messages. After a change, call
-    /// [`apply_holdings_changes`](Self::apply_holdings_changes).
+    /// Returns the tracker of each member's configured checks, for passing messages to it. After a
+    /// change, call [`apply_holdings_changes`](Self::apply_holdings_changes).
     pub const fn holdings_mut(&mut self) -> &mut Holdings {
         &mut self.roster.holdings
     }
@@ -137,14 +137,14 @@ impl Ownership {
         self.opinions.doubt.is_blind()
     }
 
-    /// Returns whether this node should advertise that it can probe. A blind node should not. A
-    /// node with unhealthy probe threads should only if that problem is POP-wide.
+    /// Returns whether this node should advertise that it can probe. The result is `false` if the
+    /// node is blind, or if its probe threads are unhealthy and that problem is not POP-wide.
     #[must_use]
     pub fn is_fit_to_probe(&self, now: Time, prober_healthy: bool) -> bool {
         (prober_healthy || self.roster.members.is_pop_wide_problem(now)) && !self.is_blind()
     }
 
-    /// Records the stretch of the probe intervals, and when overload last delayed a probe.
+    /// Records by how much overload lengthens probe intervals, and when it last delayed a probe.
     pub fn set_probe_load(&mut self, stretch: Stretch, delayed_at: Option<Time>) {
         self.checks.load = ProbeLoad {
             stretch,
@@ -188,7 +188,8 @@ impl Ownership {
         self.backlog.deadline().min(self.flag_backlog.deadline())
     }
 
-    /// Reconciles up to [`limits::CHECKS_PER_TURN`] queued checks, and as many frozen flags.
+    /// Re-evaluates up to [`limits::CHECKS_PER_TURN`] queued checks, and publishes up to the same
+    /// number of queued changes to the table's frozen flag.
     pub fn process_backlog(&mut self, ctx: &mut Ctx<'_>) {
         let next = self.backlog.take_oldest(limits::CHECKS_PER_TURN);
         self.reconciler(ctx).reconcile_all(&next);
@@ -246,8 +247,8 @@ impl Ownership {
         self.add_checks(ctx, add, written.map_or(0, |(seq, _)| seq));
     }
 
-    /// Adds or updates `checks`. Own slots with a sequence number above `written` were declined by
-    /// the same update, so they are not treated as outdated.
+    /// Adds or updates `checks`. `written` is the sequence number of this node's log before the
+    /// configuration change. Records that the change itself wrote are not treated as outdated.
     fn add_checks(&mut self, ctx: &mut Ctx<'_>, checks: &[(CheckId, CheckMeta)], written: u64) {
         let mut added = Vec::with_capacity(checks.len());
         let mut resolved = Vec::new();
@@ -282,7 +283,7 @@ impl Ownership {
         self.reconcile_or_defer(ctx, added.into_iter().chain(resolved));
     }
 
-    /// Removes and releases `checks`, so that the next candidate that has them takes over.
+    /// Removes and releases `checks`, so that the next-ranked member that has them takes over.
     fn remove_checks(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
         self.roster.holdings.update_own_checks(ctx.now, &[], checks);
         for &id in checks {
@@ -302,7 +303,7 @@ impl Ownership {
         }
     }
 
-    /// Reconciles `checks` after their replicated slots have changed.
+    /// Re-evaluates the owner and verdict of `checks` after their replicated records have changed.
     pub fn on_slots_changed(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
         self.reconcile_or_defer(ctx, self.checks.indices_of(checks));
     }
@@ -352,7 +353,7 @@ impl Ownership {
         }
     }
 
-    /// Reconciles the checks that are affected by new knowledge of which members have them.
+    /// Re-evaluates the checks for which this node has learned more about which members have them.
     pub fn apply_holdings_changes(&mut self, ctx: &mut Ctx<'_>) {
         let moved = self.roster.take_checks_to_rerank(&self.checks);
         self.reconcile_or_defer(ctx, moved);
@@ -434,7 +435,7 @@ impl Ownership {
         self.brake.take_failure_counts()
     }
 
-    /// Confirms, holds or discards the Down of each finished second-opinion round.
+    /// Confirms, postpones or discards the pending Down verdict of each finished second opinion.
     fn finish_rounds(&mut self, ctx: &mut Ctx<'_>, rounds: impl IntoIterator<Item = RoundResult>) {
         for round in rounds {
             let ix = round.ix;
@@ -457,7 +458,7 @@ impl Ownership {
         }
     }
 
-    /// Starts a self-test if this node is blind and the test is due.
+    /// Tests whether this node can reach origins again, if it is blind and the test is due.
     fn run_self_test_if_due(&mut self, ctx: &mut Ctx<'_>) {
         let Some(wrong) = self.opinions.take_due_self_test(ctx) else {
             return;
@@ -519,7 +520,8 @@ impl Ownership {
         }
     }
 
-    /// Releases the brake and counts all failing checks as overruled, so that peers take them over.
+    /// Releases the brake after peers' results have shown that the fault is local. Counts every
+    /// failing check as contradicted by peers, so that they take the checks over.
     fn become_blind(&mut self, ctx: &mut Ctx<'_>) {
         for family in 0..2 {
             self.brake.release(family);
@@ -531,9 +533,10 @@ impl Ownership {
         }
     }
 
-    /// Releases the brake for `family`. If the failures are real, each check that was probed again
-    /// during the hold proceeds to its second opinion. All other failing checks restart at their
-    /// regular phase and must fail again, which avoids a burst of Downs or of probes.
+    /// Releases the brake for the address `family`. If the origins have really failed, each check
+    /// that was probed again while the brake was engaged proceeds to a second opinion. Other
+    /// failing checks restart on schedule and must fail again, to avoid a burst of verdicts or
+    /// probes.
     fn release_brake(&mut self, ctx: &mut Ctx<'_>, family: usize, cause: ReleaseCause) {
         let Some(hold) = self.brake.current_hold(family) else {
             return;
@@ -572,7 +575,8 @@ impl Ownership {
         self.reconcile_or_defer(ctx, going_on);
     }
 
-    /// Reconciles one turn's worth of `checks` now, and appends the rest to the backlog.
+    /// Re-evaluates the first `CHECKS_PER_TURN` of `checks` now, and queues the rest in the
+    /// backlog.
     fn reconcile_or_defer(&mut self, ctx: &mut Ctx<'_>, checks: impl IntoIterator<Item = CheckIx>) {
         let mut checks = checks.into_iter();
         let first: Vec<CheckIx> = checks.by_ref().take(limits::CHECKS_PER_TURN).collect();

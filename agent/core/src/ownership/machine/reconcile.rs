@@ -27,7 +27,8 @@ use crate::ownership::timeouts::timeout_excess;
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
 
-/// Borrows all state that reconciling a check reads or changes.
+/// The borrowed state for reconciling a check, which means deciding whether this node probes it and
+/// then updating its verdict.
 pub(super) struct Reconciler<'a, 'c> {
     pub(super) ctx: &'a mut Ctx<'c>,
     /// Whether this node has started to take part in probing.
@@ -132,7 +133,8 @@ impl Reconciler<'_, '_> {
         self.reconcile(ix);
     }
 
-    /// Restarts the probing of `ix`, which discards its previous results but keeps its phase.
+    /// Restarts probing the check at `ix` on its existing schedule, and discards its earlier
+    /// results.
     pub(super) fn restart_probing(&mut self, ix: CheckIx) {
         if !self.checks[ix].is_probed() {
             return;
@@ -154,7 +156,7 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Gives up `ix` because `dissented` peers reached its origin, so the failure is local.
+    /// Gives up the failing check at `ix`, because `dissented` peers could reach its origin.
     pub(super) fn on_overruled(&mut self, ix: CheckIx, dissented: u8) {
         let slots = self.slot_view(ix);
         self.give_up_check(ix, &slots, Unmeasured::Blind.cause(), dissented);
@@ -199,7 +201,8 @@ impl Reconciler<'_, '_> {
         self.publish_slot(ix, effective);
     }
 
-    /// Applies the placement rules to `ix`, and returns the slot that then provides its verdict.
+    /// Decides whether this node starts, continues or stops probing the check at `ix`, and acts on
+    /// that. Returns the record that then provides the check's verdict.
     fn update_role(&mut self, ix: CheckIx) -> Option<AuthoredSlot> {
         // After a stop, the rules run once more, because the node may have to start again later.
         for _ in 0..2 {
@@ -267,8 +270,8 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Writes a slot for `ix` if its last result needs to be replicated. If that result was already
-    /// used for a write, requests the next result instead.
+    /// Writes a verdict record for the check at `ix` if its last probe result must be replicated.
+    /// If that result was already written once, requests the next result instead.
     fn write_slot_if_needed(&mut self, ix: CheckIx, slots: &SlotView) {
         let me = self.ctx.store.local_actor();
         let check = &mut self.checks[ix];
@@ -314,8 +317,9 @@ impl Reconciler<'_, '_> {
         self.emit_transition(id, known.pop_verdict, measured.verdict);
     }
 
-    /// Returns the agreeing and dissenting votes if the Down of `ix` may be written. That requires
-    /// that neither overload nor the brake holds it, and a second opinion, which this call starts.
+    /// Returns the agreeing and dissenting votes if the check at `ix` may be marked Down now.
+    /// Returns `None` while overload or the brake delays the verdict, or while a second opinion is
+    /// pending. Requests the second opinion if necessary.
     fn try_confirm_down(&mut self, ix: CheckIx, held_since: Option<Time>) -> Option<(u8, u8)> {
         if self.hold_down_if_late(ix, held_since) || self.hold_down_if_braked(ix) {
             return None;
@@ -334,9 +338,10 @@ impl Reconciler<'_, '_> {
             .then_some((0, 0))
     }
 
-    /// Returns whether the Down of `ix` must wait because this node's own delay may have caused the
-    /// failure. The wait ends after [`LATE_HOLD`], because lasting overload may be POP-wide while
-    /// the origin is really down. A response, a refusal or an agreeing peer rules out the wait.
+    /// Returns whether to delay marking the check at `ix` Down, because this node's overload may
+    /// have caused the failure. The delay ends after [`LATE_HOLD`], because lasting overload may be
+    /// POP-wide while the origin is really down. There is no delay if the origin responded or
+    /// refused the connection, or if a peer confirmed the failure.
     fn hold_down_if_late(&mut self, ix: CheckIx, since: Option<Time>) -> bool {
         let is_definite = self.checks[ix].has_definite_failure();
         let Some(probing) = self.checks[ix].probing_mut() else {
@@ -387,7 +392,7 @@ impl Reconciler<'_, '_> {
         self.ctx.counters.writes += 1;
     }
 
-    /// Writes a weak slot, which shows that this node probes `ix` but cannot measure it.
+    /// Writes a record (a weak slot) showing that this node probes `ix` but cannot measure it.
     fn write_weak_slot(&mut self, ix: CheckIx, slots: &SlotView, verdict: Verdict, reason: Cause) {
         self.write_slot(
             ix,
@@ -417,7 +422,7 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Publishes the verdict of the slot `effective` to the table, if that changes the entry.
+    /// Publishes the verdict in the record `effective` to the table, if the check's entry changes.
     fn publish_slot(&mut self, ix: CheckIx, effective: Option<AuthoredSlot>) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let members = &self.roster.members;
@@ -447,7 +452,8 @@ impl Reconciler<'_, '_> {
         self.publish_if_changed(ix, what);
     }
 
-    /// Sets the frozen flag of `what` from its owner's state, and publishes it if it has changed.
+    /// Publishes the verdict `what` for the check at `ix`, if it has changed. Flags it as frozen if
+    /// its owner is unable to probe or has engaged the brake.
     fn publish_if_changed(&mut self, ix: CheckIx, mut what: Option<Published>) {
         let check = &self.checks[ix];
         let (id, family) = (check.id, family_of(check.meta.network));
@@ -502,8 +508,8 @@ impl Reconciler<'_, '_> {
     }
 
     /// Handles a probe that was not measured. If another member could probe the check, this node
-    /// gives it up: at once if it has never measured it, and otherwise after `unmeasured_limit`
-    /// probes. If it keeps the check and no other member measures it, it writes a weak slot.
+    /// gives it up after `unmeasured_limit` such probes, or at once if it has never measured the
+    /// check. Otherwise, it records in its replication log that it cannot measure the check.
     fn on_unmeasured_probe(&mut self, ix: CheckIx, reason: Cause, in_a_row: u32) {
         let (now, config) = (self.ctx.now, self.ctx.config);
         let check = &mut self.checks[ix];
@@ -556,7 +562,8 @@ impl Reconciler<'_, '_> {
         self.write_weak_slot(ix, &slots, Verdict::Unknown, reason);
     }
 
-    /// Stops probing `ix` and declines it for a backoff that grows with each repetition.
+    /// Stops probing the check at `ix`, and declines to own it for an exponentially growing
+    /// backoff.
     fn give_up_check(&mut self, ix: CheckIx, slots: &SlotView, reason: Cause, dissented: u8) {
         self.stop_probing(ix, Release::Declined);
         let (now, config) = (self.ctx.now, self.ctx.config);

@@ -10,7 +10,8 @@ use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
 use crate::ownership::context::Ctx;
 use crate::replica::AuthoredSlot;
 
-/// The number of checks that this node probes, and its budgets for backup and shadow probes.
+/// Starts and stops the probing of checks, and tracks their number and the rate limits for backup
+/// and shadow probes.
 #[derive(Clone, Debug)]
 pub(crate) struct Assignments {
     probing: usize,
@@ -22,9 +23,10 @@ pub(crate) struct Assignments {
 /// The timing of the first probe after this node starts to probe a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FirstProbe {
-    /// The probe runs at the check's regular phase.
+    /// The first probe runs at the check's regularly scheduled time.
     AtPhase,
-    /// The probe runs shortly before the phase, so that the previous owner can skip its own.
+    /// The first probe runs shortly before the scheduled time, so the previous owner can skip its
+    /// own.
     BeforePhase,
     /// The probe runs soon, because the check may have missed its last probe.
     CatchUp,
@@ -32,10 +34,10 @@ pub(crate) enum FirstProbe {
     Within(Duration),
 }
 
-/// The kind of release that this node writes when it stops probing a check.
+/// The way in which this node passes a check on when it stops probing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
-    /// The next candidate should take over the check.
+    /// The highest-ranked member that can probe the check should take it over.
     ToNext,
     /// The given member is already probing the check.
     To(NodeId),
@@ -56,7 +58,7 @@ impl Assignments {
         self.probing
     }
 
-    /// Starts probing `check`. The probe thread inherits the verdict of the slot `winner`.
+    /// Starts probing `check`, continuing from the verdict in the replicated record `winner`.
     pub(crate) fn start_probing(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -97,7 +99,8 @@ impl Assignments {
         });
     }
 
-    /// Continues probing `check` as `basis`. If `pays` is set, the budget pays for the next probe.
+    /// Continues probing `check` in the role `basis`. If `pays` is set, charges the next probe to
+    /// the rate limit for that role.
     pub(crate) fn keep_probing(&mut self, now: Time, check: &mut Check, basis: Basis, pays: bool) {
         let interval = check.meta.interval;
         let Some(probing) = check.probing_mut() else {
@@ -112,7 +115,7 @@ impl Assignments {
             .update_refill_rates(now, interval, Some(before), Some(basis));
     }
 
-    /// Restarts the probing of `check`, which discards its previous results but keeps its phase.
+    /// Restarts probing `check` on its existing schedule, and discards its earlier results.
     pub(crate) fn restart_probing(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -127,7 +130,7 @@ impl Assignments {
         self.start_probing(ctx, check, winner, basis, FirstProbe::AtPhase);
     }
 
-    /// Stops probing `check`, and writes a release for its next owner.
+    /// Stops probing `check`, and marks this node's verdict record as released for the next owner.
     pub(crate) fn stop_probing(&mut self, ctx: &mut Ctx<'_>, check: &mut Check, release: Release) {
         let Some(&probing) = check.probing() else {
             return;
@@ -186,8 +189,8 @@ impl Assignments {
         }
     }
 
-    /// Returns the time for the first probe of a check that may have missed a probe. It is soon,
-    /// but many such probes are paced to little more than this node's regular probe rate.
+    /// Returns the time for the first probe of a check that may have missed a probe. The probe runs
+    /// soon, but a series of them is limited to slightly more than this node's regular probe rate.
     fn schedule_catch_up(&mut self, ctx: &Ctx<'_>, interval: Duration, part: u64) -> Time {
         let (now, config) = (ctx.now, ctx.config);
         let soon = now + offset_in_window(config.spread, part);
@@ -202,7 +205,8 @@ impl Assignments {
     }
 }
 
-/// Returns the verdict, and the count of contrary results, that a new prober starts from.
+/// Returns the state from which a check's new owner continues: the verdict in `authored`, and the
+/// number of consecutive results that contradicted it.
 fn inherited_state(authored: AuthoredSlot) -> Option<Inherit> {
     let value = authored.slot.value;
     (value.verdict != Verdict::Unknown).then_some(Inherit {

@@ -27,7 +27,8 @@ impl Budgets {
         }
     }
 
-    /// Updates the refill rates after a check's basis changed from `before` to `after`.
+    /// Updates the refill rates after this node's role for a check changed from `before` to
+    /// `after`. Only the checks that this node owns contribute to the rates.
     pub(super) fn update_refill_rates(
         &mut self,
         now: Time,
@@ -53,8 +54,9 @@ impl Budgets {
         let _ = budget.try_spend(now, probes);
     }
 
-    /// Returns when the budget allows one more probe, and when it allows one more start. Uses the
-    /// shadow bucket if the owner is `suspected`, and the backup bucket otherwise.
+    /// Returns the earliest times at which the rate limit allows one more probe, and allows
+    /// starting on one more check. Uses the shadow bucket if the owner is `suspected`, and the
+    /// backup bucket otherwise.
     pub(super) fn next_affordable_times(&self, now: Time, suspected: bool) -> (Time, Time) {
         let (budget, start) = if suspected {
             (&self.shadow, SHADOW_START)
@@ -82,22 +84,25 @@ struct Budget {
     own_rate: u64,
     /// The refill rate, in tenths of `own_rate`.
     tenths: u64,
-    /// The bucket's capacity beyond the burst, in microseconds of probing at `own_rate`.
+    /// The bucket's capacity in addition to `BACKUP_BURST`, in microseconds of probing at
+    /// `own_rate`.
     saved_us: u64,
 }
 
-/// The cost of a backup's start: one immediate probe, and one at the check's next phase.
+/// The number of probes that are charged when a node starts probing a check as a backup: one
+/// immediate probe and the next scheduled one.
 pub(super) const BACKUP_START: u64 = 2;
 const _: () = assert!(BACKUP_START <= BACKUP_BURST);
 
-/// The cost of a shadow's start: one immediate probe. The owner soon refutes the suspicion or is
-/// declared dead. Until then, the shadow pays for further probes after half an interval.
+/// The number of probes that are charged when a node starts probing a suspect owner's check. One
+/// suffices, because the owner soon refutes the suspicion or is declared dead. Further probes are
+/// charged from half an interval later.
 pub(super) const SHADOW_START: u64 = 1;
 
 const TOKENS_PER_PROBE: u64 = 1_000_000_000_000;
 
 impl Budget {
-    /// Creates the bucket for backups, which saves no tokens beyond the burst.
+    /// Creates the token bucket for backup probes, whose capacity is only `BACKUP_BURST`.
     const fn new() -> Self {
         Self {
             tokens: 0,
@@ -108,8 +113,8 @@ impl Budget {
         }
     }
 
-    /// Creates the bucket for shadows. It saves more tokens, because all checks of a failed member
-    /// need a probe at once, shared among the other members.
+    /// Creates the token bucket for probes of a suspect owner's checks. It has a larger capacity,
+    /// because all checks of a failed member need a probe at once.
     const fn for_shadows() -> Self {
         Self {
             tenths: SHADOW_TENTHS,

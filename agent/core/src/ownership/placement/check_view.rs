@@ -52,7 +52,8 @@ impl<'a> CheckView<'a> {
         }
     }
 
-    /// Returns the inputs of the placement rules. `ready` is whether this node may start probing.
+    /// Collects the facts that decide whether this node probes the check. `ready` is whether this
+    /// node may start probing.
     pub(crate) fn placement_facts(&self, ready: bool, assignments: &Assignments) -> Facts {
         let &Self { now, check, .. } = self;
         let me = self.roster.me;
@@ -104,7 +105,7 @@ impl<'a> CheckView<'a> {
         }
     }
 
-    /// Returns whether any other member is a candidate for the check.
+    /// Returns whether another eligible member could take over the check.
     pub(crate) fn has_other_candidate(&self) -> bool {
         let me = self.roster.me;
         let is_alternative = |node| node != me && self.is_candidate(node);
@@ -129,7 +130,7 @@ impl<'a> CheckView<'a> {
             .count()
     }
 
-    /// Returns the timing of the first probe if this node starts probing as `basis`.
+    /// Returns the timing of the first probe if this node starts probing in the role `basis`.
     pub(crate) fn first_probe_timing(&self, basis: Basis, overlap: bool) -> FirstProbe {
         let interval = self.check.meta.interval;
         match (&self.slots.winner, basis) {
@@ -151,7 +152,7 @@ impl<'a> CheckView<'a> {
         last.is_some_and(|authored| !self.is_author_alive(&authored))
     }
 
-    /// Returns which member probes the check, according to the winning slot.
+    /// Returns which member probes the check, according to its replicated verdict record.
     fn probing_evidence(&self) -> Evidence {
         let me = self.roster.me;
         match self.slots.evidence {
@@ -165,8 +166,9 @@ impl<'a> CheckView<'a> {
         }
     }
 
-    /// Returns the time from which the check is not expected to move again. A higher-ranked member
-    /// that has declined the check will take it back, and each move costs the origin a probe.
+    /// Returns the time from which the check's owner is not expected to change again. Returns
+    /// `Time::NEVER` if a higher-ranked member has declined the check, because that member will
+    /// take it back and each handover costs the origin a probe.
     fn settled_at(&self) -> Time {
         let (me, ranks) = (self.roster.me, &self.roster.ranks);
         let comes_back = |&node: &NodeId| {
@@ -181,7 +183,8 @@ impl<'a> CheckView<'a> {
         }
     }
 
-    /// Returns the number of candidates that rank above this node, and when that may change.
+    /// Returns the number of higher-ranked members that could own the check, and the time at which
+    /// that number may change.
     fn position(&self) -> (usize, Time) {
         if self.now < self.roster.resume_at {
             return (RANKS_WITHOUT_EVIDENCE, self.roster.resume_at);
@@ -221,8 +224,8 @@ impl<'a> CheckView<'a> {
         !self.slots.declined.contains(&node) && self.may_have_check(node)
     }
 
-    /// Returns whether `node` may have the check configured. A reload reaches all members at once,
-    /// but their announcements take time, so a new check is assumed to be on all members.
+    /// Returns whether `node` may have the check configured. A new check is assumed to be on all
+    /// members, because they reload at the same time but their announcements arrive later.
     fn may_have_check(&self, node: NodeId) -> bool {
         let holdings = &self.roster.holdings;
         if self.config.mutations.is_enabled(Mutation::SilenceIsANo) {
@@ -238,7 +241,8 @@ impl<'a> CheckView<'a> {
         self.roster.grace_deadline(self.now, added_at, self.config)
     }
 
-    /// Returns the time that the first candidate may take to send its first probe.
+    /// Returns the time that the highest-ranked member may need to send its first probe of the
+    /// check.
     fn first_probe_delay(&self) -> Duration {
         let meta = &self.check.meta;
         // In an overloaded POP, the first candidate may learn of a new check seconds later than
@@ -252,7 +256,8 @@ impl<'a> CheckView<'a> {
         }
     }
 
-    /// Returns whether `authored` is a release that names a successor whose slot has yet to arrive.
+    /// Returns whether the record `authored` hands the check to a successor whose own record has
+    /// not arrived yet.
     fn awaits_successor(&self, authored: &AuthoredSlot) -> bool {
         let successor = authored.slot.value.confirmed_by;
         authored.slot.hold == Hold::Released

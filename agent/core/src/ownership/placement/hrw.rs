@@ -26,14 +26,14 @@ pub(super) fn score_at_least(min: u64, node: NodeId, capacity: u16, check: Check
     Some(scaled_weight(capacity) / neg_log2(hash)).filter(|&score| score >= min)
 }
 
-/// Returns a score that about `nodes` nodes reach if all capacities add up to `capacities`. Each
-/// node reaches a score with a probability of its weight times ln 2, divided by the score.
+/// Estimates the rendezvous score that only about `nodes` nodes reach, given the sum of all
+/// `capacities`. A node reaches a score with probability `weight × ln 2 / score`.
 pub(super) const fn estimate_score_threshold(nodes: u64, capacities: u64) -> u64 {
     capacities * (scaled_weight(1) >> 32) * 7 / 10 / nodes
 }
 
-/// Scales `capacity` by 2^47. The logarithm fits in 39 bits, so the quotient of the two keeps at
-/// least 24 significant bits for the highest scores, where precision matters.
+/// Scales `capacity` by 2^47 to form the numerator of a score. The denominator, a logarithm, fits
+/// in 39 bits, so the highest scores keep at least 24 significant bits.
 const fn scaled_weight(capacity: u16) -> u64 {
     (capacity as u64) << 47
 }

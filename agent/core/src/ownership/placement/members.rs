@@ -46,7 +46,8 @@ impl Candidacy {
         Self { braked, ..before } == self
     }
 
-    /// Returns whether the member's verdicts for `family` stay unchanged despite new results.
+    /// Returns whether the member has stopped updating its verdicts for the address `family`,
+    /// because it is unable to probe or its brake is engaged.
     pub(crate) const fn is_frozen(&self, family: usize) -> bool {
         self.living && (!self.healthy || self.braked[family])
     }
@@ -62,7 +63,7 @@ impl Candidacy {
     }
 }
 
-/// The applied state of all members, and the changes that are waiting to be applied.
+/// The member states that check ownership is based on, and the changes that wait to be applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidates {
     views: NodeMap<Candidacy>,
@@ -73,7 +74,7 @@ pub(crate) struct Candidates {
     /// The changes that have not been applied yet, and the time at which each arrived.
     waiting: BTreeMap<NodeId, (Option<Candidacy>, Time)>,
     due: Time,
-    /// The time at which `settle` will have passed since the last join.
+    /// The time from which the most recent join no longer delays handovers of checks.
     settled_at: Time,
     /// The last time that a member changed its set of checks.
     changed_at: Option<Time>,
@@ -163,8 +164,8 @@ impl Candidates {
         others.any(|(_, view)| view.weight(false) > 0)
     }
 
-    /// Returns the time from which joins and rollouts no longer delay handovers. A rollout is over
-    /// if all members have the same checks (`alike`).
+    /// Returns the time from which joins and configuration rollouts no longer delay handovers of
+    /// checks. `alike` is whether all members have the same checks, which ends a rollout.
     pub(super) fn settled_at(&self, alike: bool, config: &OwnershipConfig) -> Time {
         let wait = if alike {
             config.settle
@@ -175,8 +176,8 @@ impl Candidates {
         self.settled_at.max(rolled_out)
     }
 
-    /// Returns whether most members, or very many, were recently unable to probe. A member that
-    /// gave up all its checks then would leave them to equally unhealthy members, or to none.
+    /// Returns whether so many members were recently unable to probe that the problem counts as
+    /// POP-wide. Members then keep their checks, because no healthier member could take them over.
     pub(crate) fn is_pop_wide_problem(&self, now: Time) -> bool {
         now < self.common_until
     }

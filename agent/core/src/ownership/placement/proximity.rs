@@ -10,7 +10,7 @@ use crate::ownership::checks::Check;
 use crate::ownership::config::OwnershipConfig;
 use crate::replica::Store;
 
-/// Returns how close this node is to probing `check`.
+/// Returns how likely this node is to have to probe `check`, based on its rank for the check.
 pub(crate) fn compute_proximity(
     now: Time,
     check: &Check,

@@ -13,10 +13,10 @@ use crate::node_map::NodeMap;
 pub use crate::ownership::checks::CheckIx;
 use crate::prefetch::prefetch;
 
-/// The ranks of all configured checks among the eligible members.
+/// The rendezvous hashing order of the eligible members for each configured check.
 #[derive(Clone, Debug, Default)]
 pub struct Ranks {
-    /// The node table. An index is not reused while the cached ranks of a check refer to it.
+    /// The ranked nodes. An index is not reused while the cached ranks of a check refer to it.
     nodes: Vec<Node>,
     /// The index in `nodes` of each eligible node.
     node_indices: NodeMap<u16>,
@@ -34,7 +34,7 @@ struct Node {
     capacity: u16,
 }
 
-/// The cached top ranks of one check, best first. Their scores are recomputed when needed.
+/// The cached highest-ranked nodes for one check, best first. Scores are recomputed when needed.
 #[derive(Clone, Copy, Debug)]
 struct TopRanks {
     nodes: [u16; RANKS],
@@ -149,7 +149,7 @@ impl Ranks {
         node_index.is_some_and(|node_index| top.nodes[..usize::from(top.len)].contains(&node_index))
     }
 
-    /// Calls `passes` on the eligible nodes in rank order, and returns the first that it accepts.
+    /// Calls `pred` on the eligible nodes in rank order, and returns the first that it accepts.
     #[must_use]
     pub fn find_first(&self, ix: CheckIx, mut pred: impl FnMut(NodeId) -> bool) -> Option<NodeId> {
         let top = &self.checks[ix as usize];
@@ -263,7 +263,8 @@ impl Ranks {
         at
     }
 
-    /// Removes `gone` from a check's cached ranks and inserts `come`. Returns `true` on a change.
+    /// Removes the nodes `gone` from the cached ranks of the check at `at`, and inserts the nodes
+    /// `come`. Returns `true` if the cached ranks changed.
     fn update_top_ranks(&mut self, at: usize, gone: &[u16], come: &[(u16, Node)]) -> bool {
         let mut moved = false;
         let top = &mut self.checks[at];

@@ -21,15 +21,16 @@ pub(crate) struct Roster {
     pub(crate) holdings: Holdings,
     /// The start and the end of the latest period in which the POP counts as overloaded.
     strained: (Time, Time),
-    /// The time before which this node starts no check. After a POP-wide probing problem, all
-    /// members recover at once, and each ranks first until it learns of the others' recovery.
+    /// The time before which this node starts probing no check. After a POP-wide probing problem,
+    /// all members recover at once, and each would claim every check until it learns that the
+    /// others have recovered.
     pub(super) resume_at: Time,
 }
 
 /// The work that results from a batch of membership changes.
 #[derive(Debug)]
 pub(crate) struct Affected {
-    /// The checks to reconcile, in index order.
+    /// The checks whose owner and verdict must be re-evaluated, in index order.
     pub(crate) checks: Vec<CheckIx>,
     /// The checks that only need their frozen flag updated, because their owner's brake changed.
     pub(crate) flagged: Vec<CheckIx>,
@@ -101,7 +102,7 @@ impl Roster {
         })
     }
 
-    /// Returns the checks whose slots may have gained or lost validity as evidence.
+    /// Returns the checks for which `changes` may alter which member is known to probe them.
     fn checks_with_changed_evidence(
         &self,
         store: &Store,
@@ -140,8 +141,8 @@ impl Roster {
         affected
     }
 
-    /// Returns the checks of other members whose only change is their brake state. After an uplink
-    /// failure, these are all checks, on every member.
+    /// Returns the checks whose frozen flag may need an update, because another member has only
+    /// engaged or released its brake. After an uplink failure, this covers all checks.
     fn checks_to_reflag(
         &self,
         store: &Store,
@@ -167,8 +168,8 @@ impl Roster {
         view.differs_by_brake(before?).then_some(view.actor)
     }
 
-    /// Appends the checks for which a change in the suspicion of `actor` matters: those that it
-    /// probes and that this node probes too or could shadow. This is the cost of each suspicion.
+    /// Appends the checks to re-evaluate when `actor` becomes or stops being suspect. These are the
+    /// checks that `actor` probes and that this node also probes or could probe in its place.
     fn append_suspicion_checks(
         &self,
         store: &Store,
@@ -188,8 +189,8 @@ impl Roster {
         }));
     }
 
-    /// Returns the checks that waited for a rollout that has just ended, followed by the checks for
-    /// which a member turned out not to be a candidate.
+    /// Returns the checks whose owner may change: first those whose handover waited for a
+    /// configuration rollout that has now ended, then those that a member turned out not to have.
     pub(crate) fn take_checks_to_rerank(&mut self, checks: &Checks) -> Vec<CheckIx> {
         let mut moved = Vec::new();
         if self.holdings.take_became_identical() {
@@ -219,7 +220,8 @@ impl Roster {
         now < self.strained.1
     }
 
-    /// Returns when this node should know which members have a check that it `added` at that time.
+    /// Returns the time until which all members are assumed to have a check that this node added at
+    /// the time `added`.
     pub(super) fn grace_deadline(&self, now: Time, added: Time, config: &OwnershipConfig) -> Time {
         let (from, until) = self.strained;
         let in_time = added + config.news_grace;
@@ -231,7 +233,8 @@ impl Roster {
         }
     }
 
-    /// Returns the time from which joins and rollouts no longer delay handovers.
+    /// Returns the time from which joins and configuration rollouts no longer delay handovers of
+    /// checks.
     pub(super) fn settled_at(&self, config: &OwnershipConfig) -> Time {
         self.members
             .settled_at(self.holdings.are_all_sets_identical(), config)
@@ -242,8 +245,8 @@ impl Roster {
         !late && self.members.suspects_most()
     }
 
-    /// Returns whether `actor` is the current instance of an eligible member, so that its live
-    /// slots are evidence of probing. This also applies to this node's own slots.
+    /// Returns whether `actor` is the current instance of a member that may own checks, including
+    /// this node. Only such an instance's verdict records show that a check is being probed.
     pub(super) fn is_eligible_instance(&self, actor: Actor) -> bool {
         self.members.is_live_instance(actor) && self.ranks.is_eligible(actor.node)
     }

@@ -6,25 +6,25 @@ use crate::ownership::checks::CheckIx;
 use crate::ownership::config::OwnershipConfig;
 use crate::ownership::context::Load;
 
-/// Tracks how long this node has been late, and when it may give up another check.
+/// Tracks how long this node has been overloaded, and when it may give up another check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoadShedder {
-    /// The time from which the current overload counts as persistent, if this node is late.
+    /// The time from which the current overload counts as persistent, or `None` without overload.
     persistent_from: Option<Time>,
-    /// The earliest time at which this node may give up another check while it is late.
+    /// The earliest time at which this node may give up another check while it is overloaded.
     give_up_at: Time,
     /// The index after which the search for the next check to shed starts.
     last: CheckIx,
 }
 
 impl LoadShedder {
-    /// Returns the time at which a late node should next consider shedding a check.
+    /// Returns the time at which an overloaded node should next consider giving up a check.
     pub(crate) fn next_timeout(&self) -> Time {
         let at = self.persistent_from;
         at.map_or(Time::NEVER, |at| at.max(self.give_up_at))
     }
 
-    /// Returns whether this node has been late for `late_long` without interruption.
+    /// Returns whether this node has been overloaded for `config.late_long` without interruption.
     pub(crate) fn is_persistent(&self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
         self.persistent_from(now, load, config)
             .is_some_and(|at| at <= now)
@@ -36,16 +36,16 @@ impl LoadShedder {
         self.is_persistent(now, load, config) && self.try_give_up(now, load.late, config)
     }
 
-    /// Returns the time from which the overload counts as persistent. The stored time may belong to
-    /// an earlier episode, because nothing is recorded in the steady state.
+    /// Returns the time from which the current overload counts as persistent, or `None` without
+    /// overload. The stored time is only a lower bound, because it may be from an earlier overload.
     fn persistent_from(&self, now: Time, load: Load, config: &OwnershipConfig) -> Option<Time> {
         let noted = self.persistent_from.unwrap_or(now + config.late_long);
         load.late
             .then(|| noted.max(load.behind_since + config.late_long))
     }
 
-    /// Returns whether a check may be given up now. A `late` node may give up only one check per
-    /// `late_pace`, because its own delay explains the probes that it lost.
+    /// Returns whether this node may give up a check now. While it is overloaded (`late`), it gives
+    /// up only one check per `late_pace`, because the overload explains its unmeasured probes.
     pub(crate) fn try_give_up(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {
         if !late {
             return true;

@@ -10,10 +10,10 @@ use crate::ownership::checks::Check;
 use crate::ownership::context::Ctx;
 use crate::replica::{AuthoredSlot, Store};
 
-/// The summary of all members' slots for one check.
+/// A summary of all members' replicated verdict records (slots) for one check.
 pub(crate) struct SlotView {
     pub(crate) winner: Option<AuthoredSlot>,
-    /// The member that probes the check, according to the winning slot.
+    /// The member that probes the check, according to the record in `winner`.
     pub(crate) evidence: Option<NodeId>,
     /// The members that have declined the check.
     pub(crate) declined: Declined,
@@ -45,7 +45,7 @@ impl SlotView {
             .map_or(Verdict::Unknown, |authored| authored.slot.value.verdict)
     }
 
-    /// Returns whether the author of the winning slot was unable to measure the check.
+    /// Returns whether the member that wrote the current verdict was unable to measure the check.
     pub(crate) fn is_weak(&self) -> bool {
         self.winner.is_some_and(is_weak)
     }

@@ -8,29 +8,29 @@ use crate::io::Carried;
 use crate::ownership::checks::Measured;
 use crate::replica::AuthoredSlot;
 
-/// The inputs to the decision whether to write a slot.
+/// The facts from which this node decides whether to write a verdict record (slot) for a check.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteFacts {
     /// The POP's current verdict on the check.
     pub(crate) pop_verdict: Verdict,
-    /// Whether this node's slot wins by its term, even against the slots of dead members.
+    /// Whether this node's record takes precedence over all others, even those of dead members.
     pub(crate) own_wins: bool,
     pub(crate) own: Option<AuthoredSlot>,
-    /// Whether the last result has not been used for a write yet.
+    /// Whether the last probe result has not been written to the replication log yet.
     pub(crate) fresh: bool,
 }
 
-/// The author and the wall-clock time of a write.
+/// The author and the wall-clock time of a new verdict record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
     pub(crate) me: NodeId,
     pub(crate) wall_ms: u64,
 }
 
-/// The decision whether to write a slot.
+/// The decision on whether to write a verdict record (slot) after a probe result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteDecision {
-    /// No write is needed, because this node's slot wins and is up to date.
+    /// No write is needed, because this node's record is up to date and takes precedence.
     Nothing,
     /// Probing must restart without a write, because the last result contradicts the local verdict.
     Restart,
@@ -42,8 +42,9 @@ pub(crate) enum WriteDecision {
     Down,
 }
 
-/// Decides whether to write a slot for `measured`. A write is needed unless this node's slot wins,
-/// is live, is not weak, and has the same verdict and degraded state.
+/// Decides whether to write a verdict record for the probe result `measured`. No write is needed if
+/// this node's record takes precedence, is not released, comes from a measurement, and has the same
+/// verdict and degraded state.
 pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDecision {
     let same = known.own.is_some_and(|authored| {
         authored.slot.hold == Hold::Live
@@ -99,8 +100,9 @@ pub(crate) fn measured_value(
     }
 }
 
-/// Returns the value of a weak slot, which shows that this node probes but cannot measure. An
-/// unchanged verdict keeps its details, because a missing measurement does not contradict it.
+/// Returns the content of a record (a weak slot) showing that this node probes a check but cannot
+/// measure it. An unchanged verdict keeps its details, because a missing measurement does not
+/// contradict it.
 pub(crate) fn weak_value(verdict: Verdict, reason: Cause, slots: &SlotView, stamp: Stamp) -> Value {
     let before = slots.winner.map(|authored| authored.slot.value);
     let kept = before.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
@@ -116,7 +118,8 @@ pub(crate) fn weak_value(verdict: Verdict, reason: Cause, slots: &SlotView, stam
     }
 }
 
-/// Returns the slot value with which this node declines a check. `dissented` counts pass votes.
+/// Returns the content of the record with which this node declines to own a check. `dissented` is
+/// the number of peers that could reach the origin.
 pub(crate) fn decline_value(reason: Cause, dissented: u8, slots: &SlotView, stamp: Stamp) -> Value {
     let before = slots.winner.map(|authored| authored.slot.value);
     Value {

@@ -20,14 +20,15 @@ use super::timeouts::timeout_excess;
 use crate::io::Event;
 use crate::swim::limits::ISOLATION_LINGER;
 
-/// The second opinions that this node has requested, and its doubt about its own results.
+/// The second opinions that this node has requested, and the evidence on whether its own probe
+/// results can be trusted.
 #[derive(Clone, Debug)]
 pub(crate) struct SecondOpinions {
     pub(crate) rounds: OpinionRounds,
     pub(crate) doubt: SelfDoubt,
 }
 
-/// The members and checks from which the voters and the subject of a round are taken.
+/// The members that can vote in a second opinion, and the checks that they can vote on.
 #[derive(Clone, Copy)]
 pub(crate) struct VoterPool<'a> {
     pub(crate) roster: &'a Roster,
@@ -35,7 +36,7 @@ pub(crate) struct VoterPool<'a> {
 }
 
 impl SecondOpinions {
-    /// Creates the state, with request numbers that count up from `first`.
+    /// Creates the second-opinion state, with request numbers that count up from `first`.
     pub(crate) fn with_first_request_id(first: u64) -> Self {
         Self {
             rounds: OpinionRounds::with_first_request_id(first),
@@ -47,8 +48,8 @@ impl SecondOpinions {
         self.rounds.next_timeout().min(self.doubt.next_timeout())
     }
 
-    /// Requests a second opinion on the Down of `ix`, unless a round is running. Returns `true` if
-    /// there is no peer to vote and this node may decide alone now.
+    /// Asks peers to confirm that the check at `ix` is Down, unless a request is already pending.
+    /// Returns `true` if there is no peer to vote and this node may decide alone now.
     pub(crate) fn request_opinion(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -84,7 +85,8 @@ impl SecondOpinions {
         pool.with_round_env(ctx, |env| self.rounds.on_vote_received(env, from, opinion))
     }
 
-    /// Counts the departed `node` as abstaining, and returns the rounds that this completes.
+    /// Counts the departed `node` as abstaining, and returns the second opinions that this
+    /// completes.
     pub(crate) fn on_peer_departed(
         &mut self,
         ctx: &Ctx<'_>,
@@ -94,12 +96,12 @@ impl SecondOpinions {
         pool.with_round_env(ctx, |env| self.rounds.on_peer_departed(env, node))
     }
 
-    /// Resends unanswered requests, and returns the rounds that have ended.
+    /// Resends unanswered vote requests, and returns the second opinions that have ended.
     pub(crate) fn tick(&mut self, ctx: &Ctx<'_>, pool: VoterPool<'_>) -> Vec<RoundResult> {
         pool.with_round_env(ctx, |env| self.rounds.tick(env))
     }
 
-    /// Reports a finished `round`, and returns its consequence for the check's Down.
+    /// Logs the votes of the finished `round`, and returns whether they confirm the Down verdict.
     pub(crate) fn conclude_round(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -123,27 +125,30 @@ impl SecondOpinions {
         finding
     }
 
-    /// Records that peers overruled this node on `check`, and emits an event if that makes it
-    /// blind. `probing` is the number of checks that this node probes.
+    /// Records that peers reached the origin of `check` although this node could not, and emits an
+    /// event if this node now counts as blind. `probing` is the number of checks that it probes.
     pub(crate) fn record_overruled(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: usize) {
         if self.doubt.on_overruled(ctx.now, check, probing, ctx.config) {
             ctx.emit_event(Event::Blind(true));
         }
     }
 
-    /// Returns the checks on which a blind node was overruled, if a self-test is due.
+    /// Returns the checks that a blind node should probe again to test its own network, if that
+    /// test is due. They are the checks whose failure peers contradicted.
     pub(crate) fn take_due_self_test(&mut self, ctx: &Ctx<'_>) -> Option<Vec<CheckId>> {
         let wrong = self.doubt.take_due_self_test(ctx.now, ctx.config)?;
         Some(wrong.collect())
     }
 
-    /// Clears the blind state and all records of being overruled, and emits an event.
+    /// Marks this node as no longer blind, forgets the failures that peers contradicted, and emits
+    /// an event.
     pub(crate) fn end_blindness(&mut self, ctx: &mut Ctx<'_>) {
         self.doubt.reset();
         ctx.emit_event(Event::Blind(false));
     }
 
-    /// Decides the Down of `round`, and schedules another round if the Down is held.
+    /// Decides from the votes of `round` whether the check is Down. Schedules another round if the
+    /// votes are inconclusive.
     fn decide_down(
         &mut self,
         ctx: &Ctx<'_>,
@@ -170,8 +175,8 @@ impl SecondOpinions {
     }
 }
 
-/// Returns the time without a message from any member. An earlier silence counts if it ended so
-/// recently that it may have failed a probe with this `timeout`.
+/// Returns the time without a message from any member. An earlier silence also counts if it ended
+/// so recently that the same outage may have failed a probe with this `timeout`.
 fn recent_silence(ctx: &Ctx<'_>, timeout: Duration) -> Duration {
     match ctx.last_silence {
         Some((ended, lasted))
@@ -194,7 +199,8 @@ impl VoterPool<'_> {
         }
     }
 
-    /// Calls `act` with a round context that selects voters among the check's other candidates.
+    /// Calls `act` with a `RoundEnv` that selects voters among the other members that could own a
+    /// check.
     fn with_round_env<T>(&self, ctx: &Ctx<'_>, act: impl FnOnce(RoundEnv<'_>) -> T) -> T {
         let peers = |ix: CheckIx, asked: &dyn Fn(NodeId) -> bool, room: usize| {
             let declined = declining_members(&self.checks[ix], ctx.store, self.roster);

@@ -9,13 +9,13 @@ use watchfire_wire::{Actor, CheckId, NodeId, Time, Vote};
 use crate::limits;
 use crate::rate::TokenBucket;
 
-/// The vote requests that this node is probing or has answered. A request causes one probe, however
-/// often it is resent. Probes are rate-limited, and this node abstains beyond the limit.
+/// Serves peers' second-opinion requests. A request causes one probe, however often it is resent.
+/// Probes are rate-limited, and this node abstains beyond the limit.
 #[derive(Clone, Debug)]
 pub(crate) struct Responder {
     pending: BTreeMap<u64, Pending>,
-    /// The accepted requests, each with its vote once there is one. Entries outlive their request,
-    /// because a lost reply causes a retry and a request may arrive late.
+    /// The accepted requests, each with its vote once there is one. Entries are kept beyond the
+    /// request's deadline, to recognize retries and delayed duplicates.
     known: BTreeMap<(Actor, u64), Option<Vote>>,
     /// The highest expired request number of each requester's current instance. Numbers increase,
     /// so a request up to this number is late or replayed, and is ignored.
@@ -189,7 +189,8 @@ impl Responder {
         }
     }
 
-    /// Registers `pending` and returns its probe ID. A peer's request is kept for `linger` longer.
+    /// Registers the probe `pending` and returns its ID. A peer's request is remembered for
+    /// `linger` after it expires.
     fn register_probe(&mut self, pending: Pending, linger: Duration) -> u64 {
         self.next += 1;
         let id = self.next;

@@ -28,17 +28,17 @@ pub(crate) struct OpinionRounds {
     questions: BTreeMap<NodeId, Vec<Question>>,
 }
 
-/// The check that a round votes on.
+/// The failing check on which peers vote in a second opinion.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subject {
     pub(crate) ix: CheckIx,
     pub(crate) check: CheckId,
     pub(crate) timeout: Duration,
-    /// The time of the first request for this Down, in this round or an earlier inconclusive one.
+    /// The time at which votes on this failure were first requested, possibly in an earlier round.
     pub(crate) since: Time,
 }
 
-/// The result of an attempt to start a round.
+/// The result of an attempt to start a second-opinion round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RoundStart {
     /// A round for the check is in progress.
@@ -50,7 +50,7 @@ pub(crate) enum RoundStart {
     NoPeers,
 }
 
-/// The votes of a finished round.
+/// The votes of a finished second-opinion round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RoundResult {
     pub(crate) ix: CheckIx,
@@ -59,7 +59,7 @@ pub(crate) struct RoundResult {
     /// Whether all requested peers replied.
     pub(super) complete: bool,
     pub(super) asked_at: Time,
-    /// The time of the first request for this Down, in this round or an earlier inconclusive one.
+    /// The time at which votes on this failure were first requested, possibly in an earlier round.
     pub(crate) since: Time,
     /// The requested peers, each with its vote if it replied.
     pub(crate) votes: Vec<(NodeId, Option<Vote>)>,
@@ -80,7 +80,7 @@ impl RoundResult {
     }
 }
 
-/// The time, settings and voter selection with which rounds are run.
+/// The current time, settings and voter selection that second-opinion rounds need.
 #[derive(Clone, Copy)]
 pub(crate) struct RoundEnv<'a> {
     pub(crate) now: Time,
@@ -100,8 +100,8 @@ struct Round {
     subject: Subject,
     /// The requested peers, each with its vote if it has replied.
     peers: SmallVec<[(NodeId, Option<Vote>); limits::PEERS_ASKED]>,
-    /// The request number of each of `peers`. A peer ignores numbers below one that has expired
-    /// there, so a peer that is added late in a long round needs a new number.
+    /// The request number sent to each of `peers`. A peer ignores numbers up to the highest one
+    /// that it has seen expire, so a peer that is added late in a long round needs a new number.
     asks: SmallVec<[u64; limits::PEERS_ASKED]>,
     asked_at: Time,
     ends: Time,
@@ -142,8 +142,8 @@ impl Round {
 const MAX_RETRY_FACTOR: u32 = 4;
 
 impl OpinionRounds {
-    /// Creates the state, with request numbers that count up from `first`. Agent instances must use
-    /// distinct ranges, so that a reply to one instance is never accepted by another.
+    /// Creates an empty set of rounds, with request numbers that count up from `first`. Agent
+    /// instances must use distinct ranges, so that a reply to one is never accepted by another.
     pub(crate) const fn with_first_request_id(first: u64) -> Self {
         Self {
             rounds: BTreeMap::new(),
@@ -161,7 +161,7 @@ impl OpinionRounds {
             .map_or(Time::NEVER, |(&(at, _), ())| at)
     }
 
-    /// Starts a round on `subject`, unless one is in progress.
+    /// Starts collecting peers' votes on `subject`, unless a round for it is already in progress.
     pub(crate) fn start_round(&mut self, env: RoundEnv<'_>, subject: Subject) -> RoundStart {
         if self.rounds.contains_key(&subject.ix) {
             return RoundStart::Running { new: false };

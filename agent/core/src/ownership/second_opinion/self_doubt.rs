@@ -17,30 +17,30 @@ use crate::ownership::timeouts::timeout_excess;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SelfDoubt {
     blind: bool,
-    /// The distinct checks on which this node was overruled, oldest first.
+    /// The distinct checks that failed on this node but passed on its peers, oldest first.
     overruled: VecDeque<(Time, CheckId)>,
-    /// The time of the next self-test, if this node is blind.
+    /// The time at which this node next tests whether it can reach origins again, if it is blind.
     self_test_at: Option<Time>,
     self_tests_passed: usize,
     self_tests_sent: usize,
     /// The time at which a peer last voted that an origin passes, even if its round had ended.
     contradicted_at: Time,
-    /// The times of the last [`MASS_AGREEMENTS`] Downs that peers confirmed, oldest first.
+    /// The times of the last [`MASS_AGREEMENTS`] Down verdicts that peers confirmed, oldest first.
     agreements: VecDeque<Time>,
 }
 
 /// The signs that a failed probe was caused by this node's own network.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NetworkSigns {
-    /// At least one other member is alive or suspect.
+    /// Whether at least one other member is alive or suspect.
     pub(super) has_peers: bool,
-    /// This node suspects more than half of the other members.
+    /// Whether this node suspects more than half of the other members.
     pub(crate) suspects_most: bool,
-    /// This node received no gossip during the failed probes or for much of the round.
+    /// Whether this node received no gossip during the failed probes or for much of the vote.
     pub(super) was_isolated: bool,
-    /// Nearly all of this node's checks are failing, in several networks.
+    /// Whether nearly all of this node's checks are failing, in several networks.
     pub(crate) is_path_dead: bool,
-    /// The probe timed out, and other checks of this node have recently failed and recovered.
+    /// Whether the probe timed out while other checks have recently failed and recovered.
     pub(crate) loses_packets: bool,
 }
 
@@ -50,35 +50,39 @@ pub(crate) fn unconfirmed_wait(timeout: Duration, config: &OwnershipConfig) -> D
     ABSTAINED_WAIT + 2 * timeout_excess(timeout) + 2 * config.round_deadline(timeout)
 }
 
-/// The consequence of a second opinion for a pending Down.
+/// The effect of peers' votes on a pending Down verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confirmation {
-    /// The Down is confirmed, with these numbers of agreeing and dissenting votes.
+    /// The Down verdict is confirmed, with these numbers of agreeing and dissenting votes.
     Confirmed((u8, u8)),
-    /// The Down is rejected, because this number of peers reached the origin.
+    /// The Down verdict is rejected, because this number of peers reached the origin.
     Overruled(u8),
-    /// Too few peers voted, and this node has reason to doubt itself.
+    /// The Down verdict is postponed, because too few peers voted and this node's own network may
+    /// be at fault.
     Held,
 }
 
-/// The maximum number of overruled checks that are remembered. The oldest is evicted first.
+/// The maximum length of the list of checks whose failure peers contradicted. The oldest is evicted
+/// first.
 const MAX_OVERRULED: usize = 256;
 
-/// The time for which a check must keep failing if all peers abstain and nearly all checks fail.
+/// The time for which a check must keep failing before it is marked Down, if all peers abstain and
+/// nearly all checks on this node fail.
 const ABSTAINED_WAIT: Duration = Duration::from_secs(6);
 
-/// The time for which a check must keep failing before a node with a suspect network decides
-/// alone. A stalling network lets a probe pass within this time, and a dead origin does not.
+/// The time for which a check must keep failing before a node that doubts its own network marks it
+/// Down without confirmation. An intermittent network lets a probe pass within this time, but a
+/// dead origin does not.
 const UNCONFIRMED_WAIT: Duration = Duration::from_secs(12);
 
-/// The number of Downs that peers must confirm within [`MASS_WINDOW`] to show a mass failure, in
-/// which requests exceed the rate limits and go unanswered.
+/// The number of Down verdicts that peers must confirm within [`MASS_WINDOW`] to indicate a mass
+/// failure, in which vote requests exceed the rate limits and go unanswered.
 const MASS_AGREEMENTS: usize = 8;
 
 /// The period in which [`MASS_AGREEMENTS`] are counted.
 const MASS_WINDOW: Duration = Duration::from_secs(3);
 
-/// The maximum number of checks that one self-test probes.
+/// The maximum number of checks that a blind node probes in one test of its own network.
 pub(crate) const SELF_TEST_CHECKS: usize = 5;
 
 impl SelfDoubt {
@@ -90,8 +94,8 @@ impl SelfDoubt {
         self.self_test_at.unwrap_or(Time::NEVER)
     }
 
-    /// Records that peers overruled this node on `check`. Returns `true` if that makes the node
-    /// blind. `probing` is the number of checks that this node probes.
+    /// Records that peers reached the origin of `check` although this node could not. Returns
+    /// `true` if this node now counts as blind. `probing` is the number of checks that it probes.
     pub(crate) fn on_overruled(
         &mut self,
         now: Time,
@@ -116,13 +120,13 @@ impl SelfDoubt {
         true
     }
 
-    /// Records that a peer has voted that an origin passes. The vote may have missed its round,
-    /// so every Down that waits for a vote starts its wait again.
+    /// Records that a peer has reached an origin that failed on this node. The vote may have
+    /// arrived after its round ended, so every unconfirmed Down verdict restarts its waiting time.
     pub(super) const fn record_pass_vote(&mut self, now: Time) {
         self.contradicted_at = now;
     }
 
-    /// Decides a Down from the votes of a finished `round`, for a check with this `timeout`.
+    /// Decides from the votes of a finished `round` whether a check with this `timeout` is Down.
     ///
     /// The majority decides, and a tie leaves the verdict unchanged. This node's own result counts
     /// as a vote unless this node was recently overruled or suspects most members.
@@ -178,15 +182,17 @@ impl SelfDoubt {
         }
     }
 
-    /// Returns whether peers are confirming many of this node's Downs, and still did after
-    /// `asked_at`. Earlier confirmations may date from before this node's network failed.
+    /// Returns whether peers have recently confirmed many of this node's Down verdicts, at least
+    /// one of them after `asked_at`. Earlier confirmations may predate a failure of this node's
+    /// network.
     fn is_mass_failure(&self, now: Time, asked_at: Time) -> bool {
         let is_recent = |&&at: &&Time| now.since(at) < MASS_WINDOW;
         self.agreements.iter().filter(is_recent).count() >= MASS_AGREEMENTS
             && self.agreements.back().is_some_and(|&at| at > asked_at)
     }
 
-    /// Starts a self-test if one is due, and returns the checks on which this node was overruled.
+    /// Starts a test of this node's own network if one is due, and returns the checks to probe.
+    /// They are the checks whose failure peers contradicted.
     pub(super) fn take_due_self_test(
         &mut self,
         now: Time,

@@ -36,8 +36,8 @@ pub(crate) struct FailedRound {
     /// The amount by which the local health score worsens. As in Lifeguard, relays that do not even
     /// send a nack suggest a local fault.
     pub(crate) health_penalty: u32,
-    /// Whether most relays of the first wave did not reply either, which suggests that the fault
-    /// affects more than one member.
+    /// Whether most of the first relays that were asked to ping the target did not reply either,
+    /// which suggests that the fault affects more than one member.
     pub(crate) are_most_relays_silent: bool,
 }
 
@@ -48,9 +48,9 @@ struct Round {
     started_at: Time,
     deadline: Time,
     next_try: Time,
-    /// The relays that were asked to ping the target, in both waves.
+    /// All members that were asked to ping the target on this node's behalf in this round.
     relays_asked: SmallVec<[NodeId; 8]>,
-    /// The number of relays in the first wave. Only their nacks are expected.
+    /// The number of relays in the first batch of indirect pings. Only their nacks are expected.
     expected_nacks: usize,
     nacked: SmallVec<[NodeId; 8]>,
     had_grace_period: bool,
@@ -203,7 +203,8 @@ impl Rounds {
         ended.is_some()
     }
 
-    /// Records that `relay`, if it belongs to the first wave, got no ack from the target either.
+    /// Records that `relay` got no ack from the target either, if it was in the first batch of
+    /// relays.
     pub(crate) fn on_nack_received(&mut self, relay: Actor, seq: u32) {
         if let Some(round) = &mut self.current
             && round.pings.first_seq == seq

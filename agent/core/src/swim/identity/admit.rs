@@ -28,7 +28,7 @@ pub(crate) struct Admission {
 pub(crate) struct AddressProof {
     pub(crate) nonce: u64,
     pub(crate) token: u64,
-    /// Whether the joiner has pinged the other holder of its name and received no answer.
+    /// Whether the joining node has pinged another process that uses its name and got no answer.
     pub(crate) found_no_conflict: bool,
 }
 
@@ -45,7 +45,8 @@ pub(crate) struct Newcomer<'a> {
 struct Welcome {
     to: SocketAddr,
     nonce: u64,
-    /// The epoch that the joiner must exceed, or 0 if the joiner's epoch is not an obstacle.
+    /// The epoch that the joining node must exceed to be admitted, or 0 if it needs no higher
+    /// epoch.
     epoch_floor: u64,
 }
 
@@ -163,7 +164,7 @@ impl Newcomer<'_> {
 }
 
 impl Welcome {
-    /// Sends a reply that does not admit the joiner yet, and always returns `None`.
+    /// Replies to the joining node that it is not admitted yet, and always returns `None`.
     fn send_deferral<'a>(
         self,
         outbox: &mut Outbox<'_>,

@@ -24,7 +24,8 @@ pub(crate) struct Joining {
     /// Whether the first seed list is still pending, in which case an empty list does not mean that
     /// this node is alone.
     awaits_seeds: bool,
-    /// The number of attempts that follow quickly, because seeds were added.
+    /// The number of remaining join attempts that use the shortest interval, one per newly added
+    /// seed.
     quick_attempts: usize,
     /// Whether this node has joined the POP or is running alone.
     is_admitted: bool,
@@ -33,7 +34,8 @@ pub(crate) struct Joining {
     next: Time,
     backoff: Duration,
     next_seed_index: usize,
-    /// The nonce of the attempt whose token was returned. Each attempt returns only one token.
+    /// The nonce of the join attempt for which this node has echoed a seed's token. It echoes only
+    /// one token per attempt.
     proved_nonce: Option<u64>,
     /// Whether another holder of this node's name was pinged and did not answer.
     found_no_conflict: bool,
@@ -65,7 +67,8 @@ impl Joining {
         }
     }
 
-    /// Keeps this node from starting alone before the first call of [`Self::set_seeds`].
+    /// Prevents this node from starting as a one-member POP before [`Self::set_seeds`] is first
+    /// called.
     pub(crate) const fn await_seeds(&mut self) {
         self.awaits_seeds = true;
     }
@@ -114,7 +117,7 @@ impl Joining {
 
     /// Sends join requests and schedules the next attempt. Before admission, contacts a few seeds
     /// at a time. After admission, contacts one seed that is not a living member. Returns `false`
-    /// if no seeds exist or are pending, which means that this node is alone.
+    /// if this node is alone, because it has no seeds and expects none.
     pub(crate) fn contact_seeds(&mut self, outbox: &mut Outbox<'_>) -> bool {
         if self.seeds.is_empty() {
             self.next = Time::NEVER;

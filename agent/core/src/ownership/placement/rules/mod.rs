@@ -26,43 +26,47 @@ use crate::mutations::{Mutation, Mutations};
 use crate::ownership::checks::{Basis, Probing, Role, Standby};
 use crate::ownership::config::OwnershipConfig;
 
-/// The inputs of the placement rules for one check.
+/// The facts from which this node decides whether to probe one check.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts {
     pub(crate) now: Time,
     /// Whether this node has started to take part in probing, and is able to probe this check.
     pub(crate) ready: bool,
-    /// Whether this node is ranked: it is healthy, is not draining, and has a capacity.
+    /// Whether this node may own checks: it is healthy, is not draining, and has a nonzero
+    /// capacity.
     pub(crate) eligible: bool,
     /// Whether this node is able to probe.
     pub(crate) healthy: bool,
     /// Whether this node is behind schedule because of overload.
     pub(crate) late: bool,
-    /// The number of candidates that rank above this node. It is [`RANKS_WITHOUT_EVIDENCE`] if
-    /// there are more, or if this node has given up the check.
+    /// The number of higher-ranked members that could own the check, capped at
+    /// [`RANKS_WITHOUT_EVIDENCE`]. It also has that value if this node has given up the check.
     pub(crate) position: usize,
     /// The time at which `position` may change without any further event.
     pub(crate) position_due: Time,
     /// Whether this node has given up the check, and its backoff is still running.
     pub(crate) given_up: bool,
     pub(crate) evidence: Evidence,
-    /// Whether a peer has fetched this node's slot, so that the slot is evidence to others.
+    /// Whether a peer has fetched this node's verdict record, which shows that it probes the check.
     pub(crate) is_replicated: bool,
     /// Whether this node suspects most of the POP without being late. It is then in a minority
     /// partition, in which no other member may be probing the check.
     pub(crate) cut_off: bool,
-    /// The position among unsuspected candidates, if the owner is suspect or `cut_off` is set.
+    /// The number of higher-ranked, unsuspected members that could own the check. It is `None`
+    /// unless the owner is suspect or `cut_off` is set.
     pub(crate) shadow_rank: Option<usize>,
     /// The time from which joins and rollouts no longer delay a handover. It is `Time::NEVER` while
     /// a higher-ranked member is expected to take the check back.
     pub(crate) settled_at: Time,
-    /// The time that the first candidate may take to send a probe after the evidence is lost.
+    /// The time that the highest-ranked member may need to send a probe after the check loses its
+    /// owner.
     pub(crate) first_probe_delay: Duration,
-    /// The wait per position, which covers one probe and the replication of its slot.
+    /// The time that a backup waits for each higher-ranked member to probe and replicate its
+    /// verdict.
     pub(crate) rank_delay: Duration,
-    /// The time at which the budget allows another probe of a check that is already probed.
+    /// The earliest time at which the rate limit allows this node another backup or shadow probe.
     pub(crate) afforded_at: Time,
-    /// The time at which the budget allows a start as a backup, or as a suspect owner's shadow.
+    /// The earliest time at which the rate limit allows this node to start as a backup or shadow.
     pub(crate) start_afforded_at: Time,
     pub(crate) interval: Duration,
     pub(crate) mutations: Mutations,
@@ -74,7 +78,7 @@ impl Facts {
     }
 }
 
-/// The member that probes a check, according to the winning slot.
+/// The member that probes a check, according to the check's replicated verdict record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// No member is known to probe the check.
@@ -83,16 +87,16 @@ pub(crate) enum Evidence {
     Mine,
     /// Another member probes the check and is able to measure it.
     Other {
-        /// Whether that member ranks above this node.
+        /// Whether the probing member ranks above this node.
         above: bool,
-        /// The time since which that member has been suspect.
+        /// The time since which the probing member has been suspect, if it is.
         suspected: Option<Time>,
     },
     /// Another member probes the check but cannot measure it.
     Weak,
 }
 
-/// The decision of the placement rules for one check.
+/// The decision on whether this node starts, continues or stops probing one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RoleChange {
     /// This node does not probe. It stores `standby` and evaluates the check again at `until`.
@@ -100,13 +104,13 @@ pub(crate) enum RoleChange {
     /// This node starts probing.
     Start {
         basis: Basis,
-        /// Whether another member keeps probing until it receives this node's slot.
+        /// Whether the previous owner keeps probing until it receives this node's verdict record.
         overlap: bool,
     },
     /// This node keeps probing as `basis`, and evaluates the check again at `until`.
     Continue {
         basis: Basis,
-        /// Whether the next probe is charged to the budget.
+        /// Whether the next probe is charged to the rate limit for backup or shadow probes.
         pays: bool,
         until: Time,
     },
@@ -202,7 +206,8 @@ fn decide_on_standby(facts: &Facts, standby: &Standby, config: &OwnershipConfig)
     }
 }
 
-/// Starts a backup or shadow once `due` has passed, unless this node is late or lacks the budget.
+/// Decides to start probing as a backup or shadow once `due` has passed, unless this node is
+/// overloaded or has reached the rate limit for such probes.
 fn start_backup_if_due(
     facts: &Facts,
     basis: Basis,
