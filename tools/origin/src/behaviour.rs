@@ -1,5 +1,5 @@
-//! From a fault to what an origin does: the bytes it sends, their pace, and
-//! how it ends. Pure data; nothing here touches a socket.
+//! Translates a fault into an origin's response: the bytes, their timing, and how the connection
+//! ends. This module performs no I/O.
 
 use core::ops::Range;
 use std::collections::HashMap;
@@ -7,45 +7,46 @@ use std::sync::Arc;
 
 use crate::fault::{ExchangeStage, OriginFault};
 
-/// What happens to a connection once all that was to be sent is sent.
+/// The action on a connection after the origin has sent its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum After {
     /// Wait for the next request.
     Keep,
-    /// Close in good order.
+    /// Close the connection gracefully.
     Close,
-    /// Reset.
+    /// Reset the connection.
     Reset,
-    /// End our direction, go on reading.
+    /// Shut down the sending side and continue to read.
     HalfClose,
-    /// Do nothing until the client leaves.
+    /// Send nothing more, and wait until the client closes the connection.
     Hang,
 }
 
-/// How an origin behaves from the accepted connection on.
+/// The way in which an origin handles an accepted connection and its requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Behaviour {
-    /// Done to a connection right after it was accepted.
+    /// The action that ends a connection immediately after `accept`, if any.
     pub(crate) at_accept: Option<After>,
-    /// From the request to the first byte.
+    /// The delay between a request and the first byte of its response.
     pub(crate) delay_ms: u32,
-    /// From one byte to the next; zero sends all at once.
+    /// The delay between consecutive response bytes. Zero sends all bytes at once.
     pub(crate) every_ms: u32,
-    /// What is sent.
+    /// The complete response.
     pub(crate) bytes: Vec<u8>,
-    /// How much of it is the head: all that a `HEAD` request gets.
+    /// The length of the response head in `bytes`. A `HEAD` request receives only this part.
     pub(crate) head_len: usize,
-    /// What comes then.
+    /// The action on the connection after the response has been sent.
     pub(crate) then: After,
-    /// The connection is closed after so many responses; zero is never.
+    /// The number of responses after which the connection is closed. Zero means no limit.
     pub(crate) responses_max: u32,
 }
 
 impl Behaviour {
-    /// What an origin with this fault does; without one it answers 200.
+    /// Returns the behaviour of an origin with `fault`. Without a fault, the origin responds with
+    /// status 200.
     ///
-    /// [`OriginFault::Refuse`] and [`OriginFault::Blackhole`] act before there is a
-    /// connection, so what they say here is never seen.
+    /// [`OriginFault::Refuse`] and [`OriginFault::Blackhole`] prevent connections, so their
+    /// response is never sent.
     pub(crate) fn of(fault: Option<OriginFault>) -> Self {
         let healthy = Self::answering(status_head(200, BODY.len()), BODY);
         let Some(fault) = fault else { return healthy };
@@ -119,7 +120,7 @@ impl Behaviour {
         Self::answering(Vec::new(), b"")
     }
 
-    /// Gets as far as `phase`, then does `then`.
+    /// Truncates the response at `phase`, and sets `then` as the action that follows it.
     fn cut(mut self, phase: ExchangeStage, then: After) -> Self {
         let keep = match phase {
             ExchangeStage::Accept => {
@@ -137,7 +138,7 @@ impl Behaviour {
     }
 }
 
-/// Which origin has which fault, and what it does because of it.
+/// The fault and the resulting behaviour of each origin in a farm.
 #[derive(Clone, Debug)]
 pub(crate) struct Behaviours {
     faults: Vec<Option<OriginFault>>,
@@ -154,7 +155,7 @@ impl Behaviours {
         }
     }
 
-    /// The behaviour of `origin`.
+    /// Returns the behaviour of `origin`.
     pub(crate) fn get(&self, origin: u32) -> &Arc<Behaviour> {
         &self.distinct[self.index[origin as usize] as usize]
     }
@@ -163,8 +164,8 @@ impl Behaviours {
         self.faults[origin as usize]
     }
 
-    /// The same with another fault for `origins`. Behaviours that no origin
-    /// has any more are forgotten, so a million changes take no memory.
+    /// Returns a copy in which `origins` have `fault`. The copy omits unused behaviours, so
+    /// repeated changes do not accumulate memory.
     pub(crate) fn with(&self, origins: Range<u32>, fault: Option<OriginFault>) -> Self {
         let mut faults = self.faults.clone();
         faults[origins.start as usize..origins.end as usize].fill(fault);
@@ -190,7 +191,7 @@ impl Behaviours {
         next
     }
 
-    /// The runs of neighbouring origins with this very fault.
+    /// Returns the ranges of consecutive origins that have `fault`.
     pub(crate) fn runs_of(&self, fault: OriginFault) -> Vec<Range<u32>> {
         let mut runs: Vec<Range<u32>> = Vec::new();
         for (origin, has) in (0..).zip(&self.faults) {
@@ -218,20 +219,20 @@ fn status_head(code: u16, body_len: usize) -> Vec<u8> {
         .into_bytes()
 }
 
-/// The head of a response that has no body by definition.
+/// Returns the response head for a status `code` that does not permit a body.
 fn bare_head(code: u16) -> Vec<u8> {
     format!("HTTP/1.1 {code} As Told\r\nServer: farm\r\n\r\n").into_bytes()
 }
 
-/// A head of `len` bytes, in header lines of ordinary length; a little longer
-/// where `len` is too small for a proper head and a line to fill it up.
+/// Returns a response head that is padded to `len` bytes with header lines of ordinary length. The
+/// result is slightly longer if `len` is too small for a valid head and one padding line.
 fn padded_head(len: usize) -> Vec<u8> {
     let plain = status_head(200, BODY.len());
     let mut head = plain[..plain.len() - 2].to_vec();
     while head.len() + 2 < len {
         let room = len - head.len() - 2;
-        // The last line takes what remains, so that no remainder is too small
-        // for a line of its own.
+        // The last line takes all remaining bytes, so that no remainder is too short for a header
+        // line.
         let line = if room >= 200 { 100 } else { room };
         let filler = line.saturating_sub("X-Pad: \r\n".len());
         head.extend_from_slice(b"X-Pad: ");

@@ -1,5 +1,4 @@
-//! The farm's control, one line at a time: what a person types or a script
-//! sends, and what comes back.
+//! Parses and executes the farm's control commands. Each command and each reply is one line.
 
 use core::ops::Range;
 use core::str::FromStr;
@@ -10,41 +9,41 @@ use crate::farm::{Farm, FarmError};
 use crate::fault::{FaultError, OriginFault};
 use crate::kernel::KernelCounts;
 
-/// A line of control.
+/// A command that controls a running origin farm.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FarmCommand {
-    /// `fault 0-99 reset-body`: these origins have this fault from now on.
+    /// `fault 0-99 reset-body`: sets the fault of the given origins.
     Fault(OriginRange, OriginFault),
-    /// `clear 0-99`: these origins are healthy again.
+    /// `clear 0-99`: removes the faults of the given origins.
     Clear(OriginRange),
-    /// `stats`: counters of the farm and of the kernel, as JSON.
+    /// `stats`: reports the farm's and the kernel's counters as JSON.
     Stats,
-    /// `quit`: stop the farm.
+    /// `quit`: stops the farm.
     Quit,
 }
 
 /// Some or all of a farm's origins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OriginRange {
-    /// All of them.
+    /// All origins of the farm.
     All,
-    /// These.
+    /// The origins whose indices are in this range.
     Some(Range<u32>),
 }
 
-/// A line that is no command.
+/// An error in parsing or executing a control command.
 #[derive(Debug, Error)]
 pub enum CommandError {
-    /// It does not begin with a known word, or has too few or too many.
+    /// The command name is unknown, or the number of arguments is wrong.
     #[error("no such command: {0:?}; try: fault 0-99 reset-body, clear all, stats, quit")]
     Unknown(String),
-    /// The origins are not written as `all`, `7` or `0-99`.
+    /// The origin range does not have the form `all`, `7` or `0-99`.
     #[error("origins are written as all, 7, or 0-99, not {0:?}")]
     Span(String),
-    /// The fault is none.
+    /// The fault in the command is invalid.
     #[error(transparent)]
     Fault(#[from] FaultError),
-    /// The farm would not.
+    /// The farm failed to execute the command.
     #[error(transparent)]
     Farm(#[from] FarmError),
     /// The kernel's counters cannot be read.
@@ -53,12 +52,12 @@ pub enum CommandError {
 }
 
 impl FarmCommand {
-    /// Does it, and returns what to say: one line. [`FarmCommand::Quit`] does
-    /// nothing here; ending is the caller's.
+    /// Executes the command on `farm` and returns a one-line reply. For [`FarmCommand::Quit`], the
+    /// caller must stop the farm itself.
     ///
     /// # Errors
     ///
-    /// What kept the farm from doing it.
+    /// Fails if the farm cannot change the fault, or if the kernel's counters cannot be read.
     pub fn run(&self, farm: &Farm) -> Result<String, CommandError> {
         match self {
             Self::Fault(span, fault) => {
@@ -118,7 +117,7 @@ impl OriginRange {
 impl FromStr for OriginRange {
     type Err = CommandError;
 
-    /// Reads `all`, `7`, or `0-99` with both ends in it.
+    /// Parses `all`, a single index such as `7`, or an inclusive range such as `0-99`.
     fn from_str(text: &str) -> Result<Self, CommandError> {
         if text == "all" {
             return Ok(Self::All);

@@ -1,7 +1,6 @@
-//! One connection to an origin: reads a request, answers as the origin's
-//! behaviour says, and notices when the client leaves. Everything is tried at
-//! once and registered with the poller only when the kernel would block, so a
-//! short exchange costs accept, read, write and close.
+//! Serves one connection to an origin: reads requests, responds according to the origin's
+//! behaviour, and detects when the client closes. A socket is registered with the poller only after
+//! an operation would block, so a short exchange costs only accept, read, write and close.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -20,7 +19,7 @@ use crate::listen::deafen;
 use crate::options::OriginKind;
 use crate::request::RequestHead;
 
-/// What the connections of one thread share.
+/// The state that all connections of one worker thread share.
 #[derive(Debug)]
 pub(crate) struct Surroundings {
     pub(crate) registry: Registry,
@@ -28,15 +27,16 @@ pub(crate) struct Surroundings {
     pub(crate) counters: Arc<Counters>,
     pub(crate) agents: Arc<UserAgents>,
     pub(crate) cache: AgentCache,
-    /// Hits of this turn, on their way to the log.
+    /// The access log entries of the current event loop iteration, which are not yet in the shared
+    /// log.
     pub(crate) hits: Vec<Hit>,
     pub(crate) record: bool,
     pub(crate) kind: OriginKind,
-    /// When this turn began.
+    /// The start time of the current event loop iteration.
     pub(crate) now_us: u64,
 }
 
-/// Whether a connection still exists after it was looked at.
+/// Whether a connection remains open after `Connection::advance`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Open,
@@ -50,11 +50,11 @@ pub(crate) struct Connection {
     token: Token,
     origin: u32,
     registered: bool,
-    /// Responses given.
+    /// The number of responses sent on this connection.
     served: u32,
-    /// The hit that has begun and not ended: since when, and by whom.
+    /// The start time and user agent index of the access log entry that is in progress.
     hit: Option<(u64, u32)>,
-    /// Bytes that are no whole request yet.
+    /// Received bytes that have not yet been parsed as a request.
     input: Vec<u8>,
     doing: Doing,
 }
@@ -64,31 +64,31 @@ enum Doing {
     Reading,
     Answering {
         behaviour: Arc<Behaviour>,
-        /// Bytes to send in all.
+        /// The total number of response bytes to send.
         len: usize,
         sent: usize,
-        /// The client wants no other answer on this connection.
+        /// Whether the client wants the connection closed after this response.
         last: bool,
-        /// Nothing is sent before this time; zero if nothing is waited for.
+        /// The earliest time at which the next byte may be sent, or zero if there is no delay.
         due_us: u64,
     },
-    /// Until the client leaves.
+    /// The connection discards its input until the client closes it.
     Parked,
 }
 
-/// What a step of an exchange led to.
+/// The result of one I/O step on a connection.
 enum Advance {
-    /// There may be more to do.
+    /// The next step can run immediately.
     Again,
-    /// Not before the kernel or the clock says so.
+    /// The next step must wait for socket readiness or a timer.
     Blocked,
-    /// The connection is to be closed.
+    /// The connection must be closed.
     Over,
 }
 
 impl Connection {
-    /// Takes a connection that was just accepted; [`Connection::advance`]
-    /// looks at it for the first time.
+    /// Wraps a newly accepted socket. No I/O occurs before the first call of
+    /// [`Connection::advance`].
     pub(crate) fn new(socket: TcpStream, token: Token, origin: u32, around: &Surroundings) -> Self {
         let seen_us = if around.record { now_us() } else { 0 };
         Self {
@@ -106,12 +106,12 @@ impl Connection {
         }
     }
 
-    /// Which origin it came to.
+    /// Returns the index of the origin that accepted this connection.
     pub(crate) const fn origin(&self) -> u32 {
         self.origin
     }
 
-    /// When it wants to be looked at without an event, if it does.
+    /// Returns the time at which a delayed response continues, or `None` if no delay is pending.
     pub(crate) const fn due_us(&self) -> Option<u64> {
         match self.doing {
             Doing::Answering { due_us, .. } if due_us > 0 => Some(due_us),
@@ -119,7 +119,7 @@ impl Connection {
         }
     }
 
-    /// Ends it as a behaviour asks for, whatever it was doing.
+    /// Closes the connection immediately, with a TCP reset if `how` is `After::Reset`.
     pub(crate) fn end(mut self, how: After, around: &mut Surroundings) {
         if how == After::Reset {
             self.reset(around);
@@ -127,7 +127,8 @@ impl Connection {
         self.end_hit(around);
     }
 
-    /// Loses its packets from now on, or hears them again.
+    /// Starts dropping the connection's incoming packets if `deaf` is true, and stops dropping them
+    /// otherwise.
     pub(crate) fn set_deaf(&self, deaf: bool) -> io::Result<()> {
         let socket = SockRef::from(&self.socket);
         if deaf {
@@ -137,7 +138,7 @@ impl Connection {
         }
     }
 
-    /// Goes as far as it can without blocking.
+    /// Reads requests and sends responses until the connection would block or must be closed.
     pub(crate) fn advance(&mut self, around: &mut Surroundings, scratch: &mut [u8]) -> Fate {
         loop {
             let step = match &self.doing {
@@ -150,8 +151,8 @@ impl Connection {
                 Advance::Again => {}
                 Advance::Blocked if self.registered => return Fate::Open,
                 Advance::Blocked => {
-                    // Edge-triggered: what came since the attempt is reported
-                    // at once.
+                    // Registration reports any readiness that arose after the failed attempt, so
+                    // edge triggering loses no event.
                     let interest = Interest::READABLE | Interest::WRITABLE;
                     if around
                         .registry
@@ -196,8 +197,8 @@ impl Connection {
         }
     }
 
-    /// Begins to answer the request at the start of `bytes`, if it is whole,
-    /// and keeps what follows it.
+    /// Starts the response to the request at the start of `bytes`, and buffers the bytes after that
+    /// request. Returns `false` if the request is incomplete.
     fn take_request(&mut self, bytes: &[u8], around: &mut Surroundings) -> bool {
         let Some(request) = RequestHead::parse(bytes) else {
             return false;
@@ -226,7 +227,8 @@ impl Connection {
         true
     }
 
-    /// Sends what is due.
+    /// Sends the response bytes that are due. After the last byte, applies the behaviour's final
+    /// action.
     fn answer(&mut self, around: &mut Surroundings) -> Advance {
         let Doing::Answering {
             behaviour,
@@ -284,8 +286,8 @@ impl Connection {
         }
     }
 
-    /// Reads only to notice that the client leaves. A client that ends its own
-    /// direction and waits for the answer counts as one that has left.
+    /// Reads and discards input to detect that the client has closed the connection. A half-close
+    /// by the client also counts as a close.
     fn wait(&mut self, scratch: &mut [u8]) -> Advance {
         match self.socket.read(scratch) {
             Ok(0) => Advance::Over,
@@ -294,7 +296,7 @@ impl Connection {
         }
     }
 
-    /// Makes the coming close a reset.
+    /// Sets `SO_LINGER` to zero, so that closing the socket sends a TCP reset.
     fn reset(&mut self, around: &Surroundings) {
         if SockRef::from(&self.socket)
             .set_linger(Some(Duration::ZERO))
@@ -326,7 +328,8 @@ fn blocked_or_over(error: &io::Error) -> Advance {
     }
 }
 
-/// The time in so many milliseconds; zero for now.
+/// Returns the monotonic time in microseconds after `delay_ms` from now, or zero if `delay_ms` is
+/// zero.
 fn in_ms(delay_ms: u32) -> u64 {
     if delay_ms == 0 {
         0

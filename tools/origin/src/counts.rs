@@ -1,28 +1,28 @@
-//! What a farm counts, and what its threads do.
+//! The counters of a farm and of its worker threads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What a farm counted since it was started.
+/// The totals of a farm's counters since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Counts {
-    /// Connections accepted and served. Those that the kernel ended before are
-    /// in [`KernelCounts`](crate::KernelCounts) alone.
+    /// The number of connections accepted and served. Connections that ended before `accept` appear
+    /// only in [`KernelCounts`](crate::KernelCounts).
     pub connections: u64,
-    /// Whole HTTP requests read.
+    /// The number of complete HTTP requests received.
     pub requests: u64,
-    /// Connections reset on purpose.
+    /// The number of connections that were reset because of an injected fault.
     pub resets: u64,
-    /// Connections closed at once for want of room, or because their address
-    /// is none of an origin.
+    /// The number of connections closed immediately, because the connection limit was reached or no
+    /// origin has the destination address.
     pub turned_away: u64,
-    /// Accepts that failed for want of descriptors or memory.
+    /// The number of `accept` calls that failed for lack of file descriptors or memory.
     pub accept_errors: u64,
-    /// Hits that the log had no room for.
+    /// The number of access log entries dropped because the log was full.
     pub hits_dropped: u64,
 }
 
-/// What one thread counts. Nobody else writes these, so they share no cache
-/// line with another thread's.
+/// The counters of one worker thread. The alignment prevents false sharing with the counters of
+/// other threads.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Counters {
@@ -34,7 +34,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Adds what this thread counted.
+    /// Adds this thread's counters to `sum`.
     pub(crate) fn add_to(&self, sum: &mut Counts) {
         sum.connections += self.connections.get();
         sum.requests += self.requests.get();

@@ -1,5 +1,5 @@
-//! The farm as its users see it: start it, break some of its origins, take its
-//! log, stop it.
+//! The public interface of the farm: starting and stopping it, injecting faults, and reading its
+//! access log.
 
 use core::ops::Range;
 use std::collections::BinaryHeap;
@@ -24,45 +24,47 @@ use crate::listen::Listener;
 use crate::options::FarmOptions;
 use crate::worker::{FarmWorker, Slab, WAKE, WorkerOrder};
 
-/// Why a farm did not do what it was told.
+/// An error in setting or clearing a fault.
 #[derive(Debug, Error)]
 pub enum FarmError {
-    /// The origins are not those of this farm. Nothing changed.
+    /// The origin range is empty or extends beyond the farm. No fault was changed.
     #[error("origins {start}..{end} are not in this farm of {count}; name some below {count}")]
     NoSuchOrigins {
-        /// The first one named.
+        /// The first index of the requested range.
         start: u32,
-        /// One past the last one named.
+        /// The exclusive end of the requested range.
         end: u32,
-        /// How many there are.
+        /// The number of origins in the farm.
         count: u32,
     },
-    /// The fault cannot be. Nothing changed.
+    /// The fault's parameter is invalid. No fault was changed.
     #[error(transparent)]
     Fault(#[from] FaultError),
-    /// A farm on wildcard sockets cannot refuse. Nothing changed.
+    /// A farm that listens on wildcard sockets cannot refuse connections to individual origins. No
+    /// fault was changed.
     #[error(
         "this farm shares its listening sockets (it has more than {LISTENERS_MAX} origins, or was \
          told to) and cannot refuse for some; start one with a socket each, or use blackhole or \
          reset-accept"
     )]
     CannotRefuse,
-    /// Too many separate ranges of dropped addresses. Nothing changed.
+    /// The blackholed origins would form too many separate address ranges for the socket filter. No
+    /// fault was changed.
     #[error(
         "a farm on shared sockets drops for at most {DROPPED_RANGES_MAX} separate ranges; name \
          neighbouring origins"
     )]
     TooManyRanges,
-    /// The kernel did not let an origin listen again or drop its packets. The
-    /// other origins changed as they were told.
+    /// A system call failed, such as reopening an origin's listener or attaching a socket filter.
+    /// The change still applies to the other origins.
     #[error("the kernel did not let the fault be changed: {0}; clear it and set it again")]
     Kernel(#[from] io::Error),
-    /// A thread of the farm has ended.
+    /// A worker thread of the farm has exited.
     #[error("the farm has stopped; start another one")]
     Stopped,
 }
 
-/// Origins on consecutive loopback addresses, served by threads of their own
+/// A server that simulates many origins on consecutive loopback addresses. Its worker threads run
 /// until it is stopped or dropped.
 #[derive(Debug)]
 pub struct Farm {
@@ -78,12 +80,12 @@ pub struct Farm {
 }
 
 impl Farm {
-    /// Starts a farm; when this returns, all of its origins answer.
+    /// Starts a farm. All of its origins accept connections when this function returns.
     ///
     /// # Errors
     ///
-    /// If the options contradict a [limit](crate::limits) or each other, if the
-    /// port is taken, or if the kernel refuses sockets or threads.
+    /// Fails if the options exceed a [limit](crate::limits) or contradict each other, if the port
+    /// is in use, or if a socket or thread cannot be created.
     pub fn start(options: FarmOptions) -> io::Result<Self> {
         let shared_sockets = options.check()?;
         let (listeners, port) = listen(&options, shared_sockets)?;
@@ -104,17 +106,17 @@ impl Farm {
         Ok(farm)
     }
 
-    /// How many origins it has.
+    /// Returns the number of origins.
     #[must_use]
     pub const fn count(&self) -> u32 {
         self.count
     }
 
-    /// Where origin `origin` listens, counted from zero.
+    /// Returns the address of the origin with the zero-based index `origin`.
     ///
     /// # Panics
     ///
-    /// If there is no such origin.
+    /// Panics if `origin` is out of range.
     #[must_use]
     pub fn address(&self, origin: u32) -> SocketAddr {
         assert!(origin < self.count, "origin {origin} of {}", self.count);
@@ -124,57 +126,58 @@ impl Farm {
         ))
     }
 
-    /// Which origin has this address.
+    /// Returns the index of the origin at `address`, or `None` if the address is outside the farm.
     #[must_use]
     pub fn origin_at(&self, address: Ipv4Addr) -> Option<u32> {
         let origin = address.to_bits().checked_sub(self.first.to_bits())?;
         (origin < self.count).then_some(origin)
     }
 
-    /// Gives these origins a fault instead of whatever they had. Holds for
-    /// every connection and request that arrives after this returns; an answer
-    /// that has begun goes on as it began. Refusing resets open connections,
-    /// and a black hole swallows them too.
+    /// Replaces the fault of `origins` with `fault`.
+    ///
+    /// The fault applies to every connection and request that arrives after this call returns. A
+    /// response in progress is unaffected, except that `Refuse` resets open connections and
+    /// `Blackhole` drops their packets.
     ///
     /// # Errors
     ///
-    /// [`FarmError`], which says whether anything changed.
+    /// Returns a [`FarmError`]. Its variants document whether any fault was changed.
     pub fn set_fault(&self, origins: Range<u32>, fault: OriginFault) -> Result<(), FarmError> {
         self.change(origins, Some(fault.check()?))
     }
 
-    /// Heals these origins.
+    /// Removes the faults of `origins`.
     ///
     /// # Errors
     ///
-    /// [`FarmError`], which says whether anything changed.
+    /// Returns a [`FarmError`]. Its variants document whether any fault was changed.
     pub fn clear_fault(&self, origins: Range<u32>) -> Result<(), FarmError> {
         self.change(origins, None)
     }
 
-    /// The fault of this origin, if it has one.
+    /// Returns the fault of `origin`, or `None` if it is healthy.
     ///
     /// # Panics
     ///
-    /// If there is no such origin.
+    /// Panics if `origin` is out of range.
     #[must_use]
     pub fn fault(&self, origin: u32) -> Option<OriginFault> {
         self.current().fault(origin)
     }
 
-    /// Moves all recorded hits to the end of `into`, in the order in which
-    /// they ended on each thread. A hit is there within a turn of its thread.
+    /// Moves all access log entries to the end of `into`. The entries of each worker thread are in
+    /// order of completion, and become available at the end of that thread's event loop iteration.
     pub fn take_hits(&self, into: &mut Vec<Hit>) {
         self.log.take(into);
     }
 
-    /// The user agent that a hit's `who` stands for: `-` if it gave none.
+    /// Returns the user agent for the index in `Hit::who`, or `-` if the client sent none.
     #[must_use]
     pub fn who(&self, who: u32) -> String {
         self.agents.name(who).unwrap_or_else(|| "-".to_owned())
     }
 
-    /// What was counted so far.
+    /// Returns the sum of all worker threads' counters since the farm started.
     #[must_use]
     pub fn counts(&self) -> Counts {
         let mut sum = Counts {
@@ -187,7 +190,7 @@ impl Farm {
         sum
     }
 
-    /// Closes everything and waits until the threads have ended.
+    /// Closes all sockets and waits for the worker threads to exit.
     pub fn stop(self) {
         drop(self);
     }
@@ -267,7 +270,7 @@ impl Farm {
             return Err(FarmError::TooManyRanges);
         }
         *current = Arc::clone(&next);
-        // All threads are told before the first one is waited for.
+        // Notify all threads before waiting for any of them.
         let (done, results) = sync_channel(self.threads.len());
         for thread in &self.threads {
             let order = WorkerOrder::Behave(Arc::clone(&next), done.clone());
@@ -294,7 +297,7 @@ impl Farm {
 impl Drop for Farm {
     fn drop(&mut self) {
         for thread in &self.threads {
-            // A thread that has ended hears nothing, and need not.
+            // A thread that has already exited needs no notification, so errors are ignored.
             let _ = thread.orders.send(WorkerOrder::Stop);
             let _ = thread.waker.wake();
         }
@@ -313,7 +316,7 @@ struct Thread {
     handle: Option<JoinHandle<()>>,
 }
 
-/// The listeners of each thread, and the port.
+/// Opens the listening sockets. Returns them grouped by worker thread, with their common port.
 fn listen(options: &FarmOptions, shared: bool) -> io::Result<(Vec<Vec<Listener>>, u16)> {
     let mut tries = 1;
     loop {
@@ -372,8 +375,7 @@ fn listen_each(options: &FarmOptions) -> io::Result<Vec<Vec<Listener>>> {
     Ok(threads)
 }
 
-/// Ties the calling thread to a core. A core that is not there is no reason to
-/// stop: the thread then runs where the kernel likes.
+/// Pins the calling thread to `core`. If that core is unavailable, the thread stays unpinned.
 fn pin(core: usize) {
     let mut cores = CpuSet::new();
     if cores.set(core).is_ok() {

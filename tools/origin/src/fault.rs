@@ -1,4 +1,4 @@
-//! What can be wrong with an origin, and how it is written on a command line.
+//! The faults that can be injected into an origin, and their command-line syntax.
 
 use core::fmt;
 use core::str::FromStr;
@@ -7,12 +7,12 @@ use thiserror::Error;
 
 use crate::limits::{ANSWER_BYTES_MAX, DELAY_MS_MAX};
 
-/// How far an exchange gets before something happens to it.
+/// The point in an HTTP exchange at which a fault closes or resets the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ExchangeStage {
-    /// Right after the connection was accepted, before a byte was read.
+    /// Immediately after `accept`, before any byte is read.
     Accept,
-    /// When the whole request was read, before a byte was answered.
+    /// After the whole request has been read, before any response byte is sent.
     Request,
     /// In the middle of the response's head.
     Head,
@@ -20,80 +20,80 @@ pub enum ExchangeStage {
     Body,
 }
 
-/// What is wrong with an origin.
+/// A fault that can be injected into a test origin.
 ///
-/// In a TCP farm only those make a difference that act before the request is
-/// read: [`OriginFault::Refuse`], [`OriginFault::Blackhole`], and a reset or close at
-/// [`ExchangeStage::Accept`].
+/// TCP origins read no request, so only these faults affect them: [`OriginFault::Refuse`],
+/// [`OriginFault::Blackhole`], and a reset or close at [`ExchangeStage::Accept`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OriginFault {
-    /// The kernel answers a SYN with a reset: nobody listens.
+    /// The origin stops listening, so the kernel answers each SYN with a reset.
     Refuse,
-    /// The SYN is dropped: a host that is gone.
+    /// The origin drops incoming packets, like an unreachable host.
     Blackhole,
-    /// Accepts, reads the request, and never answers.
+    /// The origin reads the request and never responds.
     Hang,
-    /// Resets the connection.
+    /// The origin resets the connection at the given stage.
     Reset(ExchangeStage),
-    /// Closes the connection in good order, too early.
+    /// The origin closes the connection gracefully but prematurely, at the given stage.
     Close(ExchangeStage),
-    /// After the request, ends its own direction without a byte and keeps
-    /// reading: the connection stays half open.
+    /// The origin reads the request, shuts down its sending side without a response, and continues
+    /// to read.
     HalfClose,
-    /// The first byte comes so many milliseconds after the request.
+    /// The origin delays its response by the given number of milliseconds.
     SlowFirstByte(u32),
-    /// One byte of the response, then so many milliseconds of nothing, and so on.
+    /// The origin sends its response one byte at a time, at the given interval in milliseconds.
     Drip(u32),
-    /// A whole response with this status.
+    /// The origin sends a complete response with the given HTTP status.
     Status(u16),
-    /// A head of so many bytes before a small body.
+    /// The origin sends a response head of the given size in bytes, followed by a small body.
     BigHead(u32),
-    /// A body of so many bytes.
+    /// The origin sends a response body of the given size in bytes.
     BigBody(u32),
-    /// Bytes that are no HTTP.
+    /// The origin responds with bytes that are not HTTP.
     Junk,
-    /// `103 Early Hints` first, then the proper response.
+    /// The origin sends `103 Early Hints` before its final response.
     Informational,
-    /// A proper response in chunked coding.
+    /// The origin sends a valid response with chunked transfer coding.
     Chunked,
-    /// A response whose chunked coding is broken.
+    /// The origin sends a response with invalid chunked transfer coding.
     BadChunked,
-    /// Closes the connection after so many responses, without a word of it
-    /// before: a client that keeps connections finds it gone.
+    /// The origin closes a keep-alive connection after the given number of responses, without
+    /// announcing the close.
     CloseAfter(u32),
 }
 
-/// A fault that cannot be.
+/// An error in the name or the numeric parameter of a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FaultError {
     /// No fault has this name.
     #[error("no fault is called {0:?}; the faults are: {names}", names = OriginFault::SYNTAX)]
     Unknown(String),
-    /// The number behind the name is missing or no number.
+    /// The parameter is missing or is not a number. The fields are the fault's name and an example
+    /// value.
     #[error("{0:?} wants a number behind it, as in {0}={1}")]
     Number(&'static str, u32),
-    /// The number is out of range.
+    /// The fault's numeric parameter is out of range.
     #[error("{name}={value}: give a number from {least} to {most}")]
     Range {
-        /// The fault.
+        /// The name of the fault.
         name: &'static str,
-        /// What was asked for.
+        /// The rejected value.
         value: u32,
-        /// The least that goes.
+        /// The smallest valid value.
         least: u32,
-        /// The most that goes.
+        /// The largest valid value.
         most: u32,
     },
 }
 
 impl OriginFault {
-    /// Every fault as it is written on a command line.
+    /// The command-line syntax of all faults, as a comma-separated list.
     pub const SYNTAX: &'static str = "refuse, blackhole, hang, reset-accept, reset-request, \
         reset-head, reset-body, close-accept, close-request, close-head, close-body, half-close, \
         slow=MS, drip=MS, status=CODE, big-head=BYTES, big-body=BYTES, junk, 1xx, chunked, \
         bad-chunked, close-after=REQUESTS";
 
-    /// One of each kind, with a sensible number: for tests that want them all.
+    /// One example of every kind of fault, for tests that cover all kinds.
     pub const EXAMPLES: &'static [Self] = &[
         Self::Refuse,
         Self::Blackhole,
@@ -119,11 +119,11 @@ impl OriginFault {
         Self::CloseAfter(2),
     ];
 
-    /// Checks that the number in the fault is one that the farm can serve.
+    /// Validates the fault's numeric parameter, if it has one.
     ///
     /// # Errors
     ///
-    /// [`FaultError::Range`] if it is not.
+    /// Returns [`FaultError::Range`] if the parameter is out of range.
     pub fn check(self) -> Result<Self, FaultError> {
         let (value, least, most) = match self {
             Self::SlowFirstByte(ms) | Self::Drip(ms) => (ms, 1, DELAY_MS_MAX),
@@ -183,7 +183,7 @@ impl OriginFault {
         }
     }
 
-    /// The same kind of fault with another number.
+    /// Returns this fault with its numeric parameter replaced by `n`.
     fn with_number(self, n: u32) -> Self {
         match self {
             Self::SlowFirstByte(_) => Self::SlowFirstByte(n),

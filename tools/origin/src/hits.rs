@@ -1,5 +1,5 @@
-//! The farm's access log: who asked which origin when. It is kept in memory
-//! until it is taken, and it never grows beyond its limit.
+//! The farm's access log, whose entries are called hits. The log has a bounded size, and keeps
+//! entries in memory until the caller takes them.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -9,38 +9,38 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::limits::{AGENT_BYTES_MAX, AGENTS_MAX, HITS_MAX};
 
-/// One request at an HTTP origin, or one accepted connection at a TCP origin.
+/// An access log entry: one request to an HTTP origin, or one accepted connection to a TCP origin.
 ///
-/// What the kernel ends before the farm accepts it (a half-open check, a
-/// refused connection) leaves no hit; [`KernelCounts`](crate::KernelCounts)
-/// counts those.
+/// Half-open probes and refused connections never reach `accept`, so they produce no entry.
+/// [`KernelCounts`](crate::KernelCounts) counts them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hit {
-    /// Which origin, counted from the farm's first address.
+    /// The zero-based index of the origin in the farm.
     pub origin: u32,
-    /// When the farm first saw it, microseconds on `CLOCK_MONOTONIC`: the
-    /// accepted connection for the first request on it, the arrival of the
-    /// request for later ones.
+    /// The start time, in microseconds of `CLOCK_MONOTONIC`. This is the time of `accept` for a
+    /// connection's first request, and the request's arrival time for later ones.
     pub at_us: u64,
-    /// When the answer was out or the connection gone, on the same clock.
+    /// The time at which the response was sent or the connection ended, in microseconds of
+    /// `CLOCK_MONOTONIC`.
     pub ended_us: u64,
-    /// Who asked, as an index for [`Farm::who`](crate::Farm::who).
+    /// The index of the client's user agent, which [`Farm::who`](crate::Farm::who) converts to
+    /// text.
     pub who: u32,
 }
 
-/// Now, in microseconds on `CLOCK_MONOTONIC`: the clock of [`Hit`].
+/// Returns the current time in microseconds of `CLOCK_MONOTONIC`, the clock that [`Hit`] uses.
 #[must_use]
 pub fn now_us() -> u64 {
     let now = clock_gettime(ClockId::CLOCK_MONOTONIC).expect("Linux has a monotonic clock");
     now.tv_sec() as u64 * 1_000_000 + now.tv_nsec() as u64 / 1_000
 }
 
-/// The index of those who did not say who they are.
+/// The user agent index for clients that send no `User-Agent` header.
 pub(crate) const NOBODY: u32 = 0;
-/// The index of all that came after [`AGENTS_MAX`] names were known.
+/// The index that all new user agents share once [`AGENTS_MAX`] user agents are known.
 const OTHERS: u32 = 1;
 
-/// Hits that wait to be taken, shared by a farm's threads.
+/// The bounded in-memory access log that a farm's worker threads share.
 #[derive(Debug, Default)]
 pub(crate) struct HitLog {
     waiting: Mutex<Vec<Hit>>,
@@ -48,7 +48,7 @@ pub(crate) struct HitLog {
 }
 
 impl HitLog {
-    /// Moves all of `hits` into the log, or drops what has no room.
+    /// Moves `hits` into the log. Entries that do not fit are dropped and counted.
     pub(crate) fn append(&self, hits: &mut Vec<Hit>) {
         let mut waiting = self
             .waiting
@@ -62,7 +62,7 @@ impl HitLog {
         hits.clear();
     }
 
-    /// Appends everything to `into` and forgets it.
+    /// Moves all log entries to the end of `into`.
     pub(crate) fn take(&self, into: &mut Vec<Hit>) {
         let mut waiting = self
             .waiting
@@ -71,13 +71,13 @@ impl HitLog {
         into.append(&mut waiting);
     }
 
-    /// How many hits found no room.
+    /// Returns the number of entries dropped because the log was full.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 }
 
-/// The user agents seen so far, by index.
+/// The distinct `User-Agent` values received so far. Access log entries refer to them by index.
 #[derive(Debug)]
 pub(crate) struct UserAgents {
     known: Mutex<Vec<String>>,
@@ -115,8 +115,8 @@ impl UserAgents {
     }
 }
 
-/// One thread's view of the agents: most requests come from one that it has
-/// just seen, and need no lock.
+/// A per-thread cache of user agent indices, which lets most requests avoid the lock in
+/// `UserAgents`.
 #[derive(Debug, Default)]
 pub(crate) struct AgentCache {
     last: (Vec<u8>, u32),

@@ -1,9 +1,8 @@
-//! What the kernel alone sees: connections that never reach the application.
+//! Reads the kernel's TCP counters, which include connections that never reach the application.
 //!
-//! A half-open check (SYN, SYN-ACK, RST) is ended before anybody can accept
-//! it, so no origin's log has it. The kernel counts it, for the whole network
-//! namespace and without a packet filter in the way: take the difference of
-//! two readings, in a namespace where nothing else talks.
+//! A half-open probe (SYN, SYN-ACK, RST) ends before `accept`, so it appears in no access log. The
+//! kernel counts such probes for the whole network namespace, without needing a packet filter. To
+//! count them, subtract two readings in a namespace that has no other traffic.
 
 use std::fs;
 use std::io;
@@ -13,27 +12,27 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 /// The kernel's TCP counters of this thread's network namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct KernelCounts {
-    /// Connections that were asked for from here (`Tcp ActiveOpens`): SYNs,
-    /// without repeated ones.
+    /// The number of outgoing connection attempts (`Tcp ActiveOpens`), excluding retransmitted
+    /// SYNs.
     pub asked: u64,
-    /// Connections that were asked for here and completed (`Tcp PassiveOpens`).
+    /// The number of incoming connections that completed the handshake (`Tcp PassiveOpens`).
     pub completed: u64,
-    /// Connections that were asked for here, answered, and then reset before
-    /// they were complete (`TcpExt EmbryonicRsts`): half-open checks.
+    /// The number of incoming connections that were reset after the SYN-ACK (`TcpExt
+    /// EmbryonicRsts`). Each half-open probe counts here.
     pub half_open: u64,
-    /// Connections from here that were refused or reset before they were
-    /// complete, and the half-open ones (`Tcp AttemptFails`).
+    /// The number of connections that were refused or reset during the handshake (`Tcp
+    /// AttemptFails`), including half-open probes.
     pub failed: u64,
-    /// Segments sent again, among them repeated SYNs (`Tcp RetransSegs`).
+    /// The number of retransmitted segments, including SYNs (`Tcp RetransSegs`).
     pub repeated: u64,
 }
 
 impl KernelCounts {
-    /// Reads the counters.
+    /// Reads the TCP counters of the calling thread's network namespace from `/proc`.
     ///
     /// # Errors
     ///
-    /// If `/proc` is not there, or holds something else than a kernel's counters.
+    /// Fails if `/proc` cannot be read or lacks the expected counters.
     pub fn read() -> io::Result<Self> {
         let snmp = fs::read_to_string("/proc/thread-self/net/snmp")?;
         let netstat = fs::read_to_string("/proc/thread-self/net/netstat")?;
@@ -45,7 +44,7 @@ impl KernelCounts {
         })
     }
 
-    /// What was counted since `earlier`.
+    /// Returns the increase of each counter since `earlier`.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Self {
         Self {
@@ -57,8 +56,8 @@ impl KernelCounts {
         }
     }
 
-    /// Connections that listeners here answered, whatever became of them: the
-    /// checks that arrived.
+    /// Returns the number of incoming connections that received a SYN-ACK and then completed or
+    /// were reset. This is the number of probes that arrived.
     #[must_use]
     pub const fn answered(self) -> u64 {
         self.completed + self.half_open
@@ -75,18 +74,19 @@ impl KernelCounts {
     }
 }
 
-/// Raises this process's limit of open files as far as it goes, and returns it.
+/// Raises this process's soft limit on open files to the hard limit, and returns the new limit.
 ///
 /// # Errors
 ///
-/// If the kernel will not tell or set the limit.
+/// Fails if the limit cannot be read or set.
 pub fn raise_open_files() -> io::Result<u64> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
     Ok(hard)
 }
 
-/// The value of `name`: each table is a line of names and a line of values.
+/// Returns the counter `name` of `table` in `text`. Each table consists of a line of names and a
+/// line of values.
 fn field(text: &str, table: &str, name: &str) -> Option<u64> {
     let mut lines = text.lines().filter_map(|line| line.strip_prefix(table));
     let names = lines.next()?.split_ascii_whitespace();

@@ -1,10 +1,10 @@
-//! An origin farm: thousands of origins on loopback addresses, in one process,
-//! with faults that change while it runs.
+//! An origin farm: one process that simulates thousands of origins on loopback addresses, with
+//! faults that can be changed at run time.
 //!
-//! It is made to outrun a prober on one core, to misbehave exactly as told,
-//! and to keep the log that a prober's own counters are checked against. It
-//! never listens beyond the loopback interface, and it is no web server: it
-//! answers every request of an origin in the same way.
+//! The farm is designed to be faster than a prober on one core, to inject exactly the requested
+//! faults, and to keep an access log against which a prober's counters can be verified. It listens
+//! only on the loopback interface. It is not a web server: an origin gives the same response to
+//! every request.
 //!
 //! ```
 //! use watchfire_origin::{Farm, FarmOptions, OriginFault};

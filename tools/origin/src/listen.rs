@@ -1,14 +1,13 @@
-//! How the farm is reached: a socket per origin, or one wildcard socket per
-//! thread that is tied to the loopback device, and what the kernel does with
-//! a SYN for an origin that refuses or is gone.
+//! The farm's listening sockets: either one socket per origin, or one wildcard socket per thread.
+//! This module also implements the `refuse` and `blackhole` faults for new connections.
 //!
-//! A wildcard socket answers on all of 127.0.0.0/8 and would answer on the
-//! host's other addresses too: `SO_BINDTODEVICE` to `lo` keeps out whatever did
-//! not come through the loopback device, whichever address it names. Dropped
-//! SYNs are a classic socket filter on the listening socket, so no rule of
-//! the machine's packet filter is touched. A refused SYN needs the absence of
-//! a listening socket, and there is none to be absent under a wildcard: that
-//! is why refusing takes a socket per origin.
+//! A wildcard socket accepts connections on all of 127.0.0.0/8. It is bound to `lo` with
+//! `SO_BINDTODEVICE`, which excludes packets from every other interface, regardless of their
+//! destination address.
+//!
+//! A classic BPF filter on the listening socket drops SYNs, so the host's firewall rules stay
+//! unchanged. The kernel refuses a SYN only if no listening socket matches it. A wildcard socket
+//! always matches, so `refuse` requires one socket per origin.
 
 use core::ops::Range;
 use std::io;
@@ -23,22 +22,22 @@ use crate::limits::{BACKLOG, DROPPED_RANGES_MAX};
 /// A listening socket of one thread.
 #[derive(Debug)]
 pub(crate) struct Listener {
-    /// The origin it stands for, or all of the farm's.
+    /// The index of the origin that this socket serves, or `None` for a wildcard socket.
     pub(crate) origin: Option<u32>,
-    /// Its own address, or the unspecified one with the farm's port.
+    /// The bound address. For a wildcard socket, the IP address is unspecified.
     pub(crate) address: SocketAddrV4,
-    /// Nothing while the origin refuses.
+    /// The listening socket, or `None` while the origin refuses connections.
     pub(crate) socket: Option<TcpListener>,
-    /// SYNs are dropped.
+    /// Whether a filter that drops SYNs is attached to the socket.
     pub(crate) drops: bool,
 }
 
-/// What a change of fault did to a listener.
+/// Whether applying a fault to a listener opened a new socket.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Changed {
-    /// Nothing that its owner must know.
+    /// No socket was opened.
     No,
-    /// There is a new socket, not yet registered.
+    /// A new socket was opened, and the caller must register it with the poller.
     Opened,
 }
 
@@ -54,7 +53,8 @@ impl Listener {
         })
     }
 
-    /// Opens a listening socket for all origins, beside those of other threads.
+    /// Opens a wildcard socket for all origins. `SO_REUSEPORT` lets each thread open one on the
+    /// same port.
     pub(crate) fn wildcard(port: u16) -> io::Result<Self> {
         let address = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port);
         let (socket, address) = open(address, true)?;
@@ -66,7 +66,7 @@ impl Listener {
         })
     }
 
-    /// Makes the socket of one origin fit its fault.
+    /// Applies `fault` to a single origin's listener by closing, reopening or filtering its socket.
     pub(crate) fn suit(&mut self, fault: Option<OriginFault>) -> io::Result<Changed> {
         if fault == Some(OriginFault::Refuse) {
             self.socket = None;
@@ -83,7 +83,8 @@ impl Listener {
         Ok(changed)
     }
 
-    /// Makes a wildcard socket drop SYNs to these addresses, and no others.
+    /// Replaces a wildcard socket's filter, so that it drops only SYNs to the IPv4 addresses in
+    /// `ranges`.
     pub(crate) fn drop_ranges(&mut self, ranges: &[Range<u32>]) -> io::Result<()> {
         self.drops &= ranges.is_empty(); // A filter in place must be replaced.
         self.set_drops(!ranges.is_empty(), &drop_program(ranges))
@@ -105,7 +106,7 @@ impl Listener {
     }
 }
 
-/// Makes a connection deaf, as if its packets were lost on the way.
+/// Attaches a filter that drops all incoming packets of `socket`, to simulate packet loss.
 pub(crate) fn deafen(socket: &SockRef<'_>) -> io::Result<()> {
     socket.attach_filter(&[DROP_ALL])
 }
@@ -127,7 +128,7 @@ fn open(address: SocketAddrV4, wildcard: bool) -> io::Result<(TcpListener, Socke
     Ok((TcpListener::from_std(socket.into()), bound))
 }
 
-// Instructions of the classic packet filter, as <linux/filter.h> has them.
+// Classic BPF opcodes from <linux/filter.h>.
 const LOAD_WORD: u16 = 0x20;
 const JUMP_IF_AT_LEAST: u16 = 0x35;
 const JUMP_IF_ABOVE: u16 = 0x25;
@@ -138,7 +139,7 @@ const DESTINATION: u32 = 0xfff0_0000 + 16;
 const DROP_ALL: SockFilter = SockFilter::new(RETURN, 0, 0, 0);
 const KEEP: SockFilter = SockFilter::new(RETURN, 0, 0, u32::MAX);
 
-/// Drops what goes to one of these ranges of addresses.
+/// Returns a classic BPF program that drops packets whose IPv4 destination is in one of `ranges`.
 fn drop_program(ranges: &[Range<u32>]) -> Vec<SockFilter> {
     debug_assert!(ranges.len() <= DROPPED_RANGES_MAX);
     let mut program = vec![SockFilter::new(LOAD_WORD, 0, 0, DESTINATION)];

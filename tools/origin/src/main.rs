@@ -135,10 +135,10 @@ fn run(options: Options) -> io::Result<()> {
         first_core: options.first_core,
     })?);
     let stop = Arc::new(AtomicBool::new(false));
-    // What is announced is ready, its control too.
+    // Bind the control socket first, so that it is ready when the farm is announced.
     let listener = options.control.as_deref().map(control_socket).transpose()?;
     announce(&farm, options.json);
-    // The threads that wait for lines end with the process.
+    // The threads that read commands are not joined. They end with the process.
     let (of_stdin, stopped) = (Arc::clone(&farm), Arc::clone(&stop));
     let json = options.json;
     std::thread::spawn(move || obey(&of_stdin, &stopped, json, io::stdin(), io::stdout()));
@@ -158,7 +158,7 @@ fn run(options: Options) -> io::Result<()> {
     };
     let mut hits = Vec::new();
     loop {
-        // Read first, so that what was hit before the stop is still written.
+        // Read the flag first, so that the entries recorded before the stop are still written.
         let last = stop.load(Ordering::Acquire);
         if let Some(log) = &mut log {
             farm.take_hits(&mut hits);
@@ -179,8 +179,8 @@ fn run(options: Options) -> io::Result<()> {
     Ok(())
 }
 
-/// How often the log is written. Its [limit](limits::HITS_MAX) is what 100,000
-/// hits a second fill in fifty of these.
+/// The interval at which the access log is written to its file. At 100,000 entries per second, the
+/// in-memory log reaches its [limit](limits::HITS_MAX) after about fifty intervals.
 const LOG_INTERVAL: Duration = Duration::from_millis(200);
 
 fn announce(farm: &Farm, json: bool) {
@@ -195,8 +195,8 @@ fn announce(farm: &Farm, json: bool) {
     }
 }
 
-/// Runs each line and answers it with one, until the lines end. Reaching the
-/// end of standard input leaves the farm running.
+/// Executes each line of `from` as a control command and writes a one-line reply to `to`. The end
+/// of the input does not stop the farm.
 fn obey(farm: &Farm, stop: &AtomicBool, json: bool, from: impl Read, mut to: impl Write) {
     let mut from = BufReader::new(from);
     let mut line = String::new();
@@ -232,7 +232,7 @@ fn obey(farm: &Farm, stop: &AtomicBool, json: bool, from: impl Read, mut to: imp
     }
 }
 
-/// Listens on a unix socket, in place of one that a dead farm left behind.
+/// Binds the control socket at `path`. Replaces a stale socket file that refuses connections.
 fn control_socket(path: &Path) -> io::Result<UnixListener> {
     if path.exists() && UnixStream::connect(path).is_err() {
         std::fs::remove_file(path)?;

@@ -1,57 +1,59 @@
-//! What a farm is to be.
+//! The configuration of a farm.
 
 use std::io;
 use std::net::Ipv4Addr;
 
 use crate::limits::{LISTENERS_MAX, ORIGINS_MAX, THREADS_MAX};
 
-/// What a farm is to be.
+/// The configuration of an origin farm.
 #[derive(Clone, Debug)]
 pub struct FarmOptions {
-    /// The first origin's address; the others follow it. All within 127.0.0.0/8.
+    /// The address of the first origin. The other origins use consecutive addresses, which must all
+    /// be in 127.0.0.0/8.
     pub first: Ipv4Addr,
-    /// How many origins, at most [`ORIGINS_MAX`](crate::limits::ORIGINS_MAX).
+    /// The number of origins, at most [`ORIGINS_MAX`](crate::limits::ORIGINS_MAX).
     pub count: u32,
-    /// The port of all of them; 0 chooses a free one.
+    /// The port on which all origins listen. Zero selects a free port.
     pub port: u16,
-    /// What they speak.
+    /// The protocol of the origins.
     pub kind: OriginKind,
-    /// Threads that serve them.
+    /// The number of worker threads.
     pub threads: usize,
-    /// Keep a log of hits, for [`Farm::take_hits`](crate::Farm::take_hits).
+    /// Whether to keep an access log for [`Farm::take_hits`](crate::Farm::take_hits).
     pub record: bool,
-    /// How they listen.
+    /// The choice between one listening socket per origin and shared wildcard sockets.
     pub listen: Listen,
-    /// Pin thread n to this core + n.
+    /// If set, worker thread `n` is pinned to core `first_core + n`.
     pub first_core: Option<usize>,
 }
 
-/// What an origin speaks.
+/// The protocol that a test origin serves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OriginKind {
-    /// HTTP/1.1 with persistent connections: `200 OK` to everything.
+    /// HTTP/1.1 with persistent connections. A healthy origin answers every request with `200 OK`.
     #[default]
     Http,
-    /// Accepts, never says a word, and closes when the client does.
+    /// Plain TCP. The origin accepts a connection, sends nothing, and closes it when the client
+    /// does.
     Tcp,
 }
 
-/// How a farm listens.
+/// The way in which a farm assigns listening sockets to its origins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Listen {
-    /// A socket per origin if there are at most
-    /// [`LISTENERS_MAX`](crate::limits::LISTENERS_MAX), wildcards otherwise.
+    /// Selects `Each` for up to [`LISTENERS_MAX`](crate::limits::LISTENERS_MAX) origins, and
+    /// `Wildcard` for more.
     #[default]
     Auto,
-    /// A socket per origin: the only way to refuse.
+    /// Each origin has its own listening socket. The `refuse` fault requires this mode.
     Each,
-    /// One socket per thread for all origins, tied to the loopback device: the
-    /// cheapest way.
+    /// Each thread has one listening socket for all origins, bound to the loopback device. This
+    /// mode is the cheapest.
     Wildcard,
 }
 
 impl Default for FarmOptions {
-    /// One HTTP origin on 127.20.0.1, one thread, no log.
+    /// Returns the options for one HTTP origin on 127.20.0.1, with one thread and no access log.
     fn default() -> Self {
         Self {
             first: Ipv4Addr::new(127, 20, 0, 1),
@@ -67,7 +69,7 @@ impl Default for FarmOptions {
 }
 
 impl FarmOptions {
-    /// Whether the options make sense, and if so whether sockets are shared.
+    /// Validates the options. Returns `true` if the farm must use shared wildcard sockets.
     pub(crate) fn check(&self) -> io::Result<bool> {
         let invalid = |text: String| Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         if self.count == 0 || self.count > ORIGINS_MAX {

@@ -1,22 +1,21 @@
-//! As much of an HTTP request as an origin farm needs: where it ends, whether
-//! the client wants the connection kept, and who is asking. Bodies of requests
-//! are not understood: health checks have none.
+//! A minimal HTTP request parser. It finds the end of the head, the keep-alive preference and the
+//! user agent. It does not support request bodies, because health checks have none.
 
-/// A whole request's head.
+/// The properties of an HTTP request head that a test origin needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RequestHead<'a> {
-    /// Bytes up to and with the empty line.
+    /// The length of the head in bytes, including the final empty line.
     pub(crate) len: usize,
-    /// The client wants no body.
+    /// Whether the request method is `HEAD`.
     pub(crate) is_head: bool,
-    /// The client will not send another request on this connection.
+    /// Whether the client wants the connection closed after this request.
     pub(crate) last: bool,
     /// The value of `User-Agent`, empty if there is none.
     pub(crate) agent: &'a [u8],
 }
 
 impl<'a> RequestHead<'a> {
-    /// The request at the start of `bytes`, if all of it is there.
+    /// Parses the request head at the start of `bytes`. Returns `None` if the head is incomplete.
     pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut rest = bytes;
         let first = take_line(&mut rest)?;
@@ -44,7 +43,7 @@ impl<'a> RequestHead<'a> {
     }
 }
 
-/// Cuts the first line, without its end, off `rest`.
+/// Removes the first line from `rest`, and returns it without its line terminator.
 fn take_line<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let end = rest.iter().position(|&byte| byte == b'\n')?;
     let line = &rest[..end];

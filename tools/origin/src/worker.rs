@@ -1,5 +1,5 @@
-//! One thread of the farm: accepts, lets connections advance, keeps their
-//! timers, and carries out orders between two turns.
+//! The event loop of one worker thread. Each iteration accepts connections, serves them, fires
+//! timers, and then executes the farm's commands.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -21,15 +21,15 @@ use crate::limits::{
 };
 use crate::listen::{Changed, Listener};
 
-/// What a farm tells its threads.
+/// A command from the farm to a worker thread.
 pub(crate) enum WorkerOrder {
-    /// Behave like this from now on, and say so once it is done.
+    /// Apply the given origin behaviours, then send the result on the channel.
     Behave(Arc<Behaviours>, SyncSender<io::Result<()>>),
-    /// Close everything and end.
+    /// Close all sockets and exit the thread.
     Stop,
 }
 
-/// The token of the waker that announces orders.
+/// The poll token of the waker that signals a new `WorkerOrder`.
 pub(crate) const WAKE: Token = Token(usize::MAX - 1);
 
 pub(crate) struct FarmWorker {
@@ -42,14 +42,15 @@ pub(crate) struct FarmWorker {
     pub(crate) count: u32,
     pub(crate) connections: Slab,
     pub(crate) timers: BinaryHeap<Reverse<(u64, usize)>>,
-    /// Listeners with more to accept than one turn allows.
+    /// The indices of the listeners that may still have pending connections to accept.
     pub(crate) backlogged: Vec<usize>,
-    /// The last accept failed for want of something that will come back.
+    /// Whether the last `accept` failed for a temporary lack of file descriptors or memory.
     pub(crate) starved: bool,
     pub(crate) scratch: Box<[u8]>,
 }
 
-/// Connections by slot. Their tokens lie behind those of the listeners.
+/// A worker's open connections, by slot index. A connection's poll token is its index plus the
+/// number of listeners.
 #[derive(Debug, Default)]
 pub(crate) struct Slab {
     slots: Vec<Option<Connection>>,
@@ -61,12 +62,12 @@ impl FarmWorker {
         vec![0; REQUEST_BYTES_MAX].into_boxed_slice()
     }
 
-    /// Registers the listeners that are not registered yet.
+    /// Registers all open listening sockets with the poller.
     pub(crate) fn register_all(&mut self) -> io::Result<()> {
         (0..self.listeners.len()).try_for_each(|index| self.register(index))
     }
 
-    /// Works until it is told to stop or nobody is left to tell it.
+    /// Runs the event loop until a `Stop` command arrives or the command channel is closed.
     pub(crate) fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_PER_TURN);
         loop {
@@ -86,15 +87,15 @@ impl FarmWorker {
             if !self.around.hits.is_empty() {
                 self.log.append(&mut self.around.hits);
             }
-            // Orders come last, so that what is ordered holds for everything
-            // that arrives after the order was confirmed.
+            // Commands are executed last, so that a change applies to everything that arrives after
+            // its confirmation.
             if !self.obey() {
                 return;
             }
         }
     }
 
-    /// How long the kernel may be waited for.
+    /// Returns the timeout for the next poll, or `None` to wait indefinitely.
     fn patience(&self) -> Option<Duration> {
         if self.starved {
             return Some(STARVED_RETRY);
@@ -132,7 +133,7 @@ impl FarmWorker {
             });
             match accepted {
                 Ok((stream, Some(origin))) => self.welcome(stream, origin),
-                // An address beyond the farm's last one: nobody lives there.
+                // No origin has this destination address.
                 Ok((_, None)) => self.around.counters.turned_away.add(1),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if gone_before_accept(&error) => {}
@@ -163,7 +164,7 @@ impl FarmWorker {
         let token = Token(self.listeners.len() + slot);
         let connection = Connection::new(stream, token, origin, &self.around);
         let at_accept = match self.around.behaviours.fault(origin) {
-            // These came in just before the fault did.
+            // The kernel accepted this connection just before the fault was set.
             Some(OriginFault::Refuse) => Some(After::Reset),
             Some(OriginFault::Blackhole) => connection.set_deaf(true).err().map(|_| After::Reset),
             Some(_) => self.around.behaviours.get(origin).at_accept,
@@ -179,7 +180,7 @@ impl FarmWorker {
     }
 
     fn advance(&mut self, slot: usize) {
-        // A slot may have been emptied by an earlier event of the same turn.
+        // An earlier event in the same iteration may have emptied the slot.
         let Some(Some(connection)) = self.connections.slots.get_mut(slot) else {
             return;
         };
@@ -211,9 +212,8 @@ impl FarmWorker {
         self.timers.push(Reverse((due_us, slot)));
     }
 
-    /// Looks at each connection whose time has come. A timer that outlived its
-    /// connection looks at an empty slot or at a successor, and both are
-    /// harmless.
+    /// Advances each connection whose timer has expired. A timer of a closed connection is
+    /// harmless, whether its slot is empty or has been reused.
     fn fire_timers(&mut self) {
         while let Some(&Reverse((due_us, slot))) = self.timers.peek() {
             if due_us > self.around.now_us {
@@ -224,13 +224,13 @@ impl FarmWorker {
         }
     }
 
-    /// Carries out what was ordered; false to end.
+    /// Executes all pending commands from the farm. Returns `false` if the thread must exit.
     fn obey(&mut self) -> bool {
         loop {
             match self.orders.try_recv() {
                 Ok(WorkerOrder::Behave(behaviours, done)) => {
                     let result = self.behave(behaviours);
-                    // Whoever asked may have given up waiting.
+                    // The farm may have stopped waiting for the result.
                     let _ = done.send(result);
                 }
                 Ok(WorkerOrder::Stop) | Err(TryRecvError::Disconnected) => return false,
@@ -272,7 +272,8 @@ impl FarmWorker {
         }
     }
 
-    /// What a fault does to a connection that was there before it.
+    /// Applies a change of its origin's fault to the open connection in `slot`. `before` holds the
+    /// previous faults.
     fn suit_connection(&mut self, slot: usize, before: &Behaviours) -> io::Result<()> {
         let Some(connection) = &self.connections.slots[slot] else {
             return Ok(());
@@ -321,11 +322,11 @@ impl Slab {
     }
 }
 
-/// How long to leave a listener alone after an accept failed for want of
-/// descriptors or memory.
+/// The delay before `accept` is retried after it failed for lack of file descriptors or memory.
 const STARVED_RETRY: Duration = Duration::from_millis(10);
 
-/// The client reset the connection while it waited to be accepted.
+/// Returns whether an `accept` error can be ignored, because the call was interrupted or the client
+/// aborted the pending connection.
 fn gone_before_accept(error: &io::Error) -> bool {
     matches!(
         error.kind(),

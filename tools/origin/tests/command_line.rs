@@ -1,4 +1,4 @@
-//! The binary: told by lines, it answers by lines and writes its log.
+//! Tests the control commands and the access log of the `watchfire-origin` binary.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -20,12 +20,13 @@ fn ask(address: SocketAddr) -> String {
     text
 }
 
-/// A farm outlives its standard input, so a failed test must end it.
+/// A guard that kills the farm process on drop, because the farm keeps running after its standard
+/// input closes.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended already if all went well.
+        // If the test has passed, the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -1,4 +1,4 @@
-//! The farm as a whole: many addresses, a truthful log, loopback only.
+//! Tests the farm's addressing, its access log, and its restriction to loopback.
 
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
@@ -166,8 +166,8 @@ fn a_stopped_farm_is_gone() {
 
 #[test]
 fn shared_sockets_answer_on_the_loopback_device_alone() {
-    // No packet leaves for this address: it only tells which of the host's own
-    // addresses it would leave from.
+    // Connecting a UDP socket sends no packet. It only reveals the host's source address for this
+    // destination.
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     if socket.connect("192.0.2.1:9").is_err() {
         return; // A host without a route has no outside to be reached from.

@@ -1,4 +1,4 @@
-//! Each fault as a plain client sees it.
+//! Tests each fault from the perspective of a plain TCP client.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -11,7 +11,7 @@ use watchfire_origin::{
 const PATIENCE: Duration = Duration::from_secs(5);
 const REQUEST: &[u8] = b"GET /health HTTP/1.1\r\nHost: test\r\nUser-Agent: plain\r\n\r\n";
 
-/// What a client saw: all bytes, and how it ended.
+/// The result of a request: the received bytes, how the connection ended, and the duration.
 #[derive(Debug)]
 struct Seen {
     bytes: Vec<u8>,
@@ -25,7 +25,7 @@ impl Seen {
     }
 }
 
-/// Farms of both ways to listen, each with one thing wrong at origin 3.
+/// Starts one farm in each listening mode, with `fault` set on origin 3.
 fn farms(fault: OriginFault) -> Vec<Farm> {
     [Listen::Each, Listen::Wildcard]
         .into_iter()
@@ -47,7 +47,8 @@ fn farms(fault: OriginFault) -> Vec<Farm> {
         .collect()
 }
 
-/// One request, closing; reads to the end, or for `PATIENCE`.
+/// Sends one request on a new connection, and reads until the connection ends or times out. `close`
+/// adds a `Connection: close` header.
 fn ask(address: SocketAddr, close: bool) -> Seen {
     let began = Instant::now();
     let request = if close {
@@ -62,8 +63,7 @@ fn ask(address: SocketAddr, close: bool) -> Seen {
         REQUEST.to_vec()
     };
     let mut bytes = Vec::new();
-    // A reset right after the accept may come before the client has looked
-    // whether it is connected.
+    // A reset immediately after `accept` may already make the connect call fail.
     let end = TcpStream::connect_timeout(&address, PATIENCE)
         .and_then(|mut client| {
             client.set_read_timeout(Some(PATIENCE))?;
@@ -84,7 +84,7 @@ fn connect_error(address: SocketAddr, patience: Duration) -> ErrorKind {
         .kind()
 }
 
-/// Sends a request and reads until it ends with `what`.
+/// Sends a request on `client`, and reads until the response ends with `what`.
 fn ask_on(client: &mut TcpStream, what: &[u8]) {
     client.set_read_timeout(Some(PATIENCE)).unwrap();
     client.write_all(REQUEST).unwrap();
@@ -413,7 +413,7 @@ fn a_tcp_farm_accepts_and_says_nothing() {
     farm.set_fault(0..1, OriginFault::Reset(ExchangeStage::Accept))
         .unwrap();
     farm.set_fault(1..2, OriginFault::Refuse).unwrap();
-    // It may come before connecting has come to its end.
+    // The reset may arrive before `connect` returns.
     let reset = TcpStream::connect(farm.address(0)).and_then(|mut it| it.read(&mut [0; 8]));
     assert_eq!(reset.unwrap_err().kind(), ErrorKind::ConnectionReset);
     assert_eq!(
