@@ -1,9 +1,8 @@
-//! Throws mutated bytes at every parser of what origins and operators say, on
-//! the compiler that builds everything else. A target is a kind of check, whose
-//! probe must end in one word whatever comes, or the keys of an origin.
+//! A mutation fuzzer for the parsers of origin responses and operator input. It builds with the
+//! same compiler as the rest of the workspace. Most targets feed a response to one kind of check,
+//! whose probe must report exactly one result for any input.
 //!
-//! Each input follows from the seed alone; one that fails is printed and ends
-//! the run with status 1.
+//! The seed determines all inputs. If an input fails, the fuzzer prints it and exits with status 1.
 
 mod mutate;
 mod origin;
@@ -21,7 +20,7 @@ use nix::time::{ClockId, clock_gettime};
 use mutate::Mutator;
 use targets::FuzzTarget;
 
-/// One input may take so much CPU time; a slower one is a finding.
+/// The CPU time limit for one input. A slower input counts as a failure.
 const SLOW: Duration = Duration::from_secs(2);
 
 #[derive(Parser)]
@@ -63,7 +62,8 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(!sound))
 }
 
-/// Whether a target took everything for as long.
+/// Fuzzes `target` for `budget` of CPU time. Returns `false` as soon as an input panics or is too
+/// slow.
 fn run(target: &FuzzTarget, budget: Duration, seed: u64) -> bool {
     let mut mutator = Mutator::new(seed);
     let begun = cpu_time();
@@ -91,7 +91,8 @@ fn run(target: &FuzzTarget, budget: Duration, seed: u64) -> bool {
     true
 }
 
-/// What this thread has used: on a busy machine it may wait seconds in the middle of an input.
+/// Returns the CPU time of the calling thread. Wall-clock time is unsuitable, because a busy
+/// machine may suspend the thread for seconds.
 fn cpu_time() -> Duration {
     let used = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID);
     used.expect("Linux keeps CPU time").into()

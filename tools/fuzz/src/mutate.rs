@@ -1,11 +1,11 @@
-//! Inputs from a corpus, by a generator that a seed determines.
+//! Generates fuzz inputs by mutating a corpus. The seed determines all inputs.
 
 use watchfire_testkit::SeededRng;
 
-/// Longest input, bytes.
+/// The maximum length of a generated input, in bytes.
 const INPUT_BYTES: usize = 64 * 1_024;
 
-/// Makes inputs.
+/// A seeded generator of fuzz inputs.
 pub(crate) struct Mutator {
     rng: SeededRng,
 }
@@ -17,7 +17,7 @@ impl Mutator {
         }
     }
 
-    /// One of the corpus, changed a few times.
+    /// Returns a random entry of `corpus` with one to six random mutations.
     pub(crate) fn input(&mut self, corpus: &[&[u8]]) -> Vec<u8> {
         let mut input = corpus[self.rng.index(corpus.len())].to_vec();
         for _ in 0..=self.rng.index(6) {

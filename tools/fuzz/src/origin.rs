@@ -1,4 +1,4 @@
-//! An origin that says what it is given, to the production engine.
+//! Simulates an origin that sends a fuzz input to the production probe engine.
 
 use std::sync::Arc;
 
@@ -10,8 +10,11 @@ use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckSpec, Schedule};
 use watchfire_wire::Time;
 
-/// Lets an origin say `input` on each connection of one probe, in pieces that
-/// its first byte tells, or as one datagram. The probe must end in one word and leave no slot.
+/// Runs one probe of `spec` against a simulated origin that sends `input` on each connection.
+///
+/// A datagram check receives `input` as one datagram. Other checks receive chunks whose size
+/// depends on the first byte. Panics unless the probe reports exactly one result and frees its
+/// concurrency slot.
 pub(crate) fn respond(spec: &Arc<CheckSpec>, tls: &Arc<TlsContext>, input: &[u8]) {
     let now = Time(5_000_000);
     let config = EngineConfig {

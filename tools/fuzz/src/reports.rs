@@ -12,7 +12,8 @@ pub(crate) const DATAGRAMS: &[&[u8]] = &[
     br#"<131>1 2030-01-02T03:04:05Z - haproxy 7 - [a b="\"\]"][watchfire@32473 pool="shop" server="b" address="::1:80" status="503" termination="SC" retries="+1" tried="b/a/"] text"#,
 ];
 
-/// Returns the names that each failed try in `input` can match, or `None` if it is not a line.
+/// Parses `input` as a proxy's log line, and returns the candidate origin names of all failed
+/// requests in it. Returns `None` if `input` is not a log line.
 fn names(input: &[u8]) -> Option<Vec<Vec<u8>>> {
     let Ok(Datagram::Line(line)) = parse(input) else {
         return None;
@@ -28,7 +29,8 @@ fn names(input: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(names)
 }
 
-/// Parses `input`, and asserts that text after a complete line never changes its reports.
+/// Parses `input`, and asserts that appending text to a complete log line does not change the
+/// failures that it reports.
 pub(crate) fn take_datagram(input: &[u8]) {
     let Some(expected) = names(input).filter(|it| !it.is_empty()) else {
         return;

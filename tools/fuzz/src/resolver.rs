@@ -9,7 +9,7 @@ use watchfire_host::resolve::{ADDRESSES, Resolution, ResolveConfig};
 use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
-/// Responses with id 1 about the name `a`.
+/// The seed corpus of DNS responses. Each has ID 1 and answers a query for the name `a`.
 pub(crate) const RESPONSES: &[&[u8]] = &[
     // A CNAME, two addresses and an OPT record.
     b"\0\x01\x81\x80\0\x01\0\x03\0\0\0\x01\x01a\0\0\x01\0\x01\xc0\x0c\0\x05\0\x01\0\0\0\x05\0\x03\x01b\0\xc0\x1f\0\x01\0\x01\0\0\0\x3c\0\x04\xc0\0\x02\x01\xc0\x1f\0\x01\0\x01\0\0\0\0\0\x04\xc0\0\x02\x02\0\0\x29\x04\xd0\0\0\0\0\0\0",
@@ -26,7 +26,8 @@ pub(crate) const SYSTEM_FILES: &[&[u8]] = &[
     b"domain test\n; comment\n192.0.2.1 a b # alias\n::1 a\n",
 ];
 
-/// Answers every query with `input`, and alternately with a response of the corpus.
+/// Feeds `input` to the DNS cache as the response to its queries. Every second round uses a valid
+/// response from the corpus instead.
 pub(crate) fn take_response(input: &[u8]) {
     let mut cache = cache();
     run(&mut cache, |round| match round % 2 {

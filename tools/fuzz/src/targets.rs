@@ -1,4 +1,4 @@
-//! What inputs are thrown at, and what they begin as.
+//! The fuzz targets and their seed corpora.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use watchfire_probe_core::{CheckDraft, CheckSpec, Egress, Kind, ProxyHeader, Tls
 
 use crate::{origin, reports, resolver};
 
-/// Takes one input; it panics if that is not taken as it should.
+/// A function that processes one fuzz input, and panics if an invariant is violated.
 type Take = Box<dyn Fn(&[u8])>;
 
-/// One target.
+/// A fuzz target: its name, its seed corpus and the function under test.
 pub(crate) struct FuzzTarget {
     pub(crate) name: &'static str,
     pub(crate) corpus: &'static [&'static [u8]],
@@ -34,7 +34,8 @@ const CHUNKED: &[&[u8]] = &[
     b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\na",
 ];
 
-/// Builds a response whose body is a sample of the decoder's unit tests.
+/// Builds an HTTP response whose compressed body is a sample file from the content decoder's unit
+/// tests.
 macro_rules! compressed {
     ($coding:literal, $sample:literal) => {{
         const HEAD: &[u8] =
@@ -81,7 +82,7 @@ const TALK: &[&[u8]] = &[
 ];
 
 const TLS: &[&[u8]] = &[
-    // ServerHello of TLS 1.2 and 1.3, an alert, a change of ciphers, data.
+    // ServerHello of TLS 1.2 and 1.3, an alert, ChangeCipherSpec and application data.
     b"\x16\x03\x03\0\x2a\x02\0\0\x26\x03\x03aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa\0\x13\x01\0",
     b"\x16\x03\x03\0\x30\x02\0\0\x2c\x03\x03aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa\0\xc0\x2f\0\0\x04\xff\x01\0\x00",
     b"\x15\x03\x03\0\x02\x02\x28",
@@ -92,9 +93,9 @@ const TLS: &[&[u8]] = &[
 const H2: &[&[u8]] = &[
     // SETTINGS; HEADERS with 200 and a length; DATA.
     b"\0\0\0\x04\0\0\0\0\0\0\0\x05\x01\x04\0\0\0\x01\x88\x0f\x0d\x012\0\0\x02\0\x01\0\0\0\x01ab",
-    // SETTINGS with every key, its acknowledgement, PING, WINDOW_UPDATE, 204.
+    // SETTINGS with several parameters, its acknowledgement, PING, WINDOW_UPDATE and status 204.
     b"\0\0\x18\x04\0\0\0\0\0\0\x01\0\0\x10\0\0\x03\0\0\0\x64\0\x04\0\x01\0\0\0\x05\0\0\x40\0\0\0\0\x04\x01\0\0\0\0\0\0\x08\x06\0\0\0\0\x00abcdefgh\0\0\x04\x08\0\0\0\0\0\x7f\xff\0\0\0\0\x01\x01\x05\0\0\0\x01\x89",
-    // A padded head with a priority, in two parts, Huffman codes, and trailers.
+    // Padded HEADERS with a priority, CONTINUATION with Huffman coding, DATA and trailers.
     b"\0\0\0\x04\0\0\0\0\0\0\0\x0a\x01\x28\0\0\0\x01\x02\0\0\0\0\x09\x88\x40\0\0\0\0\x11\x09\x04\0\0\0\x01\x88\x25\xa8\x49\xe9\x5b\xa9\x7d\x7f\x87\x25\xa8\x49\xe9\x5b\xb8\xe8\0\0\x05\0\x08\0\0\0\x01\x02ab\0\0\0\0\x05\x01\x05\0\0\0\x01\0\x01a\x01b",
     b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\x04\x03\0\0\0\0\x01\0\0\0\x07",
 ];
@@ -102,13 +103,13 @@ const H2: &[&[u8]] = &[
 const GRPC: &[&[u8]] = &[
     // SETTINGS; 200 of application/grpc; SERVING; grpc-status 0.
     b"\0\0\0\x04\0\0\0\0\0\0\0\x14\x01\x04\0\0\0\x01\x88\x0f\x10\x10application/grpc\0\0\x07\0\0\0\0\0\x01\0\0\0\0\x02\x08\x01\0\0\x0f\x01\x05\0\0\0\x01\0\x0bgrpc-status\x010",
-    // Trailers alone: unimplemented.
+    // A trailers-only response with the status UNIMPLEMENTED.
     b"\0\0\0\x04\0\0\0\0\0\0\0\x24\x01\x05\0\0\0\x01\x88\x0f\x10\x10application/grpc\0\x0bgrpc-status\x0212",
 ];
 
-// What a datagram must bring back follows from the seed of `origin.rs`.
+// The IDs and nonces that these datagrams echo are determined by the engine's seed in `origin.rs`.
 const DNS: &[&[u8]] = &[
-    // An alias and an address, of a name that the question has.
+    // A CNAME and an A record for the queried name.
     b"\x4b\x97\x81\x80\0\x01\0\x02\0\0\0\0\x04shop\0\0\x01\0\x01\xc0\x0c\0\x05\0\x01\0\0\0\x3c\0\x04\x01a\xc0\x0c\x01a\xc0\x0c\0\x01\0\x01\0\0\0\x3c\0\x04\xc0\0\x02\x07",
     b"\x4b\x97\x83\x80\0\x01\0\x01\0\0\0\0\x04shop\0\0\x01\0\x01\xc0\x0c\0\x10\0\x01\0\0\0\x3c\0\xff\x05hello",
     b"\x4b\x97\x81\x85\0\0\0\0\0\0\0\0",
@@ -137,7 +138,7 @@ const KEYS: &[&[u8]] = &[
     b"kind = \"tcp\"\nhalf_open = false\nsource_address = \"127.0.0.2\"\ninterface = \"eth0\"\nmark = 7\ndscp = 8\n",
 ];
 
-/// Every target.
+/// Returns all fuzz targets.
 pub(crate) fn all() -> Vec<FuzzTarget> {
     let parsers = [
         FuzzTarget {
@@ -234,7 +235,7 @@ fn probes() -> Vec<FuzzTarget> {
     ]
 }
 
-/// The keys of an origin, as a text of TOML.
+/// An origin's configuration keys, parsed from TOML.
 struct Text(toml::Table);
 
 impl Keys for Text {
@@ -261,8 +262,8 @@ fn of_toml(toml: &toml::Value) -> KeyValue {
     }
 }
 
-/// The check that keys define, if they define one. What is valid can be named,
-/// described and probed.
+/// Parses `text` as an origin's TOML keys, and returns the check that they define, or `None` if
+/// they are invalid. Asserts that a valid check has a stable ID and a description.
 fn check(text: &str) -> Option<CheckSpec> {
     let mut keys = Text(text.parse().ok()?);
     let name = match keys.take("kind") {

@@ -1,4 +1,4 @@
-//! That a target takes bytes, and that a name which is none is told so.
+//! Tests that the fuzzer runs a named target and rejects an unknown target.
 
 use std::process::{Command, Output};
 

@@ -1,4 +1,4 @@
-//! What a library offers, item by item, and which changes of that break its users.
+//! Lists the public API of a library and detects breaking changes in it.
 
 use core::fmt;
 use std::collections::{HashMap, HashSet};
@@ -9,32 +9,33 @@ use anyhow::{Context as _, Result};
 use public_api::{Builder, PublicItem};
 use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
 
-/// What a library offers.
+/// The public items of a library.
 #[derive(Debug)]
 pub(crate) struct Api {
     items: Vec<Offer>,
 }
 
-/// One item, in a line of Rust.
+/// A public item, whose signature is rendered as one line of Rust.
 #[derive(Debug)]
 struct Offer {
     line: String,
-    /// To add it to this type or trait, where that was there before, breaks whoever writes
-    /// all of it out.
+    /// The signature of the parent type or trait, if adding this item to it breaks users'
+    /// exhaustive matches, struct literals or trait implementations.
     completes: Option<String>,
 }
 
-/// A change that breaks programs.
+/// A breaking change in a library's public API.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Break {
-    /// An item is gone, or another one.
+    /// A released item was removed or changed. `now` is the new signature at the same path, if any.
     Gone { was: String, now: Option<String> },
-    /// A variant, a field or a duty that users do not know of.
+    /// A released type or trait has a new variant, field or required item that users' code must
+    /// handle.
     Unforeseen(String),
 }
 
 impl Api {
-    /// Reads what `rustdoc --output-format json` wrote.
+    /// Reads the public API from the output file of `rustdoc --output-format json`.
     pub(crate) fn read(json: &Path) -> Result<Self> {
         let documented: Crate = serde_json::from_str(&fs::read_to_string(json)?)?;
         let api = Builder::from_rustdoc_json(json)
@@ -71,7 +72,7 @@ impl Api {
         Ok(breaks)
     }
 
-    /// What breaks programs that use what was promised, one item in each line.
+    /// Returns the breaking changes relative to `promised`, which lists one released item per line.
     fn breaks(&self, promised: &str) -> Vec<Break> {
         let offered: HashSet<&str> = self.items.iter().map(|item| &*item.line).collect();
         let by_path: HashMap<_, _> = offered
@@ -114,8 +115,8 @@ impl fmt::Display for Break {
     }
 }
 
-/// Parts of lines that promise nothing, or nothing here: what rkyv derives is watched by
-/// `wire/tests/released.rs`.
+/// Substrings that exclude an item's signature from the compatibility check. The items that rkyv
+/// derives are covered by `wire/tests/released.rs` instead.
 const UNPROMISED: [&str; 8] = [
     "impl !",
     "::Freeze for",
@@ -127,8 +128,8 @@ const UNPROMISED: [&str; 8] = [
     "Resolver",
 ];
 
-/// Whether an item is worth a line. An implementation of a trait has one, and its functions
-/// say nothing more.
+/// Returns whether `item` belongs in `public-api.txt`. The members of a trait implementation are
+/// omitted, because the `impl` line implies them.
 fn is_promised(item: &PublicItem, documented: &Crate) -> bool {
     let of_trait = item.parent_id().is_some_and(|parent| {
         matches!(&documented.index[&parent].inner, ItemEnum::Impl(found) if found.trait_.is_some())
@@ -137,8 +138,8 @@ fn is_promised(item: &PublicItem, documented: &Crate) -> bool {
     !of_trait && !UNPROMISED.iter().any(|part| line.contains(part))
 }
 
-/// Whether this part of a type or a trait is one that users may have to write, so that they
-/// cannot do without a new one.
+/// Returns whether adding `part` to the type or trait `whole` is a breaking change, because users
+/// must name it in matches, literals or implementations.
 fn completes(part: &Item, whole: &Item) -> bool {
     if whole.attrs.contains(&Attribute::NonExhaustive) {
         return false;
@@ -162,7 +163,7 @@ fn completes(part: &Item, whole: &Item) -> bool {
     }
 }
 
-/// The path that a line is about; none for an implementation.
+/// Returns the path of the item whose signature is `line`, or `None` for an `impl` line.
 fn path(line: &str) -> Option<&str> {
     let word = line.split(' ').find(|word| word.contains("::"))?;
     let end = word.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
@@ -176,7 +177,7 @@ mod tests {
 
     use super::*;
 
-    /// What rustdoc says of a library with these texts, a module for each.
+    /// Runs rustdoc on a library that has one module for each source text, and returns its API.
     fn api<'a>(texts: impl Iterator<Item = &'a str>) -> Api {
         let modules = texts.zip(b'a'..).map(|(text, name)| {
             let name = char::from(name);
@@ -194,7 +195,7 @@ mod tests {
         Api::read(&folder.path().join("ours.json")).expect("it is understood")
     }
 
-    /// What breaks when each text becomes the one beside it.
+    /// Returns the breaking changes between the old and new source text of each pair in `changes`.
     fn breaks<const N: usize>(changes: [(&str, &str); N]) -> Vec<String> {
         let promised = api(changes.iter().map(|change| change.0)).to_string();
         let breaks = api(changes.iter().map(|change| change.1)).breaks(&promised);

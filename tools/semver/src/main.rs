@@ -1,4 +1,4 @@
-//! Refuses changes that break programs which use our libraries.
+//! Rejects breaking changes to the public API of Watchfire's libraries.
 //!
 //! The `public-api.txt` beside a library's `Cargo.toml` lists its released items. New items
 //! pass, and `--record` adds them to the list. No option removes or changes a listed item.
@@ -13,7 +13,7 @@ use clap::Parser;
 
 use api::Api;
 
-/// The libraries that others may use, and their folders.
+/// The package name and directory of each library that has a stable public API.
 const LIBRARIES: [(&str, &str); 4] = [
     ("watchfire-wire", "wire"),
     ("watchfire-probe-core", "probe/core"),
@@ -54,7 +54,7 @@ fn main() -> Result<ExitCode> {
     Ok(ExitCode::from(u8::from(!sound)))
 }
 
-/// Has rustdoc describe the libraries; where its files lie.
+/// Generates rustdoc JSON for the libraries, and returns the directory that contains it.
 fn document(root: &Path) -> Result<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo.args(["doc", "--quiet", "--locked", "--no-deps", "--lib"]);
@@ -67,7 +67,7 @@ fn document(root: &Path) -> Result<PathBuf> {
         .env("RUSTDOCFLAGS", "-Zunstable-options --output-format json")
         .status()?;
     ensure!(status.success(), "the libraries cannot be documented");
-    // This program lies in a profile's folder of the same target.
+    // This program runs from a profile directory inside the same target directory.
     let program = std::env::current_exe()?;
     let target = program.ancestors().nth(2).context("no target folder")?;
     Ok(target.join("doc"))

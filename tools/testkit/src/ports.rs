@@ -6,11 +6,12 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// These ports are below the ephemeral range. The kernel could assign an ephemeral port to another
-/// socket before the program binds it.
+/// The ports that tests may allocate. They are below the ephemeral range, because the kernel could
+/// assign an ephemeral port to another socket before the test's server binds it.
 const PORTS: Range<u32> = 20_000..32_000;
 
-/// The distance between the first ports of processes with consecutive ids.
+/// The multiplier that maps a process ID to the first port that the process tries, so that
+/// concurrent test processes start far apart.
 const PORTS_PER_PROCESS: u32 = 997;
 
 /// Returns `count` different free TCP addresses on 127.0.0.1. Panics if no port is free.

@@ -15,8 +15,8 @@ impl SeededRng {
         Self(std::array::from_fn(|_| split_mix(&mut state)))
     }
 
-    /// Returns an independent generator for `purpose`. Drawing from it does not affect any other
-    /// generator.
+    /// Derives an independent generator from the current state and the stream identifier `purpose`.
+    /// Drawing from the new generator does not affect any other generator.
     #[must_use]
     pub fn fork(&self, purpose: u64) -> Self {
         let mut state = self.0[0] ^ self.0[3].rotate_left(17) ^ purpose.wrapping_mul(0x9e37_79b9);
@@ -91,7 +91,7 @@ impl SeededRng {
         all
     }
 
-    /// Returns 32 random bytes, to seed a node's own generator.
+    /// Returns 32 random bytes, for use as the seed of another generator.
     pub fn seed_bytes(&mut self) -> [u8; 32] {
         let mut out = [0; 32];
         for chunk in out.chunks_exact_mut(8) {

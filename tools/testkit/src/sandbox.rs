@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::report_skip;
 
-/// Set in the process that runs inside the namespaces.
+/// The environment variable that marks the child process that runs inside the sandbox.
 const INSIDE: &str = "WATCHFIRE_TEST_SANDBOX";
 
 /// Runs `test` with a private loopback network and an empty `/dev/shm`. Every process that it

@@ -13,13 +13,14 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 /// The shortest delay of a wake-up that counts as a stall.
 const STALL_MIN: Duration = Duration::from_millis(20);
 
-/// A start and an end.
+/// A time interval, as its start and end.
 type Span = (Instant, Instant);
 
 /// Records stalls until it is dropped, so that a test can exclude them from a measured duration.
 ///
-/// A *stall* is a period in which a sleeping thread is overdue on any CPU, because the hypervisor or
-/// other processes hold that CPU. An idle machine has no stalls, so a bound applies unchanged there.
+/// A *stall* is a period in which a sleeping thread wakes up late on any CPU, because the
+/// hypervisor or other processes occupy that CPU. An idle machine has no stalls, so its measured
+/// durations are unchanged.
 #[derive(Debug)]
 pub struct StallMeter {
     cpus: Vec<Arc<Mutex<CpuLog>>>,
