@@ -1,9 +1,8 @@
-//! Micro benches of the POP core: does a delta cost what changed, how fast are
-//! slots merged, and what does a membership change cost; and what it costs a probe
-//! to be remembered.
+//! Microbenchmarks of the POP core: whether the cost of a delta depends only on the number of
+//! changes, how fast slots are merged, and the cost of a membership change and of recording a probe
+//! in the history.
 //!
-//! Each figure is the median of several runs; ratios compare runs of one
-//! process.
+//! Each figure is the median of several runs. Ratios compare runs in the same process.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -28,7 +27,7 @@ const RUNS: usize = 15;
 const NODES: u64 = 168;
 const CHECKS: u32 = 100_000;
 
-/// Runs all and prints a table, or one JSON object on the last line.
+/// Runs all core microbenchmarks and prints a table, or one JSON object if `json` is set.
 pub(crate) fn run(json: bool) {
     progress::log("measuring replication");
     let small = delta_of_ten_us(1_000);
@@ -64,10 +63,12 @@ pub(crate) fn run(json: bool) {
     }
 }
 
-/// Remembering one probe, of 20,000 checks in an order that no cache foresees, with what
-/// the thread does around it. Four end in a wake-up, and in between whoever else runs on
-/// the processor touches so many bytes: nothing at a thread that never sleeps, all that
-/// its own caches hold beside a busy proxy.
+/// Returns the nanoseconds needed to record one probe in the probe history, including buffering and
+/// locking.
+///
+/// The probes belong to 20,000 checks in a cache-unfriendly order, and are recorded four per
+/// wake-up. Between wake-ups, `touched` bytes of other memory are modified. Zero models a thread
+/// that never sleeps, and a size that fills the CPU caches models a core shared with a busy proxy.
 fn remembered_ns(touched: usize) -> f64 {
     const TRACED: u32 = 20_000;
     const TOGETHER: u32 = 4;
@@ -99,7 +100,7 @@ fn remembered_ns(touched: usize) -> f64 {
         }
     };
     median(|| {
-        // A fifth of them tell as much, and touching takes its time.
+        // A fifth of the checks is a sufficient sample, and touching the memory is slow.
         let turns = (0..TRACED / 5).step_by(TOGETHER as usize);
         let mut took = Duration::ZERO;
         for first in turns {
@@ -115,7 +116,8 @@ fn remembered_ns(touched: usize) -> f64 {
         / f64::from(TRACED / 5)
 }
 
-/// Answering a pull that lacks ten slots of a map of `n`.
+/// Returns the microseconds needed to build a pull reply with ten changed slots from a replication
+/// log of `n` slots.
 fn delta_of_ten_us(n: u32) -> f64 {
     let mut store = Store::new(actor(1), Mutations::NONE);
     for at in 0..n {
@@ -142,7 +144,8 @@ fn delta_of_ten_us(n: u32) -> f64 {
         / f64::from(rounds)
 }
 
-/// Merging one actor's 100,000 slots into a map that knows the checks.
+/// Returns the rate in slots per second at which one agent's 100,000 replication slots are merged
+/// into a store that already has those checks.
 fn merge_slots_per_s() -> f64 {
     let mut author = Store::new(actor(1), Mutations::NONE);
     let mut reader = Store::new(actor(2), Mutations::NONE);
@@ -170,7 +173,8 @@ fn merge_slots_per_s() -> f64 {
     f64::from(CHECKS) / seconds
 }
 
-/// Ranking alone: one of 168 members comes or goes.
+/// Returns the milliseconds needed to update the rendezvous ranks of all checks when one of 168
+/// members joins, and when one leaves.
 fn ranks_ms() -> (f64, f64) {
     let mut ranks = Ranks::default();
     for at in 0..CHECKS {
@@ -196,8 +200,9 @@ fn ranks_ms() -> (f64, f64) {
     (middle(joins) * 1e3, middle(leaves) * 1e3)
 }
 
-/// The whole of it: ranks, evidence and decisions, when one of 168 members is
-/// suspected, dies and comes back, as one of the others sees it.
+/// Returns the milliseconds that an agent needs to update check ownership when another of 168
+/// members becomes suspect, dies, and rejoins. The times include ranking and all resulting
+/// decisions.
 fn ownership_ms() -> (f64, f64, f64) {
     let me = actor(0);
     let mut store = Store::new(me, Mutations::NONE);
@@ -266,14 +271,14 @@ fn ownership_ms() -> (f64, f64, f64) {
     )
 }
 
-/// What an agent does in its next turns is part of the cost.
+/// Processes all deferred ownership work that is due, so that the measurement includes it.
 fn work_off(ownership: &mut Ownership, ctx: &mut Ctx<'_>) {
     while ownership.backlog_deadline() <= ctx.now {
         ownership.process_backlog(ctx);
     }
 }
 
-/// Gives every check its owner's slot.
+/// Fills `store` with one replication slot per check, written by that check's owner.
 fn write_as_owners(ownership: &Ownership, store: &mut Store, all: &[(CheckId, CheckMeta)]) {
     let mut authors: Vec<Store> = (0..NODES)
         .map(|node| Store::new(actor(node), Mutations::NONE))

@@ -1,5 +1,5 @@
-//! Watchfire's benchmarks: floors, peers and micro benches. Each subcommand
-//! prints a table for people, or with `--json` one object on its last line.
+//! Watchfire's benchmarks. Each subcommand prints a table, or with `--json` one JSON object on its
+//! last line.
 
 mod agent;
 mod core_micro;
@@ -31,7 +31,7 @@ fn main() -> ExitCode {
     let result: Result<(), Box<dyn Error>> = match subcommand.as_str() {
         "agent" => agent::run(args),
         "probe" => probe::run(args),
-        // How `probe` starts its helpers in processes of their own.
+        // `probe` uses these internal subcommands to start its helper processes.
         "probe-farm" => probe::farm::serve(args),
         "probe-once" => probe::instructions::once(args),
         "memory" => memory::run(args),

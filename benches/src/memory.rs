@@ -24,12 +24,13 @@ use crate::progress;
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const FIRST_ORIGIN: Ipv4Addr = Ipv4Addr::new(127, 16, 0, 1);
-/// Below the ephemeral range, so no probe uses it.
+/// The agents' gossip port. It is below the ephemeral range, so no probe uses it.
 const GOSSIP_PORT: u16 = 946;
 /// The time that the agents get to mark all origins Up.
 const UP_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Long enough for an agent to release the memory of one reload before the next.
+/// The pause after each reload, which lets an agent release that reload's memory before the next
+/// one.
 const RELOAD_PAUSE: Duration = Duration::from_secs(2);
 
 /// Measure the memory per origin in a POP of real agents, before and after reloads
@@ -123,7 +124,8 @@ fn origins_file(options: &Options, farm: &FarmProcess, changed: u32) -> String {
     text
 }
 
-/// Prints the result. Each slice has the resident bytes of every agent.
+/// Prints the memory per origin and the reload time. `empty`, `loaded` and `reloaded` hold each
+/// agent's resident bytes without origins, with origins, and after the reloads.
 fn report(options: &Options, [empty, loaded, reloaded]: [&[u64]; 3], reload_time: Duration) {
     let per_origin = |bytes: &[u64]| -> Vec<u64> {
         let above = bytes

@@ -1,9 +1,8 @@
-//! The table against memory itself, against maps in process and against
-//! nginx's shared dictionary.
+//! Compares lookups in the verdict table with plain memory reads, in-process hash maps and nginx's
+//! shared dictionary.
 //!
-//! Everything is measured as CPU time of one thread, in batches, and reported
-//! as medians; what is compared runs in turns within one run, so that a busy
-//! machine slows both sides.
+//! Each figure is the median CPU time of one thread over several batches. The subjects of a
+//! comparison run alternately, so that a busy machine slows both.
 
 mod nginx;
 
@@ -22,17 +21,17 @@ use watchfire_wire::{Actor, Cause, NodeId};
 
 use crate::progress;
 
-/// Lookups per batch.
+/// The number of lookups in one timed batch.
 const BATCH: usize = 1 << 18;
-/// Batches per measurement, of which the median counts.
+/// The number of batches per measurement. The median batch is reported.
 const BATCHES: usize = 9;
-/// Distinct names of the "hot" measurement.
+/// The number of distinct names in the measurement of cache-hot lookups.
 const HOT: usize = 8;
-/// Length of every name, bytes.
+/// The length of every origin name, in bytes.
 const NAME_BYTES: usize = 24;
-/// Updates per second of the writer beside the reader.
+/// The rate of table updates in the measurement of lookups during concurrent writes.
 const WRITES_PER_S: u64 = 100_000;
-/// Entries that the writer of the torn-read hunt works on.
+/// The number of table entries that the torn-read test writes and reads.
 const HUNTED: u64 = 16;
 const READS_PER_PROGRESS_MESSAGE: u64 = 100_000_000;
 
@@ -56,10 +55,11 @@ struct Options {
     json: bool,
 }
 
-/// Runs `table` with the options after it.
+/// Runs the `table` subcommand with the command-line options `args`.
 ///
 /// # Errors
-/// No room in memory for the table, or no nginx.
+/// Fails if there is not enough shared memory for the table, or if `--peers` is set and nginx is
+/// unavailable.
 pub(crate) fn run(args: impl IntoIterator<Item = String>) -> Result<(), Box<dyn Error>> {
     let args = std::iter::once("table".to_owned()).chain(args);
     let options = Options::try_parse_from(args).unwrap_or_else(|error| error.exit());
@@ -118,22 +118,22 @@ pub(crate) fn run(args: impl IntoIterator<Item = String>) -> Result<(), Box<dyn 
 struct Bench {
     writer: Writer,
     reader: Reader,
-    /// The name of each lookup, in a row: the caller has its name at hand, and
-    /// what is measured is the table.
+    /// The origin name for each lookup. The names are stored contiguously, so that fetching a name
+    /// adds little to the measured time.
     sequence: Vec<Name>,
-    /// The index of each of these names.
+    /// The origin index of each name in `sequence`.
     indexes: Vec<u32>,
     names: usize,
 }
 
-/// Uniform random lookups against bare memory.
+/// The cost of a table lookup of a random name, the cost of a random memory read, and their ratio.
 struct Random {
     lookup_ns: f64,
     read_ns: f64,
     ratio: f64,
 }
 
-/// How many times faster the table is than maps in process.
+/// The factors by which a table lookup is faster than a lookup in each in-process hash map.
 struct Maps {
     rwlock: f64,
     concurrent: f64,
@@ -160,27 +160,27 @@ impl Bench {
         })
     }
 
-    /// Repeated names: nanoseconds per lookup.
+    /// Returns the nanoseconds per lookup when a few names are looked up repeatedly.
     fn hot(&self) -> f64 {
         let names: [Name; HOT] = std::array::from_fn(name);
         let now_ns = monotonic_ns();
         median((0..BATCHES).map(|_| {
             per_item(BATCH, || {
                 for i in 0..BATCH {
-                    // By reference: a copy of the answer is not the table's work.
+                    // Pass a reference, so that copying the result is not measured.
                     black_box(&self.reader.get(black_box(&names[i % HOT]), now_ns));
                 }
             })
         }))
     }
 
-    /// Uniform random names, against one dependent random read over an array
-    /// of the table's size: each waits for the one before it.
+    /// Compares lookups of uniformly random names with random reads from an array of the table's
+    /// size. Each operation depends on the previous result, so the operations cannot overlap.
     fn random(&self) -> Random {
         let now_ns = monotonic_ns();
         let words = self.writer.view().geometry().words();
         let array = vec![0_u64; words];
-        // Touched once, so that every page is there.
+        // Touch every word once, so that all pages are resident.
         let array: Vec<u64> = array.iter().map(|&word| black_box(word)).collect();
         let stride = words / self.names;
         let read = || {
@@ -208,8 +208,8 @@ impl Bench {
         }
     }
 
-    /// The same lookups beside a writer of [`WRITES_PER_S`], over the same
-    /// alone: the median of paired runs.
+    /// Returns the ratio of the lookup time with a concurrent writer at [`WRITES_PER_S`] to the
+    /// lookup time without one, as the median of paired runs.
     fn under_write(&mut self) -> f64 {
         let (reader, sequence, writer) = (&self.reader, &self.sequence, &mut self.writer);
         let names = self.names as u64;
@@ -230,7 +230,8 @@ impl Bench {
         median(ratios)
     }
 
-    /// The same lookups in maps with their usual hashers.
+    /// Compares table lookups with lookups in a `RwLock<HashMap>` and in a `papaya` map, both with
+    /// their default hashers.
     fn maps(&self) -> Maps {
         let entries = || (0..self.names).map(|n| (name(n).to_vec(), entry(n as u64)));
         let locked: RwLock<HashMap<Vec<u8>, Entry>> = RwLock::new(entries().collect());
@@ -269,7 +270,7 @@ impl Bench {
     }
 }
 
-/// What the torn-read hunt saw.
+/// The counts from the torn-read test. `overtaken` counts the reads that returned `Lookup::Busy`.
 struct Hunt {
     reads: u64,
     overtaken: u64,
@@ -277,8 +278,8 @@ struct Hunt {
     torn: u64,
 }
 
-/// One writer at full speed, one reader on the other core; every entry's
-/// fields follow from one of them, so a torn one gives itself away.
+/// Performs `reads` table lookups while another thread writes at full speed, and counts the torn
+/// reads. All fields of an entry are derived from one number, so a torn entry is detectable.
 fn hunt_torn(path: &Path, reads: u64) -> Result<Hunt, Box<dyn Error>> {
     let mut writer = Writer::open(path, &WriterOptions::new(actor(), "bench"), monotonic_ns())?;
     for n in 0..HUNTED {
@@ -327,7 +328,7 @@ fn hunt_torn(path: &Path, reads: u64) -> Result<Hunt, Box<dyn Error>> {
     })
 }
 
-/// Updates random entries at the agreed rate until told to stop.
+/// Updates random table entries at `WRITES_PER_S` until `stop` is set.
 fn pace(writer: &mut Writer, names: u64, stop: &AtomicBool) {
     let mut random = SeededRng::new(77);
     let start = Instant::now();
@@ -336,7 +337,7 @@ fn pace(writer: &mut Writer, names: u64, stop: &AtomicBool) {
         let due = start.elapsed().as_micros() as u64 * WRITES_PER_S / 1_000_000;
         while done < due {
             let n = random.below(names);
-            // A known name's update needs no room and cannot fail.
+            // Updating an existing name needs no space, so it cannot fail.
             let _ = writer.set(&name(n as usize), &entry(n + done * names));
             done += 1;
         }
@@ -345,8 +346,8 @@ fn pace(writer: &mut Writer, names: u64, stop: &AtomicBool) {
     }
 }
 
-/// One batch of lookups, each waiting for the one before it: nanoseconds per
-/// lookup.
+/// Looks up every name in `sequence`, and returns the nanoseconds per lookup. Each lookup depends
+/// on the previous result, so the lookups cannot overlap.
 fn lookups(reader: &Reader, sequence: &[Name], now_ns: u64) -> f64 {
     per_item(sequence.len(), || {
         let mut carried = 0;
@@ -358,7 +359,8 @@ fn lookups(reader: &Reader, sequence: &[Name], now_ns: u64) -> f64 {
     })
 }
 
-/// Zero, in a way that only the answer tells.
+/// Returns zero for a successful lookup, in a way that the compiler cannot predict. This makes the
+/// next lookup depend on `found`.
 fn depend(found: &Lookup) -> u64 {
     match found {
         Lookup::Found { entry, .. } => black_box(entry.since_ms) >> 48,
@@ -366,7 +368,7 @@ fn depend(found: &Lookup) -> u64 {
     }
 }
 
-/// CPU time of this thread per item, nanoseconds.
+/// Runs `work`, and returns its thread CPU time in nanoseconds divided by `items`.
 fn per_item(items: usize, work: impl FnOnce()) -> f64 {
     let before = thread_cpu_ns();
     work();
@@ -395,7 +397,7 @@ fn name(n: usize) -> Name {
     name
 }
 
-/// An entry all of whose fields follow from one number.
+/// Returns a table entry whose fields are all derived from `n`.
 fn entry(n: u64) -> Entry {
     let n = n & ((1 << 40) - 1);
     Entry {

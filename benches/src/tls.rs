@@ -343,7 +343,7 @@ struct Request {
 struct Origins {
     _process: ProxyProcess,
     certificates: u32,
-    /// Probes per second.
+    /// The probe rate that the generated checks produce, in probes per second.
     rate: u32,
     log: BufReader<File>,
     /// The part of a log line that nginx has written so far.

@@ -18,19 +18,22 @@ use crate::progress;
 
 /// The number of origins that `watchfire bench probe` cycles through.
 const ENGINE_TARGETS: u32 = 10_000;
-/// The search counts loads in this many steps of the engine's rate, so its resolution is 2.5 %.
+/// The number of load steps into which the capacity search divides the bare probe engine's maximum
+/// rate. The resolution is therefore 2.5 %.
 const STEPS: u32 = 40;
-/// The load at which the first search starts, and its first increment, in steps.
+/// The initial load and initial increment of the first capacity search, in units of `1 / STEPS` of
+/// the probe engine's maximum rate.
 const FIRST_SEARCH: (u32, u32) = (24, 4);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The capacities that this invocation has measured, in probes per second.
+/// The agent's measured capacity for each check kind: the highest rate that it sustains on
+/// schedule, in probes per second.
 #[derive(Default)]
 pub(super) struct Capacities(Vec<(BenchKind, u32)>);
 
 impl Capacities {
-    /// Runs the parts `capacity` and `overload`. Each round overloads the agent relative to the
-    /// capacity that the same round found.
+    /// Runs the `capacity` and `overload` benchmarks for `kind`. Each round derives its overload
+    /// from the capacity that the same round measured.
     pub(super) fn measure(
         &mut self,
         testbed: &Testbed,
@@ -68,7 +71,8 @@ impl Capacities {
         Ok(())
     }
 
-    /// Returns `--capacity` or the measured capacity. If there is neither, searches once.
+    /// Returns the value of `--capacity`, or else the capacity already measured for `kind`. If
+    /// neither exists, measures the capacity once.
     pub(super) fn get_or_search(&mut self, testbed: &Testbed, kind: BenchKind) -> Result<u32> {
         let measured = self.0.iter().find(|it| it.0 == kind).map(|it| it.1);
         if let Some(capacity) = testbed.options.capacity.or(measured) {
@@ -81,13 +85,13 @@ impl Capacities {
     }
 }
 
-/// The result of one search for the capacity.
+/// The result of one search for the highest probe rate that the agent sustains on schedule.
 struct Search {
     engine_rate: f64,
     capacity: u32,
-    /// The capacity in [`STEPS`] of `engine_rate`.
+    /// The capacity in units of `engine_rate` divided by [`STEPS`].
     steps: u32,
-    /// The measurement at the capacity.
+    /// The measurement of the agent at the highest load that it sustained on schedule.
     observation: Observation,
 }
 
@@ -129,8 +133,9 @@ fn search(testbed: &Testbed, origins: &mut Origins, start: (u32, u32)) -> Result
     })
 }
 
-/// Returns the highest value that `passes`, or 0. The search moves away from `start` in increments
-/// that double, and bisects once it has passed the boundary. It ends at twice [`STEPS`].
+/// Returns the highest value up to twice [`STEPS`] for which `passes` returns `true`, or 0 if there
+/// is none. The search moves away from `start` in doubling increments until the result changes, and
+/// then bisects.
 fn find_highest(
     (start, mut increment): (u32, u32),
     mut passes: impl FnMut(u32) -> Result<bool>,
@@ -181,11 +186,12 @@ fn measure_engine(testbed: &Testbed, origins: &Origins) -> Result<f64> {
     Ok(rate.ok_or_else(|| format!("`watchfire bench probe` failed on healthy origins: {result}"))?)
 }
 
-/// The result of one run at twice the capacity.
+/// The result of one run that offers the agent twice the probe rate that it can sustain.
 struct Overload {
     capacity: u32,
     observation: Observation,
-    /// The time until the agent was on schedule at the lower load, or infinity if it never was.
+    /// The seconds from the end of the overload until the agent was on schedule again, or infinity
+    /// if it did not recover.
     recovery_s: f64,
 }
 

@@ -13,12 +13,13 @@ use crate::probe::contender::BenchKind;
 use crate::probe::pairs::{median, ratio};
 use crate::progress;
 
-/// Probes per second in the parts `cost` and `threads`.
+/// The offered load of the `cost` and `threads` benchmarks, in probes per second.
 const HIGH_RATE: u32 = 15_000;
 /// Probes per second of one agent in a typical POP.
 const POP_RATE: u32 = 120;
 
-/// Runs the part `cost`.
+/// Runs the `cost` benchmark, which compares the CPU time per probe of each I/O backend with
+/// HAProxy's.
 pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Result<()> {
     for &kind in &testbed.options.kinds {
         let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
@@ -58,8 +59,9 @@ pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Re
     Ok(())
 }
 
-/// Runs the part `threads`. The second thread uses the origins' core, which is otherwise idle
-/// because half-open probes never reach the server process.
+/// Runs the `threads` benchmark, which compares the CPU time per probe of two probe threads with
+/// one. The second thread uses the origins' core, which is otherwise idle because half-open probes
+/// never reach the server process.
 pub(super) fn compare_threads(testbed: &Testbed, report: &mut Report) -> Result<()> {
     let mut origins = Origins::start(testbed, BenchKind::Tcp, Latency::Immediate)?;
     let one_thread = AgentConfig::new(testbed);
@@ -92,7 +94,8 @@ pub(super) fn compare_threads(testbed: &Testbed, report: &mut Report) -> Result<
     Ok(())
 }
 
-/// Runs the part `pop-rate`.
+/// Runs the `pop-rate` benchmark, which measures the CPU time per probe at the low rate of an agent
+/// in a typical POP.
 pub(super) fn measure_pop_rate(testbed: &Testbed, report: &mut Report) -> Result<()> {
     let config = AgentConfig::new(testbed);
     let baseline_config = (testbed.options.baseline.as_deref()).map(|binary| AgentConfig {
@@ -177,7 +180,8 @@ fn cpu_ratio(of: &[Window], to: &[Window]) -> Option<f64> {
     ratio(&cpu_per_probe(of), &cpu_per_probe(to))
 }
 
-/// Adds the CPU time per probe and the rate, which shows whether the prober kept its schedule.
+/// Adds the median CPU time per probe and the median probe rate of `windows` to `section`. The rate
+/// shows whether the prober kept its schedule.
 fn add_medians(section: &mut Section<'_>, name: &str, windows: &[Window]) {
     section.add(&format!("{name}_cpu_us"), median(cpu_per_probe(windows)));
     let rates = windows.iter().map(|window| window.rate).collect();

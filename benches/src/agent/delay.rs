@@ -19,9 +19,11 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
 /// The TTL that marks a SYN whose delay has passed.
 const RELEASED_TTL: u8 = 7;
-/// The polling interval. With polling, the prober does not pay for waking the thread.
+/// The interval at which the delay thread polls its sockets. Polling keeps the cost of waking that
+/// thread out of the prober's CPU time.
 const TICK: Duration = Duration::from_millis(1);
-/// Maximum number of SYNs that are held. Further SYNs stay in the raw socket's buffer.
+/// The maximum number of SYNs that are delayed at once. Further SYNs stay in the raw socket's
+/// buffer.
 const HELD_MAX: usize = 1 << 17;
 /// Size of the raw socket's receive buffer. If the buffer is full, the kernel drops SYNs.
 const BUFFER_BYTES: usize = 64 << 20;
@@ -42,7 +44,8 @@ const NETWORK_HEADER: u32 = 0xfff0_0000;
 const DROP: SockFilter = SockFilter::new(0x06, 0, 0, 0);
 const ACCEPT: SockFilter = SockFilter::new(0x06, 0, 0, u32::MAX);
 
-/// A listener on every loopback address. Its thread stops when the value is dropped.
+/// A TCP listener on all loopback addresses that delays each handshake. Its thread stops when the
+/// value is dropped.
 pub(super) struct DelayedListener {
     port: u16,
     stop: Arc<AtomicBool>,
@@ -128,7 +131,7 @@ struct DelayLine {
     capture: Socket,
     release: Socket,
     delay_ms: fn(Ipv4Addr) -> u32,
-    /// The held packets with their release times.
+    /// The delayed SYN packets, ordered by the time at which they are sent again.
     held: BinaryHeap<Reverse<(Instant, Vec<u8>)>>,
 }
 
@@ -162,7 +165,8 @@ impl DelayLine {
     }
 }
 
-/// Returns a filter that drops SYNs unless they were released. Offsets start at the TCP header.
+/// Returns a BPF filter that drops SYNs unless their TTL is `RELEASED_TTL`. Offsets start at the
+/// TCP header.
 const fn listener_filter() -> [SockFilter; 6] {
     [
         SockFilter::new(LOAD_BYTE, 0, 0, TCP_FLAGS_OFFSET),
@@ -174,7 +178,8 @@ const fn listener_filter() -> [SockFilter; 6] {
     ]
 }
 
-/// Returns a filter that accepts only new SYNs to `port`. Offsets start at the IP header.
+/// Returns a BPF filter that accepts only SYNs to `port` that have not been delayed yet. Offsets
+/// start at the IP header.
 const fn capture_filter(port: u16) -> [SockFilter; 8] {
     let tcp_header = IP_HEADER_BYTES as u32;
     [

@@ -14,11 +14,13 @@ use crate::progress;
 const MEMBERS: u8 = 4;
 /// The time that the agents get to divide the checks among themselves.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The survivor is observed for at least this time, because a false Down needs several probes.
+/// The minimum time for which the surviving agent is observed. A false Down verdict takes several
+/// probes to appear.
 const OBSERVATION_MIN: Duration = Duration::from_secs(10);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs the part `failover` at 80 % of `capacity`.
+/// Runs the `failover` benchmark: four agents share a load of 80 % of one agent's `capacity`, and
+/// three of them are killed.
 pub(super) fn measure(testbed: &Testbed, capacity: u32, report: &mut Report) -> Result<()> {
     let checks = capacity * 4 / 5;
     let mut origins = Origins::start(testbed, BenchKind::Tcp, Latency::Immediate)?;

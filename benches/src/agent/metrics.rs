@@ -24,7 +24,8 @@ impl Scrape {
         Ok(Self(text))
     }
 
-    /// Returns the factor by which the agent lengthens its intervals, if it exports one.
+    /// Returns the factor by which the agent lengthens its check intervals under overload, or
+    /// `None` if the metric is missing.
     pub(super) fn stretch(&self) -> Option<f64> {
         self.value("watchfire_probe_interval_stretch_ratio", "")
     }

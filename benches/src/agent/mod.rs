@@ -162,7 +162,7 @@ fn run_part(
 ) -> Result<()> {
     let options = &testbed.options;
     match part {
-        // The part `capacity` has already run the overload in each of its rounds.
+        // The `capacity` benchmark has already run the overload in each of its rounds.
         Part::Overload if options.includes(Part::Capacity) => Ok(()),
         Part::Capacity | Part::Overload => {
             (options.kinds.iter()).try_for_each(|&kind| capacities.measure(testbed, kind, report))

@@ -41,11 +41,11 @@ impl Latency {
     }
 }
 
-/// Running origins for one check kind.
+/// A running server that simulates the origins for one check kind.
 pub(super) struct Origins {
     pub(super) kind: BenchKind,
     pub(super) latency: Latency,
-    /// The core on which the origins run. The prober runs on the core before it.
+    /// The CPU core on which the origins run. The prober runs on core `core - 1`.
     pub(super) core: usize,
     port: u16,
     server: Server,
@@ -83,7 +83,8 @@ impl Origins {
         SocketAddrV4::new(ip_of(origin), self.port)
     }
 
-    /// Returns the id of the server's process, unless the server is a thread of this process.
+    /// Returns the process ID of the origin server, or `None` if the server is a thread of this
+    /// process.
     pub(super) fn server_pid(&self) -> Option<u32> {
         match &self.server {
             Server::Farm(farm) => Some(farm.pid()),

@@ -17,18 +17,19 @@ use super::testbed::{Testbed, run_to_end};
 use super::window::{SAMPLE_INTERVAL, Window};
 use crate::progress;
 
-/// The most origins that an agent loads.
+/// The maximum number of origins that an agent can load.
 pub(super) const CHECKS_MAX: u32 = 500_000;
-/// `probe.in_flight_max` for delayed origins, which is the largest valid value. At their mean
-/// response time of 110 ms, it permits 172,000 probes per second.
+/// The value of `probe.in_flight_max` for runs with delayed origins. It is the largest valid value,
+/// and permits 172,000 probes per second at the mean response time of 110 ms.
 const DELAYED_IN_FLIGHT_MAX: u32 = 19_000;
-/// Both ports are below the ephemeral range, so no probe or origin uses them.
+/// The agent's gossip port. Like `METRICS_PORT`, it is below the ephemeral range, so no probe or
+/// origin uses it.
 const GOSSIP_PORT: u16 = 946;
 const METRICS_PORT: u16 = 948;
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time that an agent gets to mark new origins Up before it is measured anyway.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(12);
-/// The time between the last new verdict and a measurement.
+/// The pause between all origins becoming Up and the start of a measurement.
 const SETTLE_PAUSE: Duration = Duration::from_millis(500);
 
 /// The settings in which the benchmark's agents differ.
@@ -36,7 +37,7 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct AgentConfig<'a> {
     pub(super) binary: &'a Path,
     pub(super) backend: &'a str,
-    /// The cores of the process. Each core gets one probe thread.
+    /// The CPU cores to which the agent is pinned. Each core gets one probe thread.
     pub(super) cores: Vec<usize>,
     /// The agent's number in its POP, from 1. All other members join member 1.
     pub(super) member: u8,
@@ -86,16 +87,17 @@ const fn member_ip(member: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, 77, 0, member)
 }
 
-/// The numbers of origins that a reader of the table does not find Up.
+/// The numbers of Unknown and Down origins in an agent's shared-memory verdict table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdicts {
-    /// Origins that are Unknown or missing. If the table is stale, all origins count.
+    /// The number of origins that are Unknown or missing. If the table is stale, all origins count
+    /// as Unknown.
     pub(super) unknown: u32,
     pub(super) down: u32,
 }
 
 impl Verdicts {
-    /// Raises each number to that of `other`.
+    /// Sets each count to the maximum of its own value and the value in `other`.
     pub(super) fn raise_to(&mut self, other: Self) {
         self.unknown = self.unknown.max(other.unknown);
         self.down = self.down.max(other.down);
@@ -106,15 +108,16 @@ impl Verdicts {
     }
 }
 
-/// A measurement of an agent.
+/// The probe rate, CPU usage, verdicts and metrics of an agent during one measurement.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Observation {
     pub(super) window: Window,
-    /// The largest numbers in any sample of the table.
+    /// The highest numbers of Unknown and Down origins seen during the measurement.
     pub(super) verdicts: Verdicts,
     /// The mean connect time that the agent reported, in milliseconds.
     pub(super) connect_ms: Option<f64>,
-    /// The agent's interval stretch at the end of the measurement.
+    /// The factor by which the agent was lengthening its check intervals at the end of the
+    /// measurement.
     pub(super) stretch: Option<f64>,
 }
 

@@ -29,7 +29,8 @@ impl fmt::Display for Target {
 
 struct Figure {
     name: String,
-    /// The value is infinite if an awaited event did not happen before its timeout.
+    /// The measured value. It is infinite if the benchmark timed out waiting for the measured
+    /// event.
     value: Option<f64>,
     target: Option<Target>,
 }
@@ -45,14 +46,14 @@ impl Figure {
     }
 }
 
-/// The results of one invocation.
+/// The results of all agent benchmarks that have run.
 #[derive(Default)]
 pub(super) struct Report {
     figures: Vec<Figure>,
     pub(super) sweeps: Vec<Sweep>,
 }
 
-/// Adds figures whose names share a prefix.
+/// A handle for adding figures to a report under a common name prefix.
 pub(super) struct Section<'a> {
     prefix: String,
     figures: &'a mut Vec<Figure>,

@@ -16,14 +16,14 @@ const HAPROXY_START_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time from HAProxy's first check until every server has been checked.
 const HAPROXY_WARM_UP: Duration = Duration::from_millis(1_500);
 
-/// The measurements for one check kind and one response time.
+/// The measurements over a range of loads, for one check kind and one origin response time.
 pub(super) struct Sweep {
     pub(super) kind: BenchKind,
     pub(super) latency: Latency,
     pub(super) points: Vec<Point>,
 }
 
-/// The measurements at one load.
+/// The measurements of the agent and of HAProxy at one offered load.
 pub(super) struct Point {
     /// The number of checks, which equals the offered probes per second.
     pub(super) offered: u32,
@@ -31,8 +31,9 @@ pub(super) struct Point {
     pub(super) haproxy: Option<Window>,
 }
 
-/// Appends one sweep of `kind` for each response time. All of them use multiples of `capacity`,
-/// which was measured with immediate origins.
+/// Measures `kind` over a range of loads for each origin response time, and appends the results to
+/// `sweeps`. The loads are multiples of `capacity`, which was measured with origins that respond
+/// immediately.
 pub(super) fn measure(
     testbed: &Testbed,
     kind: BenchKind,

@@ -8,7 +8,8 @@ use std::time::Duration;
 use super::{Options, Result};
 use crate::probe::room;
 
-/// The environment of one invocation. The benchmark's own threads run on the origins' core.
+/// The options and the agent binary that all agent benchmarks share. The benchmark's own threads
+/// run on the same CPU core as the origins.
 pub(super) struct Testbed {
     pub(super) options: Options,
     /// The agent binary under test.
@@ -65,7 +66,8 @@ impl Testbed {
         Duration::from_secs(self.options.seconds)
     }
 
-    /// Calls `start` on the prober's core, which the processes that it starts inherit.
+    /// Calls `start` while pinned to the prober's CPU core, so that any process it spawns inherits
+    /// that affinity.
     pub(super) fn on_prober_core<T>(&self, start: impl FnOnce() -> T) -> io::Result<T> {
         room::pin(self.prober_core())?;
         let started = start();

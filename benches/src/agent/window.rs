@@ -11,9 +11,11 @@ use super::origins::Origins;
 
 /// The share of the offered probes that must arrive for a prober to be on schedule.
 const ON_SCHEDULE_SHARE: f64 = 0.98;
-/// The share above which a prober is still catching up, or still probing removed checks.
+/// The ratio of arrived to offered probes above which a prober is considered to be catching up, or
+/// still probing removed checks.
 const CATCHING_UP_SHARE: f64 = 1.05;
-/// The share of a core above which the CPU time of other processes is reported.
+/// The CPU usage of unrelated processes, as a share of one core, above which a measurement is
+/// reported as disturbed.
 pub(super) const DISTURBED_UTILIZATION: f64 = 0.15;
 /// The number of samples per second in a [`Timeline`].
 const SAMPLES_PER_S: usize = 4;
@@ -21,7 +23,7 @@ const SAMPLES_PER_S: usize = 4;
 const STEADY_S: usize = 3;
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(1_000 / SAMPLES_PER_S as u64);
 
-/// The result of one measurement.
+/// The probe rate and CPU utilization during one measurement period.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
     /// Probes per second that arrived at the origins.
@@ -30,12 +32,14 @@ pub(super) struct Window {
     pub(super) prober_utilization: f64,
     /// The share of the time in which the origins' core was not idle.
     pub(super) origin_utilization: f64,
-    /// The time that other processes and the hypervisor took from both cores, as a share of one.
+    /// The CPU time that unrelated processes and the hypervisor took from the prober's and the
+    /// origins' cores, as a share of one core.
     pub(super) other_utilization: f64,
 }
 
 impl Window {
-    /// Measures the process `pid` while `wait` runs.
+    /// Measures the probe rate at `origins` and the CPU usage of the prober process `pid` while
+    /// `wait` runs.
     pub(super) fn measure(
         origins: &mut Origins,
         pid: u32,
@@ -59,7 +63,8 @@ impl Window {
         })
     }
 
-    /// Measures the process `pid` for `duration`.
+    /// Measures the probe rate at `origins` and the CPU usage of the prober process `pid` for
+    /// `duration`.
     pub(super) fn measure_for(origins: &mut Origins, pid: u32, duration: Duration) -> Result<Self> {
         Self::measure(origins, pid, || {
             std::thread::sleep(duration);
@@ -97,7 +102,7 @@ impl fmt::Display for Window {
     }
 }
 
-/// Cumulative times in seconds.
+/// A snapshot of cumulative CPU and idle times, in seconds.
 struct CpuTimes {
     prober: f64,
     /// The CPU time of this process and of the origin server.
@@ -138,10 +143,10 @@ fn idle_seconds(core: usize) -> Result<f64> {
     Ok(ticks? as f64 / ticks_per_s as f64)
 }
 
-/// Samples of the origins' probe counter after an event.
+/// Periodic samples of the origins' probe counter after an event such as a reload or a failover.
 pub(super) struct Timeline {
     event: Instant,
-    /// The seconds since the event, and the counter at that time.
+    /// The samples, each with the seconds since the event and the probe count at that time.
     samples: Vec<(f64, u64)>,
 }
 
@@ -167,8 +172,8 @@ impl Timeline {
         Ok(())
     }
 
-    /// Returns the seconds from the event until the prober was on schedule in each of
-    /// [`STEADY_S`] consecutive seconds, counted to the start of the first one.
+    /// Returns the seconds from the timeline's start until the probe rate first matched `offered`
+    /// for [`STEADY_S`] consecutive seconds, measured to the beginning of that period.
     pub(super) fn seconds_until_on_schedule(&self, offered: u32) -> Option<f64> {
         let is_on_schedule = |second: &[(f64, u64)]| {
             let (first, last) = (second[0], second[SAMPLES_PER_S]);
@@ -183,7 +188,7 @@ impl Timeline {
         steady.map(|span| span[0].0)
     }
 
-    /// Returns the probe rate in each second since the event, as text.
+    /// Formats the probe rate in each second of the timeline as a space-separated list.
     pub(super) fn format_rates(&self) -> String {
         let seconds = self
             .samples

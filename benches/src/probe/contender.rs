@@ -1,4 +1,4 @@
-//! Who probes, what it is to do, and what it did.
+//! The probers under comparison, their workload and their results.
 
 use std::error::Error;
 use std::net::SocketAddrV4;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use watchfire_floor::{self as floor, FloorKind, FloorOptions};
 use watchfire_probe::{Backend, BenchOptions, BenchRate, CheckDraft};
 
-/// Which kind of check.
+/// The kind of check that a benchmark runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum BenchKind {
     /// Half-open TCP.
@@ -16,28 +16,28 @@ pub(crate) enum BenchKind {
     Http,
 }
 
-/// Who probes.
+/// A prober implementation that the benchmark measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contender {
-    /// The bare loop.
+    /// A minimal `io_uring` loop, which gives a lower bound for the cost of a probe.
     Floor,
-    /// The engine, a new connection for each probe.
+    /// The probe engine, with a new connection for each probe.
     Engine,
-    /// The engine on kept connections.
+    /// The probe engine, with keep-alive connections.
     EngineReuse,
 }
 
-/// What a contender is to do.
+/// The targets, concurrency and duration of one benchmark run.
 #[derive(Clone, Debug)]
 pub(super) struct Workload {
     pub(super) targets: Vec<SocketAddrV4>,
     pub(super) in_flight: usize,
     pub(super) duration: Duration,
-    /// Where threads of the engine's own are pinned to.
+    /// The CPU core to which the probe engine's thread is pinned, if any.
     pub(super) core: Option<usize>,
 }
 
-/// What a contender did.
+/// The probe counts and resource usage of one benchmark run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ContenderRun {
     pub(super) probes: u64,
@@ -47,7 +47,7 @@ pub(super) struct ContenderRun {
     pub(super) instructions: Option<Instructions>,
 }
 
-/// Instructions of a thread, user space and kernel.
+/// The numbers of CPU instructions that a thread executed in user space and in the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Instructions {
     pub(super) user: u64,
@@ -100,7 +100,7 @@ impl Contender {
     }
 }
 
-/// The engine as it runs in production, in a closed loop.
+/// Runs the production probe engine at its maximum rate, in a closed loop.
 fn engine(kind: BenchKind, reuse: bool, load: &Workload) -> Result<ContenderRun, Box<dyn Error>> {
     let result = watchfire_probe::bench(
         BenchOptions {
@@ -129,10 +129,11 @@ fn engine(kind: BenchKind, reuse: bool, load: &Workload) -> Result<ContenderRun,
     })
 }
 
-/// Until every check of the engine has been started.
+/// The time that the probe engine gets to start all checks before the measurement begins.
 const ENGINE_WARM_UP: Duration = Duration::from_millis(100);
 
-/// What the floor asks: about as long as what the engine sends.
+/// The HTTP request of the minimal `io_uring` loop. It is about as long as the probe engine's
+/// request.
 const REQUEST: &[u8] =
     b"GET /health HTTP/1.1\r\nHost: 127.40.0.1:40000\r\nUser-Agent: watchfire/0.1.0\r\n\
     Accept: */*\r\nConnection: close\r\n\r\n";

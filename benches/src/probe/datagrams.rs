@@ -1,19 +1,20 @@
-//! Origins that answer datagrams, each on a thread of its own: as little as a server can do
-//! for one, so that what is measured is the probe.
+//! Minimal UDP origins, each on its own thread. They do as little work as possible, so that the
+//! measurement reflects the cost of the probe.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
-/// Where servers listen: not where probes come from, for a socket that might meet itself is
-/// made anew for each probe.
+/// The address on which the test servers listen. It differs from the probes' source address,
+/// because a socket that could connect to itself is recreated for each probe.
 pub(super) const HERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
-/// Sends each datagram back, as UDP's echo service does.
+/// Starts a UDP echo server and returns its address.
 pub(super) fn echo() -> io::Result<SocketAddr> {
     serve(|_| {})
 }
 
-/// Answers each question of the DNS with itself: there is such a name, and no data.
+/// Starts a DNS server that answers every query with NOERROR and no records, and returns its
+/// address.
 pub(super) fn dns() -> io::Result<SocketAddr> {
     serve(|datagram| {
         if let Some(flags) = datagram.get_mut(2) {
@@ -22,7 +23,8 @@ pub(super) fn dns() -> io::Result<SocketAddr> {
     })
 }
 
-/// Answers each packet of QUIC with a negotiation of version 1.
+/// Starts a server that answers every QUIC packet with a Version Negotiation packet for version 1,
+/// and returns its address.
 pub(super) fn quic() -> io::Result<SocketAddr> {
     serve(|datagram| {
         if let Some(answer) = negotiation(datagram) {
@@ -31,7 +33,8 @@ pub(super) fn quic() -> io::Result<SocketAddr> {
     })
 }
 
-/// A version negotiation with the packet's connection ids, each in the other's place.
+/// Builds a QUIC Version Negotiation reply to `packet`, with the source and destination connection
+/// IDs swapped.
 fn negotiation(packet: &[u8]) -> Option<Vec<u8>> {
     let id = |at: usize| packet.get(at..=at + usize::from(*packet.get(at)?));
     let destination = id(5)?;
@@ -50,7 +53,7 @@ fn serve(answer: impl Fn(&mut Vec<u8>) + Send + 'static) -> io::Result<SocketAdd
             };
             let mut datagram = buffer[..length].to_vec();
             answer(&mut datagram);
-            // What is not sent is counted as a probe that failed.
+            // If the send fails, the probe is counted as failed.
             let _ = socket.send_to(&datagram, peer);
         }
     });

@@ -1,5 +1,5 @@
-//! The farm as a process of its own on a core of its own, so that its work is
-//! not charged to the prober.
+//! Runs the origin farm in a separate process on its own core, so that its CPU time is not charged
+//! to the prober.
 
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Write};
@@ -27,7 +27,8 @@ impl Delays {
         self.from_ms + origin * steps / self.origins * self.step_ms
     }
 
-    /// Sets one fault for each range of origins with the same response time.
+    /// Applies these response delays to `farm`, with one fault for each range of origins that have
+    /// the same delay.
     fn apply(self, farm: &Farm) -> Result<(), Box<dyn Error>> {
         let mut start = 0;
         for end in 1..=self.origins {
@@ -40,7 +41,7 @@ impl Delays {
     }
 }
 
-/// A farm in a child process; it ends with this value.
+/// A test origin server (farm) in a child process, which exits when this value is dropped.
 pub(crate) struct FarmProcess {
     child: Child,
     orders: Option<ChildStdin>,
@@ -79,7 +80,7 @@ impl FarmProcess {
         self.child.id()
     }
 
-    /// The address of this origin.
+    /// Returns the address of the origin with the index `origin`.
     pub(crate) fn address(&self, origin: u32) -> SocketAddrV4 {
         SocketAddrV4::new(
             Ipv4Addr::from_bits(self.first.to_bits() + origin),
@@ -87,7 +88,7 @@ impl FarmProcess {
         )
     }
 
-    /// HTTP requests that the farm read so far.
+    /// Returns the number of HTTP requests that the origins have received so far.
     pub(crate) fn requests(&mut self) -> io::Result<u64> {
         let orders = self
             .orders
@@ -117,14 +118,15 @@ impl FarmProcess {
 impl Drop for FarmProcess {
     fn drop(&mut self) {
         drop(self.orders.take());
-        // It ends when its input does; there is nobody left to tell otherwise.
+        // The child exits when its input closes. A failure to wait cannot be reported from `drop`.
         let _ = self.child.wait();
     }
 }
 
-/// The child's side: prints the port, then the number of requests for each
-/// line that it reads, until there are no more. A line with the four fields of
-/// [`Delays`] applies these delays.
+/// Runs the origin server in the child process, until standard input closes.
+///
+/// Prints the listening port, and then answers each input line with the number of requests
+/// received. If a line contains the four fields of [`Delays`], those delays are applied first.
 pub(crate) fn serve(mut args: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
     let mut argument = || {
         args.next()

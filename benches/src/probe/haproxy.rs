@@ -1,5 +1,5 @@
-//! HAProxy as the prober: its CPU time from `/proc`, its checks as the kernel
-//! and the farm counted them.
+//! Runs HAProxy as a prober for comparison. Its CPU time comes from `/proc`, and its probes are
+//! counted by the kernel and the origin farm.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -14,21 +14,21 @@ use watchfire_testkit::ProxyProcess;
 use super::contender::{BenchKind, ContenderRun};
 use super::farm::FarmProcess;
 
-/// Longest that it may take to read its configuration.
+/// The maximum time that HAProxy may take to load its configuration and send its first probe.
 const READING_MOST: Duration = Duration::from_secs(30);
 
 /// The number of servers in one backend. HAProxy's start-up time is quadratic in this number.
 const BACKEND_SERVERS: usize = 500;
 
-/// A running HAProxy; it ends with this value.
+/// A running HAProxy process, which is stopped when this value is dropped.
 pub(crate) struct HaProxy {
     process: ProxyProcess,
     _folder: tempfile::TempDir,
 }
 
 impl HaProxy {
-    /// Starts one thread of it on the calling thread's core, with a check of
-    /// every origin of the farm, `rate_per_s` in all.
+    /// Starts HAProxy with one thread on the calling thread's core. It checks the first `origins`
+    /// origins of `farm` at a total of `rate_per_s` probes per second.
     pub(super) fn start(
         kind: BenchKind,
         farm: &FarmProcess,
@@ -85,7 +85,8 @@ impl HaProxy {
         self.process.ensure_running()
     }
 
-    /// Waits for its first check: ten thousand servers take a slow machine seconds to read.
+    /// Waits for HAProxy's first probe. Loading 10,000 servers takes several seconds on a slow
+    /// machine.
     pub(super) fn wait_until_it_checks(
         &mut self,
         kind: BenchKind,
@@ -100,7 +101,7 @@ impl HaProxy {
         Ok(())
     }
 
-    /// Watches it for `window`.
+    /// Measures HAProxy's probe count and CPU time for the duration `window`.
     pub(super) fn watch(
         &mut self,
         kind: BenchKind,
@@ -129,8 +130,8 @@ impl HaProxy {
         })
     }
 
-    /// CPU time of all of its threads so far: nanoseconds, unlike the ticks in
-    /// `stat`.
+    /// Returns the total CPU time of HAProxy's threads in microseconds. It is read from
+    /// `schedstat`, which is more precise than the clock ticks in `stat`.
     fn cpu_us(&self) -> Result<u64, Box<dyn Error>> {
         let tasks = PathBuf::from(format!("/proc/{}/task", self.process.pid()));
         let mut sum_ns = 0;

@@ -1,6 +1,6 @@
-//! Instructions per probe: by `perf stat` where the machine counts them, and
-//! those of user space by callgrind elsewhere. What cannot be counted is
-//! nothing, never a guess.
+//! Counts CPU instructions per probe, with `perf stat` if the machine has hardware counters.
+//! Otherwise, callgrind counts the user-space instructions. An unavailable count is omitted, never
+//! estimated.
 
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -12,13 +12,13 @@ use nix::unistd::{Pid, gettid};
 
 use super::contender::{BenchKind, Contender, Instructions, Workload};
 
-/// A `perf stat` that watches threads until it is read.
+/// A `perf stat` process that counts CPU instructions until `read` is called.
 pub(super) struct Watch {
     perf: Child,
 }
 
 impl Watch {
-    /// Whether this machine counts instructions at all.
+    /// Returns whether `perf stat` can count instructions on this machine.
     pub(super) fn works() -> bool {
         let output = Command::new("perf")
             .args(["stat", "-x,", "-e", EVENTS, "true"])
@@ -27,7 +27,7 @@ impl Watch {
         output.is_ok_and(|output| parse(&String::from_utf8_lossy(&output.stderr)).is_some())
     }
 
-    /// Watches the calling thread and those that it starts.
+    /// Starts counting the instructions of the calling thread and of the threads that it spawns.
     pub(super) fn start() -> std::io::Result<Self> {
         let perf = Command::new("perf")
             .args(["stat", "-x,", "-e", EVENTS, "-t", &gettid().to_string()])
@@ -35,12 +35,12 @@ impl Watch {
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()?;
-        // It says nothing when it has attached.
+        // `perf` gives no signal when it has attached, so wait for a fixed time.
         std::thread::sleep(ATTACH);
         Ok(Self { perf })
     }
 
-    /// What was counted.
+    /// Stops `perf stat` and returns its instruction counts, or `None` if it reported none.
     pub(super) fn read(self) -> std::io::Result<Option<Instructions>> {
         let pid = Pid::from_raw(self.perf.id() as i32);
         kill(pid, Signal::SIGINT)?;
@@ -49,8 +49,8 @@ impl Watch {
     }
 }
 
-/// Instructions in user space per probe, counted by callgrind: the difference
-/// of a long and a short run, so that the start counts for nothing.
+/// Returns the user-space instructions per probe, as counted by callgrind. A short run is
+/// subtracted from a long run to exclude the start-up cost.
 pub(super) fn by_callgrind(contender: Contender, kind: BenchKind, load: &Workload) -> Option<u64> {
     let (short_run, long_run) = (SHORT_RUN, LONG_RUN);
     let short = callgrind(contender, kind, load, short_run)?;
@@ -62,7 +62,8 @@ pub(super) fn by_callgrind(contender: Contender, kind: BenchKind, load: &Workloa
     Some(long.instructions.checked_sub(short.instructions)? / probes)
 }
 
-/// The child's side of [`by_callgrind`]: runs once, prints the probes done.
+/// Runs one workload and prints the number of completed probes. This is the child process that
+/// [`by_callgrind`] starts.
 pub(crate) fn once(mut args: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
     let mut word = || {
         args.next()
@@ -132,13 +133,14 @@ fn callgrind(
 
 const EVENTS: &str = "instructions:u,instructions:k";
 const ATTACH: Duration = Duration::from_millis(200);
-/// Few enough that the short run sees the first probe of each: what a check costs
-/// once would else be counted as the probes'.
+/// The maximum number of targets under callgrind. The short run must probe every target, or the
+/// one-time cost of a check would count as a cost per probe.
 const TARGETS: usize = 500;
 const SHORT_RUN: Duration = Duration::from_millis(500);
 const LONG_RUN: Duration = Duration::from_millis(2_000);
 
-/// Reads the lines of `perf stat -x,`: value, unit, event, and more.
+/// Parses the instruction counts in the CSV output of `perf stat -x,`. Each line starts with a
+/// value, a unit and an event name.
 fn parse(text: &str) -> Option<Instructions> {
     let value = |event: &str| {
         text.lines().find_map(|line| {

@@ -1,6 +1,5 @@
-//! What a probe of each kind costs beside a half-open one, at one rate. nginx is the
-//! origin, but for gRPC and what goes by datagrams, which have some of this bench's own, and
-//! the kernel for ICMP's echoes.
+//! Compares the cost of each check kind with a half-open TCP probe, at a fixed rate. The origin is
+//! nginx, except that minimal built-in servers answer gRPC and UDP, and the kernel answers ICMP.
 
 use std::error::Error;
 use std::io::{self, Read as _, Write as _};
@@ -22,14 +21,15 @@ use super::report::BenchReport;
 use super::{datagrams, room, schedule};
 use crate::progress;
 
-/// Probes a second: what a busy server has, and each server here can answer.
+/// The load in probes per second. It is typical of a busy agent, and every test server can sustain
+/// it.
 const RATE: u32 = 1_000;
 /// The interval of each check.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long one kind is watched.
+/// The duration of one measurement of one check kind.
 const WINDOW: Duration = Duration::from_secs(4);
 
-/// A row of the table: its name, its kind, its origin, its keys.
+/// A benchmark case: its name, check kind, origin address and configuration keys.
 type Row = (
     &'static str,
     &'static str,
@@ -37,13 +37,14 @@ type Row = (
     Vec<(&'static str, KeyValue)>,
 );
 
-/// Measures each kind in turn, so many times.
+/// Measures the CPU time per probe of each check kind in turn, `rounds` times, and adds the medians
+/// to `report`.
 pub(super) fn measure(
     report: &mut BenchReport,
     core: usize,
     rounds: usize,
 ) -> Result<(), Box<dyn Error>> {
-    // Servers inherit the core of whoever starts them.
+    // The servers inherit the CPU affinity of this thread.
     room::pin(core + 1)?;
     let folder = tempfile::tempdir()?;
     let nginx = Nginx::start(folder.path())?;
@@ -132,7 +133,7 @@ fn rows_by_datagrams([echo, dns, quic]: [SocketAddr; 3]) -> Vec<Row> {
     ]
 }
 
-/// A check of this kind with these keys.
+/// Builds and validates a check of `kind` for `addr` from the configuration `keys`.
 fn check(
     kind: &str,
     addr: SocketAddr,
@@ -167,10 +168,12 @@ impl Keys for Given {
     }
 }
 
-/// Debian's nginx with a server of each kind; it ends with this value.
+/// An nginx process that serves HTTP/1.1 and HTTP/2, with and without TLS. It is stopped when this
+/// value is dropped.
 struct Nginx {
     _process: ProxyProcess,
-    /// Plain HTTP, HTTP/2, HTTPS, HTTP/2 in TLS.
+    /// The listening addresses for plain HTTP/1.1, plain HTTP/2, HTTPS and HTTP/2 over TLS, in that
+    /// order.
     addrs: [SocketAddr; 4],
 }
 
@@ -207,7 +210,8 @@ impl Nginx {
     }
 }
 
-/// A P-256 key, as most of the web has, and an authority for it.
+/// A shell script that creates a CA and a server certificate. The keys use P-256, like most of the
+/// web.
 const CERTIFICATES: &str = "\
     key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
     openssl req -x509 $key -keyout ca.key -out ca.pem -subj /CN=bench-ca -days 9
@@ -216,14 +220,15 @@ const CERTIFICATES: &str = "\
     openssl x509 -req -in one.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 9 \
         -extfile one.ext -out one.pem";
 
-/// Serves gRPC's health check on a thread: always the same answer, as frames.
+/// Starts a thread that answers every gRPC health check with the same HTTP/2 frames, and returns
+/// its address.
 fn serve_grpc() -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((HERE, 0))?;
     let addr = listener.local_addr()?;
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            // All of a request comes at once; an answer that is not read is counted as
-            // a probe that failed.
+            // A request arrives in one read. If any of these calls fails, the probe is counted as
+            // failed.
             let _ = stream.read(&mut [0; 4_096]);
             let _ = stream.write_all(GRPC_ANSWER);
             let _ = stream.read(&mut [0; 4_096]);
@@ -232,8 +237,9 @@ fn serve_grpc() -> io::Result<SocketAddr> {
     Ok(addr)
 }
 
-/// SETTINGS and its acknowledgement, a head (`:status: 200`, `content-type:
-/// application/grpc`), SERVING, and a trailer (`grpc-status: 0`).
+/// The HTTP/2 frames of a healthy gRPC response: SETTINGS, a SETTINGS acknowledgement, headers
+/// (`:status: 200`, `content-type: application/grpc`), a `SERVING` message and trailers
+/// (`grpc-status: 0`).
 const GRPC_ANSWER: &[u8] = b"\
     \0\0\0\x04\0\0\0\0\0\
     \0\0\0\x04\x01\0\0\0\0\

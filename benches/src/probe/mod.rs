@@ -1,6 +1,5 @@
-//! The probe engine against the floor (the same kernel work in a bare loop)
-//! and against HAProxy, all on one core and against one farm on another, in
-//! turn within one run.
+//! Compares the probe engine with HAProxy and with the *floor*, a minimal loop that does the same
+//! kernel work. The probers run alternately on one core, against an origin farm on another core.
 
 pub(crate) mod contender;
 mod datagrams;
@@ -71,12 +70,12 @@ struct Options {
     core: usize,
 }
 
-/// Runs `probe`.
+/// Runs the `probe` subcommand.
 ///
 /// # Errors
 ///
-/// If the farm, HAProxy or a ring cannot be had, or if probes of healthy
-/// origins fail: such a measurement means nothing.
+/// Fails if the origin farm, HAProxy or `io_uring` cannot be started. Also fails if probes of
+/// healthy origins fail, because that invalidates the measurement.
 pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
     let name = "watchfire-benches probe".to_owned();
     let options = Options::parse_from(std::iter::once(name).chain(args));
@@ -142,7 +141,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// Floor, engine, floor, engine...
+    /// Compares the probe engine with the minimal `io_uring` loop (the floor) in alternating runs.
     fn against_floor(
         &mut self,
         kind: BenchKind,
@@ -151,7 +150,7 @@ impl Bench {
     ) -> Result<(), Box<dyn Error>> {
         let mut floors = Column::default();
         let mut engines = Column::default();
-        // One run of each beforehand warms caches, slabs and the farm.
+        // One unmeasured run of each prober warms up the caches, the slabs and the farm.
         self.turn(Contender::Floor, kind)?;
         self.turn(Contender::Engine, kind)?;
         for _ in 0..options.rounds {
@@ -196,8 +195,8 @@ impl Bench {
         Ok(())
     }
 
-    /// The engine on kept connections against itself on new ones. As many
-    /// origins as probes in flight, so that every connection can be kept.
+    /// Compares the cost of HTTP probes on keep-alive connections and on new connections. The
+    /// number of origins equals the concurrency limit, so that every connection can stay open.
     fn reuse(&mut self, rounds: usize) -> Result<(), Box<dyn Error>> {
         let mut new = Column::default();
         let mut kept = Column::default();
@@ -214,8 +213,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Packets per connection, ours and, with peers, HAProxy's: runs of their own, for
-    /// counting is not free.
+    /// Measures the packets per connection of the probe engine and, with `--peers`, of HAProxy.
+    /// Counting packets costs CPU time, so it uses separate runs.
     fn packets(&mut self, options: &Options, farm: &mut FarmProcess) -> Result<(), Box<dyn Error>> {
         for kind in [BenchKind::Tcp, BenchKind::Http] {
             let mut who = vec!["engine"];
@@ -241,7 +240,8 @@ impl Bench {
         Ok(())
     }
 
-    /// TCP checks on a schedule.
+    /// Measures the scheduling delay of TCP checks at half the maximum rate, and the cost of
+    /// 100,000 checks relative to 1,000.
     fn schedule(&mut self, rounds: usize) -> Result<(), Box<dyn Error>> {
         let greatest = self
             .report
@@ -277,7 +277,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Engine and HAProxy in turn, HAProxy at the rate that suits it best.
+    /// Compares the probe engine with HAProxy in alternating runs. HAProxy runs at the offered load
+    /// that gives its highest throughput.
     fn against_haproxy(
         &mut self,
         kind: BenchKind,
@@ -324,8 +325,8 @@ impl Bench {
         Ok(())
     }
 
-    /// One run, believed only if the origins' side counted as many probes; it
-    /// also counts those before and after the measured time.
+    /// Runs `contender` once, and fails if the origins counted fewer than 99 % of the probes that
+    /// it reported. The origins' count also includes probes outside the measured period.
     fn checked_turn(
         &self,
         contender: Contender,
@@ -372,18 +373,19 @@ impl Bench {
     }
 }
 
-/// For how long the schedule is watched.
+/// The duration of the scheduling delay measurement.
 const SCHEDULE_FOR: Duration = Duration::from_secs(4);
-/// Pairs of runs with many checks and with few: each takes seconds.
+/// The maximum number of paired runs that compare 100,000 checks with 1,000. Each run takes several
+/// seconds.
 const SCHEDULE_ROUNDS_MAX: usize = 3;
-/// Checks per second of HAProxy while its packets are counted.
+/// HAProxy's probe rate per second while its packets are counted.
 const PACKETS_RATE: u32 = 5_000;
-/// Checks per second offered to HAProxy, to find what suits it best.
+/// The TCP probe rates per second that are offered to HAProxy to find its highest throughput.
 const OFFERED_TCP: &[u32] = &[15_000, 20_000, 25_000, 30_000, 40_000];
 const OFFERED_HTTP: &[u32] = &[8_000, 11_000, 14_000, 17_000, 20_000];
-/// Pairs of runs with HAProxy: each takes seconds.
+/// The maximum number of paired runs with HAProxy. Each run takes several seconds.
 const PEER_ROUNDS_MAX: usize = 5;
-/// From its start until HAProxy's checks are spread.
+/// The time that HAProxy gets to spread its checks evenly before it is measured.
 const HAPROXY_WARMUP: Duration = Duration::from_millis(1_500);
 const HAPROXY_WINDOW: Duration = Duration::from_millis(1_500);
 
@@ -407,7 +409,7 @@ fn watch_haproxy(
     haproxy.watch(kind, farm, HAPROXY_WINDOW)
 }
 
-/// One contender's runs, a figure per probe for each.
+/// The results of one prober's runs. Each vector has one value per run.
 #[derive(Default)]
 struct Column {
     cpu: Vec<f64>,

@@ -1,5 +1,5 @@
-//! Packets as nftables counts them at the farm's port: not what a prober says of
-//! itself.
+//! Counts the packets at the origin farm's port with nftables, independently of the prober's own
+//! counters.
 
 use std::error::Error;
 use std::io::Write as _;
@@ -7,26 +7,27 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-/// Counts, in this network namespace, until it is dropped.
+/// A set of nftables packet counters in the current network namespace. Dropping the value removes
+/// them.
 pub(super) struct PacketCounter;
 
-/// What was counted.
+/// The numbers of packets counted at the origin server's port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Counted {
-    /// SYNs to the farm.
+    /// The number of SYNs sent to the origins.
     pub(super) connections: u64,
-    /// All packets to the farm.
+    /// The number of packets sent to the origins.
     pub(super) to_farm: u64,
-    /// All packets from it.
+    /// The number of packets sent by the origins.
     pub(super) from_farm: u64,
 }
 
 impl PacketCounter {
-    /// Begins to count at this port.
+    /// Starts counting the TCP packets to and from `port`.
     ///
     /// # Errors
     ///
-    /// nftables are not there, or not for us.
+    /// Fails if `nft` is not installed or the process is not permitted to use it.
     pub(super) fn count(port: u16) -> Result<Self, Box<dyn Error>> {
         let mut nft = Command::new("nft")
             .args(["-f", "-"])
@@ -51,7 +52,7 @@ impl PacketCounter {
         }
     }
 
-    /// What was counted so far.
+    /// Returns the current values of the packet counters.
     pub(super) fn read(&self) -> Result<Counted, Box<dyn Error>> {
         let output = Command::new("nft")
             .args(["-j", "list", "counters", "table", "inet", TABLE])
@@ -62,7 +63,7 @@ impl PacketCounter {
 
 impl Drop for PacketCounter {
     fn drop(&mut self) {
-        // It goes with the namespace anyway.
+        // A failure is harmless, because the table disappears with the namespace.
         let _ = Command::new("nft")
             .args(["delete", "table", "inet", TABLE])
             .status();

@@ -1,7 +1,7 @@
-//! Runs in turn, A B A B, and what two columns of figures say of each other.
+//! Statistics for comparing two subjects that run alternately (A, B, A, B).
 
-/// The middle one of some figures; of an even number the mean of the middle
-/// two. Nothing of nothing.
+/// Returns the median of `figures`, or `None` if there are none. For an even count, the median is
+/// the mean of the two middle values.
 pub(crate) fn median(mut figures: Vec<f64>) -> Option<f64> {
     figures.sort_by(f64::total_cmp);
     let middle = figures.len() / 2;
@@ -12,8 +12,8 @@ pub(crate) fn median(mut figures: Vec<f64>) -> Option<f64> {
     }
 }
 
-/// The median of the ratios of neighbours: what disturbs the machine for
-/// longer than one turn disturbs both.
+/// Returns the median of the ratios `of[i] / to[i]`. Each pair comes from adjacent runs, so a
+/// longer disturbance of the machine affects both values.
 pub(crate) fn ratio(of: &[f64], to: &[f64]) -> Option<f64> {
     median(
         of.iter()
@@ -24,7 +24,7 @@ pub(crate) fn ratio(of: &[f64], to: &[f64]) -> Option<f64> {
     )
 }
 
-/// Three digits are as many as such a figure has.
+/// Rounds `figure` to three decimal places.
 pub(crate) fn rounded(figure: f64) -> f64 {
     (figure * 1_000.0).round() / 1_000.0
 }

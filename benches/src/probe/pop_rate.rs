@@ -1,5 +1,5 @@
-//! At the rate of one server of a POP: few probes a second, so that what is paid for
-//! is being woken. HAProxy has the same checks, in turn.
+//! Compares the probe engine with HAProxy at the probe rate of one server in a POP. At this low
+//! rate, wake-ups dominate the cost. Both probers run the same checks alternately.
 
 use std::error::Error;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use super::report::BenchReport;
 use super::schedule;
 use crate::progress;
 
-/// Checks, each due once a second: 600 of five servers.
+/// The number of checks of one agent, in a POP where five servers share 600 checks.
 const CHECKS: u32 = 120;
-/// The interval of each.
+/// The interval of each check.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long one contender is watched: whole intervals, or the count of probes would
-/// depend on when it begins.
+/// The duration of one measurement. It is a multiple of the check interval, so that the probe count
+/// does not depend on the start time.
 const WINDOW: Duration = Duration::from_secs(5);
 /// The response times of slow origins.
 const SLOW: Delays = Delays {
@@ -45,7 +45,8 @@ pub(super) fn measure(
     Ok(())
 }
 
-/// What was found of one kind of check: CPU time per probe in each run, and the last run.
+/// The CPU time per probe of the engine and of HAProxy in each round, and the engine's full result
+/// from the last round.
 struct Compared {
     engines: Vec<f64>,
     haproxies: Vec<f64>,

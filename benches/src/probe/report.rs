@@ -1,18 +1,18 @@
-//! What a bench found: printed as it comes, or as one JSON object.
+//! Collects the probe benchmark's results, and prints them immediately or as one JSON object.
 
 use serde_json::{Map, Value, json};
 
 use super::pairs::rounded;
 
-/// What was found so far.
+/// The named figures that the probe benchmark has measured so far.
 pub(super) struct BenchReport {
-    /// Whether it is printed as it comes.
+    /// Whether each figure is printed as soon as it is added.
     pub(super) verbose: bool,
     pub(super) figures: Map<String, Value>,
 }
 
 impl BenchReport {
-    /// Prints all of it once more, for machines.
+    /// Prints all figures as one JSON object if `json` is set.
     pub(super) fn end(self, json: bool) {
         if json {
             println!("{}", Value::Object(self.figures));

@@ -1,5 +1,5 @@
-//! A network namespace of our own: nobody else's packets are counted, and the
-//! machine's settings stay as they are.
+//! Isolates a benchmark in its own network namespace, so that unrelated packets are not counted and
+//! the host's settings stay unchanged.
 
 use std::fs;
 use std::io;
@@ -8,9 +8,9 @@ use std::process::Command;
 use nix::sched::{CloneFlags, CpuSet, sched_setaffinity, unshare};
 use nix::unistd::{Pid, getgid};
 
-/// Moves the calling thread, and all that it will start, into a fresh network
-/// namespace with a loopback device and room for backlogs. False if that is
-/// not permitted; the host's namespace is then measured in.
+/// Moves the calling thread and its future children into a new network namespace, with a loopback
+/// device and large listen backlogs. Returns `false` if that is not permitted, and leaves the
+/// thread in the host's namespace.
 pub(crate) fn enter() -> io::Result<bool> {
     if unshare(CloneFlags::CLONE_NEWNET).is_err() {
         return Ok(false);
@@ -23,13 +23,13 @@ pub(crate) fn enter() -> io::Result<bool> {
             "cannot bring the loopback device up (ip link set lo up)",
         ));
     }
-    // The same for everybody who is measured: a backlog that no burst fills,
-    // and a range of ports that many addresses share.
+    // All probers get the same settings: a backlog that no burst can fill, and a wide range of
+    // ephemeral ports.
     fs::write("/proc/sys/net/core/somaxconn", "65535")?;
     fs::write("/proc/sys/net/ipv4/tcp_max_syn_backlog", "65535")?;
     fs::write("/proc/sys/net/ipv4/tcp_syncookies", "0")?;
     fs::write("/proc/sys/net/ipv4/ip_local_port_range", "1024 65535")?;
-    // Nobody may send echoes in a fresh namespace.
+    // By default, no group may open ICMP echo sockets in a new namespace.
     let group = getgid();
     fs::write(
         "/proc/sys/net/ipv4/ping_group_range",
@@ -38,7 +38,7 @@ pub(crate) fn enter() -> io::Result<bool> {
     Ok(true)
 }
 
-/// Ties the calling thread to a core.
+/// Pins the calling thread to `core`.
 pub(crate) fn pin(core: usize) -> io::Result<()> {
     let mut cores = CpuSet::new();
     cores.set(core)?;
@@ -46,7 +46,7 @@ pub(crate) fn pin(core: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// How many cores there are to use.
+/// Returns the number of CPU cores available to this process.
 pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

@@ -1,6 +1,5 @@
-//! The engine at half of its greatest rate, as a prober lives: how punctual it
-//! is, how evenly it starts, and what a hundred thousand checks cost more than
-//! a few.
+//! Measures the probe engine on a schedule, as it runs in production: its scheduling delay, how
+//! evenly it starts probes, and the cost of 100,000 checks relative to 1,000.
 
 use std::error::Error;
 use std::net::SocketAddrV4;
@@ -12,16 +11,17 @@ use watchfire_probe::{Backend, BenchOptions, BenchRate, BenchResult, CheckDraft,
 use watchfire_probe_core::TcpSpec;
 use watchfire_probe_core::check::HealthRule;
 
-/// What was seen of the schedule.
+/// The measured scheduling delay and evenness of probe starts.
 pub(super) struct Punctuality {
-    /// The bench's own figures.
+    /// The figures that the probe engine reported itself.
     pub(super) result: BenchResult,
-    /// The most starts in a bucket against the mean of all, counted by the
-    /// kernel.
+    /// The ratio of the highest connection rate in any 100 ms bucket to the mean rate, according to
+    /// the kernel's counters.
     pub(super) busiest_vs_mean: Option<f64>,
 }
 
-/// Runs TCP checks of one second at `rate_per_s` for `duration`.
+/// Runs TCP checks with an interval of one second, at `rate_per_s` probes per second for
+/// `duration`.
 pub(super) fn at_rate(
     targets: &[SocketAddrV4],
     core: Option<usize>,
@@ -43,23 +43,24 @@ pub(super) fn at_rate(
     })
 }
 
-/// Many checks and few, in turn.
+/// The results of alternating runs with 100,000 checks and with 1,000 checks.
 pub(super) struct ManyAndFew {
-    /// CPU time per probe with many, microseconds.
+    /// The CPU time per probe in each run with 100,000 checks, in microseconds.
     pub(super) many: Vec<f64>,
-    /// The same with few.
+    /// The CPU time per probe in each run with 1,000 checks, in microseconds.
     pub(super) few: Vec<f64>,
-    /// Resident memory with the many.
+    /// The highest resident memory of the runs with 100,000 checks.
     pub(super) rss_bytes: u64,
 }
 
-/// The same rate from many checks of mixed kinds and from few.
+/// Compares the CPU time per probe of 100,000 checks and of 1,000 checks, with mixed kinds and the
+/// same total probe rate.
 pub(super) fn many_against_few(
     targets: &[SocketAddrV4],
     core: Option<usize>,
     rounds: usize,
 ) -> Result<ManyAndFew, Box<dyn Error>> {
-    // The same addresses for both, or the kernel's own caches are compared too.
+    // Both runs use the same addresses, so that the kernel's caches do not affect the comparison.
     let targets = &targets[..targets.len().min(FEW)];
     let (mut many, mut few) = (Vec::new(), Vec::new());
     let mut rss_bytes = 0;
@@ -68,8 +69,8 @@ pub(super) fn many_against_few(
             "{MANY} checks against {FEW}: round {round} of {rounds}"
         ));
         let run = |checks| {
-            // A check's first probe is news, which costs more than a probe: each has had
-            // its verdict before it counts.
+            // A check's first probe costs more because it produces a verdict, so the warm-up
+            // includes one full interval.
             let interval = FEW_INTERVAL * (checks / FEW) as u32;
             let specs = mixed(copies(targets, checks));
             run_after(WARM_UP + interval, specs, core, RATE, FEW_INTERVAL, ROUND)
@@ -86,25 +87,26 @@ pub(super) fn many_against_few(
     })
 }
 
-/// How many checks are many.
+/// The number of checks in the large configuration of `many_against_few`.
 const MANY: usize = 100_000;
-/// How many are few.
+/// The number of checks in the small configuration of `many_against_few`.
 const FEW: usize = 1_000;
-/// Probes per second in that comparison: the same for both, or they would
-/// differ by how much work each wake-up finds.
+/// The probes per second in `many_against_few`. Both configurations use the same rate, so that each
+/// wake-up finds the same amount of work.
 const RATE: u32 = 5_000;
-/// The interval of the few; that of the many is longer by as much as they are
-/// more.
+/// The check interval with `FEW` checks. With `MANY` checks, the interval is `MANY / FEW` times as
+/// long.
 const FEW_INTERVAL: Duration = Duration::from_millis(200);
 const _: () = assert!(FEW as u128 * 1_000 == RATE as u128 * FEW_INTERVAL.as_millis());
-/// Length of one of its runs.
+/// The duration of one run in `many_against_few`.
 const ROUND: Duration = Duration::from_secs(2);
-/// A bucket of starts.
+/// The length of the time buckets in which probe starts are counted.
 const BUCKET: Duration = Duration::from_millis(100);
-/// Until the first checks have been started.
+/// The time that the probe engine gets to start its first checks before a measurement begins.
 pub(super) const WARM_UP: Duration = Duration::from_millis(1_100);
 
-/// Runs checks of one kind on a schedule; `interval` is about that of each.
+/// Runs the checks `specs` at `rate_per_s` probes per second for `duration`, after the default
+/// warm-up. `interval` is the approximate interval of each check.
 pub(super) fn run(
     specs: Vec<CheckDraft>,
     core: Option<usize>,
@@ -115,7 +117,7 @@ pub(super) fn run(
     run_after(WARM_UP, specs, core, rate_per_s, interval, duration)
 }
 
-/// The same after another warm-up.
+/// Runs the checks `specs` at `rate_per_s` probes per second for `duration`, after `warm_up`.
 fn run_after(
     warm_up: Duration,
     specs: Vec<CheckDraft>,
@@ -152,9 +154,10 @@ fn run_after(
     Ok(result)
 }
 
-/// `wanted` different checks of these targets. What a check is called follows
-/// from its content, so copies differ by microseconds of timeout; the
-/// addresses stay few, to leave the kernel's own caches out of it.
+/// Returns `wanted` distinct TCP checks of `targets`.
+///
+/// A check's ID is derived from its settings, so checks of the same target get timeouts that differ
+/// by microseconds. Reusing a few addresses keeps the kernel's caches from affecting the result.
 fn copies(targets: &[SocketAddrV4], wanted: usize) -> Vec<CheckDraft> {
     let rounds = wanted.div_ceil(targets.len()) as u64;
     (0..rounds)
@@ -169,7 +172,8 @@ fn copies(targets: &[SocketAddrV4], wanted: usize) -> Vec<CheckDraft> {
         .collect()
 }
 
-/// Every other one over HTTP, and every fourth with a whole connection.
+/// Converts half of the half-open TCP checks in `specs` to HTTP, and a quarter to full TCP
+/// handshakes.
 fn mixed(mut specs: Vec<CheckDraft>) -> Vec<CheckDraft> {
     for (n, spec) in specs.iter_mut().enumerate() {
         spec.rule = HealthRule::RiseFall { rise: 1, fall: 3 };
@@ -182,14 +186,15 @@ fn mixed(mut specs: Vec<CheckDraft>) -> Vec<CheckDraft> {
     specs
 }
 
-/// Starts per second in each bucket until `over`.
+/// Samples the rate of outgoing connections once per `BUCKET` until `over` is set, and returns the
+/// rates per second.
 fn count_starts(over: &AtomicBool) -> std::io::Result<Vec<f64>> {
     let mut buckets = Vec::new();
     let mut before = (Instant::now(), KernelCounts::read()?);
     while !over.load(Ordering::Relaxed) {
         std::thread::sleep(BUCKET);
         let now = (Instant::now(), KernelCounts::read()?);
-        // Whoever counts late counts a longer bucket.
+        // The thread may wake up late, so use the bucket's actual duration.
         let lasted = now.0.duration_since(before.0).as_secs_f64();
         buckets.push(now.1.since(before.1).asked as f64 / lasted);
         before = now;
@@ -197,7 +202,8 @@ fn count_starts(over: &AtomicBool) -> std::io::Result<Vec<f64>> {
     Ok(buckets)
 }
 
-/// The busiest bucket against the mean, without those of the start and the end.
+/// Returns the ratio of the highest value in `buckets` to the mean, excluding the warm-up and the
+/// last two buckets.
 fn busiest(buckets: &[f64]) -> Option<f64> {
     let warm_up = (WARM_UP.as_millis() / BUCKET.as_millis()) as usize + 1;
     let steady = buckets.get(warm_up..buckets.len().checked_sub(2)?)?;

@@ -1,5 +1,5 @@
-//! nginx's shared dictionary against the table, in one nginx worker: LuaJIT
-//! against LuaJIT, the same names in the same order.
+//! Compares the verdict table with nginx's shared dictionary in one nginx worker. Both are called
+//! from LuaJIT, with the same names in the same order.
 
 use std::error::Error;
 use std::io::{Read, Write};
@@ -13,28 +13,28 @@ use watchfire_testkit::{ProxyProcess, free_port, nginx_lua_config};
 /// How long nginx may take to answer.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a look costs in the worker, without the loop around it and the fetching
-/// of the name.
+/// The cost of a lookup in an nginx worker, excluding the overhead of the loop and of fetching the
+/// name.
 pub(crate) struct NginxCosts {
-    /// A pool's few names again and again, each with its hash at hand: the
-    /// cost of looking itself.
+    /// The cost of repeatedly looking up a few names whose hashes are cached, which excludes cache
+    /// misses.
     pub(crate) repeated: LookupCost,
-    /// Uniform random names: the cost of cold memory too.
+    /// The cost of looking up uniformly random names, which includes cache misses.
     pub(crate) random: LookupCost,
 }
 
-/// One kind of look on both sides.
+/// The lookup times of the verdict table and of nginx's shared dictionary for one access pattern.
 pub(crate) struct LookupCost {
-    /// In the table, nanoseconds.
+    /// The time per lookup in the verdict table, in nanoseconds.
     pub(crate) table_ns: f64,
-    /// In the shared dictionary, nanoseconds.
+    /// The time per lookup in nginx's shared dictionary, in nanoseconds.
     pub(crate) dict_ns: f64,
-    /// The dictionary's over the table's: the median of paired rounds.
+    /// The dictionary's lookup time divided by the table's, as the median of paired rounds.
     pub(crate) ratio: f64,
 }
 
-/// The worker's program. Both sides get the same loop, which is also measured
-/// alone; what differs is the one call. The dictionary's values are numbers, which are its cheapest.
+/// The Lua benchmark that runs in the nginx worker. The table and the dictionary use the same loop,
+/// which is also timed without a lookup. The dictionary stores numbers, its cheapest value type.
 const WORKER: &str = r#"
 local names, order, dict = {}, {}, ngx.shared.verdicts
 for n = 0, NAMES - 1 do
@@ -122,7 +122,8 @@ for round = 1, 9 do
 end
 "#;
 
-/// Measures in a worker of its own; `table` holds `names` names.
+/// Starts nginx and compares lookups in its shared dictionary with lookups in the file `table`,
+/// which must contain `names` origins.
 pub(crate) fn shared_dict(
     folder: &Path,
     table: &Path,
@@ -157,8 +158,7 @@ pub(crate) fn shared_dict(
         let log = nginx.log();
         return Err(format!("nginx measured nothing: {answer}\n{log}").into());
     }
-    // Each kind is three columns: the loop alone, over the table, over the
-    // dictionary.
+    // Each access pattern has three columns: the empty loop, the table and the dictionary.
     let cost = |first: usize| {
         let net = |round: &[f64], side: usize| round[first + side] - round[first];
         LookupCost {
@@ -173,7 +173,7 @@ pub(crate) fn shared_dict(
     })
 }
 
-/// One request: the body.
+/// Sends one HTTP request to nginx on `port`, and returns the response body.
 fn ask(port: u16) -> std::io::Result<String> {
     let mut socket = TcpStream::connect(("127.0.0.1", port))?;
     socket.set_read_timeout(Some(PATIENCE))?;
@@ -184,9 +184,9 @@ fn ask(port: u16) -> std::io::Result<String> {
     Ok(body.to_owned())
 }
 
-/// The C library, built as this program was.
+/// Builds the table's C library with the same Cargo profile as this program, and returns its path.
 fn library() -> Result<PathBuf, Box<dyn Error>> {
-    // TARGET/PROFILE/THIS
+    // The path of this program is TARGET/PROFILE/PROGRAM.
     let me = std::env::current_exe()?;
     let profile = me.parent().ok_or("this program lies nowhere")?;
     let target = profile.parent().ok_or("this program lies nowhere")?;
