@@ -68,12 +68,13 @@ pub(super) fn default_socket() -> PathBuf {
     default_temporary_agent_dir().map_or_else(|| ADMIN_SOCKET.into(), |it| it.join(SOCKET_FILE))
 }
 
-/// Returns whether this user can connect to an agent at the default path.
+/// Returns whether this user can connect to the admin socket at its default path.
 pub(super) fn is_system_agent_reachable() -> bool {
     UnixStream::connect(ADMIN_SOCKET).is_ok()
 }
 
-/// Returns the directory of this user's temporary agent, if it is the default for subcommands.
+/// Returns the runtime directory of this user's temporary agent (`watchfire run URL`), if
+/// subcommands should contact that agent by default.
 ///
 /// A reachable system agent has priority, so that a temporary agent never receives the commands of
 /// a script that manages the server. If both agents exist, the choice is printed once.

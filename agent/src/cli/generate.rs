@@ -9,9 +9,9 @@ use clap_complete::Shell;
 use super::configure::EXAMPLE;
 use super::output::Failure;
 
-/// The `table.group` line of the example configuration, and its uncommented replacement for
-/// packages, which create that group. Both have the same length, so that the trailing comment stays
-/// aligned.
+/// The commented-out `table.group` line of the example configuration, and the uncommented line that
+/// replaces it in packages, which create that group. The two strings have the same length, so that
+/// the comment after them stays aligned.
 const READERS_GROUP_LINES: [&str; 2] = [
     "# group = \"watchfire-readers\"  ",
     "group = \"watchfire-readers\"    ",

@@ -82,8 +82,11 @@ pub(crate) fn create_key_file(path: &Path, id: u32) -> std::io::Result<()> {
     })
 }
 
-/// Returns the group of the directory that contains `path`, if this process is root and only that
-/// group can read the directory. The packages set up `/etc/watchfire` like this for the service.
+/// Returns the ID of the group under which the packaged service reads `path`, which is the group of
+/// its directory.
+///
+/// Returns `None` unless this process is root and the directory gives read access to its group and
+/// no access to other users, as the packages set up `/etc/watchfire`.
 pub(crate) fn service_group(path: &Path) -> std::io::Result<Option<u32>> {
     let dir = path.parent().filter(|it| !it.as_os_str().is_empty());
     let dir = std::fs::metadata(dir.unwrap_or(Path::new(".")))?;
@@ -91,7 +94,7 @@ pub(crate) fn service_group(path: &Path) -> std::io::Result<Option<u32>> {
     Ok(is_packaged.then(|| dir.gid()))
 }
 
-/// Lets the [`service_group`], if there is one, read the new `file` at `path`.
+/// Makes the new `file` at `path` readable by the [`service_group`], if there is one.
 pub(crate) fn share_with_service(file: &std::fs::File, path: &Path) -> std::io::Result<()> {
     if let Some(group) = service_group(path)? {
         std::os::unix::fs::fchown(file, None, Some(group))?;

@@ -7,8 +7,10 @@ use watchfire_config::{GossipConfig, LocalAddress};
 use crate::gossip::command::{Command, CommandSender};
 use crate::limits::ADDRESS_DETECTION_INTERVAL;
 
-/// Returns the address that replaces the detected one. An agent that has live peers keeps its
-/// address while the host has it. If the file specifies the address, this function never returns.
+/// Waits until auto-detection selects a different gossip IP address, and returns that address.
+///
+/// An agent with live peers keeps its current address for as long as the host still has it. If the
+/// configuration sets the address explicitly, the future never completes.
 pub(super) async fn wait_for_address_change(
     gossip: &GossipConfig,
     commands: &CommandSender,

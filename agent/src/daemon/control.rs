@@ -48,7 +48,7 @@ pub(super) struct Services {
     pub(super) recorder: Recorder,
     /// The number of log lines that were dropped because the log queue was full.
     pub(super) lines_lost: ErrorCounter,
-    /// SIGHUP stops the agent instead of reloading its configuration.
+    /// Whether SIGHUP stops the agent instead of reloading its configuration.
     pub(super) stops_on_hangup: bool,
 }
 
@@ -62,13 +62,15 @@ pub(super) enum Exit {
 /// The progress of a shutdown.
 #[derive(Default)]
 struct Shutdown {
-    /// When the agent stops waiting for the handover.
+    /// The time at which the agent stops waiting for other members to take over its checks. It is
+    /// `None` until a shutdown begins.
     deadline: Option<tokio::time::Instant>,
     restarts: bool,
 }
 
 impl Shutdown {
-    /// Starts the handover. A second call ends the wait for it, and cancels a restart.
+    /// Starts a graceful shutdown, which hands this agent's checks over to other members. If a
+    /// shutdown or restart is already in progress, makes the agent exit without waiting any longer.
     async fn stop(&mut self, gossip: &CommandSender, supervisor: Option<&Supervisor>) {
         let now = tokio::time::Instant::now();
         self.restarts = false;
@@ -87,7 +89,8 @@ impl Shutdown {
         }
     }
 
-    /// Starts the handover, after which the agent restarts on `address`.
+    /// Starts handing this agent's checks over to other members, so that the agent can then restart
+    /// with the gossip address `address`.
     async fn restart(&mut self, gossip: &CommandSender, address: IpAddr) {
         tracing::warn!(%address, "the detected gossip address has changed; restarting the agent");
         self.deadline = Some(tokio::time::Instant::now() + LEAVE_TIMEOUT);

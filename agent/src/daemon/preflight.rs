@@ -258,7 +258,8 @@ fn check_credentials_file(file: &Path) -> Option<(String, String)> {
     ))
 }
 
-/// Verifies that the agent can create the reports socket at `path`, and uses it for nothing else.
+/// Returns an error and a hint if the agent cannot create the reports socket at `path`, or if the
+/// admin socket or the table has the same path.
 fn check_reports_path(agent: &AgentConfig, path: &Path) -> Option<(String, String)> {
     let cause = if path == agent.admin_socket {
         "admin.socket has the same path".to_owned()
@@ -283,7 +284,8 @@ fn check_reports_path(agent: &AgentConfig, path: &Path) -> Option<(String, Strin
     ))
 }
 
-/// Validates the key `socket` of `section`.
+/// Returns an error and a hint if `path`, the `socket` setting in the configuration section
+/// `section`, is too long or names an existing file that is not a socket.
 fn check_socket_path(section: &str, path: &Path) -> Option<(String, String)> {
     let bytes = path.as_os_str().len();
     if bytes > SOCKET_PATH_BYTES {

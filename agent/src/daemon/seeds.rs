@@ -11,13 +11,15 @@ use crate::dns::resolve_join_name;
 use crate::gossip::command::{Command, CommandSender};
 use crate::limits::{JOIN_RESOLVE_MAX, JOIN_RESOLVE_MIN};
 
-/// The most concurrent lookups, each of which occupies a thread. Further lookups wait.
+/// The maximum number of concurrent DNS lookups of names in `gossip.join`. Each lookup occupies a
+/// thread, and further lookups wait.
 const JOIN_LOOKUPS: usize = 8;
 
 /// The index of a name in `gossip.join`, and its addresses unless the lookup failed.
 type Lookup = (usize, Option<Vec<SocketAddr>>);
 
-/// Returns the IP addresses in `gossip.join`, followed by `resolved` and `persisted`.
+/// Returns the seed addresses through which the agent joins the POP: the IP addresses in
+/// `gossip.join`, followed by `resolved` and `persisted`. The list is empty if `gossip.join` is.
 pub(super) fn combine_seeds(
     gossip: &GossipConfig,
     resolved: &[SocketAddr],
@@ -36,8 +38,8 @@ pub(super) fn combine_seeds(
     seeds
 }
 
-/// Resolves the names in `gossip.join` repeatedly, and sends each new list of seeds to the gossip
-/// thread. `persisted` has the members that the previous process knew.
+/// Resolves the names in `gossip.join` repeatedly, and sends each new list of seed addresses to the
+/// gossip thread. `persisted` holds the member addresses that the previous run saved.
 pub(super) async fn keep_seeds_updated(
     config: Arc<AgentConfig>,
     persisted: Vec<SocketAddr>,
@@ -84,7 +86,8 @@ pub(super) async fn keep_seeds_updated(
     }
 }
 
-/// Resolves the name at `index` of `gossip.join` until `lookups` closes.
+/// Periodically resolves the host name at `index` in `gossip.join`, and sends the results to
+/// `lookups` until that channel closes.
 async fn resolve_name_periodically(
     config: Arc<AgentConfig>,
     index: usize,

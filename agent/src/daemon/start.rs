@@ -29,7 +29,8 @@ use crate::state::overrides::DecisionsFile;
 use crate::state::peers::Peers;
 use crate::state::{epoch, lock};
 
-/// Loads and validates the configuration in `file` as a start would, and changes nothing.
+/// Loads and validates the configuration in `file` as the agent does at startup, without side
+/// effects.
 pub(crate) fn check_config(file: &Path) -> Result<Reading, ConfigErrors> {
     load_and_validate_config(file, |_| None).map(|(_, reading)| reading)
 }
@@ -48,7 +49,8 @@ pub(crate) struct RunOptions {
     pub(crate) log_format: LogFormat,
     /// The socket of the systemd journal.
     pub(crate) journal: PathBuf,
-    /// The agent belongs to a terminal session: it logs only errors, and SIGHUP stops it.
+    /// Whether this is the temporary agent of `watchfire run URL`, which logs only errors and stops
+    /// on SIGHUP.
     pub(crate) is_temporary: bool,
 }
 

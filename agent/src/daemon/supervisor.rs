@@ -19,8 +19,8 @@ use crate::gossip::command::{Command, CommandSender};
 /// The interval at which the agent's readiness is polled during startup.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time within which the gossip thread must answer a liveness request. Otherwise one keep-alive
-/// is skipped, and the next request is another chance.
+/// The time within which the gossip thread must answer a liveness request. If it does not, the
+/// agent skips one watchdog keep-alive and tries again with the next request.
 const GOSSIP_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The heartbeat age at which a probe thread counts as unresponsive. A probe thread updates its

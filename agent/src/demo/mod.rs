@@ -37,8 +37,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RISE: usize = 2;
 const FALL: usize = 3;
 
-/// For this long after the kill, overlapping probes of the killed agent's origins count as
-/// handovers.
+/// The period after the demo kills an agent in which overlapping probes of that agent's origins
+/// count as handovers rather than duplicates.
 const TAKEOVER_WINDOW: Duration = Duration::from_secs(2);
 
 /// The maximum difference between the times at which two agents probe an origin in the same

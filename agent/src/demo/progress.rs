@@ -56,7 +56,8 @@ impl TimeBar {
     }
 }
 
-/// Prints a line of progress. A closed pipe must not end the demonstration.
+/// Prints `line` to standard error. Ignores write errors, so that a closed pipe does not end the
+/// demo.
 fn print_to_stderr(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }

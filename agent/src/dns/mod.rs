@@ -34,11 +34,12 @@ pub(crate) struct Names {
     names_file: ResolvedNamesFile,
     /// Whether the resolved addresses may differ from the persisted ones.
     is_dirty: bool,
-    /// The address families that this server had when addresses were last validated.
+    /// The IP address families that this server could use when the resolved addresses were last
+    /// validated.
     families: Families,
 }
 
-/// Read access to the resolutions and the resolver's counters.
+/// A read-only handle to the resolved addresses of host names and to the DNS query counters.
 #[derive(Clone)]
 pub(crate) struct NamesView {
     book: Arc<Mutex<CheckAddresses>>,
@@ -67,7 +68,8 @@ impl Names {
         }
     }
 
-    /// Gives the checks in `origins` their known addresses, and passes their names to the resolver.
+    /// Assigns the already resolved addresses to the checks in `origins`, and passes the checks'
+    /// host names to the resolver.
     pub(crate) fn register_origins(&mut self, origins: &mut Origins, judge: ProbePolicy<'_>) {
         let mut book = lock_ignoring_poison(&self.book);
         let wanted = book.load_origins(origins, judge);
@@ -83,7 +85,8 @@ impl Names {
         });
     }
 
-    /// Sets which checks' names the resolver keeps fresh.
+    /// Applies `changes`, which specify for each check whether the resolver must keep its host name
+    /// resolved.
     pub(crate) fn set_demand(&self, changes: &[(CheckId, NameDemand)], origins: &Origins) {
         let names = lock_ignoring_poison(&self.book).set_demand(changes, origins);
         self.resolver.cache().update(|cache| {
@@ -94,7 +97,8 @@ impl Names {
         });
     }
 
-    /// Applies the resolver's results to `origins`, and returns the difference.
+    /// Applies new DNS results to the checks in `origins`, and returns the resulting change, if
+    /// any.
     pub(crate) fn apply_changes(
         &mut self,
         origins: &mut Origins,

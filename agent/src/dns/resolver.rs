@@ -22,10 +22,11 @@ use crate::clock;
 /// How often resolv.conf and the hosts file are polled for changes.
 const FILES_POLL: Duration = Duration::from_secs(2);
 
-/// How long a one-off lookup that has addresses waits for outstanding answers.
+/// The maximum time that `resolve_once` waits for the remaining DNS answers after it has a partial
+/// result.
 const ONCE_GRACE: Duration = Duration::from_millis(500);
 
-/// The cache, shared between the resolver thread and the control thread.
+/// The DNS cache, which the resolver thread and the control thread share.
 #[derive(Debug)]
 pub(super) struct SharedCache {
     cache: Mutex<Cache>,
@@ -36,18 +37,18 @@ pub(super) struct SharedCache {
 }
 
 impl SharedCache {
-    /// Changes the cache from outside the resolver thread.
+    /// Calls `change` on the DNS cache and then wakes the resolver thread.
     pub(super) fn update(&self, change: impl FnOnce(&mut Cache)) {
         change(&mut lock_ignoring_poison(&self.cache));
         self.scheduled.notify_one();
     }
 
-    /// Waits until a resolution has changed.
+    /// Waits until the DNS result of any host name has changed.
     pub(super) async fn wait_for_change(&self) {
         self.changed.notified().await;
     }
 
-    /// Removes and returns up to `limit` changes.
+    /// Removes and returns up to `limit` changed DNS results from the cache.
     pub(super) fn take_changes(&self, limit: usize) -> Vec<NameChange> {
         let mut cache = lock_ignoring_poison(&self.cache);
         let changes = cache.take_changes(limit);
@@ -92,11 +93,11 @@ impl Resolver {
     }
 }
 
-/// Resolves `name` on this thread, exactly as the agent does.
+/// Resolves `name` once on the calling thread, with the same logic as a running agent.
 ///
 /// # Errors
 ///
-/// The runtime cannot be created.
+/// Fails if the Tokio runtime cannot be created.
 pub(crate) fn resolve_once(
     config: &ResolverConfig,
     name: &HostName,
@@ -137,14 +138,15 @@ fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
         .build()
 }
 
-/// Performs the IO of a [`Cache`].
+/// Sends the DNS queries that a [`Cache`] schedules, and passes the answers back to it.
 struct QueryDriver {
     config: ResolverConfig,
     shared: Arc<SharedCache>,
     servers: Arc<NameServers>,
     stamps: [FileStamp; 2],
     tasks: JoinSet<DnsAnswer>,
-    /// The question of each task, so that a task that panics ends its query too.
+    /// The DNS question that each running task resolves. If a task panics, its question is looked
+    /// up here and reported as failed.
     questions: HashMap<Id, DnsQuestion>,
 }
 
@@ -191,8 +193,8 @@ impl QueryDriver {
         }
     }
 
-    /// Starts the queries that are due. Returns when the next one is due, and whether any name is
-    /// configured.
+    /// Starts the DNS queries that are due. Returns the time at which the next query is due, and
+    /// whether any host name is configured.
     fn start_due_queries(&mut self) -> (Time, bool) {
         let mut cache = lock_ignoring_poison(&self.shared.cache);
         let now = clock::now();

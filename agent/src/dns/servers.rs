@@ -14,22 +14,25 @@ use watchfire_host::dns::{DnsAnswer, DnsQuestion, RecordKind};
 
 use super::lock::lock_ignoring_poison;
 
-/// The receive buffer for a datagram, in bytes. Some servers exceed the advertised size.
+/// The size of the receive buffer for a UDP response, in bytes. It allows for name servers that
+/// exceed the payload size that the query advertises.
 const DATAGRAM_BYTES: usize = 4_096;
 
 /// The number of transmissions of a UDP query, which are spread evenly over the timeout.
 const TRANSMISSIONS: u32 = 3;
 
-/// After this many consecutive queries without a response, a server is tried last.
+/// The number of consecutive unanswered queries after which a name server counts as unresponsive
+/// and is tried last.
 const UNRESPONSIVE_AFTER: u32 = 8;
 
-/// How long an unresponsive server is tried last.
+/// The time for which an unresponsive name server stays last in the query order.
 const UNRESPONSIVE_FOR: Duration = Duration::from_secs(10);
 
-/// How long a server that rejected or dropped EDNS is queried without it.
+/// The time for which queries to a name server omit EDNS after it rejected or ignored an EDNS
+/// query.
 const WITHOUT_EDNS_FOR: Duration = Duration::from_secs(60);
 
-/// The name servers, and what has been learned about each.
+/// The DNS servers to query, each with its observed responsiveness and EDNS support.
 #[derive(Debug)]
 pub(super) struct NameServers {
     servers: Vec<NameServer>,
@@ -45,11 +48,13 @@ struct NameServer {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct ServerState {
-    /// The server has answered an EDNS query, so a timeout is not a reason to omit EDNS.
+    /// Whether the server has answered an EDNS query. If so, a query that times out is not retried
+    /// without EDNS.
     accepts_edns: bool,
     without_edns_until: Option<Instant>,
     last_response: Option<Instant>,
-    /// Consecutive queries during which the server responded to nothing.
+    /// The number of consecutive queries that failed while the server sent no response to any other
+    /// query either.
     timeouts: u32,
     /// The time until which the server is tried last because it was unresponsive.
     deprioritized_until: Option<Instant>,
@@ -89,7 +94,7 @@ impl NameServers {
         }
     }
 
-    /// Resolves `question`, and follows the aliases that the servers do not.
+    /// Resolves `question`. If a response ends in an unresolved CNAME, queries the CNAME's target.
     pub(super) async fn query(&self, mut question: DnsQuestion) -> DnsAnswer {
         let mut alias_ttl = Duration::MAX;
         for _ in 0..CNAME_HOPS {
@@ -109,7 +114,8 @@ impl NameServers {
         DnsAnswer::Error("CNAME chain too long".into())
     }
 
-    /// Returns the first response that is not an error. A negative answer is final.
+    /// Queries the name servers one after another, and returns the first response that is not an
+    /// error. A negative answer, such as NXDOMAIN, also ends the search.
     async fn query_in_order(&self, question: &DnsQuestion) -> DnsResponse {
         let now = Instant::now();
         let mut order: Vec<_> = self.servers.iter().collect();

@@ -9,8 +9,8 @@ use watchfire_wire::Time;
 
 use crate::clock;
 
-/// Returns the resolution state of the host name in `spec`, or `None` if the check has no host
-/// name. `last` returns the reason of the last probe of one of the check's addresses.
+/// Returns the DNS resolution state of the host name in `spec`, or `None` if the check has no host
+/// name. The callback `last` supplies the reason key of the latest probe of each address.
 pub(crate) fn name_status(
     book: &CheckAddresses,
     spec: &CheckSpec,
@@ -53,8 +53,9 @@ pub(crate) fn name_status(
     })
 }
 
-/// Returns the resolution state of the name of `template`, as it applies to `check`, which is one
-/// of its fixed-address checks or the template itself.
+/// Returns the DNS resolution state for an origin with `addresses = "each"`. `template` is the
+/// check that has the host name. `check` is either the check derived from it for one address, or
+/// `template` itself.
 pub(crate) fn address_entry_name_status(
     book: &CheckAddresses,
     template: &CheckSpec,

@@ -19,12 +19,14 @@ pub(super) struct SystemFiles {
 }
 
 impl SystemFiles {
-    /// Returns a value that changes when one of the files does.
+    /// Returns the metadata stamps of resolv.conf and the hosts file, which are compared to detect
+    /// changes.
     pub(super) fn current_stamps(config: &ResolverConfig) -> [FileStamp; 2] {
         [&config.resolv_conf, &config.hosts_file].map(|path| FileStamp::read_from_path(path))
     }
 
-    /// Reads the files, and the environment variables with which glibc overrides them.
+    /// Reads resolv.conf and the hosts file. Like glibc, applies the environment variables
+    /// `LOCALDOMAIN` and `RES_OPTIONS` on top of resolv.conf.
     pub(super) fn read(config: &ResolverConfig) -> Self {
         let mut text = read_text(&config.resolv_conf);
         for (variable, keyword) in [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")] {

@@ -54,10 +54,11 @@ pub(crate) struct BulkStreams {
     next_accepted: u64,
     /// The streams that are ready for I/O, or that reached their read limit with data left.
     unread: BTreeSet<Token>,
-    /// Whether accepting stopped at its limit per iteration, so more connections may be pending.
+    /// Whether the last call to `accept` stopped at its per-iteration limit, so that more
+    /// connections may be pending.
     unaccepted: bool,
     /// Whether `accept` failed, for example for lack of file descriptors. It must be retried,
-    /// because the kernel does not signal the connections that are already pending again.
+    /// because the kernel sends no new readiness event for connections that are already pending.
     accept_failed: bool,
     /// The number of streams that were refused because of a limit or an unanswered request.
     pub(crate) refused: u64,
@@ -81,7 +82,8 @@ struct Stream {
     handshake: Option<Handshake>,
 }
 
-/// A connection attempt that is retried at `until`, as scheduled by [`BULK_RECONNECTS`].
+/// A TCP connection attempt in progress. If it has not succeeded by `until`, it is retried,
+/// following the schedule in [`BULK_RECONNECTS`].
 #[derive(Clone, Copy)]
 struct Handshake {
     to: SocketAddr,
@@ -162,8 +164,8 @@ impl BulkStreams {
         self.accept_failed
     }
 
-    /// Closes the accepted stream `conn` if the core has not answered its frame, which means that
-    /// the frame was not a valid request.
+    /// Closes the inbound stream `conn` if the protocol core queued no response to its first frame,
+    /// which means that the frame was not a valid request.
     pub(crate) fn close_unanswered(&mut self, conn: ConnId, registry: &Registry) {
         if let Some((&token, stream)) = self.find_stream(conn)
             && stream.is_accepted()
@@ -410,7 +412,8 @@ impl Stream {
         self.outbound.is_empty() && !self.closing
     }
 
-    /// Returns whether this is an accepted stream whose only permitted frame has arrived.
+    /// Returns whether this is an inbound stream whose request has arrived. The request is the only
+    /// frame that the peer may send.
     fn has_received_request(&self) -> bool {
         self.is_accepted() && self.first_frame_by.is_none()
     }

@@ -26,13 +26,14 @@ pub(crate) enum Command {
     /// Sets the destinations whose checks exceed the POP's probe rate limit, so that the intervals
     /// of those checks are lengthened.
     Crowds(Arc<Crowds>),
-    /// The local proxy has reported failed requests to these origins.
+    /// Submits the names of origins for which the local proxy has reported failed requests.
     Failures(Vec<Box<str>>),
-    /// The quotas for probes that failure reports trigger have changed.
+    /// Sets each tenant's quota for the probes that failure reports trigger.
     TriggerQuotas(BTreeMap<Tenant, TriggerQuota>),
     /// Applies a new value of `node.capacity`.
     Capacity(u16),
-    /// The names in `gossip.join` have resolved to other addresses.
+    /// Replaces the seed addresses for joining the POP, after the names in `gossip.join` have
+    /// resolved differently.
     Seeds {
         seeds: Vec<SocketAddr>,
         /// False if `gossip.join` refers only to this agent.

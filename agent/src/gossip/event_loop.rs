@@ -115,14 +115,15 @@ struct LoopState {
     /// The events that were read from bulk streams but have not been passed to the core yet.
     arrivals: VecDeque<StreamEvent>,
     /// Whether the UDP socket may have unread datagrams. Readiness is edge-triggered, so this flag
-    /// and the next two stay set until their source has been drained.
+    /// stays set until the socket is drained. `reports_unread` and `commands_unread` work the same
+    /// way.
     udp_unread: bool,
     reports_unread: bool,
     commands_unread: bool,
     /// Whether commands are pending because a probe thread's queue was full.
     unflushed: bool,
     last_heartbeat: Time,
-    /// The time at which the host's timers last ran.
+    /// The time at which the timers of the sans-IO `Host` last ran.
     ticked: Time,
 }
 
@@ -158,10 +159,11 @@ impl LoopState {
         due.max(shell.cpu.next_bulk_time())
     }
 
-    /// Runs one loop iteration in order of priority: datagrams and timers, on which failure
-    /// detection depends, then probe reports, bulk transfers and commands. Sources that signalled
-    /// no readiness are skipped, because the CPU caches are cold and every memory access is
-    /// expensive.
+    /// Runs one iteration of the gossip loop.
+    ///
+    /// Datagrams and timers come first, because failure detection depends on them. Probe reports,
+    /// bulk transfers and commands follow. A source that signalled no readiness is skipped, because
+    /// polling it with cold CPU caches is expensive.
     fn run_iteration(
         &mut self,
         shell: &mut Shell,

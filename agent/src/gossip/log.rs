@@ -10,7 +10,7 @@ use watchfire_table::FileHome;
 
 use super::members::member_name;
 
-/// Logs an event that the core has emitted.
+/// Logs an event that the sans-IO protocol core has emitted.
 pub(super) fn log_event(event: Event, host: &Host<FileHome>) {
     let node = host.node();
     match event {
@@ -104,7 +104,7 @@ const fn describe_release(why: BrakeReleaseReason) -> &'static str {
     }
 }
 
-/// Logs a problem that the host had with the shared-memory table.
+/// Logs a problem that occurred while the agent maintained its shared-memory table.
 pub(super) fn log_host_error(trouble: TableProblem) {
     match trouble {
         TableProblem::Write { origin, error } => {

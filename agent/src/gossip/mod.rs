@@ -79,7 +79,7 @@ pub(crate) struct Gossip {
     pub(crate) statistics: Statistics,
     /// The histograms of propagation delay, takeover time and loop iteration time.
     pub(crate) timings: Timings,
-    /// Receives the reason when the gossip thread exits.
+    /// The channel that receives the gossip thread's exit reason.
     pub(crate) ended: oneshot::Receiver<ExitReason>,
     thread: JoinHandle<()>,
 }

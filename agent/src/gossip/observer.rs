@@ -20,17 +20,18 @@ const TURN_BUCKETS: [f64; 10] = [
     0.0001, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5,
 ];
 
-/// The age from which a verdict is excluded from the propagation delay. Such an old verdict arrives
-/// after a join or a healed partition, and not because gossip was slow.
+/// The maximum age of a received verdict that is recorded in the propagation delay histogram. An
+/// older verdict arrives because of a join or a healed partition, and not because gossip was slow.
 const PROPAGATION_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The latency histograms of the gossip thread. Clones share the same histograms.
 #[derive(Clone, Debug)]
 pub(crate) struct Timings {
-    /// The delay from a transition, by its owner's wall clock, to the update of the local table.
+    /// The delay between a transition, as timestamped by the check's owner, and the update of the
+    /// local table.
     pub(crate) transition_to_table: Histogram,
-    /// The delay from the suspicion of a member to this agent's first verdict for a check that the
-    /// member owned.
+    /// The delay between a member becoming suspect and this agent's first verdict for a check that
+    /// it took over from that member.
     pub(crate) takeover_gap: Histogram,
     /// The duration of one gossip loop iteration, during which no new message is answered.
     pub(crate) loop_iteration: Histogram,
@@ -57,7 +58,8 @@ pub(super) struct Observer {
     suspected: HashMap<NodeId, Time>,
 }
 
-/// The prefix of a check's ID, which also identifies the check in gossip about configurations.
+/// The first eight bytes of a check's ID. Gossip about configurations identifies checks by the same
+/// prefix.
 type Key = [u8; 8];
 
 fn check_key(check: CheckId) -> Key {
@@ -67,7 +69,7 @@ fn check_key(check: CheckId) -> Key {
 #[derive(Clone, Copy)]
 struct LastPublished {
     verdict: Verdict,
-    /// The owner's ID as bytes, which avoids seven bytes of padding per check.
+    /// The ID of the check's owner. Storing it as bytes avoids seven bytes of padding per check.
     owner: [u8; 8],
 }
 

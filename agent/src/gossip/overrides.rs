@@ -100,7 +100,8 @@ pub(super) fn own_eviction(host: &Host<FileHome>) -> Option<OverrideStatus> {
     Some(describe_override(own, decision, true, host))
 }
 
-/// Converts `decision` to a history record. Returns `None` if `names` refers only to members.
+/// Converts the override `decision` to a history record. Returns `None` if `names` contains only
+/// members, as for an eviction.
 pub(super) fn to_history_record(decision: &Decision, names: &[Arc<str>]) -> Option<DecisionRecord> {
     let names = names
         .iter()

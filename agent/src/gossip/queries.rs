@@ -18,14 +18,16 @@ use crate::clock;
 /// The channel that receives the probe results of all members, or an error message.
 pub(crate) type Reply = oneshot::Sender<Result<Vec<Seen>, String>>;
 
-/// The unfinished queries, keyed by the core's query ID. The core limits their number.
+/// The unfinished POP-wide probe queries (`watchfire check --everywhere`), keyed by query ID. The
+/// protocol core limits their number.
 #[derive(Default)]
 pub(super) struct OpenQueries(HashMap<u64, Round>);
 
-/// The state of one request, which queries the checks of an origin one after another.
+/// The state of one request to probe an origin from every member. The origin's checks are queried
+/// one after another.
 struct Round {
     reply: Reply,
-    /// The member whose verdict applies to the current check.
+    /// The owner of the check that is currently being queried, if the check has a verdict.
     owner: Option<NodeId>,
     /// The name of the current check, if the origin has several checks.
     label: Option<Arc<str>>,
@@ -35,7 +37,8 @@ struct Round {
 }
 
 impl OpenQueries {
-    /// Starts querying all members for the checks of the origin `name`. The results go to `reply`.
+    /// Starts asking every member to probe each check of the origin `name`. The results are sent to
+    /// `reply`.
     pub(super) fn start_round(&mut self, name: &str, reply: Reply, shell: &mut Shell) {
         let remaining_checks = match shell.host.catalogue().checks_of(name) {
             Some(OriginChecks::One(check)) => VecDeque::from([(*check, None)]),

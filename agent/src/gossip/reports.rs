@@ -38,7 +38,8 @@ pub(super) fn describe_triggered_probes(node: &Node, check: CheckId) -> Option<T
     })
 }
 
-/// Returns the member whose report revealed the current failure of `check` to this agent.
+/// Returns the name of the member whose proxy's failure report triggered the latest probe of
+/// `check`, if that probe revealed the current failure.
 pub(super) fn reporter_of_failure(node: &Node, check: CheckId) -> Option<String> {
     let trigger = node
         .reports()

@@ -33,7 +33,8 @@ pub(crate) enum ExitReason {
 /// The result of a step of the gossip loop. An error makes the loop exit.
 pub(super) type LoopResult = Result<(), ExitReason>;
 
-/// The sockets, channels and other I/O state that the gossip thread owns, and the sans-IO host.
+/// The state of the gossip thread: the sans-IO `Host`, and the sockets and channels that perform
+/// its I/O.
 pub(super) struct Shell {
     pub(super) name: String,
     pub(super) started: Time,

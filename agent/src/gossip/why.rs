@@ -16,17 +16,19 @@ use super::reports;
 use super::shell::Shell;
 use crate::history::DecisionHistory;
 
-/// The gossip thread's explanation of a verdict, and the inputs that complete it.
+/// The gossip thread's explanation of a verdict, with the data that the admin API needs to add the
+/// probe history and DNS state.
 pub(crate) struct Explanation {
     pub(crate) why: Why,
     /// The definition of each of the origin's checks, keyed by [`CheckWhy::check`].
     pub(crate) specs: HashMap<String, Arc<CheckSpec>>,
     /// Whether the DNS lookup of a check's host name has not finished.
     pub(crate) awaits_name: bool,
-    /// The first check template of an origin with `addresses = "each"`. Its address entries have
-    /// the same template.
+    /// For an origin with `addresses = "each"`, the first of the checks from which its per-address
+    /// checks are derived. It is also set when one of that origin's addresses is explained.
     pub(crate) template: Option<Arc<CheckSpec>>,
-    /// The origin that this address entry belongs to.
+    /// The parent origin, if the explained name is one address of an origin with `addresses =
+    /// "each"`.
     pub(crate) entry_of: Option<Arc<str>>,
 }
 

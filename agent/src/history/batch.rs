@@ -6,8 +6,8 @@ use watchfire_wire::Time;
 use super::{Recorder, RecorderMessage};
 use crate::limits::{RECORDER_BATCH_DELAY, RECORDER_BATCH_MESSAGES};
 
-/// Buffers messages to the recorder. Transitions decided by other members are delayed briefly. Any
-/// other message flushes the buffer, so the order is preserved.
+/// A buffer of messages to the history recorder thread. Transitions that other members decided wait
+/// in it briefly. Any other message flushes the buffer, so that the order is preserved.
 pub(crate) struct RecorderBatch {
     recorder: Recorder,
     waiting: Vec<RecorderMessage>,

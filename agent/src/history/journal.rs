@@ -13,7 +13,8 @@ use watchfire_wire::Verdict;
 use super::packed::PackedRecord;
 use crate::limits::{TRANSITIONS, TRANSITIONS_PER_ORIGIN};
 
-/// The number of entries, including dropped ones, at which the journal is rebuilt.
+/// The number of journal entries, including those marked as dropped, at which the journal is
+/// compacted.
 const REBUILD_AT: usize = TRANSITIONS + TRANSITIONS / 8;
 const _: () = assert!(REBUILD_AT <= u16::MAX as usize);
 
@@ -28,7 +29,7 @@ pub(crate) struct Journal {
     /// The index of each origin's latest entry, by the origin's name.
     latest: HashTable<u16>,
     hasher: RandomState,
-    /// All entries before this index are dropped.
+    /// The index in `entries` before which every entry is marked as dropped.
     oldest: usize,
     live_entries: usize,
     /// The sequence number of the newest record.
@@ -39,7 +40,8 @@ pub(crate) struct Journal {
 struct Entry {
     number: u64,
     record: PackedRecord,
-    /// The end of the origin's name, which starts where that of the preceding entry ends.
+    /// The offset in `Journal::names` at which this entry's origin name ends. The name starts at
+    /// the preceding entry's `name_end`.
     name_end: u32,
     /// The index of the origin's previous entry, or of this entry if there is none.
     previous: u16,
@@ -115,7 +117,7 @@ impl Journal {
         self.live_entries -= usize::from(!was_dropped);
     }
 
-    /// Frees the dropped entries.
+    /// Compacts the journal by removing the entries that are marked as dropped.
     fn rebuild(&mut self) {
         let entries = std::mem::take(&mut self.entries);
         let names = std::mem::take(&mut self.names);

@@ -8,7 +8,8 @@ use crate::limits::TRANSITION_LINES_PER_SECOND;
 /// A rate limiter for the log lines about transitions.
 #[derive(Debug, Default)]
 pub(super) struct LogLimiter {
-    /// The Unix second to which `lines` applies.
+    /// The current one-second window, as a Unix time in seconds. `lines` counts the lines logged in
+    /// this window.
     second: u64,
     lines: u32,
     /// The number of transitions that were not logged, by verdict and reason.
@@ -39,7 +40,8 @@ impl LogLimiter {
     }
 
     /// Removes and returns the number of suppressed transitions and their breakdown, such as `down
-    /// bad_status 12, up passed 3`. Returns `None` if there are none or their second is not over.
+    /// bad_status 12, up passed 3`. Returns `None` if there are none, or if the current one-second
+    /// window has not ended.
     pub(super) fn take_summary(&mut self, now_ms: u64) -> Option<(u64, String)> {
         if self.suppressed.is_empty() || now_ms / 1_000 == self.second {
             return None;

@@ -224,10 +224,11 @@ struct RecorderWorker {
     history: RotatingFile,
     events: Option<(RotatingFile, bool)>,
     log_limiter: LogLimiter,
-    /// Whether to flush immediately. Other members' transitions that go only to the history are
-    /// flushed later, so that writing does not delay their propagation.
+    /// Whether buffered records must be flushed immediately. A transition that another member
+    /// decided and that goes only to the history file is flushed later, so that the write does not
+    /// delay its propagation.
     urgent: bool,
-    /// The second opinions on each check that has had no transition since they arrived.
+    /// The latest second opinions on each check, kept until the check's next transition.
     opinions: HashMap<CheckId, Vec<Said>>,
     deliveries: Deliveries,
 }
@@ -457,7 +458,8 @@ impl RecorderWorker {
     }
 }
 
-/// Returns the Unix time in milliseconds from which a failed owner's events may be undelivered.
+/// Returns the Unix time, in milliseconds, of the oldest event that this agent sends again after it
+/// takes over a check from a failed owner.
 fn resend_window_start_ms() -> u64 {
     clock::wall_ms().saturating_sub(RESEND_WINDOW_MS)
 }

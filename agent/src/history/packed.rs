@@ -22,7 +22,8 @@ pub(super) struct PackedRecord {
     pub(super) sent: bool,
 }
 
-/// The members that decided a transition.
+/// The members that were involved in a transition: the check's owner, the members that gave second
+/// opinions, and the member whose proxy reported the failure.
 #[derive(Debug)]
 struct Authors {
     owner: Box<str>,
@@ -30,7 +31,7 @@ struct Authors {
     reported_by: Option<String>,
 }
 
-/// The number of interned owner names at which those that no record refers to are evicted.
+/// The size of the cache of interned owner names at which unreferenced names are evicted.
 const INTERNED_OWNERS_MAX: usize = 1_024;
 
 impl PackedRecord {
@@ -68,9 +69,11 @@ impl PackedRecord {
     }
 }
 
-/// Returns the ID of a transition, which is the same on every member. It contains the time at which
-/// the verdict was first decided, because that time is preserved when another member takes over the
-/// check, unlike the writer and its sequence number.
+/// Returns the ID of a transition, which is the same on every member.
+///
+/// The ID contains `since_ms`, the time at which the verdict was first decided. That time is
+/// preserved when another member takes over the check, whereas the writer and sequence number of
+/// the replicated record change.
 pub(super) fn transition_id(check: CheckId, since_ms: u64, origin: &str) -> String {
     let mut id = String::with_capacity(48 + origin.len());
     write!(id, "{check}-{since_ms}-{origin}").expect("writing to a string cannot fail");
@@ -88,7 +91,8 @@ fn parse_verdict(text: &str) -> Option<Verdict> {
     all.find(|verdict| verdict.as_str() == text)
 }
 
-/// Returns the authors of `record`. Records that name only an owner share one value per owner.
+/// Returns the members that were involved in `record`. Records without second opinions or a failure
+/// report share one allocation per owner.
 fn intern_authors(record: &Record) -> Arc<Authors> {
     static BY_OWNER: LazyLock<Mutex<HashMap<String, Arc<Authors>>>> = LazyLock::new(Mutex::default);
     let create = || {

@@ -18,25 +18,26 @@ use watchfire_config::HttpUrl;
 
 pub(crate) use self::retry_after::retry_after;
 
-/// The most redirects that one request follows. The next one fails the request.
+/// The maximum number of redirects that one request follows. A further redirect fails the request.
 const REDIRECTS: usize = 3;
 
 /// A blocking request: a POST if it has a body, otherwise a GET.
 pub(crate) struct HttpRequest<'a> {
     pub(crate) url: &'a HttpUrl,
-    /// The operator's headers. Only the server of `url` receives them. They replace
-    /// `headers` of the same name and the URL's credentials.
+    /// The headers that the operator configured, which may contain credentials. They are sent only
+    /// to the server of `url`, and take precedence over `headers` and over credentials in the URL.
     pub(crate) secret_headers: &'a HeaderMap,
-    /// Headers that every target of a redirect receives.
+    /// The headers that are sent with the first request and with every redirected request.
     pub(crate) headers: HeaderMap,
     pub(crate) body: Option<&'a [u8]>,
-    /// The trusted certificates, in DER.
+    /// The trusted CA certificates, in DER encoding.
     pub(crate) roots: Vec<&'a [u8]>,
     /// The time limit for the whole exchange, including redirects and the response body.
     pub(crate) timeout: Duration,
 }
 
-/// Why a request has no final response. No message contains credentials, a path or a query.
+/// An error that prevented an HTTP request from getting a final response. The error messages never
+/// contain credentials, or the URL's path or query.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpError {
     #[error("the request to {route} failed: {cause}")]

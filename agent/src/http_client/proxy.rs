@@ -8,7 +8,8 @@ use ureq::{Proxy, ProxyProtocol};
 use watchfire_config::HttpUrl;
 use watchfire_probe_core::policy::Network;
 
-/// Returns the proxy for `url`, or `None` for a direct connection. `env` reads a variable.
+/// Returns the HTTP proxy that the environment specifies for `url`, or `None` for a direct
+/// connection. `env` looks up an environment variable.
 pub(super) fn select_proxy(url: &HttpUrl, env: impl Fn(&str) -> Option<String>) -> Option<Proxy> {
     let read = |name: &str| {
         let names = [name.to_owned(), name.to_ascii_uppercase()];

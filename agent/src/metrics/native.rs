@@ -11,7 +11,8 @@ use super::writer::us_to_seconds;
 /// a bucket is about 9% wide.
 const SCHEMA: i32 = 3;
 
-/// Upper bound of the zero bucket, which is the resolution of the measurements.
+/// The upper bound of the native histogram's zero bucket, in microseconds. It equals the resolution
+/// of the measurements.
 const ZERO_US: u64 = 1;
 
 /// The non-empty buckets of a native histogram, in Prometheus' sparse encoding.

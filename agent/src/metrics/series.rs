@@ -109,8 +109,9 @@ impl<'a> ExportSelector<'a> {
         }
     }
 
-    /// Returns whether this member exports the origin. If no member has measured the origin, every
-    /// member lists itself as the owner, and a hash of `name` selects one of them.
+    /// Returns whether this member exports the metrics of the origin `name`, which is normally the
+    /// owner's task. For an origin that no member has measured, every member's table names that
+    /// member itself as the owner, so a hash of `name` selects the exporter.
     fn is_exported_here(&self, name: &str, entry: &Entry) -> bool {
         const OWNERLESS_REASONS: [Unmeasured; 4] = [
             Unmeasured::NotYet,

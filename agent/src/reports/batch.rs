@@ -9,9 +9,10 @@ use crate::limits::{REPORT_BATCH_INTERVAL, REPORT_BATCH_NAMES, REPORT_DUPLICATE_
 /// Collects and de-duplicates reported origin names until they are sent to the gossip thread.
 pub(super) struct Batcher {
     names: Vec<Box<str>>,
-    /// The earliest time for the next batch.
+    /// The earliest time at which the next batch may be sent to the gossip thread.
     next_at: Instant,
-    /// The hashes of the names accepted before `window_end`. The read rate limits their number.
+    /// The hashes of the origin names that were accepted in the current de-duplication window. The
+    /// socket's read rate limit bounds the size of this set.
     seen: HashSet<u64>,
     window_end: Instant,
 }
@@ -26,7 +27,8 @@ impl Batcher {
         }
     }
 
-    /// Adds `name` to the next batch, or returns the cause for which it is dropped.
+    /// Adds the origin `name` to the next batch. If the name is a duplicate or the batch is full,
+    /// drops the name and returns the counter to increment.
     pub(super) fn push(&mut self, now: Instant, name: &[u8]) -> Result<(), Count> {
         if now >= self.window_end {
             self.seen.clear();
@@ -49,7 +51,7 @@ impl Batcher {
         (!self.names.is_empty()).then_some(self.next_at)
     }
 
-    /// Removes and returns the batch if it is due.
+    /// Removes and returns the collected origin names if it is time to send them.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<Vec<Box<str>>> {
         self.due_at().filter(|due_at| *due_at <= now)?;
         self.next_at = now + REPORT_BATCH_INTERVAL;

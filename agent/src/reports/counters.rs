@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use watchfire_core::counters::Counter;
 
-/// An event on the reports socket. The order is that of [`DESCRIPTIONS`].
+/// Identifies one counter of the failure reports socket. The variants must be in the same order as
+/// [`DESCRIPTIONS`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Count {
     Datagram,
@@ -67,7 +68,7 @@ impl IntakeCounters {
         self.0[count as usize].fetch_add(amount as u64, Ordering::Relaxed);
     }
 
-    /// Returns the current values with their names and help texts.
+    /// Returns the current value, name and help text of each counter.
     pub(crate) fn snapshot(&self) -> impl Iterator<Item = Counter> {
         let counters = DESCRIPTIONS.iter().zip(&self.0);
         counters.map(|((name, help), it)| Counter::new(name, help, it.load(Ordering::Relaxed)))

@@ -13,10 +13,10 @@ use watchfire_table::Server;
 /// The syslog severity `err`. A lower number is more severe.
 const SEVERITY_ERROR: u8 = 3;
 
-/// A datagram that is well-formed.
+/// A successfully parsed datagram from the failure reports socket.
 #[derive(Debug)]
 pub(crate) enum Datagram<'a> {
-    /// The whole datagram is one name.
+    /// The datagram contains only the name of an origin.
     Name,
     /// The datagram is a syslog line.
     Line(Line<'a>),
@@ -43,7 +43,8 @@ pub(crate) enum Malformed {
     Lists,
 }
 
-/// The fields of a `watchfire` element, which describes one request or connection.
+/// The fields of the `[watchfire ...]` element in a proxy's syslog line, which describe one proxied
+/// request or connection.
 #[derive(Debug, Default)]
 pub(crate) struct Line<'a> {
     origin: Option<&'a [u8]>,
@@ -62,7 +63,7 @@ pub(crate) fn strip_newline(bytes: &[u8]) -> &[u8] {
     bytes.strip_suffix(b"\n").unwrap_or(bytes)
 }
 
-/// Parses one datagram.
+/// Parses a datagram from the failure reports socket as an origin name or a syslog line.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
     let bytes = strip_newline(bytes);
     let Some(rest) = bytes.strip_prefix(b"<") else {
@@ -90,7 +91,8 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
     Line::parse(fields).map(Datagram::Line)
 }
 
-/// Returns the text after the element's name, given `Mmm dd hh:mm:ss [HOST ]TAG: MESSAGE`.
+/// Finds the `[watchfire` element at the start of an RFC 3164 message, and returns the text after
+/// the element's name. `header` has the form `Mmm dd hh:mm:ss [HOST ]TAG: MESSAGE`.
 fn find_element_in_rfc3164(header: &[u8]) -> Result<&[u8], Malformed> {
     let (time, mut rest) = header.split_at_checked(16).ok_or(Malformed::Header)?;
     if [time[3], time[6], time[9], time[12], time[15]] != *b"  :: " {
@@ -107,7 +109,8 @@ fn find_element_in_rfc3164(header: &[u8]) -> Result<&[u8], Malformed> {
     Err(Malformed::Header)
 }
 
-/// Returns the text after the element's name, given `TIME HOST APP PID ID ELEMENTS[ MESSAGE]`.
+/// Finds the `[watchfire` element in the structured data of an RFC 5424 line, and returns the text
+/// after the element's name. `header` has the form `TIME HOST APP PID ID ELEMENTS[ MESSAGE]`.
 fn find_element_in_rfc5424(header: &[u8]) -> Result<&[u8], Malformed> {
     let mut words = header.splitn(6, |byte| *byte == b' ');
     let mut rest = words.nth(5).ok_or(Malformed::Header)?;
@@ -121,7 +124,8 @@ fn find_element_in_rfc5424(header: &[u8]) -> Result<&[u8], Malformed> {
     Err(Malformed::NoStructuredData)
 }
 
-/// Splits `[NAME` from the start of `bytes`.
+/// Parses the `[NAME` that opens a structured data element. Returns the name and the rest of
+/// `bytes`.
 fn split_element_name(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let bytes = bytes.strip_prefix(b"[")?;
     Some(bytes.split_at(bytes.iter().position(|byte| b" ]".contains(byte))?))
@@ -135,7 +139,8 @@ fn is_watchfire_element(name: &[u8]) -> bool {
 
 type Field<'a> = (&'a [u8], &'a [u8]);
 
-/// Consumes ` KEY="VALUE"`, or the `]` that ends the element. Escapes remain in the value.
+/// Consumes the next ` KEY="VALUE"` field from `rest`, and returns its key and its still escaped
+/// value. Returns `None` after consuming the `]` that ends the element.
 fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<Field<'a>>, Malformed> {
     if let Some(after) = rest.strip_prefix(b"]") {
         *rest = after;
@@ -195,7 +200,7 @@ impl<'a> Line<'a> {
         Ok(line)
     }
 
-    /// Calls `report` with the server of each failed try.
+    /// Calls `report` with the backend server of each failed attempt that this log line describes.
     pub(crate) fn for_each_failure(&self, mut report: impl FnMut(&Server<'_>)) {
         let (origin, pool) = (value_or_empty(self.origin), value_or_empty(self.pool));
         // The list starts with the last try, which the other fields describe.
@@ -222,7 +227,8 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// Returns whether a try failed. A line without any outcome is a report of a failure.
+    /// Returns whether the proxy's attempt with this `status` and `connect_time` failed. A log line
+    /// without a termination state, status or connect time counts as a failure.
     fn has_failed(&self, status: Option<&[u8]>, connect_time: Option<&[u8]>) -> bool {
         match self.termination {
             // The server refused, aborted or timed out before it sent the response headers.
@@ -237,7 +243,8 @@ impl<'a> Line<'a> {
     }
 }
 
-/// Returns a field's value, or an empty slice for the placeholders that proxies log.
+/// Returns the value of `field`, or an empty slice if the field is absent or is a proxy's
+/// placeholder (`-` or `<NOSRV>`).
 fn value_or_empty(field: Option<&[u8]>) -> &[u8] {
     match field {
         None | Some(b"-" | b"<NOSRV>") => &[],
@@ -245,7 +252,8 @@ fn value_or_empty(field: Option<&[u8]>) -> &[u8] {
     }
 }
 
-/// Splits a list in which nginx separates tries with ", " and upstreams with " : ".
+/// Splits an nginx log value that has one entry per attempt. nginx separates attempts with ", " and
+/// upstream groups with " : ".
 fn split_list(list: Option<&[u8]>) -> impl Iterator<Item = &[u8]> {
     let words = list
         .into_iter()

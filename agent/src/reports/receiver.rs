@@ -21,16 +21,18 @@ use crate::limits::{
     REPORT_READ_WINDOW, REPORTS_PER_READ_WINDOW,
 };
 
-/// The state of the reports thread.
+/// The state of the thread that reads the proxies' failure reports from the socket.
 pub(super) struct Receiver {
     table: Reader,
     gossip: CommandSender,
     counters: Arc<IntakeCounters>,
     batcher: Batcher,
-    /// The reports that may still be read before `window_end`.
+    /// The number of reports that the rate limit still allows the thread to read before
+    /// `window_end`.
     budget: usize,
     window_end: Instant,
-    /// Each cause that has been logged, and when it may be logged again.
+    /// The causes of dropped reports that were logged recently, each with the time at which it may
+    /// be logged again.
     muted: Vec<(Count, Instant)>,
 }
 
@@ -145,7 +147,8 @@ impl Receiver {
         }
     }
 
-    /// Counts a dropped report, and logs it unless the same `count` was logged recently.
+    /// Increments the counter `count` for a dropped report. Also logs the report, unless one with
+    /// the same counter was logged recently.
     fn drop_report(&mut self, now: Instant, count: Count, bytes: &[u8], cause: fmt::Arguments<'_>) {
         self.counters.add(count, 1);
         if self.try_acquire_log_permit(now, count) {
@@ -168,7 +171,7 @@ impl Receiver {
     }
 }
 
-/// Displays the escaped names that a server can match.
+/// Formats the origin names that could match a reported backend server, escaped for the log.
 struct Candidates<'a>(&'a Server<'a>);
 
 impl fmt::Display for Candidates<'_> {

@@ -28,12 +28,14 @@ pub(super) struct ActiveOrigins {
     compaction: Option<JoinHandle<()>>,
 }
 
-/// The data that is needed between reloads about fixed checks, which only a reload can change.
+/// A summary of the fixed checks (those that only a reload can change), which is kept after the
+/// checks themselves are dropped to save memory.
 struct FixedSummary {
-    /// The number of origins in the complete set.
+    /// The total number of origins, including those whose checks were dropped from memory.
     origins: usize,
-    /// The load on each destination, and the tenants that cause it. Only a DNS change makes the
-    /// agent recompute its rate limits, so both are empty if no check has a host name.
+    /// The probe load that the fixed checks put on each destination. This list and `tenants` are
+    /// empty if no check has a host name, because only a DNS change makes the agent recompute its
+    /// rate limits between reloads.
     demands: Vec<Demand>,
     tenants: Vec<Arc<str>>,
 }
@@ -49,8 +51,8 @@ impl ActiveOrigins {
         }
     }
 
-    /// Activates the complete set `set`. Unchanged checks keep their previous definition, which the
-    /// gossip thread also holds.
+    /// Replaces the active origins with `set`, which was merged from `files`. An unchanged check
+    /// keeps its existing `Arc`, so that its memory stays shared with the gossip thread.
     pub(super) fn replace(&mut self, mut set: OriginSet, files: Vec<Arc<StoredFile>>) {
         for (id, previous) in &self.set.origins.checks {
             if let Some(spec) = set.origins.checks.get_mut(id)
@@ -81,7 +83,8 @@ impl ActiveOrigins {
         Cow::Owned(self.set.restore(&files))
     }
 
-    /// Returns the part of `quotas` that each tenant's regular probes leave for triggered probes.
+    /// Returns each tenant's quota for probes that failure reports trigger: the part of `quotas`
+    /// that its scheduled probes leave unused.
     pub(super) fn trigger_quotas(&self, quotas: &Quotas) -> BTreeMap<Tenant, TriggerQuota> {
         if quotas.is_empty() {
             return BTreeMap::new();
@@ -102,14 +105,16 @@ impl ActiveOrigins {
         Crowds::of(fixed.chain(&variable).copied(), limits)
     }
 
-    /// Returns the tenants that [`rate_limited_destinations`](Self::rate_limited_destinations) can refer to, possibly repeated.
+    /// Returns every tenant that can appear in the result of `rate_limited_destinations`. A tenant
+    /// may be returned more than once.
     pub(super) fn tenants(&self) -> impl Iterator<Item = &Arc<str>> {
         let fixed = self.fixed.iter().flat_map(|fixed| &fixed.tenants);
         fixed.chain(self.set.origins.tenants.values())
     }
 
-    /// Removes the fixed checks from the set. Unless another call follows shortly, a background
-    /// task then compresses the files and returns the freed memory to the operating system.
+    /// Saves memory by dropping the checks that only a reload can change. Unless another call
+    /// follows shortly, a background task then compresses the stored origins files and returns the
+    /// freed memory to the operating system.
     pub(super) fn compact(&mut self) {
         let removed = self.fixed.is_none().then(|| self.take_fixed_checks());
         let (files, packer) = (self.files.clone(), Arc::clone(&self.packer));

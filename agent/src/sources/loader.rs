@@ -39,8 +39,8 @@ pub(crate) struct Sources {
     roots: WatchedFile,
     /// Whether the last read failed, so that the next successful one must be reported.
     refused: bool,
-    /// The time from which the delay until the next poll is measured. A requested read resets it
-    /// only if that read saw a change in progress.
+    /// The time from which the delay until the next background poll is measured. A reload or diff
+    /// resets this time only if it found a file that was still changing.
     last_poll: Instant,
 }
 
@@ -50,7 +50,8 @@ impl Sources {
     ///
     /// # Errors
     ///
-    /// Returns `errors`, which the caller found, and every other error that prevents a start.
+    /// Returns the caller's `errors` together with every other error that prevents the agent from
+    /// starting.
     pub(crate) fn load_initial(
         agent: AgentConfig,
         last_good: Option<LastGood>,

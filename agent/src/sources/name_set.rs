@@ -26,7 +26,7 @@ impl NameSet {
         }
     }
 
-    /// Returns the number of origins, without the names that groups add.
+    /// Returns the number of origins in the file. Names of origin groups are not counted.
     pub(crate) const fn origin_count(&self) -> usize {
         self.origins
     }

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 /// description is truncated.
 const NOTICE_CHARS: usize = 600;
 
-/// The skipped targets and the warnings of one response.
+/// The non-fatal problems in one response from a control plane or proxy: skipped targets and
+/// warnings.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Notices {
     /// The number of targets that did not become origins.
@@ -36,7 +37,8 @@ impl Notices {
     }
 }
 
-/// Keeps the first lines in sorted order, so the result does not depend on the response's order.
+/// Escapes `message` and inserts it into `lines`. At the limit, only the lines that sort first are
+/// kept, so that the result does not depend on the order of the response.
 fn insert_notice(lines: &mut BTreeSet<String>, message: &str) {
     let mut line = String::new();
     for c in message.chars().take(NOTICE_CHARS) {

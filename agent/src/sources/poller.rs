@@ -18,7 +18,7 @@ use super::notices::Notices;
 use super::source::ActiveFile;
 use crate::state::write_atomically;
 
-/// A client for one kind of provider.
+/// A client that fetches origins from one kind of provider, such as a control plane or a proxy.
 pub(super) trait Fetcher: Default + 'static {
     /// The section of `agent.toml` that configures the provider.
     type Settings: Clone + Send + 'static;
@@ -26,7 +26,7 @@ pub(super) trait Fetcher: Default + 'static {
     /// The name of the polling thread.
     const THREAD: &'static str;
 
-    /// The provider, as the log refers to it.
+    /// The phrase by which log messages refer to the provider, such as "the control plane".
     const PROVIDER: &'static str;
 
     /// Returns the provider's kind and its address without credentials.
@@ -35,7 +35,8 @@ pub(super) trait Fetcher: Default + 'static {
     /// Returns the interval between requests.
     fn poll_interval(settings: &Self::Settings) -> Duration;
 
-    /// Returns the remaining time of a delay that the provider requested before the next request.
+    /// Returns the time until the next request is allowed, if the provider requested a delay, and
+    /// zero otherwise.
     fn remaining_retry_delay(&self, _settings: &Self::Settings) -> Duration {
         Duration::ZERO
     }
@@ -43,8 +44,8 @@ pub(super) trait Fetcher: Default + 'static {
     /// Makes the next [`fetch`](Self::fetch) convert the response even if it is unchanged.
     fn invalidate_cache(&mut self);
 
-    /// Sends one request and adds the origins to `output_path`. Returns `None` if the response has not
-    /// changed since the previous call.
+    /// Sends one request to the provider, and adds the origins in the response to `file`. Returns
+    /// `None` if the response has not changed since the previous call.
     fn fetch(
         &mut self,
         settings: &Self::Settings,
@@ -66,7 +67,7 @@ impl FetchError {
     }
 }
 
-/// The handle of the thread that polls one provider.
+/// A handle to the thread that polls one control plane or proxy for origins.
 pub(super) struct Poller<F: Fetcher>(Arc<Shared<F::Settings>>);
 
 struct Shared<S> {
@@ -78,13 +79,15 @@ struct Shared<S> {
 struct State<S> {
     /// The active settings, or `None` if the provider is not configured.
     settings: Option<(S, OriginDefaults)>,
-    /// The number of calls to [`Poller::configure`].
+    /// The number of calls to [`Poller::configure`]. The result of a fetch is discarded if this
+    /// number changed during the fetch.
     revision: u64,
     has_thread: bool,
     progress: Progress,
 }
 
-/// The results of the requests to one address.
+/// The outcome of the latest fetches from a provider. It is reset when the provider's address
+/// changes.
 #[derive(Default)]
 struct Progress {
     kind: &'static str,
@@ -97,7 +100,7 @@ struct Progress {
 }
 
 impl<F: Fetcher> Poller<F> {
-    /// Creates an idle poller that will write `output_path`.
+    /// Creates an idle poller that will write the fetched origins to `file`.
     pub(super) fn new(file: PathBuf) -> Self {
         Self(Arc::new(Shared {
             file,
@@ -119,7 +122,7 @@ impl<F: Fetcher> Poller<F> {
     ///
     /// # Errors
     ///
-    /// The thread cannot be started.
+    /// Fails if the polling thread cannot be started.
     pub(super) fn configure(
         &self,
         settings: Option<&F::Settings>,
@@ -202,7 +205,7 @@ impl<F: Fetcher> Poller<F> {
         state.has_thread = false;
     }
 
-    /// Fetches once, and rewrites the file if the origins have changed.
+    /// Fetches the origins once, and rewrites the generated origins file if they have changed.
     fn fetch_and_write_file(
         &self,
         fetcher: &mut F,

@@ -42,7 +42,8 @@ pub(crate) enum FinishedRead {
 
 struct Running {
     task: JoinHandle<(Sources, Option<Result<Reading, ConfigErrors>>)>,
-    /// A sender whose drop stops the task, if the task is only polling in the background.
+    /// The sender that is dropped to interrupt background polling. Dropping it has no effect on a
+    /// requested read.
     watching: Option<Sender<()>>,
     mode: ReadMode,
     requests: Vec<ReloadRequest>,

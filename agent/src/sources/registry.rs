@@ -10,7 +10,7 @@ use super::proxy::FollowedProxies;
 use super::remote::RemoteSource;
 use super::source::OriginSources;
 
-/// Creates every source, without starting any.
+/// Creates every source of origins, without starting their background work.
 pub(crate) fn all_sources(agent: &AgentConfig) -> OriginSources {
     OriginSources::new(vec![
         Arc::new(FilePatterns),

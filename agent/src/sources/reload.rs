@@ -112,7 +112,8 @@ impl Configuration {
         self.names.persist_addresses();
     }
 
-    /// Sets which checks' names the resolver keeps fresh.
+    /// Applies `changes`, which specify for each check whether the resolver must keep its host name
+    /// resolved.
     pub(crate) fn set_name_demand(&self, changes: &[(CheckId, NameDemand)]) {
         self.names.set_demand(changes, &self.active.set.origins);
     }

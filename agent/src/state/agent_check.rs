@@ -20,13 +20,15 @@ const WRITE_RETRY: Duration = Duration::from_secs(1);
 pub(crate) struct SentFiles {
     drains: NamesFile,
     downs: NamesFile,
-    /// The origins that are Down in the previous instance's table. That instance may have reported
-    /// them without persisting them, because it was an earlier release or its disk was full.
+    /// The origins that are Down in the previous agent instance's table. That instance may have
+    /// reported them to HAProxy without persisting their names, because it ran an earlier release
+    /// or its disk was full.
     inherited_downs: Vec<Vec<u8>>,
 }
 
 impl SentFiles {
-    /// Reads the previous instance's table, so call this before the agent adopts that table.
+    /// Creates the store, and reads the Down origins from the previous agent instance's table. Call
+    /// this before the new instance starts to write to that table.
     pub(crate) fn new(config: &AgentConfig) -> Self {
         let file = |suffix| config.state_dir.join(format!("{}.{suffix}", config.name));
         let entries = Reader::open(&config.table.path).map(|table| table.entries());
@@ -57,14 +59,15 @@ impl SentStore for SentFiles {
     }
 }
 
-/// A file that holds a set of names that only grows.
+/// A file that persists a set of origin names, one per line. Names are added but never removed.
 struct NamesFile {
     path: PathBuf,
-    /// Whether an append waits for the disk.
+    /// Whether each append is synced to disk.
     sync: bool,
     /// The number of names that were written successfully.
     count: usize,
-    /// Whether this process wrote the whole file, which therefore ends with a complete line.
+    /// Whether appending is safe, because this process wrote the whole file and its last line is
+    /// therefore complete.
     can_append: bool,
     /// The time of the last write, if it failed.
     failed_at: Option<Instant>,

@@ -13,19 +13,21 @@ use watchfire_config::Source;
 
 use super::write_atomically;
 
-/// The start of each copy's first line, which continues with the original path.
+/// The prefix of the first line of each persisted copy of an origins file. The original file's path
+/// follows the prefix.
 const HEADER_PREFIX: &str = "# last good content of ";
 
 /// The directory that holds a copy of the last valid content of each origins file.
 #[derive(Debug)]
 pub(crate) struct LastGood {
     folder: PathBuf,
-    /// Whether the current run of failed writes has been logged.
+    /// Whether a write failure has been logged since the last successful write.
     has_logged_failure: bool,
 }
 
 impl LastGood {
-    /// Creates a handle for the copies of `node` in `state_dir`.
+    /// Creates a handle for the copies of origins files that the agent named `node` keeps in
+    /// `state_dir`.
     pub(crate) fn new(state_dir: &Path, node: &str) -> Self {
         Self {
             folder: state_dir.join(format!("{node}.origins")),
@@ -48,8 +50,9 @@ impl LastGood {
         read.collect()
     }
 
-    /// Atomically stores `text` as the last valid content of `path`. A failure is only logged once,
-    /// because the copy is needed only if the agent starts while the file is invalid.
+    /// Atomically stores `text` as the last valid content of `path`. A failure is logged once and
+    /// otherwise ignored, because the copy is needed only if the agent starts while the origins
+    /// file is invalid.
     pub(crate) fn store(&mut self, path: &Path, text: &str) {
         self.log_first_failure(self.try_store(path, text));
     }

@@ -23,7 +23,7 @@ const LOCAL: &str = "local:";
 pub(crate) struct ResolvedNamesFile {
     file: PathBuf,
     written: String,
-    /// Whether the current run of failed writes has been logged.
+    /// Whether a write failure has been logged since the last successful write.
     has_logged_failure: bool,
 }
 

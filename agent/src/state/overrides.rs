@@ -15,7 +15,7 @@ use super::write_atomically;
 #[derive(Debug)]
 pub(crate) struct DecisionsFile {
     path: PathBuf,
-    /// Whether the current run of failed writes has been logged.
+    /// Whether a write failure has been logged since the last successful write.
     has_logged_failure: bool,
 }
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::write_atomically;
 
-/// The maximum number of persisted addresses. One responding member is enough to discover all
-/// others.
+/// The maximum number of member addresses that are persisted for rejoining the POP. One responding
+/// member is enough to discover all others.
 const PEERS_MAX: usize = 8;
 
 /// The file that persists the addresses of other members, one per line.

@@ -83,9 +83,8 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
     }
 }
 
-/// Returns the finding for an agent that cannot be reached. It is a problem if the agent is
-/// `needed` for `--pop`, and otherwise only advice, because the user may not have started an agent
-/// yet.
+/// Returns the finding for an unreachable agent. If `needed` is set, as for `--pop`, the finding is
+/// a problem. Otherwise it is only advice, because the user may not have started an agent yet.
 fn unreachable_agent_finding(error: &Failure, needed: bool) -> Finding {
     let text = match error {
         Failure::Error(text) => text.as_str(),

@@ -56,7 +56,8 @@ pub(super) fn setup_instructions(program: Program) -> (String, String) {
     (before.to_owned(), after)
 }
 
-/// Returns the lines to add to the configuration of `program`, with its first pool as the example.
+/// Returns the lines that the user must add to the configuration of the proxy `program`. The first
+/// pool in `converted` whose name needs no quoting serves as the example.
 pub(super) fn proxy_config_snippet(program: Program, converted: &Converted) -> String {
     let is_plain = |name: &&str| {
         let mut characters = name.chars();

@@ -21,7 +21,7 @@ use crate::limits::URLS_MAX;
 /// The number of random ports that are tried for the gossip socket.
 const PORT_ATTEMPTS: usize = 32;
 
-/// The URLs, and the settings of their checks.
+/// The URL arguments of `watchfire run`, and the options that configure their checks.
 #[derive(Args)]
 pub(super) struct UrlOptions {
     /// Check these targets with a temporary agent that needs no configuration file
@@ -165,7 +165,8 @@ impl UrlOptions {
 }
 
 impl UrlOrigin {
-    /// Parses `url`. Its `position` on the command line keeps a shortened name unique.
+    /// Parses `url` as an origin that is named after it. If the name must be truncated, `position`,
+    /// the URL's position on the command line, is appended to keep it unique.
     fn parse(url: &str, position: usize) -> Result<Self, String> {
         let target = Target::parse(url).map_err(|error| match Path::new(url).is_file() {
             true => format!(

@@ -67,8 +67,9 @@ impl Drop for DeliveryThread {
     }
 }
 
-/// Starts a delivery thread for each configured destination, which resumes the spool of the
-/// previous run. `on_delivered` is called with the origins of each delivered batch.
+/// Starts a delivery thread for each configured destination. Each thread first delivers the events
+/// that the previous run left on disk. `on_delivered` is called with the origin names of each
+/// delivered batch.
 pub(crate) fn start_delivery_threads(
     node: &str,
     state_dir: &Path,
@@ -231,7 +232,8 @@ impl Shared {
         }
     }
 
-    /// Moves an undeliverable event to the file of rejected events, or else into the log.
+    /// Appends an undeliverable event to the file of rejected events. Logs the whole event instead
+    /// if that write fails.
     fn store_rejected_event(&self, name: &'static str, Rejection { event, reason }: &Rejection) {
         let stored = self.lock_spool().store_rejected_event(event);
         match stored {
@@ -258,8 +260,9 @@ struct Batch {
 }
 
 impl Batch {
-    /// Marks the first `in_doubt` lines as possible duplicates. Rejects lines that are not
-    /// events, because one of them would invalidate the whole batch.
+    /// Builds a batch from the spool's `lines`, and marks the first `in_doubt` of them as possible
+    /// duplicates. Rejects each line that is not a valid event, because it would invalidate the
+    /// whole batch.
     fn parse(lines: Vec<String>, in_doubt: usize) -> Self {
         let mut batch = Self::default();
         for (index, mut event) in lines.into_iter().enumerate() {
@@ -280,7 +283,8 @@ impl Batch {
         batch
     }
 
-    /// Sends the events and returns how many were accepted. The others join `rejected`.
+    /// Sends the batch's events and returns how many the destination accepted. Adds the permanently
+    /// rejected events to `self.rejected`.
     async fn send(&mut self, transport: &mut impl Transport) -> Result<u64, DeliveryFailure> {
         if self.events.is_empty() {
             return Ok(0);

@@ -1,27 +1,29 @@
-//! Decides the size of the next batch and the delay before it.
+//! Computes the size limit of the next batch of events, and the backoff after a failed delivery.
 
 use std::time::Duration;
 
 use super::transport::{DeliveryFailure, SizeFault};
 use crate::limits::{BATCH_EVENTS, DELIVERY_RETRY, DELIVERY_RETRY_MAX};
 
-/// A reduced batch limit doubles after this many full batches were accepted in a row.
+/// The number of consecutive successful deliveries of full batches after which a reduced batch size
+/// limit is doubled.
 const SUCCESSES_TO_GROW: u32 = 8;
 
-/// The retry state of one destination.
+/// The backoff and the batch size limit for the delivery of events to one destination.
 #[derive(Debug)]
 pub(super) struct RetryState {
-    /// The most events that the next batch may have.
+    /// The maximum number of events in the next batch.
     pub(super) batch_limit: usize,
-    /// How many events at the front of the spool may have arrived already.
+    /// The number of events at the front of the queue that the destination may already have
+    /// received. They are marked as possible duplicates when they are sent.
     pub(super) in_doubt: usize,
     successes: u32,
     backoff: Duration,
 }
 
 impl RetryState {
-    /// Creates the state for a start. If `has_backlog`, the previous process may have been
-    /// killed while it sent the first batch.
+    /// Creates the initial retry state. If `has_backlog` is set, the first batch counts as possibly
+    /// delivered, because the previous process may have been killed while sending it.
     pub(super) const fn new(has_backlog: bool) -> Self {
         Self {
             batch_limit: BATCH_EVENTS,
@@ -31,7 +33,7 @@ impl RetryState {
         }
     }
 
-    /// Records that a batch of `events` left the spool.
+    /// Records the successful delivery of a batch with `events` events, and resets the backoff.
     pub(super) fn record_success(&mut self, events: usize) {
         self.in_doubt = self.in_doubt.saturating_sub(events);
         self.backoff = DELIVERY_RETRY;
@@ -42,8 +44,8 @@ impl RetryState {
         }
     }
 
-    /// Records that a batch of `events` failed, and returns the delay before the next
-    /// attempt. `random` spreads the retries of a POP's agents.
+    /// Records the failed delivery of a batch with `events` events, and returns the delay before
+    /// the next attempt. `random` adds jitter, so that the POP's agents do not retry in step.
     pub(super) fn record_failure(
         &mut self,
         events: usize,

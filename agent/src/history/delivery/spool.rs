@@ -16,8 +16,8 @@ const SEGMENTS: u64 = 16;
 /// The name of the file that persists the delivery cursor: a segment number and a byte offset.
 const DELIVERED: &str = "delivered";
 
-/// The file of events that the destination can never accept, and its predecessor. Each
-/// holds up to half of the spool's limit.
+/// The names of the current and the rotated file of permanently undeliverable events. Each file
+/// holds up to half of the spool's size limit.
 const REJECTED: [&str; 2] = ["rejected.jsonl", "rejected.jsonl.1"];
 
 /// A persistent queue of the undelivered events for one destination.
@@ -26,7 +26,7 @@ pub(super) struct Spool {
     folder: PathBuf,
     /// The segment files, oldest first. Events are appended to the last one.
     files: VecDeque<Segment>,
-    /// The open last segment, if this process created it.
+    /// The open file of the newest segment, or `None` unless this process created that segment.
     written: Option<File>,
     /// The number of bytes of the oldest segment that have been delivered.
     delivered: u64,
@@ -236,7 +236,8 @@ impl Spool {
         batch
     }
 
-    /// Reads up to [`BATCH_BYTES`] of the undelivered part of a file, or nothing on an error.
+    /// Reads up to [`BATCH_BYTES`] of undelivered data from segment `number`, whose size is
+    /// `bytes`. Returns an empty buffer if the read fails.
     fn read_undelivered(&self, number: u64, bytes: u64) -> Vec<u8> {
         let left = usize::try_from(bytes.saturating_sub(self.delivered)).unwrap_or(usize::MAX);
         let mut text = vec![0; left.min(BATCH_BYTES)];

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 /// Sends events to one destination.
 pub(super) trait Transport {
-    /// Sends `events`, each a JSON object. Returns those that the destination can never
-    /// accept; it has accepted all the others.
+    /// Sends `events`, each a JSON object. Returns the events that the destination rejected
+    /// permanently. All other events were accepted.
     ///
     /// # Errors
     ///
-    /// Some events may not have arrived, and all of them must be sent again.
+    /// Fails if some events may not have arrived. The caller must then send the whole batch again.
     async fn send_batch(&mut self, events: &[String]) -> Result<Vec<Rejection>, DeliveryFailure>;
 }
 
-/// An event that no retry can deliver.
+/// An event that is permanently undeliverable, with the reason.
 #[derive(Debug)]
 pub(super) struct Rejection {
     pub(super) event: String,
@@ -25,15 +25,15 @@ pub(super) struct Rejection {
 pub(super) struct DeliveryFailure {
     pub(super) reason: String,
     pub(super) size: SizeFault,
-    /// The delay that the destination requested.
+    /// The delay that the destination requested before the next delivery attempt.
     pub(super) retry_after: Option<Duration>,
 }
 
-/// Whether the size of a batch caused its failure.
+/// Whether a delivery failed because the batch of events was too large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SizeFault {
     Unrelated,
-    /// The request timed out or was cut off, and a smaller one might succeed.
+    /// The request timed out or was interrupted, so a smaller batch might succeed.
     Possible,
     /// The destination refused the whole batch as too large.
     Certain,
@@ -57,7 +57,7 @@ pub(crate) fn mark_as_possible_duplicate(event: &mut String) {
     }
 }
 
-/// The fields of an event that delivery depends on.
+/// The fields of an event's JSON that the delivery code parses to identify the event.
 #[derive(serde::Deserialize)]
 pub(super) struct EventKey {
     #[cfg_attr(not(feature = "nats"), expect(dead_code, reason = "only validated"))]

@@ -17,18 +17,18 @@ pub(super) struct Candidate {
     pub(super) named: Option<ReferencedFiles>,
     /// The new content, if the file has changed and has not been rejected.
     pub(super) new: Option<ValidContent>,
-    /// The last valid content.
+    /// The content of the file that was last accepted as valid, if any.
     pub(super) old: Option<ValidContent>,
-    /// Whether no source lists the file any more.
+    /// Whether the file was removed, so that no source lists it any more.
     pub(super) gone: bool,
-    /// Whether origins leave this file only by explicit request, which exempts it from the removal
-    /// limit.
+    /// Whether origins are removed from this file only on an operator's explicit request, which
+    /// exempts the file from `origins.removals_max_percent`.
     pub(super) has_explicit_removals: bool,
     /// The reason why the file's current content is rejected, if it is.
     pub(super) held: Option<HeldFile>,
-    /// The rejection that applied to the file before this read.
+    /// The errors for which the file was already rejected before this read, if any.
     previous_rejection: Option<HeldFile>,
-    /// Whether even the last valid content must not be used.
+    /// Whether the file is left out entirely, so that not even its last valid content is used.
     pub(super) is_excluded: bool,
 }
 

@@ -31,17 +31,19 @@ use self::writers::Writers;
 use super::source::{Generated, Listing, OriginSources};
 use crate::state::last_good::LastGood;
 
-/// The interval between polls of changing files while a requested read waits for them.
+/// The interval at which a reload or diff polls the origins files while it waits for them to stop
+/// changing.
 const REPOLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The maximum time that a requested read waits for files to stop changing.
+/// The maximum time that a reload or diff waits for origins files to stop changing.
 const STABLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time for which polling ignores a deleted file. The file may reappear, because deployments
 /// often swap or recopy whole directories.
 const DELETION_GRACE: Duration = Duration::from_millis(1_500);
 
-/// The age from which a file counts as stable at startup without a second poll.
+/// The time since its last modification after which a file counts as completely written at startup,
+/// without a second poll.
 const STABLE_AGE: Duration = Duration::from_secs(2);
 
 /// The time after which a warning is logged about a file that is still being written.
@@ -100,7 +102,8 @@ impl FileState {
     }
 }
 
-/// A detected change of a file that may still be in progress.
+/// A change of an origins file that was detected but not yet applied, because the file may still be
+/// changing.
 struct PendingChange {
     stamp: FileStamp,
     /// The files that this file referred to when it was last read, with their current stamps.
@@ -536,8 +539,9 @@ fn parent_directory(path: &Path) -> PathBuf {
     folder.filter(|part| *part != Component::CurDir).collect()
 }
 
-/// Fails if no file is valid. The `polled` files are exempt, because only a running agent can
-/// replace them.
+/// Returns the errors of the rejected origins files if no file has usable content. Ignores errors
+/// in the `polled` files, which come from a control plane or proxy, because only a running agent
+/// can replace them.
 fn require_any_valid_file(decided: &Selection, polled: &[PathBuf]) -> Result<(), ConfigErrors> {
     let candidates = &decided.candidates;
     if candidates

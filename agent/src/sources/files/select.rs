@@ -74,8 +74,9 @@ fn merge_resolving_conflicts(
     }
 }
 
-/// Rejects the change of each followed proxy's file that loses too many of its pools, or all of
-/// them. A pool is lost when it has no server left. Returns whether any file was rejected.
+/// Rejects the new server list of an `[[origins.proxy]]` source if the list would empty all of the
+/// proxy's pools, or more of them than `origins.removals_max_percent` allows. Returns whether any
+/// file was rejected.
 fn reject_excessive_pool_removals(candidates: &mut [Candidate], agent: &AgentConfig) -> bool {
     fn pool_names(content: Option<&ValidContent>) -> Option<&BTreeSet<String>> {
         content?.origins.pools()

@@ -11,7 +11,7 @@ use crate::sources::name_set::NameSet;
 /// The text of a valid origins file and the origins that it defines.
 #[derive(Debug)]
 pub(crate) struct StoredFile {
-    /// The other files that the origins were parsed from.
+    /// The files that this origins file refers to, and that were read while it was parsed.
     pub(super) named: ReferencedFiles,
     form: Mutex<Form>,
     names: OnceLock<Arc<NameSet>>,
@@ -26,7 +26,7 @@ enum Form {
     Packed {
         text: Compressed,
         origins: PackedOrigins,
-        /// A cache that lasts until the next compaction.
+        /// The decompressed origins, which are cached until the next call to `compact`.
         unpacked: Option<Arc<FileOrigins>>,
     },
 }
@@ -58,7 +58,8 @@ impl StoredFile {
         }
     }
 
-    /// Returns the origins. They stay in memory until the next [`compact`](Self::compact).
+    /// Returns the file's origins, decompressing them if necessary. The decompressed form is cached
+    /// until the next [`compact`](Self::compact).
     pub(crate) fn origins(&self) -> Arc<FileOrigins> {
         match &mut *self.lock_form() {
             Form::Parsed { origins, .. } => Arc::clone(origins),
@@ -68,13 +69,14 @@ impl StoredFile {
         }
     }
 
-    /// Returns the names of the origins. They stay in memory, at eight bytes each.
+    /// Returns the set of the file's origin names. The set is cached, and uses eight bytes per
+    /// name.
     pub(super) fn names(&self) -> Arc<NameSet> {
         let collect = || Arc::new(NameSet::from_file(&self.origins()));
         Arc::clone(self.names.get_or_init(collect))
     }
 
-    /// Drops the uncompressed form of the content.
+    /// Compresses the file's text and origins, and frees their uncompressed form.
     pub(crate) fn compact(&self, packer: &mut CheckPacker) {
         let (text, origins) = match &mut *self.lock_form() {
             Form::Parsed { text, origins } => (Arc::clone(text), Arc::clone(origins)),

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 
-/// The maximum number of watched directories. A file in any further directory counts as stable once
-/// two polls agree.
+/// The maximum number of directories that inotify watches. A file in an unwatched directory counts
+/// as completely written once two consecutive polls find it unchanged.
 const WATCHED_DIRECTORIES_MAX: usize = 1_024;
 
 /// The idle time after which a modified file counts as complete although it is still open. Its

@@ -11,7 +11,7 @@ use crate::sources::poller::{FetchError, Fetcher};
 
 #[derive(Default)]
 pub(super) struct ProxyFetcher {
-    /// The server list that the file holds.
+    /// The server list from which the current origins file was generated.
     previous: Option<Vec<servers::Server>>,
 }
 

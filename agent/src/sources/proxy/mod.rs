@@ -19,7 +19,7 @@ use self::fetch::ProxyFetcher;
 use super::poller::Poller;
 use super::source::{ActiveFile, OriginSource};
 
-/// The origins that all `[[origins.proxy]]` sections provide.
+/// The source of origins that polls the server list of each proxy in `[[origins.proxy]]`.
 pub(super) struct FollowedProxies {
     state_dir: PathBuf,
     node: String,
@@ -36,7 +36,8 @@ impl FollowedProxies {
         }
     }
 
-    /// Returns the origins file of `proxy`, which does not depend on the order of the sections.
+    /// Returns the path of the origins file that is generated for `proxy`. The path does not depend
+    /// on the order of the `[[origins.proxy]]` sections.
     fn origins_file_path(&self, proxy: &ProxySource) -> PathBuf {
         let hash = xxhash_rust::xxh3::xxh3_64(proxy.socket_text.as_bytes());
         let name = format!("{}.{}-{hash:016x}.toml", self.node, proxy.kind.key());

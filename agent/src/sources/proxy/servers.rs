@@ -13,7 +13,7 @@ use crate::sources::poller::FetchError;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Server {
     pub(super) pool: String,
-    /// The part of the origin's name that follows `POOL/`.
+    /// The server's name within its pool. The origin is named `POOL/NAME`.
     pub(super) name: String,
     /// The endpoint to probe, or the reason why there is none.
     pub(super) endpoint: Result<Endpoint, &'static str>,
@@ -23,7 +23,7 @@ pub(super) struct Server {
 pub(super) struct Endpoint {
     pub(super) ip: IpAddr,
     pub(super) port: Option<u16>,
-    /// Whether the proxy reports that it uses TLS on this port.
+    /// Whether the proxy reports that it connects to this endpoint with TLS.
     pub(super) requires_tls: bool,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Endpoint {
 ///
 /// # Errors
 ///
-/// A template refers to a file that is missing or invalid.
+/// Fails if one of `templates` refers to a file that is missing or invalid.
 pub(super) fn convert_to_origins(
     servers: &[Server],
     templates: &[PoolTemplate],
@@ -81,7 +81,7 @@ pub(super) fn convert_to_origins(
     Ok(notices)
 }
 
-/// Returns the origin of `server`, or else the cause and the remedy.
+/// Builds the origin for `server` from its pool's `template`. The error holds a cause and a remedy.
 fn build_origin(
     server: &Server,
     template: &PoolTemplate,

@@ -15,16 +15,17 @@ use crate::sources::poller::{FetchError, Fetcher};
 /// The time limit for a request, including redirects and the response body.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The largest response body, in bytes. A larger one is refused, because it would become
-/// an origins file that is too large to read.
+/// The maximum size of a response body, in bytes. A larger response is rejected, because the
+/// origins file generated from it would be too large to read.
 const BODY_BYTES: u64 = 32 << 20;
 
-/// The state that one response leaves for the next request.
+/// A client that fetches origins from the control plane. It remembers the last response to detect
+/// changes, and honours `Retry-After`.
 #[derive(Default)]
 pub(super) struct RemoteFetcher {
-    /// The `ETag` of the response that the file holds.
+    /// The `ETag` of the response from which the current origins file was generated.
     tag: Option<HeaderValue>,
-    /// The hash of the response that the file holds.
+    /// The hash of the response body from which the current origins file was generated.
     body_hash: Option<u128>,
     /// The URL whose server requested a delay with `Retry-After`, and the end of that delay.
     not_before: Option<(HttpUrl, Instant)>,

@@ -11,17 +11,18 @@ use super::response::{self, CORRECT_RESPONSE};
 use super::target::Converter;
 use crate::sources::notices::Notices;
 
-/// The origin keys that a label cannot set.
+/// The origin keys that are never copied from the labels of a service discovery response.
 const RESERVED_KEYS: [&str; 4] = ["name", "address", "url", "use"];
 
-/// The length from which a label with two typing errors is still reported as a misspelt key.
+/// The minimum length of an origin key, in bytes, for which a label at edit distance 2 is reported
+/// as a misspelling. For shorter keys, the limit is edit distance 1.
 const LONG_KEY_BYTES: usize = 8;
 
 /// Adds the origins in the response `body` to `file`.
 ///
 /// # Errors
 ///
-/// `body` is not a list of target groups.
+/// Fails if `body` is not a JSON list of target groups.
 pub(super) fn convert_response(
     body: &[u8],
     remote: &Remote,
@@ -61,10 +62,11 @@ pub(super) fn convert_response(
     Ok(notices)
 }
 
-/// Adds `targets` to `file` as `NAME/TARGET`, and publishes `NAME` as their group.
+/// Adds each of `targets` to `file` as the origin `GROUP/TARGET`, and defines `group` as the origin
+/// group that contains them. Without a `group`, each origin is named after its target.
 ///
-/// A group of one target is stored as the origin `NAME` with an alias. Replacing that target
-/// therefore does not count as a removal.
+/// A group's only target is stored as the origin `GROUP`, with `GROUP/TARGET` as an alias.
+/// Replacing that target therefore does not count as removing an origin.
 fn add_group(
     group: Option<&str>,
     mut targets: Vec<(String, ValidOrigin)>,
@@ -101,7 +103,8 @@ fn add_group(
     }
 }
 
-/// Returns the name of the group with `labels`, if it has one.
+/// Returns the name of a target group, which comes from the `origins.remote.name` template or else
+/// from the `name` label in `labels`.
 fn group_name(
     labels: &Map<String, Json>,
     remote: &Remote,
@@ -124,7 +127,8 @@ fn group_name(
     value_of("name").filter(|_| is_name)
 }
 
-/// Returns the labels that are origin keys. Warns about labels that resemble a key.
+/// Converts those `labels` that are named like origin keys to a table of origin settings. Warns
+/// about labels that look like misspelt keys.
 fn labels_to_origin_keys(
     mut labels: Map<String, Json>,
     known_keys: &[&str],

@@ -5,10 +5,10 @@ use serde_json::{Map, Value};
 
 use crate::sources::notices::Notices;
 
-/// The remedy for an error in the response.
+/// The remedy that error messages suggest if the control plane's response is invalid.
 pub(super) const CORRECT_RESPONSE: &str = "correct the control plane's response";
 
-/// Targets that have the same labels.
+/// A group of targets that share a set of labels, as in Prometheus HTTP service discovery.
 #[derive(Default)]
 pub(super) struct TargetGroup {
     pub(super) targets: Vec<String>,
@@ -19,7 +19,7 @@ pub(super) struct TargetGroup {
 ///
 /// # Errors
 ///
-/// `body` is neither a JSON list nor `null`.
+/// Fails if `body` is neither a JSON list nor `null`.
 pub(super) fn parse_target_groups(
     body: &[u8],
     notices: &mut Notices,

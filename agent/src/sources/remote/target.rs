@@ -10,18 +10,20 @@ use watchfire_probe_core::kind::usual_port;
 use super::response::CORRECT_RESPONSE;
 use crate::sources::notices::Notices;
 
-/// Converts targets, and records those that are invalid.
+/// Converts the targets of a service discovery response to origins, and records invalid targets in
+/// `notices`.
 pub(super) struct Converter<'a> {
     pub(super) file: &'a GeneratedFile<'a>,
     pub(super) default_port: Option<u16>,
     pub(super) notices: &'a mut Notices,
 }
 
-/// The cause and the remedy of an invalid target.
+/// The error for an invalid target: its cause and the suggested remedy.
 type Invalid = (String, String);
 
 impl Converter<'_> {
-    /// Returns the name and the origin of `target`, whose group has the origin keys `keys`.
+    /// Converts `target` to a name and an origin with the settings in `keys`. Records a notice and
+    /// returns `None` if the target is invalid.
     pub(super) fn convert_target(
         &mut self,
         target: &str,
@@ -94,8 +96,9 @@ impl Converter<'_> {
         }
     }
 
-    /// Returns `address` and its origin. Drops the keys that must have been meant for another
-    /// consumer of the response, because their names are common as labels.
+    /// Builds the origin for `address` with the settings in `keys`, and returns both. Drops an
+    /// invalid key if it evidently comes from a label for another consumer of the response, such as
+    /// `version`.
     fn build_origin(
         &mut self,
         address: String,
@@ -132,7 +135,8 @@ fn is_unrelated_label(label: &str, value: &Value, error: &InvalidOrigin) -> bool
     error.is_inapplicable_key() || (matches!(label, "version" | "check") && value.is_str())
 }
 
-/// Returns `target` in the form that precedes `:PORT`, or `None` if it needs no port.
+/// Returns `target` as a host to which `:PORT` can be appended, with brackets around an IPv6
+/// address. Returns `None` if `target` already has a port.
 fn host_without_port(target: &str) -> Option<String> {
     let without_zone = target.split('%').next().unwrap_or_default();
     if without_zone.parse::<Ipv6Addr>().is_ok() {

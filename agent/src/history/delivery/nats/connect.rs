@@ -13,10 +13,11 @@ use watchfire_probe::trusted;
 
 use crate::limits::DELIVERY_TIMEOUT;
 
-/// The connection is idle most of the time, and a publish detects a dead server anyway.
+/// The interval between pings to the NATS server. It is long because the connection is mostly idle,
+/// and publishing detects a dead server anyway.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// An authenticated connection.
+/// An authenticated connection to a NATS server.
 pub(super) struct NatsSession {
     client: Client,
     pub(super) jetstream: Context,
@@ -24,11 +25,13 @@ pub(super) struct NatsSession {
 }
 
 impl NatsSession {
-    /// Tries each server once, starting at a random one.
+    /// Connects to one of the NATS servers in `config`. Tries each server once, starting at a
+    /// random one.
     ///
     /// # Errors
     ///
-    /// Returns the error of every server, sorted so that the text is the same each time.
+    /// Fails if no server accepts the connection. The message lists each server's error in sorted
+    /// order, so that it does not depend on the order of the attempts.
     pub(super) async fn open(config: &NatsConfig) -> Result<Self, String> {
         let count = config.servers.len();
         let first = getrandom::u32().unwrap_or_default() as usize % count;
@@ -94,16 +97,16 @@ impl NatsSession {
         self.client.connection_state() == State::Connected
     }
 
-    /// Takes the server's last `-ERR`. A publish that lacks a permission only times out,
-    /// and this is the sole record of the cause.
+    /// Removes and returns the last `-ERR` message from the NATS server. If the client lacks the
+    /// permission to publish, the publish only times out, and this message alone shows the cause.
     pub(super) fn take_server_error(&self) -> Option<String> {
         let last = self.server_error.lock();
         last.unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
-/// Builds the options that all servers share. It reads the files again, so that renewed
-/// credentials and certificates apply to the next connection.
+/// Builds the connection options that apply to every NATS server. Each call reads the credential
+/// and certificate files again, so that renewed ones apply to the next connection.
 async fn build_connect_options(config: &NatsConfig) -> Result<ConnectOptions, String> {
     let mut options = ConnectOptions::new()
         .name("watchfire")

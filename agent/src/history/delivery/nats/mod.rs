@@ -22,20 +22,20 @@ use super::transport::{
 
 pub(super) struct Nats {
     config: NatsConfig,
-    /// The open connection. It is dropped after a failure, because it could still send buffered
-    /// events after newer ones.
+    /// The open NATS connection, if any. It is dropped after a failed delivery, because it could
+    /// otherwise send its buffered events after newer ones.
     session: Option<NatsSession>,
     positions: StreamPositions,
 }
 
-/// A message whose acknowledgement is outstanding.
+/// A published message that the stream has not acknowledged yet.
 struct InFlight<'a> {
     key: EventKey,
     event: &'a str,
     ack: Result<PublishAckFuture, PublishError>,
 }
 
-/// The results of a batch so far.
+/// The sequence numbers and rejections collected so far while a batch of events is published.
 #[derive(Default)]
 struct Progress {
     stored: Sequences,
@@ -43,7 +43,8 @@ struct Progress {
 }
 
 impl Nats {
-    /// Creates the NATS transport, which stores its state in the spool's `folder`.
+    /// Creates the NATS transport. It persists its highest stream sequence number in `folder`, the
+    /// directory of the undelivered events.
     pub(super) fn new(config: NatsConfig, folder: &Path) -> Self {
         Self {
             config,
@@ -106,7 +107,9 @@ impl Nats {
         Ok(())
     }
 
-    /// Ensures that `message` is stored after this agent's previous event of its origin.
+    /// Waits for the acknowledgement of `message`. If the stream dropped it as a duplicate of a
+    /// message that precedes this agent's previous event for the same origin, publishes it again
+    /// under a new ID to restore the order.
     async fn confirm_stored_in_order(
         &mut self,
         stream: &Context,

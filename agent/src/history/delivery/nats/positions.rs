@@ -11,25 +11,28 @@ use std::path::{Path, PathBuf};
 
 use crate::limits::TRANSITIONS;
 
-/// The file in the spool's folder that holds the highest sequence number over a restart.
+/// The name of the file that persists the highest stream sequence number across restarts.
 const FILE: &str = "sequence";
 
-/// Stream sequence numbers by origin.
+/// The stream sequence number of each origin's last published event, keyed by origin name.
 pub(super) type Sequences = HashMap<String, u64>;
 
-/// The positions of up to [`TRANSITIONS`] origins. At the limit, and after a restart, one
-/// upper bound replaces them all. That can cost a duplicate, but never the order.
+/// The stream sequence number of the last delivered event of each origin, for up to [`TRANSITIONS`]
+/// origins.
+///
+/// At that limit, and after a restart, the highest sequence number replaces all entries. This
+/// overestimate can cause a duplicate event, but never reorders events.
 #[derive(Debug)]
 pub(super) struct StreamPositions {
     by_origin: Sequences,
-    /// The upper bound for origins that are not in `by_origin`.
+    /// An upper bound on the last sequence number of every origin that is not in `by_origin`.
     others: u64,
     highest: u64,
     file: PathBuf,
 }
 
 impl StreamPositions {
-    /// Loads the bound that the previous process stored in `folder`, if any.
+    /// Loads the highest sequence number that the previous process stored in `folder`, if any.
     pub(super) fn open(folder: &Path) -> Self {
         let file = folder.join(FILE);
         let text = fs::read_to_string(&file).unwrap_or_default();
@@ -42,13 +45,14 @@ impl StreamPositions {
         }
     }
 
-    /// Returns the sequence number that the next event of `origin` must not precede.
+    /// Returns the lowest stream sequence number at which the next event of `origin` is still in
+    /// order.
     pub(super) fn min_sequence_for(&self, origin: &str) -> u64 {
         self.by_origin.get(origin).copied().unwrap_or(self.others)
     }
 
-    /// Notes that the stream stored a new message as `sequence`. If the numbers went
-    /// backwards, the stream was recreated and all positions are void.
+    /// Forgets all recorded sequence numbers if `sequence`, that of a newly stored message, does
+    /// not exceed the highest one so far. The stream has then been recreated.
     pub(super) fn reset_if_stream_recreated(&mut self, sequence: u64) {
         if sequence <= self.highest {
             self.by_origin.clear();
@@ -56,8 +60,8 @@ impl StreamPositions {
         }
     }
 
-    /// Records the positions of a batch that was delivered completely. Those of a failed
-    /// batch are not recorded, so that the stream still drops the duplicates of its retry.
+    /// Records the sequence numbers of a completely delivered `batch`. A failed batch must not be
+    /// recorded, so that the stream still de-duplicates its events when they are retried.
     pub(super) fn commit_batch(&mut self, batch: Sequences) {
         if self.by_origin.len() + batch.len() > TRANSITIONS {
             self.by_origin.clear();
