@@ -27,9 +27,9 @@ pub struct BenchOptions {
     pub specs: Vec<CheckDraft>,
     /// The rate at which probes start.
     pub rate: BenchRate,
-    /// The approximate interval of each check in an open loop. If there are too few targets for the
-    /// rate, several checks probe each target. Use a production-like interval, because short timers
-    /// flatter a prober that is at its limit.
+    /// The approximate interval of each check in a fixed-rate (open-loop) benchmark. If there are
+    /// too few targets for the rate, several checks probe each target. Use a production-like
+    /// interval, because short intervals make a prober at its limit look better than it is.
     pub interval: Duration,
     /// The duration of the measurement.
     pub duration: Duration,

@@ -56,12 +56,14 @@ pub(crate) enum ThreadCommand {
 /// The queues and state that one probe thread shares with other threads.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    /// The commands for the probe thread. If the queue is full, the `Prober` holds back the rest.
+    /// The commands for the probe thread. If the queue is full, the `Prober` buffers further
+    /// commands.
     pub(crate) commands: ArrayQueue<ThreadCommand>,
-    /// Whether checks whose verdict is in doubt are probed at their `fast_interval`.
+    /// Whether a check uses its `fast_interval` while its verdict is Unknown or its last outcome
+    /// contradicts the verdict.
     pub(crate) use_fast_interval: AtomicBool,
-    /// The reports from the probe thread. If the queue is full, the thread holds back the rest,
-    /// merged by check.
+    /// The reports from the probe thread. If the queue is full, the thread buffers further reports
+    /// and merges those of the same check.
     pub(crate) reports: ArrayQueue<Report>,
     pub(crate) wake: WakeFd,
     /// The number of seconds by which this host's wall clock is ahead of the true time.
@@ -90,8 +92,8 @@ pub(crate) struct ThreadHealth {
     /// The total time by which overload has delayed the schedule, in microseconds. See
     /// [`Engine::schedule_delay`](watchfire_probe_core::Engine::schedule_delay).
     pub(crate) schedule_delay_us: AtomicU64,
-    /// Whether most of the thread's probes failed for local reasons and it has not been retried
-    /// yet.
+    /// Whether the thread is unhealthy because most of its probes ended in local errors. The flag
+    /// is cleared when the thread recovers or its retry delay expires.
     pub(crate) is_failing: AtomicBool,
     /// Whether the thread has exited, either normally or because of an error.
     pub(crate) ended: AtomicBool,

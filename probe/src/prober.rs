@@ -191,8 +191,9 @@ impl Prober {
         self.rate_limiters.set_min_intervals(crowds);
     }
 
-    /// Sets whether checks whose verdict is in doubt are probed at their `fast_interval`. The
-    /// default is `true`. Each thread applies the setting in its next loop iteration.
+    /// Sets whether a check uses its `fast_interval` while its verdict is Unknown or its last
+    /// outcome contradicts the verdict. The default is `true`. Each thread applies the setting in
+    /// its next loop iteration.
     #[doc(alias = "set_fast_interval_enabled")]
     pub fn set_hurry(&mut self, use_fast_interval: bool) {
         for handle in &self.threads {

@@ -116,7 +116,7 @@ pub(crate) fn start_threads(
     })
 }
 
-/// The driver to run on, and the kernel features that it can use.
+/// The selected I/O driver, and the kernel features that it can use.
 pub(crate) struct BackendChoice {
     backend: Backend,
     /// The reason why io_uring is not used, if the options allowed it and it was unavailable.

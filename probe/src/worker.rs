@@ -35,10 +35,10 @@ pub(crate) struct Worker<'a, D> {
     mailbox: &'a Mailbox,
     waker: Waker,
     actions: Vec<SocketAction>,
-    /// Reports to send before the engine's: those that did not fit into the mailbox, and those that
-    /// the worker created itself.
+    /// The reports that did not fit into the mailbox, and the reports that the worker created
+    /// itself. They are sent before any new report from the engine.
     held: VecDeque<Report>,
-    /// The number of the last request to publish statistics that was served.
+    /// The sequence number of the last statistics request that this thread has served.
     served: u64,
     /// The time at which the statistics are next published.
     publish_at: Time,

@@ -44,7 +44,7 @@ impl Limits {
     }
 }
 
-/// The probe rate that one check demands of a destination.
+/// The load that one check puts on a destination address, as input for rate limiting.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
     /// The address that the check probes.
@@ -110,8 +110,8 @@ impl Crowds {
         gap.copied().unwrap_or_default()
     }
 
-    /// Returns the minimum interval that both limits together impose on the checks of `tenant` at
-    /// `addr`, or zero if they are not throttled.
+    /// Returns the minimum probe interval that the per-address and per-prefix rate limits impose on
+    /// the checks of `tenant` at `addr`, or zero if these checks are not throttled.
     #[doc(alias = "min_interval")]
     #[must_use]
     pub fn gap(&self, addr: IpAddr, tenant: Tenant) -> Duration {

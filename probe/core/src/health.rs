@@ -144,7 +144,8 @@ impl Health {
         matches!(self.verdict, Verdict::Unknown) || self.contrary() > 0
     }
 
-    /// Returns `true` if the next outcome can cause a [notable](Transition::is_news) transition.
+    /// Returns `true` if the next outcome can change the verdict, other than from Unknown to Up
+    /// (see [`Transition::is_news`]).
     #[doc(alias = "may_transition")]
     #[must_use]
     pub fn may_turn(&self) -> bool {

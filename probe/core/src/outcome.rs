@@ -24,8 +24,9 @@ impl Outcome {
         }
     }
 
-    /// Turns a timeout that a full conntrack table on this host can cause into "not measured".
-    /// The kernel never evicts the entry of a connection on which a response has begun.
+    /// Converts a timeout into "not measured" if a full conntrack table on this host could have
+    /// caused it. A timeout after the response has begun remains a failure, because the kernel
+    /// never evicts the entry of such a connection.
     pub(crate) const fn excuse_local_loss(self) -> Self {
         match self {
             Self::Fail(

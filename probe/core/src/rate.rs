@@ -70,8 +70,8 @@ impl Pace {
     }
 }
 
-/// The priority of a probe: within its check's share, only within its tenant's share, or beyond
-/// both.
+/// The priority of a probe at a destination's rate limiter. It depends on whether the probe is
+/// within its check's fair share of the limit, only within its tenant's share, or beyond both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Priority {
     WithinCheckShare,
@@ -84,12 +84,13 @@ enum Priority {
 pub struct Share {
     pace: Arc<Pace>,
     refilled_at_us: AtomicU64,
-    /// The GCRA timestamp that counts only the probes that were within their check's share.
+    /// The rate limiter state (a GCRA timestamp) for only those probes of the tenant that were
+    /// within their own check's fair share.
     in_share_at_us: AtomicU64,
     /// The number of the tenant's checks at this destination.
     checks: AtomicU32,
-    /// The minimum interval of those checks, in microseconds, as computed by
-    /// [`Crowds`](crate::crowd::Crowds).
+    /// The minimum probe interval of the tenant's checks at this destination, in microseconds, as
+    /// computed by [`Crowds`](crate::crowd::Crowds).
     gap_us: AtomicU64,
 }
 
@@ -120,8 +121,8 @@ impl Share {
     }
 }
 
-/// One check's part of a tenant's [`Share`]. The check counts towards the share until this value is
-/// dropped.
+/// One check's portion of its tenant's [`Share`] of a destination's rate limit. The share is
+/// divided among its checks, and this check counts as one of them until the value is dropped.
 #[derive(Debug)]
 pub struct Cap {
     share: Arc<Share>,
@@ -129,7 +130,7 @@ pub struct Cap {
 }
 
 impl Cap {
-    /// Registers one more check with `share`.
+    /// Creates the rate limit of a new check, and adds that check to the tenant's `share`.
     #[must_use]
     pub fn new(share: Arc<Share>) -> Self {
         if share.checks.fetch_add(1, Ordering::Relaxed) == 0 {
@@ -247,15 +248,15 @@ impl Caps {
         Duration::from_micros(gap_us.max().unwrap_or(0))
     }
 
-    /// Loads the shared state of the caps into the CPU cache.
+    /// Loads the state of the check's shared rate limiters into the CPU cache.
     pub(crate) fn prefetch(&self) {
         for cap in self.address.iter().chain(&self.prefix) {
             core::hint::black_box(cap.share.pace.cost_us);
         }
     }
 
-    /// Returns `true` if an unscheduled probe would use only allowance that no share is entitled
-    /// to.
+    /// Returns `true` if the rate limits have room for an unscheduled probe without using capacity
+    /// that belongs to the fair share of any tenant or check.
     pub(crate) fn has_spare_allowance(&self, now: Time) -> bool {
         let has_spare = |cap: &Cap| {
             let pace = &cap.share.pace;
@@ -268,8 +269,8 @@ impl Caps {
         self.gap().is_zero() && self.address.iter().chain(&self.prefix).all(has_spare)
     }
 
-    /// Consumes the allowance for one probe from both limits. Returns `false`, and consumes
-    /// nothing, if either limit refuses.
+    /// Charges one probe to the per-address and per-prefix rate limits. Returns `false`, and
+    /// charges nothing, if either limit rejects the probe.
     #[must_use]
     pub fn take(&mut self, now: Time) -> bool {
         let address = match &mut self.address {

@@ -16,15 +16,17 @@ use crate::check::CheckSpec;
 use crate::health::Health;
 use crate::limits::{BUSY_BATCH_SIZE, BUSY_GRID_US, GATHERED, GRIDS_US, SLEW_PARTS};
 
-/// Maps monotonic time to the wall clock as it was sampled at the start.
+/// Computes the due times of checks. Each check has a phase, which is a fixed offset within its
+/// interval on the wall clock. The wall clock is sampled once, and all later times are monotonic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
     /// The wall clock minus the monotonic clock, in microseconds, modulo 2^64.
     offset_us: u64,
-    /// The granularity to which phases are rounded down, in microseconds. 1 disables rounding.
+    /// The granularity to which due times are rounded down so that probes start in batches, in
+    /// microseconds. A value of 1 disables rounding.
     grid_us: u64,
-    /// The offset of the grid, in microseconds, which keeps different servers from starting their
-    /// batches at the same instant.
+    /// The offset of the instants to which due times are rounded, in microseconds. It keeps
+    /// different servers from starting their batches of probes at the same instant.
     shift_us: u64,
 }
 
@@ -37,12 +39,12 @@ pub struct NextDue {
     pub skipped: u64,
 }
 
-/// The divisor of an interval that gives the minimum distance between two due times. A check that
-/// returns to its phase therefore waits between 1/8 and 9/8 of its interval.
+/// Two due times of a check are at least its interval divided by this number apart. A check that
+/// realigns with its regular schedule therefore waits between 1/8 and 9/8 of its interval.
 const MIN_GAP_DIVISOR: u64 = 8;
 
-/// The divisor of an interval that gives the maximum rounding error of its due times, if the
-/// interval is not a multiple of any grid.
+/// Limits the rounding of due times for batching to the check's interval divided by this number.
+/// The limit applies if the interval is not a multiple of any batching granularity.
 const ROUNDING_DIVISOR: u64 = 16;
 const _: () = assert!(ROUNDING_DIVISOR > MIN_GAP_DIVISOR);
 
@@ -58,15 +60,19 @@ impl Schedule {
         }
     }
 
-    /// Returns this schedule with its batching grid offset by `shift_us` microseconds.
+    /// Returns a copy of this schedule in which the instants at which batches of probes start are
+    /// offset by `shift_us` microseconds.
     #[must_use]
     pub const fn shifted(self, shift_us: u64) -> Self {
         Self { shift_us, ..self }
     }
 
-    /// Selects the batching grid for a total rate of `per_1000_s` probes per 1,000 seconds. About
-    /// [`GATHERED`] probes start together, or more on a busy thread, unless even the coarsest grid
-    /// gives fewer. A new grid can shift a check's phase from one due time to the next.
+    /// Selects the granularity to which due times are rounded, so that probes start in batches.
+    /// `per_1000_s` is the thread's total number of probes per 1,000 seconds.
+    ///
+    /// A batch has about [`GATHERED`] probes. It has more on a busy thread, and fewer if the rate
+    /// is too low for even the coarsest granularity. A change of granularity can shift a check's
+    /// next due time.
     #[doc(alias = "set_batching_rate")]
     pub fn gather(&mut self, per_1000_s: u64) {
         let time_of_us = |starts: u64| starts * 1_000_000_000 / per_1000_s.max(1);
@@ -98,8 +104,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the first time at or after `from` that matches the phase of `check` within
-    /// `interval`.
+    /// Returns the first time at or after `from` that matches the phase of `check`, which is its
+    /// fixed offset within `interval`.
     #[must_use]
     pub fn first(&self, check: CheckId, interval: Duration, from: Time) -> Time {
         let step = clamped_micros(interval);
@@ -131,8 +137,8 @@ impl Schedule {
     }
 
     /// Returns the first due time after both `due` and `now`, and counts the due times that it
-    /// skips. If `align` is set, the result matches the check's phase within `step`. Otherwise, it
-    /// is a multiple of `step` after `due`.
+    /// skips. If `align` is set, the result matches the check's phase (its fixed offset within the
+    /// interval `step`). Otherwise, it is a multiple of `step` after `due`.
     #[must_use]
     pub fn next(
         &self,
@@ -159,8 +165,9 @@ impl Schedule {
         NextDue::first_after(now, next, step_us)
     }
 
-    /// Works like an aligned [`next`](Self::next), but approaches the check's phase by at most
-    /// one part in [`SLEW_PARTS`] of `step`.
+    /// Returns the next due time like [`next`](Self::next), but realigns the check with its regular
+    /// schedule gradually. Each call corrects the due time by at most `step` divided by
+    /// [`SLEW_PARTS`].
     pub(crate) fn next_due_slewed(
         &self,
         check: CheckId,
@@ -177,7 +184,7 @@ impl Schedule {
         )
     }
 
-    /// Records that the schedule clock has fallen behind the wall clock by a further `by`.
+    /// Records that overload has delayed the whole schedule by the additional time `by`.
     pub(crate) fn add_clock_delay(&mut self, by: Duration) {
         let by_us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         self.offset_us = self.offset_us.wrapping_add(by_us);
@@ -195,9 +202,9 @@ impl NextDue {
     }
 }
 
-/// Returns the interval that applies to a check in the state `health`, and whether it is the base
-/// interval, which is aligned to the check's phase. If `hurry` is `false`, the fast interval is not
-/// used.
+/// Returns the probe interval for a check in the state `health`, and whether that is the base
+/// interval. Only probes at the base interval are aligned to a fixed offset. If `hurry` is `false`,
+/// the check's `fast_interval` is not used.
 #[doc(alias = "current_interval")]
 #[must_use]
 pub fn step(spec: &CheckSpec, health: &Health, hurry: bool) -> (Duration, bool) {

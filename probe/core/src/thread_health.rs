@@ -16,9 +16,11 @@ use crate::outcome::Outcome;
 #[derive(Clone, Copy, Debug)]
 pub struct Sickness {
     is_unhealthy: bool,
-    /// The time of the last observed failure while unhealthy, or of the recovery while healthy.
+    /// If the thread is unhealthy, the time at which it was last observed to fail. Otherwise, the
+    /// time at which it became healthy.
     since: Time,
-    /// The time after which an unhealthy thread with too few outcomes counts as healthy again.
+    /// The time after which an unhealthy thread counts as healthy again if it runs too few probes
+    /// to be evaluated.
     retry_delay: Duration,
     /// Whether the thread has ever been unhealthy.
     was_unhealthy: bool,
@@ -75,9 +77,9 @@ impl Sickness {
 /// Returns `true` if `outcome` is a local error that affects the whole thread, regardless of the
 /// destination.
 ///
-/// Late probes and probes that exceeded their tenant's share of the slots do not count. A member
-/// already hands over a check that it cannot measure for long, and the POP must keep probing even
-/// if all members are late.
+/// Probes that were late, or that exceeded their tenant's share of the concurrency slots, do not
+/// count. A member already hands over any check that stays unmeasured for a long time, and the POP
+/// must keep probing even if all members are late.
 #[doc(alias = "is_local_error")]
 #[must_use]
 pub const fn is_ours(outcome: Outcome) -> bool {

@@ -42,10 +42,11 @@ use io_uring::types::{DestinationSlot, Fixed};
 use io_uring::{CompletionQueue, IoUring, SubmissionQueue, Submitter, opcode};
 use nix::time::{ClockId, clock_gettime};
 
-/// The maximum number of chains in flight. A larger request is clamped to this value.
+/// The maximum number of concurrent chains of linked `io_uring` operations, each of which imitates
+/// one probe. A larger `in_flight` setting is clamped to this value.
 pub const IN_FLIGHT_MAX: usize = 4_096;
 
-/// The kind of probe that each chain of linked operations imitates.
+/// The kind of probe that each chain of linked `io_uring` operations imitates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FloorKind {
     /// A half-open TCP probe (SYN, SYN-ACK, RST). The chain creates a socket, disables quick ACKs,
@@ -55,16 +56,17 @@ pub enum FloorKind {
     Http,
 }
 
-/// The settings of a baseline run.
+/// The settings of a baseline benchmark, which imitates probes with minimal chains of linked
+/// `io_uring` operations.
 #[derive(Clone, Copy, Debug)]
 pub struct FloorOptions<'a> {
-    /// The kind of probe that each chain imitates.
+    /// The kind of probe that the benchmark imitates.
     pub kind: FloorKind,
     /// The addresses to connect to, in round-robin order. The list must not be empty.
     pub targets: &'a [SocketAddrV4],
-    /// The number of concurrent chains, at most [`IN_FLIGHT_MAX`].
+    /// The number of concurrent imitated probes, at most [`IN_FLIGHT_MAX`].
     pub in_flight: usize,
-    /// The time during which new chains are started.
+    /// The time during which the benchmark starts new probes.
     pub duration: Duration,
     /// The complete request that a [`FloorKind::Http`] chain sends.
     pub request: &'a [u8],
@@ -73,7 +75,7 @@ pub struct FloorOptions<'a> {
 /// The results of a baseline run.
 #[derive(Clone, Copy, Debug)]
 pub struct FloorReport {
-    /// The number of chains that finished.
+    /// The number of imitated probes that finished.
     pub probes: u64,
     /// The number of operations that failed. A run with failures is not a valid baseline.
     pub failed: u64,
@@ -83,8 +85,8 @@ pub struct FloorReport {
     pub wall_us: u64,
 }
 
-/// Runs chains on the calling thread until `options.duration` has elapsed and all chains have
-/// finished.
+/// Runs the baseline benchmark on the calling thread, until `options.duration` has elapsed and all
+/// imitated probes have finished.
 ///
 /// # Errors
 ///
@@ -118,7 +120,8 @@ pub fn run(options: &FloorOptions<'_>) -> io::Result<FloorReport> {
     result
 }
 
-/// The parts of a ring. As in the probe engine, system calls use the ring's registered descriptor.
+/// The submitter, submission queue and completion queue of an `io_uring` instance. The submitter
+/// uses a registered ring descriptor for its system calls, as the probe engine does.
 struct RingParts<'a> {
     submitter: Submitter<'a>,
     queue: SubmissionQueue<'a>,
@@ -199,7 +202,7 @@ pub fn thread_cpu_us() -> u64 {
     time.tv_sec() as u64 * 1_000_000 + time.tv_nsec() as u64 / 1_000
 }
 
-/// The number of operations in a chain of either kind.
+/// The number of linked `io_uring` operations that imitate one TCP or HTTP probe.
 const LINKS: usize = 5;
 const RECEIVE_BYTES: usize = 4_096;
 /// `IORING_RECVSEND_POLL_FIRST`, which makes the kernel wait for readiness before it tries to

@@ -8,7 +8,8 @@ use watchfire_wire::Time;
 
 use crate::limits::{BATCH_EVENTS_MAX, BATCH_WAIT};
 
-/// Minimum number of events per [`BATCH_WAIT`] at which a pause saves more wake-ups than it adds.
+/// The minimum number of I/O events per [`BATCH_WAIT`] at which sleeping before a poll reduces the
+/// number of thread wake-ups.
 const DENSE_EVENTS: u32 = 2;
 
 /// Tracks the recent activity of one driver, to decide whether to batch its I/O events.

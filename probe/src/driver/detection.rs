@@ -40,7 +40,8 @@ pub(crate) fn detect_socket_features(features: &mut Features, port_range: Option
     });
 }
 
-/// Tests the features of io_uring. Consumes `ring`, because a trial can leave an operation pending.
+/// Tests which `io_uring` features the kernel supports, and records the results in `features`.
+/// Consumes `ring`, because a test can leave an operation pending.
 pub(crate) fn detect_ring_features(features: &mut Features, mut ring: IoUring) {
     features.detect(Feature::RingSocketOptions, || {
         let tcp = new_socket(SocketMode::Full)?;

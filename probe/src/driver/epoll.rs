@@ -74,8 +74,9 @@ pub(crate) struct EpollDriver<'a> {
 /// A socket that is registered with epoll.
 struct RegisteredSocket {
     socket: Socket,
-    /// The token is unique because a closed socket can still deliver events while another process
-    /// holds a copy of its descriptor, as a child does between `fork` and `exec`.
+    /// The socket's epoll token. Each socket gets a unique token, because a closed socket can still
+    /// deliver events while another process holds a copy of its descriptor, as a child does between
+    /// `fork` and `exec`.
     token: Token,
 }
 
@@ -99,10 +100,10 @@ struct SlotState {
     /// Whether the socket may return to the pool after the probe.
     can_reuse: bool,
     addr: Option<SocketAddr>,
-    /// The index of the socket's source address in its plan. It is out of bounds if the socket is
-    /// not bound to a source address.
+    /// The index of the socket's source address in its `SocketPlan`. It is out of bounds if the
+    /// socket is not bound to a source address.
     source: usize,
-    /// The socket plan for the check's own egress settings, if it has any.
+    /// The socket options and source addresses for the check's own egress settings, if it has any.
     custom_plan: Option<Arc<SocketPlan>>,
 }
 
@@ -253,8 +254,8 @@ impl<'a> EpollDriver<'a> {
         }
     }
 
-    /// Returns the phase and error number to report for a failure on `slot`. The phase is
-    /// [`During::Route`] if local routing caused the failure.
+    /// Returns the failed step (`During`) and the error number to report for a failure on `slot`.
+    /// The step is [`During::Route`] if local routing caused the failure.
     fn classify_failure(&self, slot: Slot, during: During, errno: i32) -> (During, i32) {
         let state = &self.slots[slot as usize];
         let Some(addr) = state.addr else {

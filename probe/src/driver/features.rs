@@ -11,16 +11,16 @@ const DISABLE_VARIABLE: &str = "WATCHFIRE_DISABLE_FEATURES";
 /// An optional kernel feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
-    /// The ring creates sockets as direct descriptors, and releases them as soon as they are
+    /// `io_uring` can create sockets as direct descriptors, and releases them as soon as they are
     /// closed.
     DirectDescriptors,
-    /// The ring sets options on TCP and UDP sockets.
+    /// `io_uring` can set options on TCP and UDP sockets.
     RingSocketOptions,
-    /// The ring binds sockets.
+    /// `io_uring` can bind sockets.
     RingBind,
-    /// The ring sets options on ping sockets.
+    /// `io_uring` can set options on ping sockets.
     RingPingOptions,
-    /// The ring has a minimum wait time, during which completions accumulate.
+    /// `io_uring` supports a minimum wait time, during which completions accumulate.
     BatchWait,
     /// `connect(AF_UNSPEC)` resets a TCP socket, which can then connect again.
     SocketReuse,

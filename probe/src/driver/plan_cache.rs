@@ -11,7 +11,8 @@ use super::ports::Ports;
 use super::socket::{SocketPlan, SocketPlans};
 use crate::limits::{CACHED_EGRESSES_MAX, PLANS_PER_EGRESS};
 
-/// One probe thread's cache of socket plans, keyed by egress settings and socket variant.
+/// One probe thread's cache of `SocketPlan`s (socket options and source addresses), keyed by egress
+/// settings and socket variant.
 #[derive(Default)]
 pub(crate) struct PlanCache(HashMap<Egress, HashMap<SocketVariant, Arc<SocketPlan>>>);
 

@@ -19,7 +19,7 @@ pub(super) struct SocketPool<S> {
     len: usize,
     /// Maximum number of sockets, idle or in use.
     capacity: usize,
-    /// The class from which a socket was evicted most recently. Classes are evicted in rotation.
+    /// The class of the most recently evicted socket. Evictions rotate through the socket classes.
     last_evicted: SocketClass,
 }
 
@@ -38,7 +38,8 @@ impl<S> SocketPool<S> {
         self.len < POOLED_SOCKETS_MAX
     }
 
-    /// Adds a disconnected socket. The caller has checked [`has_room`](Self::has_room).
+    /// Adds a disconnected socket to the pool. The caller must first check
+    /// [`has_room`](Self::has_room).
     pub(super) fn insert(&mut self, class: SocketClass, socket: S) {
         if self.idle.len() > 2 * POOLED_SOCKETS_MAX {
             self.idle.retain(|_, sockets| !sockets.is_empty());

@@ -16,9 +16,9 @@ use watchfire_probe_core::engine::{During, SocketMode};
 
 use super::socket::{self, Sockaddr, SocketPlan};
 
-/// Returns the phase and error number to report for a failed operation on a socket to `addr`. The
-/// phase is [`During::Route`] if local routing caused the failure. Otherwise, `during` and `errno`
-/// are returned unchanged.
+/// Returns the failed step (`During`) and the error number to report for a failed operation on a
+/// socket to `addr`. The step is [`During::Route`] if local routing caused the failure. Otherwise,
+/// `during` and `errno` are returned unchanged.
 pub(crate) fn classify_failure(
     during: During,
     errno: i32,

@@ -191,7 +191,8 @@ impl SocketPlan {
     }
 }
 
-/// The default socket plans of a prober, one for each socket mode and address family.
+/// The default socket configurations (`SocketPlan`s) of a prober, one for each socket mode and
+/// address family.
 #[derive(Debug)]
 pub(crate) struct SocketPlans {
     options: Options,

@@ -71,7 +71,8 @@ impl UringDriver<'_> {
         Ok(())
     }
 
-    /// Returns whether the ring can perform every step of `plan`.
+    /// Returns whether `io_uring` can perform all of the socket setup in `plan`, so that the socket
+    /// needs no regular file descriptor.
     fn can_use_direct_descriptor(&self, plan: &SocketPlan, socket_mode: SocketMode) -> bool {
         let features = self.plans.features();
         features.is_available(Feature::DirectDescriptors)

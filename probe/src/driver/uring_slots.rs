@@ -49,8 +49,9 @@ pub(super) struct SlotState {
     pub(super) socket_mode: SocketMode,
     /// Whether the slot has a descriptor that must be closed.
     pub(super) open: bool,
-    /// Whether an operation has failed. If the opening chain ends in a close or disconnect, that
-    /// completion still arrives.
+    /// Whether an operation on this slot has failed. If the linked operations that open the
+    /// connection end in a close or disconnect, the completion of that last operation still
+    /// arrives.
     pub(super) failed: bool,
     /// Whether the socket can be reused after it is disconnected.
     pub(super) can_reuse: bool,
@@ -63,8 +64,8 @@ pub(super) struct SlotState {
     /// The socket plan that replaces the default plan for this check, if any. It is held until the
     /// slot is opened again, because the kernel reads option values from it.
     pub(super) custom_plan: Option<Arc<SocketPlan>>,
-    /// The index of the socket's source address in its plan. It is out of bounds if the socket is
-    /// not bound to a source address.
+    /// The index of the socket's source address in its `SocketPlan`. It is out of bounds if the
+    /// socket is not bound to a source address.
     pub(super) source: usize,
     /// Whether the receive in progress was started before the current request was sent.
     pub(super) watching: bool,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Addresses {
-    /// One address at a time. The agent tries the others before it reports Down.
+    /// One address is probed at a time. The agent tries the other addresses before it reports Down.
     #[default]
     First,
     /// Every listed address is probed, and the check is Up if all of them pass. The addresses do
@@ -17,8 +17,9 @@ pub enum Addresses {
     /// Every listed address is probed, and the check is Up if at least one passes. The addresses do
     /// not affect the check id.
     Any(Arc<[SocketAddr]>),
-    /// One fixed address of an `All` or `Any` check. The target is part of the check id. The number
-    /// identifies the parent's variant, so that two parent checks never share a part.
+    /// The check probes one fixed address on behalf of a parent `All` or `Any` check, and that
+    /// address is part of the check id. The number identifies the parent's variant, so that an
+    /// `All` and an `Any` parent never share a per-address check.
     This(u8),
 }
 

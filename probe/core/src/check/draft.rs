@@ -28,7 +28,7 @@ pub struct CheckDraft {
     pub target: SocketAddr,
     /// The origin's DNS name, or `None` if the origin is configured by IP address.
     pub name: Option<HostName>,
-    /// The selection of the name's addresses that are probed.
+    /// The setting that selects which of the host name's resolved addresses are probed.
     pub addresses: Addresses,
     /// The protocol of the probes, with its settings.
     pub kind: Kind,
@@ -155,7 +155,8 @@ impl CheckDraft {
         })
     }
 
-    /// Returns whether the addresses, or the trust in the name, differ from those of `before`.
+    /// Returns whether the check's addresses or host name differ from those of `before`. A change
+    /// in whether the name is trusted (configured by the operator) also counts.
     #[must_use]
     pub fn has_moved(&self, before: &Self) -> bool {
         self.target != before.target

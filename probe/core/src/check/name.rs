@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::keys::KeyError;
 use crate::limits::{LABEL_BYTES, NAME_BYTES};
 
-/// A host or service name as it was written, in lower case. A trailing dot is preserved; it
-/// exempts the name from the search list.
+/// A DNS host name or SRV name, in lower case. A trailing dot is preserved, because it exempts the
+/// name from the resolver's search list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostName(Parts);
 
@@ -24,7 +24,8 @@ impl HostName {
     ///
     /// # Errors
     ///
-    /// Returns the cause and the remedy, for the key `address`.
+    /// Fails if `text` is not a valid host name. The error refers to the configuration key
+    /// `address`.
     pub fn parse(text: &str) -> Result<Self, KeyError> {
         let error = |what: String, hint: &str| Err(KeyError::new("address", what, hint));
         if !text.is_ascii() {
@@ -85,7 +86,8 @@ impl HostName {
     ///
     /// # Errors
     ///
-    /// Returns the cause and the remedy, for the key `address`.
+    /// Fails if `text` includes a port or is not a valid DNS name. The error refers to the
+    /// configuration key `address`.
     pub fn parse_service(text: &str) -> Result<Self, KeyError> {
         if text.contains(':') {
             return Err(KeyError::new(
@@ -116,8 +118,9 @@ impl HostName {
         self.0.is_service.then(|| domain().unwrap_or(&self.0.text))
     }
 
-    /// Returns the same name, marked as configured by the operator or by a tenant. The mark
-    /// selects whether the hosts file and the search list apply. It is not part of a check's id.
+    /// Returns a copy of the name that is marked as trusted (configured by the operator) or
+    /// untrusted (configured by a tenant). The mark determines whether name resolution uses the
+    /// hosts file and the DNS search list. It does not affect a check's id.
     #[must_use]
     pub fn with_trust(&self, is_trusted: bool) -> Self {
         Self(Parts {
@@ -138,8 +141,10 @@ impl HostName {
         &self.0.text
     }
 
-    /// Returns the form that check ids and the state directory use. A leading underscore denotes
-    /// a service, and a prefix marks the exceptions.
+    /// Returns the string that represents this name in check ids and in the state directory.
+    ///
+    /// A leading underscore denotes an SRV name. An SRV name without one gets the prefix `srv:`,
+    /// and a host name with one gets the prefix `host:`.
     #[must_use]
     pub fn to_key(&self) -> Cow<'_, str> {
         match (self.0.is_service, self.0.text.starts_with('_')) {

@@ -19,11 +19,11 @@ const TARGET_V4: u8 = 1;
 const TARGET_V6: u8 = 2;
 const NAME: u8 = 4;
 const NAME_IS_TRUSTED: u8 = 8;
-/// The flags for the `Host` header, the path and the TLS server name, in the order of
-/// [`varying_texts`].
+/// The flag bits that mark a packed check as having its own `Host` header, path and TLS server
+/// name, in the order of [`varying_texts`].
 const TEXTS: [u8; 3] = [16, 32, 64];
 
-/// Terminates a text. UTF-8 never contains this byte.
+/// The byte that terminates a string in a packed check. UTF-8 never contains this byte.
 const END_OF_TEXT: u8 = 0xff;
 
 /// A check in compact form, created by a [`CheckPacker`].
@@ -52,8 +52,9 @@ impl PackedCheck {
         &self.template
     }
 
-    /// Returns the input for [`CheckSpec::with_difference`]. The encoding may change in any
-    /// version, so it must not be persisted.
+    /// Returns the encoded values in which this check differs from its template, for
+    /// [`CheckSpec::with_difference`]. The encoding may change in any version, so it must not be
+    /// persisted.
     #[must_use]
     pub fn difference(&self) -> &[u8] {
         &self.difference
@@ -61,7 +62,8 @@ impl PackedCheck {
 }
 
 impl From<Arc<CheckSpec>> for PackedCheck {
-    /// Uses `spec` as its own template, which suits a check that stays in memory anyway.
+    /// Packs `spec` with itself as the template. This suits a check whose full form stays in memory
+    /// anyway.
     fn from(spec: Arc<CheckSpec>) -> Self {
         Self {
             template: spec,
@@ -85,10 +87,11 @@ impl CheckSpec {
     }
 }
 
-/// Packs checks. The first check with given settings becomes the template for later ones.
+/// Stores checks compactly, as a shared template plus the values that differ from it. The first
+/// check with a given set of settings becomes the template for later checks with those settings.
 #[derive(Debug, Default)]
 pub struct CheckPacker {
-    /// Templates by the hash of their settings.
+    /// The template checks, keyed by the hash of their shared settings.
     templates: WeakCache<u64, CheckSpec>,
 }
 

@@ -46,8 +46,9 @@ impl CheckSpec {
         self.0.clone()
     }
 
-    /// Returns one fixed-address check for each address of an `All` or `Any` check. These parts are
-    /// probed in place of the check, and each has its own id.
+    /// Splits a check that probes several addresses (`Addresses::All` or `Addresses::Any`) into one
+    /// check per address. These checks are probed in place of the original, and each has its own
+    /// id.
     pub fn parts(&self) -> impl Iterator<Item = Self> + '_ {
         self.0.per_address_drafts().map(Self)
     }

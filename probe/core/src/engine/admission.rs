@@ -16,7 +16,8 @@ use super::timetable::Due;
 use crate::limits::{BACKLOG_MAX, STARTS_PER_TURN, TLS_START_WEIGHT};
 
 impl Dispatcher {
-    /// Starts the checks that have waited for a slot, and then a batch of the backlog.
+    /// Starts the probes that have waited for a concurrency slot, and then a batch of the other due
+    /// probes.
     pub(super) fn start_due_probes(&mut self, now: Time) {
         let mut fired = core::mem::take(&mut self.fired);
         self.slot_waits.fire_expired(now, |index| fired.push(index));
@@ -38,8 +39,8 @@ impl Dispatcher {
         self.start_round_robin(now);
     }
 
-    /// Returns when [`start_due_probes`](Self::start_due_probes) has work next, unless a slot is
-    /// freed earlier.
+    /// Returns the time at which [`start_due_probes`](Self::start_due_probes) must next be called,
+    /// assuming that no concurrency slot is freed before then.
     pub(super) fn next_start_time(&self) -> Option<Time> {
         let due = self.timetable.next_wakeup(!self.lacks_slots());
         due.into_iter().chain(self.slot_waits.next_deadline()).min()
@@ -49,8 +50,9 @@ impl Dispatcher {
         self.slots.shares.is_exhausted(self.slots.free_count())
     }
 
-    /// Returns whether the backlog is waiting behind this check for a free slot. Such a wait stops
-    /// the schedule clock, so it delays the probe instead of skipping it.
+    /// Returns whether other due checks are queued behind the check at `index` while it waits for a
+    /// concurrency slot. Such a wait pauses the whole schedule, so the check's probe is delayed
+    /// instead of skipped.
     fn is_holding_backlog(&self, index: u32) -> bool {
         let flags = self.entries[index].flags;
         self.lacks_slots()
@@ -58,8 +60,9 @@ impl Dispatcher {
             && !flags.contains_any(CheckFlags::SLOW | CheckFlags::SECOND_OPINION)
     }
 
-    /// Loads what the next batch needs into the CPU cache. With many checks, each start would
-    /// otherwise wait for a chain of cache misses; here the misses of all starts overlap.
+    /// Loads the state of the next batch of due checks into the CPU cache, so that their cache
+    /// misses overlap. With many checks, each probe start would otherwise wait for several misses
+    /// in sequence.
     fn prefetch_batch(&self) {
         let batch = self.timetable.iter_backlog().take(STARTS_PER_TURN as usize);
         let entries = batch.map(|index| &self.entries[index]);
@@ -147,8 +150,8 @@ impl Dispatcher {
         }
     }
 
-    /// Fills the free slots from the round-robin queue, which only benchmarks use. A check that
-    /// rejoins the queue waits for the next turn.
+    /// Starts probes from the round-robin queue of checks until no concurrency slot is free. Only
+    /// benchmarks use this queue. A check that rejoins the queue waits for the next loop iteration.
     fn start_round_robin(&mut self, now: Time) {
         for _ in 0..self.timetable.round_robin_len() {
             let Some(index) = self.timetable.peek_round_robin() else {
@@ -169,7 +172,7 @@ impl Dispatcher {
         }
     }
 
-    /// Queues a due check for a slot, up to the time `until`.
+    /// Queues the due check at `index` to wait for a concurrency slot, with the deadline `until`.
     pub(super) fn wait_for_slot(&mut self, index: u32, until: Time) {
         let entry = &mut self.entries[index];
         entry.flags.set(CheckFlags::WAITING);
@@ -180,7 +183,8 @@ impl Dispatcher {
         self.slot_waits.arm(index, until);
     }
 
-    /// Reports the probe of a check that got no slot in time as not measured.
+    /// Ends the wait of a check that got no concurrency slot in time, and reports its probe as not
+    /// measured.
     fn abandon_slot_wait(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
         entry.flags.clear(CheckFlags::WAITING);

@@ -106,7 +106,8 @@ pub struct Start {
 }
 
 impl Default for Start {
-    /// Returns parameters without inherited state, whose first probe waits for the check's phase.
+    /// Returns parameters without inherited state. The first probe waits for the check's phase,
+    /// which is its fixed offset within the interval.
     fn default() -> Self {
         Self {
             generation: 0,
@@ -121,9 +122,9 @@ impl Default for Start {
 pub struct Inherited {
     /// The POP's current verdict.
     pub verdict: Verdict,
-    /// The number of consecutive outcomes that contradict `verdict`, which is known only after a
-    /// graceful handover. If `verdict` is Unknown, this is the number of consecutive equal
-    /// outcomes.
+    /// The number of consecutive probe outcomes that contradict `verdict`. It is known only if the
+    /// previous owner handed the check over gracefully. If `verdict` is Unknown, this is the number
+    /// of consecutive equal outcomes instead.
     pub contrary: u8,
     /// Whether the outcomes that `contrary` counts were passes. Used only if `verdict` is Unknown.
     pub passing: bool,
@@ -148,7 +149,7 @@ pub struct EngineConfig {
     pub pacing: Pacing,
     /// The `User-Agent` header of HTTP checks.
     pub user_agent: String,
-    /// The mapping from monotonic time to the phases of checks.
+    /// The schedule that assigns each check a fixed offset (phase) within its interval.
     pub schedule: Schedule,
     /// The TLS context. If it is `None`, the probes of TLS checks are not measured.
     pub tls: Option<Arc<TlsContext>>,

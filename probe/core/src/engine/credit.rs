@@ -1,17 +1,21 @@
 //! Tracks the time by which a probe's timeout is extended because the probe thread was delayed.
 
-/// The total delay of the probe thread during one probe, which is not held against the origin.
+/// The total time for which the probe thread was delayed during one probe. The probe's timeout is
+/// extended by this time, so that a local delay does not fail the origin.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DelayCredit {
     us: u32,
-    /// The number of the last turn that was counted, so that no turn counts twice.
+    /// The number of the last event loop iteration whose delay was added, so that no delay is added
+    /// twice.
     turn: u32,
     waited: Stalls,
 }
 
-/// The consecutive stalls during which a probe had no events. The thread polled between them, so at
-/// most two can have cost the origin time: one before the request was sent, and the last one, which
-/// may hide the response.
+/// The consecutive stalls of the probe thread during which a probe had no I/O events.
+///
+/// The thread polled between the stalls, so at most two of them can have shortened the origin's
+/// time to respond: one before the request was sent, and the last one, during which the response
+/// may have arrived unnoticed.
 #[derive(Clone, Copy, Debug)]
 struct Stalls {
     last_us: u32,
@@ -43,7 +47,8 @@ impl DelayCredit {
         waited: Stalls::NONE,
     };
 
-    /// Returns an empty credit for the next probe, which still remembers the last counted turn.
+    /// Returns a credit of zero for the next probe. It keeps the number of the last counted loop
+    /// iteration, so that this iteration's delay is not added again.
     pub(super) const fn for_next_probe(self) -> Self {
         Self {
             turn: self.turn,
@@ -51,7 +56,8 @@ impl DelayCredit {
         }
     }
 
-    /// Records that the probe had I/O to handle in `turn`, which was delayed by `late_us`.
+    /// Adds `late_us`, the delay of the loop iteration `turn`, in which the probe had I/O to
+    /// handle.
     #[inline]
     pub(super) const fn add_turn_delay(&mut self, turn: u32, late_us: u32) {
         self.waited = Stalls::NONE;
@@ -61,7 +67,7 @@ impl DelayCredit {
         }
     }
 
-    /// Records that the whole thread stalled for `late_us` before `turn`.
+    /// Records that the probe thread stalled for `late_us` before the loop iteration `turn`.
     pub(super) fn add_stall(&mut self, turn: u32, late_us: u32) {
         if self.turn != turn {
             self.turn = turn;
@@ -76,7 +82,8 @@ impl DelayCredit {
         self.us
     }
 
-    /// Returns the part of the total delay that can have cost the origin time.
+    /// Returns the part of the probe thread's delay that may have shortened the origin's time to
+    /// respond.
     pub(super) const fn origin_lost_us(self) -> u32 {
         self.us.saturating_sub(self.waited.harmless_us)
     }

@@ -27,7 +27,8 @@ use crate::rate::Caps;
 use crate::stats::Stats;
 use crate::wheel::Wheel;
 
-/// The checks of an engine, and everything that their probes need.
+/// Starts an engine's probes and handles their I/O events. It owns the checks, their schedule, the
+/// concurrency slots and the pending reports.
 #[derive(Debug)]
 pub(super) struct Dispatcher {
     pub(super) entries: Entries,
@@ -36,12 +37,13 @@ pub(super) struct Dispatcher {
     pub(super) sessions: Sessions,
     pub(super) reports: ReportQueue,
     pub(super) stats: Stats,
-    /// Probes that started up to this time may have lost packets on this host.
+    /// The time until which this host may drop packets because its conntrack table is full. A probe
+    /// that started by then and times out is not measured.
     pub(super) local_loss_until: Option<Time>,
     nonces: Nonces,
     /// The number of pending second-opinion probes.
     pending_opinions: usize,
-    /// Fires when a check stops waiting for a slot, in monotonic time.
+    /// The deadlines of the checks that wait for a concurrency slot, in monotonic time.
     pub(super) slot_waits: Wheel,
     /// A reusable buffer for the ids of expired timers.
     pub(super) fired: Vec<u32>,
@@ -491,7 +493,7 @@ impl Dispatcher {
         self.stats.skipped += self.timetable.reschedule(index, entry, now);
     }
 
-    /// Accounts for a due probe that was not started.
+    /// Records a not-measured result for a probe that was due but was not started.
     pub(super) fn conclude_unstarted(&mut self, index: u32, unmeasured: Unmeasured, now: Time) {
         self.record_result(index, &ProbeResult::not_started(unmeasured), now);
     }

@@ -23,7 +23,8 @@ const REPORTED_IN_A_ROW: u32 = 8;
 /// The definition and the probing state of one check.
 #[derive(Debug)]
 pub(super) struct RunningCheck {
-    /// The time at which the current or the next probe is due, on the schedule clock.
+    /// The time at which the current or the next probe is due. It is measured on the schedule
+    /// clock, which falls behind the monotonic clock under overload.
     pub(super) due: Time,
     /// The slot of the probe in flight, or `NONE`.
     pub(super) flight: u32,
@@ -31,7 +32,7 @@ pub(super) struct RunningCheck {
     pub(super) parked: u32,
     /// The number of slots that refer to this check, including those that are closing.
     pub(super) slots: u32,
-    /// The index of the check's tenant and address in the fair-share accounting of slots.
+    /// The index under which `SlotShares` tracks this check's combination of tenant and address.
     pub(super) destination: u32,
     pub(super) flags: CheckFlags,
     /// The reason for the last measured outcome.
@@ -133,7 +134,8 @@ impl CheckFlags {
     pub(super) const SLOW: u16 = 512;
     /// A report of the certificate's expiry time is pending.
     pub(super) const CERTIFICATE: u16 = 1_024;
-    /// The check's due time is on its phase, apart from any delay of the schedule clock.
+    /// The check's due time matches its phase (its fixed offset within the interval), apart from
+    /// any delay that overload has added to the whole schedule.
     pub(super) const ON_PHASE: u16 = 2_048;
 
     pub(super) const fn contains(self, flag: u16) -> bool {
@@ -195,8 +197,9 @@ impl RunningCheck {
         }
     }
 
-    /// Returns the time until the next probe, and whether that probe is aligned to the check's
-    /// phase. A destination's rate limit can lengthen the configured interval.
+    /// Returns the interval until the next probe, and whether that probe is aligned to the check's
+    /// phase (its fixed offset within the interval). A destination's rate limit can lengthen the
+    /// configured interval.
     pub(super) fn next_interval(&self, hurry: bool) -> (Duration, bool) {
         let (wanted, align) = step(&self.spec, &self.health, hurry);
         let gap = self.caps.gap();

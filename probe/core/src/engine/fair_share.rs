@@ -30,7 +30,8 @@ pub(super) struct SlotShares {
     /// The tenants that have a waiting check, in round-robin order.
     turns: Queue,
     waiting_tenants: usize,
-    /// The number of waiting checks: quick ones, then slow ones.
+    /// The number of checks that wait for a slot. Index 1 counts those whose last probe was slow,
+    /// and index 0 counts the others.
     waiting: [usize; 2],
     tenant_links: Links,
     destination_links: [Links; 2],
@@ -45,20 +46,23 @@ struct TenantAccount {
     /// The number of slots that the tenant holds, including idle keep-alive connections.
     held: u32,
     parked: u32,
-    /// The round-robin queues of destinations with waiting checks: quick checks, then slow ones.
+    /// The round-robin queues of destinations that have checks waiting for a slot. Index 1 is for
+    /// checks whose last probe was slow, and index 0 is for the others.
     turns: [Queue; 2],
     /// The number of measured outcomes and local errors since the counts were last taken.
     outcomes: u32,
     local_errors: u32,
 }
 
-/// One address of one tenant.
+/// One tenant's checks of one IP address, with the queues in which they wait for a concurrency
+/// slot.
 #[derive(Debug)]
 struct Destination {
     account: u32,
     addr: IpAddr,
     checks: u32,
-    /// The queues of waiting checks: quick ones, then slow ones.
+    /// The queues of checks that wait for a slot. Index 1 is for checks whose last probe was slow,
+    /// and index 0 is for the others.
     waiting: [Queue; 2],
 }
 
@@ -147,15 +151,17 @@ impl SlotShares {
             && (self.by_tenant.len() <= 1 || account.parked < room.saturating_mul(PARKED_SHARE))
     }
 
-    /// Returns `true` if a check may take one of the `free` slots immediately: its tenant is within
-    /// its share and has no waiting check of the same class (`slow` or quick).
+    /// Returns `true` if a check of `destination` may take one of the `free` slots immediately. Its
+    /// tenant must be within its fair share, and must have no waiting check with the same value of
+    /// `slow` (whether the last probe was slow).
     pub(super) fn can_start_now(&self, destination: u32, slow: bool, free: u32) -> bool {
         let destination = &self.destinations[destination as usize];
         let account = &self.tenants[destination.account as usize];
         account.turns[usize::from(slow)].is_empty() && account.may_take_slot(slow, free)
     }
 
-    /// Queues `check`, which must not be waiting, for a slot.
+    /// Adds `check` to the queue of checks that wait for a concurrency slot. It must not already be
+    /// queued.
     pub(super) fn enqueue_waiter(&mut self, destination: u32, slow: bool, check: u32) {
         let class = usize::from(slow);
         let at = &mut self.destinations[destination as usize];
@@ -179,7 +185,8 @@ impl SlotShares {
         self.unlink_if_empty(destination, class);
     }
 
-    /// Unlinks `destination` and its tenant if their last waiting check has just been removed.
+    /// Updates the accounting after a waiting check was dequeued. Removes `destination` and its
+    /// tenant from their round-robin queues if they have no waiting check left.
     fn unlink_if_empty(&mut self, destination: u32, class: usize) {
         self.waiting[class] -= 1;
         let at = &self.destinations[destination as usize];
@@ -226,9 +233,9 @@ impl SlotShares {
         self.waiting[0] + self.waiting[1]
     }
 
-    /// Returns `true` if the thread as a whole is short of slots: a quick check is waiting, and no
-    /// tenant is within its share. A shortage among slow checks or among some tenants must not
-    /// delay the others.
+    /// Returns `true` if the whole thread is short of concurrency slots: a check whose last probe
+    /// was not slow is waiting, and no tenant may take a slot. A shortage that affects only slow
+    /// checks or only some tenants does not count, because it must not delay the other checks.
     pub(super) fn is_exhausted(&self, free: u32) -> bool {
         self.waiting[0] > 0 && (free == 0 || self.waiting_tenants == self.by_tenant.len())
     }

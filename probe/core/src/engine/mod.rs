@@ -178,10 +178,12 @@ impl Engine {
         }
     }
 
-    /// Starts the next probe of a check now, and reports its outcome. The check keeps its phase.
+    /// Starts the next probe of check `id` now, and reports its outcome. Later probes keep their
+    /// usual due times.
     ///
-    /// A probe that is already running or due takes the place of that probe. The request is
-    /// ignored if the probe would compete with scheduled probes for a slot, a rate cap or CPU time.
+    /// If a probe is already running or due, its outcome is reported and no extra probe starts. The
+    /// request is ignored if the probe would compete with scheduled probes for a slot, a rate limit
+    /// or CPU time.
     pub fn expedite(&mut self, id: CheckId, now: Time) {
         if let Some(&index) = self.index.get(&id) {
             self.dispatcher.expedite_probe(index, now);
@@ -290,8 +292,8 @@ impl Engine {
 /// Methods for the I/O driver.
 impl Engine {
     /// Begins one iteration of the driver's loop. `late_us` is the unplanned time for which the
-    /// driver did not poll, because it was busy or was woken late. The actions of the previous turn
-    /// may have started that much later, so the engine extends the affected timeouts.
+    /// driver did not poll, because it was busy or was woken late. The actions of the previous
+    /// iteration may have started that much later, so the engine extends the affected timeouts.
     pub fn begin_turn(&mut self, late_us: u64) {
         self.dispatcher.slots.begin_turn(late_us);
     }
@@ -307,9 +309,9 @@ impl Engine {
         self.advance_from(now, now);
     }
 
-    /// Works like [`advance`](Self::advance) for a driver that took time to handle its events.
-    /// Deadlines pass up to `polled`, when the driver last polled for events. New probes start at
-    /// `now`, so that the time in between does not count as their latency.
+    /// Works like [`advance`](Self::advance) for a driver that took time to handle its events. Only
+    /// deadlines up to `polled`, the time of the driver's last poll, expire. New probes start at
+    /// `now`, so that the time since the poll does not count as their latency.
     pub fn advance_from(&mut self, polled: Time, now: Time) {
         self.dispatcher.expire_probes(polled);
         self.dispatcher.start_due_probes(now);
@@ -321,8 +323,8 @@ impl Engine {
         self.dispatcher.slots.take_actions(into);
     }
 
-    /// Returns when the next turn is needed if no event arrives. That time has already come
-    /// if due checks are left over from this turn.
+    /// Returns the time at which the driver must run its next loop iteration if no I/O event
+    /// arrives. The time is not in the future if some due probes have not been started yet.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Time> {
         let deadline = self.dispatcher.slots.next_deadline();

@@ -350,12 +350,13 @@ impl Probe<'_> {
         }
     }
 
-    /// Decides whether a probe whose deadline has passed has timed out.
+    /// Decides whether to extend the expired deadline of a probe or to end the probe.
     ///
-    /// The timeout is first extended by the thread's own delays, up to a limit at which the probe
-    /// is not measured. A thread that stalls repeatedly must still detect a hanging origin, so it
-    /// uses a higher limit and counts only the delay that can have cost the origin time. A delay of
-    /// the current turn counts only if it is a stall, because all completions were handled first.
+    /// The timeout is extended by this thread's delay. If the extension reaches its limit, the
+    /// probe is not measured. A thread that stalls repeatedly must still detect a hanging origin,
+    /// so it uses a higher limit and counts only the delay that may have shortened the origin's
+    /// time to respond. A delay of the current loop iteration counts only if it is a stall, because
+    /// all completions were handled before the deadlines.
     pub(super) fn on_deadline(&mut self) -> DeadlineResult {
         let flight = &*self.flight;
         let timeout = self.entry.spec.timeout;
@@ -423,9 +424,10 @@ impl Probe<'_> {
         session.is_some_and(|tls| tls.is_handshaking() && has_handshake_fallback(tls))
     }
 
-    /// Selects the fallback for a failed handshake and restarts the probe. The first fallback drops
-    /// the session that was offered for resumption. The last one uses OpenSSL, whose result is
-    /// final and which the check keeps using for a while.
+    /// Restarts the probe after a failed TLS handshake. If the handshake offered a session for
+    /// resumption, the retry is a full handshake. Otherwise, or if the origin requested a
+    /// renegotiation, the retry uses OpenSSL instead of rustls. OpenSSL's result is final, and the
+    /// check keeps using OpenSSL for `TLS_OPENSSL_FALLBACK_PERIOD`.
     fn retry_handshake(&mut self) -> ProbeAction {
         let tls = self.flight.tls.as_ref();
         let offered =
@@ -461,7 +463,8 @@ impl Probe<'_> {
 
 /// The final result of one probe.
 pub(super) struct ProbeResult {
-    /// The outcome, after failures that a local delay may have caused are discounted.
+    /// The outcome of the probe. A failure that a delay of this thread may have caused appears as
+    /// not measured.
     pub(super) outcome: Outcome,
     pub(super) phases: Phases,
     /// Whether the response requests an immediate Down verdict.
@@ -550,7 +553,8 @@ impl ResponseTap<'_> {
     }
 }
 
-/// Combines two consecutive results of an exchange. A pending `Send` survives a later `More`.
+/// Combines two consecutive results of a protocol exchange. Returns `after`, unless it is `More`
+/// and would discard a pending `Send`.
 const fn merge_next(before: Next, after: Next) -> Next {
     match (before, after) {
         (Next::Send, Next::More) => Next::Send,

@@ -5,7 +5,7 @@
 
 use super::boundary::NONE;
 
-/// The two ends of one queue.
+/// The head and tail of a doubly linked FIFO queue of indexes, whose links are stored in `Links`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Queue {
     head: u32,
@@ -29,7 +29,7 @@ impl Default for Queue {
     }
 }
 
-/// The neighbours of every queued index.
+/// The links of a set of doubly linked queues: the previous and next element of every queued index.
 #[derive(Debug, Default)]
 pub(super) struct Links(Vec<Link>);
 

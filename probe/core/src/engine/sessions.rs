@@ -21,8 +21,8 @@ impl Sessions {
         }
     }
 
-    /// Starts a handshake for `entry`. If `is_recorded` is set, the session also records a chain
-    /// that fails verification.
+    /// Starts a TLS handshake for the check `entry`. If `is_recorded` is set, the session also
+    /// captures a certificate chain that fails verification.
     pub(super) fn start_handshake(
         &mut self,
         entry: &mut RunningCheck,
@@ -43,8 +43,8 @@ impl Sessions {
         client.connect(tls, entry.spec.kind.required_alpn(), memory, now)
     }
 
-    /// Returns whether the connection of `entry` may stay open. It must be closed when a full
-    /// handshake is due.
+    /// Returns whether the check `entry` may keep its connection open. The connection must be
+    /// closed when the check's periodic full TLS handshake is due.
     #[inline]
     pub(super) fn may_keep_alive(&self, entry: &RunningCheck, now: Time) -> bool {
         match (&entry.tls, &self.client) {
@@ -58,7 +58,8 @@ impl Sessions {
         entry.tls = None;
     }
 
-    /// Uses `context` for all later handshakes, and discards the cached verifications.
+    /// Uses `context` for all later TLS handshakes, and discards the cached results of certificate
+    /// verification.
     pub(super) fn set_context(&mut self, context: Arc<TlsContext>) {
         self.client = Some(TlsClient::new(context));
     }

@@ -13,7 +13,7 @@ use super::turn::Turn;
 use crate::limits::{PARKED_PERCENT, SLOTS};
 use crate::wheel::Wheel;
 
-/// All slots of one engine.
+/// The pool of one engine's concurrency slots, each of which holds at most one connection.
 #[derive(Debug)]
 pub(super) struct Slots {
     flights: Vec<Flight>,
@@ -206,13 +206,14 @@ impl Slots {
         self.deadlines.next_deadline()
     }
 
-    /// Begins a turn of the driver that was delayed by `late_us`, and credits the affected probes.
+    /// Begins an iteration of the driver's loop that was delayed by `late_us`, and extends the
+    /// timeouts of the affected probes by that delay.
     pub(super) fn begin_turn(&mut self, late_us: u64) {
         self.turn.begin_turn(late_us, &mut self.flights);
     }
 
-    /// Credits the current turn's delay to the probe on `slot`, which has an event, and returns its
-    /// state.
+    /// Extends the timeout of the probe on `slot` by the delay of the current loop iteration, and
+    /// returns the probe's state. Call this when the probe has an I/O event.
     #[inline]
     pub(super) fn credit_delay_and_get(&mut self, slot: Slot) -> &mut Flight {
         let flight = &mut self.flights[slot as usize];

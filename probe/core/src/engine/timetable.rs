@@ -21,37 +21,44 @@ use crate::limits::{BACKLOG_MAX, SLOT_WAIT_INTERVALS};
 use crate::schedule::Schedule;
 use crate::wheel::Wheel;
 
-/// The timers and the backlog of all checks, or their round-robin queue with [`Pacing::Closed`].
+/// Decides when each check is probed next. It holds a timer for each check and a backlog of checks
+/// that are due. With [`Pacing::Closed`], it uses a round-robin queue instead.
 #[derive(Debug)]
 pub(super) struct Timetable {
     pacing: Pacing,
     schedule: Schedule,
-    /// The time by which the schedule clock is behind the monotonic clock.
+    /// The time by which overload has put the schedule clock, on which due times are measured,
+    /// behind the monotonic clock.
     delay: Duration,
-    /// The time at which `delay` last grew, in schedule time.
+    /// The time at which overload last increased `delay`, on the schedule clock (monotonic time
+    /// minus `delay`).
     delayed_at: Option<Time>,
-    /// Fires when a check is due, in schedule time.
+    /// The timers that fire when checks are due. They run on the schedule clock (monotonic time
+    /// minus `delay`).
     timers: Wheel,
-    /// Checks whose timers have fired, oldest first. Each timer adds one entry, so the length is
-    /// bounded by the number of checks. A check that stops leaves its entry behind.
+    /// The due checks whose probes have not started yet, oldest first. Each fired timer adds one
+    /// entry, so the length is bounded by the number of checks. The entry of a stopped check stays
+    /// queued and is skipped later.
     backlog: VecDeque<Fired>,
     /// The round-robin queue of all checks, used with [`Pacing::Closed`].
     round: VecDeque<u32>,
     /// The total number of probes per 1,000 seconds, at the checks' base intervals.
     per_1000_s: u64,
-    /// Whether a check whose verdict is in doubt is probed at its fast interval.
+    /// Whether a check uses its `fast_interval` while its verdict is Unknown or its last outcome
+    /// contradicts the verdict.
     use_fast_interval: bool,
 }
 
-/// An entry of the backlog.
+/// A check whose timer has fired and whose probe has not started yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fired {
     pub(super) index: u32,
-    /// The time at which the thread noticed that the check was due, in schedule time.
+    /// The time at which the thread noticed that the check was due, on the timetable's schedule
+    /// clock.
     at: Time,
 }
 
-/// The scheduling decision for an entry of the backlog.
+/// The decision on whether to start the probe of a check whose timer has fired.
 pub(super) enum Due {
     /// Start the probe. It may wait for a slot until this time.
     Until(Time),
@@ -86,18 +93,20 @@ impl Timetable {
         matches!(self.pacing, Pacing::Scheduled)
     }
 
-    /// Returns the total time that the schedule clock has lost.
+    /// Returns the total time by which overload has delayed the schedule.
     pub(super) const fn schedule_delay(&self) -> Duration {
         self.delay
     }
 
-    /// Converts monotonic time to schedule time.
+    /// Converts the monotonic time `now` to the schedule clock, by subtracting the delay that
+    /// overload has caused.
     #[inline]
     fn to_schedule_time(&self, now: Time) -> Time {
         now - self.delay
     }
 
-    /// Returns the time since the check was due, on the schedule clock.
+    /// Returns the time since the check `entry` was due, excluding any delay that overload has
+    /// added to the whole schedule.
     #[inline]
     pub(super) fn lateness_us(&self, entry: &RunningCheck, now: Time) -> u64 {
         self.to_schedule_time(now).0.saturating_sub(entry.due.0)
@@ -132,7 +141,8 @@ impl Timetable {
         self.timers.arm(index, entry.due);
     }
 
-    /// Removes a stopped check from the rate that determines the batching of starts.
+    /// Subtracts a stopped check from the total probe rate, which determines how probe starts are
+    /// batched.
     pub(super) fn remove_check_rate(&mut self, spec: &CheckSpec) {
         self.per_1000_s -= probes_per_1000_s(spec);
         self.schedule.gather(self.per_1000_s);
@@ -160,8 +170,8 @@ impl Timetable {
         self.round.pop_front();
     }
 
-    /// Advances the schedule clock as far as the backlog allows, and appends the checks that are
-    /// due to the backlog.
+    /// Moves the checks that have become due to the backlog. If the oldest backlog entry has waited
+    /// longer than `BACKLOG_MAX`, first delays the whole schedule by the excess.
     pub(super) fn advance_clock(&mut self, now: Time) {
         if let Some(oldest) = self.backlog.front() {
             let lost = self.to_schedule_time(now).since(oldest.at + BACKLOG_MAX);
@@ -187,8 +197,8 @@ impl Timetable {
         self.backlog.pop_front()
     }
 
-    /// Returns when the timetable needs the next turn. `can_start` is `false` while the backlog is
-    /// waiting for free slots.
+    /// Returns the time at which the thread must next process due checks. `can_start` is `false`
+    /// while due checks are waiting for free concurrency slots.
     pub(super) fn next_wakeup(&self, can_start: bool) -> Option<Time> {
         let next = match self.backlog.front() {
             None => self.timers.next_deadline()?,
@@ -204,7 +214,7 @@ impl Timetable {
         self.timers.is_armed(index)
     }
 
-    /// Returns whether overload has just delayed the schedule.
+    /// Returns whether overload has delayed the schedule within the last `BACKLOG_MAX`.
     pub(super) fn is_schedule_stretched(&self, now: Time) -> bool {
         (self.delayed_at).is_some_and(|at| self.to_schedule_time(now).since(at) <= BACKLOG_MAX)
     }
@@ -221,7 +231,8 @@ impl Timetable {
         self.timers.disarm(index);
     }
 
-    /// Decides what to do with an entry of the backlog. Reschedules a missed check.
+    /// Decides whether to start, skip or ignore the probe of a check whose timer has fired. If the
+    /// probe is skipped as too late, schedules the next one.
     #[inline]
     pub(super) fn evaluate_due_check(
         &mut self,
@@ -243,7 +254,7 @@ impl Timetable {
             // The probe that fell due is not started either.
             Due::Missed(self.schedule_next_probe(fired.index, entry, now) + 1)
         } else if entry.unmeasured_in_a_row > 0 {
-            // Several misses in a row would cost the check its verdict.
+            // Wait longer, because several unmeasured probes in a row would invalidate the verdict.
             Due::Until(now + step * SLOT_WAIT_INTERVALS)
         } else {
             Due::Until(now + (step / 2 - late))
@@ -274,7 +285,7 @@ impl Timetable {
         let schedule = &self.schedule;
         let next = match self.delayed_at.filter(|_| was_on_phase) {
             None => schedule.next(entry.id, entry.due, step, align, now),
-            // Following phases that are still moving would gather the checks in clusters.
+            // The phases are still shifting, and aligning to them would make the checks cluster.
             Some(at) if now.since(at) < step => {
                 schedule.next(entry.id, entry.due, step, false, now)
             }
@@ -288,8 +299,8 @@ impl Timetable {
         next.skipped
     }
 
-    /// Moves the next probe of a throttled check off its phase, by a different offset each time.
-    /// With fixed phases, a rate limit would always admit the same checks.
+    /// Shifts the next probe of a throttled check by a different offset each time. If the checks
+    /// kept fixed offsets within their intervals, a rate limit would always admit the same checks.
     pub(super) fn jitter_due_time(&mut self, index: u32, entry: &mut RunningCheck) {
         if !self.timers.is_armed(index) {
             return;

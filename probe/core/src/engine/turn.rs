@@ -1,5 +1,5 @@
-//! Credits the delay of each driver turn to the affected probes, so that it is not held against
-//! their origins.
+//! Extends the timeouts of the probes that a delayed iteration (turn) of the driver's loop affects,
+//! so that a local delay does not fail their origins.
 
 use super::boundary::{Slot, SocketAction};
 use super::flight::Flight;
@@ -9,15 +9,17 @@ use crate::limits::{PUNCTUAL_US, STALL_US};
 #[derive(Debug, Default)]
 pub(super) struct Turn {
     number: u32,
-    /// The delay of this turn's poll, in microseconds, or 0 if it was on time.
+    /// The time by which this loop iteration's poll was late, in microseconds, or 0 if it was on
+    /// time.
     late_us: u32,
-    /// The slots whose operation was passed to the driver in the previous turn.
+    /// The slots whose operation was passed to the driver in the previous loop iteration.
     submitted: Vec<Slot>,
 }
 
 impl Turn {
-    /// Begins a turn that was delayed by `late_us`. Credits the delay to the operations of the
-    /// previous turn, which may have started that much later, and to all probes if it is a stall.
+    /// Begins a loop iteration that was delayed by `late_us`, and extends probe timeouts by that
+    /// delay. The extension applies to the operations of the previous iteration, which may have
+    /// started that much later. If the delay reaches `STALL_US`, it applies to all probes.
     pub(super) fn begin_turn(&mut self, late_us: u64, flights: &mut [Flight]) {
         let late = u32::try_from(late_us).unwrap_or(u32::MAX);
         self.late_us = if late_us > PUNCTUAL_US { late } else { 0 };
@@ -35,13 +37,15 @@ impl Turn {
         }
     }
 
-    /// Credits this turn's delay to a probe that has an event, which may have been seen late.
+    /// Extends the timeout of `flight` by this loop iteration's delay, because the probe has an I/O
+    /// event that the thread may have noticed late.
     #[inline]
     pub(super) const fn credit_delay(&self, flight: &mut Flight) {
         flight.credit.add_turn_delay(self.number, self.late_us);
     }
 
-    /// Remembers the slots of `actions`, so that the next turn's delay is credited to them.
+    /// Remembers the slots of `actions`, so that a delay of the next loop iteration extends the
+    /// timeouts of their probes.
     pub(super) fn record_submitted(&mut self, actions: &[SocketAction]) {
         for action in actions {
             if let SocketAction::Open(slot)

@@ -13,7 +13,7 @@ use crate::limits::{
     HEAD_BYTES, HEADERS, HTTP2_FRAME_BYTES, HTTP2_FRAMES, HTTP2_WINDOW_BYTES, INTERIM_HEADS,
 };
 
-/// The state of the response after some input.
+/// The progress of parsing an HTTP/2 response, after a chunk of received bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamProgress {
     /// The response is incomplete.
@@ -29,7 +29,7 @@ pub(crate) trait ResponseHandler {
     /// Handles one response header.
     fn on_header(&mut self, name: &[u8], value: &[u8]);
 
-    /// Discards the headers so far, because they belong to an interim response.
+    /// Discards the headers received so far, because they belong to an interim (1xx) response.
     fn discard_headers(&mut self);
 
     /// Handles the final `status`, after all of its headers.

@@ -111,8 +111,8 @@ impl Frames {
         None
     }
 
-    /// Reads a frame that starts at `rest`. It is buffered only if `rest` does not contain all of
-    /// it.
+    /// Reads the frame at the start of `rest`. The frame is buffered only if `rest` does not
+    /// contain all of it.
     fn read_frame<T>(&mut self, rest: &mut &[u8], handler: &mut impl FrameHandler<T>) -> Option<T> {
         let Some(head) = FrameHeader::parse(rest) else {
             self.partial.extend_from_slice(rest);

@@ -106,11 +106,12 @@ pub(crate) trait Exchange {
     /// Records that the outgoing bytes have been sent.
     fn on_sent(&mut self) {}
 
-    /// Returns the bytes to send now: a part of `prepared`, or bytes that the exchange owns.
+    /// Returns the bytes to send now: a part of the check's prebuilt request `prepared`, or bytes
+    /// that the exchange owns.
     ///
-    /// Owned bytes must not move until they are sent, so they must be on the heap, and only an
-    /// exchange without keep-alive may have any. If there are prepared bytes, the first message
-    /// must be a prefix of them.
+    /// Owned bytes must be on the heap, because they must not move until they are sent. An exchange
+    /// that supports keep-alive must not return owned bytes. If `prepared` is not empty, the first
+    /// message must be a prefix of it.
     fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8];
 
     /// Returns `true` if the received bytes include the beginning of the response.
@@ -141,7 +142,7 @@ pub(crate) trait Exchange {
     }
 }
 
-/// The values that an exchange needs for one particular probe.
+/// The per-probe parameters with which a protocol exchange is created.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProbeParams {
     /// An unpredictable value that the response must echo. It is zero for stream probes.

@@ -352,8 +352,8 @@ impl Kind {
         KINDS[self.registry_index()].names.len() > 1
     }
 
-    /// Returns `true` if a probe exchanges data over a TCP stream, so that a PROXY header can
-    /// precede it.
+    /// Returns `true` if a probe exchanges data over a TCP stream, in which case a PROXY header can
+    /// precede the data.
     #[must_use]
     pub const fn carries_bytes(&self, tls: bool) -> bool {
         tls || KINDS[self.registry_index()].carries_bytes

@@ -9,10 +9,10 @@ use core::net::SocketAddr;
 
 use crate::keys::{self, KeyError, Keys};
 
-/// The maximum length of a version 1 line, in bytes, including CRLF (section 2.1).
+/// The maximum length of a PROXY v1 line, in bytes, including CRLF (PROXY protocol, section 2.1).
 const V1_LINE_BYTES: usize = 107;
 
-/// Returns the version 1 line for a connection from `local` to `peer`.
+/// Returns the PROXY v1 line for a connection from `local` to `peer`.
 pub(crate) fn format_v1_line(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {
     // A connection between IPv4-mapped addresses is IPv4 on the wire.
     let (from, to) = (local.ip().to_canonical(), peer.ip().to_canonical());
@@ -52,7 +52,8 @@ impl ProxyHeader {
         }
     }
 
-    /// Returns the header that names no addresses.
+    /// Returns the PROXY header without addresses: `PROXY UNKNOWN` in version 1, and the `LOCAL`
+    /// command in version 2.
     pub(crate) const fn bytes_without_addresses(self) -> &'static [u8] {
         match self {
             Self::V1 => b"PROXY UNKNOWN\r\n",

@@ -52,9 +52,9 @@ pub struct Deciding {
 #[doc(alias = "ProbeHistory")]
 #[derive(Debug, Default)]
 pub struct Trace {
-    /// The number of cells in all rings.
+    /// The total capacity of all checks' ring buffers, in probe records.
     cells: usize,
-    /// The ring buffer of each check, at the engine's index of the check.
+    /// The ring buffer of each check's recent probes, indexed by the check's index in the engine.
     rings: Vec<Ring>,
     index_by_check: HashMap<CheckId, u32>,
     answers: VecDeque<Excerpt>,
@@ -69,7 +69,7 @@ struct Ring {
     cells: Box<[PackedProbe]>,
     /// The time at which the latest probe ended.
     last: Time,
-    /// The index of the cell that is written next.
+    /// The index in `cells` at which the next probe is recorded.
     next: u8,
     count: u8,
 }
@@ -108,8 +108,8 @@ pub struct Excerpt {
 pub struct Traced {
     /// The recent probes, oldest first.
     pub probes: Vec<Past>,
-    /// The latest response that caused each verdict, oldest first. The response that caused the
-    /// initial Up is not stored.
+    /// For each verdict, the latest response that changed the check to that verdict, oldest first.
+    /// The response that caused the initial Up is not stored.
     pub answers: Vec<Excerpt>,
 }
 

@@ -24,7 +24,7 @@ pub struct Spec {
     query: DnsName,
     record_type: u16,
     rcode: u8,
-    /// The record data that the response must contain, all of it.
+    /// The expected answers. The response must contain a record for each of them.
     answers: Vec<String>,
 }
 
@@ -147,11 +147,12 @@ fn read_expected_answers(keys: &mut dyn Keys, record_type: u16) -> Result<Vec<St
 #[derive(Debug)]
 pub(crate) struct DnsExchange {
     id: u16,
-    /// The transaction id of the EDNS retry, so that a late response to the first query is ignored.
+    /// The transaction id for repeating the query with EDNS. It differs from `id`, so that a late
+    /// response to the first query is ignored.
     next_id: u16,
     question: Box<[u8]>,
-    /// The EDNS retry, if one was needed. The first query stays allocated, because the kernel may
-    /// still be sending it.
+    /// The query repeated with EDNS, if that was needed. The first query stays allocated, because
+    /// the kernel may still be sending it.
     edns_query: Option<Box<[u8]>>,
     /// The response code of the first matching response.
     rcode: Option<u8>,

@@ -22,7 +22,7 @@ struct State {
     body: Body,
 }
 
-/// The state of the response body.
+/// The stored beginning of a response body, with the count of bytes received and the read limit.
 #[derive(Debug)]
 struct Body {
     kept: BodyPrefix,

@@ -177,7 +177,8 @@ fn decode_brotli(input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd 
 
 /// Decodes a series of Zstandard frames (RFC 8878).
 fn decode_zstd(mut input: &[u8], limit: usize, output: &mut Vec<u8>) -> DecodeEnd {
-    /// An empty last block, and four bytes in case the frame announced a checksum.
+    /// The bytes that terminate an incomplete Zstandard frame: an empty last block, and four bytes
+    /// in case the frame header announced a checksum.
     const END_OF_FRAME: &[u8] = &[1, 0, 0, 0, 0, 0, 0];
     // The library's errors do not tell truncation from corruption, but a short read consumes
     // all of the input.

@@ -5,11 +5,12 @@ use watchfire_wire::Reason;
 use super::coding::{Codings, DecodeEnd};
 use crate::limits::{BODY_ENCODED_BYTES, BODY_SEEN_BYTES};
 
-/// Size at which a compressed body is first decoded, to find out whether the rest is needed.
-/// The size doubles after each attempt, so all attempts cost at most twice the last one.
+/// The number of compressed body bytes after which the probe first tries to decode them, to find
+/// out whether it must read more. The threshold doubles after each attempt, so all attempts
+/// together cost at most twice as much as the last one.
 const FIRST_ATTEMPT_BYTES: u32 = 8 * 1_024;
 
-/// Collects the beginning of a body.
+/// Collects the beginning of an HTTP response body, for matching against the check's body rules.
 #[derive(Debug)]
 pub(crate) struct BodyPrefix {
     /// The body as it was received, without framing.
@@ -29,7 +30,7 @@ impl BodyPrefix {
         }
     }
 
-    /// Sets the codings of the body, before its first byte.
+    /// Sets the `Content-Encoding` codings of the body. Call this before appending any body bytes.
     pub(crate) const fn set_codings(&mut self, codings: Codings) {
         if self.limit > 0 && codings.is_compressed() {
             self.codings = codings;
@@ -37,7 +38,8 @@ impl BodyPrefix {
         }
     }
 
-    /// Appends the next bytes of the body, as far as they are needed.
+    /// Appends `bytes` to the collected body, and discards any part that the body rules do not
+    /// need.
     pub(crate) fn append(&mut self, mut bytes: &[u8]) {
         while self.bytes.len() < self.limit as usize && !bytes.is_empty() {
             let room = self.limit as usize - self.bytes.len();
@@ -58,12 +60,12 @@ impl BodyPrefix {
         end != DecodeEnd::Invalid && content.len() < BODY_SEEN_BYTES as usize
     }
 
-    /// Returns whether the rest of the body cannot change the result.
+    /// Returns whether enough of the body has been collected to evaluate the body rules.
     pub(crate) const fn is_full(&self) -> bool {
         self.limit > 0 && self.bytes.len() >= self.limit as usize
     }
 
-    /// Decodes the collected bytes and matches the content with `holds`.
+    /// Decodes the collected bytes, and tests the content with the predicate `holds`.
     ///
     /// # Errors
     ///

@@ -13,8 +13,8 @@ pub(crate) trait HeadMatcher {
     /// Handles one header. After [`Self::discard_headers`], the same header may be passed again.
     fn on_header(&mut self, name: &[u8], value: &[u8]);
 
-    /// Discards the headers so far, because they belong to an interim response or will be parsed
-    /// again.
+    /// Discards the headers received so far, because they belong to an interim (1xx) response or
+    /// will be parsed again.
     fn discard_headers(&mut self);
 
     /// Evaluates the final `status` together with the preceding headers. Returns the reason if the

@@ -12,7 +12,7 @@ use crate::limits::{
     BODY_BYTES, CHUNK_LINE_BYTES, HEAD_BYTES, INTERIM_HEADS, TRAILER_BYTES, TRAILER_LINE_BYTES,
 };
 
-/// The state of a response after some input.
+/// The progress of parsing an HTTP/1 response, after a chunk of received bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     /// The response is incomplete.
@@ -49,26 +49,27 @@ pub(super) struct Response {
 /// The part of the response that the parser is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// In a head. `line` is the number of bytes in its current line.
+    /// The parser is in the status line or headers. `line` is the length of the current line so
+    /// far.
     Head { line: u32 },
-    /// In a body of known length, with this many bytes remaining.
+    /// The parser is in a body of known length, with this many bytes remaining.
     Length(u64),
-    /// In a body that ends when the connection closes.
+    /// The parser is in a body that ends when the connection closes.
     UntilClose,
-    /// In the hexadecimal size of a chunk.
+    /// The parser is in the hexadecimal size of a chunk.
     Size { value: u64, digits: u8 },
-    /// In the whitespace after a chunk's size.
+    /// The parser is in the whitespace after a chunk's size.
     Padding { value: u64 },
-    /// In the extensions after a chunk's size.
+    /// The parser is in the extensions after a chunk's size.
     Extension { value: u64, length: u32 },
-    /// Between the CR and the LF that end a chunk's size line.
+    /// The parser is between the CR and the LF that end a chunk's size line.
     SizeEnd { value: u64 },
-    /// In the data of a chunk, with this many bytes remaining.
+    /// The parser is in the data of a chunk, with this many bytes remaining.
     Chunk(u64),
-    /// In the line ending after a chunk's data.
+    /// The parser is in the line ending after a chunk's data.
     ChunkEnd { cr: bool },
-    /// In the trailers. The fields are their total length, the length of the current line, whether
-    /// that line has a colon, and whether the last byte was a CR.
+    /// The parser is in the trailers. The fields are the total length of the trailers, the length
+    /// of the current line, whether that line has a colon, and whether the last byte was a CR.
     Trailer {
         total: u32,
         line: u32,
@@ -132,8 +133,8 @@ impl Response {
         Progress::Failed(Reason::ClosedEarly)
     }
 
-    /// Parses head bytes from `rest`. If the result is `More` and input remains, the head has ended
-    /// and the next state continues.
+    /// Parses the status line and headers from `rest`. If the result is `More` and `rest` is not
+    /// empty, the headers are complete and the caller must continue parsing in the new state.
     fn parse_head(&mut self, rest: &mut &[u8], matcher: &mut impl HeadMatcher) -> Progress {
         // Use the fast path if the whole head is in one chunk, which is nearly always the case.
         if self.partial.is_empty() && rest.starts_with(START) {

@@ -9,8 +9,8 @@ use crate::limits::STATUS_RANGES;
 /// A set of HTTP status codes. It is stored as sorted, merged ranges, so equal sets compare equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StatusSet {
-    /// The inclusive ranges. They borrow [`SUCCESS`] if possible, which saves most checks an
-    /// allocation.
+    /// The inclusive ranges of status codes. The common set [`SUCCESS`] is borrowed, which saves
+    /// most checks an allocation.
     ranges: Cow<'static, [(u16, u16)]>,
 }
 

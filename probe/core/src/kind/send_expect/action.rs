@@ -2,7 +2,7 @@
 
 use watchfire_wire::Reason;
 
-/// The next action of a login.
+/// The next action of a probe that logs in to a database server.
 #[derive(Debug)]
 pub(super) enum LoginAction {
     /// The next message is incomplete.

@@ -19,9 +19,9 @@ pub(crate) struct StepsExchange {
     at: usize,
     /// The received data that no step has matched yet.
     unmatched: Vec<u8>,
-    /// The number of prepared bytes that have been sent.
+    /// The number of bytes of the check's prebuilt request data that have been sent.
     sent: usize,
-    /// The offset in the prepared bytes up to which sending is due.
+    /// The offset in the check's prebuilt request data at which the send steps reached so far end.
     due: usize,
     /// The total number of bytes that expect steps have scanned.
     scanned: usize,

@@ -16,7 +16,7 @@ const RECEIVED_BYTES: usize = 64 * 1_024;
 
 const PASS: Next = Next::Pass { keep: false };
 
-/// The database protocol that a login recipe uses.
+/// The database protocol with which a probe logs in to the origin.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Login {
     /// The protocol of MySQL and MariaDB.
@@ -46,7 +46,7 @@ impl Login {
         }
     }
 
-    /// Returns how often a typical login waits for the server.
+    /// Returns the number of round trips that a typical login takes.
     pub(super) const fn round_trips(&self) -> u32 {
         match self {
             // The greeting, a TLS 1.3 handshake if any, a plugin switch and the result.
@@ -63,7 +63,7 @@ pub(crate) struct LoginExchange {
     mysql: MysqlLogin,
     postgres: PostgresLogin,
     tls: Option<OpportunisticTls>,
-    /// Plain text that the protocol has not consumed yet.
+    /// The received bytes, after any TLS decryption, that the login protocol has not consumed yet.
     received: Vec<u8>,
     received_bytes: usize,
     /// The bytes to send. While this buffer is empty, the prepared first request is sent.
@@ -73,7 +73,7 @@ pub(crate) struct LoginExchange {
 }
 
 impl LoginExchange {
-    /// Runs the protocol on `bytes`. Returns `None` if TLS has failed.
+    /// Passes the received `bytes` to the login protocol. Returns `None` if TLS has failed.
     fn advance_protocol(&mut self, login: &Login, bytes: &[u8]) -> Option<Result<(), Reason>> {
         match &mut self.tls {
             Some(tls) => tls.decrypt(bytes, &mut self.received)?,

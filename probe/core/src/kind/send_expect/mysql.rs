@@ -9,7 +9,7 @@ use watchfire_wire::Reason;
 use super::action::LoginAction;
 use crate::keys::{self, KeyError, Keys};
 
-/// The account that is tried unless the check names one.
+/// The user name with which a probe logs in if the check does not specify one.
 const DEFAULT_USER: &str = "watchfire";
 
 /// The maximum length of a user name, in characters (MariaDB's limit). A longer name is rejected.
@@ -38,14 +38,14 @@ const ERR: u8 = 0xff;
 /// session for any account.
 const UNAVAILABLE: [u16; 2] = [1_040, 1_053];
 
-/// The settings of the `mysql` recipe.
+/// The settings of the built-in MySQL login check (`recipe = "mysql"`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct MysqlOptions {
-    /// An account without a password that the server must accept. Without one, a refused login
-    /// passes too.
+    /// The name of a passwordless account whose login must succeed. If this is `None`, the probe
+    /// also passes when the server refuses the login.
     pub(super) user: Option<String>,
-    /// Whether to use TLS if the server offers it. This is not the default, because the server
-    /// counts a failed TLS handshake against the host.
+    /// Whether to use TLS if the server offers it. This is off by default, because MySQL counts a
+    /// failed TLS handshake as a connection error of the client's host.
     pub(super) starttls: bool,
 }
 
@@ -168,8 +168,9 @@ fn answer_greeting(greeting: &[u8], options: &MysqlOptions) -> LoginAction {
     }
 }
 
-/// Returns a well-formed response of `plugin` that holds no password. For an account that does
-/// not exist, the server picks a plugin at random, and a malformed response is a handshake error.
+/// Returns a well-formed response without a password for the authentication plugin `plugin`. If the
+/// account does not exist, the server picks a plugin at random, and it treats a malformed response
+/// as a handshake error.
 fn empty_password_response(plugin: &[u8]) -> &'static [u8] {
     match plugin {
         b"mysql_native_password" | b"parsec" => b"",

@@ -16,8 +16,9 @@ const _: () = assert!(STARTUP.len() == STARTUP[3] as usize);
 
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
-/// SQLSTATE classes that refuse a password, a role or a database. A server that is starting,
-/// stopping or full reports that first.
+/// The SQLSTATE classes with which a server rejects a password, a role or a database. These errors
+/// pass the probe, because a server that is starting, stopping or full reports that condition
+/// instead.
 const REFUSALS: [&[u8]; 3] = [b"28", b"3D", b"42"];
 
 /// The client's state during the PostgreSQL start-up phase.

@@ -9,10 +9,10 @@ use super::steps::Step;
 use crate::keys::KeyError;
 use crate::pattern::Pattern;
 
-/// Builds a recipe's script.
+/// A function that builds the predefined send/expect script for a protocol, such as Redis or SMTP.
 pub(super) type Recipe = fn() -> Result<Script, KeyError>;
 
-/// All recipes, by their value of the key `recipe`.
+/// The predefined scripts, each with the value of the configuration key `recipe` that selects it.
 pub(super) const ALL: [(&str, Recipe); 8] = [
     ("redis", redis_script),
     ("memcached", memcached_script),
@@ -93,9 +93,11 @@ fn mysql_script() -> Result<Script, KeyError> {
     Ok(Script::Login(Login::Mysql(MysqlOptions::default())))
 }
 
-/// Returns a script that asks whether the server supports GSSAPI encryption. The server responds
-/// without a session, even while it is starting or full. Unlike with a TLS request, it logs nothing
-/// when the client then disconnects. Versions before 12 reject the request as an unknown protocol.
+/// Returns a script that asks a PostgreSQL server whether it supports GSSAPI encryption.
+///
+/// The server responds without creating a session, even while it is starting or full. It logs
+/// nothing when the client then disconnects, whereas it would after a TLS request. Versions before
+/// 12 reject the request as an unknown protocol.
 fn postgresql_script() -> Result<Script, KeyError> {
     Ok(Script::Steps(vec![
         send_step(b"\x00\x00\x00\x08\x04\xd2\x16\x30"),
@@ -103,7 +105,8 @@ fn postgresql_script() -> Result<Script, KeyError> {
     ]))
 }
 
-/// Returns a script that starts a login. It fails if the server cannot accept any session.
+/// Returns a script that starts a PostgreSQL login. The probe fails if the server cannot accept any
+/// session.
 fn postgresql_login_script() -> Result<Script, KeyError> {
     Ok(Script::Login(Login::Postgres))
 }

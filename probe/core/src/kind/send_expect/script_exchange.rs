@@ -21,8 +21,9 @@ impl ScriptExchange {
     }
 }
 
-/// Calls `$method` on the exchange. An exchange is always created from its own script, so
-/// `$otherwise` is never evaluated.
+/// Calls `$method` on the exchange inside a `ScriptExchange`. `$otherwise` is the result if the
+/// exchange and the script are of different variants, which cannot happen because each exchange is
+/// created from its own script.
 macro_rules! delegate {
     ($exchange:ident.$method:ident($spec:ident $(, $argument:ident)?), $otherwise:expr) => {
         match ($exchange, &$spec.script) {

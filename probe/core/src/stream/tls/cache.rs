@@ -26,10 +26,12 @@ pub(super) fn digest_parts<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Dig
     hasher.finalize().into()
 }
 
-/// The inputs of a verification, other than the certificates and the time.
+/// The inputs of a certificate chain verification, other than the chain and the time. They are part
+/// of the key under which the result is cached.
 #[derive(Clone, Copy)]
 pub(super) struct Inputs<'a> {
-    /// The two libraries configure the verification differently and do not share results.
+    /// The TLS library of the handshake. rustls and OpenSSL handshakes configure the verification
+    /// differently, so they do not share cached results.
     pub(super) library: TlsLibrary,
     /// The digest of the trusted certificates.
     pub(super) roots: &'a Digest,
@@ -54,7 +56,7 @@ impl Inputs<'_> {
     }
 }
 
-/// Verified chains, and the parsed form of their intermediate certificates.
+/// A cache of successful certificate chain verifications, and of parsed intermediate certificates.
 #[derive(Debug, Default)]
 pub(super) struct ChainCache {
     verified: Shelf<DigestMap<Validity, TLS_VERIFIED_CHAINS>>,
@@ -105,7 +107,7 @@ impl ChainCache {
 /// replacement would miss on every lookup, whereas random replacement degrades gradually.
 struct DigestMap<V, const CAPACITY: usize> {
     entries: BTreeMap<Digest, V>,
-    /// Seeds the choice of the next entry to evict.
+    /// The number of evictions so far, which seeds the random choice of the next entry to evict.
     evictions: u64,
 }
 

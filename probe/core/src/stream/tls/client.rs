@@ -16,15 +16,16 @@ use super::trust::TrustStore;
 use super::{Connection, Session, TlsContext, openssl_backend, rustls_backend};
 use crate::outcome::Outcome;
 
-/// Starts the handshakes of one probe thread. A change of the trusted roots replaces the client,
-/// and with it every cached verification.
+/// Starts the TLS handshakes of one probe thread. If the trusted roots change, this value is
+/// replaced, which discards all cached certificate verifications.
 #[derive(Debug)]
 pub(crate) struct TlsClient {
     pub(super) context: Arc<TlsContext>,
     pub(super) chains: Arc<ChainCache>,
     /// The trust stores of checks that set `ca_file`.
     stores: Registry<Digest, TrustStore>,
-    /// The shared profiles, keyed by `verify` and the digest of the options.
+    /// The TLS configurations that checks share, keyed by the `verify` setting and the digest of
+    /// the TLS options.
     profiles: Registry<(bool, Option<[u8; 16]>), Profile>,
 }
 
@@ -135,11 +136,12 @@ impl TlsClient {
     }
 }
 
-/// Finds shared values by key. A value is freed with the last check that uses it.
+/// A map of weak references to values that checks share. A value is freed with the last check that
+/// uses it.
 #[derive(Debug)]
 struct Registry<K, V> {
     values: HashMap<K, Weak<V>>,
-    /// The size at which the entries of freed values are removed.
+    /// The map size at which the entries of freed values are next removed.
     purge_at: usize,
 }
 

@@ -20,7 +20,8 @@ pub(crate) struct TlsMemory {
     pub(super) profile: Option<Arc<Profile>>,
     pub(super) rustls: Option<Arc<rustls_backend::SessionStore>>,
     pub(super) openssl: Option<openssl_backend::OpensslState>,
-    /// The check's position in [`TLS_FULL_SPREAD`], as a fraction of 2^16.
+    /// The fraction of [`TLS_FULL_SPREAD`] by which this check shortens its interval between full
+    /// handshakes, in units of 1/65,536.
     jitter: u16,
     /// Whether the check stores its session for resumption.
     stores_sessions: bool,

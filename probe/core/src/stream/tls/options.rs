@@ -178,8 +178,8 @@ impl TlsOptions {
         self.resumption
     }
 
-    /// Returns `true` if the kind's protocol `alpn` is offered, either by default or in the check's
-    /// own list.
+    /// Returns `true` if the handshake offers the ALPN protocol `alpn` that the check's kind
+    /// requires, either by default or through the check's `alpn` setting.
     pub(crate) fn offers_alpn(&self, alpn: &str) -> bool {
         let names = self.alpn.as_ref();
         names.is_none_or(|names| names.iter().any(|name| name == alpn))
@@ -194,8 +194,8 @@ impl TlsOptions {
 /// The ALPN protocol that rustls offers if neither the check nor its kind specifies one.
 pub(super) const DEFAULT_ALPN: &str = "http/1.1";
 
-/// Returns the ALPN protocols to offer: the check's own list, or else the `kind` protocol, or else
-/// `default`.
+/// Returns the ALPN protocols to offer. The check's `alpn` setting takes precedence, followed by
+/// the protocol that its kind requires (`kind`), and then by `default`.
 pub(super) fn alpn_offer<'a>(
     options: Option<&'a TlsOptions>,
     kind: Option<&'a str>,

@@ -30,11 +30,11 @@ use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
 use crate::shelf::Shelf;
 
-/// Returns the cryptography for all handshakes.
+/// Returns the crypto provider for all rustls handshakes.
 ///
 /// # Errors
 ///
-/// Fails if it does not support TLS 1.2 and 1.3.
+/// Fails if the provider does not support TLS 1.2 and 1.3.
 pub(super) fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
     let mut provider = rustls::crypto::ring::default_provider();
     // Prefer AES-128-GCM, as browsers do. Its handshake uses SHA-256, which most CPUs accelerate,

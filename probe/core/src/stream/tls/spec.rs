@@ -15,7 +15,8 @@ pub struct TlsSpec {
     pub server_name: String,
     /// Whether the origin's certificate is verified.
     pub verify: bool,
-    /// The further options, or `None` if all have their defaults.
+    /// The less common TLS settings, such as a client certificate, or `None` if all have their
+    /// defaults.
     pub options: Option<Arc<TlsOptions>>,
 }
 
@@ -23,7 +24,7 @@ impl TlsSpec {
     /// The configuration keys for the server name and for verification.
     pub const KEYS: &'static [&'static str] = &["server_name", "verify"];
 
-    /// The configuration keys of the further [`TlsOptions`].
+    /// The configuration keys of the less common settings in [`TlsOptions`].
     pub const MORE_KEYS: &'static [&'static str] = TlsOptions::KEYS;
 
     /// Parses the TLS settings from `keys`. The server name defaults to `name`, or else to
@@ -49,7 +50,8 @@ impl TlsSpec {
         options.is_none_or(|options| options.resumes_sessions())
     }
 
-    /// Returns `true` if the kind's protocol `alpn` is among the offered protocols.
+    /// Returns `true` if the handshake offers the ALPN protocol `alpn`, which the check's kind
+    /// requires.
     pub(crate) fn offers_alpn(&self, alpn: &str) -> bool {
         let options = self.options.as_ref();
         options.is_none_or(|options| options.offers_alpn(alpn))

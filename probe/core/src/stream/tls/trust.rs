@@ -23,13 +23,14 @@ use rustls::time_provider::TimeProvider;
 use super::cache::{ChainCache, Digest, digest_parts};
 use super::validity::Validity;
 
-/// A set of trusted certificates. They are parsed for the first verification, because a system
-/// store takes 20 ms to parse and many servers have no check that verifies certificates.
+/// A set of trusted certificates. They are not parsed until the first verification, because a
+/// system store takes 20 ms to parse and many servers have no check that verifies certificates.
 pub(super) struct TrustStore {
     roots: Arc<[CertificateDer<'static>]>,
     /// Identifies `roots` in the cache of verified chains.
     pub(super) digest: Digest,
-    /// The store for rustls handshakes. It holds `None` if OpenSSL failed to create it.
+    /// The OpenSSL certificate store that verifies the chains of rustls handshakes. It holds `None`
+    /// if OpenSSL failed to create it.
     store: OnceLock<Option<X509Store>>,
     /// The context for OpenSSL handshakes. It holds `None` if OpenSSL failed to create it.
     pub(super) openssl: OnceLock<Option<SslContext>>,

@@ -16,7 +16,8 @@ use super::validity::Validity;
 /// crate has no safe function for that, so the implementation is outside this crate.
 pub type InstallVerifier = fn(&mut SslContextBuilder);
 
-/// The cache of one connection, and the inputs with which OpenSSL verifies its chain.
+/// The verification cache, the trusted roots and the current time with which OpenSSL verifies the
+/// certificate chain of one connection.
 #[derive(Clone)]
 pub(super) struct CachedVerification {
     pub(super) chains: Arc<ChainCache>,
