@@ -18,8 +18,8 @@ use crate::limits::{BULK_PACE, CPU_BURST, CPU_DEBT, CPU_PERCENT};
 /// bulk streams are throttled when it is empty.
 #[derive(Clone, Copy, Debug)]
 pub struct CpuBudget {
-    /// The CPU time that has been used and not yet earned back. Streams are throttled while this
-    /// exceeds [`CPU_BURST`].
+    /// The CPU time that the loop has used beyond its average budget. Bulk streams are throttled
+    /// while this exceeds [`CPU_BURST`].
     debt: Duration,
     /// The time of the last charge, and the thread's total CPU time at that moment.
     last_charge: (Time, Duration),

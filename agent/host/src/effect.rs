@@ -32,7 +32,7 @@ pub enum Effect {
         conn: ConnId,
         /// The address of the member to connect to.
         to: SocketAddr,
-        /// The sealed frame to send first.
+        /// The sealed gossip frame to send as soon as the connection is established.
         hello: Vec<u8>,
     },
     /// Send a frame on a bulk TCP stream.
@@ -66,9 +66,9 @@ pub enum Effect {
         #[doc(alias = "verdict")]
         what: Option<Published>,
     },
-    /// The verdict of an origin has changed without a matching [`Published`](Self::Published)
-    /// effect. This happens if the origin has several checks, if its definition changed, or if no
-    /// member can measure it any longer.
+    /// The verdict of an origin has changed, and no [`Published`](Self::Published) effect reports
+    /// the change. This happens if the origin has several checks, if its definition changed, or if
+    /// no member can measure it any longer.
     #[doc(alias = "Transition")]
     Turned(OriginTransition),
     /// Persist this epoch to disk, so that the next start of the agent uses a higher one.
@@ -103,7 +103,7 @@ pub struct OriginTransition {
     pub check: CheckId,
     /// The origin's previous verdict.
     pub from: Verdict,
-    /// The verdict of the deciding check, which is the origin's new verdict.
+    /// The origin's new verdict, taken from `check`.
     #[doc(alias = "verdict")]
     pub what: Published,
 }
@@ -138,12 +138,13 @@ pub enum ProbeEffect {
     },
     /// Stop probing the check.
     Stop(CheckId),
-    /// Report the check's next measured outcome, even if it changes nothing.
+    /// Report the next pass or failure of this check, even if it does not change the verdict.
     #[doc(alias = "ReportNext")]
     Attend(CheckId),
     /// Start the check's next probe immediately, and report the outcome.
     Expedite(CheckId),
-    /// Enable or disable the fast interval for checks whose verdict is in doubt.
+    /// Enable or disable the shorter probe interval (`fast_interval`) for checks whose verdict is
+    /// in doubt.
     #[doc(alias = "FastInterval")]
     Hurry(bool),
     /// Probe a check once, immediately, independently of its schedule.
@@ -178,6 +179,6 @@ pub enum TableProblem {
         /// The cause of the failure.
         error: TableError,
     },
-    /// The table's writer reported a notice about the table file.
+    /// The table's writer reported an event that concerns the table file, such as its recreation.
     Table(Notice),
 }

@@ -41,7 +41,7 @@ use crate::publish::publisher::Publisher;
 pub struct Host<H: Home> {
     node: Box<Node>,
     publisher: Publisher<H>,
-    /// The health of the probe threads, as last reported to the core.
+    /// Whether the probe threads can measure origins, as last reported to the POP core.
     prober_healthy: bool,
     probes: Probes,
     demands: NameDemands,
@@ -84,8 +84,8 @@ impl<H: Home> Host<H> {
         }
     }
 
-    /// Passes a report about a whole check to the core. A certificate report is recorded locally
-    /// instead.
+    /// Passes a probe report to the POP core, after per-address results have been combined. A
+    /// certificate expiry report is recorded locally instead.
     fn forward_report_to_core(&mut self, now: Time, report: engine::Report) {
         if let engine::ReportKind::Certificate { not_after_s } = report.kind
             && self.node.is_probing(report.check)
@@ -111,16 +111,17 @@ impl<H: Home> Host<H> {
         Ok(query)
     }
 
-    /// Applies a change of the configured origins, first to the table and then to the core.
+    /// Applies a change of the configured origins, first to the table and then to the POP core.
     ///
-    /// Denied checks are never passed to the core. A check that this server lacks the means to
-    /// probe is passed on, but this agent only shows the verdicts of other members for it.
+    /// A check that the address policy denies is never passed to the core. A check that this server
+    /// is merely unable to probe is passed on, so that the table can show other members' verdicts
+    /// for it.
     pub fn configure_origins(&mut self, now: Time, change: &OriginChange) {
         self.apply_origin_change(now, change);
     }
 
     /// Applies `change` like [`configure_origins`](Self::configure_origins). Returns the checks
-    /// that were removed, including those of address entries.
+    /// that were removed, including the per-address checks of origins with `addresses = "each"`.
     pub fn apply_origin_change(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
         let expanded = self.publisher.expand_templates(change);
         let change = expanded.as_ref().unwrap_or(change);
@@ -128,8 +129,8 @@ impl<H: Home> Host<H> {
         change.checks_removed.clone()
     }
 
-    /// Applies a change whose templates have already been expanded. The core never receives a
-    /// template.
+    /// Applies `change`, in which checks with `addresses = "each"` have already been expanded into
+    /// one check per address. The POP core never receives the unexpanded checks.
     fn apply_expanded_change(&mut self, now: Time, change: &OriginChange) {
         let wall_ms = self.wall_ms(now);
         let catalogue = self.catalogue();
@@ -205,8 +206,8 @@ impl<H: Home> Host<H> {
         self.emit_publisher_effects();
     }
 
-    /// Updates, for `change`, the checks whose host names are tracked for resolution and the
-    /// alternate addresses of each check.
+    /// Starts or stops tracking the host names of the checks that `change` adds or removes, and
+    /// updates the failover addresses of each check.
     fn update_name_tracking(&mut self, now: Time, change: &OriginChange) {
         for (check, spec) in &change.checks_added {
             // Every member resolves the name of a template, regardless of demand.
@@ -348,9 +349,9 @@ impl<H: Home> Host<H> {
         self.publisher.writer.overrides().active_freeze()
     }
 
-    /// Writes the table's heartbeat and any deferred group verdicts. Call this several times per
-    /// [`stale_after_ms`](watchfire_table::WriterOptions::stale_after_ms), so that readers consider
-    /// the table fresh.
+    /// Writes the table's heartbeat, and the pending verdict updates of large origin groups. Call
+    /// this several times per [`stale_after_ms`](watchfire_table::WriterOptions::stale_after_ms),
+    /// so that readers consider the table fresh.
     pub fn write_heartbeat(&mut self, now_ns: u64) {
         self.publisher.write_deferred_groups();
         self.publisher.writer.write_heartbeat(now_ns);
@@ -481,8 +482,8 @@ impl<H: Home> Host<H> {
         })
     }
 
-    /// Writes the POP's verdict on `check` to the table, or the retained verdict if the POP has
-    /// none. Returns the effect that announces it.
+    /// Writes the POP's verdict on `check` to the table, and returns the `Published` effect. If the
+    /// POP has no verdict, the previous one may stay; see `Publisher::retained_verdict`.
     fn publish_verdict(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Effect {
         let decided = what.filter(|what| !what.is_undecided());
         let what = decided
@@ -492,8 +493,8 @@ impl<H: Home> Host<H> {
         Effect::Published { check, what }
     }
 
-    /// Requests the resolution of any host name that `output` needs, and rescans this member's
-    /// ranks if `output` may have changed them.
+    /// Requests the resolution of any host name that the core's `output` needs. If `output` may
+    /// have changed check ownership, also reevaluates which host names this member must resolve.
     fn track_name_demand(&mut self, now: Time, output: &Output) {
         match output {
             Output::Resolve { check } | Output::Start { check, .. } | Output::Ask { check, .. } => {

@@ -21,14 +21,15 @@ use super::resolve::{
 use super::schedule::Questions;
 use super::system::{Hosts, ResolvConf};
 
-/// The names to which the hosts file and the search list apply.
+/// Selects which host names are resolved with this server's hosts file and DNS search list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LocalNames {
-    /// Only the names that the operator configured; see [`HostName::is_trusted`].
+    /// The hosts file and the search list apply only to host names that the operator configured;
+    /// see [`HostName::is_trusted`].
     #[default]
     Operator,
-    /// All names, including those of tenants.
+    /// The hosts file and the search list apply to all host names, including those of tenants.
     All,
     /// The hosts file and the search list are never used.
     None,
@@ -78,11 +79,12 @@ struct NameState {
     tenant: Arc<str>,
     demand: NameDemand,
     known: Resolution,
-    /// The questions that the name depends on, sorted.
+    /// The DNS questions whose answers determine this host name's addresses, sorted.
     questions: Vec<DnsQuestion>,
     /// The smallest TTL among the name's most recent records.
     ttl: Duration,
-    /// The time since which the name has been failing or missing, if it is.
+    /// The time since which the host name has failed to resolve or has had no address, or `None` if
+    /// it resolves.
     troubled_since: Option<Time>,
 }
 
@@ -101,8 +103,8 @@ impl Cache {
         }
     }
 
-    /// Replaces the resolv.conf settings and the hosts file, and reevaluates the names that are in
-    /// demand.
+    /// Replaces the resolv.conf settings and the hosts file, and recomputes the addresses of every
+    /// host name that is not idle.
     pub fn set_system_config(&mut self, now: Time, conf: ResolvConf, hosts: Hosts) {
         (self.conf, self.hosts) = (conf, hosts);
         for name in self.names.keys().cloned().collect::<Vec<_>>() {
@@ -110,8 +112,8 @@ impl Cache {
         }
     }
 
-    /// Replaces the set of names. A new name starts with `initial(name)`, and is not queried until
-    /// it is in demand.
+    /// Replaces the set of host names with `wanted`. A new name starts with the resolution
+    /// `initial(name)`, and is not queried until `set_demand` marks it as needed.
     pub fn set_names(&mut self, wanted: &NameTenants, initial: impl Fn(&HostName) -> Resolution) {
         self.names.retain(|name, state| {
             let stays = wanted.contains_key(name);
@@ -158,7 +160,8 @@ impl Cache {
         }
     }
 
-    /// Returns the next query to send. Its result must be passed to [`answer`](Self::handle_answer).
+    /// Returns the next DNS query to send. The caller must pass its result to
+    /// [`handle_answer`](Self::handle_answer).
     pub fn poll_query(&mut self, now: Time) -> Option<DnsQuestion> {
         let question = self.questions.poll_query(now)?;
         self.counters.queries += 1;
@@ -312,8 +315,9 @@ impl NameState {
         self.questions = needed;
     }
 
-    /// Schedules an early retry if the name is failing or missing. With [`NameDemand::Fallback`],
-    /// the delay grows over time, because every member of the POP may be querying that name.
+    /// Schedules an early retry if the host name failed to resolve or has no address. With
+    /// [`NameDemand::Fallback`], the delay grows over time, because every member of the POP may be
+    /// querying that name.
     fn schedule_retry(&mut self, now: Time, times: ResolveConfig, all: &mut Questions) {
         if self.known.failing.is_none() && self.known.missing.is_none() {
             self.troubled_since = None;
@@ -335,7 +339,8 @@ impl NameState {
     }
 }
 
-/// Updates `known` from `lookup`. Returns `false` if outstanding answers must be awaited first.
+/// Updates the cached resolution `known` with the result in `lookup`. Returns `false`, and changes
+/// nothing, if the update must wait for outstanding DNS answers.
 fn update_resolution(
     known: &mut Resolution,
     now: Time,

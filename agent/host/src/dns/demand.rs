@@ -10,24 +10,24 @@ use watchfire_core::io::Proximity;
 use watchfire_core::node::Node;
 use watchfire_wire::{CheckId, Time};
 
-/// How long a name keeps being refreshed after an explicit request, even if this member does not
-/// probe its check.
+/// How long a host name keeps being refreshed after a call to `request_name`, even if this member
+/// does not probe the check that uses the name.
 const LEASE: Duration = Duration::from_secs(30);
 
-/// The number of checks whose rank is evaluated in one step of a scan, which takes about a
-/// millisecond.
+/// The number of checks that one step of the periodic DNS demand scan evaluates. Such a step takes
+/// about a millisecond.
 const CHECKS_PER_STEP: usize = 4_096;
 
-/// The pause between two steps of a scan.
+/// The pause between two steps of the periodic scan that decides which host names to resolve.
 const STEP_PAUSE: Duration = Duration::from_millis(100);
 
-/// The pause between two scans while members or checks are changing.
+/// The pause between two DNS demand scans while the POP's members or checks are changing.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long scans use [`BUSY_PAUSE`] after members or checks have changed.
 const BUSY_FOR: Duration = Duration::from_secs(10);
 
-/// The pause between two scans in steady state.
+/// The pause between two DNS demand scans while the POP's members and checks are stable.
 const QUIET_PAUSE: Duration = Duration::from_secs(30);
 
 /// The maximum number of one-off probes that wait for name resolution. Further probes are reported
@@ -39,7 +39,7 @@ const WAITING_PROBES: usize = 4_096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum NameDemand {
-    /// The name is not queried.
+    /// This member does not need the host name, and sends no queries for it.
     Idle,
     /// The highest-ranked members cannot probe the check, so this member may have to. The name is
     /// refreshed, with backoff if lookups fail.
@@ -55,9 +55,9 @@ pub enum NameDemand {
 #[derive(Debug, Default)]
 pub(crate) struct NameDemands {
     checks: BTreeMap<CheckId, Tracked>,
-    /// The changes in demand that the resolver has not received yet.
+    /// The new DNS demand of each check whose demand changed since the last `poll_changes` call.
     changes: BTreeMap<CheckId, NameDemand>,
-    /// The last check that the running scan evaluated.
+    /// The last check that the current DNS demand scan evaluated, or `None` between scans.
     cursor: Option<CheckId>,
     last_step: Option<Time>,
     busy_until: Time,
@@ -85,8 +85,8 @@ impl NameDemands {
         self.changes.remove(&check);
     }
 
-    /// Scans more often for the next [`BUSY_FOR`], because this member's rank for some checks may
-    /// have changed.
+    /// Reevaluates which host names to resolve more often for the next [`BUSY_FOR`], because this
+    /// member's ownership rank for some checks may have changed.
     pub(crate) fn speed_up_scans(&mut self, now: Time) {
         self.busy_until = now + BUSY_FOR;
     }
@@ -122,8 +122,9 @@ impl NameDemands {
         asks
     }
 
-    /// Runs the next step of the periodic scan of this member's ranks, if one is due. Returns the
-    /// checks whose demand has changed since the last call.
+    /// Continues the periodic scan that derives each check's DNS demand from this member's
+    /// ownership rank, if a step is due. Returns the checks whose demand has changed since the last
+    /// call.
     pub(crate) fn poll_changes(&mut self, now: Time, node: &Node) -> Vec<(CheckId, NameDemand)> {
         // A node that has not joined yet ranks first for everything.
         if self.checks.is_empty() || !node.is_ready() {

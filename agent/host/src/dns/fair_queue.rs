@@ -19,7 +19,8 @@ const SHARE: usize = 4;
 #[derive(Debug)]
 pub(crate) struct QuestionQueue<K> {
     queues: BTreeMap<Arc<str>, Queue<K>>,
-    /// The tenants whose next query is not known to be due yet, ordered by the time of that query.
+    /// The tenants that have a scheduled query and have not been moved to `due` yet, ordered by the
+    /// time of their next query.
     waiting: BTreeSet<(Time, Arc<str>)>,
     /// The tenants that have a due query, least recently served first.
     due: BTreeSet<(u64, Arc<str>)>,
@@ -28,7 +29,7 @@ pub(crate) struct QuestionQueue<K> {
     turn: u64,
 }
 
-/// The queries of one tenant.
+/// One tenant's scheduled DNS queries, and its number of queries in flight.
 #[derive(Debug)]
 struct Queue<K> {
     scheduled: BTreeSet<(Time, K)>,

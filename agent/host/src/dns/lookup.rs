@@ -19,31 +19,32 @@ type Preference = (u16, bool);
 pub(super) struct LookupInputs<'a> {
     pub(super) questions: &'a Questions,
     pub(super) conf: &'a ResolvConf,
-    /// The hosts file, if it and the search list apply to the name.
+    /// The parsed hosts file, or `None` if the host name must be resolved without the hosts file
+    /// and the search list.
     pub(super) hosts: Option<&'a Hosts>,
 }
 
 /// The result of deriving one host name's addresses from the available answers.
 #[derive(Debug, Default)]
 pub(super) struct NameLookup {
-    /// The questions that the result depends on.
+    /// The DNS questions whose answers determine the host name's addresses.
     pub(super) questions: Vec<DnsQuestion>,
-    /// The preferred addresses.
+    /// The addresses that clients try first, such as those of the best SRV priority.
     pub(super) addresses: Vec<SocketAddr>,
-    /// The other addresses, in order of preference.
+    /// The addresses that clients try after those in `addresses`, in order of preference.
     pub(super) backups: Vec<SocketAddr>,
-    /// The number of records that were dropped because they exceed the limit.
+    /// The number of DNS records that were dropped because an answer had more than `RECORDS`.
     pub(super) left_out: usize,
     /// Whether an outstanding answer may still add addresses.
     pub(super) is_pending: bool,
-    /// The DNS failure that makes the result outdated or empty, if any.
+    /// The error of a failed DNS query, if the failure left the addresses outdated or empty.
     pub(super) failure: Option<Arc<str>>,
     /// A description of the first SRV target that has no address, including the cause.
     pub(super) unresolved_target: Option<Arc<str>>,
     /// For the A and the AAAA query respectively, whether every attempt so far has failed.
     pub(super) unanswered: [bool; 2],
-    /// The source of the addresses: the hosts file or the matching search-list candidate. `None` if
-    /// the name resolved as written.
+    /// Where the addresses came from: the hosts file, or the name with a search domain appended.
+    /// `None` if DNS resolved the name as written.
     pub(super) source: Option<Arc<str>>,
     /// The smallest TTL of the records in use.
     pub(super) ttl: Option<Duration>,
@@ -159,8 +160,8 @@ impl NameLookup {
         }
     }
 
-    /// Returns the addresses of the SRV `target`, each with a flag that marks a backup, and whether
-    /// an answer for the target is outstanding.
+    /// Returns the addresses of the SRV `target` as `(address, is_backup)` pairs. The second value
+    /// is `true` if a DNS answer for `target` is still outstanding.
     fn resolve_target(
         &mut self,
         target: &Arc<str>,
@@ -193,15 +194,15 @@ impl NameLookup {
     }
 }
 
-/// The combined state of the questions about one fully qualified name.
+/// The merged DNS results (A and AAAA, or SRV) for one fully qualified name.
 #[derive(Default)]
 struct NameAnswers<'a> {
     records: Vec<(&'a AnswerData, bool)>,
     left_out: usize,
     ttl: Option<Duration>,
     is_pending: bool,
-    /// Whether the first question (A or SRV) is pending, so that the search list cannot advance
-    /// yet.
+    /// Whether the A or SRV query is still pending. The next search domain cannot be tried until
+    /// that query finishes.
     is_undecided: bool,
     /// Whether the first question (A or SRV) got no response from any server.
     is_unreachable: bool,

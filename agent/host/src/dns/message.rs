@@ -18,11 +18,11 @@ pub const CNAME_HOPS: usize = 16;
 /// The TTL of a negative answer without an SOA record.
 const NEGATIVE_TTL: Duration = Duration::from_secs(30);
 
-/// A decoded DNS response that matches the query it was expected for.
+/// A decoded DNS response whose ID and question match the query that was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DnsResponse {
-    /// The answer, and whether the server sent an OPT record.
+    /// A final answer. The flag is `true` if the response contained an EDNS OPT record.
     Complete(DnsAnswer, bool),
     /// The name is a CNAME that the server did not follow. Contains the CNAME's target and TTL.
     Alias(Arc<str>, Duration),

@@ -11,29 +11,30 @@ use watchfire_wire::Time;
 
 use super::records::AnswerData;
 
-/// The maximum number of records used from one answer, and of absent records that are tracked.
-/// Further records are counted and ignored.
+/// The maximum number of records that are used from one DNS answer. Further records are counted and
+/// ignored. The same limit applies to the records remembered from earlier answers.
 pub(super) const RECORDS: usize = crate::dns::resolve::ADDRESSES;
 
-/// The number of full rotations (all known records divided by the records per answer) that a record
-/// may be absent before it expires.
+/// The number of full rotations after which a record expires if no DNS answer has contained it. A
+/// rotation is the number of answers that a server needs to return every known record once.
 const ABSENCE_FACTOR: usize = 10;
 
-/// The maximum time for which a record that is absent from the answers stays valid.
+/// The maximum time for which a record stays valid after a rotating DNS server last returned it.
 const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
-/// The maximum number of extra queries that sample a possibly rotating record set. Sampling starts
-/// at most once per [`ABSENCE_MAX`].
+/// The maximum number of extra queries that are sent to detect whether a DNS server returns a
+/// rotating subset of a name's records. This sampling starts at most once per [`ABSENCE_MAX`].
 const SAMPLES: u8 = 24;
 
-/// Sampling ends after this many consecutive identical answers.
+/// The number of consecutive identical DNS answers that ends the extra queries for detecting a
+/// rotating record set.
 const STABLE_SAMPLES: u8 = 3;
 
 /// The valid records for one DNS question, including recently absent records if the server rotates
 /// its answers.
 #[derive(Debug, Default)]
 pub(super) struct RecordSet {
-    /// The last answer, sorted.
+    /// The records of the most recent DNS answer, sorted.
     latest: Vec<AnswerData>,
     absent: Vec<Absent>,
     is_rotating: bool,
@@ -52,7 +53,8 @@ struct Absent {
 }
 
 impl RecordSet {
-    /// Applies an answer. Returns whether [`records`](Self::records) may have changed.
+    /// Stores the records of a new DNS `answer`. Returns whether [`records`](Self::records) may
+    /// have changed.
     pub(super) fn apply_answer(&mut self, now: Time, mut answer: Vec<AnswerData>) -> bool {
         answer.sort_unstable();
         answer.dedup();
@@ -108,8 +110,8 @@ impl RecordSet {
         }
     }
 
-    /// Returns whether the question should be repeated at once, to find out whether the answer is
-    /// a subset before a verdict depends on it.
+    /// Returns whether the DNS query should be repeated immediately, to detect whether the server
+    /// returns only a rotating subset of the records.
     pub(super) const fn wants_sample(&self) -> bool {
         self.samples_left > 0
     }
@@ -118,9 +120,10 @@ impl RecordSet {
         self.latest.is_empty()
     }
 
-    /// Returns the valid records, each with a flag that marks a backup. If the answer has a single
-    /// record, the absent records are backups, because rotation then looks the same as a host that
-    /// moves back and forth.
+    /// Returns the valid records as `(record, is_backup)` pairs.
+    ///
+    /// If the latest answer has a single record, the records from earlier answers are backups,
+    /// because a rotating server then looks the same as a host that switches between addresses.
     pub(super) fn records(&self) -> impl Iterator<Item = (&AnswerData, bool)> {
         let absent = self.absent.iter().filter(|_| self.is_rotating);
         let absent = absent.map(|it| (&it.record, self.latest.len() == 1));

@@ -13,8 +13,8 @@ use super::records::{DnsAnswer, DnsQuestion, RecordKind};
 use super::resolve::ResolveConfig;
 use super::rotation::RecordSet;
 
-/// The maximum number of concurrent queries per lane (see [`LANES`]). A lane at the limit waits for
-/// answers.
+/// The maximum number of concurrent DNS queries from each of the [`LANES`] query queues. A queue at
+/// the limit waits for answers.
 const IN_FLIGHT: usize = 128;
 
 /// The number of separate query queues (lanes): one for A and SRV queries, one for AAAA queries,
@@ -26,7 +26,7 @@ const LANES: usize = 3;
 /// time may be sent at once.
 const BURST: Duration = Duration::from_millis(20);
 
-/// The delay before a query that samples a possibly rotating set of records.
+/// The delay before a DNS query is repeated to detect whether the server rotates its records.
 const SAMPLE_DELAY: Duration = Duration::from_millis(20);
 
 /// The time added to a TTL before the next query. A caching resolver counts in whole seconds, and
@@ -44,14 +44,14 @@ pub(super) struct QuestionState {
     pub(super) is_nxdomain: bool,
     /// The result of the last query, if it failed.
     pub(super) failure: Option<DnsAnswer>,
-    /// Whether the question awaits its first result, or a result that confirms possibly outdated
-    /// records.
+    /// Whether the DNS question has no result yet, or has possibly outdated records that a new
+    /// query must confirm.
     pub(super) is_pending: bool,
     /// The names whose lookup depends on this question.
     pub(super) users: SmallVec<[HostName; 1]>,
     failures: u8,
     tenant: Arc<str>,
-    /// The lane and time of the next query; `None` while one is in flight.
+    /// The queue index and due time of the next query, or `None` while a query is in flight.
     queued: Option<(usize, Time)>,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct Questions {
     lanes: [QuestionQueue<DnsQuestion>; LANES],
     next_lane: usize,
     times: ResolveConfig,
-    /// The time between two queries at the rate limit.
+    /// The interval between two DNS queries when they are sent at the maximum permitted rate.
     pace: Duration,
     next_query: Time,
 }
@@ -227,7 +227,8 @@ impl Questions {
         has_changed || was_unsettled || is_negative
     }
 
-    /// Queries the other address family at once, because the whole name may have been removed.
+    /// Schedules an immediate AAAA query if `question` is of type A, and vice versa. When one
+    /// record type disappears, the whole name may have been removed.
     fn confirm_other_family(&mut self, now: Time, question: &DnsQuestion) {
         let kind = match question.kind {
             RecordKind::A => RecordKind::Aaaa,

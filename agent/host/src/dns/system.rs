@@ -22,11 +22,12 @@ pub struct ResolvConf {
     /// The `ndots` option. A name with at least this many dots is tried as written before the
     /// search list.
     pub ndots: usize,
-    /// `options use-vc`: queries use TCP.
+    /// Whether DNS queries use TCP instead of UDP (`options use-vc`).
     pub use_tcp: bool,
-    /// `options no-aaaa`: no AAAA queries are sent.
+    /// Whether AAAA queries are disabled (`options no-aaaa`).
     pub no_aaaa: bool,
-    /// `options no-tld-query`: a name without a dot is tried only with the search list.
+    /// Whether a name without a dot is tried only with a search domain appended (`options
+    /// no-tld-query`).
     pub no_tld_query: bool,
 }
 

@@ -6,7 +6,8 @@ use watchfire_probe_core::engine::{self, Inherited};
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{Reason, Verdict};
 
-/// Returns the initial health state of a check whose origin shows the previous verdict `carried`.
+/// Returns the initial health state of a check whose origin still shows `carried`, a verdict from
+/// before a reload or restart.
 ///
 /// The check starts as Unknown. If the carried verdict is Up, a single pass confirms it, because
 /// the origin never failed. Requiring more passes would double the probes and the gossip that a

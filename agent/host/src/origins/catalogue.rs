@@ -27,7 +27,7 @@ pub struct Catalogue {
     reported_verdicts: BTreeMap<Arc<str>, Verdict>,
     references: BTreeSet<CheckId>,
     expansion: Expansion,
-    /// The name of the [`group`] that each member origin belongs to.
+    /// Maps the name of each origin that belongs to a [`group`] to the name of that group.
     groups: BTreeMap<Arc<str>, Arc<str>>,
 }
 
@@ -48,7 +48,8 @@ impl Catalogue {
         self.records.get(id).map(CheckRecord::cached_spec)
     }
 
-    /// Returns the definition of a check. The result is usually a new allocation.
+    /// Returns the full definition of the check `id`. Definitions are stored packed, so this
+    /// usually allocates.
     #[must_use]
     pub fn unpack_spec(&self, id: CheckId) -> Option<Arc<CheckSpec>> {
         Some(self.records.get(id)?.spec().unpack())
@@ -85,8 +86,8 @@ impl Catalogue {
         self.records.get(id)?.refusal()
     }
 
-    /// Returns the verdict that the table shows for the check `id`. Unlike the core's state, this
-    /// includes a verdict that is retained because the check's host name has no address.
+    /// Returns the verdict that the table shows for the check `id`. If the check's host name has no
+    /// address, this can be an earlier verdict that the POP core no longer holds.
     #[must_use]
     pub fn published_verdict(&self, id: CheckId) -> Option<Published> {
         self.records.get(id)?.published
@@ -106,8 +107,8 @@ impl Catalogue {
         record.filter(|record| record.refusal().is_some()).count()
     }
 
-    /// Returns the origin names of the reference checks. Skips a reference check that another
-    /// origin uses as its only check.
+    /// Returns the origin names of the reference checks, which test the POP's uplink. Skips a
+    /// reference check that another origin uses as its only check.
     pub fn reference_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let ids = self.references.iter();
         ids.filter_map(|id| match self.single_check_origins_of(*id) {
@@ -127,7 +128,8 @@ impl Catalogue {
         self.records.origin_names()
     }
 
-    /// Returns the number of configured checks, excluding templates.
+    /// Returns the number of configured checks. For `addresses = "each"`, the per-address checks
+    /// count, but the templates from which they are derived do not.
     #[must_use]
     pub fn check_count(&self) -> usize {
         self.records
@@ -135,42 +137,43 @@ impl Catalogue {
             .saturating_sub(self.expansion.template_count())
     }
 
-    /// Returns the templates of `origin`, or `None` if it does not use `addresses = "each"`.
+    /// Returns the template checks from which the per-address checks of `origin` are derived, or
+    /// `None` if `origin` does not use `addresses = "each"`.
     #[must_use]
     pub fn templates_of(&self, origin: &str) -> Option<&OriginChecks> {
         self.expansion.templates_of(origin)
     }
 
-    /// Returns the names of the address entries of `origin`.
+    /// Returns the names of the per-address table entries (`ORIGIN/ADDRESS`) of `origin`.
     pub fn address_entries_of(&self, origin: &str) -> impl Iterator<Item = &Arc<str>> {
         let entries = self.expansion.address_entries_of(origin).iter();
         entries.map(|(name, _)| name)
     }
 
-    /// Returns the origin that `name` is an address entry of.
+    /// Returns the origin to which the per-address table entry `name` (`ORIGIN/ADDRESS`) belongs.
     #[must_use]
     pub fn origin_of_entry(&self, name: &str) -> Option<&Arc<str>> {
         self.expansion.origin_of_entry(name)
     }
 
-    /// Returns the origin whose override `name` inherits: the origin of an address entry, or the
-    /// [`group`] of a member.
+    /// Returns the origin whose override also applies to `name`. For a per-address entry, this is
+    /// the entry's origin. For an origin in a [`group`], it is the group.
     #[must_use]
     pub fn override_parent_of(&self, name: &str) -> Option<&Arc<str>> {
         self.origin_of_entry(name).or_else(|| self.group_of(name))
     }
 
-    /// Returns the group that `name` is a member of.
+    /// Returns the name of the origin group that contains the origin `name`, if any.
     pub(crate) fn group_of(&self, name: &str) -> Option<&Arc<str>> {
         self.groups.get(name)
     }
 
-    /// Returns the checks of the origin `name` if it is a group.
+    /// Returns the checks of all origins in the group `name`, or `None` if `name` is not a group.
     pub(crate) fn group_checks(&self, name: &str) -> Option<&CombinedChecks> {
         group::as_group(name, self.checks_of(name)?)
     }
 
-    /// Returns the members of the group `name`, each followed by its address entries.
+    /// Returns the origins in the group `name`, each followed by its per-address table entries.
     pub(crate) fn group_members_and_entries(&self, name: &str) -> Vec<Arc<str>> {
         let members = self
             .group_checks(name)
@@ -181,8 +184,9 @@ impl Catalogue {
         names.cloned().collect()
     }
 
-    /// Returns `change` with its templates expanded, or `None` if it needs no rewriting. The caller
-    /// must apply the result next.
+    /// Returns a copy of `change` in which each check with `addresses = "each"` is expanded into
+    /// one check per address, or `None` if there is nothing to expand. The caller must apply the
+    /// result before any other change.
     pub(crate) fn expand_templates(&mut self, change: &OriginChange) -> Option<OriginChange> {
         let mut expansion = std::mem::take(&mut self.expansion);
         let expanded = expansion.expand_change(change, self);
@@ -253,7 +257,8 @@ impl Catalogue {
         self.detach_origin(name);
     }
 
-    /// Detaches the origin `name` from its checks and, if it is a group, from its members.
+    /// Removes the origin `name` from the records of its checks. If `name` is a group, also removes
+    /// the group membership of its origins.
     fn detach_origin(&mut self, name: &Arc<str>) {
         let checks = self.records.checks_of(name);
         let group = checks.and_then(|checks| group::as_group(name, checks));
@@ -324,7 +329,8 @@ impl Catalogue {
         }
     }
 
-    /// Combines the verdicts of the members of `group_checks`. Each member combines its own checks first.
+    /// Combines the verdicts of the origins in `group` into the group's verdict. An origin with
+    /// several checks contributes its own combined verdict.
     fn combine_member_verdicts(&self, group: &CombinedChecks, me: NodeId) -> CombinedVerdict {
         let verdict = |member: &str, ids: &[CheckId]| {
             if let [id] = ids {
@@ -371,10 +377,11 @@ impl Catalogue {
     }
 }
 
-/// Builds the metadata that the core needs about the check `spec`.
+/// Builds the metadata that the POP core needs about the check `spec`.
 ///
-/// `carried` is a previous verdict that one of the check's origins still shows, `reference` marks a
-/// check that tests the POP's uplink, and `able` is whether this agent can probe the check.
+/// - `carried` is an earlier verdict that one of the check's origins still shows.
+/// - `reference` is `true` if the check tests the POP's uplink.
+/// - `able` is `true` if this agent can probe the check.
 pub(crate) fn build_check_meta(
     spec: &CheckSpec,
     carried: Option<Carried>,

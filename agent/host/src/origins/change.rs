@@ -27,8 +27,8 @@ pub struct Origins {
     /// of them.
     pub tenants: BTreeMap<CheckId, Arc<str>>,
     /// The additional addresses of each check's host name, which are tried before the check is
-    /// reported Down. For a [template](crate::per_address), these are the addresses that it expands
-    /// to.
+    /// reported Down. For a check with `addresses = "each"` (a [template](crate::per_address)),
+    /// these are all the addresses to probe.
     pub alternates: BTreeMap<CheckId, Arc<[SocketAddr]>>,
 }
 
@@ -43,9 +43,9 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// Returns whether this agent still shows the verdicts that other members measure for the
-    /// refused check. It does if this server merely lacks something that other servers may have,
-    /// and does not if the address policy denies the check.
+    /// Returns whether this agent shows other members' verdicts for the check that it does not
+    /// probe. The result is `true` if this server is merely unable to probe the check, and `false`
+    /// if the address policy denies the check.
     #[must_use]
     pub fn accepts_peer_verdicts(&self) -> bool {
         self.reason != Unmeasured::Denied
@@ -80,19 +80,19 @@ pub struct OriginChange {
     pub alternates: Vec<(CheckId, Arc<[SocketAddr]>)>,
     /// The checks that no origin uses after this change.
     pub checks_removed: Vec<CheckId>,
-    /// The checks, including added ones, that this agent starts to refuse or refuses for a
-    /// different reason.
+    /// The new or existing checks that this agent must not probe, each with the reason. Lists only
+    /// refusals that are new or have changed.
     pub refused: Vec<(CheckId, Refusal)>,
-    /// The existing checks that this agent no longer refuses, or that became or ceased to be
-    /// reference checks.
+    /// The existing checks that this agent may probe again after a refusal, and those that were
+    /// added to or removed from `references`.
     pub accepted: Vec<CheckId>,
     /// The complete set of reference checks after this change.
     pub references: BTreeSet<CheckId>,
     /// The checks whose tenant is new or changed. A check that is already being probed keeps its
     /// previous tenant until probing restarts.
     pub tenants: Vec<(CheckId, Arc<str>)>,
-    /// Whether further steps of the same change follow. Other members are notified of the new
-    /// configuration only after the last step.
+    /// Whether this is one step of a larger change, and further steps follow. Other members are
+    /// notified of the new configuration only after the last step.
     pub more: bool,
 }
 
@@ -234,7 +234,7 @@ type StepByCheck = HashMap<CheckId, usize, BuildHasherDefault<CheckHasher>>;
 /// Accumulates the steps into which an [`OriginChange`] is split.
 struct StepBuilder {
     steps: Vec<OriginChange>,
-    /// The weight that still fits into the last step.
+    /// The number of origins and checks that still fit into the last step.
     room: usize,
     max_weight: usize,
     references: BTreeSet<CheckId>,
@@ -250,8 +250,8 @@ impl StepBuilder {
         &mut self.steps[at]
     }
 
-    /// Charges `weight` to the last step, after starting a new step if the last one is full.
-    /// Returns the index of the charged step.
+    /// Reserves room for `weight` origins and checks in the last step, after starting a new step if
+    /// that one is full. Returns the index of the step.
     fn reserve_step(&mut self, weight: usize) -> usize {
         if self.room == 0 {
             self.room = self.max_weight;

@@ -36,7 +36,7 @@ enum Names {
 struct RareFields {
     multi_check_origins: Vec<Arc<str>>,
     refused: Option<Refusal>,
-    /// The time at which `refused` was set, in milliseconds since 1970.
+    /// The time at which this agent refused to probe the check, in milliseconds since 1970.
     refused_ms: u64,
     unpacked: OnceLock<Arc<CheckSpec>>,
 }
@@ -103,7 +103,7 @@ impl CheckRecord {
         }
     }
 
-    /// Returns the origins that combine this check with others.
+    /// Returns the names of the origins that use this check together with other checks.
     pub(crate) fn multi_check_origins(&self) -> &[Arc<str>] {
         self.rare
             .get()

@@ -87,8 +87,8 @@ impl From<CheckId> for OriginChecks {
 /// The result of combining the verdicts of several checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CombinedVerdict {
-    /// The combined verdict, as the index and the verdict of the deciding check, which is the last
-    /// check that was needed for the result. An Unknown verdict means that too few checks could be
+    /// The result is decided. Contains the index and the verdict of the deciding check, which is
+    /// the last check that the rule needed. An Unknown verdict means that too few checks could be
     /// measured.
     #[doc(alias = "Decided")]
     Is(usize, Published),

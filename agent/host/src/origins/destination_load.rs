@@ -12,9 +12,11 @@ use watchfire_probe_core::{CheckSpec, Tenant};
 use super::change::{Origins, Refusal};
 use super::per_address::is_template;
 
-/// The maximum number of checks that one resolved check represents when the load is extrapolated.
-/// The value corresponds to three ranks in the largest POP, and is reached only while the first DNS
-/// answers are arriving.
+/// The maximum factor by which the probe load of resolved host names is scaled up to account for
+/// the names that this member has not resolved.
+///
+/// The value is about the factor in the largest POP, where only the three highest-ranked members
+/// for a check resolve its name. It is reached only while the first DNS answers are arriving.
 const SAMPLE_WEIGHT_MAX: f64 = 56.0;
 
 impl Origins {

@@ -19,13 +19,15 @@ use super::combine::{Combine, CombinedChecks, OriginChecks};
 use super::group;
 use super::per_address::{entry_name, expand_templates, is_template, split_entry_name};
 
-/// The origins with `addresses = "each"`, and their current address entries.
+/// The origins with `addresses = "each"`, and the table entries that they currently have for their
+/// individual addresses.
 #[derive(Debug, Default)]
 pub(crate) struct Expansion {
     templates: BTreeMap<CheckId, Template>,
     origins: BTreeMap<Arc<str>, Expanded>,
     derived: BTreeMap<CheckId, Derived>,
-    /// The configured checks of each group that has a member with templates.
+    /// The unexpanded checks of each origin group that contains an origin with `addresses =
+    /// "each"`.
     groups: BTreeMap<Arc<str>, CombinedChecks>,
 }
 
@@ -43,7 +45,7 @@ struct Expanded {
     entries: Vec<(Arc<str>, OriginChecks)>,
 }
 
-/// The reference count of a check that at least one address entry uses.
+/// The reference count of a per-address check that was derived from `addresses = "each"`.
 #[derive(Debug)]
 struct Derived {
     entries: usize,
@@ -52,8 +54,9 @@ struct Derived {
 }
 
 impl Expansion {
-    /// Returns `change` with its templates expanded, or `None` if it needs no rewriting.
-    /// `catalogue` is the state before the change.
+    /// Returns a copy of `change` in which each check with `addresses = "each"` is expanded into
+    /// one check per address, or `None` if there is nothing to expand. `catalogue` is the state
+    /// before the change.
     pub(crate) fn expand_change(
         &mut self,
         change: &OriginChange,
@@ -98,8 +101,8 @@ impl Expansion {
         Some(out)
     }
 
-    /// Records the origins that `out` defines or removes, and removes the definitions that use
-    /// templates from `out`. Returns the origins that must be expanded.
+    /// Records the origins that the change `out` defines or removes. Takes the origins with
+    /// `addresses = "each"` out of `out`, and returns their names for expansion.
     fn update_origins(
         &mut self,
         out: &mut OriginChange,
@@ -149,7 +152,8 @@ impl Expansion {
         stale
     }
 
-    /// Records the addresses and tenants of templates, and adds the affected origins to `stale`.
+    /// Applies the address and tenant updates in `out` to the template checks, and adds the origins
+    /// that must be expanded again to `stale`.
     fn update_templates(&mut self, out: &mut OriginChange, stale: &mut BTreeSet<Arc<str>>) {
         out.alternates.retain(|(id, addresses)| {
             let Some(template) = self.templates.get_mut(id) else {
@@ -170,7 +174,8 @@ impl Expansion {
         }
     }
 
-    /// Appends the current entries and checks of `origin` to `out`. Returns its previous entries.
+    /// Adds one table entry per current address of `origin`, and the checks of those entries, to
+    /// the change `out`. Returns the previous per-address entries of `origin`.
     fn expand_origin(
         &mut self,
         origin: &Arc<str>,
@@ -220,7 +225,8 @@ impl Expansion {
         std::mem::replace(&mut expanded.entries, entries)
     }
 
-    /// Appends the groups to `out`, with the checks of address entries in place of templates.
+    /// Adds each origin group in `self.groups` to the change `out`, with per-address checks in
+    /// place of its template checks.
     fn expand_groups(&self, out: &mut OriginChange) {
         for (name, configured) in &self.groups {
             let members = group::members_with_checks(configured).flat_map(|(member, templates)| {
@@ -234,7 +240,8 @@ impl Expansion {
         }
     }
 
-    /// Removes each of `checks` that no address entry and no other origin uses any longer.
+    /// Decrements the reference count of each of the per-address `checks`, and lists those that are
+    /// no longer used as removed in `out`.
     fn release_checks(&mut self, checks: &OriginChecks, out: &mut OriginChange) {
         for id in checks.ids() {
             let Some(derived) = self.derived.get_mut(id) else {
@@ -263,17 +270,18 @@ impl Expansion {
         });
     }
 
-    /// Returns the templates of `origin`, or `None` if it does not use `addresses = "each"`.
+    /// Returns the template checks from which the per-address checks of `origin` are derived, or
+    /// `None` if `origin` does not use `addresses = "each"`.
     pub(crate) fn templates_of(&self, origin: &str) -> Option<&OriginChecks> {
         self.origins.get(origin).map(|it| &it.templates)
     }
 
-    /// Returns the address entries of `origin`, each with its checks.
+    /// Returns the name and the checks of each per-address table entry of `origin`.
     pub(crate) fn address_entries_of(&self, origin: &str) -> &[(Arc<str>, OriginChecks)] {
         self.origins.get(origin).map_or(&[], |it| &it.entries)
     }
 
-    /// Returns the origin that `name` is an address entry of.
+    /// Returns the origin to which the per-address table entry `name` (`ORIGIN/ADDRESS`) belongs.
     pub(crate) fn origin_of_entry(&self, name: &str) -> Option<&Arc<str>> {
         if self.origins.is_empty() {
             return None;
@@ -283,13 +291,13 @@ impl Expansion {
         self.origins.get_key_value(origin).map(|(origin, _)| origin)
     }
 
-    /// Returns the number of configured templates.
+    /// Returns the number of configured checks with `addresses = "each"`.
     pub(crate) fn template_count(&self) -> usize {
         self.templates.len()
     }
 }
 
-/// Returns `template_count` with `ids` in place of their IDs.
+/// Returns a copy of `templates` whose check IDs are replaced with `ids`.
 fn replace_check_ids(templates: &OriginChecks, ids: Vec<CheckId>) -> OriginChecks {
     match templates {
         OriginChecks::One(_) => OriginChecks::One(ids[0]),
@@ -300,7 +308,8 @@ fn replace_check_ids(templates: &OriginChecks, ids: Vec<CheckId>) -> OriginCheck
     }
 }
 
-/// Returns the checks of an origin's combined entry, which are those of all its address entries.
+/// Merges the checks of the per-address `entries` into the checks of the origin as a whole, which
+/// is Up if any of them passes.
 fn combine_entry_checks(
     addresses: &[SocketAddr],
     entries: &[(Arc<str>, OriginChecks)],

@@ -10,12 +10,12 @@ use watchfire_wire::CheckId;
 
 use super::combine::{Combine, CombinedChecks, OriginChecks};
 
-/// The maximum number of checks of a group whose verdict is recomputed for each change of a member.
-/// The verdict of a larger group is recomputed at the table's next heartbeat.
+/// The maximum number of checks for which an origin group's verdict is recomputed immediately when
+/// one of its origins changes. A larger group is recomputed at the table's next heartbeat.
 pub const IMMEDIATE_CHECKS: usize = 64;
 
-/// Builds the checks of a group from `members`, which lists each member's name and checks and must
-/// not be empty.
+/// Builds the combined checks of an origin group. `members` lists the name and the checks of each
+/// origin in the group, and must not be empty.
 pub fn build_group_checks<'a>(
     members: impl IntoIterator<Item = (&'a Arc<str>, &'a [CheckId])>,
 ) -> OriginChecks {
@@ -36,7 +36,7 @@ pub(crate) fn is_group(name: &str, several: &CombinedChecks) -> bool {
     several.combine == Combine::Any && suffix.is_some_and(|it| it.starts_with('/'))
 }
 
-/// Returns the checks of the origin `name` if it is a group.
+/// Returns `checks` as combined checks if the origin `name` is a group of other origins.
 pub(crate) fn as_group<'a>(name: &str, checks: &'a OriginChecks) -> Option<&'a CombinedChecks> {
     match checks {
         OriginChecks::Several(several) if is_group(name, several) => Some(several),
@@ -44,7 +44,7 @@ pub(crate) fn as_group<'a>(name: &str, checks: &'a OriginChecks) -> Option<&'a C
     }
 }
 
-/// Returns each member of `group` with its checks.
+/// Returns the name and the checks of each origin in `group`.
 pub(crate) fn members_with_checks(
     group: &CombinedChecks,
 ) -> impl Iterator<Item = (&Arc<str>, &[CheckId])> {

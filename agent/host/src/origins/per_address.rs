@@ -14,11 +14,12 @@ use watchfire_probe_core::{CheckDraft, CheckSpec};
 /// preferred SRV priority first, and further addresses have no entry.
 pub const ENTRIES: usize = 64;
 
-/// Maximum number of bytes that an address entry's name adds to the name of its origin.
+/// Maximum length of the `/ADDRESS` suffix in the name of a per-address table entry, in bytes.
 pub const SUFFIX_BYTES: usize = "/[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535".len();
 
-/// The `addresses` value of a template. The parts of `all` and `any` checks use the numbers 2 and
-/// 3, so a template never has the ID of a check that is probed.
+/// The `addresses` value that marks a check as a template (`addresses = "each"`). The per-address
+/// checks of `all` and `any` use the values 2 and 3, so a template never has the same check ID as a
+/// check that is probed.
 pub const TEMPLATE: Addresses = Addresses::This(4);
 
 /// Returns whether `spec` is a template, which is never probed itself but is expanded into one
@@ -68,13 +69,13 @@ pub fn expand_templates(templates: &[(&CheckSpec, &[SocketAddr])]) -> Vec<Vec<Ch
     addresses.iter().filter_map(checks_at).collect()
 }
 
-/// Returns the table name of the entry for `address` of `origin`.
+/// Returns the name of the table entry for one `address` of `origin`, as `ORIGIN/ADDRESS`.
 #[must_use]
 pub fn entry_name(origin: &str, address: SocketAddr) -> String {
     format!("{origin}/{address}")
 }
 
-/// Returns the origin and the address in `name`, if it has the form of an address entry's name.
+/// Splits a table entry name of the form `ORIGIN/ADDRESS`. Returns `None` for any other name.
 #[must_use]
 pub fn split_entry_name(name: &str) -> Option<(&str, SocketAddr)> {
     let (origin, address) = name.rsplit_once('/')?;

@@ -19,7 +19,8 @@ pub(super) struct Records {
     rows: Vec<Option<CheckRecord>>,
     free: Vec<u32>,
     by_id: CheckIndex,
-    /// Finds a row by the first of its [origins](CheckRecord::single_check_origins).
+    /// An index into `rows`, keyed by the name of each record's first
+    /// [origin](CheckRecord::single_check_origins).
     by_first_name: HashTable<u32>,
     /// The checks of each origin that is not indexed in `by_first_name`.
     other_names: HashMap<Arc<str>, OriginChecks>,
@@ -77,7 +78,7 @@ impl Records {
             .insert(row, |row| record_at(&self.rows, row).id());
     }
 
-    /// Removes the record of a check. Origins that still refer to the check remain.
+    /// Removes the record of the check `id`, but does not remove the origins that refer to it.
     pub(super) fn remove(&mut self, id: CheckId) {
         let Some(row) = self.row_of(id) else { return };
         if let Some(name) = record_at(&self.rows, row)

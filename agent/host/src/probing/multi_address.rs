@@ -35,7 +35,8 @@ const NEUTRAL_AFTER: u32 = 3;
 #[derive(Debug, Default)]
 pub(crate) struct MultiAddressChecks {
     checks: HashMap<CheckId, MultiAddressCheck>,
-    /// The parent check of each per-address check that the probe threads run.
+    /// Maps each per-address check that the probe threads run to the configured check from which it
+    /// was derived.
     parents: HashMap<CheckId, CheckId>,
     pending: VecDeque<PendingRequest>,
 }
@@ -54,8 +55,8 @@ struct AddressState {
     /// check.
     held: Option<Published>,
     contrary: u8,
-    /// While the address has no verdict, the number of consecutive equal outcomes and whether they
-    /// were passes.
+    /// The current streak of equal outcomes, as `(length, passed)`. It is counted only while the
+    /// address has no verdict.
     undecided: (u8, bool),
     unmeasured: Option<(Unmeasured, u32)>,
     not_after_s: Option<u64>,
@@ -71,17 +72,17 @@ struct PendingRequest {
 
 /// The parameters with which probing starts at the new addresses of a check.
 struct StartParams {
-    /// The current verdict of the parent check, which new addresses inherit.
+    /// The current verdict of the multi-address check, which its new addresses inherit.
     known: Option<Published>,
     first: First,
-    /// Whether the whole check is starting, so that addresses that are already probed must restart
-    /// with the new generation.
+    /// Whether the addresses that are already being probed must also restart with the new
+    /// generation. This is `true` when the check as a whole starts.
     restart_all: bool,
 }
 
 impl MultiAddressChecks {
-    /// Passes `command` to `out`, as one command per address if its check has several. Returns a
-    /// report if the command itself changes the check's verdict.
+    /// Appends `command` to `out`, split into one command per address if its check has several
+    /// addresses. Returns a report if the command itself changes the check's verdict.
     pub(crate) fn handle_command(
         &mut self,
         command: ProbeEffect,
@@ -257,8 +258,8 @@ impl MultiAddressChecks {
         }
     }
 
-    /// Returns the parent check of the per-address check `probed`, or `probed` itself if it has no
-    /// parent.
+    /// Returns the configured check from which the per-address check `probed` was derived, or
+    /// `probed` itself if it is not a per-address check.
     pub(crate) fn parent_check(&self, probed: CheckId) -> CheckId {
         self.parents.get(&probed).copied().unwrap_or(probed)
     }
@@ -327,8 +328,8 @@ impl MultiAddressChecks {
         self.combined_report(check, Some(report))
     }
 
-    /// Builds the report of the combined state of `check`. `latest` is the per-address report that
-    /// caused it, if any.
+    /// Builds the report that combines the states of all addresses of `check`. `latest` is the
+    /// per-address report that triggered this update, if any.
     fn combined_report(&self, check: CheckId, latest: Option<Report>) -> Option<Report> {
         let state = self.checks.get(&check)?;
         let combined = state.combined_verdict();

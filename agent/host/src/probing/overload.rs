@@ -12,8 +12,8 @@ use crate::limits::{OVERLOAD_AFTER, OVERLOAD_ENDS_AFTER, OVERLOAD_PERCENT, STRET
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OverloadChange {
-    /// Probe intervals have been stretched for [`OVERLOAD_AFTER`]. Contains the current stretch
-    /// factor.
+    /// Overload has lengthened the probe intervals for [`OVERLOAD_AFTER`]. Contains the factor by
+    /// which they are currently lengthened.
     Started(Stretch),
     /// The probe threads have been on schedule for [`OVERLOAD_ENDS_AFTER`].
     Ended,
@@ -23,12 +23,14 @@ pub enum OverloadChange {
 /// schedule's cumulative delay.
 #[derive(Debug, Default)]
 pub(crate) struct OverloadMeter {
-    /// The samples within [`STRETCH_WINDOW`], and the last one before it.
+    /// The samples of the schedule's cumulative delay within the last [`STRETCH_WINDOW`], and the
+    /// last sample before that window.
     samples: VecDeque<(Time, Duration)>,
     stretch: Stretch,
     delayed_at: Option<Time>,
     is_overloaded: bool,
-    /// The time since which the measured stretch has contradicted `is_overloaded`, if it does.
+    /// The time since which the measured probe delay has disagreed with `is_overloaded`, or `None`
+    /// while they agree.
     contrary_since: Option<Time>,
 }
 

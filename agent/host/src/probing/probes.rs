@@ -94,8 +94,8 @@ impl Probes {
         self.failovers.next_timeout()
     }
 
-    /// Ends the failover sweeps whose deadline has passed, and returns the resulting reports for
-    /// the core.
+    /// Ends the address failover attempts that have timed out, and returns the resulting reports
+    /// for the POP core.
     pub(crate) fn expire_sweeps(&mut self, now: Time, out: &mut VecDeque<Effect>) -> Vec<Report> {
         let mut reports = self.failovers.expire_sweeps(now);
         reports.extend(self.flush_commands(now, out));

@@ -14,19 +14,20 @@ use watchfire_table::agentcheck::is_down_while_draining;
 use watchfire_table::{Entry, Flags, TableVerdict};
 use watchfire_wire::{Cause, Unmeasured};
 
-/// The active overrides and freeze, and the measured entries that they mask.
+/// The active operator overrides and freeze, and the probe-based table entries that they hide.
 #[derive(Debug, Default)]
 pub(crate) struct ActiveOverrides {
     /// The active override of each origin. The origin need not be configured.
     forced: BTreeMap<Arc<str>, Arc<Decision>>,
     frozen: Option<Arc<Decision>>,
-    /// Whether all active overrides are known. Until they are, entries that a previous run of the
-    /// agent wrote as forced or frozen are left unchanged.
+    /// Whether the POP core has delivered all active overrides since startup. Until then, table
+    /// entries that a previous run flagged as forced or frozen are left unchanged.
     is_loaded: bool,
-    /// The measured entry of each origin whose table entry is masked by an override or the freeze.
+    /// The probe-based entry of each origin for which the table shows an override or a frozen
+    /// verdict instead.
     masked: HashMap<Arc<str>, Entry>,
-    /// For each overridden origin, the entry to restore if its override ends during the freeze: the
-    /// one from the start of the freeze, or from just before the override.
+    /// The entry to restore for each overridden origin if its override ends during a freeze. This
+    /// is the entry from the start of the freeze, or from just before the override.
     at_freeze_start: HashMap<Arc<str>, Entry>,
 }
 
@@ -40,8 +41,9 @@ pub(crate) enum EntryUpdate {
 }
 
 impl ActiveOverrides {
-    /// Returns whether no override or freeze affects the origin `name` or has just stopped doing
-    /// so. If so, its measured entry can be written without reading the table.
+    /// Returns `true` if the probe-based entry of the origin `name` can be written as it is,
+    /// without reading the table. That requires that no override or freeze applies to the origin,
+    /// and that none has just ended.
     pub(crate) fn is_unaffected(&self, name: &str) -> bool {
         self.is_loaded
             && self.frozen.is_none()
@@ -49,8 +51,8 @@ impl ActiveOverrides {
             && !self.masked.contains_key(name)
     }
 
-    /// Applies the overrides and the freeze to `measured`, the measured entry of the origin `name`,
-    /// and returns the table update. `current` is the origin's entry in the table.
+    /// Applies the overrides and the freeze to `measured`, the probe-based entry of the origin
+    /// `name`, and returns the table update. `current` is the origin's entry in the table.
     pub(crate) fn apply_to_entry(
         &mut self,
         name: &Arc<str>,
@@ -92,8 +94,9 @@ impl ActiveOverrides {
         ))
     }
 
-    /// Returns the reason for the draining entry of `name`. If the name would be Down without the
-    /// drain, this is the reason for that verdict, so that readers can still detect the failure.
+    /// Returns the reason code for the table entry of the draining origin `name`. If the origin
+    /// would be Down without the drain, this is the reason for that verdict, so that readers can
+    /// still detect the failure.
     fn drain_reason(&self, name: &str, measured: Entry, current: Option<Entry>) -> Cause {
         let not_yet = Unmeasured::NotYet.cause();
         let is_pending = measured.verdict == TableVerdict::Unknown
@@ -116,8 +119,8 @@ impl ActiveOverrides {
         }
     }
 
-    /// Returns the measured entry of the origin `name`: the masked entry if there is one, or else
-    /// its table entry `current`, unless an override wrote that.
+    /// Returns the entry that the origin `name` would have without overrides or a freeze. Falls
+    /// back to its table entry `current`, unless an override wrote that entry.
     pub(crate) fn measured_entry(&self, name: &str, current: Option<Entry>) -> Option<Entry> {
         let masked = self.masked.get(name).copied();
         masked.or_else(|| current.filter(|entry| !entry.flags.contains(Flags::FORCED)))
@@ -152,7 +155,7 @@ impl ActiveOverrides {
         self.is_loaded = true;
     }
 
-    /// Returns the origins whose measured entry is masked by an override or the freeze.
+    /// Returns the origins whose probe-based entry is hidden by an override or the freeze.
     pub(crate) fn masked_origins(&self) -> Vec<Arc<str>> {
         self.masked.keys().cloned().collect()
     }

@@ -35,10 +35,11 @@ pub struct Publisher<H: Home> {
     catalogue: Catalogue,
     me: NodeId,
     transitions: Vec<OriginTransition>,
-    /// The address entries and group members that currently inherit the override of their parent
-    /// origin.
+    /// The names that currently inherit an override: per-address entries from their origin, and
+    /// origins from their group.
     inheriting: BTreeSet<Arc<str>>,
-    /// The groups whose verdict must be recomputed, each with the time of its last change.
+    /// The origin groups whose verdict must be recomputed at the next heartbeat, each with the time
+    /// of its last change.
     deferred: BTreeMap<Arc<str>, u64>,
 }
 
@@ -58,7 +59,8 @@ impl<H: Home> Publisher<H> {
         publisher
     }
 
-    /// Expands the templates in `change`; see [`Catalogue::expand_templates`].
+    /// Expands each check with `addresses = "each"` in `change` into one check per address; see
+    /// [`Catalogue::expand_templates`].
     pub(crate) fn expand_templates(&mut self, change: &OriginChange) -> Option<OriginChange> {
         self.catalogue.expand_templates(change)
     }
@@ -168,8 +170,9 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    /// Writes the combined verdict of `name`. A large group is deferred, because the cost of
-    /// recomputing it for every member would be quadratic.
+    /// Writes the combined verdict of the origin `name` to the table. For a large origin group, the
+    /// write is deferred to the next heartbeat, because recomputing the verdict after each origin's
+    /// change would take quadratic time.
     fn write_or_defer_combined_verdict(&mut self, name: &Arc<str>, wall_ms: u64) {
         match self.catalogue.group_checks(name) {
             Some(it) if it.checks.len() > group::IMMEDIATE_CHECKS => {
@@ -179,7 +182,7 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    /// Writes the verdicts of the groups that have changed since the previous call.
+    /// Writes the verdicts of the large origin groups that have changed since the previous call.
     pub(crate) fn write_deferred_groups(&mut self) {
         while let Some((name, wall_ms)) = self.deferred.pop_first() {
             self.write_combined_verdict(&name, wall_ms);
@@ -239,7 +242,7 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    /// Applies the override of the [parent](Catalogue::parent_of) of `name`, unless `name` has an
+    /// Applies the override of the group or origin that contains `name`, unless `name` has an
     /// override of its own. Returns `true` if `name` inherits an override, or did before.
     fn inherit_override(&mut self, name: &Arc<str>) -> bool {
         let overrides = self.writer.overrides();
@@ -258,7 +261,8 @@ impl<H: Home> Publisher<H> {
         true
     }
 
-    /// Returns whether `name` shows the override of its [parent](Catalogue::parent_of).
+    /// Returns whether the table entry `name` shows an override that it inherits from its group or,
+    /// for a per-address entry, from its origin.
     #[must_use]
     pub fn inherits_override(&self, name: &str) -> bool {
         self.inheriting.contains(name)
@@ -297,8 +301,8 @@ impl<H: Home> Publisher<H> {
         self.writer.failed
     }
 
-    /// Removes and returns the queued transitions of origins, which `Effect::Published` does not
-    /// report.
+    /// Removes and returns the queued changes of origin verdicts. Only changes that no
+    /// `Effect::Published` reports are queued.
     pub(crate) fn take_transitions(&mut self) -> impl Iterator<Item = OriginTransition> + '_ {
         self.transitions.drain(..)
     }
@@ -407,8 +411,9 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    /// Sets or clears the reason why this agent does not probe the check `id`. If the refusal still
-    /// accepts the verdicts of other members, the caller must publish their verdict afterwards.
+    /// Sets or clears the reason why this agent does not probe the check `id`. If
+    /// `Refusal::accepts_peer_verdicts` is `true`, the caller must then publish the POP's verdict
+    /// on the check.
     fn set_refusal(&mut self, id: CheckId, refusal: Option<Refusal>, wall_ms: u64) {
         let Some(record) = self.catalogue.check_record_mut(id) else {
             return;
@@ -433,8 +438,8 @@ impl<H: Home> Publisher<H> {
         }
     }
 
-    /// Returns the oldest previous verdict that any origin of the check `id` still has in the
-    /// table.
+    /// Returns the oldest verdict from before a reload or restart that an origin of the check `id`
+    /// still has in the table.
     pub(crate) fn oldest_carried_verdict(&self, id: CheckId) -> Option<Carried> {
         // The combined verdict of all addresses does not apply to a single address.
         let is_own = |name: &&Arc<str>| {
@@ -470,7 +475,8 @@ fn is_awaiting_address(refusal: &Refusal) -> bool {
     refusal.reason == Unmeasured::NotYet
 }
 
-/// Returns the transition that writing `entry` causes, if it replaces an Up or a Down.
+/// Returns the verdict transition that writing `entry` would cause for the origin `name`. Returns
+/// `None` if the verdict is unchanged or was Unknown.
 fn detect_transition<H: Home>(
     writer: &TableWriter<H>,
     name: &Arc<str>,
@@ -538,8 +544,9 @@ const fn measured_verdict(shown: TableVerdict) -> Verdict {
     }
 }
 
-/// Builds the table entry for an origin whose only check is `record`. Without a verdict from the
-/// POP, the entry shows the reason for a refusal, or else the initial verdict of the check's rule.
+/// Builds the table entry for an origin whose only check is `record`. If the POP has no verdict,
+/// the entry shows why this agent does not probe the check, or else the check's configured initial
+/// verdict.
 fn entry_for_check(me: NodeId, record: &CheckRecord, wall_ms: u64) -> Entry {
     match record.published {
         Some(what) if what.verdict == record.verdict() => return published_to_entry(what, false),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use watchfire_table::Entry;
 
-/// The interval between retries, in nanoseconds. A retry is expensive, because it may allocate
-/// memory for a whole table.
+/// The interval between retries of failed table writes, in nanoseconds. A retry is expensive,
+/// because it may allocate memory for a whole table.
 const RETRY_NS: u64 = 1_000_000_000;
 
 /// The latest entry of each origin whose table write failed. The size is bounded by the number of

@@ -67,7 +67,8 @@ impl<H: Home> TableWriter<H> {
         self.entry_with_verdict(name).is_some()
     }
 
-    /// Returns the measured Up or Down entry of the origin `name`, with the carried flag set.
+    /// Returns the probe-based entry of the origin `name` with `Flags::CARRIED` set, or `None`
+    /// unless its verdict is Up or Down.
     pub(crate) fn entry_to_carry(&self, name: &str) -> Option<Entry> {
         let shown = self.entry_with_verdict(name)?;
         let degraded = match shown.flags.contains(Flags::DEGRADED) {
@@ -80,8 +81,8 @@ impl<H: Home> TableWriter<H> {
         })
     }
 
-    /// Returns the measured entry of the origin `name` if it is Up or Down. A rule's initial
-    /// verdict does not count as measured.
+    /// Returns the entry of the origin `name` if probes found it Up or Down. A configured initial
+    /// verdict does not count.
     pub(crate) fn entry_with_verdict(&self, name: &str) -> Option<Entry> {
         self.measured_entry(name).filter(|entry| {
             entry.verdict != TableVerdict::Unknown && entry.reason != Unmeasured::NotYet.cause()
@@ -94,8 +95,8 @@ impl<H: Home> TableWriter<H> {
         self.overrides.measured_entry(name, current)
     }
 
-    /// Returns the measured entry of the origin `name` if it is carried over from a previous run or
-    /// check definition.
+    /// Returns the probe-based entry of the origin `name` if its verdict dates from a previous run
+    /// of the agent or from a previous definition of its check.
     pub(crate) fn carried_entry(&self, name: &str) -> Option<Entry> {
         let measured = self.measured_entry(name)?;
         measured.flags.contains(Flags::CARRIED).then_some(measured)

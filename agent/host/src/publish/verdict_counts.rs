@@ -87,8 +87,8 @@ impl VerdictCounts {
     }
 }
 
-/// Returns the verdict of the origin `name`, ignoring overrides: its carried verdict if it has one,
-/// or else the verdict of its checks.
+/// Returns the verdict of the origin `name`, ignoring overrides. A verdict that the table still
+/// carries from before a reload or restart takes precedence over the verdict of the checks.
 fn verdict_without_override<H: Home>(
     catalogue: &Catalogue,
     writer: &TableWriter<H>,

@@ -25,9 +25,9 @@ pub const NAMES: usize = 128_000;
 /// The maximum number of host names that a status report lists. Further names are only counted.
 pub const NAMES_SHOWN: usize = 10;
 
-/// The maximum number of addresses at which a multi-address check is probed regularly. The lowest
-/// permitted addresses are used, so a large DNS answer affects the origin's tenant and not the
-/// whole POP.
+/// The maximum number of addresses at which a multi-address check is probed regularly. If DNS
+/// returns more, the numerically lowest permitted addresses are used. The limit keeps one tenant's
+/// large DNS answer from loading the whole POP.
 pub const PROBED_ADDRESSES: usize = 16;
 
 /// The minimum interval between log lines about address changes of one host name. The addresses of
@@ -49,7 +49,7 @@ pub struct CheckAddresses {
     /// The names whose last DNS query failed.
     failing: BTreeSet<HostName>,
     persisted: BTreeMap<HostName, Resolution>,
-    /// The last demand that the host reported for each check.
+    /// How urgently each check needs its host name resolved, as last passed to `set_demand`.
     demands: HashMap<CheckId, NameDemand>,
     /// The time of the last logged address change of each name.
     change_logged_at: BTreeMap<HostName, Time>,
@@ -64,9 +64,10 @@ impl CheckAddresses {
         Self::with_persisted_resolutions(persisted.into_iter().map(resolution).collect())
     }
 
-    /// Creates an instance that uses the resolutions of a previous run until DNS answers arrive. A
-    /// trusted name without an entry uses the entry of the same untrusted name, but not the
-    /// reverse.
+    /// Creates an instance that uses the resolutions of a previous run until DNS answers arrive.
+    ///
+    /// If `persisted` lacks a trusted (operator-configured) host name, the entry of the untrusted
+    /// name with the same text is used. An untrusted name never uses a trusted name's entry.
     #[must_use]
     pub fn with_persisted_resolutions(persisted: BTreeMap<HostName, Resolution>) -> Self {
         Self {
@@ -127,7 +128,8 @@ impl CheckAddresses {
         names.into_iter().filter_map(demand).collect()
     }
 
-    /// Returns the highest demand among the checks of `name`, or `None` if none was reported.
+    /// Returns how urgently the host name `name` must be resolved, which is the highest demand
+    /// among the checks that use it. Returns `None` if no demand was reported.
     #[must_use]
     pub fn demand_for(&self, name: &HostName) -> Option<NameDemand> {
         let checks = self.checks.get(name)?.iter();
@@ -232,9 +234,9 @@ impl CheckAddresses {
         (change, lines)
     }
 
-    /// Applies `policy` again to the named checks that have egress settings, because this server
-    /// may have gained or lost their source address or interface. Returns the resulting change, if
-    /// any, and the lines to log.
+    /// Applies `policy` again to the checks that have both a host name and egress settings, because
+    /// this server may have gained or lost their source address or interface. Returns the resulting
+    /// configuration change, if any, and the lines to log.
     pub fn reevaluate_egress_checks(
         &mut self,
         origins: &mut Origins,
@@ -319,8 +321,8 @@ impl CheckAddresses {
         (!change.is_empty()).then_some(change)
     }
 
-    /// Returns a log line if `id` is a template whose host name has more addresses than the limit
-    /// of [`ENTRIES`] address entries.
+    /// Returns a warning to log if the check `id` uses `addresses = "each"` and its host name
+    /// resolves to more than [`ENTRIES`] addresses.
     fn entry_limit_warning(&self, id: CheckId, origins: &Origins) -> Option<String> {
         let spec = origins.checks.get(&id).filter(|it| is_template(it))?;
         let known = self.known.get(spec.name.as_ref()?)?;
@@ -410,14 +412,15 @@ impl CheckAddresses {
     }
 }
 
-/// The addresses of a name that a check may probe.
+/// The resolved addresses of a check's host name that the agent is permitted to probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AddressSelection {
     /// The addresses that are probed regularly: one, or up to [`PROBED_ADDRESSES`].
     pub active: Vec<SocketAddr>,
-    /// The addresses that are tried if the active ones fail, each with its port. A
-    /// [template](crate::per_address) has no active address, and expands to these.
+    /// The addresses, with ports, that are tried if the active ones fail. For a check with
+    /// `addresses = "each"` (a [template](crate::per_address)), these are all the addresses to
+    /// probe.
     pub alternates: Vec<SocketAddr>,
 }
 

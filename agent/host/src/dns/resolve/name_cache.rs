@@ -33,8 +33,8 @@ pub enum FamilyAnswer {
 }
 
 impl FamilyAnswer {
-    /// Merges `more`, the answer for another host of the same service, into this answer. If either
-    /// query failed, the result is a failure, because the address list would be incomplete.
+    /// Merges `more`, the addresses of another SRV target of the same service, into this answer. If
+    /// either query failed, the result is a failure, because the address list would be incomplete.
     #[doc(alias = "merge")]
     pub fn join(&mut self, more: Self) {
         match (&mut *self, more) {
@@ -235,8 +235,9 @@ enum LookupResult {
     Failed(Arc<str>),
 }
 
-/// Combines the IPv4 and IPv6 answers into a TTL and a result. A family whose query failed keeps
-/// its addresses from `before`, so that a partial answer does not move a check.
+/// Combines the IPv4 and IPv6 answers into a TTL and a result. An address family whose query failed
+/// keeps its addresses from `before`, so that a partial answer does not change the address at which
+/// a check is probed.
 fn combine_families(
     before: &[SocketAddr],
     v4: FamilyAnswer,

@@ -8,14 +8,15 @@ use std::time::Duration;
 use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
-/// The configured names, each with the tenant that its queries are charged to.
+/// The host names to resolve, each with the tenant that its DNS queries count against.
 pub type NameTenants = BTreeMap<HostName, Arc<str>>;
 
 /// The addresses of each host name, as persisted by a previous run of this agent.
 pub type PersistedAddresses = BTreeMap<HostName, Arc<[SocketAddr]>>;
 
-/// The maximum number of addresses, and of backup addresses, that are used for one name. The lowest
-/// are kept, and the rest are counted in [`Resolution::left_out`].
+/// The maximum number of addresses that are used for one host name. Backup addresses have a
+/// separate limit of the same size. The numerically lowest addresses are kept, and the rest are
+/// counted in [`Resolution::left_out`].
 pub const ADDRESSES: usize = 128;
 
 /// The longest delay before a failing or missing name is queried again.
@@ -28,7 +29,7 @@ pub struct ResolveConfig {
     pub ttl_min: Duration,
     /// The maximum cache time. Longer TTLs are reduced to this value.
     pub ttl_max: Duration,
-    /// How long a name keeps its addresses after it has ceased to exist.
+    /// How long a host name keeps its last addresses after DNS starts to report that it has none.
     pub missing_after: Duration,
 }
 
@@ -45,14 +46,14 @@ pub struct Resolution {
     pub left_out: usize,
     /// The time at which `addresses` last changed.
     pub since: Time,
-    /// The time since which DNS has reported that the name has no address, if it does.
+    /// The time since which DNS has reported that the name has no address, or `None` if it has one.
     pub missing: Option<Time>,
     /// The cause of the failure, if the last query failed.
     pub failing: Option<Arc<str>>,
     /// A description of the first SRV target that has no address, including the cause.
     pub unresolved_target: Option<Arc<str>>,
-    /// The source of the addresses: the hosts file or the matching search-list candidate. `None` if
-    /// the name resolved as written.
+    /// Where the addresses came from: the hosts file, or the name with a search domain appended.
+    /// `None` if DNS resolved the name as written.
     pub source: Option<Arc<str>>,
     /// Whether an outstanding DNS answer may still add addresses.
     pub is_pending: bool,

@@ -23,16 +23,16 @@ use self::sweep::{Purpose, SweepResult, Sweeps, is_transient, spec_at_addresses}
 use crate::dns::check_addresses::PROBED_ADDRESSES;
 use crate::effect::ProbeEffect;
 
-/// The number of concurrent sweeps at which no further failover starts. A withheld Down verdict
-/// then waits for the check's next probe.
+/// The limit on concurrent sweeps, each of which probes one check's alternate addresses once. At
+/// the limit, a check's failover, and thus its Down verdict, waits for the check's next probe.
 const SWEEPS: usize = 512;
 
 /// The state of address failover for all checks with a host name.
 #[derive(Debug, Default)]
 pub(crate) struct Failovers {
     alternates: HashMap<CheckId, Arc<[SocketAddr]>>,
-    /// The checks that this agent probes, that have a host name, and that need only one working
-    /// address.
+    /// The failover state of each check that this agent probes, if the check has a host name and
+    /// needs only one working address.
     running: HashMap<CheckId, Failover>,
     sweeps: Sweeps,
     /// The commands that are queued for the probe threads.
@@ -47,13 +47,14 @@ struct Failover {
     substitute: Option<Arc<CheckSpec>>,
     tenant: Tenant,
     generation: u32,
-    /// The verdict that the core last received.
+    /// The check's verdict as last reported to the POP core.
     verdict: Verdict,
-    /// The probe thread's Down report, while it is withheld from the core until a sweep has
-    /// finished.
+    /// The probe thread's Down report, which is withheld from the POP core until the alternate
+    /// addresses have been probed.
     withheld: Option<Report>,
     sweep: Option<u64>,
-    /// The number of consecutive sweeps that a local problem left inconclusive.
+    /// The number of consecutive attempts to probe the alternate addresses that a local problem
+    /// left inconclusive.
     inconclusive: u32,
     /// The addresses that this server cannot reach, which are skipped when probes rotate through
     /// the addresses.
@@ -72,8 +73,8 @@ impl Failovers {
         }
     }
 
-    /// Returns the definition of `check` with its active addresses, if those are not the preferred
-    /// ones.
+    /// Returns the definition of `check` with the addresses that it has failed over to, or `None`
+    /// if it uses its preferred addresses.
     pub(crate) fn substitute_spec(&self, check: CheckId) -> Option<&Arc<CheckSpec>> {
         self.running.get(&check)?.substitute.as_ref()
     }
@@ -134,8 +135,8 @@ impl Failovers {
         }
     }
 
-    /// Makes the addresses in `spec` the preferred ones of `check`. Substitute addresses stay
-    /// active as long as the host name still resolves to them.
+    /// Makes the addresses in `spec` the preferred ones of `check`. If the check has failed over,
+    /// it stays at its failover addresses as long as the host name still resolves to them.
     fn apply_new_addresses(&mut self, check: CheckId, spec: &Arc<CheckSpec>) {
         let all = self.candidate_addresses(check, spec);
         let has_alternates = self.alternates.contains_key(&check);
@@ -304,8 +305,8 @@ impl Failovers {
         }
     }
 
-    /// Moves the regular probes of `check` to its next addresses if a rotation is due, and requests
-    /// a report of the next outcome.
+    /// Moves the regular probes of the failing `check` to the next addresses of its host name, if
+    /// that is due. Also asks the probe threads to report the next outcome.
     fn rotate_addresses(&mut self, now: Time, check: CheckId) {
         let Some(it) = self.running.get(&check) else {
             return;
@@ -336,7 +337,8 @@ impl Failovers {
         self.sweeps.next_timeout()
     }
 
-    /// Ends the sweeps whose deadline has passed, and returns the reports for the core.
+    /// Ends the address sweeps (one-off probes of a check's addresses) that have timed out, and
+    /// returns the resulting reports for the POP core.
     pub(crate) fn expire_sweeps(&mut self, now: Time) -> Vec<Report> {
         let mut reports = Vec::new();
         while let Some(result) = self.sweeps.take_expired(now) {
@@ -345,7 +347,7 @@ impl Failovers {
         reports
     }
 
-    /// Returns the addresses of `spec`, followed by the alternates of `check`.
+    /// Returns the addresses of `spec`, followed by the failover addresses of `check`.
     fn candidate_addresses(&self, check: CheckId, spec: &CheckSpec) -> Vec<SocketAddr> {
         let alternates = self.alternates.get(&check).map_or(&[][..], |it| it);
         [target_addresses(spec), alternates].concat()

@@ -11,8 +11,8 @@ use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use crate::effect::ProbeEffect;
 
-/// The bit that marks the request ID of a sweep's probe. The core's request IDs either have the top
-/// bit set or are small.
+/// The bit that marks a probe request ID as belonging to an address sweep. It cannot collide with
+/// the POP core's request IDs, which either have the top bit set or are small.
 const SWEEP: u64 = 1 << 62;
 
 /// The number of low bits of a sweep's request ID that hold the index of the address.
@@ -21,15 +21,16 @@ const INDEX_BITS: u32 = 10;
 /// The maximum number of addresses that one sweep probes concurrently.
 const CONCURRENCY: usize = 32;
 
-/// A sweep is inconclusive if no result arrives for twice the check's timeout plus this time.
+/// The margin in the timeout of an address sweep. The sweep ends as inconclusive if no probe result
+/// arrives for twice the check's timeout plus this margin.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The reason why a check's addresses are being swept.
+/// The reason for a sweep, which probes several addresses of a check once each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// Find a working address for a failing check.
     Failover,
-    /// Answer the core's one-off probe request with this ID.
+    /// Answer the POP core's request for a one-off probe. Contains the request ID.
     Opinion(u64),
 }
 
@@ -38,7 +39,7 @@ pub(super) enum Purpose {
 pub(super) struct SweepResult {
     pub(super) check: CheckId,
     pub(super) purpose: Purpose,
-    /// The most significant outcome among the addresses. In descending order, that is a pass, a
+    /// The outcome that represents all probed addresses. The order of precedence is a pass, a
     /// transient local problem (the address might have passed), a failure, and an unreachable
     /// address.
     pub(super) outcome: Outcome,
@@ -95,7 +96,8 @@ impl Sweeps {
         ask >> 62 == SWEEP >> 62
     }
 
-    /// Starts a sweep over `addresses`, which must not be empty, and returns its id.
+    /// Starts probing each of `addresses` once, and returns the ID of this sweep. `addresses` must
+    /// not be empty.
     pub(super) fn start(
         &mut self,
         now: Time,
