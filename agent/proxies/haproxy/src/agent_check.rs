@@ -15,13 +15,14 @@ use watchfire_table::{Lookup, Reader, WhenStale, monotonic_ns};
 use crate::limits::{AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS, LINE_PATIENCE};
 use crate::sessions::ConnectionLimiter;
 
-/// Persists the states that were sent to HAProxy, which keeps them when the agent restarts.
+/// Persistent storage for the server states that agent-check replies have sent to HAProxy. HAProxy
+/// keeps those states when the agent restarts, so the new process must know them.
 pub trait SentStore: Send + 'static {
     /// Returns the states that an earlier agent instance sent.
     fn load(&mut self) -> SentStates;
 
-    /// Persists `sent`, to which only `name` can have been added since the previous call. The
-    /// listener calls this before every reply.
+    /// Persists `sent`. Since the previous call, no origin other than `name` can have been added to
+    /// it. The agent-check listener calls this before every reply.
     fn store(&mut self, sent: &SentStates, name: &[u8]);
 }
 

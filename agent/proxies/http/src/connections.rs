@@ -47,9 +47,11 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     })
 }
 
-/// Raises the limit on open files, and returns the number of new connections that fit into it.
+/// Raises the limit on open files, and returns how many connections may wait for their first
+/// response at once.
 ///
-/// A proxy may connect for all of its servers before it sends the first request.
+/// The number must be large, because a proxy may open one health check connection per server before
+/// it sends any request.
 fn raise_file_limit_and_count_slots() -> usize {
     let files = getrlimit(Resource::RLIMIT_NOFILE)
         .map(|(soft, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard));
@@ -59,7 +61,7 @@ fn raise_file_limit_and_count_slots() -> usize {
     free.unwrap_or(usize::MAX).clamp(1, SERVE_NEW_CONNECTIONS)
 }
 
-/// Serves each connection to `listener` in a local task. Never returns.
+/// Accepts connections on `listener` forever, and serves each in a task on the current thread.
 pub(crate) async fn accept(listener: TcpListener, responder: &Rc<RefCell<Responder>>) {
     let new_slots = Arc::new(Semaphore::new(raise_file_limit_and_count_slots()));
     let keep_alive_slots = Arc::new(Semaphore::new(SERVE_KEEP_ALIVE_CONNECTIONS));
@@ -99,9 +101,10 @@ pub(crate) async fn accept(listener: TcpListener, responder: &Rc<RefCell<Respond
 struct Connection {
     responder: Rc<RefCell<Responder>>,
     keep_alive_slots: Arc<Semaphore>,
-    /// A slot for a new connection at first, and later a keep-alive slot.
+    /// The permit that counts this connection against a limit: first the limit on new connections,
+    /// and later the limit on keep-alive connections.
     slot: RefCell<OwnedSemaphorePermit>,
-    /// The time of the last request, once the connection has a keep-alive slot.
+    /// The time of the last request, or `None` until the connection is admitted for keep-alive.
     last_request: Cell<Option<Instant>>,
 }
 
@@ -142,7 +145,8 @@ impl Connection {
         true
     }
 
-    /// Returns when the connection has timed out, also if the client does not read its responses.
+    /// Waits until the connection has timed out. The timeout also applies to a client that does not
+    /// read its responses.
     async fn wait_for_timeout(&self, mut overloaded: watch::Receiver<bool>) {
         let overload = async {
             sleep(SERVE_OVERLOAD_TIMEOUT).await;

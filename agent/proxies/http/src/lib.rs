@@ -38,7 +38,7 @@ pub struct Settings {
     pub table: PathBuf,
     /// The panic thresholds and the policy for a stale table.
     pub rule: PoolRule,
-    /// The time without a request after which a server leaves its pool.
+    /// How long a server remains part of its pool after the proxy's last health request for it.
     pub forget_after: Duration,
 }
 

@@ -13,10 +13,11 @@ use crate::request::ServerId;
 
 #[derive(Default)]
 pub(crate) struct Pools {
-    /// The servers without a pool are stored under the empty name.
+    /// The pools, keyed by name. Servers that belong to no pool are stored under the empty name.
     by_name: HashMap<Vec<u8>, Pool>,
     servers: usize,
-    /// The number of requests for servers that exceeded [`SERVE_SERVERS`].
+    /// The number of requests whose server was not tracked because [`SERVE_SERVERS`] servers
+    /// already were.
     pub(crate) untracked_requests: u64,
 }
 
@@ -35,10 +36,12 @@ struct Member {
 }
 
 impl Pools {
-    /// Records a request for `server`. Returns `true` if its pool is known.
+    /// Records a health request for `server`. Returns `true` if all servers of its pool can be
+    /// assumed to be known.
     ///
-    /// A pool is known from a server's second request on, because the proxy has by then requested
-    /// the other servers too. Otherwise, the first Down server would be a pool in panic mode.
+    /// That holds from the second request for `server`, because the proxy has by then checked the
+    /// other servers too. Any earlier, a single Down server could look like a whole pool and
+    /// trigger panic mode.
     pub(crate) fn record_request(
         &mut self,
         server: &ServerId,
@@ -66,7 +69,8 @@ impl Pools {
         false
     }
 
-    /// Returns the usage of `server` within its pool, and whether the pool is in panic mode.
+    /// Returns whether the proxy should use `server`, given the health of its whole pool. Also
+    /// returns whether that pool is in panic mode.
     pub(crate) fn route(
         &mut self,
         server: &ServerId,

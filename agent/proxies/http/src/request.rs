@@ -6,7 +6,8 @@ use serde_json::{Map, Value};
 use watchfire_table::Server;
 use watchfire_table::limits::NAME_BYTES;
 
-/// A server as a request identifies it. A part that the request does not specify is empty.
+/// The names by which a health request identifies a proxy's server. A field is empty if the request
+/// omits it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ServerId {
     pub(crate) pool: Vec<u8>,
@@ -20,7 +21,7 @@ impl ServerId {
         Server::new(&self.pool, &self.name, &self.address).with_origin(&self.origin)
     }
 
-    /// Returns an object with the parts that are not empty.
+    /// Returns the non-empty fields as a JSON object.
     pub(crate) fn to_json(&self) -> Value {
         let parts = [
             ("pool", &self.pool),
@@ -42,7 +43,8 @@ pub(crate) struct HealthRequest {
 }
 
 impl HealthRequest {
-    /// Parses a request whose path ends with `encoded_name`, which may be empty.
+    /// Parses a health request from its `headers` and from `encoded_name`, the possibly empty name
+    /// at the end of its path.
     pub(crate) fn parse(encoded_name: &str, headers: &HeaderMap) -> Result<Self, String> {
         let in_path: Vec<u8> = percent_decode_str(encoded_name).collect();
         check_length("the name in the path", &in_path)?;

@@ -19,7 +19,8 @@ pub(crate) struct Responder {
     table: Result<Reader, TableError>,
     pools: Pools,
     hasher: RandomState,
-    /// The hash of the unmatched servers that were logged last, unless there were none.
+    /// A hash of the last logged list of servers that match no origin, or `None` if that list was
+    /// empty.
     logged_unmatched: Option<u64>,
     logged_untracked: bool,
 }
@@ -151,7 +152,7 @@ impl Responder {
     }
 }
 
-/// Opens the table and logs the result, unless it is the same error as `previous`.
+/// Opens the table and logs the result. An error that equals `previous` is not logged again.
 fn open_table(settings: &Settings, previous: Option<&TableError>) -> Result<Reader, TableError> {
     let table = Reader::open(&settings.table);
     match &table {

@@ -75,14 +75,14 @@ struct Driver<'a> {
     options: &'a Options,
     planner: Planner,
     table: Option<Reader>,
-    /// The version of the table at the last evaluation, or 0 without a table.
+    /// The table's `Reader::version` when commands were last planned, or 0 if no table was open.
     version: u64,
-    /// The process from which the planner's state was read.
+    /// The HAProxy process from which the planner's server states were read.
     process: Option<Process>,
     /// Whether the planner's state is valid for the HAProxy process that currently accepts
     /// connections.
     is_current: bool,
-    /// Whether the log reflects the last evaluation.
+    /// Whether the lists of problematic servers have been logged since commands were last planned.
     is_reported: bool,
     timers: Timers,
     reported: Reported,
@@ -263,8 +263,9 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Updates the state file. A failure does not stop the synchronization, because routing around
-    /// a dead origin matters more than the recovery from a crash.
+    /// Writes the list of servers that Watchfire has changed to the state file. A write failure
+    /// does not stop the synchronization, because routing around a dead origin matters more than
+    /// being able to undo the changes after a crash.
     fn save_claims(&mut self) {
         let Some(path) = &self.options.state_file else {
             return;

@@ -7,7 +7,7 @@ use watchfire_table::TableError;
 
 use super::limits::{QUOTED_CHARS, RESPONSE_BYTES, SOCKET_TIMEOUT};
 
-/// The reason why a synchronization or a comparison failed.
+/// An error from synchronizing HAProxy's servers with the table, or from comparing the two.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -16,7 +16,7 @@ pub enum Error {
     Socket {
         /// The path of the runtime socket.
         path: PathBuf,
-        /// The cause, with its remedy.
+        /// The reason why the request failed. Its message includes the remedy.
         cause: SocketError,
     },
     /// The table cannot be opened.
@@ -31,7 +31,7 @@ pub enum Error {
     StateFile {
         /// The path of the state file.
         path: PathBuf,
-        /// The cause.
+        /// The I/O error from reading or writing the state file.
         cause: io::Error,
     },
 }
@@ -43,10 +43,10 @@ pub enum SocketError {
     /// The socket does not exist, or no process accepts connections on it.
     #[error("nothing listens there; start HAProxy, or specify the path of its `stats socket`")]
     NotListening,
-    /// The permissions of the socket exclude this process.
+    /// This process lacks permission to connect to HAProxy's runtime socket.
     #[error("permission denied; run as a member of the socket's group, and set its `mode 660`")]
     PermissionDenied,
-    /// The socket does not accept commands that change servers.
+    /// The runtime socket lacks `level admin`, so it rejects commands that change servers.
     #[error("the socket has level {0:?}; add `level admin` to its `stats socket` line")]
     NotAdmin(String),
     /// HAProxy did not respond within the timeout.
@@ -71,7 +71,7 @@ pub enum SocketError {
         /// The beginning of the invalid part of the response.
         response: String,
     },
-    /// Another system call failed.
+    /// A system call on the runtime socket failed for a reason that no other variant covers.
     #[error("{0}")]
     Io(io::Error),
 }

@@ -11,7 +11,8 @@ use super::error::SocketError;
 use super::servers::COMMAND;
 use super::socket::request;
 
-/// The columns that are read. HAProxy has the first five since 1.8, and all of them since 2.4.
+/// The columns to read from `show servers state`. HAProxy has the first five since 1.8, and all of
+/// them since 2.4.
 const COLUMNS: [&str; 8] = [
     "be_name",
     "srv_name",
@@ -29,7 +30,7 @@ const ADMIN_MAINTENANCE: u16 = 0x01 | 0x02;
 /// The bit of `srv_admin_state` for a server that DNS provides no address for.
 const ADMIN_UNRESOLVED: u16 = 0x20;
 
-/// A server's name and addresses.
+/// The name and addresses of one HAProxy server, as `show servers state` lists them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListedServer {
@@ -37,7 +38,7 @@ pub struct ListedServer {
     pub backend: String,
     /// The server's name.
     pub name: String,
-    /// The IP address that receives requests. A Unix socket has none.
+    /// The IP address to which HAProxy sends requests, or `None` if the server is a Unix socket.
     pub ip: Option<IpAddr>,
     /// The port that receives requests, if the server has a fixed port.
     pub port: Option<u16>,
@@ -47,7 +48,7 @@ pub struct ListedServer {
     pub check_port: Option<u16>,
     /// Whether the server has the `ssl` keyword.
     pub uses_tls: bool,
-    /// Whether the server stands for no machine, like an empty slot of a `server-template`.
+    /// Whether the server has no usable address, like an empty slot of a `server-template`.
     pub is_placeholder: bool,
     /// Whether the server's line could not be parsed. Only the names are set in that case.
     pub is_malformed: bool,

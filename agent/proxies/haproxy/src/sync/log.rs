@@ -6,7 +6,8 @@ use tracing::{info, warn};
 
 use super::limits::LOGGED_NAMES;
 
-/// Returns the first of `names` with control characters escaped, and the number of the others.
+/// Formats up to `LOGGED_NAMES` of `names` for a log line, followed by the number of omitted names.
+/// Control characters are escaped.
 pub(super) fn format_name_list(names: &[&str]) -> String {
     let shown = names.iter().take(LOGGED_NAMES);
     let shown: Vec<_> = shown.map(|name| name.escape_debug().to_string()).collect();
@@ -33,7 +34,7 @@ impl Problem {
         self.0.is_some()
     }
 
-    /// Ends the problem. Returns `true` if there was one.
+    /// Marks the problem as resolved. Returns `true` if a problem was active.
     pub(super) fn clear(&mut self) -> bool {
         self.0.take().is_some()
     }

@@ -19,11 +19,12 @@ pub struct Options {
     pub socket: PathBuf,
     /// The path of the table.
     pub table: PathBuf,
-    /// The rule that is applied to each backend.
+    /// The panic thresholds and the stale-table policy that apply to each HAProxy backend.
     pub rule: PoolRule,
-    /// Explicit origin names, keyed by `backend/server`.
+    /// The origin names that the operator assigned to HAProxy servers, keyed by `backend/server`.
     pub origins: BTreeMap<String, String>,
-    /// The file that lists the changed servers, so that they can be restored after a crash.
+    /// The file that lists the HAProxy servers that Watchfire has changed, so that the changes can
+    /// be undone after a crash.
     pub state_file: Option<PathBuf>,
     /// The interval at which the state of all servers is read. By default, the interval grows with
     /// the number of servers.

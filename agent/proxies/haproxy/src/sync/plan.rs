@@ -14,8 +14,8 @@ mod tests;
 /// HAProxy's response to `set server ... health` for a server with the keyword `track`.
 const TRACKING_RESPONSE: &str = "cannot change health on a tracking server";
 
-/// A substitute table entry for a server that HAProxy itself marked down, so that the panic rule
-/// counts the server as failed.
+/// A substitute table entry for a server that HAProxy itself marked down, so that the server counts
+/// as failed when the backend's panic threshold is evaluated.
 const FAILED: Lookup = Lookup::Found {
     freshness: Freshness {
         age_ns: 0,
@@ -50,13 +50,13 @@ pub(super) struct Command {
 enum Claim {
     #[default]
     None,
-    /// Only the disabled check must be restored, because the server's health is still what that
-    /// check reported.
+    /// Watchfire has only disabled HAProxy's health check, and must enable it again. The server's
+    /// health is still the result of that check.
     Check,
     CheckAndHealth,
 }
 
-/// The reason why no command is sent for a server.
+/// The reason why Watchfire cannot change the state of an HAProxy server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Obstacle {
     /// The name is invalid, or the backend has two servers of this name.
@@ -87,7 +87,8 @@ pub(super) struct Planner {
 }
 
 impl Planner {
-    /// Creates a planner that restores the servers in `claimed` unless they match an origin.
+    /// Creates a planner. `claimed` lists the servers that an earlier process changed. The planner
+    /// undoes those changes unless the server matches an origin.
     pub(super) fn new(claimed: Vec<String>) -> Self {
         Self {
             inherited: claimed,
@@ -99,8 +100,9 @@ impl Planner {
         self.servers.len()
     }
 
-    /// Replaces the known state with `servers`. Claims survive a reload, because HAProxy's
-    /// `load-server-state-from-file` carries the changes over to the new process.
+    /// Replaces the known HAProxy state with `servers`. The record of Watchfire's changes is kept
+    /// across an HAProxy reload, because `load-server-state-from-file` carries those changes over
+    /// to the new process.
     pub(super) fn load(&mut self, servers: Vec<Server>, is_new_process: bool) {
         let same_ids = (self.servers.iter().map(|it| &it.id)).eq(servers.iter().map(|it| &it.id));
         if !same_ids {
@@ -142,8 +144,9 @@ impl Planner {
         servers.iter().map(state_of).collect()
     }
 
-    /// Returns the commands that apply the table. `find` returns the entry that a server matches.
-    /// If it always returns `None`, the commands undo all changes.
+    /// Returns the commands that make HAProxy's server states match the table. `find` looks up the
+    /// table entry for a server. If `find` always returns `None`, the commands undo all of
+    /// Watchfire's changes.
     pub(super) fn plan(
         &mut self,
         rule: &PoolRule,
@@ -180,7 +183,7 @@ impl Planner {
         commands.collect()
     }
 
-    /// Returns the line that executes `command`, without a newline.
+    /// Formats `command` for HAProxy's runtime API, without a trailing newline.
     pub(super) fn command_line(&self, command: Command) -> String {
         let id = self.server_id(command);
         match command.action {
@@ -221,7 +224,7 @@ impl Planner {
         std::mem::take(&mut self.claims_changed)
     }
 
-    /// Returns the servers that may have changes to undo.
+    /// Returns the IDs of the servers that Watchfire may have changed and must eventually restore.
     pub(super) fn claimed_server_ids(&self) -> Vec<&str> {
         let mut ids = self.ids_where(|_, state| state.claim != Claim::None);
         ids.extend(self.inherited.iter().map(String::as_str));
@@ -247,7 +250,7 @@ impl Planner {
         backends
     }
 
-    /// Returns those of `ids` that name no server.
+    /// Returns the `backend/server` IDs in `ids` that HAProxy has no server for.
     pub(super) fn filter_unknown_ids<'a>(
         &self,
         ids: impl Iterator<Item = &'a str>,
@@ -269,7 +272,7 @@ impl Planner {
     }
 }
 
-/// The effect of a command.
+/// Whether HAProxy rejected a command, and otherwise whether the command changed the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Changed,
@@ -277,12 +280,14 @@ pub(super) enum Outcome {
     Rejected,
 }
 
-/// The evaluation of one backend. The buffers are reused for the next backend.
+/// Scratch buffers for computing the target health of one backend's servers. They are reused for
+/// each backend.
 #[derive(Default)]
 struct Pool {
     /// The health to set for each server, or `None` to leave the server to HAProxy.
     targets: Vec<Option<Health>>,
-    /// The index and the entry of each server that counts for the panic rule.
+    /// The index and the table entry of each server that counts towards the backend's panic
+    /// threshold.
     members: Vec<(usize, Option<Lookup>)>,
     usages: Vec<Usage>,
 }
@@ -338,8 +343,8 @@ const fn health_for_usage(usage: Usage) -> Health {
     }
 }
 
-/// Returns `true` if `found` takes precedence over HAProxy's own check. An entry does not if it
-/// permits requests only for lack of a current measurement.
+/// Returns `true` if the table entry `found` takes precedence over HAProxy's own health check.
+/// Returns `false` if the entry permits requests only because the origin has no current verdict.
 fn overrides_haproxy_check(found: &Lookup, when_stale: WhenStale) -> bool {
     let Some(entry) = found.entry() else {
         return true;
@@ -400,7 +405,7 @@ fn is_managed_by_watchfire(server: &Server, state: &ServerState) -> bool {
     state.claim != Claim::None || state.is_matched && !server.has_agent_check
 }
 
-/// Returns `true` if releasing `server` marks it up.
+/// Returns `true` if `server` must be marked up when Watchfire hands its control back to HAProxy.
 fn needs_health_restored(server: &Server, state: &ServerState) -> bool {
     server.health != Health::Up
         && !server.in_maintenance

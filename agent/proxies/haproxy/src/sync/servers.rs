@@ -6,7 +6,7 @@ use super::error::SocketError;
 
 pub(super) const COMMAND: &str = "show servers state";
 
-/// The columns that are read, in the order in which HAProxy prints them.
+/// The columns to read from `show servers state`, in the order in which HAProxy prints them.
 const COLUMNS: [&str; 10] = [
     "be_name",
     "srv_name",
@@ -89,8 +89,8 @@ impl Server {
         self.in_maintenance && self.address.is_empty()
     }
 
-    /// Returns `true` if both names consist of the characters that HAProxy allows in a name. None
-    /// of them has a meaning in a command.
+    /// Returns `true` if the backend name and the server name contain only characters that HAProxy
+    /// allows in names. Such names are safe to insert into a runtime API command.
     pub(super) fn has_valid_name(&self) -> bool {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte);
         let is_valid = |name: &str| !name.is_empty() && name.bytes().all(is_allowed);
@@ -98,7 +98,8 @@ impl Server {
     }
 }
 
-/// Returns the servers in `response`. The servers of one backend are adjacent.
+/// Parses the `response` to `show servers state`. The servers of each backend are adjacent in the
+/// result.
 pub(super) fn parse(response: &str) -> Result<Vec<Server>, SocketError> {
     let invalid = |text| SocketError::unexpected(COMMAND, text);
     let body = response.strip_prefix("1\n# ");

@@ -12,26 +12,26 @@ use super::options::Options;
 use super::servers::{self, Check, Health, Server};
 use super::socket::{Process, Session};
 
-/// Prints the statistics of all servers as CSV.
+/// The HAProxy command that prints the statistics of all servers as CSV.
 const STATISTICS: &str = "show stat -1 4 -1";
 
-/// The result of a comparison.
+/// The result of comparing HAProxy's health check results with Watchfire's verdicts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Report {
-    /// The number of servers, without the empty slots of templates.
+    /// The number of HAProxy servers, excluding empty `server-template` slots.
     pub servers: usize,
     /// The number of servers for which both HAProxy and Watchfire have a result.
     pub compared: usize,
-    /// Whether the table is fresh.
+    /// Whether the agent's heartbeat in the verdict table is recent.
     pub fresh: bool,
-    /// The servers for which the results differ.
+    /// The servers on whose health HAProxy and Watchfire disagree.
     pub disagreements: Vec<Disagreement>,
     /// The servers that match no origin, as `backend/server`.
     pub unmatched: Vec<String>,
 }
 
-/// A server that only one of HAProxy and Watchfire considers usable.
+/// A server that HAProxy considers usable and Watchfire does not, or vice versa.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Disagreement {
@@ -108,7 +108,8 @@ fn compare_with(options: &Options, table: &Reader) -> Result<Report, SocketError
     Ok(report)
 }
 
-/// Returns a report without HAProxy's reasons. `find` returns the origin that a server matches.
+/// Compares the health of `servers` with their origins' verdicts, and leaves each `haproxy_reason`
+/// for the caller to fill in. `find` returns the origin that a server matches.
 fn build_report(servers: &[Server], find: impl Fn(&Server) -> Option<(String, Lookup)>) -> Report {
     let mut report = Report::default();
     for server in servers.iter().filter(|server| !server.is_empty_slot()) {
@@ -169,8 +170,8 @@ fn parse_reasons(statistics: &str) -> Result<HashMap<String, String>, SocketErro
     Ok(rows.map(reason_of).collect())
 }
 
-/// Returns the rows of `text`. A field in double quotes may contain commas, newlines and doubled
-/// quotes.
+/// Splits the CSV `text` into rows of fields. A field in double quotes may contain commas, newlines
+/// and doubled quotes.
 fn parse_csv(text: &str) -> impl Iterator<Item = Vec<String>> {
     let mut chars = text.chars().peekable();
     std::iter::from_fn(move || {

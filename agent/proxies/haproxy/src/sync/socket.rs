@@ -20,7 +20,8 @@ const PROMPT: &str = "\n> ";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Process {
     pub(super) pid: u32,
-    /// Distinguishes processes with the same ID, as in a restarted container.
+    /// The start time of the process, in seconds. It distinguishes processes that have the same
+    /// PID, as in a restarted container.
     start_time_s: Option<u64>,
 }
 
@@ -40,7 +41,7 @@ impl Process {
     }
 }
 
-/// A connection in interactive mode.
+/// A connection to HAProxy's runtime socket in interactive mode, which stays open between commands.
 pub(super) struct Session {
     stream: Socket,
     pub(super) process: Process,

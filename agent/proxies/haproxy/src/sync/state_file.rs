@@ -10,7 +10,7 @@ use super::error::Error;
 
 const HEADER: &str = "# watchfire sync haproxy, format 1\n";
 
-/// Returns the servers that the file lists. A missing file lists none.
+/// Returns the server IDs in the state file at `path`, or an empty list if the file does not exist.
 pub(super) fn read(path: &Path) -> Result<Vec<String>, Error> {
     let text = match fs::read_to_string(path) {
         Err(cause) if cause.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -26,7 +26,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<String>, Error> {
     }
 }
 
-/// Replaces the file atomically.
+/// Atomically replaces the state file at `path` with one that lists the servers `ids`.
 pub(super) fn write(path: &Path, ids: &[&str]) -> Result<(), Error> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
