@@ -11,7 +11,8 @@ use std::{env, fs};
 
 const FILE: &str = "libwatchfire_table.so";
 
-/// The number never changes, because the C interface only grows.
+/// The soname of the shared library. Its version never changes, because the C API only ever gains
+/// additions.
 const SONAME: &str = "libwatchfire_table.so.0";
 
 fn main() -> io::Result<()> {

@@ -16,7 +16,7 @@ use crate::view::Lookup;
 /// Maximum length of a request, in bytes: a name and a line ending. A longer request is invalid.
 pub const LINE_BYTES: usize = NAME_BYTES + 2;
 
-/// The result of parsing a request.
+/// The result of parsing an HAProxy agent-check request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AgentCheckRequest<'a> {
     /// The line is incomplete, so the caller should read more.
@@ -49,8 +49,8 @@ pub fn question(received: &[u8]) -> AgentCheckRequest<'_> {
 /// The reply to an invalid request. It is only a comment, so it does not change the server's state.
 pub const BAD_ANSWER: &str = "#not a name\n";
 
-/// Returns `true` if an operator is draining the origin of `entry` while its checks report Down.
-/// Such an entry has the reason for the Down verdict instead of the reason `operator`.
+/// Returns `true` if an operator is draining the origin of `entry` while its checks report Down. In
+/// that case, `entry.reason` holds the cause of the failure instead of `operator`.
 #[must_use]
 pub fn is_down_while_draining(entry: &Entry) -> bool {
     entry.verdict == TableVerdict::Draining
@@ -79,7 +79,8 @@ pub struct SentStates {
 }
 
 impl SentStates {
-    /// Restores the state of a previous process, which reported `names` as draining.
+    /// Creates the record of sent states after a restart. `names` are the origins that the previous
+    /// process reported to HAProxy as draining.
     #[doc(alias = "from_drained")]
     #[must_use]
     pub fn again(names: impl IntoIterator<Item = Vec<u8>>) -> Self {
@@ -99,14 +100,14 @@ impl SentStates {
         self
     }
 
-    /// Returns the names that were reported as draining, in no particular order. If a reply adds a
-    /// name, persist the names before sending that reply.
+    /// Returns the origins that were reported to HAProxy as draining, in no particular order. If
+    /// building a reply adds an origin, persist the list before sending that reply.
     pub fn drained(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.drained.iter().map(AsRef::as_ref)
     }
 
-    /// Returns the names that were reported as down, in no particular order. If a reply adds a
-    /// name, persist it before sending that reply.
+    /// Returns the origins that were reported to HAProxy as down, in no particular order. If
+    /// building a reply adds an origin, persist the list before sending that reply.
     pub fn down_names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.down.iter().map(AsRef::as_ref)
     }
@@ -162,8 +163,8 @@ impl SentStates {
         }
     }
 
-    /// Returns the reply for a draining origin. It sets the weight only if the name can be recorded
-    /// for the revert.
+    /// Returns the agent-check reply for a draining origin. The reply sets the weight to 0% only if
+    /// there is room to record `name`, because the weight must be restored later.
     fn draining_reply(&mut self, name: &[u8], entry: &Entry) -> String {
         if self.drained.len() < DRAINS_TRACKED_MAX && !self.drained.contains(name) {
             self.drained.insert(name.into());

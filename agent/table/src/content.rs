@@ -21,14 +21,15 @@ use crate::seqlock;
 use crate::sync::{AtomicU64, Ordering};
 use crate::view::View;
 
-/// The memory of one table file, together with the writer's usage counts for it.
+/// The memory of one table file, and the writer's counts of the space that is in use.
 #[derive(Debug)]
 pub(crate) struct Content<R> {
     region: R,
     geometry: Geometry,
     /// The seed for hashing names in this file.
     seed: u64,
-    /// The one-based index of each owner in the owner directory.
+    /// The one-based index of each member in the file's owner directory, the list of members that
+    /// entries refer to.
     owners: HashMap<NodeId, u16>,
     used: usize,
     live: usize,
@@ -40,9 +41,9 @@ pub(crate) struct Content<R> {
 pub(crate) enum InsertError {
     /// The file has reached its capacity, which includes removed names.
     Slots,
-    /// The arena has no room for another long name.
+    /// The arena, which stores names that are too long for a slot, has no room for the name.
     Arena,
-    /// No slot is free within [`PROBE_LIMIT`] slots of the name's home slot.
+    /// The [`PROBE_LIMIT`] slots that start at the name's hash position are all occupied.
     Crowded,
 }
 
@@ -63,8 +64,8 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         }
     }
 
-    /// Adopts the verified table in `region`. Recounts its usage, because the counts that a crashed
-    /// writer stored may be out of date.
+    /// Takes over the existing, verified table in `region`. Recounts the space in use, because the
+    /// counts that a crashed writer stored may be out of date.
     pub(crate) fn adopt(region: R, geometry: Geometry, seed: u64) -> Self {
         let mut content = Self {
             region,

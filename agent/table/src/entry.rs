@@ -76,7 +76,8 @@ impl Flags {
     /// The verdict comes from the check's previous definition, because the new definition has no
     /// verdict yet.
     pub const CARRIED: Self = Self(2);
-    /// The verdict is being held, by the brake or by an operator's freeze.
+    /// Probe results cannot change the verdict, because an operator has frozen the POP or the brake
+    /// (the mass-failure safeguard) is engaged.
     pub const FROZEN: Self = Self(4);
     /// The origin is Up, but matches one of the check's rules for degradation.
     pub const DEGRADED: Self = Self(8);

@@ -30,9 +30,11 @@ pub struct FileHome {
     mode: u32,
     group: Option<u32>,
     any_filesystem: bool,
-    /// The file that this writer last installed or found at `path`.
+    /// The device and inode numbers of the table file that this writer last installed or found at
+    /// `path`.
     installed: Option<FileId>,
-    /// The temporary path and identity of the last allocated file, until it is installed.
+    /// The temporary path and the device and inode numbers of a new table file that has not been
+    /// renamed into place yet.
     allocated: Option<(PathBuf, FileId)>,
     lock: Lock,
 }
@@ -50,7 +52,8 @@ pub(crate) enum TrustPolicy {
     Reader,
 }
 
-/// The suffix of a new table file until it is installed. Random digits follow the suffix.
+/// The file name suffix of a new table file that has not been renamed into place yet. Random digits
+/// follow the suffix.
 const TEMP_SUFFIX: &str = ".new";
 
 /// The writer's exclusive lock, which is released on drop. The lock file is never removed, because
@@ -96,8 +99,8 @@ impl FileHome {
         Ok(())
     }
 
-    /// Removes temporary table files that were left by writers that crashed during a move, or by a
-    /// failed installation. This writer holds the lock, so no other process needs them.
+    /// Removes the temporary table files that a crashed writer or a failed rename left behind. This
+    /// writer holds the lock, so no other process needs them.
     fn remove_temp_files(&mut self) {
         self.allocated = None;
         let (Some(folder), Some(name)) = (self.path.parent(), self.path.file_name()) else {

@@ -14,7 +14,7 @@ compile_error!("the table format is little-endian and requires a little-endian h
 pub const MAGIC: [u8; 8] = *b"WATCHFIR";
 /// The layout version that this crate reads and writes.
 pub const VERSION: u64 = 2;
-/// The previous layout version. A writer adopts such a table and immediately moves it to a new
+/// The previous layout version. A writer that finds such a table immediately copies it to a new
 /// file. That version had no hash seed, and stored the number of slots in the seed's header word.
 pub(crate) const PREVIOUS_VERSION: u64 = 1;
 

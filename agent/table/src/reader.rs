@@ -36,8 +36,9 @@ use crate::view::{Freshness, Lookup, PackedLookup, View};
 #[derive(Debug)]
 pub struct Reader {
     handle: MappingSeqlock,
-    /// The earliest times at which a thread may check the path for a new file again, in
-    /// nanoseconds. Index 0 applies to a table that has moved, and index 1 to a stale table.
+    /// The earliest `CLOCK_MONOTONIC` times, in nanoseconds, at which the reader may next check its
+    /// path for a new table file. Index 0 applies if the writer has moved to another file, and
+    /// index 1 if the table is stale.
     next_check_ns: [AtomicU64; 2],
     mappings: Mutex<Mappings>,
 }
@@ -63,7 +64,8 @@ struct Mappings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Cursor {
-    /// The generation of the file, or zero before the first step.
+    /// The generation number of the table file that is being iterated, or zero before the first
+    /// call to `Reader::next`.
     pub generation: u64,
     /// The next slot to visit.
     pub slot: u64,

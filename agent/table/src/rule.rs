@@ -64,11 +64,11 @@ pub enum WhenStale {
 /// load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PoolRule {
-    /// The minimum number of usable origins. If this and `share_percent` are zero, panic mode is
-    /// disabled.
+    /// The minimum number of usable origins, below which the pool enters panic mode. If both this
+    /// field and `share_percent` are zero, panic mode is disabled.
     pub at_least: u32,
-    /// The minimum percentage of usable origins. Origins that an override excludes do not count
-    /// toward the size of the pool.
+    /// The minimum percentage of usable origins, below which the pool enters panic mode. Origins
+    /// that an override excludes do not count toward the size of the pool.
     pub share_percent: u8,
     /// How to treat a stale table.
     pub when_stale: WhenStale,

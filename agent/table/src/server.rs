@@ -44,13 +44,15 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Matches the server to `origin` only. An empty `origin` has no effect.
+    /// Returns a copy of this server that can match only the origin named `origin`. An empty
+    /// `origin` has no effect.
     #[must_use]
     pub const fn with_origin(self, origin: &'a [u8]) -> Self {
         Self { origin, ..self }
     }
 
-    /// Returns the names that the server can match, in order of precedence.
+    /// Returns the origin names under which this server is looked up in the table, in order of
+    /// precedence.
     pub fn candidate_names(&self) -> impl Iterator<Item = OriginName> {
         let Self {
             pool,
@@ -84,7 +86,8 @@ pub struct OriginName {
 }
 
 impl OriginName {
-    /// Joins the non-empty `parts` with slashes. Returns `None` if no table can hold the result.
+    /// Joins the non-empty `parts` with slashes. Returns `None` if the result is not a valid length
+    /// for an origin name.
     fn join(parts: [&[u8]; 3]) -> Option<Self> {
         let (mut bytes, mut length) = ([0; NAME_BYTES], 0);
         for part in parts.into_iter().filter(|part| !part.is_empty()) {

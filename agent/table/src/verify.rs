@@ -13,7 +13,7 @@ use crate::view::{Freshness, View};
 /// The result of verifying a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verification {
-    /// The number of slots that hold a current name.
+    /// The number of slots that hold an origin name that has not been removed.
     pub live: usize,
     /// The number of slots that hold a removed name.
     pub removed: usize,
@@ -49,7 +49,7 @@ pub struct Stat {
     pub arena_used_bytes: u64,
     /// The size of the arena, which stores long names, in bytes.
     pub arena_bytes: u64,
-    /// The number of owners in the owner directory.
+    /// The number of members that the table records as owners of entries.
     pub owners: u64,
     /// The number of values written since the table was created.
     pub writes: u64,

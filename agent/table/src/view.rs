@@ -94,7 +94,7 @@ pub struct Freshness {
     /// The age of the writer's last heartbeat in nanoseconds, or `u64::MAX` if there is no valid
     /// heartbeat.
     pub age_ns: u64,
-    /// `true` if the age is within the limit that the writer configured.
+    /// Whether the heartbeat's age is within the writer's `stale_after_ms` limit.
     pub fresh: bool,
 }
 
@@ -175,7 +175,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns `true` if the writer has moved to another file.
+    /// Returns `true` if the writer has replaced this table file with a new one.
     #[inline]
     #[doc(alias = "has_moved")]
     #[must_use]
@@ -330,7 +330,8 @@ impl<'a> View<'a> {
         None
     }
 
-    /// Returns the slot of `name` after the first slot with the same `hash` held a different name.
+    /// Continues the search for the slot of `name` after a hash collision, in which a slot with the
+    /// same `hash` held a different name.
     #[cold]
     #[inline(never)]
     fn find_after_hash_collision(self, hash: u64, name: &[u8]) -> Option<&'a [AtomicU64; SLOT]> {

@@ -63,13 +63,14 @@ impl WriterOptions {
     }
 }
 
-/// The only writer of a table.
+/// The handle that writes a verdict table. Each table has at most one writer at a time.
 #[derive(Debug)]
 pub struct Writer<H: Home = FileHome> {
     home: H,
     content: Content<H::Region>,
     options: WriterOptions,
-    /// Whether the owner directory was still full after the last move to a new file.
+    /// Whether the table's list of owners was still full after the last move to a new file had
+    /// dropped the unused ones.
     owners_full: bool,
     heartbeat_ns: u64,
     /// The time of the last write rate measurement, in nanoseconds, and the write count at that
@@ -80,7 +81,7 @@ pub struct Writer<H: Home = FileHome> {
     path_checked_ns: u64,
     /// The errno of the last attempt to restore the table, if that attempt failed.
     restore_errno: Option<i32>,
-    /// The notice that the agent has not taken yet. A newer notice replaces it.
+    /// The event to log that `take_notice` has not returned yet. A newer notice replaces it.
     notice: Option<Notice>,
 }
 

@@ -113,7 +113,7 @@ pub unsafe extern "C" fn watchfire_lookup_hashed(
     unsafe { watchfire_lookup(table, name, name_bytes, now_ns, answer) }
 }
 
-/// Returns the hash of a name with seed 0, which is the hash of table layout 1.
+/// Returns the hash of the origin `name` with seed 0, as version 1 of the table layout computed it.
 ///
 /// # Safety
 /// `name` must point to `name_bytes` readable bytes.
@@ -123,7 +123,7 @@ pub unsafe extern "C" fn watchfire_hash(name: *const c_void, name_bytes: usize) 
     hash_name(0, unsafe { bytes_from_raw(name, name_bytes) })
 }
 
-/// Returns whether to use an origin.
+/// Returns whether a proxy should send requests to the origin `name`.
 ///
 /// # Safety
 /// The requirements of [`watchfire_lookup`] apply, except that `table` may be null.
@@ -414,9 +414,9 @@ impl ServerNames {
 #[derive(Clone, Copy, Debug)]
 #[repr(C)]
 pub struct Rule {
-    /// The minimum number of usable origins.
+    /// The minimum number of usable origins, below which the pool enters panic mode.
     pub at_least: u32,
-    /// The minimum percentage of usable origins.
+    /// The minimum percentage of usable origins, below which the pool enters panic mode.
     pub share_percent: u8,
     /// How to treat a stale table.
     pub when_stale: u8,

@@ -9,7 +9,7 @@ use watchfire_table::Reporter;
 
 use super::bytes_from_raw;
 
-/// Creates a reporter.
+/// Creates a handle for reporting failed requests to the agent's socket at `path`.
 ///
 /// # Safety
 /// `path` must be a NUL-terminated string, and `reporter` must be writable.

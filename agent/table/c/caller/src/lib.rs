@@ -47,8 +47,8 @@ impl CTable {
         answer
     }
 
-    /// Returns the writer's count of written values, for which the C API has no function. See
-    /// [`Reader::writes`].
+    /// Returns the number of entry writes to the table. Calls [`Reader::writes`] directly, because
+    /// the C API has no equivalent.
     #[must_use]
     pub fn writes(&self) -> u64 {
         // SAFETY: The handle of an open table is a valid pointer to its `Reader`.
