@@ -27,7 +27,7 @@ use crate::limits::{KEY_FILE_BYTES, KEYS};
 pub struct KeyId(NonZeroU32);
 
 impl KeyId {
-    /// Creates a key ID, or returns `None` if `key_id` is 0.
+    /// Creates a key ID, or returns `None` if `id` is 0.
     #[must_use]
     pub const fn new(id: u32) -> Option<Self> {
         match NonZeroU32::new(id) {
@@ -127,7 +127,7 @@ impl KeyRing {
         (self.primary.0, &self.primary.1)
     }
 
-    /// Returns the key with the ID `key_id`, if it is in the ring.
+    /// Returns the key with the given `id`, if it is in the ring.
     #[must_use]
     pub fn get(&self, id: KeyId) -> Option<&Key> {
         self.keys()
@@ -143,7 +143,7 @@ impl KeyRing {
     /// Adds `key` for decrypting incoming frames. The primary key does not change.
     ///
     /// # Errors
-    /// Fails if `key_id` is already in the ring or the ring is full. The ring is then unchanged.
+    /// Fails if `id` is already in the ring or the ring is full. The ring is then unchanged.
     pub fn add(&mut self, id: KeyId, key: Key) -> Result<(), RingError> {
         if self.get(id).is_some() {
             return Err(RingError::Taken(id));
@@ -155,11 +155,12 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Makes the key `key_id` the primary key. The previous primary key stays in the ring.
+    /// Makes the key with the given `id` the primary key. The previous primary key stays in the
+    /// ring.
     #[doc(alias = "set_primary")]
     ///
     /// # Errors
-    /// Fails if `key_id` is not in the ring. The ring is then unchanged.
+    /// Fails if `id` is not in the ring. The ring is then unchanged.
     pub fn use_key(&mut self, id: KeyId) -> Result<(), RingError> {
         if id != self.primary.0 {
             let key = self.remove_secondary(id)?;
@@ -169,10 +170,10 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Removes the key `key_id` from the ring.
+    /// Removes the key with the given `id` from the ring.
     ///
     /// # Errors
-    /// Fails if `key_id` is not in the ring or is the primary key. The ring is then unchanged.
+    /// Fails if `id` is not in the ring or is the primary key. The ring is then unchanged.
     pub fn remove(&mut self, id: KeyId) -> Result<(), RingError> {
         if id == self.primary.0 {
             return Err(RingError::InUse(id));
@@ -184,7 +185,7 @@ impl KeyRing {
         core::iter::once(&self.primary).chain(&self.others)
     }
 
-    /// Removes and returns the key `key_id`, which must not be the primary key.
+    /// Removes and returns the key with the given `id`, which must not be the primary key.
     fn remove_secondary(&mut self, id: KeyId) -> Result<(KeyId, Key), RingError> {
         let at = self.others.iter().position(|(other, _)| *other == id);
         at.map(|at| self.others.remove(at))

@@ -58,11 +58,11 @@ pub enum First {
     /// Probe at the check's phase, or earlier by `ahead`, so that the previous owner learns of the
     /// handover in time to skip its own next probe.
     Phase {
-        /// How long before the phase the first probe starts.
+        /// How long before the check's regular probe time the first probe starts.
         ahead: Duration,
     },
-    /// Probe this long after the check's phase. The previous owner probes once more, and has the
-    /// rest of the interval to learn of the handover.
+    /// Probe this long after the check's regular time within its interval. The previous owner
+    /// probes once more, and has the rest of the interval to learn of the handover.
     AfterPhase(Duration),
     /// Probe at the given time.
     At(Time),

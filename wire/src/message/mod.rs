@@ -45,7 +45,7 @@ pub struct Packet {
     pub rumors: Vec<swim::Rumor>,
 }
 
-/// The message in a [`Packet`] of protocol version 2, by the protocol that it belongs to.
+/// The message in a [`Packet`] of protocol version 2, with one variant per subprotocol.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
 pub enum Body {
     /// A membership message.
@@ -57,8 +57,8 @@ pub enum Body {
     Overrides(#[rkyv(with = AsBox)] overrides::OverridesBody),
 }
 
-/// The maximum frame size of a packet without rumors or lists, in bytes. The rest of a datagram is
-/// available for rumors and lists.
+/// The maximum frame size of a packet whose variable-length lists, including its membership rumors,
+/// are all empty, in bytes. The rest of a datagram is available for those lists.
 pub const PACKET_BYTES: usize = OVERHEAD_BYTES + size_of::<ArchivedPacket>() + BUFFER_ALIGN;
 
 /// An error from encoding a packet. After an error, the buffer's contents are unspecified.

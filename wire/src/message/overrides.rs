@@ -13,8 +13,9 @@ use crate::ids::Actor;
 /// A message of the protocol that replicates overrides.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
 pub enum OverridesBody {
-    /// Tests whether two members whose state digests differ also hold different overrides. If they
-    /// do, the receiver replies with [`OverridesBody::Compare`].
+    /// Sends a digest of the sender's overrides, after two members have found that their replicated
+    /// state differs. If the receiver's overrides differ too, it replies with
+    /// [`OverridesBody::Compare`].
     Digest {
         /// A digest of all overrides that the sender holds.
         digest: u64,
@@ -22,7 +23,8 @@ pub enum OverridesBody {
     /// Sends a checksum for each bucket of the sender's overrides. The receiver replies with its
     /// overrides in the buckets that differ.
     Compare {
-        /// One checksum for each hash bucket of target names.
+        /// One checksum per bucket. Overrides are assigned to buckets by a hash of the target's
+        /// name.
         sums: Vec<u64>,
         /// Whether this message is a reply to another comparison, in which case the receiver does
         /// not send a comparison back.

@@ -19,12 +19,15 @@ pub enum Replica {
     Pull {
         /// The request ID, which the reply echoes.
         pull: u64,
-        /// The sender's claims on any subset of the replication logs, sorted by author.
+        /// How much the sender already holds of each listed replication log, sorted by the log's
+        /// author. The list may omit logs.
         claims: Vec<Claim>,
-        /// A range of authors for which `claims` is complete, so that the sender also requests the
-        /// logs in this range that it did not list. If `None`, only the listed logs are requested.
+        /// The range of log authors for which `claims` lists every log that the sender holds. The
+        /// sender also requests all unlisted logs in this range. If `None`, it requests only the
+        /// listed logs.
         cover: Option<Cover>,
-        /// The lowest epochs that the sender accepts from the nodes within `cover`.
+        /// The lowest epoch (restart counter) for which the sender still accepts logs, for the
+        /// nodes within `cover`.
         floors: Vec<Floor>,
     },
     /// One numbered part of the reply to a [`Replica::Pull`]. The receiver buffers the parts and
@@ -39,10 +42,11 @@ pub enum Replica {
         index: u16,
         /// The total number of parts in the reply.
         count: u16,
-        /// The changes to each author's log. A delta that spans several parts is repeated in each
-        /// of them, with a share of its slots.
+        /// The changes to each author's replication log. If one log's changes span several parts of
+        /// the reply, each part repeats the `Delta` with a subset of its records.
         deltas: Vec<Delta>,
-        /// The epoch floors that show which of the requested logs have been permanently deleted.
+        /// The lowest epoch (restart counter) that is still accepted from each listed node.
+        /// Requested logs from earlier epochs have been permanently deleted.
         floors: Vec<Floor>,
     },
     /// Offers to send the reply to a pull request over TCP, because it is too large for datagrams.
@@ -52,7 +56,8 @@ pub enum Replica {
         /// A short-lived token that authorizes one TCP connection.
         token: u64,
     },
-    /// The first frame of a bulk TCP stream, which redeems the token of a [`Replica::BulkOffer`].
+    /// Opens a bulk TCP stream, as its first frame, by presenting the token from a
+    /// [`Replica::BulkOffer`].
     BulkHello {
         /// The ID of the pull request, copied from the offer.
         pull: u64,
@@ -93,16 +98,18 @@ pub enum Replica {
         /// The outcome and timings of the probe.
         summary: ProbeSummary,
     },
-    /// Shares the sender's probe failure statistics for the brake, while many probes fail on the
-    /// sender or on other members.
+    /// Shares the sender's probe failure statistics, which members use to decide whether to suspend
+    /// new Down verdicts (the brake). It is sent while many probes fail on any member.
     Failures {
         /// The statistics for IPv4 addresses and for IPv6 addresses, in that order.
         failure_share: [FailureShare; 2],
     },
-    /// Requests the receiver's checks in those hash buckets in which the two members' sets of
-    /// configured checks differ.
+    /// Requests the IDs of the receiver's configured checks, when the two members have different
+    /// sets of checks. Checks are hashed into buckets, and only the buckets that differ are
+    /// returned.
     SetAsk {
-        /// The hash of the receiver's current set of checks, which is the set being requested.
+        /// The hash that identifies the requested set of checks, which is the receiver's current
+        /// set.
         set: u64,
         /// The lowest check ID prefix that the reply should include.
         from: u64,
@@ -134,13 +141,14 @@ pub enum Replica {
 pub struct FailureShare {
     /// The length of the window, in milliseconds.
     pub window_ms: u32,
-    /// The number of checks that were probed, in thousandths.
+    /// The number of checks that were probed, multiplied by 1,000.
     pub probed: u32,
-    /// The number of probed checks that failed, in thousandths.
+    /// The number of probed checks that failed, multiplied by 1,000.
     pub failed: u32,
-    /// The number of networks that were probed, in thousandths.
+    /// The number of origin networks (/24 or /48) that were probed, multiplied by 1,000.
     pub networks_probed: u32,
-    /// The sum of the failing fractions of the probed networks, in thousandths.
+    /// The fraction of checks that failed in each probed network, summed over the networks and
+    /// multiplied by 1,000.
     pub networks_failed: u32,
     /// A 64-bit set of the failing networks, in which a hash of each network selects one bit.
     pub networks: u64,
@@ -221,7 +229,7 @@ pub struct Claim {
     pub digest: u64,
 }
 
-/// An inclusive range of replication log authors.
+/// An inclusive range of agent instances, which selects the replication logs that they wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Cover {
     /// The first author in the range.
@@ -234,7 +242,7 @@ pub struct Cover {
 /// been permanently deleted and must not be reintroduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Floor {
-    /// The node to which the floor applies.
+    /// The node whose logs from before `epoch` are rejected.
     pub node: NodeId,
     /// The lowest epoch whose log is accepted.
     pub epoch: u64,
@@ -249,17 +257,19 @@ pub struct Head {
     pub seq: u64,
 }
 
-/// All or some of the slots of one author's log that are newer than a requester's claim.
+/// The records (slots) of one author's replication log that a requesting member is missing, or a
+/// subset of them.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub struct Delta {
     /// The author of the log.
     pub actor: Actor,
-    /// The sequence number that the requester claimed, on which this delta builds.
+    /// The sequence number up to which the requester already holds the log. This delta starts after
+    /// it.
     pub lo: u64,
     /// The sequence number that the requester holds after it has applied the whole reply.
     pub hi: u64,
-    /// The log's trim point: the sequence number up to which the author has garbage-collected its
-    /// released slots.
+    /// The sequence number up to which the author has garbage-collected its records of checks that
+    /// it no longer probes.
     pub trim: u64,
     /// Whether the slots replace the requester's whole copy of the log.
     pub snapshot: bool,
@@ -274,8 +284,8 @@ pub struct Slot {
     pub check: CheckId,
     /// The author's sequence number at the time of the write.
     pub seq: u64,
-    /// A counter that orders the writes of different authors. An author that overwrites another
-    /// author's winning slot uses that slot's term plus one.
+    /// A counter that orders different members' records of the same check. A member that supersedes
+    /// another member's record uses that record's term plus one.
     pub term: u64,
     /// The author's rendezvous score for the check at the time of the write. It breaks ties between
     /// equal terms.
@@ -293,14 +303,15 @@ pub struct Slot {
 #[rkyv(derive(Clone, Copy, Debug, PartialEq, Eq))]
 #[repr(u8)]
 pub enum Hold {
-    /// The author is probing the check. If this slot wins, it is evidence that the check is being
-    /// probed.
+    /// The author is probing the check. If this record takes precedence over those of other
+    /// members, they treat the check as being probed.
     Live = 0,
     /// The author has stopped probing the check, because another member is probing it or is about
     /// to. The slot can still provide the verdict, but is not evidence of probing.
     Released = 1,
     /// The author has stopped probing the check, because it no longer has the check or cannot
-    /// measure it. The author is excluded from the check's ranking until it writes a live slot.
+    /// measure it. The author is not considered for ownership of the check until it writes a `Live`
+    /// record.
     Declined = 2,
 }
 
@@ -320,8 +331,8 @@ pub struct Value {
     pub verdict: Verdict,
     /// The code of the [`crate::Reason`] or [`crate::Unmeasured`] that explains the verdict.
     pub reason: Cause,
-    /// The number of outcomes so far that contradict the verdict. Only a graceful handover sets
-    /// this.
+    /// The number of probe outcomes so far that contradict the verdict. It is set only when the
+    /// author hands the check over to another member gracefully.
     pub contrary: u8,
     /// The number of second opinions that confirmed the failure.
     pub agreed: u8,
@@ -332,7 +343,8 @@ pub struct Value {
     /// The time of the last transition, in milliseconds since 1970 on the wall clock of the author
     /// that first wrote the verdict.
     pub since_ms: u64,
-    /// In a live slot, the member that first confirmed the verdict, or else the author. In a
-    /// release, the member that takes over the check, or the author if it knows of none.
+    /// A member whose role depends on the slot's `Hold`. While the author probes the check, this is
+    /// the member that first confirmed the verdict. After the author has stopped, it is the member
+    /// that takes over. If there is no such member, it is the author.
     pub confirmed_by: NodeId,
 }

@@ -85,8 +85,8 @@ pub enum Swim {
         nonce: u64,
         /// The token from the [`Swim::JoinToken`].
         token: u64,
-        /// Whether the joining agent has pinged another member that has the same name, and got no
-        /// reply.
+        /// Whether the joining agent has already pinged the existing member that has the same node
+        /// name, and got no reply.
         asked: bool,
     },
     /// Answers a [`Swim::Join`]. The member list is piggybacked as rumors, and spans several such
@@ -94,14 +94,15 @@ pub enum Swim {
     Welcome {
         /// The nonce of the [`Swim::Join`] that this message answers.
         nonce: u64,
-        /// The highest epoch known for another instance of the joining agent's name, which the
-        /// agent's epoch must exceed. It is 0 if the agent is admitted.
+        /// The highest epoch (restart counter) known for another agent instance with the same node
+        /// name. The joining agent needs a higher epoch to be admitted. The value is 0 if the agent
+        /// is admitted.
         epoch_floor: u64,
     },
     /// Carries only the packet's rumors, to spread urgent membership updates.
     #[doc(alias = "Gossip")]
     News,
-    /// Sends digests of the sender's member list, after the two members' views were found to
+    /// Sends digests of the sender's member list, after the two members have found that their lists
     /// differ. The receiver replies with [`Swim::Roster`] messages for the parts that differ.
     View {
         /// One digest for each part of the member list, which is partitioned by node ID.
