@@ -52,8 +52,8 @@ pub(crate) enum Action {
     Fell { agents: Selection },
     /// Stops agents gracefully with SIGTERM.
     Leave { agents: Selection },
-    /// Selects the build that agents use from their next start: the `--other` build if `other` is
-    /// set, and otherwise the build under test.
+    /// Selects the binary that `agents` run from their next start. If `other` is set, it is the
+    /// binary that the `--other` option names. Otherwise, it is the binary under test.
     Program { agents: Selection, other: bool },
     /// Restarts all running agents gracefully, one at a time, and waits for `pause` after each.
     Rolling { pause: Length },
@@ -67,20 +67,24 @@ pub(crate) enum Action {
     Flip(Flip),
     /// Sets the rate of client requests, in requests per second and origin.
     Traffic { per_origin: f64 },
-    /// Fails one origin after another under client traffic.
+    /// Makes origins fail one after another while clients send requests, and measures how quickly
+    /// each failure is detected.
     Trials(Trials),
-    /// Makes clients provoke errors from a healthy origin on all proxies.
+    /// Makes clients send, through every proxy, requests that the healthy `origin` answers with
+    /// 503.
     Provoke {
         origin: usize,
         #[serde(rename = "for")]
         length: Length,
     },
-    /// Counts the probes, the proxies' tries and the gossip since the previous step started.
+    /// Waits for `length`, and then counts the probes, proxied requests and gossip packets since
+    /// the start of the previous step.
     Capture {
         #[serde(rename = "for")]
         length: Length,
     },
-    /// Records the increase of the agents' counters since the previous step of this kind.
+    /// Records how much the agents' metric counters have increased since the previous `counters`
+    /// step.
     Counters,
     /// Marks each selected origin down by running `watchfire origin down` on a random agent. The
     /// overrides expire after `length`, or never if it is not set.
@@ -106,7 +110,8 @@ pub(crate) enum Action {
     },
     /// Removes all partitions.
     Mend,
-    /// Delays, duplicates and reorders gossip datagrams. Requires the layout "apart".
+    /// Delays, duplicates and reorders gossip datagrams. Requires one network namespace per agent
+    /// (`pop.layout = "apart"`).
     Relay {
         delay: Length,
         #[serde(default)]
@@ -119,8 +124,8 @@ pub(crate) enum Action {
         loops: usize,
         #[serde(rename = "for")]
         length: Length,
-        /// Origin failures to inject under this load. The loops keep running until all tables show
-        /// the failures.
+        /// The origin failures to inject while the busy loops run. The loops keep running until
+        /// every agent's verdict table shows the failures.
         flip: Option<Flip>,
     },
     /// Limits each selected agent to `percent` percent of a core. A value of 100 or more removes
@@ -154,8 +159,8 @@ pub(crate) enum Action {
     Twin { of: usize },
     /// Fills the private tmpfs of the selected agents (see `pop.small_tmpfs`).
     Fill { agents: Selection },
-    /// Measures serf in the same namespaces: cluster formation, idle cost, tag propagation and
-    /// crash detection.
+    /// Benchmarks the `serf` gossip program in the lab's network namespaces, for comparison with
+    /// Watchfire: cluster formation, idle cost, tag propagation and crash detection.
     Serf {
         agents: usize,
         crashes: usize,
@@ -180,19 +185,22 @@ pub(crate) struct Flip {
     pub(crate) and_back: bool,
 }
 
-/// A series of origin failures. Each origin keeps failing after its trial.
+/// The settings of a `trials` step. Each trial makes one origin fail and measures the time until it
+/// is marked Down. The origin keeps failing after its trial.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Trials {
-    /// The number of trials that must count.
+    /// The number of trials to measure. Discarded trials, such as those during a machine stall, are
+    /// not counted.
     pub(crate) times: usize,
     /// The kinds of failure, which are used in rotation.
     pub(crate) how: Vec<OriginFailure>,
     /// The minimum time between the starts of two trials.
     pub(crate) apart: Length,
-    /// The time after which a trial counts as missed.
+    /// The timeout for every agent to show the failed origin as Down. A trial that exceeds it
+    /// counts as missed.
     pub(crate) within: Length,
-    /// Restricts the trials to the origins that these agents probe.
+    /// If set, only origins that the selected agents probe are made to fail.
     pub(crate) probed_by: Option<Selection>,
 }
 
@@ -208,8 +216,8 @@ pub(crate) enum Until {
     Joined,
     /// Every running agent has reloaded its configuration since the last action.
     Reloaded,
-    /// All running agents have joined, no member is suspected, and each check has had exactly one
-    /// prober for an interval.
+    /// The POP has converged: all running agents have joined, no member is suspected, and exactly
+    /// one agent has probed each check for a full check interval.
     Calm,
     /// The table of every running agent shows the correct verdict for every origin.
     Tables,

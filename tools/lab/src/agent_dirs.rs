@@ -18,10 +18,10 @@ use crate::net::{self, GOSSIP_PORT, ORIGIN_PORT};
 use crate::scenario::PopSpec;
 use crate::{packaged, shell};
 
-/// The capacity of a table, as a multiple of the number of checks.
+/// The default capacity of an agent's verdict table, as a multiple of the number of checks.
 const TABLE_CAPACITY_FACTOR: f64 = 1.25;
 
-/// The minimum capacity of a table, in names.
+/// The lower limit on the default capacity of an agent's verdict table, in origin names.
 const TABLE_CAPACITY_MIN: usize = 1_024;
 
 /// The directories of all agents, and the origins and key files that they share.
@@ -29,7 +29,8 @@ pub(crate) struct AgentDirs {
     program: PathBuf,
     dir: PathBuf,
     pop: PopSpec,
-    /// The configuration that the lab adds its own keys to: the packaged one, or none.
+    /// The agent configuration into which the lab merges its own settings: the agent's example
+    /// configuration if `pop.packaged` is set, and otherwise empty.
     base: Table,
     dirs: Vec<AgentDir>,
 }
@@ -111,7 +112,8 @@ impl AgentDirs {
             .with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// Returns the keys that depend on `pop.packaged`, for the agent at `address`.
+    /// Returns TOML settings for the agent at `address`: its listen addresses if `pop.packaged` is
+    /// set, and otherwise its table capacity and origin reload settings.
     fn profile_config_toml(&self, address: Ipv4Addr) -> String {
         if self.pop.packaged {
             // Agents share a namespace, so each listens on a loopback address of its own.
@@ -131,7 +133,8 @@ impl AgentDirs {
         )
     }
 
-    /// Returns the keys that the agent `index` needs beside a proxy.
+    /// Returns the TOML settings that the agent `index` needs in a scenario with proxies: its
+    /// metrics address and, if enabled, its socket for failure reports.
     fn proxy_config_toml(&self, index: usize) -> String {
         let mut keys = format!("metrics.listen = \"{}\"\n", metrics_address(index));
         if self.dirs[index].accepts_reports {
@@ -143,7 +146,8 @@ impl AgentDirs {
         keys
     }
 
-    /// Sets whether the agent `index` has a socket for failure reports from its next start on.
+    /// Rewrites the configuration of the agent `index` to enable or disable the socket on which it
+    /// receives a proxy's failure reports. Takes effect at the agent's next start.
     pub(crate) fn set_accepts_reports(&mut self, index: usize, accepts: bool) -> Result<()> {
         self.dirs[index].accepts_reports = accepts;
         self.write_config(index)
@@ -154,12 +158,13 @@ impl AgentDirs {
         self.dirs[index].dir.join("reports.sock")
     }
 
-    /// Returns the directory of the proxy beside an agent.
+    /// Returns the directory of the proxy that is paired with the agent `index`.
     pub(crate) fn proxy_dir(&self, index: usize) -> PathBuf {
         self.dirs[index].dir.join("proxy")
     }
 
-    /// Returns the keys that the agent at `address` needs for origins that are given by name.
+    /// Returns the resolver and probe settings, as TOML, that the agent at `address` needs to probe
+    /// origins by DNS name. Returns an empty string if the origins have no DNS names.
     fn dns_config_toml(&self, address: Ipv4Addr) -> String {
         if self.pop.names.is_none() {
             return String::new();
@@ -324,7 +329,7 @@ impl AgentDirs {
     }
 }
 
-/// Returns the loopback address on which an agent beside a proxy serves its metrics.
+/// Returns the loopback address on which `agent` serves its metrics in a scenario with proxies.
 pub(crate) fn metrics_address(agent: usize) -> String {
     let [_, b, c, d] = net::agent_address(agent).octets();
     format!("127.{b}.{c}.{d}:9946")

@@ -22,7 +22,8 @@ use crate::shell;
 /// The port on which agents serve metrics in scenarios that set `metrics.listen` to `0.0.0.0:9946`.
 const METRICS_PORT: u16 = 9946;
 
-/// All agents of a run. The indices beyond `pop.agents` are spare agents for the `twin` step.
+/// All agents of a run. Agents with an index of `pop.agents` or higher are spares, which the `twin`
+/// step starts under a duplicate node name.
 pub(crate) struct Agents {
     program: PathBuf,
     /// The second agent binary (`--other`), for scenarios that mix two builds.
@@ -36,7 +37,8 @@ pub(crate) struct Agents {
 
 /// The launch settings and the process of one agent.
 struct Agent {
-    /// Whether the agent starts with the `--other` build.
+    /// Whether the agent runs the second binary (the `--other` option) instead of the one under
+    /// test.
     uses_other_build: bool,
     /// The offset of the agent's wall clock, in `faketime` syntax.
     clock: Option<String>,
@@ -82,8 +84,8 @@ impl Agents {
         })
     }
 
-    /// Selects the build for future starts of the agent `index`: the `--other` build if `other` is
-    /// set, and otherwise the build under test.
+    /// Selects the binary that the agent `index` runs from its next start. If `other` is set, it is
+    /// the binary that the `--other` option names. Otherwise, it is the binary under test.
     pub(crate) fn select_build(&mut self, index: usize, other: bool) -> Result<()> {
         if other && self.other.is_none() {
             bail!("this scenario changes the agents' program: name the other build with --other");
@@ -98,7 +100,7 @@ impl Agents {
         self.agents[index].uses_other_build
     }
 
-    /// Returns the metrics page of an agent in a POP that has proxies.
+    /// Fetches the metrics page of the agent `index`. Works only in scenarios with proxies.
     pub(crate) fn scrape_metrics(&self, index: usize) -> Result<String> {
         let namespace = format!("--net=/run/netns/{}", self.net.agent_namespace(index));
         let url = format!("http://{}/metrics", metrics_address(index));

@@ -17,13 +17,14 @@ use crate::analysis::span::TimeSpan;
 use crate::clock::{self, Micros};
 use crate::shell;
 
-/// The time for which a canary thread sleeps in each iteration.
+/// How long each canary thread sleeps at a time. A canary detects that the machine has stalled by
+/// waking up late.
 const SLEEP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A wakeup that is later than this many microseconds counts as a stall.
 const STALL_THRESHOLD: Micros = 200_000;
 
-/// The real-time priority of the canary threads.
+/// The `SCHED_FIFO` priority of the threads that detect machine stalls.
 const PRIORITY: &str = "50";
 
 /// The interval at which the hypervisor's steal time is read, in microseconds.
@@ -40,7 +41,7 @@ pub(crate) struct Canary {
 }
 
 impl Canary {
-    /// Starts one canary thread per CPU.
+    /// Starts one thread per CPU that detects machine stalls by measuring how late it wakes up.
     pub(crate) fn start() -> Self {
         let stalls = Arc::new(Mutex::new(Vec::new()));
         let stop = Arc::new(AtomicBool::new(false));

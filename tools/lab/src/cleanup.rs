@@ -18,7 +18,8 @@ use crate::faults::faketime;
 use crate::run_paths::{CPU_CGROUP_DIR, RUNS_DIR, lab_pid_of_run};
 use crate::{net, shell};
 
-/// The time that the reaper allows killed processes to exit before it cleans up.
+/// How long the cleanup process waits for killed processes to exit before it removes a run's
+/// resources.
 const EXIT_GRACE: Duration = Duration::from_millis(200);
 
 /// The child process that cleans up after a run. Dropping this value triggers the cleanup and waits
@@ -26,7 +27,7 @@ const EXIT_GRACE: Duration = Duration::from_millis(200);
 pub(crate) struct Reaper(Child);
 
 impl Reaper {
-    /// Starts the reaper process for the run `id`.
+    /// Starts the child process that removes the resources of the run `id` when the run ends.
     pub(crate) fn start(id: &str) -> Result<Self> {
         // `/proc/self/exe` is used because a rebuild may have replaced the file at the original
         // path.

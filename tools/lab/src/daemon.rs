@@ -14,7 +14,8 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::{clock, net, shell};
 
-/// The servers' real-time priority, which is below that of the lab's own threads.
+/// The real-time priority of the helper servers that the lab starts. It is below the priority of
+/// the lab's own threads.
 const PRIORITY: &str = "5";
 
 /// How long a server may take to become ready.
@@ -41,7 +42,8 @@ impl LabDaemon {
         Self::launch(launcher, command, stderr, is_ready)
     }
 
-    /// Works like [`start`](Self::start), but the process competes with the agents for CPU time.
+    /// Starts a server like [`start`](Self::start), but without real-time priority, so that it
+    /// competes with the agents for CPU time.
     pub(crate) fn start_at_normal_priority(
         namespace: &str,
         command: &[&str],

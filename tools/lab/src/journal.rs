@@ -29,8 +29,8 @@ pub(crate) struct ParsedLogs {
     pub(crate) probes: Vec<LoggedProbe>,
     /// The most recent prober of each origin, or `None` if the origin has not been probed.
     pub(crate) last: Vec<Option<LastProber>>,
-    /// The origins for which all agents have the changed check definition (see the `configure`
-    /// step), or `None` if the agents' definitions differ.
+    /// The range of origins whose checks a `configure` step with `changed = true` has redefined on
+    /// all agents, or `None` if the agents' check definitions differ.
     pub(crate) changed: Option<Range<usize>>,
     /// The membership events that the agents have logged.
     pub(crate) member_events: Vec<MemberLine>,
@@ -45,11 +45,13 @@ pub(crate) struct ParsedLogs {
 pub(crate) struct LastProber {
     /// The index of the agent.
     pub(crate) agent: u16,
-    /// The time since which only this agent has probed the origin, with the same check definition.
+    /// The start of the period in which this agent has been the origin's only prober and the check
+    /// definition has not changed.
     pub(crate) since: Micros,
     /// The time of the agent's most recent probe of the origin.
     pub(crate) last: Micros,
-    /// Whether the probe used the changed check definition (see the `configure` step).
+    /// Whether the latest probe used the alternative request path, which a `configure` step with
+    /// `changed = true` sets.
     pub(crate) changed: bool,
 }
 
@@ -69,7 +71,8 @@ pub(crate) struct MemberLine {
 /// An agent's view of the other members, reconstructed from its log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AgentView {
-    /// The time at which each other agent joined this view, or `None` if it is not a member.
+    /// For each other agent, the time at which this agent saw it join, or `None` if this agent does
+    /// not consider it a member.
     pub(crate) member: Vec<Option<Micros>>,
     /// The members that the agent currently suspects.
     pub(crate) suspects: BTreeSet<usize>,

@@ -38,7 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// interval and the log reader's poll interval.
 pub(crate) const LOG_LAG: Micros = 400_000;
 
-/// The number of spare agents, whose addresses the `twin` and `flood` steps use.
+/// The number of agent addresses that are reserved beyond the POP's size. The `twin` step starts a
+/// duplicate agent at such an address, and the `flood` step sends from it.
 const SPARE_AGENTS: usize = 1;
 
 /// The processes, observers and metrics of one run of a scenario.
@@ -65,7 +66,8 @@ pub(crate) struct Lab {
     pids: Pids,
     rng: ChaCha8Rng,
     pub(crate) metrics: BTreeMap<String, f64>,
-    /// The values at the last `counters` step, by agent and name.
+    /// The metric counter values that the last `counters` step read, keyed by agent index and
+    /// counter name.
     pub(crate) counters: BTreeMap<(usize, String), f64>,
     pub(crate) timeline: Vec<(Micros, String)>,
     pub(crate) exits: Vec<Exit>,
@@ -73,7 +75,8 @@ pub(crate) struct Lab {
     pub(crate) begun: Micros,
     /// When the last completed step started.
     pub(crate) previous_step_at: Micros,
-    /// The time at which the last action ended. Steps that only wait or measure are not actions.
+    /// The end time of the last step that acted on the POP. Steps that only wait or measure do not
+    /// update it.
     pub(crate) last_action_at: Micros,
     /// The time since which the condition of the last `wait` step has held.
     pub(crate) condition_met_at: Micros,
@@ -215,8 +218,8 @@ impl Lab {
         self.rng.random_range(0..bound.max(1))
     }
 
-    /// Passes the current set of running agents to the sampler and the table observer, and records
-    /// the time as the end of an action.
+    /// Notifies the resource sampler and the verdict table observer of which agents are running,
+    /// and updates `last_action_at`.
     pub(crate) fn sync_running_agents(&mut self) {
         let running = self.agents.running_indices();
         {
@@ -360,7 +363,8 @@ fn select_indices(rng: &mut ChaCha8Rng, pick: &Selection, total: usize) -> Vec<u
     pick.select_indices(total, |bound| rng.random_range(0..bound.max(1)))
 }
 
-/// Starts observing `tables`. Origins beyond `pop.configured` are not expected in any table.
+/// Starts the thread that polls the verdict tables at the paths `tables`. If `pop.configured` is
+/// set, only that many origins are expected to appear in them.
 fn start_observer(tables: Vec<PathBuf>, pop: &PopSpec) -> TableWatcher {
     let observer = TableWatcher::start(tables, pop.checks);
     let configured = pop.configured.unwrap_or(pop.checks);

@@ -174,7 +174,8 @@ impl Namespaces {
         Ok(net)
     }
 
-    /// Adds IPv6 between the first `agents` agents and the origins, in layout "shared".
+    /// Adds IPv6 connectivity between the first `agents` agents and the origins. The agents must
+    /// share one network namespace (`pop.layout = "shared"`).
     pub(crate) fn add_ipv6(&mut self, agents: usize) -> Result<()> {
         let (hub, router, origins) = (
             self.hub_namespace(),
@@ -212,8 +213,8 @@ impl Namespaces {
         self.ipv6
     }
 
-    /// Returns the name of the hub namespace, in which gossip packets are counted and dropped. In
-    /// the layout "shared", the agents also run there.
+    /// Returns the name of the hub: the network namespace in which gossip packets are counted and
+    /// dropped. With `pop.layout = "shared"`, the agents also run there.
     pub(crate) fn hub_namespace(&self) -> String {
         format!("{}-hub", self.id)
     }

@@ -32,11 +32,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The pause between two polls while no step waits for a change.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The maximum number of lookups (awaited origins times tables) per poll. Above this limit, the
-/// observer records only when the last table changed, and [`AwaitedChange::first`] stays `None`.
+/// The maximum number of table lookups per poll, calculated as the number of watched origins times
+/// the number of tables. Above this limit, the observer records only when a change reached the last
+/// table, and [`AwaitedChange::first`] stays `None`.
 const LOOKUPS_MAX: usize = 20_000;
 
-/// The pause between two polls while the awaited changes exceed [`LOOKUPS_MAX`].
+/// The pause between two polls of the verdict tables while a poll would need more than
+/// [`LOOKUPS_MAX`] lookups.
 const BULK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The pause after a full scan of a table, as a multiple of the time that the scan took.
@@ -69,8 +71,9 @@ pub(crate) struct Observations {
     pub(crate) wrong: Vec<Option<u32>>,
     /// For each table, the number of origins that are Up, Down and neither.
     pub(crate) tally: Vec<[u32; 3]>,
-    /// Whether the next poll must also read unmodified tables, because they may already show a
-    /// newly awaited verdict.
+    /// Whether the next poll must also read the tables that no agent has written to since the
+    /// previous poll. Such a table may already show a verdict that a step has just started to wait
+    /// for.
     read_unmodified: bool,
 }
 
@@ -81,7 +84,8 @@ pub(crate) struct OriginState {
     pub(crate) configured: bool,
     /// Whether tables should show the origin as Up.
     pub(crate) good: bool,
-    /// Whether the state has lasted long enough that all tables must show it.
+    /// Whether the origin has been in this state for so long that every agent's verdict table must
+    /// reflect it.
     pub(crate) settled: bool,
 }
 
@@ -92,8 +96,8 @@ pub(crate) struct AwaitedChange {
     pub(crate) origin: u32,
     /// The verdict that the tables must show.
     pub(crate) to: TableVerdict,
-    /// The time at which the first table showed the verdict. It is not recorded if the awaited
-    /// changes exceed [`LOOKUPS_MAX`].
+    /// The time at which the first agent's table showed the expected verdict. It stays `None` if a
+    /// poll would need more than [`LOOKUPS_MAX`] lookups.
     pub(crate) first: Option<Micros>,
     /// The time at which the last table showed the verdict.
     pub(crate) last: Option<Micros>,
@@ -227,8 +231,8 @@ impl Observations {
         counted.into_iter().all(|(wrong, _)| *wrong == Some(0))
     }
 
-    /// Returns whether a single awaited change has recently reached some tables, but not all. A
-    /// full table scan at this time would delay its propagation.
+    /// Returns whether a step waits for exactly one verdict change, which has recently reached some
+    /// tables but not all. A full table scan at such a time would delay the change's propagation.
     fn is_change_propagating(&self, now: Micros) -> bool {
         matches!(self.awaited[..], [AwaitedChange { first: Some(first), last: None, .. }] if now < first + SCAN_INTERVAL_MIN)
     }

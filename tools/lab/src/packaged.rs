@@ -7,7 +7,7 @@ use toml::{Table, Value};
 
 use crate::shell;
 
-/// Returns the example configuration of `program`.
+/// Returns the example configuration that the agent binary `program` ships with.
 pub(crate) fn load_example_config(program: &Path) -> Result<Table> {
     let text = shell::run(&[&program.to_string_lossy(), "config", "example"])?;
     text.parse()

@@ -32,7 +32,8 @@ pub(crate) struct Run {
     pub(crate) passed: bool,
     /// The error that ended the run early, if any.
     pub(crate) error: Option<String>,
-    /// Whether the run missed bounds, but only in steps during which the machine stalled.
+    /// Whether the run is inconclusive: some metrics were out of bounds, but only in steps during
+    /// which the machine stalled.
     pub(crate) void: bool,
     /// The number of earlier attempts that were discarded because the machine stalled.
     pub(crate) replays: usize,
@@ -112,7 +113,8 @@ fn run_once(scenario: &Scenario, options: &Options<'_>, seed: u64) -> Run {
     with_lab(scenario, options, seed, |lab| run_steps(lab, scenario))
 }
 
-/// Sets up a lab for `scenario`, calls `act` on it, evaluates the bounds, and cleans up.
+/// Sets up a lab for `scenario`, calls `act` on it, compares the metrics with the scenario's
+/// expected ranges, and cleans up.
 pub(crate) fn with_lab(
     scenario: &Scenario,
     options: &Options<'_>,
@@ -205,8 +207,9 @@ fn evaluate_bounds(
     expect.iter().map(verdict).collect()
 }
 
-/// Returns whether at least one bound was missed, and all missed bounds belong to `stalled` steps.
-/// A stall never excuses a `run.*` bound, so a false Down during a stall still fails the run.
+/// Returns whether at least one metric is out of bounds and all such metrics belong to the steps in
+/// `stalled`, during which the machine stalled. A stall never excuses a `run.*` metric, so a false
+/// Down verdict still fails the run.
 fn are_misses_due_to_stalls(verdicts: &[BoundResult], stalled: &BTreeSet<String>) -> bool {
     let mut missed = verdicts.iter().filter(|it| !it.holds).peekable();
     missed.peek().is_some()

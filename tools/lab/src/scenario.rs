@@ -25,8 +25,8 @@ const REFERENCES_MAX: usize = 5;
 /// Maximum rate of client requests, per second and origin.
 const REQUESTS_PER_ORIGIN_MAX: f64 = 1_000.0;
 
-/// The keys of `[pop]` that conflict with `packaged`, because the packaged configuration provides
-/// their values.
+/// The keys of `[pop]` that a scenario must not combine with `packaged = true`, because the agent's
+/// example configuration then provides their values.
 const PACKAGED_KEYS: [&str; 7] = [
     "interval",
     "timeout",
@@ -66,7 +66,8 @@ pub(crate) struct PopSpec {
     pub(crate) agents: usize,
     /// The number of checks. Each check has its own origin.
     pub(crate) checks: usize,
-    /// Whether the agents use the packaged configuration, including its timing.
+    /// Whether the agents run with the example configuration that Watchfire ships, including its
+    /// check timing.
     #[serde(default)]
     pub(crate) packaged: bool,
     /// The origins' DNS records, if the origins are given by name.
@@ -122,7 +123,7 @@ pub(crate) struct PopSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ProxyKind {
-    /// nginx with the Watchfire module, which reports failed tries.
+    /// nginx with the Watchfire module, which reports failed upstream requests to the agent.
     Nginx,
     /// HAProxy with its own health checks and without Watchfire.
     Haproxy,
@@ -147,7 +148,8 @@ impl PopSpec {
         Ok(())
     }
 
-    /// Rejects invalid timing, names and distance.
+    /// Validates the check timing, the origins' DNS settings (`names`), and the emulated delay and
+    /// loss (`distance`).
     fn validate_origins(&self) -> Result<()> {
         if !self.packaged && self.interval.0.is_zero() {
             bail!("pop.interval is missing or zero: set it, or set pop.packaged = true");
@@ -162,7 +164,8 @@ impl PopSpec {
         self.distance.iter().try_for_each(DistanceSpec::validate)
     }
 
-    /// Rejects `act` if it needs proxies that the POP lacks, or if its traffic is invalid.
+    /// Rejects the step `act` if it needs proxies and the scenario has none, or if its client
+    /// traffic settings are invalid.
     fn validate_traffic(&self, act: &Action) -> Result<()> {
         match act {
             Action::Traffic { .. }

@@ -185,8 +185,8 @@ fn measure_idle_cost(lab: &mut Lab, name: &str, serfs: &[Serf], length: Length) 
     Ok(())
 }
 
-/// Waits until every running serf has logged `what`, for at most `within`. Returns the delay after
-/// `since`, in seconds, of each serf that logged it, and whether all of them did.
+/// Waits for at most `within` until every running `serf` process has logged the text `what`.
+/// Returns how many seconds after `since` each process logged it, and whether all of them did.
 fn wait_until_all_logged(
     lab: &mut Lab,
     serfs: &mut [Serf],

@@ -32,11 +32,11 @@ const LOG_RETENTION: Micros = 180 * SECOND;
 /// growing to their working size.
 const WARM_UP: usize = 5;
 
-/// The minimum length of a soak that first fills the agents' transition history, which takes
-/// minutes.
+/// The minimum duration of a soak test that starts by filling the agents' history of verdict
+/// changes. Shorter tests skip that step, because it takes minutes.
 const FILL_HISTORY_FROM: Duration = Duration::from_secs(1_800);
 
-/// The capacity of an agent's transition history: in total, and per origin.
+/// The number of verdict changes that an agent's history holds, as (total, per origin).
 const HISTORY_CAPACITY: (usize, usize) = (32_768, 64);
 
 /// Returns the scenario that holds the soak's POP and bounds. It has no steps, because the faults
@@ -53,7 +53,8 @@ pub(crate) fn build_scenario(agents: usize, checks: usize) -> Result<Scenario> {
     Scenario::parse(&text, "soak.toml".as_ref())
 }
 
-/// Injects random faults for `length`, and records the witnesses' resource usage after each one.
+/// Injects random faults for `length`. After each fault, records the resource usage of the agents
+/// that are never killed, to detect leaks.
 pub(crate) fn run_soak_test(lab: &mut Lab, length: Duration) -> Result<()> {
     let (mut heap, mut files, mut names) = (Vec::new(), Vec::new(), Vec::new());
     let mut slots = Vec::new();
@@ -135,15 +136,15 @@ fn fill_history(lab: &mut Lab) -> Result<()> {
     steps::run_step(lab, &named_step("history", Action::Flip(flip)))
 }
 
-/// Returns the number of replication slots that the first witness stores. In a converged POP, all
-/// members store the same slots.
+/// Returns the number of replicated check records (slots) that agent 0 stores. In a converged POP,
+/// all members store the same slots.
 fn query_slot_count(lab: &Lab) -> Result<f64> {
     let status = lab.agents.query_json(0, "status")?;
     Ok(status["slots"].as_f64().unwrap_or(f64::NAN))
 }
 
-/// Returns the highest number of used entries in any witness's table, including entries of removed
-/// names.
+/// Returns the highest number of used verdict table entries among the agents that are never killed.
+/// Entries of removed origins are included.
 fn max_used_table_entries(lab: &Lab) -> f64 {
     let used = (0..WITNESSES).filter_map(|witness| {
         let reader = Reader::open(&lab.agents.dirs.table_path(witness)).ok()?;

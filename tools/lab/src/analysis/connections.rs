@@ -3,10 +3,10 @@
 use super::span::TimeSpan;
 use crate::clock::Micros;
 
-/// The meaning of a captured packet.
+/// The connection event that a packet captured between the POP and an origin represents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PacketKind {
-    /// An agent or a proxy's health check opens a connection.
+    /// An agent, or a proxy's built-in health checker, opens a connection to probe an origin.
     Probe,
     /// An origin refuses a probe, or responds to it with 503.
     FailedProbe,
@@ -21,7 +21,7 @@ pub(crate) enum PacketKind {
 pub(crate) struct Packet {
     pub(crate) at: Micros,
     pub(crate) kind: PacketKind,
-    /// The index of the agent, and of the proxy beside it.
+    /// The index of the POP server (an agent and its proxy) that sent or received the packet.
     pub(crate) server: usize,
     pub(crate) origin: usize,
 }

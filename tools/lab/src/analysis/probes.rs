@@ -56,7 +56,8 @@ impl AccessLog {
         Self { by_origin }
     }
 
-    /// Returns a log with only the probes of `origins`, which are renumbered from 0.
+    /// Returns a copy of the log that contains only the probes of `origins`. The copy numbers those
+    /// origins from 0.
     pub(crate) fn restrict_to_origins(&self, origins: Range<usize>) -> Self {
         let to = origins.end.min(self.by_origin.len());
         Self {
@@ -139,9 +140,11 @@ impl AccessLog {
         seconds
     }
 
-    /// Returns the takeover gap of each origin whose last prober before the time `killed` was one
-    /// of `victims`. A gap lasts from that probe until the first probe by a surviving agent, or
-    /// until `end` if there is none.
+    /// Returns the periods during which origins went unprobed because the agents in `victims` were
+    /// killed at the time `killed`.
+    ///
+    /// Each origin that a victim probed last has one gap. The gap lasts from that probe until the
+    /// first probe by a surviving agent, or until `end` if there is none.
     pub(crate) fn takeover_gaps(&self, victims: &[usize], killed: Micros, end: Micros) -> Vec<Gap> {
         let mut gaps = Vec::new();
         let dead = |probe: &LoggedProbe| victims.contains(&usize::from(probe.agent));
@@ -185,9 +188,9 @@ impl AccessLog {
         gaps
     }
 
-    /// Returns the time of the probe that changes the verdict of `origin`. That is the first probe
-    /// since `from` with which one agent reaches `count` consecutive failures (if `bad` is set) or
-    /// successes.
+    /// Returns the time of the first probe of `origin` since `from` that completes a run of `count`
+    /// consecutive failures (if `bad` is set) or successes by one agent. That probe changes the
+    /// verdict.
     pub(crate) fn deciding_probe_time(
         &self,
         origin: u32,

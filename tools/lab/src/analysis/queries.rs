@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use crate::names::zone;
 
-/// The queries of one period.
+/// Counts of the DNS queries that the resolver logged during one measurement period.
 #[derive(Debug, Default)]
 pub(crate) struct QueryTally {
     /// The queries for the origins' names, by lowercase record type.
@@ -42,7 +42,7 @@ impl QueryTally {
         tally.names.insert(name.to_owned());
     }
 
-    /// Returns the number of all queries.
+    /// Returns the total number of DNS queries that were counted.
     pub(crate) fn total_queries(&self) -> u64 {
         self.foreign + self.by_type.values().map(|it| it.queries).sum::<u64>()
     }
@@ -52,8 +52,8 @@ impl QueryTally {
         self.origins.len()
     }
 
-    /// Returns, for each record type, the mean number of queries per TTL for the names that were
-    /// queried with that type. `ttls` is the length of the period in TTLs.
+    /// Returns, for each DNS record type, how often a queried name was queried per TTL on average.
+    /// `ttls` is the length of the measurement, as a multiple of the TTL.
     pub(crate) fn queries_per_name_and_ttl(&self, ttls: f64) -> Vec<(&str, f64)> {
         let mean = |tally: &TypeTally| tally.queries as f64 / tally.names.len() as f64 / ttls;
         let types = self.by_type.iter();

@@ -9,17 +9,19 @@ use anyhow::{Context as _, Result};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::unistd;
 
-/// The pause between two batches. Waking for each packet would cost far more CPU time; batching
-/// adds up to two pauses to the delay.
+/// The pause between two batches of forwarded packets. Batching costs far less CPU time than waking
+/// for each packet, but delays a packet by up to two additional pauses.
 const TICK: Duration = Duration::from_millis(1);
 
-/// The most packets that are held. Further packets are dropped, as in a router's full queue.
+/// The maximum number of packets in the delay queue. Further packets are dropped, as in a router's
+/// full queue.
 const HELD_MAX: usize = 100_000;
 
-/// The size of the read buffer, which exceeds the device's MTU.
+/// The size of the buffer for reading one packet. It exceeds the TUN device's MTU.
 const PACKET_BYTES: usize = 2_048;
 
-/// Delays the packets of the TUN device on standard input until the process is killed.
+/// Reads packets from the TUN device that is open as standard input, and writes each one back after
+/// `delay`. Runs until the process is killed.
 pub(crate) fn run(delay: Duration) -> Result<()> {
     let device = io::stdin();
     fcntl(&device, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;

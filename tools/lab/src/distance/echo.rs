@@ -18,7 +18,8 @@ use crate::analysis::stats;
 use crate::canary;
 use crate::net::{self, Namespaces};
 
-/// The meter's real-time priority, which keeps scheduling delay out of the measurement.
+/// The real-time priority of the thread that measures round-trip times. It keeps scheduling delay
+/// out of the measurement.
 const PRIORITY: &str = "7";
 
 /// The milliseconds between two echo requests. Requests alternate between the address families.
@@ -38,7 +39,7 @@ struct Echo {
     round_trip: Option<Duration>,
 }
 
-/// The two ends of the path in one address family.
+/// The UDP echo client and server sockets that measure the path to the origins over IPv4 or IPv6.
 struct Endpoints {
     client: UdpSocket,
     server: UdpSocket,
@@ -54,7 +55,8 @@ pub(crate) struct EchoMeter {
 }
 
 impl EchoMeter {
-    /// Starts measuring in each address family of `net`. `round_trip` is the configured value.
+    /// Starts measuring the loss and round-trip time to the origins with UDP echoes, in each
+    /// address family of `net`. `round_trip` is the round-trip time that the scenario emulates.
     pub(crate) fn start(net: &Namespaces, round_trip: Duration) -> Result<Self> {
         let (near, far) = (net::agent_address(0), net::reference_address(0));
         let mut paths = vec![Endpoints::open(net, near.into(), far.into())?];
@@ -76,7 +78,8 @@ impl EchoMeter {
         })
     }
 
-    /// Returns the metrics of all requests that are old enough to have been answered.
+    /// Returns the loss and round-trip metrics of the echo requests that are old enough to have
+    /// been answered.
     pub(crate) fn metrics(&self) -> Vec<(String, f64)> {
         let echoes = self.echoes.lock().expect("the meter does not panic");
         let settled = echoes.partition_point(|echo| echo.sent.elapsed() > self.timeout);
@@ -109,7 +112,8 @@ impl Endpoints {
         })
     }
 
-    /// Answers the pending requests and records the pending replies.
+    /// Answers the echo requests on the server socket, and records in `echoes` the round-trip times
+    /// of the replies on the client socket.
     fn process_pending_echoes(&self, echoes: &mut [Echo]) {
         let mut number = 0_usize.to_ne_bytes();
         while self.server.recv(&mut number).is_ok() {

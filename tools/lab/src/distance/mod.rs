@@ -18,19 +18,21 @@ use crate::net::{self, Namespaces};
 use crate::values::Length;
 use crate::{clock, shell};
 
-/// The TUN device in the router's namespace.
+/// The name of the TUN device that delays packets in the router's network namespace.
 const DEVICE: &str = "delay";
 
-/// Packets that the device queues between two reads. The kernel drops further packets.
+/// The transmit queue length of the TUN device, in packets. The kernel drops packets that do not
+/// fit.
 const DEVICE_QUEUE: usize = 20_000;
 
-/// `[pop.distance]`: the path between the agents and the origins.
+/// The `[pop.distance]` table of a scenario, which sets the emulated delay and packet loss between
+/// the agents and the origins.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DistanceSpec {
-    /// The round-trip time.
+    /// The emulated round-trip time between the agents and the origins.
     round_trip: Length,
-    /// The share of packets that is dropped in each direction.
+    /// The percentage of packets that are dropped in each direction.
     #[serde(default)]
     loss_percent: f64,
 }
@@ -48,7 +50,8 @@ impl DistanceSpec {
     }
 }
 
-/// The delayed, lossy path to the origins, and the meter that measures it during the whole run.
+/// An emulated network path to the origins with delay and packet loss, and the thread that measures
+/// both throughout the run.
 pub(crate) struct DistantPath {
     pub(crate) meter: EchoMeter,
     delay_line: LabDaemon,
@@ -80,13 +83,14 @@ impl DistantPath {
         })
     }
 
-    /// Returns the process id of the delay line.
+    /// Returns the id of the process that delays the packets.
     pub(crate) fn pid(&self) -> u32 {
         self.delay_line.pid()
     }
 }
 
-/// Routes packets from the origins into the device. Packets that leave it use the main table.
+/// Routes packets from the origins into the TUN device that delays them. The delayed packets then
+/// follow the main routing table.
 fn divert_replies(net: &Namespaces) -> Result<()> {
     let router = net.router_namespace();
     let reverse_path = format!("net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.{DEVICE}.rp_filter=0");

@@ -44,7 +44,7 @@ const NONCE_BYTES: usize = 24;
 /// The pause between two batches of datagrams.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The source, targets, rate and duration of a flood.
+/// The source, targets, rate and duration of a UDP flood against the agents' gossip port.
 pub(crate) struct Plan<'a> {
     /// The network namespace from which the flood is sent.
     pub(crate) namespace: &'a str,

@@ -17,7 +17,7 @@ use self::throttle::Throttles;
 pub(crate) struct Faults {
     /// The cgroups that limit the CPU time of throttled agents.
     pub(crate) throttles: Throttles,
-    /// The gossip relay, if a step has started one.
+    /// The relay that delays, duplicates and reorders gossip datagrams, if a step has started one.
     pub(crate) relay: Option<Relay>,
     /// The directory for the files that faults need, such as the relay's sockets.
     pub(crate) dir: PathBuf,

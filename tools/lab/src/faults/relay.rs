@@ -68,7 +68,8 @@ struct Shared {
 }
 
 impl Relay {
-    /// Starts the relay, and routes all gossip datagrams through it. Requires the layout "apart".
+    /// Starts the relay, and routes all gossip datagrams through it. Requires one network namespace
+    /// per agent (`pop.layout = "apart"`).
     pub(crate) fn start(net: &Namespaces, dir: &Path, mode: RelayMode, seed: u64) -> Result<Self> {
         let (own, other) = (dir.join("relay.sock"), dir.join("tun.sock"));
         let socket = UnixDatagram::bind(&own).context("cannot bind the relay's socket")?;

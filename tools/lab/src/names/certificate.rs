@@ -27,7 +27,7 @@ impl OriginCertificate {
         }
     }
 
-    /// Creates the files, with ECDSA P-256 keys.
+    /// Creates the root certificate, the origins' wildcard certificate and their ECDSA P-256 keys.
     pub(crate) fn issue_certificates(&self) -> Result<()> {
         let root_key = self.root.with_extension("key");
         create_certificate(&self.root, &root_key, &["-subj", "/CN=Watchfire lab root"])?;

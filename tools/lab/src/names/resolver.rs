@@ -16,14 +16,15 @@ use crate::net::Namespaces;
 /// The address at which the agents reach the resolver.
 pub(crate) const NAMESERVER: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
-/// A running unbound.
+/// A running Unbound process, which serves as the agents' DNS resolver.
 pub(crate) struct PopResolver {
     daemon: LabDaemon,
     log: PathBuf,
 }
 
 impl PopResolver {
-    /// Starts unbound with the records of the first `origins` origins, and waits until it serves.
+    /// Starts Unbound with the DNS records of the first `origins` origins, and waits until it is
+    /// ready.
     pub(crate) fn start(
         net: &Namespaces,
         dir: &Path,
@@ -54,7 +55,8 @@ impl PopResolver {
     }
 }
 
-/// Returns unbound's configuration. The caches hold the largest zone that a scenario can have.
+/// Returns the configuration file for Unbound. Its caches are sized for the largest DNS zone that a
+/// scenario can have.
 fn unbound_config(dir: &Path) -> String {
     let dir = dir.display();
     format!(

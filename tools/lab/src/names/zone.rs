@@ -20,7 +20,8 @@ pub(crate) struct NamedOrigins {
     forms: Vec<NameForm>,
     /// The TTL of all records and of negative answers.
     pub(crate) ttl: Length,
-    /// The share of the origins of each form that are checked over HTTPS.
+    /// The percentage of origins that are checked over HTTPS. It applies separately to each record
+    /// type in `forms`.
     #[serde(default)]
     https_percent: usize,
 }
@@ -33,7 +34,7 @@ enum NameForm {
     A,
     /// An AAAA record and no A record, so that the origin is probed over IPv6.
     Aaaa,
-    /// An alias of a host that has an A record.
+    /// A CNAME record whose target has an A record.
     Cname,
     /// An SRV record whose target has an A record.
     Srv,
@@ -64,8 +65,8 @@ impl NamedOrigins {
         self.forms[origin % self.forms.len()]
     }
 
-    /// Returns whether `origin` is checked over HTTPS. Such origins are spread evenly over the
-    /// forms and the indices, so that a range of origins contains every combination.
+    /// Returns whether `origin` is checked over HTTPS. HTTPS origins are spread evenly, so that a
+    /// range of origin indices contains every combination of DNS record type and protocol.
     pub(crate) fn uses_https(&self, origin: usize) -> bool {
         let round = origin / self.forms.len();
         (round + 1) * self.https_percent / 100 > round * self.https_percent / 100

@@ -24,18 +24,21 @@ use crate::analysis::span::TimeSpan;
 use crate::clock::{Micros, SECOND};
 use crate::net::{self, Namespaces, ORIGIN_PORT, ORIGIN_TRAFFIC_PORT};
 
-/// The pause between two reads of the socket. The kernel timestamps the packets.
+/// The pause between two reads of the capture socket. It does not affect the packets' timestamps,
+/// which the kernel sets.
 const READ_PERIOD: Duration = Duration::from_millis(50);
 
 /// The size of the socket's receive buffer. If it overflows, the run fails.
 const BUFFER_BYTES: usize = 128 << 20;
 
-/// The captured part of a packet, which covers the longest IP header and both ports.
+/// The number of bytes captured from each packet (the snap length). It covers the longest IP header
+/// and both TCP ports.
 const SNAP_BYTES: usize = 64;
 
 const ETH_P_IP: u16 = 0x0800;
 
-/// Accepts SYNs, the resets that refuse them, and HTTP responses with the status 503.
+/// The BPF filter of the capture socket. It accepts SYNs, the resets that refuse them, and HTTP
+/// responses with the status 503.
 const FILTER: [SockFilter; 18] = [
     SockFilter::new(0x30, 0, 0, 9),    // A = IP protocol
     SockFilter::new(0x15, 0, 15, 6),   // drop unless TCP
@@ -63,7 +66,8 @@ struct Recording {
     overflowed: bool,
 }
 
-/// A running capture. It ends when this value is dropped.
+/// A running capture of the packets between the POP and the origins. It stops when this value is
+/// dropped.
 pub(crate) struct Capture {
     recording: Arc<Mutex<Recording>>,
     stop: Arc<AtomicBool>,
@@ -71,7 +75,8 @@ pub(crate) struct Capture {
 }
 
 impl Capture {
-    /// Starts to capture in the router's namespace.
+    /// Starts capturing packets in the network namespace of the router between the POP and the
+    /// origins.
     pub(crate) fn start(net: &Namespaces) -> Result<Self> {
         let namespace = File::open(format!("/run/netns/{}", net.router_namespace()))?;
         let socket = thread::spawn(move || open_socket(&namespace))

@@ -27,34 +27,36 @@ const TICK: Duration = Duration::from_millis(1);
 /// Maximum number of open connections. At the limit, a request counts as unsent.
 const CONNECTIONS_MAX: usize = 16_000;
 
-/// The additional requests per second and proxy that make the origin in [`ClientState::provoked`]
-/// respond with 503 if they reach it.
+/// The rate of the extra requests that ask the origin in [`ClientState::provoked`] to respond with
+/// 503, in requests per second for each proxy.
 const PROVOCATIONS_PER_SECOND: f64 = 10.0;
 
 /// The clients' traffic settings and their results so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClientState {
-    /// Ordinary requests per second, over all proxies.
+    /// The total rate of normal client requests to all proxies, in requests per second.
     pub(crate) per_s: f64,
-    /// The origin that additional requests make respond with 503, and the index of its pool.
+    /// The indices of an origin and of its upstream pool. If set, the clients send extra requests
+    /// to that pool, which only that origin answers with 503.
     pub(crate) provoked: Option<(usize, usize)>,
-    /// Requests that received the status 200.
+    /// The number of requests that received the status 200.
     pub(crate) succeeded: u64,
-    /// Requests that received another status, or no response.
+    /// The number of requests that received a status other than 200, or no response.
     pub(crate) failed: u64,
-    /// Requests that could not be sent.
+    /// The number of requests that could not be sent.
     pub(crate) unsent: u64,
     stop: bool,
 }
 
-/// The clients' thread. It ends when this value is dropped.
+/// The thread that sends client requests to the proxies. It stops when this value is dropped.
 pub(crate) struct Clients {
     state: Arc<Mutex<ClientState>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Clients {
-    /// Starts idle clients for the proxies that listen on `sockets` and have `pools` pools.
+    /// Starts the client thread with a request rate of zero. The proxies listen on `sockets`, and
+    /// each has `pools` upstream pools.
     pub(crate) fn start(sockets: Vec<PathBuf>, pools: usize, seed: u64) -> Result<Self> {
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
@@ -139,7 +141,7 @@ struct Connections {
 struct Connection {
     stream: UnixStream,
     proxy: usize,
-    /// The received part of the response, if a request is pending.
+    /// The response bytes received so far, or `None` if the connection has no pending request.
     response: Option<Vec<u8>>,
 }
 

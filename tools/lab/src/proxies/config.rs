@@ -18,7 +18,8 @@ fn pool_servers(pool: usize, origins: usize) -> impl Iterator<Item = (usize, Str
     })
 }
 
-/// Returns the configuration of an nginx that reads the table of `agent` and reports to it.
+/// Returns an nginx configuration that reads the verdict table of `agent` and sends failure reports
+/// to that agent.
 pub(super) fn nginx_config(
     dir: &Path,
     module: &Path,

@@ -21,7 +21,7 @@ use crate::scenario::{PopSpec, ProxyKind};
 /// different network.
 pub(crate) const POOL_SIZE: usize = 4;
 
-/// Returns the number of pools that `origins` origins form.
+/// Returns the number of upstream pools that are needed for `origins` origins.
 pub(crate) const fn pool_count(origins: usize) -> usize {
     origins.div_ceil(POOL_SIZE)
 }

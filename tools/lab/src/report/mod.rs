@@ -110,7 +110,8 @@ impl LabReport {
         lines
     }
 
-    /// Returns one line for each error or missed bound of the runs.
+    /// Returns one line of text for each error and each metric that was outside its expected range,
+    /// across all runs.
     pub(crate) fn failure_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (number, run) in (1..).zip(&self.runs) {

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::lab::Lab;
 
-/// The prefixes of the counters that are recorded.
+/// The name prefixes of the agent metrics that a `counters` step records.
 const RECORDED: [&str; 5] = [
     "brakes",
     "datagrams_withheld",
@@ -16,7 +16,8 @@ const RECORDED: [&str; 5] = [
     "report",
 ];
 
-/// The prefixes of the counter groups for which the sum over the group is also recorded.
+/// The metric name prefixes for which a `counters` step also records the sum of all matching
+/// counters.
 const SUMMED: [&str; 2] = ["frames_refused", "report_socket_dropped"];
 
 /// Records the increase of each counter since the previous `counters` step.
@@ -59,7 +60,8 @@ fn parse_counters(page: &str) -> BTreeMap<String, f64> {
     counters
 }
 
-/// Returns whether `line` is a warning or an error about anything but a verdict.
+/// Returns whether the log `line` is a warning or an error, other than the message that an origin
+/// is Down.
 fn is_warning(line: &str) -> bool {
     let level = line.split_whitespace().nth(1);
     matches!(level, Some("WARN" | "ERROR")) && !line.contains(" to=\"down\"")

@@ -11,9 +11,9 @@ use crate::lab::Lab;
 use crate::net;
 use crate::values::{Length, Selection};
 
-/// Floods the agents that `pick` selects for `length`, and records their resource usage and
-/// responses. `from` selects the spare address or the captured packets' original addresses as the
-/// source.
+/// Floods the gossip port of the agents in `pick` for `length`, and records their resource usage
+/// and responses. `from` selects the source address: a non-member's address, or the original sender
+/// of each replayed packet.
 pub(super) fn flood_agents(
     lab: &mut Lab,
     name: &str,

@@ -13,8 +13,9 @@ use crate::clock::{self, Micros, SECOND};
 use crate::lab::{Lab, Wait};
 use crate::values::{Length, Selection};
 
-/// The time allowed for a takeover beyond the check interval. After a kill, the step waits for at
-/// least an interval plus a quarter of this time.
+/// The time, in addition to one check interval, that surviving agents get to take over a killed
+/// agent's checks. After a kill, the step waits for at least one interval plus a quarter of this
+/// time.
 const TAKEOVER_TIMEOUT: Micros = 8 * SECOND;
 
 /// The time that an agent may take to exit after SIGTERM.
@@ -134,9 +135,8 @@ pub(super) fn measure_repeated_crashes(
     Ok(())
 }
 
-/// Kills `victims` simultaneously. Waits until all survivors have declared them dead, and until an
-/// interval and the takeover time have passed. If `silent` is set, packets to the victims are
-/// dropped.
+/// Kills `victims` simultaneously, and waits until all surviving agents have declared them dead and
+/// have had time to take over their checks. If `silent` is set, packets to the victims are dropped.
 fn kill_and_await_detection(
     lab: &mut Lab,
     victims: Vec<usize>,
@@ -365,8 +365,8 @@ pub(super) fn pause_agents(lab: &mut Lab, pick: &Selection, length: Length) -> R
     Ok(())
 }
 
-/// Starts a second agent with the name of the agent `of` at the spare address, and records which of
-/// the two exits.
+/// Starts a second agent that has the same node name as the agent `of` but a different address, and
+/// records which of the two exits.
 pub(super) fn start_duplicate_name_agent(lab: &mut Lab, name: &str, of: usize) -> Result<()> {
     let twin = lab.scenario.pop.agents;
     lab.agents.dirs.rename(twin, &format!("n{of}"))?;

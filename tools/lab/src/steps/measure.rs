@@ -138,7 +138,8 @@ pub(super) fn measure_coverage(
     Ok(())
 }
 
-/// The maximum number of origins with several probers that are logged for each stall-free period.
+/// The maximum number of origins to list in the log for being probed by several agents. The limit
+/// applies to each period between machine stalls.
 const MULTIPLY_PROBED_LOGGED_MAX: usize = 5;
 
 /// Returns the parts of `span` that lie outside machine stalls and the recovery time after them.

@@ -17,8 +17,8 @@ use crate::values::Length;
 struct PropagationTimes {
     /// The times from the probe that changed an origin's verdict until the last table changed.
     decided: Vec<f64>,
-    /// The times from an origin's last response before any table changed until the last table
-    /// changed.
+    /// For each verdict change, the time until every agent's table showed it. The time starts at
+    /// the origin's last response before the first table changed.
     answered: Vec<f64>,
     /// The times from the change of the first table until the change of the last table.
     tables: Vec<f64>,
@@ -29,8 +29,8 @@ struct PropagationTimes {
 }
 
 impl PropagationTimes {
-    /// Returns whether no change was measured. In that case, a `missed` count of 0 would be
-    /// misleading.
+    /// Returns whether no verdict change was measured. The `missed` count of 0 then does not
+    /// indicate success.
     fn is_empty(&self) -> bool {
         self.whole.is_empty() && self.missed == 0
     }

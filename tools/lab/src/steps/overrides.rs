@@ -131,8 +131,8 @@ pub(super) fn verify_permanent_overrides(lab: &mut Lab, name: &str, within: Leng
     Ok(())
 }
 
-/// Makes the observer expect `origins` to be Up if `good` is set, and Down otherwise. Does not
-/// block.
+/// Makes the table observer expect `origins` to be Up if `good` is set, and Down otherwise. Returns
+/// without waiting for the tables.
 fn expect_verdicts(lab: &Lab, origins: &[usize], good: bool) {
     let to = if good {
         TableVerdict::Up
@@ -157,8 +157,8 @@ fn wait_for_all_tables(lab: &mut Lab, within: Length) -> Result<bool> {
     Ok(shown.is_some())
 }
 
-/// Returns the times at which the first and the last table changed, for each awaited origin that
-/// has both.
+/// Returns, for each tracked verdict change, the times at which the first and the last agent's
+/// table showed it. Skips changes for which either time is missing.
 fn first_and_last_change_times(lab: &Lab) -> Vec<(Micros, Micros)> {
     let board = lab.observer.lock_observations();
     let awaited = board.awaited.iter();

@@ -12,8 +12,8 @@ use crate::proxies::{ClientState, POOL_SIZE};
 use crate::sampler;
 use crate::values::Length;
 
-/// The initial period of a `provoke` step, in which the backoff for failure reports takes effect.
-/// Probes in this period are counted separately.
+/// The time at the start of a `provoke` step in which agents are still backing off the probes that
+/// failure reports trigger. Probes in this period are counted separately.
 const BACKOFF_GRACE: Micros = 10 * SECOND;
 
 pub(super) fn set_request_rate(lab: &mut Lab, per_origin: f64) -> Result<()> {
@@ -24,15 +24,16 @@ pub(super) fn set_request_rate(lab: &mut Lab, per_origin: f64) -> Result<()> {
     Ok(())
 }
 
-/// Measures the traffic for `length`. The measurement also covers the previous step, whose effects
-/// begin before that step ends.
+/// Waits for `length`, and records the traffic since the start of the previous step. That step is
+/// included because its effects begin before it ends.
 pub(super) fn measure_traffic(lab: &mut Lab, name: &str, length: Length) -> Result<()> {
     let window = TrafficMeasurement::start(lab, lab.previous_step_at)?;
     lab.sleep(length.0)?;
     window.finish(lab, name).map(drop)
 }
 
-/// Makes clients provoke errors from the healthy `origin` on all proxies for `length`.
+/// Makes clients send, through every proxy and for `length`, requests that the healthy `origin`
+/// answers with 503. Records how many probes the origin receives meanwhile.
 pub(super) fn provoke_origin_errors(
     lab: &mut Lab,
     name: &str,

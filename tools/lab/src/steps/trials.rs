@@ -15,11 +15,11 @@ use crate::lab::{Lab, Wait};
 use crate::observe::OriginState;
 use crate::proxies::POOL_SIZE;
 
-/// The time after the last trial during which failed tries are still counted. HAProxy needs up to
-/// three intervals of 2 s to detect a failure.
+/// How long failed proxy requests are still counted after the last injected origin failure. HAProxy
+/// needs up to three intervals of 2 s to detect a failure.
 const TAIL: Duration = Duration::from_secs(8);
 
-/// Samples by metric name.
+/// The measured values of each metric, keyed by metric name.
 type Samples = BTreeMap<String, Vec<f64>>;
 
 pub(super) fn run_trials(lab: &mut Lab, name: &str, trials: &Trials) -> Result<()> {
@@ -108,8 +108,9 @@ fn choose_origin(lab: &mut Lab, trials: &Trials) -> Result<usize> {
     chosen.context("no origin is left for a trial: lower `times`, or raise pop.checks")
 }
 
-/// Makes `origin` fail, and waits for the tables and for the end of the trial. Returns the span of
-/// the trial, and the time at which the last table showed Down.
+/// Makes `origin` fail, and waits until every agent's table shows it as Down and `trials.apart` has
+/// elapsed. Returns the period that this took, and the time at which the last table showed Down
+/// (`None` after a timeout).
 fn fail_origin(
     lab: &mut Lab,
     origin: usize,
@@ -143,7 +144,8 @@ fn fail_origin(
     Ok((TimeSpan { from, to }, down_at))
 }
 
-/// Returns the time of the first failed try in `packets`, unless a probe failed before it.
+/// Returns the time of the first failed proxy request in `packets`, or `None` if there is none or a
+/// probe failed first.
 fn first_failed_try(packets: &[Packet]) -> Option<Micros> {
     let mut failures = packets.iter();
     let first =
@@ -151,7 +153,8 @@ fn first_failed_try(packets: &[Packet]) -> Option<Micros> {
     (first.kind == PacketKind::FailedTry).then_some(first.at)
 }
 
-/// Adds `value` to the sample `what` of all trials, and to that of the trials that fail by `how`.
+/// Appends `value` to two lists in `samples`: the overall metric `what`, and the same metric for
+/// the failure mode `how`.
 fn add_sample(samples: &mut Samples, how: OriginFailure, what: &str, value: f64) {
     let kind = format!("{how:?}").to_lowercase();
     for name in [what.to_owned(), format!("{kind}.{what}")] {

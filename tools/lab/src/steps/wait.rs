@@ -11,8 +11,8 @@ use crate::journal::ParsedLogs;
 use crate::lab::{LOG_LAG, Lab, Wait};
 use crate::values::Length;
 
-/// The time after an action that is excluded from the peak probe rate, because a new POP must first
-/// probe every origin.
+/// The time after a scenario action during which probes do not count towards the peak probe rate. A
+/// newly started POP must first probe every origin.
 const STARTUP_PERIOD: Micros = 10 * SECOND;
 
 pub(super) fn wait_for_condition(
@@ -157,7 +157,8 @@ fn configured_origins(lab: &Lab) -> Vec<usize> {
         .collect()
 }
 
-/// Returns the time since which `origin` has had its current prober, or the reason why it has none.
+/// Returns the time since which the same agent has been probing `origin`, or the reason why no
+/// agent counts as its prober.
 fn current_prober_since(
     lab: &Lab,
     record: &ParsedLogs,
@@ -181,7 +182,8 @@ fn current_prober_since(
     }
 }
 
-/// Describes the checks that have not converged, with their number and one example for each cause.
+/// Describes the checks that do not have one stable prober yet. For each cause, the text gives the
+/// number of checks and one example.
 fn describe_unconverged_checks(lab: &Lab) -> String {
     let now = clock::now() - LOG_LAG;
     let running = lab.agents.running_indices();
