@@ -10,7 +10,8 @@ use crate::world::origin::OriginHealth;
 /// A list of actions with their virtual times in microseconds, sorted by time.
 pub(crate) type Plan = Vec<(u64, Action)>;
 
-/// A scheduled step of a run, such as a fault, a configuration change or an oracle check.
+/// A scheduled step of a simulation run, such as a fault, a configuration change or an invariant
+/// check.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action {
     /// Starts the agent on `host`.
@@ -54,7 +55,7 @@ pub(crate) enum Action {
         health: OriginHealth,
         why: Option<Fault>,
     },
-    /// A host's proxy reports failed requests to the origins of these checks.
+    /// Makes the proxy on `host` report failed requests to the origins of `checks`.
     ProxyReports { host: usize, checks: Vec<u32> },
     /// Breaks or restores the route from `host` to the origins.
     Blind { host: usize, on: bool },
@@ -86,11 +87,13 @@ pub(crate) enum Action {
         take: Vec<u32>,
         give: Vec<u32>,
     },
-    /// Marks the start or the end of an overload period, for the bound on recovery time.
+    /// Marks the start (`on`) or the end of an overload period, so that the simulator can check how
+    /// quickly the POP recovers.
     Load { on: bool },
     /// Injects an invalid datagram or replays a captured one, depending on the enabled faults.
     Mischief,
-    /// Submits an override on `host`. `name` is an index into the workload's list of targets.
+    /// Submits an operator's override on `host`. `name` selects the override's target, as an index
+    /// into `OVERRIDE_TARGETS`.
     Decide {
         host: usize,
         name: usize,
@@ -111,7 +114,8 @@ pub(crate) enum Action {
     LieOn,
     /// Evicts the malicious member if `evict` is set, and kills it otherwise.
     EndLies { evict: bool },
-    /// Verifies that no agent prefers a slot of the dead malicious member to a live member's slot.
+    /// Verifies that no agent takes a verdict from the dead malicious member when it also has one
+    /// from a live member.
     JudgeDead,
     /// Verifies that no forged state remains on any agent.
     JudgeLies,

@@ -49,8 +49,8 @@ pub struct AgentConfig {
     pub sealed: bool,
     /// The highest protocol version that the agent supports.
     pub protocol_max: u8,
-    /// The per-member quota of slots for checks that no member has configured. `None` selects the
-    /// production default.
+    /// The number of replicated records (slots) that each member may write for checks that no
+    /// member has configured. `None` selects the production default.
     pub foreign_least: Option<usize>,
     /// The deliberate bug to enable, if any.
     pub mutation: Option<Mutation>,
@@ -86,7 +86,8 @@ fn enable_mutation(mutation: Mutation) -> Mutations {
     panic!("{}: {:?}", mutation.as_str(), ensure_mutations_supported());
 }
 
-/// A running agent: the production host, with its table on the heap.
+/// A running simulated agent. It wraps the production `Host` state machine, and keeps the verdict
+/// table on the heap instead of in shared memory.
 #[derive(Debug)]
 pub struct Agent {
     host: Host<HeapHome>,
@@ -222,7 +223,7 @@ impl Agent {
             .entry()
     }
 
-    /// Returns the protocol state machine, which the oracles inspect.
+    /// Returns the protocol state machine, so that the simulator can check its invariants.
     #[must_use]
     pub fn node(&self) -> &Node {
         self.host.node()

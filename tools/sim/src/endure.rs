@@ -15,7 +15,8 @@ use crate::options::Options;
 use crate::trace::History;
 use crate::world::World;
 
-/// The time between two restarts, in microseconds. It is long enough to join and to write.
+/// The time between two restarts, in microseconds. It is long enough for the restarted agent to
+/// join the POP and write replicated state.
 const RESTART_PERIOD_US: u64 = 2_500_000;
 /// The time for which each instance of the restarted agent runs, in microseconds.
 const UP_US: u64 = 2_000_000;
@@ -27,9 +28,11 @@ const EXPIRY_US: u64 = 60_000_000;
 pub struct Endurance {
     /// The number of restarts.
     pub restarts: u64,
-    /// The size of each named collection at the end of the run, as the maximum over all peers.
+    /// The name and final size of each data structure that could grow with restarts. Each size is
+    /// the maximum over the agents that were not restarted.
     pub after: Vec<(&'static str, usize)>,
-    /// The peak size of each named collection during the run, as the maximum over all peers.
+    /// The name and peak size of each data structure that could grow with restarts. Each size is
+    /// the maximum over the agents that were not restarted.
     pub worst: Vec<(&'static str, usize)>,
 }
 

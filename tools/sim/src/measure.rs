@@ -6,12 +6,12 @@ use crate::stats::Sample;
 /// The measurements of one run, or the combined measurements of several runs.
 #[derive(Clone, Debug, Default)]
 pub struct Measures {
-    /// The time from a crash until the first member declares it, in milliseconds.
+    /// The time from an agent's crash until the first member declares it dead, in milliseconds.
     pub detect_first_ms: Sample,
-    /// The time from a crash until the last live member declares it, in milliseconds.
+    /// The time from an agent's crash until the last live member declares it dead, in milliseconds.
     pub detect_all_ms: Sample,
-    /// The time from the last probe before a crash to the first probe after it, minus the interval,
-    /// in milliseconds.
+    /// The extra time for which a check went unprobed when its owner crashed, in milliseconds. It
+    /// is the gap between the probes before and after the crash, minus the check interval.
     pub takeover_gap_ms: Sample,
     /// The time from the write of a single transition until it is in the table of every running
     /// agent, in milliseconds.
@@ -22,8 +22,8 @@ pub struct Measures {
     pub false_positives: u64,
     /// The number of Down verdicts that were written for healthy origins.
     pub false_downs: u64,
-    /// Down verdicts for healthy origins that a member wrote while it was cut off from both the
-    /// origins and the other members. They are not counted in `false_downs`.
+    /// The number of Down verdicts for healthy origins that a member wrote while it could reach
+    /// neither the origins nor the other members. They are not counted in `false_downs`.
     pub isolated_downs: u64,
     /// The number of probes in the idle phase.
     pub quiet_probes: u64,
@@ -41,17 +41,20 @@ pub struct Measures {
     pub mass_transitions: u64,
     /// The duration of the mass failure in seconds, multiplied by the number of nodes.
     pub mass_node_s: u64,
-    /// Failure reports that agents received from their proxies.
+    /// The number of failed-request reports that agents received from their proxies.
     pub proxy_reports: u64,
-    /// Datagrams that contained failure reports.
+    /// The number of gossip datagrams that carried proxies' failure reports.
     pub report_datagrams: u64,
-    /// Probes that failure reports triggered.
+    /// The number of probes that ran early because a proxy reported a failed request.
     pub triggered_probes: u64,
-    /// Control probes, with which owners tested their own network paths.
+    /// The number of control probes: early probes of passing checks, with which an agent tests its
+    /// own network path after a failure.
     pub control_probes: u64,
-    /// The time from an origin's first report until it is Down in all tables, in milliseconds.
+    /// The time from a proxy's first failure report about an origin until the origin is Down in all
+    /// tables, in milliseconds.
     pub report_to_down_ms: Sample,
-    /// The time from an origin's first report to each later probe of it, in milliseconds.
+    /// The time from a proxy's first failure report about an origin to each later probe of that
+    /// origin, in milliseconds.
     pub report_to_probe_ms: Sample,
     /// The number of events that the simulator processed.
     pub steps: u64,

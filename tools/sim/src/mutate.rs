@@ -18,7 +18,7 @@ use crate::storm::{self, Storm, StormScenario};
 use crate::trace::History;
 use crate::uplink::Uplink;
 
-/// The runs that must detect a mutation.
+/// The simulation runs that must detect one deliberately injected bug (a mutation).
 #[derive(Clone, Copy, Debug)]
 pub struct MutationTest {
     /// The options of each run.
@@ -43,8 +43,8 @@ pub struct MutationResult {
 /// The number of seeds per mutation. Most mutations are detected within the first few.
 const SEEDS: u64 = 20;
 
-/// Returns the runs that test `mutation`. They use a small POP and the faults under which the
-/// disabled rule matters.
+/// Returns the simulation runs that must detect the injected bug `mutation`. They use a small POP
+/// and the faults that expose that bug.
 #[must_use]
 pub fn standard_test_for(mutation: Mutation) -> MutationTest {
     let small = Options {
@@ -117,8 +117,8 @@ pub fn standard_test_for(mutation: Mutation) -> MutationTest {
     }
 }
 
-/// Returns the overload scenario for a mutation that shows only when work costs CPU time, or `None`
-/// for other mutations. Each of these mutations keeps a POP from converging.
+/// Returns the overload scenario that detects the injected bug `mutation`, or `None` if detecting
+/// it needs no CPU model. The bugs that need one keep an overloaded POP from converging.
 #[must_use]
 pub fn storm_for(mutation: Mutation) -> Option<Storm> {
     // Each mutation runs in the scenario in which only the disabled rule protects the POP.
@@ -186,8 +186,8 @@ pub fn test_mutation(mutation: Mutation) -> MutationResult {
     }
 }
 
-/// Searches for a seed for which the storm fails with the mutation and passes without it. Returns
-/// the number of seeds needed and a description of the failure.
+/// Searches for a seed for which the overload scenario `mutated` fails with its injected bug and
+/// passes without it. Returns the number of seeds needed and a description of the failure.
 fn detect_in_storms(mutated: &Storm, seeds: u64) -> Option<(u64, String)> {
     let mut healthy = *mutated;
     healthy.options.mutation = None;
@@ -223,8 +223,8 @@ fn detect_in_standard_runs(test: &MutationTest) -> Option<(u64, String)> {
     })
 }
 
-/// Runs `seed`, and describes its first violation or the failed assertion of the core. Returns
-/// `None` if the run passes.
+/// Runs `seed`, and describes the first invariant violation or failed assertion in the protocol
+/// code. Returns `None` if the run passes.
 fn describe_first_failure(options: Options, seed: u64) -> Option<String> {
     let run = || run::run_seed(options, seed, History::default()).0;
     match catch_unwind(AssertUnwindSafe(run)) {

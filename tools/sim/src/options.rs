@@ -33,7 +33,7 @@ pub struct Options {
     pub mutation: Option<Mutation>,
     /// The probe timeout, in microseconds. The default is half of the interval.
     pub timeout_us: Option<u64>,
-    /// Every fifth check has a timeout of 500 ms, or `timeout_us` if that is shorter.
+    /// Whether every fifth check uses the shorter of 500 ms and `timeout_us` as its timeout.
     pub mixed_timeouts: bool,
     /// The check interval while a verdict is about to change, in microseconds.
     pub fast_us: Option<u64>,
@@ -42,14 +42,16 @@ pub struct Options {
     /// The number of origin names, which defaults to the number of checks. Check `n` belongs to the
     /// name with the index `n % names`.
     pub names: Option<usize>,
-    /// The uplink scenario, if any. With a scenario, the origins are spread over many networks, so
-    /// that the brake can engage.
+    /// The uplink outage scenario to run, if any. If set, the origins are spread over many
+    /// networks, which the brake (the safeguard against mass Down verdicts) needs in order to
+    /// engage.
     pub uplink: Option<Uplink>,
     /// The number of outages in [`Uplink::Series`].
     pub outages: u32,
     /// The number of busy-looping threads that can compete with the agents for shared cores.
     pub hogs: usize,
-    /// Whether operators set overrides during the run. One wall clock is then wrong by an hour.
+    /// Whether simulated operators override verdicts during the run. If set, one host's wall clock
+    /// is also wrong by an hour.
     pub overrides: bool,
     /// Whether origins are addressed by DNS names, whose addresses change during the run.
     pub by_name: bool,
@@ -108,7 +110,8 @@ impl Options {
         self.uplink == Some(Uplink::Ipv6)
     }
 
-    /// Returns the number of reference addresses, which occupy the first check indices.
+    /// Returns the number of reference addresses, which the POP probes to test its uplink. Their
+    /// checks have the lowest indices.
     pub(crate) fn reference_count(&self) -> u32 {
         self.uplink.map_or(0, Uplink::reference_count)
     }
@@ -128,8 +131,8 @@ impl Options {
         }
     }
 
-    /// Returns the longest time between the starts of two probes of a check, in microseconds:
-    /// the interval, plus the ticks that fall inside a probe that times out.
+    /// Returns the longest time between the starts of two probes of a check, in microseconds. It
+    /// exceeds the interval if a probe that times out causes scheduled probes to be skipped.
     pub(crate) fn probe_period_us(&self) -> u64 {
         (self.timeout_us() / self.interval_us + 1) * self.interval_us
     }

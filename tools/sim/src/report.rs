@@ -17,7 +17,7 @@ use crate::plot::{self, Chart, PlotError, Series, cumulative_distribution};
 use crate::run::{self, Summary};
 use crate::stats::Sample;
 
-/// The sizes and the numbers of the simulations in a report.
+/// The POP sizes, seed counts and durations of the simulations that make up a benchmark report.
 #[derive(Clone, Debug)]
 pub struct Scale {
     /// The numbers of nodes and checks in the main runs.

@@ -29,7 +29,8 @@ pub enum ReportScenario {
 }
 
 impl ReportScenario {
-    /// Returns whether the brake has a reason to engage.
+    /// Returns whether this scenario justifies engaging the brake, which suspends Down verdicts
+    /// when many origins fail at once.
     pub(crate) const fn may_brake(self) -> bool {
         matches!(self, Self::UplinkDrops | Self::UplinkRefuses | Self::Faults)
     }

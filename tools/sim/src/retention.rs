@@ -14,7 +14,8 @@ use crate::oracle::Violation;
 use crate::trace::History;
 use crate::world::World;
 
-/// The minutes after the last fault within which every agent must be back at one slot per check.
+/// The time after the last fault, in minutes, within which every agent must again store only one
+/// replicated record (slot) per check.
 pub const IDLE_MINUTES: u64 = 25;
 
 const MINUTE_US: u64 = 60 * SECOND_US;
@@ -22,28 +23,30 @@ const MINUTE_US: u64 = 60 * SECOND_US;
 /// The time from one fault to the next.
 const FAULT_PERIOD_US: u64 = 20 * SECOND_US;
 
-/// The number of stored slots over the course of one run.
+/// The number of replicated records (slots) that the agents stored over the course of one run.
 #[derive(Clone, Debug)]
 pub struct SlotHistory {
     /// The number of checks that each agent has in its configuration.
     pub checks: usize,
     /// The minutes during which faults were injected.
     pub fault_minutes: u64,
-    /// The most slots that any agent stored at the end of each minute.
+    /// For each minute of the run, the highest number of replicated records on any agent at its
+    /// end.
     pub slots: Vec<usize>,
     /// The invariants that were violated during the run.
     pub violations: Vec<Violation>,
 }
 
 impl SlotHistory {
-    /// Returns the most slots that an agent stored at the end of any minute.
+    /// Returns the highest number of replicated records that any agent stored at the end of a
+    /// minute.
     #[must_use]
     pub fn peak_slots(&self) -> usize {
         self.slots.iter().copied().max().unwrap_or(0)
     }
 
-    /// Returns the minutes from the last fault until every agent stored one slot per check for
-    /// good, or `None` if that did not happen.
+    /// Returns the minutes from the last fault until every agent stored exactly one replicated
+    /// record per check for the rest of the run, or `None` if that did not happen.
     #[must_use]
     pub fn recovery_minutes(&self) -> Option<usize> {
         let idle = self.slots.get(self.fault_minutes as usize..)?;
@@ -51,7 +54,8 @@ impl SlotHistory {
         Some(excess.map_or(1, |minute| minute + 2)).filter(|&minutes| minutes <= idle.len())
     }
 
-    /// Returns whether no invariant was violated and the slots returned to one per check.
+    /// Returns whether no invariant was violated and every agent returned to one replicated record
+    /// per check.
     #[must_use]
     pub fn is_bounded(&self) -> bool {
         self.violations.is_empty() && self.recovery_minutes().is_some()

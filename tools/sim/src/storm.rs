@@ -53,8 +53,8 @@ pub enum StormScenario {
     KillThird,
     /// Half of the origins refuse connections for twenty seconds.
     HalfDown,
-    /// All check definitions change, and all pulls are lost for twenty seconds. The members stay
-    /// alive, but cannot learn which member probes which check.
+    /// All check definitions change, and all replication requests (pulls) are lost for twenty
+    /// seconds. The members stay alive, but cannot learn which member probes which check.
     PullsLost,
     /// All agents lack local ports for half of the checks for twenty seconds.
     NoPorts,
@@ -191,7 +191,8 @@ impl Storm {
 
 /// The time between the starts of two agents, which is typical of a script, in microseconds.
 pub const START_APART_US: u64 = 50_000;
-/// The time from the start of the last agent to the disturbance of a random storm, in seconds.
+/// The time from the start of the last agent to the disturbance in an overload run that is derived
+/// from a seed, in seconds.
 const FORMING_S: u64 = 20;
 /// The factor by which the `slow-*` scenarios slow agents down.
 const SLOWDOWN_FACTOR: f64 = 10.0;
@@ -200,11 +201,12 @@ const SLOW_US: u64 = 5 * SECOND_US;
 const HOG_US: u64 = 20 * SECOND_US;
 /// The number of busy-looping threads in [`StormScenario::Hogs`].
 pub const HOGS: usize = 100;
-/// One in this many origins fails while agents are slow or compete with busy loops.
+/// The inverse of the fraction of origins that fail in the scenarios with slow agents or busy
+/// loops.
 const FAILING_DIVISOR: usize = 200;
 /// The one-way delay in [`StormScenario::SlowNetwork`].
 const SLOW_DELAY_US: u64 = 30_000;
-/// The time for which origins are down, pulls are lost or ports are exhausted.
+/// The duration of the fault in the `half-down`, `pulls-lost` and `no-ports` scenarios.
 const FAULT_US: u64 = 20 * SECOND_US;
 
 /// The result of one overload run.

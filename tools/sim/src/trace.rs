@@ -4,7 +4,8 @@
 use std::fmt;
 use std::io::{self, Write};
 
-/// The fingerprint of a run, and an optional writer for its trace.
+/// A running hash (the fingerprint) of a simulation's events, and an optional writer that logs them
+/// as text.
 pub struct History {
     sink: Option<Box<dyn Write + Send>>,
     failed: Option<io::Error>,

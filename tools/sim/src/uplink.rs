@@ -56,7 +56,8 @@ impl Uplink {
         matches!(self, Self::Calm | Self::CalmWithoutBrake)
     }
 
-    /// Returns the number of reference addresses, which occupy the first check indices.
+    /// Returns the number of reference addresses, which the POP probes to test its uplink. Their
+    /// checks have the lowest indices.
     pub(crate) const fn reference_count(self) -> u32 {
         match self {
             Self::Half => 3,

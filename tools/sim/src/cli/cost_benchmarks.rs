@@ -69,8 +69,8 @@ fn measure_seal_and_open_us() -> (f64, f64) {
     )
 }
 
-/// Returns the time to answer a pull with 20 claims that are each ten slots behind, in
-/// microseconds.
+/// Returns the time to build the reply to a replication pull, in microseconds. The pull has 20
+/// version vector entries, each of which is ten writes behind.
 fn measure_pull_reply_us() -> f64 {
     let mut store = Store::new(sample_actor(1), Mutations::NONE);
     for at in 0..CHECKS {

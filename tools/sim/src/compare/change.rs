@@ -40,10 +40,11 @@ pub struct ChangeCosts {
 
 /// The time that a cluster gets to form, in seconds.
 const SETTLE_S: u64 = 20;
-/// The time between two changes, in seconds. The idle measurement lasts this long for each change.
+/// The time between two replicated changes, in seconds. The idle baseline runs for the same total
+/// time.
 const PACE_S: u64 = 2;
-/// The time that a run continues after the last change, in seconds. A transition needs three
-/// probes.
+/// The time that a run continues after the last origin fails, in seconds. It allows for the three
+/// probes that change the verdict.
 const LAST_S: u64 = 4;
 /// The size of the IP and UDP headers of a datagram.
 const UDP_HEADER_BYTES: u64 = 28;
@@ -74,9 +75,11 @@ pub fn measure_watchfire(nodes: usize, values: usize, changes: usize, seed: u64)
     }
 }
 
-/// Returns a plan in which all nodes start and the first `failures` origins fail. The plan lasts as
-/// long as it would with `changes` failures. Entering the mass phase resets the traffic counters,
-/// and the single phase enables the measurement of transitions.
+/// Returns a plan in which all nodes start and then the first `failures` origins fail one by one.
+/// The plan's duration depends only on `changes`, so that an idle run is comparable.
+///
+/// The plan enters `Phase::Mass` to reset the traffic counters, and then `Phase::Single` to enable
+/// the measurement of verdict changes.
 fn plan_origin_failures(nodes: usize, failures: usize, changes: usize) -> Plan {
     let mut plan: Plan = vec![(0, Action::Phase(Phase::Settle))];
     plan.extend((0..nodes).map(|host| (1_000 * host as u64, Action::Boot { host })));

@@ -30,7 +30,8 @@ pub enum PeerEffect<M> {
     Alive(usize),
 }
 
-/// A member of a compared implementation, which is driven in virtual time.
+/// A cluster member that runs one of the compared membership implementations (Watchfire or foca) in
+/// virtual time.
 pub trait ContestMember {
     /// The payload type of the implementation's datagrams.
     type Message;
@@ -273,7 +274,8 @@ impl<T: ContestMember> Cluster<T> {
         self.out = out;
     }
 
-    /// Returns the time at which a datagram that the member `from` sends now leaves it.
+    /// Returns the departure time of a datagram that the member `from` sends now. The time is later
+    /// than now while that member is blocked.
     fn departure_time_us(&self, from: usize) -> u64 {
         self.now_us.max(self.blocked_until_us[from])
     }

@@ -15,8 +15,8 @@ const SETTLE_US: u64 = 20_000_000;
 /// A crash counts as missed if some member has not detected it within this time.
 const DETECT_LIMIT_US: u64 = 120_000_000;
 
-/// The number of slow members and their cycle of blocking and running, as in the Lifeguard paper
-/// (arXiv 1707.00788, section V).
+/// The number of slow members in a run, and how long each is alternately blocked and running. The
+/// model follows the Lifeguard paper (arXiv 1707.00788, section V).
 #[derive(Clone, Copy, Debug)]
 pub struct Slowness {
     /// The number of members that are slow at the same time.

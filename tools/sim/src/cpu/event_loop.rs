@@ -27,8 +27,8 @@ pub struct Ready {
     pub datagrams: usize,
     /// The number of pending frames and close events of bulk streams.
     pub streams: usize,
-    /// Whether the CPU budget for bulk streams is exhausted. An iteration that has not started its
-    /// stream stage then skips that stage.
+    /// Whether the CPU budget for bulk (TCP) streams is exhausted. If so, the event loop skips
+    /// stream input in this iteration, unless it has already started to handle it.
     pub streams_wait: bool,
     /// The number of pending reports from the probe threads.
     pub reports: usize,

@@ -7,7 +7,8 @@ use std::str::FromStr;
 
 use super::costs::Nanos;
 
-/// The index of a thread. Each host has two threads, and the busy-looping threads follow them.
+/// The index of a simulated thread. The gossip and probe threads of all hosts come first, followed
+/// by the busy-looping threads that compete for CPU time.
 pub(crate) type Task = usize;
 
 /// The assignment of cores to nodes.

@@ -13,15 +13,16 @@ use watchfire_probe_core::schedule::Schedule;
 use watchfire_probe_core::sickness::Sickness;
 use watchfire_wire::{CheckId, First, Time};
 
-/// The longest time for which a probe thread sleeps. This constant and the next two match the
-/// production worker.
+/// The longest time for which a probe thread sleeps. The value matches the production probe thread,
+/// as do `STUCK_AFTER` and `PUBLISH_EVERY`.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
 
-/// The number of concurrency slots in an engine, which is at least the agent's default.
+/// The maximum number of concurrent probes on a simulated probe thread. It is at least the agent's
+/// default limit.
 const SLOTS: u32 = 4_096;
 
 /// The state of one agent's probe thread.
@@ -131,7 +132,8 @@ impl ProbeThread {
         !self.prober_unhealthy && now.since(self.last_iteration) < STUCK_AFTER
     }
 
-    /// Forwards `hurry` to [`Engine::set_hurry`].
+    /// Sets whether checks with an unknown or contradicted verdict are probed at their fast
+    /// interval. See [`Engine::set_hurry`].
     pub(crate) const fn set_hurry(&mut self, hurry: bool) {
         self.engine.set_hurry(hurry);
     }
@@ -141,7 +143,8 @@ impl ProbeThread {
         self.unmeasured
     }
 
-    /// Returns the longest delay of an iteration since the previous call.
+    /// Returns the longest delay of the probe thread's event loop since the previous call, and
+    /// resets it.
     pub(crate) fn take_lateness(&mut self) -> Duration {
         std::mem::take(&mut self.late)
     }

@@ -52,8 +52,8 @@ impl Processors {
         self.options.map(|cpu| cpu.costs.probe).unwrap_or_default()
     }
 
-    /// Returns the factor for all CPU costs of a host with the given `slowness`, including the
-    /// penalty for shared cores.
+    /// Returns the multiplier for all CPU costs on a host. It combines the host's `slowness` factor
+    /// with the penalty for sharing cores.
     pub(crate) fn cost_factor(&self, slowness: f64) -> f64 {
         let shared = match self.options {
             Some(cpu) if cpu.cores != Cores::Own => cpu.costs.machine.shared_times,

@@ -26,7 +26,8 @@ pub(crate) struct GossipThread {
     pub(crate) cpu: CpuBudget,
     /// The time of the table's last heartbeat.
     pub(crate) last_heartbeat_us: u64,
-    /// The longest time that a datagram waited in the socket in this window, in microseconds.
+    /// The longest time that a datagram waited in the socket during the current statistics window,
+    /// in microseconds.
     pub(crate) oldest_us: u64,
     pub(crate) slept: bool,
     /// The time at which the sleeping thread is due to wake up.
@@ -37,7 +38,8 @@ pub(crate) struct GossipThread {
     pub(crate) turn_began: (u64, Nanos),
     /// The longest elapsed time and the longest CPU time of an iteration, in microseconds.
     pub(crate) longest_turn_us: (u64, u64),
-    /// The values of the node's counters for which CPU time has been charged.
+    /// The node's replication counters when CPU time was last charged for them. Only later
+    /// increments are charged.
     pub(crate) charged: Charged,
 }
 

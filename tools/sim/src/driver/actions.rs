@@ -187,7 +187,7 @@ fn set_origin_health(world: &mut World, checks: &[u32], health: OriginHealth, wh
     }
 }
 
-/// Breaks or restores a host's route to the origins. At most one host is blind at a time.
+/// Breaks or restores a host's route to the origins. At most one host lacks that route at a time.
 fn set_blind(world: &mut World, host: usize, on: bool) {
     let host = next_host_probing(world, host, |_| true);
     phases::end_blindness(world);
@@ -283,9 +283,9 @@ fn reload_checks(world: &mut World, host: usize, take: Vec<u32>, give: Vec<u32>)
     }
 }
 
-/// Returns the first unimpaired host that probes a check for which `is_affected` is true, searching
-/// cyclically from `host`. A probe fault would have no effect on other hosts. Falls back to the
-/// next running host.
+/// Chooses the target of a probe fault: the first unimpaired host, searching cyclically from
+/// `host`, that probes a check for which `is_affected` is true. The fault would have no effect on
+/// any other host. If none matches, returns the next running host.
 fn next_host_probing(world: &World, host: usize, is_affected: impl Fn(u32) -> bool) -> usize {
     let all = world.hosts.len();
     let mut next = (0..all).map(|i| (host + i) % all);

@@ -22,8 +22,9 @@ use crate::world::host::CAPACITY;
 /// The number of hosts that serve as join seeds for every node.
 const JOIN_SEEDS: usize = 3;
 
-/// The number of changed definitions in one batch. Each definition counts as three changes: a name,
-/// a new check and an old check.
+/// The number of check definitions in one batch of a configuration change. Replacing a definition
+/// counts three times against the agent's limit: for the origin name, the new check and the old
+/// check.
 const CHANGES_PER_STEP: usize = watchfire_host::limits::CHANGES_PER_TURN / 3;
 
 /// Starts the agent on `host`, unless it is already running.

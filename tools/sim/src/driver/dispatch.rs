@@ -60,8 +60,8 @@ fn wake_thread(world: &mut World, task: Task) {
     {}
 }
 
-/// Returns whether `event` must wait while its process is paused. The kernel completes socket
-/// operations regardless, and the completions wait in the ring.
+/// Returns whether `event` must be postponed while the agent process is paused. Socket completions
+/// are not postponed, because the kernel queues them in the `io_uring` regardless.
 const fn requires_running_process(event: &WorldEvent) -> bool {
     match event {
         WorldEvent::Resume { .. } => false,

@@ -10,7 +10,7 @@ use crate::world::event::WorldEvent;
 use crate::world::host::SimHost;
 use crate::world::liar::Liar;
 
-/// Forges new state and sends it to all running members.
+/// Makes the malicious member forge new protocol state and send it to all running members.
 pub(crate) fn broadcast_forged_state(world: &mut World) {
     let Some(mut liar) = world.liar.take() else {
         return;
@@ -32,8 +32,8 @@ pub(crate) fn broadcast_forged_state(world: &mut World) {
     world.liar = Some(liar);
 }
 
-/// Answers a replication message on behalf of the malicious member. Returns `false` if the datagram
-/// must go to the honest agent on `host` instead.
+/// Lets the malicious member answer an incoming replication message in place of the unmodified
+/// agent that it impersonates on `host`. Returns `false` if that agent must receive the datagram.
 pub(crate) fn intercept_request(
     world: &mut World,
     host: usize,
@@ -60,8 +60,8 @@ pub(crate) fn intercept_request(
     answered
 }
 
-/// Returns whether the datagram is a replication message from the honest agent behind the malicious
-/// member, which must be dropped.
+/// Returns whether an outgoing datagram from `host` must be dropped. That is the case for the
+/// replication messages of the agent that the malicious member impersonates.
 pub(crate) fn is_suppressed_by_liar(world: &mut World, host: usize, bytes: &[u8]) -> bool {
     world.is_liar(host)
         && world
@@ -96,8 +96,8 @@ fn transmit_datagram(world: &mut World, host: usize, to: usize, bytes: Vec<u8>) 
     }
 }
 
-/// Restarts the oracles' grace periods. During an attack and shortly after it, honest members may
-/// miss probes and have incorrect views.
+/// Restarts the grace periods during which invariant violations are tolerated. While a malicious
+/// member attacks and shortly afterwards, honest members may miss probes and have incorrect views.
 pub(crate) fn restart_grace_periods(world: &mut World) {
     world.oracles.coverage.reset_all_deadlines(world.now_us);
     world.oracles.calm_since_us = world.now_us;

@@ -158,7 +158,8 @@ fn schedule_wakeup(world: &mut World, host: usize) {
     }
 }
 
-/// Reports the health, the scheduling delay and the lateness of the probe thread to the node.
+/// Reports to the node on `host` whether its probe thread is healthy, how late probes start, and
+/// any long delay of that thread's event loop.
 fn report_prober_health(world: &mut World, host: usize) {
     let now = world.monotonic_time(host);
     let it = &mut world.hosts[host];

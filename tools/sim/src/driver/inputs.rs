@@ -64,7 +64,7 @@ pub(crate) fn with_agent(world: &mut World, host: usize, call: impl FnOnce(&mut 
     schedule_tick(world, host);
 }
 
-/// Passes the host's demand for names to its resolver.
+/// Notifies the DNS resolver on `host` of changes in which names the agent needs resolved.
 fn update_name_demand(world: &mut World, host: usize) {
     let it = &mut world.hosts[host];
     let now = it.clock.monotonic_time(world.now_us);
@@ -199,8 +199,8 @@ pub(crate) fn deliver_probe_report(world: &mut World, host: usize, report: engin
     });
 }
 
-/// Charges the CPU cost of handling an input, and of the work that shows only in the node's
-/// counters.
+/// Charges simulated CPU time for the input that `host` has just handled. This includes replication
+/// work, which is inferred from the increase of the node's counters.
 fn charge_input_cost(world: &mut World, host: usize) {
     let costs = world.cpu.gossip_costs();
     let it = &mut world.hosts[host];

@@ -25,12 +25,13 @@ use crate::action::Plan;
 use crate::world::World;
 use crate::{limits, oracle};
 
-/// Runs `plan` until it ends or the limit on violations is reached.
+/// Runs the actions in `plan` until the plan ends or the maximum number of invariant violations is
+/// reached.
 pub(crate) fn run_plan(world: &mut World, plan: Plan) {
     run_plan_with_observer(world, plan, &mut |_| {});
 }
 
-/// Runs `plan` like [`run_plan`], and calls `watch` after every sweep of the oracles.
+/// Runs `plan` like [`run_plan`], and calls `watch` after each periodic round of invariant checks.
 pub(crate) fn run_plan_with_observer(world: &mut World, plan: Plan, watch: &mut dyn FnMut(&World)) {
     let mut plan = plan.into_iter();
     let mut action = plan.next();

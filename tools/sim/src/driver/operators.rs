@@ -67,7 +67,8 @@ pub(crate) fn forget_member(world: &mut World, member: usize) {
     submit_member_operation(world, Op::Forget, member, "");
 }
 
-/// Submits `op` for the host `member` to the next running agent after it.
+/// Submits the operator command `op`, which targets the host `member`, to the first running agent
+/// after that host in index order.
 fn submit_member_operation(world: &mut World, op: Op, member: usize, why: &str) {
     let at = world.next_running_host((member + 1) % world.hosts.len());
     let request = DecisionRequest {

@@ -65,7 +65,7 @@ pub(crate) fn configure_named_origins(
     send_due_queries(world, host);
 }
 
-/// Applies the resolver's results to the checks.
+/// Updates the target addresses of the checks on `host` from its resolver's new DNS results.
 fn apply_resolver_changes(world: &mut World, host: usize) {
     let Some(resolver) = &mut world.hosts[host].resolver else {
         return;

@@ -24,8 +24,8 @@ impl TokenBucket {
         self.level = self.burst;
     }
 
-    /// Consumes `amount` tokens, and returns the deficit if the bucket had too few. The debt is
-    /// capped at one burst, so that a single excess is not reported forever.
+    /// Consumes `amount` tokens, and returns the deficit if the bucket had too few. The deficit
+    /// that carries over is capped at the burst size, so that one excess is not reported forever.
     pub(crate) fn consume(&mut self, now_us: u64, amount: f64) -> Option<f64> {
         let passed_us = now_us.saturating_sub(self.at_us);
         self.at_us = now_us;

@@ -38,10 +38,11 @@ pub(crate) struct LoadMonitor {
     pub(crate) undecided_us: Vec<u64>,
     /// For each check with a failed origin, the start of the first probe after the failure.
     pub(crate) dead_us: std::collections::BTreeMap<u32, u64>,
-    /// The longest time that a failed origin was not Down in every table, while few origins had
-    /// failed.
+    /// The longest time that a failed origin took to become Down in every agent's table, in
+    /// microseconds. Periods in which many origins had failed are excluded.
     pub(crate) slowest_down_us: Option<u64>,
-    /// For each check, the index plus 1 of the first host that probed it in this window, or 0.
+    /// For each check, the first host that probed it in the current statistics window. The value is
+    /// the host's index plus 1, or 0 if no host has.
     first: Vec<u32>,
     second: Vec<bool>,
     pub(crate) by_two: usize,
@@ -80,11 +81,11 @@ struct Sender {
 pub(crate) struct SteadyState {
     pub(crate) formed_us: Option<u64>,
     pub(crate) since_us: Option<u64>,
-    /// The number of suspicions at the previous sweep.
+    /// The total number of member suspicions at the previous round of invariant checks.
     pub(crate) suspected: u64,
 }
 
-/// A load bound that was exceeded.
+/// A limit on traffic, probes or latency that the agents exceeded during a run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct BrokenBound {
     /// The name of the bound.
@@ -225,7 +226,8 @@ impl LoadMonitor {
         self.record_excess(now_us, "datagram bytes", over_bytes);
     }
 
-    /// Refills the token buckets of `host`, for example when a new process starts.
+    /// Refills the token buckets that check the send rates of `host`, for example when a new agent
+    /// process starts.
     pub(crate) fn refill_buckets(&mut self, host: usize) {
         let it = &mut self.hosts[host];
         it.datagrams.refill();
@@ -273,7 +275,8 @@ impl LoadMonitor {
         MESSAGE_KINDS[self.kinds.classify(bytes)]
     }
 
-    /// Records that `bound` was exceeded with the value `over`. Does nothing if `over` is `None`.
+    /// Records that the limit named `bound` was exceeded, with `over` as the observed value. Does
+    /// nothing if `over` is `None`.
     pub(crate) fn record_excess(&mut self, now_us: u64, bound: &'static str, over: Option<f64>) {
         let Some(worst) = over else { return };
         match self.broken.iter_mut().find(|known| known.bound == bound) {

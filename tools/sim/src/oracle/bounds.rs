@@ -10,7 +10,8 @@ use crate::limits;
 use crate::load::{Row, Totals, WINDOW_S};
 use crate::world::World;
 
-/// Checks the load bounds and updates the window statistics. Runs at every sweep.
+/// Checks the limits on the agents' load, and updates the statistics of the current window. Runs in
+/// every periodic round of invariant checks.
 pub(crate) fn check_load_bounds(world: &mut World) {
     check_probers_per_check(world);
     check_recovery_time(world);
@@ -37,9 +38,9 @@ pub(crate) fn report_exceeded_bounds(world: &mut World) {
     }
 }
 
-/// Checks that a datagram has not waited in the socket for so long that the agent considers itself
-/// late. The bound applies only to an agent that has a dedicated core and is neither paused nor
-/// slowed down.
+/// Checks that `waited_us`, the time that a datagram spent in the socket of `host`, is below the
+/// delay at which an agent considers itself late. Applies only to an agent that has a dedicated
+/// core and is neither paused nor slowed down.
 pub(crate) fn check_datagram_wait(world: &mut World, host: usize, waited_us: u64) {
     let it = &world.hosts[host];
     let has_core = world.options.cpu.is_some_and(|cpu| cpu.cores == Cores::Own);
@@ -52,7 +53,7 @@ pub(crate) fn check_datagram_wait(world: &mut World, host: usize, waited_us: u64
         .record_excess(world.now_us, "a datagram's wait", over_ms);
 }
 
-/// Returns the number of probes that all configured checks call for in one window.
+/// Returns the number of probes that the configured checks should cause in one statistics window.
 fn expected_probe_count(world: &World) -> u64 {
     let window_us = WINDOW_S * SECOND_US;
     let configured = |check: &usize| {
@@ -79,9 +80,9 @@ fn expected_probe_count(world: &World) -> u64 {
         .sum()
 }
 
-/// Updates the number of parts into which the POP may have split during the window. Each part
-/// probes every check. The parts are the two sides of a partition, and each agent that started
-/// during the partition and has reached no other member.
+/// Updates the number of isolated groups into which the POP may have split, each of which probes
+/// every check. The two sides of a network partition count as one group each. So does every agent
+/// that started during the partition and has reached no other member.
 fn update_component_count(world: &mut World) {
     if !world.net.is_fully_connected() {
         let nodes = world.agents().map(|agent| agent.node());
@@ -92,9 +93,9 @@ fn update_component_count(world: &mut World) {
     }
 }
 
-/// Records the hosts whose traffic is delayed until they suspect most members. Such a host counts
-/// as a separate component, because it must take over checks as in a partition, before any of its
-/// own probes can time out.
+/// Marks a host as isolated if its traffic has been delayed for so long that it suspects most
+/// members. Such a host is treated as partitioned, because it must take over checks before any of
+/// its own probes can time out.
 fn record_isolated_hosts(world: &mut World) {
     let (now_us, nodes) = (world.now_us, world.running_hosts().count());
     for it in world
@@ -132,8 +133,8 @@ fn check_probe_rate(world: &mut World) {
     world.load.record_excess(world.now_us, "probes", over);
 }
 
-/// Checks that no more than three nodes probe one check for longer than they need to notice each
-/// other.
+/// Checks that at most three nodes probe the same check, except during the short time that they
+/// need to discover the duplication.
 fn check_probers_per_check(world: &mut World) {
     let now_us = world.now_us;
     let calm_us = world.healed_us + limits::CONVERGENCE_BOUND_US;

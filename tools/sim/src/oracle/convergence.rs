@@ -15,7 +15,8 @@ use crate::uplink::Uplink;
 use crate::world::World;
 use crate::world::hasher::SmallHasher;
 
-/// Checks that agents with the same claim for a replication log store the same slots of that log.
+/// Checks that agents that claim to hold a replication log up to the same sequence number store
+/// identical records of that log.
 pub(crate) fn check_equal_claims(world: &mut World) {
     let mut seen: HashMap<(Actor, u64), (usize, u64), BuildHasherDefault<SmallHasher>> =
         HashMap::default();
@@ -46,7 +47,8 @@ pub(crate) fn check_equal_claims(world: &mut World) {
     }
 }
 
-/// Checks that agents with the same state select the same winning slots.
+/// Checks that agents with the same replicated state select the same record (the winning slot) as
+/// each check's verdict.
 pub(crate) fn check_equal_winners(world: &mut World) {
     // Each sweep compares only a share of the checks, so that a large POP costs no more.
     let step = (world.hosts.len() * world.catalog.ids.len()).div_ceil(limits::WINNERS_PER_SWEEP);
@@ -77,8 +79,9 @@ pub(crate) fn check_equal_winners(world: &mut World) {
     }
 }
 
-/// Checks that a release never wins against the successor's slot in a run that has only handovers.
-/// The previous owner writes the release at its own term, after it has seen that slot.
+/// Checks that, after a graceful handover of a check, the old owner's final record (its release)
+/// never outranks the new owner's record. The old owner writes the release after it has seen the
+/// new owner's record, and without raising its own term.
 ///
 /// While a POP forms, nodes that do not know each other yet write concurrently. Those writes are
 /// not handovers and remain until the next transition, so the oracle records and ignores them.
@@ -122,7 +125,9 @@ pub(crate) fn check_release_precedence(world: &mut World) {
     }
 }
 
-/// Checks slot by slot that equal claims imply equal state, without relying on the nodes' digests.
+/// Checks that `first` and each host in `others` store identical records of every replication log
+/// that both hold up to the same sequence number. Hashes the records itself instead of trusting the
+/// nodes' digests.
 fn check_stored_slots_match(world: &mut World, first: usize, others: &[usize]) {
     let held = |host: usize| -> BTreeMap<(Actor, u64), u64> {
         let agent = world.hosts[host].agent.as_ref().expect("it lives");
@@ -189,7 +194,8 @@ pub(crate) fn check_replicas_agree(world: &mut World) {
     }
 }
 
-/// Returns the author and the sequence number of the winning slot for `check`.
+/// Returns the author and the sequence number of the replicated record (slot) from which `agent`
+/// takes the verdict of `check`.
 fn winning_slot_id(agent: &Agent, check: CheckId) -> Option<(Actor, u64)> {
     let winner = agent.node().store().winning_slot(check);
     winner.map(|authored| (authored.actor, authored.slot.seq))
@@ -205,8 +211,8 @@ fn hash_stored_slots(node: &Node, actor: Actor) -> u64 {
     hasher.finish()
 }
 
-/// If a release wins against a live slot for `check`, returns the authors of the release and of the
-/// live slot.
+/// Detects whether, on `node`, a former prober's final record (release) for `check` outranks the
+/// record of an active prober. If so, returns the authors of both records, in that order.
 fn find_release_beating_live_slot(node: &Node, check: CheckId) -> Option<(Actor, Actor)> {
     let store = node.store();
     let winner = store.winning_slot(check)?;

@@ -9,7 +9,8 @@ use crate::options::Options;
 use crate::world::World;
 use crate::world::dns::{HostResolver, origin_host_name};
 
-/// Checks that no check has gone unprobed for too long in a component that can probe it.
+/// Verifies that no check has gone unprobed for too long on any side of the network that has an
+/// agent able to probe it.
 pub(crate) fn check_coverage(world: &mut World) {
     let components = if world.net.is_fully_connected() { 1 } else { 2 };
     let limits_us = [0, 1].map(|component| max_probe_gap_us(world, component));
@@ -40,8 +41,8 @@ pub(crate) fn check_coverage(world: &mut World) {
     }
 }
 
-/// Returns the longest time that a check may go unprobed in `component`. A smaller component needs
-/// longer to declare all unreachable members dead.
+/// Returns the longest time that a check may go unprobed on the side `component` of a network
+/// partition. A smaller side needs longer to declare all unreachable members dead.
 fn max_probe_gap_us(world: &World, component: usize) -> u64 {
     let here = world
         .running_hosts()
@@ -59,8 +60,8 @@ fn max_probe_gap_us(world: &World, component: usize) -> u64 {
     gap_us + takeover_us.max(others_each * limits::MINORITY_US_PER_OTHER)
 }
 
-/// Returns whether agents on shared cores are still starting, or the last one has not had time for
-/// its first probes. Each start moves checks, and these moves overlap.
+/// Returns whether the agents share CPU cores and the POP is still forming or has not had time for
+/// its first probes. In that period, each starting agent causes check handovers, which overlap.
 fn is_forming_on_shared_cores(world: &World) -> bool {
     let is_shared = world.options.cpu.is_some_and(|cpu| cpu.cores != Cores::Own);
     let first_probes_us = world.options.probe_period_us() + limits::TAKEOVER_BOUND_US;
@@ -68,8 +69,9 @@ fn is_forming_on_shared_cores(world: &World) -> bool {
     is_shared && formed_us.is_none_or(|at_us| world.now_us < at_us + first_probes_us)
 }
 
-/// Checks that, long after the last fault, a check has several probers only during a handover. A
-/// handover can occur late, because a node that gave up a check may resume it much later.
+/// Verifies that, long after the last fault, several agents probe the same check only while one
+/// hands it over to another. Handovers can still occur then, because a node that gave up a check
+/// may resume it much later.
 pub(crate) fn check_single_prober(world: &mut World) {
     let mut probers = vec![0_u16; world.options.checks];
     for check in world

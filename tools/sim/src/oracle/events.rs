@@ -9,7 +9,8 @@ use crate::limits;
 use crate::measure::SpreadWatch;
 use crate::world::World;
 
-/// Traces an event of the node on `host`, and passes it to the oracles that it concerns.
+/// Writes `event` from the node on `host` to the trace, and runs the invariant checks that depend
+/// on it.
 pub(crate) fn on_node_event(world: &mut World, host: usize, event: &NodeEvent) {
     world.write_trace(host, || format!("{event:?}"));
     reports::check_brake_event(world, host, event);
@@ -75,9 +76,10 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
     }
 }
 
-/// Returns whether, since `since_us`, `host` has lost its path to the origins and was cut off from
-/// every member that could vote on `check`. It cannot distinguish that from failed origins. A
-/// stalled network counts only if `host` knows no other member at all.
+/// Returns whether `host` had no way to tell its own network failure from a failure of the origin
+/// of `check`. That is the case if, since `since_us`, it could reach neither the origins nor any
+/// member that could give a second opinion. Delayed traffic counts as unreachable only if `host`
+/// knows no other member at all.
 fn is_isolated(world: &World, host: usize, check: u32, since_us: u64) -> bool {
     let it = &world.hosts[host];
     let was_cut = !world.net.is_fully_connected() || world.healed_us > since_us;

@@ -10,7 +10,8 @@ use crate::limits;
 use crate::world::World;
 use crate::world::liar::{FAR_FUTURE_MS, Liar};
 
-/// Checks that no agent prefers a slot of the dead malicious member to a live member's slot.
+/// Checks that no agent takes a verdict from the dead malicious member when it also has one from a
+/// live member.
 pub(crate) fn check_dead_liar_is_outranked(world: &mut World) {
     let Some(liar) = &world.liar else { return };
     let node = liar.actor.node;
@@ -89,7 +90,8 @@ fn find_wrong_verdict(world: &World, honest: &[usize]) -> Option<(usize, String)
     })
 }
 
-/// Returns the highest term of any slot that `node` stores.
+/// Returns the highest term among the replicated records that `node` stores. The term is the
+/// counter that orders conflicting verdicts.
 fn max_term(node: &Node) -> u64 {
     let store = node.store();
     let slots = store
@@ -113,8 +115,8 @@ fn nonexistent_members(node: &Node, world: &World) -> Vec<String> {
         .collect()
 }
 
-/// Returns the index of a check for which `node` publishes the verdict of `dead`, although it
-/// stores a live slot from an alive member.
+/// Returns the index of a check for which `node` publishes the verdict of the member `dead`,
+/// although it also has a current verdict from a live member.
 fn find_check_won_by_dead_member(node: &Node, dead: NodeId, checks: &[CheckId]) -> Option<usize> {
     checks.iter().position(|&check| {
         let by = node

@@ -8,8 +8,8 @@ use crate::faults::Fault;
 use crate::limits;
 use crate::world::World;
 
-/// The time after a pause within which a node's decisions are attributed to the pause, in
-/// microseconds.
+/// The time after a paused process resumes during which it counts as just resumed, in microseconds.
+/// A death that it declares in this time is attributed to the pause.
 const RESUMED_US: u64 = 300_000;
 
 /// The time for which a member must run undisturbed to count as healthy, in microseconds.

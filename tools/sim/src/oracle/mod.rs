@@ -22,7 +22,7 @@ use crate::world::World;
 
 pub use state::Violation;
 
-/// Runs the periodic oracles.
+/// Runs the invariant checks (oracles) that are repeated throughout a run.
 pub(crate) fn run_periodic_checks(world: &mut World) {
     world.oracles.sweeps += 1;
     coverage::check_coverage(world);
@@ -43,7 +43,7 @@ pub(crate) fn run_periodic_checks(world: &mut World) {
     }
 }
 
-/// Runs the oracles that apply at the end of a run, after all faults have ended.
+/// Runs the invariant checks (oracles) that apply at the end of a run, after all faults have ended.
 pub(crate) fn run_final_checks(world: &mut World) {
     coverage::check_duplicate_probes(world);
     writes::check_total_writes(world);

@@ -20,8 +20,8 @@ const PROPAGATION_US: u64 = 4 * SECOND_US;
 /// The tolerance for the expiry time of an override, in milliseconds.
 const EXPIRY_TOLERANCE_MS: u64 = 1_500;
 
-/// The grace period after an agent's start, the end of a partition and the last fault, in
-/// microseconds.
+/// The time for which overrides are not verified after an agent starts, a partition heals or the
+/// last fault ends, in microseconds.
 const GRACE_US: u64 = 12 * SECOND_US;
 
 /// Checks that every agent that has had time to receive the latest override applies it.

@@ -14,36 +14,43 @@ use crate::limits::{DATAGRAM_BURST, DATAGRAMS_PER_S};
 use crate::load::TokenBucket;
 use crate::world::World;
 
-/// The minimum times between the successive triggered probes of a check by one member, in seconds.
-/// The last value applies to all further probes.
+/// The required backoff between successive probes of one check that failure reports trigger on one
+/// member, in seconds. The last value applies to all further probes.
 const TRIGGER_GAPS_S: [u64; 4] = [1, 2, 4, 8];
 
-/// A pause of this length starts [`TRIGGER_GAPS_S`] again, and so does a Down verdict.
+/// The time without a report-triggered probe after which a check's backoff ([`TRIGGER_GAPS_S`])
+/// resets. A Down verdict also resets it.
 const TRIGGER_PAUSE_US: u64 = 60 * SECOND_US;
 
-/// The rate per second and the burst of one member's triggered probes.
+/// The maximum number of probes per second that failure reports may trigger on one member. It is
+/// also the burst size.
 const TRIGGERS: f64 = 200.0;
 
-/// The rate per second and the burst of one member's datagrams with reports.
+/// The maximum number of datagrams with failure reports that one member may send per second. It is
+/// also the burst size.
 const REPORT_DATAGRAMS: f64 = 20.0;
 
-/// The rate per second of one member's control probes, for each address family. The burst is half
-/// of it.
+/// The maximum number of control probes per second, for each member and address family. The burst
+/// size is half of this value. A control probe is an early probe of a passing check, which tests
+/// the member's own network path.
 const CONTROL_PROBES: f64 = 4.0;
 
-/// The oracles' state for failure reports.
+/// The state needed to check the limits on the probes and gossip that proxies' failure reports
+/// cause.
 #[derive(Debug, Default)]
 pub(crate) struct ReportMemory {
     /// The state of each process, by host and boot count.
     processes: BTreeMap<(usize, u32), Process>,
-    /// The first report of each check since its origin last changed.
+    /// For each check, the time of the first failure report since its origin's health last changed.
     first_report_us: BTreeMap<u32, u64>,
 }
 
-/// The allowances of one process. All times are those of its own clock.
+/// The rate limit state against which one agent process is checked. All times are readings of that
+/// process's monotonic clock.
 #[derive(Debug)]
 struct Process {
-    /// The time of each check's last triggered probe, and the number of probes before that one.
+    /// For each check, the time of the last report-triggered probe, and the number of such probes
+    /// that preceded it since the backoff was reset.
     triggered: BTreeMap<u32, (u64, usize)>,
     triggers: TokenBucket,
     control_probes: TokenBucket,
@@ -66,7 +73,8 @@ impl Process {
         })
     }
 
-    /// Records a triggered probe, and returns the bound that it exceeds.
+    /// Records a probe of `check` that a failure report triggered. Returns a violation message if
+    /// the probe exceeds the rate limit or ignores the backoff.
     fn record_triggered_probe(&mut self, now_us: u64, check: u32) -> Option<String> {
         let last = self.triggered.get(&check).copied();
         let last = last.filter(|(at_us, _)| now_us - at_us < TRIGGER_PAUSE_US);
@@ -87,7 +95,7 @@ impl Process {
     }
 }
 
-/// Checks the bounds when `host` brings the next probe of `check` forward.
+/// Checks the rate limits on early probes when `host` probes `check` ahead of schedule.
 pub(crate) fn check_early_probe(world: &mut World, host: usize, check: u32) {
     let (now, id) = (world.monotonic_time(host), world.catalog.check_id(check));
     let Some(agent) = &world.hosts[host].agent else {
@@ -116,7 +124,8 @@ pub(crate) fn check_early_probe(world: &mut World, host: usize, check: u32) {
     }
 }
 
-/// Checks the protocol version of a datagram from `host` to `target`, and the sender's rates.
+/// Checks that `target` supports the protocol version of a datagram from `host`. In failure report
+/// scenarios, also checks that `host` stays within its datagram rate limits.
 pub(crate) fn check_sent_datagram(world: &mut World, host: usize, target: usize, bytes: &[u8]) {
     let Ok(frame::Header { protocol, .. }) = frame::peek(bytes) else {
         return;
@@ -140,7 +149,9 @@ pub(crate) fn check_sent_datagram(world: &mut World, host: usize, target: usize,
     }
 }
 
-/// Checks that the brake engages and releases only with a reason, and that no member turns blind.
+/// Records a violation if `event` is unjustified in a failure report scenario without other faults:
+/// the brake on Down verdicts engages needlessly or releases during an outage, or `host` concludes
+/// that it alone cannot reach the origins.
 pub(crate) fn check_brake_event(world: &mut World, host: usize, event: &Event) {
     let Some(reports) = world.options.reports else {
         return;
@@ -160,7 +171,7 @@ pub(crate) fn check_brake_event(world: &mut World, host: usize, event: &Event) {
     }
 }
 
-/// Records that a proxy has reported `checks`.
+/// Records that a proxy has reported failed requests to the origins of `checks`.
 pub(crate) fn record_reports(world: &mut World, checks: &[u32]) {
     world.measures.proxy_reports += checks.len() as u64;
     for &check in checks {
@@ -172,7 +183,8 @@ pub(crate) fn record_reports(world: &mut World, checks: &[u32]) {
     }
 }
 
-/// Records a probe of `check`, as its origin sees it.
+/// Records the time from the first failure report about `check`, if there was one, to the probe
+/// that starts now.
 pub(crate) fn record_probe(world: &mut World, check: u32) {
     if let Some(first_us) = world.oracles.reports.first_report_us.get(&check) {
         let after_ms = (world.now_us - first_us) as f64 / 1e3;

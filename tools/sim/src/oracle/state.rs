@@ -26,7 +26,7 @@ pub struct Violation {
     pub words: String,
 }
 
-/// The state of all oracles.
+/// The state of all oracles, which are the checks that detect invariant violations during a run.
 #[derive(Debug)]
 pub(crate) struct Oracles {
     pub(crate) violations: Vec<Violation>,
@@ -36,7 +36,8 @@ pub(crate) struct Oracles {
     /// For each check, the last time at which its verdict changed in any table.
     pub(crate) changed_us: Vec<u64>,
     pub(crate) overrides: SubmittedOverrides,
-    /// The time since which only network impairments have occurred, and no other faults.
+    /// The time at which the last scheduled fault ended. Network impairments such as packet loss
+    /// may continue after it.
     pub(crate) calm_since_us: u64,
     /// The last time at which all agents started at once.
     pub(crate) began_us: u64,
@@ -45,7 +46,8 @@ pub(crate) struct Oracles {
     pub(crate) written_before: u64,
     /// The total number of writes by agent instances that have ended.
     pub(crate) written_by_dead: u64,
-    /// The number of events that justify a write: starts and stops of checks, and transitions.
+    /// The number of events that justify a write to the replicated state: an agent starts or stops
+    /// probing a check, or a verdict changes.
     pub(crate) reasons_to_write: u64,
     /// The number of probes by all nodes in each second of the run.
     pub(crate) probes_per_second: Vec<u32>,
@@ -53,8 +55,8 @@ pub(crate) struct Oracles {
     pub(crate) crash: Option<CrashWatch>,
     /// The transitions that have not reached every table yet, keyed by check.
     pub(crate) spreading: BTreeMap<u32, SpreadWatch>,
-    /// The check and the author of each release that was written concurrently with another slot
-    /// while the POP formed.
+    /// The releases (final records of a former prober) that raced with another member's write while
+    /// the POP formed, each as its check and its author.
     pub(crate) concurrent_releases: BTreeSet<(u32, Actor)>,
     /// The checks that several nodes are probing, each with the time at which the overlap began.
     pub(crate) overlaps: BTreeMap<u32, u64>,
@@ -62,8 +64,8 @@ pub(crate) struct Oracles {
     pub(crate) broken: BTreeMap<&'static str, u64>,
     /// Whether the run continues regardless of the number of violations.
     pub(crate) continues_after_violations: bool,
-    /// Whether a fault has made several nodes probe the same checks, so that a release need not be
-    /// part of a handover.
+    /// Whether a fault has made several nodes probe the same checks. A node may then stop probing a
+    /// check without handing it over.
     pub(crate) contested: bool,
 }
 
@@ -121,7 +123,8 @@ impl Oracles {
 /// A probe is a duplicate if it follows the previous probe within this fraction of the interval.
 const DUPLICATE_WITHIN: f64 = 0.8;
 
-/// The time of the last probe of each check in each network component.
+/// The time of the last probe of each check, tracked separately for each side of a network
+/// partition.
 #[derive(Debug)]
 pub(crate) struct Coverage {
     last: Vec<[Option<Probe>; 2]>,
@@ -156,17 +159,19 @@ impl Coverage {
         self.last[check as usize][component].map(|probe| probe.at_us)
     }
 
-    /// Restarts the coverage deadline of `check` after an event that may cause a takeover.
+    /// Restarts the deadline by which `check` must be probed, after an event that may move it to
+    /// another agent.
     pub(crate) fn reset_deadline(&mut self, check: u32, now_us: u64) {
         self.deadline_reset_us[check as usize] = now_us;
     }
 
-    /// Restarts the coverage deadlines of all checks.
+    /// Restarts, for every check, the deadline by which it must be probed.
     pub(crate) fn reset_all_deadlines(&mut self, now_us: u64) {
         self.deadline_reset_us.fill(now_us);
     }
 
-    /// Starts tracking two components after a partition, and restarts all coverage deadlines.
+    /// Starts tracking probes separately for the two sides of a network partition, and restarts the
+    /// deadline by which each check must be probed.
     pub(crate) fn split_components(&mut self, now_us: u64) {
         for last in &mut self.last {
             last[1] = last[0];

@@ -9,14 +9,15 @@ use crate::limits;
 use crate::world::World;
 use crate::world::host::LastWrite;
 
-/// Records a probe outcome, which justifies the next write of `check` by `host`. First checks any
-/// earlier write that no table has shown yet, because that write needs an earlier outcome.
+/// Records that `host` has a new probe outcome for `check`, which justifies its next replicated
+/// write. Any write that has not been verified yet is checked first, so that the new outcome cannot
+/// justify it.
 pub(crate) fn record_outcome(world: &mut World, host: usize, check: u32) {
     check_write_has_outcome(world, host, check);
     world.hosts[host].writes.entry(check).or_default().reported = true;
 }
 
-/// Checks that `host` has written a slot for `check` only after an outcome of its own probe.
+/// Checks that `host` has written a replicated record for `check` only after probing it.
 pub(crate) fn check_write_has_outcome(world: &mut World, host: usize, check: u32) {
     let id = world.catalog.check_id(check);
     let it = &mut world.hosts[host];
@@ -41,9 +42,9 @@ pub(crate) fn check_write_has_outcome(world: &mut World, host: usize, check: u32
     }
 }
 
-/// Checks that a run without disruptive faults needs only about one write for each start and stop
-/// of a check and for each transition. In particular, a release must not force the new owner to
-/// repeat its write.
+/// Checks that a run without disruptive faults writes replicated state only about once for each
+/// verdict change and each time an agent starts or stops probing a check. In particular, the old
+/// owner's final record in a handover must not force the new owner to write again.
 pub(crate) fn check_total_writes(world: &mut World) {
     let is_graceful = |fault| matches!(fault, Fault::Drain | Fault::Capacity);
     if !world.options.faults.iter().all(is_graceful) {

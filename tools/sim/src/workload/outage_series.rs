@@ -36,7 +36,8 @@ const OUTAGES: [Outage; 6] = [
 /// The time after an outage during which the probe rate is checked.
 const RECOVERY_US: u64 = 10 * SECOND_US;
 
-/// The additional time that blind members need to take their checks back after an outage.
+/// The additional time that members which had lost their uplink need to take their checks back
+/// after an outage.
 const TAKE_BACK_US: u64 = 10 * SECOND_US;
 
 /// The fraction of outages during which an operator freezes the POP.

@@ -13,7 +13,8 @@ use crate::reports::{ReportOptions, ReportScenario};
 use crate::uplink::Uplink;
 use crate::world::origin::OriginHealth;
 
-/// A proxy reports each failing origin once per second, in one of this many batches.
+/// The number of batches per second in which a simulated proxy sends failure reports. Each failing
+/// origin is in one of these batches, so it is reported once per second.
 const BATCHES_PER_SECOND: u64 = 20;
 
 /// The number of origins that fail in [`ReportScenario::Single`].
@@ -22,8 +23,8 @@ const SINGLE_FAILURES: usize = 10;
 /// The limit on the time from the first report of a single origin until it is Down in all tables.
 const SINGLE_DOWN_WITHIN_US: u64 = SECOND_US;
 
-/// Appends the scenario to `plan`. The POP has formed at `settled_us`, and its faults have ended
-/// at `calm_us`.
+/// Appends the actions of the failure report scenario `reports` to `plan`. `settled_us` is the time
+/// by which the POP has formed, and `calm_us` is the time by which all injected faults have ended.
 pub(super) fn plan_report_scenario(
     options: &Options,
     reports: ReportOptions,
@@ -114,8 +115,8 @@ impl Planner<'_> {
         self.plan_recovery(down_us)
     }
 
-    /// Makes the origins fail and the proxies report them for `reported_us`. Returns
-    /// the time of the first report.
+    /// Schedules the origins of `checks` to fail at `at_us`, and the proxies to report the failures
+    /// for a duration of `reported_us`. Returns the time of the first report.
     fn plan_reported_failure(&mut self, checks: &[u32], at_us: u64, reported_us: u64) -> u64 {
         let health = if self.options.uses_http() {
             OriginHealth::Unavailable

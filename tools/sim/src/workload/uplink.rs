@@ -10,8 +10,9 @@ use crate::world::origin::OriginHealth;
 /// The minimum duration of the outage.
 const OUTAGE_MIN_US: u64 = 40 * SECOND_US;
 
-/// The time allowed for a failed origin to become Down everywhere after its third failed probe and
-/// a second opinion. It covers the normal delay and one window of the brake.
+/// The time allowed for a failed origin to become Down on all agents, after three probes have
+/// failed and another member has confirmed the failure. It includes one evaluation window of the
+/// brake (the safeguard against mass Down verdicts).
 const DOWN_WITHIN_US: u64 = 8 * SECOND_US;
 
 /// Appends the scenario `uplink` to `plan`: a steady period, the outage and the recovery.

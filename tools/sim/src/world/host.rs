@@ -16,7 +16,7 @@ use crate::faults::Fault;
 use crate::options::Options;
 use crate::world::dns::HostResolver;
 
-/// The initial capacity of every node.
+/// The initial capacity of every node, which is its weight in the assignment of checks.
 pub(crate) const CAPACITY: u16 = 100;
 
 /// A simulated server of the POP.
@@ -67,7 +67,8 @@ pub(crate) struct SimHost {
     pub(crate) gossip: Option<Box<GossipThread>>,
     /// The storage for the table, which outlives the process.
     pub(crate) table_storage: HeapHome,
-    /// The value of `boots` for the last process that received its initial origins.
+    /// The value of `boots` when an agent on this host last received its initial origins. It
+    /// differs from `boots` until the current process is configured.
     pub(crate) configured_boot: u32,
     /// The factor by which all CPU costs on this host are multiplied.
     pub(crate) slowness: f64,
@@ -77,7 +78,8 @@ pub(crate) struct SimHost {
     pub(crate) names_due_us: u64,
 }
 
-/// A node's last write for one check, and whether a probe has reported an outcome since.
+/// A node's last replicated write for one check, and whether the node has had a probe outcome for
+/// that check since.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LastWrite {
     /// The epoch of the write. After its epoch increases, a node writes all of its slots again.
@@ -86,7 +88,7 @@ pub(crate) struct LastWrite {
     pub(crate) reported: bool,
 }
 
-/// The oracles' copy of the verdicts that a host has published.
+/// The simulator's copy of the verdicts that a host has published, which the invariant checks read.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShownVerdicts {
     pub(crate) verdicts: Vec<Option<Published>>,

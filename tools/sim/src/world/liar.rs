@@ -20,21 +20,25 @@ use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 use crate::world::host::SimHost;
 
-/// The maximum number of slots in one reply, which is less than six datagrams can hold.
+/// The maximum number of forged records (slots) in one replication reply. They fit in six
+/// datagrams.
 const SLOTS: usize = 60;
 
-/// A time offset of 25 hours, in milliseconds. No agent may keep a term that is this far in the
-/// future.
+/// A time offset of 25 hours, in milliseconds. No agent may keep a replicated record whose term
+/// (the counter that orders conflicting verdicts) is this far ahead of the wall clock.
 pub(crate) const FAR_FUTURE_MS: u64 = 25 * 3_600_000;
 
-/// The strategy by which the liar forges slots. Violation messages contain its `Debug` output.
+/// The way in which the malicious member forges replicated records (slots). Violation messages
+/// contain the `Debug` output of this type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ForgeryStrategy {
-    /// The slots have the maximum possible term.
+    /// The forged records have the maximum possible term, which is the counter that orders
+    /// conflicting verdicts.
     Saturated,
-    /// The slots have terms that are just low enough to be accepted.
+    /// The forged records have a term (the counter that orders conflicting verdicts) that is just
+    /// low enough for other members to accept.
     Plausible,
-    /// The slots refer to a growing number of checks that no member has configured.
+    /// The forged records refer to a growing number of checks that no member has configured.
     Foreign,
 }
 
@@ -45,17 +49,19 @@ pub(crate) struct Liar {
     pub(crate) actor: Actor,
     gate: Gate,
     pub(crate) strategy: ForgeryStrategy,
-    /// The replication log that the liar has forged so far.
+    /// The replication log that the malicious member has forged so far.
     log: Vec<Slot>,
     rng: SeededRng,
-    /// Whether the liar has been evicted. An evicted liar keeps sending.
+    /// Whether the malicious member has been evicted from the POP. It keeps sending after the
+    /// eviction.
     pub(crate) is_evicted: bool,
     /// The largest number of slots that any agent stored before the attack.
     pub(crate) slots_before: usize,
 }
 
 impl Liar {
-    /// Creates a liar that impersonates `actor` on `host`, with a random strategy.
+    /// Creates a malicious member that impersonates `actor` on `host`, with a random forgery
+    /// strategy.
     pub(crate) fn new(
         host: usize,
         actor: Actor,
@@ -160,8 +166,8 @@ impl Liar {
         all
     }
 
-    /// Returns forged rumors about a random host in `others`. They declare the member dead, and
-    /// raise its epoch and incarnation beyond what it can refute.
+    /// Returns forged membership gossip about a random host in `others`. The rumors declare that
+    /// host dead, with an epoch and an incarnation number too high for it to refute.
     pub(crate) fn forge_rumors(&mut self, others: &[&SimHost]) -> Vec<Rumor> {
         let it = others[self.rng.index(others.len())];
         let Some(about) = it.agent.as_ref().map(|agent| agent.actor()) else {
@@ -198,7 +204,7 @@ impl Liar {
         ]
     }
 
-    /// Encodes `body` and `rumors` as an authenticated datagram from the liar.
+    /// Encodes `body` and `rumors` as an authenticated datagram from the malicious member.
     pub(crate) fn seal_datagram(&mut self, body: Body, rumors: Vec<Rumor>) -> Option<Vec<u8>> {
         let packet = Packet {
             from: self.actor,
@@ -208,8 +214,8 @@ impl Liar {
         self.gate.seal(&packet, DATAGRAM_BYTES).ok()
     }
 
-    /// Returns whether `bytes` is a replication message. The honest agent must not send those,
-    /// because it does not know the forged log.
+    /// Returns whether `bytes` is a replication message. The agent that the malicious member
+    /// impersonates must not send such messages, because it does not know the forged log.
     pub(crate) fn is_replication_message(&mut self, bytes: &[u8]) -> bool {
         let mut buffer: AlignedVec<16> = AlignedVec::new();
         buffer.extend_from_slice(bytes);
@@ -217,8 +223,9 @@ impl Liar {
         packet.is_ok_and(|packet| matches!(packet.body, ArchivedBody::Replica(_)))
     }
 
-    /// Inspects an incoming datagram. Returns whether it must be hidden from the honest agent, and
-    /// the forged replies if it is a pull for the liar's log.
+    /// Inspects a datagram that is addressed to the impersonated agent. Returns whether to withhold
+    /// it from that agent, and the forged replies if it requests the malicious member's replication
+    /// log.
     pub(crate) fn intercept_datagram(&mut self, bytes: &[u8]) -> (bool, Vec<Replica>) {
         let mut buffer: AlignedVec<16> = AlignedVec::new();
         buffer.extend_from_slice(bytes);

@@ -179,7 +179,8 @@ impl World {
         hosts.max().unwrap_or(0).max(self.healed_us)
     }
 
-    /// Restarts the coverage deadline of each check that `host` probes, to allow for a takeover.
+    /// Restarts the probe deadline of each check that `host` probes, so that another agent has time
+    /// to take the check over.
     pub(crate) fn reset_coverage_deadlines(&mut self, host: usize) {
         for &check in &self.hosts[host].probed {
             self.oracles.coverage.reset_deadline(check, self.now_us);
@@ -243,8 +244,8 @@ impl World {
             .push(at_us, WorldEvent::Process { host, boots, what });
     }
 
-    /// Returns the time at which a packet that `host` sends now leaves it. The time includes the
-    /// CPU time of the current work item and any traffic delay.
+    /// Returns the departure time of a packet that `host` sends now. It allows for the CPU time of
+    /// the current work item and for any injected traffic delay.
     pub(crate) fn departure_time_us(&self, host: usize) -> u64 {
         let times = self.cpu.cost_factor(self.hosts[host].slowness);
         let spent_us = (self.cpu.spent as f64 * times / 1e3) as u64;

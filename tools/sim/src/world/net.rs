@@ -6,10 +6,12 @@ use watchfire_testkit::SeededRng;
 
 use crate::faults::{Fault, FaultCounts};
 
-/// Linux's minimum retransmission timeout, in microseconds, which doubles with each further loss of
-/// a segment. The timeout applies only if nothing else reveals the loss. A loss that later segments
-/// reveal is repaired within a round trip, even if it repeats, and a tail loss probe repairs the
-/// loss of the last segment (RFC 8985, RACK-TLP).
+/// Linux's minimum TCP retransmission timeout, in microseconds. It doubles with each further loss
+/// of the same segment.
+///
+/// The timeout applies only if nothing else reveals the loss. With RACK-TLP (RFC 8985), a loss that
+/// later segments reveal is repaired within a round trip, even if it repeats. A tail loss probe
+/// repairs the loss of the last segment.
 const RETRY_US: u64 = 200_000;
 /// Linux's initial retransmission timeout for the handshake, in microseconds.
 const SYN_RETRY_US: u64 = 1_000_000;
@@ -46,7 +48,8 @@ pub(crate) struct Impairment {
     pub(crate) truncation: f64,
     /// The fraction of datagrams that arrive with flipped bits.
     pub(crate) bit_flips: f64,
-    /// Whether all pulls are dropped and all bulk connections are refused.
+    /// Whether all replication requests (pulls) are dropped and all bulk TCP connections are
+    /// refused.
     pub(crate) loses_pulls: bool,
 }
 
@@ -213,8 +216,9 @@ impl Net {
         Some(total_us)
     }
 
-    /// Returns the duration of the TCP handshake, in microseconds. The agent reconnects on its own
-    /// schedule first, and its last attempt relies on the kernel's retransmissions.
+    /// Returns the time to establish a TCP connection, in microseconds. The agent abandons and
+    /// retries slow attempts according to `BULK_RECONNECTS`, and only its last attempt waits for
+    /// the kernel's retransmissions.
     fn handshake_duration_us(&mut self, fired: &mut FaultCounts) -> u64 {
         let mut waits = BULK_RECONNECTS.iter().map(|wait| wait.as_micros() as u64);
         let mut waited_us = 0;

@@ -52,7 +52,8 @@ impl Streams {
         self.open.insert(number, Stream { ends });
     }
 
-    /// Returns the number of the stream that `host` knows as `conn`, and the host's side of it.
+    /// Looks up the stream that has the connection ID `conn` on `host`. Returns the stream's number
+    /// and the index (0 or 1) of that host's endpoint.
     pub(crate) fn find_by_connection(&self, host: usize, conn: ConnId) -> Option<(u64, usize)> {
         let number = *self.by_end.get(&(host, conn))?;
         let stream = self.open.get(&number)?;
