@@ -104,6 +104,18 @@ fn a_stall_behind_a_one_way_partition_marks_no_healthy_origin_down() {
     );
 }
 
+/// In this seed, a member loses its route to the origins while a one-way partition leaves it one
+/// peer, which is not among the two highest ranks of any of its checks.
+#[test]
+fn a_member_without_a_route_finds_the_one_peer_that_it_can_reach() {
+    let options = Options {
+        faults: FaultSet::ALL,
+        ..Options::default()
+    };
+    let result = assert_no_violations(options, 1_798_346_603_136_603);
+    assert_eq!(result.measures.isolated_downs, 0);
+}
+
 /// In these seeds, a member's network stalls while its only peer abstains or is unreachable.
 #[test]
 fn a_stall_in_a_pop_of_two_marks_no_healthy_origin_down() {

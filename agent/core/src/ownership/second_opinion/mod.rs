@@ -156,7 +156,10 @@ impl SecondOpinions {
         round: &RoundResult,
         path: PathSigns,
     ) -> Confirmation {
-        let subject = pool.round_subject(round.ix, round.since);
+        let subject = Subject {
+            skip: round.skip,
+            ..pool.round_subject(round.ix, round.since)
+        };
         let members = &pool.roster.members;
         // Gossip that arrived just after the request is no evidence about the time since then.
         let isolated_after = (ctx.now.since(round.asked_at) / 2).max(ctx.config.patience);
@@ -196,6 +199,7 @@ impl VoterPool<'_> {
             check: check.id,
             timeout: check.meta.timeout,
             since,
+            skip: 0,
         }
     }
 

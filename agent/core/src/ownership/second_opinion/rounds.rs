@@ -36,6 +36,9 @@ pub(crate) struct Subject {
     pub(crate) timeout: Duration,
     /// The time at which votes on this failure were first requested, possibly in an earlier round.
     pub(crate) since: Time,
+    /// The number of peers, in rank order, that this round skips because they did not reply in
+    /// earlier rounds. A partly isolated node thereby finds the peers that it can still reach.
+    pub(crate) skip: usize,
 }
 
 /// The result of an attempt to start a second-opinion round.
@@ -63,6 +66,8 @@ pub(crate) struct RoundResult {
     pub(crate) since: Time,
     /// The requested peers, each with its vote if it replied.
     pub(crate) votes: Vec<(NodeId, Option<Vote>)>,
+    /// The number of peers that the next round skips.
+    pub(super) skip: usize,
 }
 
 impl RoundResult {
@@ -75,6 +80,7 @@ impl RoundResult {
             complete: true,
             asked_at: now,
             since: now,
+            skip: 0,
             votes: Vec::new(),
         }
     }
@@ -133,6 +139,7 @@ impl Round {
             complete: !self.awaits_votes(),
             asked_at: self.asked_at,
             since: self.subject.since,
+            skip: self.subject.skip + self.peers.iter().filter(|it| it.1.is_none()).count(),
             votes: self.peers.to_vec(),
         }
     }
@@ -307,7 +314,12 @@ impl OpinionRounds {
             .saturating_sub(before - silent)
             .min(limits::PEERS_CALLED - before);
         let asked = |node| round.peers.iter().any(|&(peer, _)| peer == node);
-        let found = peers(round.subject.ix, &asked, room);
+        let mut found = peers(round.subject.ix, &asked, round.subject.skip + room);
+        if found.len() <= round.subject.skip {
+            round.subject.skip = 0;
+        }
+        found.drain(..round.subject.skip);
+        found.truncate(room);
         if found.is_empty() {
             return false;
         }
@@ -386,6 +398,7 @@ mod tests {
     use super::*;
 
     const SUBJECT: Subject = Subject {
+        skip: 0,
         ix: 7,
         check: CheckId([1; 16]),
         timeout: Duration::from_millis(500),

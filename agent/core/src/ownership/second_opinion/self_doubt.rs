@@ -243,6 +243,7 @@ mod tests {
         let since = Time::from_millis(since_ms);
         RoundResult {
             ix: 0,
+            skip: 0,
             agreed,
             dissented,
             complete,
