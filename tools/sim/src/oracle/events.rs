@@ -9,6 +9,9 @@ use crate::limits;
 use crate::measure::SpreadWatch;
 use crate::world::World;
 
+/// The longest time for which a starting agent waits to synchronize before it probes.
+const STARTUP_WAIT_US: u64 = 15_000_000;
+
 /// Writes `event` from the node on `host` to the trace, and runs the invariant checks that depend
 /// on it.
 pub(crate) fn on_node_event(world: &mut World, host: usize, event: &NodeEvent) {
@@ -91,14 +94,17 @@ fn is_isolated(world: &World, host: usize, check: u32, since_us: u64) -> bool {
     let peers: Vec<_> = living
         .filter(|member| member.actor != agent.actor())
         .collect();
+    let id = world.catalog.check_id(check);
+    let declined: Vec<_> = agent.node().store().declining_actors(id).collect();
     let could_vote = peers.iter().any(|member| {
         world.host_index(member.actor.node).is_some_and(|peer| {
             world.is_current_instance(peer, member.actor)
                 // A peer abstains until it has synchronized, and while its prober is unhealthy.
-                && world.hosts[peer].started_us < since_us
+                && world.hosts[peer].started_us + STARTUP_WAIT_US < since_us
                 && world.hosts[peer].recovered_us < since_us
                 && !world.net.last_partition_separated(host, peer)
                 && world.hosts[peer].config[check as usize]
+                && !declined.contains(&member.actor)
                 && member.profile.prober_healthy
                 && !member.profile.draining
                 && !world.hosts[peer].prober_unhealthy
