@@ -116,6 +116,20 @@ fn a_member_without_a_route_finds_the_one_peer_that_it_can_reach() {
     assert_eq!(result.measures.isolated_downs, 0);
 }
 
+/// In this seed, a member's clock jumps by 19 s while its requests for votes are unanswered.
+#[test]
+fn a_stall_of_the_owner_does_not_end_its_wait_for_votes() {
+    let options = Options {
+        nodes: 10,
+        checks: 60,
+        quiet_s: 5,
+        faults: FaultSet::ALL,
+        ..Options::default()
+    };
+    let result = assert_no_violations(options, 70_375);
+    assert_eq!(result.measures.isolated_downs, 0);
+}
+
 /// In these seeds, a member's network stalls while its only peer abstains or is unreachable.
 #[test]
 fn a_stall_in_a_pop_of_two_marks_no_healthy_origin_down() {

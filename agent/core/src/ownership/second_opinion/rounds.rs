@@ -232,6 +232,8 @@ impl OpinionRounds {
                 self.by_time.remove(&(at, ix));
                 continue;
             };
+            // A stall of this node does not count towards the wait for an unconfirmed Down.
+            round.subject.since += now.since(at);
             if round.peers.is_empty() {
                 let found = self.add_voters(env, &mut round);
                 if !found || round.peers.is_empty() && round.ends <= now {
