@@ -3,18 +3,28 @@
 use core::time::Duration;
 
 use watchfire_wire::frame::FrameBuf;
-use watchfire_wire::message::swim::Swim as Body;
+use watchfire_wire::message::swim::{News, Rumor, Swim as Body};
 use watchfire_wire::message::{ArchivedBody, Packet, access, encode};
 use watchfire_wire::{Actor, NodeId};
 
-use super::world::{Datagram, World, node_addr};
+use super::world::{Datagram, World, make_profile, node_addr};
 use crate::swim::{Output, State};
 
 fn encode_datagram(from: usize, to: usize, sender: Actor, body: Body) -> Datagram {
+    encode_with_rumors(from, to, sender, body, Vec::new())
+}
+
+fn encode_with_rumors(
+    from: usize,
+    to: usize,
+    sender: Actor,
+    body: Body,
+    rumors: Vec<Rumor>,
+) -> Datagram {
     let packet = Packet {
         from: sender,
         body: watchfire_wire::message::Body::Swim(body),
-        rumors: Vec::new(),
+        rumors,
     };
     let mut frame = FrameBuf::new();
     let body = encode(&packet, 1_400, &mut frame).expect("the packet fits");
@@ -89,18 +99,23 @@ fn a_join_token_is_valid_only_for_its_address() {
     else {
         panic!("a token was expected")
     };
-    let join = Body::Join {
-        nonce: 5,
-        token: token.to_native(),
-        asked: false,
-    };
-    // This join also lacks the alive rumor, so it would fail from the right address too. The
-    // counter shows that it was rejected as a bad join.
-    let elsewhere = encode_datagram(98, 0, non_member_actor(), join);
-    world.inject_datagram(elsewhere, Duration::ZERO);
-    world.run_for(Duration::from_millis(1));
-    assert_eq!(world.membership(0).counters().bad_joins, 1);
-    assert_eq!(world.membership(0).living_count(), 2);
+    for address in [98, 99] {
+        let join = Body::Join {
+            nonce: 5,
+            token: token.to_native(),
+            asked: false,
+        };
+        let alive = Rumor {
+            about: non_member_actor(),
+            incarnation: 0,
+            news: News::Alive(make_profile("newcomer", node_addr(address))),
+        };
+        let datagram = encode_with_rumors(address, 0, non_member_actor(), join, vec![alive]);
+        world.inject_datagram(datagram, Duration::ZERO);
+        world.run_for(Duration::from_millis(1));
+        // Only the join from the other address is rejected.
+        assert_eq!(world.membership(0).counters().bad_joins, 1);
+    }
 }
 
 #[test]
