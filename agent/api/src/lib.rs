@@ -1,7 +1,7 @@
 //! The request and response types of Watchfire's admin API, and its client.
 //!
 //! The agent serves these types as JSON, and the command line reaches a running agent only through
-//! [`ask`]. Their doc comments become the descriptions in `/openapi.json`. The JSON is a stable
+//! [`call_agent`]. Their doc comments become the descriptions in `/openapi.json`. The JSON is a stable
 //! interface; the Rust items are internal to the workspace.
 
 #![forbid(unsafe_code)]

@@ -361,7 +361,7 @@ impl TimeBudget {
     }
 
     /// Returns whether the remaining work must wait for the next iteration. The clock is only read
-    /// when `items_done` is a multiple of [`PIECES_PER_LOOK`].
+    /// when `items_done` is a multiple of [`ITEMS_PER_TIME_CHECK`].
     fn is_exhausted(&self, items_done: usize) -> bool {
         items_done > 0
             && items_done.is_multiple_of(ITEMS_PER_TIME_CHECK)
