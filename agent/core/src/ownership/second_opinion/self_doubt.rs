@@ -27,6 +27,8 @@ pub(crate) struct SelfDoubt {
     contradicted_at: Time,
     /// The times of the last [`MASS_AGREEMENTS`] Down verdicts that peers confirmed, oldest first.
     agreements: VecDeque<Time>,
+    /// The time until which Down verdicts are delayed even if this node has lost all of its peers.
+    doubts_until: Time,
 }
 
 /// The signs that a failed probe was caused by this node's own network.
@@ -155,6 +157,9 @@ impl SelfDoubt {
         let waited = now.since(round.since.max(self.contradicted_at));
         let wait = self.down_delay(now, round, signs);
         if was_overruled && round.agreed == 0 || wait.is_some_and(|it| waited < it + extension) {
+            if signs.has_peers {
+                self.doubts_until = now + UNCONFIRMED_WAIT + extension;
+            }
             return Confirmation::Held;
         }
         Confirmation::Confirmed((round.agreed, round.dissented))
@@ -166,7 +171,11 @@ impl SelfDoubt {
     /// The wait is counted for each check. If one wait covered all checks, then after its end a
     /// brief stall would suffice to mark any healthy origin Down.
     fn down_delay(&self, now: Time, round: &RoundResult, signs: NetworkSigns) -> Option<Duration> {
-        if !signs.has_peers || round.agreed > 1 || self.is_mass_failure(now, round.since) {
+        if !signs.has_peers {
+            // The fault that delayed this node's verdicts may also have made its peers seem dead.
+            return (now < self.doubts_until).then_some(UNCONFIRMED_WAIT);
+        }
+        if round.agreed > 1 || self.is_mass_failure(now, round.since) {
             return None;
         }
         // A single vote may come from a peer whose network is stalling too.
@@ -400,6 +409,21 @@ mod tests {
         assert_eq!(secs_held(&abstained, lossy), 12);
         assert_eq!(secs_held(&round_of(1, 0, true, 0), lossy), 12);
         assert_eq!(secs_held(&round_of(2, 0, true, 0), lossy), 0);
+    }
+
+    #[test]
+    fn losing_the_last_peer_does_not_end_the_wait() {
+        let alone = NetworkSigns {
+            has_peers: false,
+            ..HEALTHY
+        };
+        let mut doubt = SelfDoubt::default();
+        decide_down(&mut doubt, 1_000, &round_of(0, 0, false, 0), HEALTHY);
+        let is_held = [2_000, 13_000].map(|at_ms| {
+            decide_down(&mut doubt, at_ms, &round_of(0, 0, true, at_ms), alone)
+                == Confirmation::Held
+        });
+        assert_eq!(is_held, [true, false]);
     }
 
     #[test]
