@@ -64,7 +64,7 @@ pub(crate) struct Lab {
     /// The killed agents whose packets are dropped, so that not even the kernel responds for them.
     pub(crate) silenced: BTreeSet<usize>,
     pids: Pids,
-    rng: ChaCha8Rng,
+    pub(crate) rng: ChaCha8Rng,
     pub(crate) metrics: BTreeMap<String, f64>,
     /// The metric counter values that the last `counters` step read, keyed by agent index and
     /// counter name.

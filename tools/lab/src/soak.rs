@@ -47,7 +47,7 @@ pub(crate) fn build_scenario(agents: usize, checks: usize) -> Result<Scenario> {
          step = []\n\
          [pop]\nagents = {agents}\nchecks = {checks}\ninterval = \"2s\"\n\
          [expect]\n\"soak.rounds\" = \"1..\"\n\"soak.not_calm\" = 0\n\"soak.heap_growth\" = \"..1.15\"\n\
-         \"soak.slots_growth\" = \"..1.5\"\n\
+         \"soak.slots_growth\" = \"..1.5\"\n\"soak.slots_per_check\" = \"..1.5\"\n\
          \"soak.files_growth\" = \"..1.1\"\n\"soak.names_growth\" = \"..1.1\"\n\"run.false_downs\" = 0\n\"run.exits\" = 0\n"
     );
     Scenario::parse(&text, "soak.toml".as_ref())
@@ -74,7 +74,13 @@ pub(crate) fn run_soak_test(lab: &mut Lab, length: Duration) -> Result<()> {
         fill_history(lab)?;
     }
     let end = clock::now() + clock::to_micros(length);
+    // The last third repeats the faults of the first, so that the growth ratios compare equal
+    // workloads. The number of slots depends heavily on which faults occurred in the last minutes.
+    let (last_third, mut initial_rng) = (end - clock::to_micros(length / 3), Some(lab.rng.clone()));
     while clock::now() < end {
+        if let Some(rng) = initial_rng.take_if(|_| clock::now() >= last_third) {
+            lab.rng = rng;
+        }
         rounds += 1;
         let fault = random_fault_actions(lab);
         lab.log(format!("round {rounds}"));
@@ -95,6 +101,12 @@ pub(crate) fn run_soak_test(lab: &mut Lab, length: Duration) -> Result<()> {
             "witnesses hold {heap_mb:.1} MB, {open} files, {held} slots"
         ));
         lab.record_sample("soak", "slots", &slots);
+        let lowest = slots[slots.len() * 2 / 3..]
+            .iter()
+            .copied()
+            .fold(f64::INFINITY, f64::min);
+        let checks = lab.scenario.pop.checks as f64;
+        lab.record_metric("soak", "slots_per_check", lowest / checks);
         lab.journal
             .lock_parsed_logs()
             .discard_before(clock::now() - LOG_RETENTION);
