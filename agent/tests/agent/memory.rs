@@ -90,11 +90,13 @@ fn an_origin_that_is_not_probed_here_costs_under_a_kilobyte_before_and_after_rel
             anonymous_bytes(agent) < limit()
         });
         agent.write_origins(&origins("", changed));
-        let output = agent.cli(&["reload"]);
-        let summary = String::from_utf8_lossy(&output.stdout);
+        // On a busy machine, the command stops waiting before the reload ends. The log has the result.
+        agent.cli(&["reload"]);
         let expected =
             format!("{ORIGINS} origins, {ORIGINS} checks: 1 added or changed, 0 removed");
-        assert!(summary.contains(&expected), "{output:?}");
+        wait_until(agent, "the reload did not change one origin", || {
+            agent.log().matches(&expected).count() == changed as usize
+        });
     }
     wait_until(agent, "too much memory", || {
         anonymous_bytes(agent) < limit()
