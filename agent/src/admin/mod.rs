@@ -138,8 +138,8 @@ mod tests {
         let described: Vec<_> = paths.keys().map(String::as_str).collect();
         let text = include_str!("mod.rs");
         let routed: Vec<_> = text
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix(".route(\"/v1")?.split('"').next())
+            .split(".route(")
+            .filter_map(|call| call.trim_start().strip_prefix("\"/v1")?.split('"').next())
             .map(|rest| format!("/v1{rest}"))
             .collect();
         assert_eq!(described.len(), routed.len(), "{described:?} {routed:?}");
