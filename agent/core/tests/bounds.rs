@@ -72,10 +72,17 @@ fn unresolved_check_sets_cause_at_most_three_probers() {
 }
 
 /// Runs a POP in which no host can measure one check, and returns the peak number of concurrent
-/// probers of that check.
-fn peak_probers_of_unmeasurable_check(bug: Mutations) -> usize {
+/// probers of that check. If `all_measured_before`, each host first probes all checks alone. Such a
+/// host writes a weak slot before it declines the check.
+fn peak_probers_of_unmeasurable_check(bug: Mutations, all_measured_before: bool) -> usize {
     let mut pop = pop_with_mutations(42, bug);
     pop.start_all_hosts(&check_ids(24));
+    if all_measured_before {
+        pop.loss_percent = 100;
+        pop.run_for(secs(8));
+        pop.loss_percent = 0;
+        pop.run_for(secs(30));
+    }
     pop.run_for(secs(8));
     pop.unmeasurable
         .extend((0..HOSTS).map(|host| (host, check_id(9))));
@@ -84,8 +91,10 @@ fn peak_probers_of_unmeasurable_check(bug: Mutations) -> usize {
 
 #[test]
 fn unmeasurable_check_has_at_most_three_probers() {
-    let most = peak_probers_of_unmeasurable_check(Mutations::NONE);
-    assert!((1..=3).contains(&most), "{most} hosts probe one check");
+    for all_measured_before in [false, true] {
+        let most = peak_probers_of_unmeasurable_check(Mutations::NONE, all_measured_before);
+        assert!((1..=3).contains(&most), "{most} hosts probe one check");
+    }
 }
 
 #[test]
@@ -386,8 +395,10 @@ mod seeded_bugs {
 
     #[test]
     fn ignoring_weak_evidence_exceeds_three_probers() {
-        let most =
-            peak_probers_of_unmeasurable_check(Mutations::only(Mutation::WeakSlotOpensTheDoor));
+        let most = peak_probers_of_unmeasurable_check(
+            Mutations::only(Mutation::WeakSlotOpensTheDoor),
+            true,
+        );
         assert!(most > 3, "{most}");
     }
 }

@@ -89,9 +89,10 @@ pub fn standard_test_for(mutation: Mutation) -> MutationTest {
             with(&[Fault::Liar])
         }
         Mutation::EvictedIsHeard => with(&[Fault::Liar]),
-        // With a long interval, a forged slot outranks the honest owner's slot for longer.
+        // With a long interval, a forged slot outranks the honest owner's slot for longer. At
+        // 20 s, the run without the bug would miss the 30 s bound: a recovery can take three probes.
         Mutation::DeadOutrankTheLiving => Options {
-            interval_us: 20_000_000,
+            interval_us: 10_000_000,
             ..with(&[Fault::Liar])
         },
         // The effect is easiest to see without other faults.
