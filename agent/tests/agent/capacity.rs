@@ -13,6 +13,9 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const WARNING: &str = "is over capacity and stretches all probe intervals";
 
 /// Configures `agents` with 64 probes per second, of which each can send at most 6.
+///
+/// A check whose probe has used half of its timeout gets a concurrency slot last, and would be
+/// skipped here. The long timeout keeps a stall of the test's origin from causing that.
 pub(crate) fn exceed_capacity(agents: &[Agent]) {
     let server = Origin::new("127.0.0.1", |_| {
         sleep(Duration::from_millis(330));
@@ -21,7 +24,7 @@ pub(crate) fn exceed_capacity(agents: &[Agent]) {
     let origin = |n| {
         format!(
             "[[origin]]\nname = \"o{n}\"\naddress = \"{}\"\npath = \"/{n}\"\n\
-             interval = \"1s\"\ntimeout = \"10s\"\n",
+             interval = \"1s\"\ntimeout = \"30s\"\n",
             server.addr
         )
     };
@@ -58,7 +61,7 @@ fn agents_over_capacity_warn_once_and_keep_all_verdicts() {
             "{status}"
         );
         for counter in ["checks_unmeasurable", "checks_given_away", "weak_slots"] {
-            assert_eq!(status["counters"][counter], 0, "{counter}");
+            assert_eq!(status["counters"][counter], 0, "{counter}: {status}");
         }
     }
 }
