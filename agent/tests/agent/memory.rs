@@ -90,8 +90,7 @@ fn an_origin_that_is_not_probed_here_costs_under_a_kilobyte_before_and_after_rel
             anonymous_bytes(agent) < limit()
         });
         agent.write_origins(&origins("", changed));
-        // On a busy machine, the command stops waiting before the reload ends. The log has the result.
-        agent.cli(&["reload"]);
+        agent.reload();
         let expected =
             format!("{ORIGINS} origins, {ORIGINS} checks: 1 added or changed, 0 removed");
         wait_until(agent, "the reload did not change one origin", || {

@@ -214,8 +214,16 @@ impl Agent {
 
     /// Reloads the configuration. Panics if the reload fails.
     pub(crate) fn reload(&self) {
+        let reads = || self.log().matches("configuration read").count();
+        let before = reads();
         let output = self.cli(&["reload"]);
-        assert!(output.status.success(), "{output:?}\n{}", self.log());
+        // The command waits 8 s, and a debug build on a busy machine can need longer for a large
+        // file. The reload then continues, and the log reports its end.
+        if String::from_utf8_lossy(&output.stderr).contains("timed out while waiting") {
+            self.wait("the reload", Duration::from_secs(60), || reads() > before);
+        } else {
+            assert!(output.status.success(), "{output:?}\n{}", self.log());
+        }
     }
 
     /// Returns the output of `watchfire status --json`.
