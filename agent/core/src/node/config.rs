@@ -79,7 +79,7 @@ pub struct Retention {
     pub quiet: Duration,
     /// The time for which a release (a former owner's last verdict record) is kept if no record
     /// supersedes it. After that, it is rewritten if this node has the check configured, and is
-    /// dropped otherwise.
+    /// dropped otherwise. If no member has the check, `released` applies instead.
     pub orphan: Duration,
     /// The time for which the log of a replaced agent instance is kept if it provides no verdict.
     pub superseded: Duration,

@@ -11,7 +11,7 @@
 //! | `machine` | the state machine, which maps events to checks and reconciles them (start here) |
 //! | `placement` | ranks members, decides who probes a check, and runs takeovers and handovers |
 //! | `second_opinion` | requests and answers votes on a Down, and detects that this node is blind |
-//! | `brake` | holds new Downs while so many checks fail that the POP's uplink may be the cause |
+//! | `brake` | holds new Downs while the failure ratio suggests an uplink failure |
 //! | `checks` | the per-check state that all of the above share |
 //! | `timeouts` | deadlines and windows that grow with a check's timeout |
 

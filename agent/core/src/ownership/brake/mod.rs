@@ -1,4 +1,4 @@
-//! The brake holds back new Downs while so many checks fail that the POP's uplink may be the cause.
+//! The brake holds back new Downs while the failure ratio suggests an uplink failure.
 //!
 //! A node counts the results of its own probes, and exchanges these counts ([`FailureShare`]) with
 //! peers while many checks fail. The failure ratio compares the first failures of checks that are
@@ -38,8 +38,8 @@ use super::timeouts::brake_extension;
 /// One node's counts of probed and failing checks, for IPv4 and for IPv6.
 type FamilyCounts = PerFamily<FailureShare>;
 
-/// The safeguard that suspends new Down verdicts while so many checks fail that the POP's uplink
-/// may be the cause. It uses the failure counts of this node and its peers.
+/// The safeguard that suspends new Down verdicts while the failure ratio suggests an uplink
+/// failure. It uses the failure counts of this node and its peers.
 #[derive(Clone, Debug, Default)]
 pub struct Brake {
     holds: PerFamily<Option<BrakeHold>>,

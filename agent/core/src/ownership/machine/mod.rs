@@ -321,7 +321,7 @@ impl Ownership {
     /// this node applies at once. Changes to other members are batched until
     /// [`apply_member_changes`](Self::apply_member_changes) is called at the next timeout.
     pub fn set_member(&mut self, ctx: &mut Ctx<'_>, node: NodeId, view: Option<Candidacy>) {
-        // Each batch costs a pass over all checks, and a node that is not ready decides nothing.
+        // Each batch costs a scan of all checks, and a node that is not ready decides nothing.
         let gather = if self.ready {
             ctx.config.gather
         } else {

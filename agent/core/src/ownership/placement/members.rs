@@ -176,7 +176,7 @@ impl Candidates {
         self.settled_at.max(rolled_out)
     }
 
-    /// Returns whether so many members were recently unable to probe that the problem counts as
+    /// Returns whether enough members were recently unable to probe for the problem to count as
     /// POP-wide. Members then keep their checks, because no healthier member could take them over.
     pub(crate) fn is_pop_wide_problem(&self, now: Time) -> bool {
         now < self.common_until
