@@ -41,3 +41,7 @@ pub const KEY_NAMED_EVERY: Duration = super::UNKNOWN_KEY_LOG_INTERVAL;
 #[deprecated(note = "renamed to `REPLAY_SENDERS`")]
 #[doc(hidden)]
 pub const REPLAY_LANES: usize = super::REPLAY_SENDERS;
+
+#[deprecated(note = "has no effect")]
+#[doc(hidden)]
+pub const OUTPUTS: usize = 1_000_000;
