@@ -22,7 +22,7 @@ pub(crate) struct ExploreArgs {
     #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration)]
     duration: Duration,
     /// Stop after this many seeds, even if time is left.
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
     /// First seed to run [default: the current time in microseconds].
     #[arg(long)]

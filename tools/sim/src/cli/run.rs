@@ -226,7 +226,7 @@ fn print_summary(options: &Options, summary: &Summary) {
     match &summary.replay {
         None => println!("no violation in {} events", m.steps),
         Some(replay) => println!(
-            "{} violations in {} seeds; the first again: {replay}",
+            "{} violations in {} seeds; replay the first with: {replay}",
             summary.violations,
             summary.failed.len()
         ),
@@ -234,19 +234,19 @@ fn print_summary(options: &Options, summary: &Summary) {
 }
 
 fn print_workload_measures(options: &Options, m: &Measures) {
-    print_percentiles("crash to the first member that knows", &m.detect_first_ms);
-    print_percentiles("crash to the last", &m.detect_all_ms);
+    print_percentiles("crash detected by the first member", &m.detect_first_ms);
+    print_percentiles("crash detected by all members", &m.detect_all_ms);
     print_percentiles("takeover gap beyond the interval", &m.takeover_gap_ms);
-    print_percentiles("one transition, written to in every table", &m.spread_ms);
-    print_percentiles("a mass of them, each", &m.mass_spread_ms);
-    println!("  living members held for dead: {}", m.false_positives);
-    println!("  good origins called Down: {}", m.false_downs);
+    print_percentiles("one transition to reach every table", &m.spread_ms);
+    print_percentiles("mass transition to reach every table", &m.mass_spread_ms);
+    println!("  live members declared dead: {}", m.false_positives);
+    print_false_downs(m);
     println!(
-        "  second probes in the quiet minute: {} of {}",
+        "  duplicate probes in the quiet period: {} of {}",
         m.quiet_duplicates, m.quiet_probes
     );
     println!(
-        "  idle: {:.0} bytes/s and {:.1} packets/s per node, headers counted",
+        "  idle: {:.0} bytes/s and {:.1} packets/s per node, including headers",
         m.idle_bytes_per_node_s(),
         m.idle_packets_per_node_s()
     );
@@ -262,7 +262,15 @@ fn print_report_measures(m: &Measures) {
         "  {} reports, forwarded in {} datagrams; {} triggered probes; {} control probes",
         m.proxy_reports, m.report_datagrams, m.triggered_probes, m.control_probes
     );
-    println!("  good origins called Down: {}", m.false_downs);
+    print_false_downs(m);
+}
+
+fn print_false_downs(m: &Measures) {
+    println!("  false Downs: {}", m.false_downs);
+    println!(
+        "  false Downs by an isolated member (not a violation): {}",
+        m.isolated_downs
+    );
 }
 
 fn print_percentiles(name: &str, sample: &Sample) {
@@ -285,7 +293,7 @@ fn parse_fraction(text: &str) -> Result<f64, String> {
     let is_share = (0.0..=1.0).contains(&share);
     is_share
         .then_some(share)
-        .ok_or_else(|| "a share lies between 0 and 1".to_owned())
+        .ok_or_else(|| "the value must be between 0 and 1".to_owned())
 }
 
 pub(super) fn parse_mutation(name: &str) -> Result<Mutation, String> {
