@@ -78,6 +78,10 @@ pub(crate) const ORIGINS_CHANGING_POLL_INTERVAL: Duration = Duration::from_milli
 /// An earlier reload restarts the wait.
 pub(crate) const COMPACTION_DELAY: Duration = Duration::from_secs(1);
 
+/// Time after startup at which the agent first compresses the parsed origins files. On a busy host,
+/// compressing them earlier delays the join, so that agents start probing before they know the POP.
+pub(crate) const STARTUP_COMPACTION_DELAY: Duration = Duration::from_secs(15);
+
 /// Delays between the further attempts to return freed memory to the operating system after a
 /// reload. They cover the time that the POP needs to reassign the checks.
 pub(crate) const HEAP_TRIM_DELAYS: [Duration; 3] = [

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use tokio::task::{JoinHandle, spawn_blocking};
 use watchfire_config::{OriginSet, QuotaUsage, Quotas};
@@ -15,7 +16,7 @@ use watchfire_probe_core::check::CheckPacker;
 use watchfire_probe_core::crowd::{Demand, Limits};
 
 use super::files::StoredFile;
-use crate::limits::{COMPACTION_DELAY, HEAP_TRIM_DELAYS};
+use crate::limits::HEAP_TRIM_DELAYS;
 
 pub(super) struct ActiveOrigins {
     /// The merged origins. After [`compact`](Self::compact), the set lacks the fixed checks (those
@@ -113,14 +114,14 @@ impl ActiveOrigins {
     }
 
     /// Saves memory by dropping the checks that only a reload can change. Unless another call
-    /// follows shortly, a background task then compresses the stored origins files and returns the
-    /// freed memory to the operating system.
-    pub(super) fn compact(&mut self) {
+    /// follows within `delay`, a background task then compresses the stored origins files and
+    /// returns the freed memory to the operating system.
+    pub(super) fn compact(&mut self, delay: Duration) {
         let removed = self.fixed.is_none().then(|| self.take_fixed_checks());
         let (files, packer) = (self.files.clone(), Arc::clone(&self.packer));
         let task = tokio::spawn(async move {
             let _ = spawn_blocking(move || drop(removed)).await;
-            tokio::time::sleep(COMPACTION_DELAY).await;
+            tokio::time::sleep(delay).await;
             let compaction = spawn_blocking(move || {
                 let mut packer = packer.lock().unwrap_or_else(PoisonError::into_inner);
                 files.iter().for_each(|file| file.compact(&mut packer));

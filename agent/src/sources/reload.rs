@@ -22,6 +22,7 @@ use super::source::{Generated, OriginSources};
 use super::{rate_caps, restart};
 use crate::dns::{Names, NamesView};
 use crate::gossip::command::{Command, CommandSender};
+use crate::limits::{COMPACTION_DELAY, STARTUP_COMPACTION_DELAY};
 
 /// The active configuration, and the state that is needed to reload it.
 pub(crate) struct Configuration {
@@ -192,7 +193,7 @@ impl Configuration {
     pub(crate) async fn start_watching(&mut self, gossip: &CommandSender) {
         self.update_rate_limits(gossip).await;
         self.send_trigger_quotas(gossip).await;
-        self.active.compact();
+        self.active.compact(STARTUP_COMPACTION_DELAY);
         self.readings.start_next_read(&self.agent);
     }
 
@@ -263,7 +264,7 @@ impl Configuration {
                 }
             }
         }
-        self.active.compact();
+        self.active.compact(COMPACTION_DELAY);
         self.readings.start_next_read(&self.agent);
     }
 
