@@ -3,9 +3,8 @@
 //! When the table is full, netfilter drops the first packet of a new connection. TCP reports
 //! no error for that, so the probe times out exactly as if the origin were gone.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::{Mutex, Once, PoisonError};
 
@@ -30,33 +29,14 @@ impl Conntrack {
     ///
     /// Fails if `/proc/sys/net` is hidden from this process or cannot be read.
     pub fn read() -> io::Result<Option<Self>> {
-        Sysctls::open()?.map(|files| files.read()).transpose()
-    }
-
-    /// Returns whether the table is so full that the kernel may be dropping new connections.
-    #[must_use]
-    pub const fn is_under_pressure(self) -> bool {
-        self.max > 0 && self.count * 100 >= self.max * CONNTRACK_PRESSURE_PERCENT
-    }
-}
-
-/// The number of files that each [`ConntrackMonitor`] keeps open.
-pub(crate) const OPEN_FILES: u64 = 2;
-
-/// The open sysctl files that report the usage of the conntrack table.
-#[derive(Debug)]
-struct Sysctls {
-    count: File,
-    max: File,
-}
-
-impl Sysctls {
-    /// Opens the files. Returns `None` if connection tracking is not loaded.
-    fn open() -> io::Result<Option<Self>> {
-        match File::open("/proc/sys/net/netfilter/nf_conntrack_count") {
+        let number = |path| -> io::Result<u64> {
+            let text = fs::read_to_string(path)?;
+            text.trim().parse().map_err(io::Error::other)
+        };
+        match number("/proc/sys/net/netfilter/nf_conntrack_count") {
             Ok(count) => Ok(Some(Self {
                 count,
-                max: File::open("/proc/sys/net/netfilter/nf_conntrack_max")?,
+                max: number("/proc/sys/net/netfilter/nf_conntrack_max")?,
             })),
             Err(error)
                 if error.kind() == io::ErrorKind::NotFound
@@ -68,27 +48,16 @@ impl Sysctls {
         }
     }
 
-    fn read(&self) -> io::Result<Conntrack> {
-        Ok(Conntrack {
-            count: read_number(&self.count)?,
-            max: read_number(&self.max)?,
-        })
+    /// Returns whether the table is so full that the kernel may be dropping new connections.
+    #[must_use]
+    pub const fn is_under_pressure(self) -> bool {
+        self.max > 0 && self.count * 100 >= self.max * CONNTRACK_PRESSURE_PERCENT
     }
-}
-
-/// Reads the current value of a numeric sysctl. The kernel generates it on each read at offset 0.
-fn read_number(file: &File) -> io::Result<u64> {
-    let mut buffer = [0; 32];
-    let length = file.read_at(&mut buffer, 0)?;
-    let text = str::from_utf8(&buffer[..length]).map_err(io::Error::other)?;
-    text.trim().parse().map_err(io::Error::other)
 }
 
 /// Polls the conntrack table on behalf of one probe thread.
 #[derive(Debug, Default)]
 pub(crate) struct ConntrackMonitor {
-    /// The files stay open, because opening them costs more than reading them.
-    files: Option<Sysctls>,
     next_poll: Time,
     /// The kernel's count of dropped connections at the last poll, if the table was nearly full.
     losses: Option<u64>,
@@ -102,22 +71,12 @@ impl ConntrackMonitor {
             return None;
         }
         self.next_poll = now + CONNTRACK_POLL;
-        let table = self.read_usage().inspect_err(log_read_error);
+        let table = Conntrack::read().inspect_err(log_read_error);
         let table = table.ok().flatten()?;
         self.is_full(table, read_drop_count).then(|| {
             log_table_full(table, now);
             self.next_poll
         })
-    }
-
-    /// Reads the table's usage. Reopens the files if they cannot be read, because the conntrack
-    /// module may have been loaded or unloaded since the last poll.
-    fn read_usage(&mut self) -> io::Result<Option<Conntrack>> {
-        if let Some(Ok(table)) = self.files.as_ref().map(Sysctls::read) {
-            return Ok(Some(table));
-        }
-        self.files = Sysctls::open()?;
-        self.files.as_ref().map(Sysctls::read).transpose()
     }
 
     /// Returns whether `table` is full. A table just below its limit counts as full if
@@ -194,26 +153,6 @@ mod tests {
             let found = monitor.is_full(Conntrack { count, max }, || losses);
             assert_eq!(found, is_full, "{count} of {max}, {losses:?}");
         }
-    }
-
-    #[test]
-    fn open_files_report_the_current_usage() {
-        let dir = tempfile::tempdir().unwrap();
-        let (count, max) = (dir.path().join("count"), dir.path().join("max"));
-        fs::write(&count, "7\n").unwrap();
-        fs::write(&max, "1000\n").unwrap();
-        let mut monitor = ConntrackMonitor {
-            files: Some(Sysctls {
-                count: File::open(&count).unwrap(),
-                max: File::open(&max).unwrap(),
-            }),
-            ..ConntrackMonitor::default()
-        };
-        assert_eq!(monitor.poll(Time::ZERO), None);
-
-        fs::write(&count, "1000\n").unwrap();
-        let now = Time::ZERO + CONNTRACK_POLL;
-        assert_eq!(monitor.poll(now), Some(now + CONNTRACK_POLL));
     }
 
     #[test]

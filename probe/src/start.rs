@@ -224,7 +224,7 @@ fn slots_per_thread(options: &Options, is_direct: bool) -> u32 {
         let for_probes = limit
             .saturating_sub(FILES_BESIDE)
             .max(limit / FILES_SHARE_DIVISOR);
-        (for_probes / options.threads as u64).saturating_sub(crate::conntrack::OPEN_FILES)
+        for_probes / options.threads as u64
     };
     options
         .in_flight_max
