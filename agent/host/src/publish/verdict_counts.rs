@@ -37,39 +37,38 @@ impl VerdictCounts {
     ) -> Self {
         let counted = |name: &str| verdict_without_override(catalogue, writer, me, name);
         let mut counts = Self::default();
-        for record in catalogue.check_records() {
-            if record.published.is_some_and(|what| !what.is_undecided()) {
-                *counts.counter_mut(record.verdict().into()) += record.single_check_origins().len();
-            } else {
-                for name in record.single_check_origins() {
-                    *counts.counter_mut(counted(name)) += 1;
-                }
-            }
-        }
-        for (name, _) in catalogue.multi_check_origins() {
-            *counts.counter_mut(counted(name)) += 1;
-        }
-        if writer.overrides().active_freeze().is_some() {
-            // During a freeze, count the table's entries, which ignore new measurements.
-            counts = Self::default();
+        let is_frozen = writer.overrides().active_freeze().is_some();
+        if is_frozen {
+            // The table's entries ignore new measurements, and already include the overrides.
             for name in catalogue.origin_names() {
                 let current = writer.table_entry(name);
                 let shown = current.map_or(TableVerdict::Unknown, |entry| entry.verdict);
                 *counts.counter_mut(shown) += 1;
             }
-            let forced = writer.overrides().iter_overrides();
-            counts.forced = forced
-                .filter(|(name, _)| catalogue.contains_origin(name))
-                .count();
-            return counts;
+        } else {
+            for record in catalogue.check_records() {
+                let names = record.single_check_origins();
+                if record.published.is_some_and(|what| !what.is_undecided()) {
+                    *counts.counter_mut(record.verdict().into()) += names.len();
+                } else {
+                    for name in names {
+                        *counts.counter_mut(counted(name)) += 1;
+                    }
+                }
+            }
+            for (name, _) in catalogue.multi_check_origins() {
+                *counts.counter_mut(counted(name)) += 1;
+            }
         }
         for (name, decision) in writer.overrides().iter_overrides() {
             if !catalogue.contains_origin(name) {
                 continue;
             }
             let (counted, shown) = (counted(name), forced_verdict(decision.op));
-            *counts.counter_mut(counted) -= 1;
-            *counts.counter_mut(shown) += 1;
+            if !is_frozen {
+                *counts.counter_mut(counted) -= 1;
+                *counts.counter_mut(shown) += 1;
+            }
             counts.forced += 1;
             let hides = counted == TableVerdict::Down && shown == TableVerdict::Up;
             counts.forced_over_down += usize::from(hides);

@@ -436,6 +436,9 @@ fn overrides_win_over_probes_and_a_freeze_keeps_verdicts() {
     assert_eq!(entry(&fixture, "b"), (TableVerdict::Up, frozen));
     fixture.publisher.apply_override(&a, decision(Op::Up), 9);
     assert_eq!(entry(&fixture, "a"), (TableVerdict::Up, forced));
+    let counts = fixture.publisher.verdict_counts();
+    assert_eq!((counts.up, counts.down), (2, 1));
+    assert_eq!((counts.forced, counts.forced_over_down), (2, 1));
     fixture.publisher.apply_override(&a, None, 9);
     assert_eq!(entry(&fixture, "a"), (TableVerdict::Down, frozen));
     fixture.publisher.apply_override(&POP.into(), None, 9);
