@@ -3,7 +3,9 @@
 mod conntrack;
 mod unit;
 
-use std::net::UdpSocket;
+use std::fs::{self, Permissions};
+use std::net::{TcpListener, UdpSocket};
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -89,7 +91,7 @@ fn a_host_in_order_a_taken_port_and_a_broken_file() {
         assert!(text.contains(what), "no {what} in\n{text}");
     }
 
-    let bind = std::fs::read_to_string(agent.config()).unwrap();
+    let bind = fs::read_to_string(agent.config()).unwrap();
     let bind = bind
         .lines()
         .find_map(|line| line.strip_prefix("bind = "))
@@ -106,6 +108,26 @@ fn a_host_in_order_a_taken_port_and_a_broken_file() {
         wrong[0].0 == "configuration" && wrong[0].1.contains("origins.toml"),
         "{wrong:?}"
     );
+}
+
+#[test]
+fn a_taken_admin_port_is_reported() {
+    let pop = Pop::new(1);
+    let agent = &pop.agents[0];
+    agent.write_origins("");
+    let token = agent.home.join("token");
+    fs::write(&token, "0123456789abcdef0123456789abcdef\n").unwrap();
+    fs::set_permissions(&token, Permissions::from_mode(0o600)).unwrap();
+    let taken = TcpListener::bind((agent.gossip.ip(), 0)).unwrap();
+    let listen = taken.local_addr().unwrap();
+    let admin = format!("[admin]\nlisten = \"{listen}\"\ntoken_file = \"token\"");
+    agent.edit("[admin]", &admin);
+    let (code, wrong) = doctor(agent, &[]);
+    assert_eq!((code, wrong.len()), (Some(1), 1), "{wrong:?}");
+    let expected = format!("admin.listen: failed to bind {listen}");
+    assert!(wrong[0].1.starts_with(&expected), "{wrong:?}");
+    drop(taken);
+    assert_eq!(doctor(agent, &[]), (Some(0), Vec::new()));
 }
 
 #[test]

@@ -361,41 +361,27 @@ fn find_interface_and_mtu(addr: SocketAddr) -> Option<(String, u32)> {
 
 /// Checks that the agent's gossip, metrics and agent-check ports are not in use by another process.
 fn check_ports_free(agent: &AgentConfig) -> Vec<Finding> {
-    let udp = |addr| UdpSocket::bind(addr).map(drop);
+    let finding = |key: &str, addr, tool: &str, bound: std::io::Result<()>| match bound {
+        Ok(()) => Finding::ok("port", format!("{key} {addr} is free")),
+        Err(error) => Finding::problem(
+            "port",
+            format!("{key}: failed to bind {addr}: {error}"),
+            format!("run `{tool}` to find the process that uses the port"),
+        ),
+    };
     let tcp = |addr| TcpListener::bind(addr).map(drop);
     let gossip = agent.gossip.bind;
-    let listens = [
-        (
-            "gossip.bind",
-            "ss -ulnp",
-            Some(udp(gossip).and_then(|()| tcp(gossip))),
-            Some(gossip),
-        ),
-        (
-            "metrics.listen",
-            "ss -ltnp",
-            agent.metrics_listen.map(tcp),
-            agent.metrics_listen,
-        ),
-        (
-            "agent_check.listen",
-            "ss -ltnp",
-            agent.agent_check_listen.map(tcp),
-            agent.agent_check_listen,
-        ),
-    ];
-    let all = listens.into_iter().filter_map(|(key, tool, bound, addr)| {
-        let addr = addr?;
-        Some(match bound? {
-            Ok(()) => Finding::ok("port", format!("{key} {addr} is free")),
-            Err(error) => Finding::problem(
-                "port",
-                format!("{key}: failed to bind {addr}: {error}"),
-                format!("run `{tool}` to find the process that uses the port"),
-            ),
-        })
-    });
-    all.collect()
+    let bound = UdpSocket::bind(gossip).and_then(|_| tcp(gossip));
+    let mut findings = vec![finding("gossip.bind", gossip, "ss -ltunp", bound)];
+    let admin_listen = agent.admin_tcp.as_ref().map(|admin| admin.listen);
+    for (key, listen) in [
+        ("metrics.listen", agent.metrics_listen),
+        ("agent_check.listen", agent.agent_check_listen),
+        ("admin.listen", admin_listen),
+    ] {
+        findings.extend(listen.map(|addr| finding(key, addr, "ss -ltnp", tcp(addr))));
+    }
+    findings
 }
 
 fn read_trimmed(path: &str) -> String {
