@@ -5,16 +5,25 @@
 
 #![no_main]
 
+use std::sync::atomic::AtomicU64;
+
 use libfuzzer_sys::fuzz_target;
 use watchfire_table::layout::{Geometry, MAGIC, VERSION, WORD, hash_name};
 use watchfire_table::limits::{CAPACITY_MIN, NAME_BYTES};
-use watchfire_table::sync::AtomicU64;
 use watchfire_table::{Stat, Verification, View};
+
+/// The size of the smallest table's slots, in words. Each name has two slots of 16 words.
+const SLOT_WORDS: usize = CAPACITY_MIN * 2 * 16;
 
 fuzz_target!(|input: &[u8]| {
     let geometry = Geometry::for_names(CAPACITY_MIN, 0).expect("the smallest table");
     let mut bytes = vec![0; geometry.words() * WORD];
-    let first = geometry.words() - geometry.arena - geometry.slots * 16;
+    // The arena extends to the end of the last page, so it is the largest that gives this geometry.
+    let arena = (0..)
+        .take_while(|&words| Geometry::for_names(CAPACITY_MIN, words) == Some(geometry))
+        .last()
+        .expect("the default arena");
+    let first = geometry.words() - arena - SLOT_WORDS;
     // Fill the slots and the arena first, because they contain the offsets and lengths.
     let (directory, content) = bytes.split_at_mut(first * WORD);
     let cut = input.len().min(content.len());
@@ -29,8 +38,8 @@ fuzz_target!(|input: &[u8]| {
         (geometry.words() * WORD) as u64,
         // The hash seed is arbitrary.
         7,
-        (geometry.arena * WORD) as u64,
-        geometry.capacity as u64,
+        (arena * WORD) as u64,
+        CAPACITY_MIN as u64,
         1,
     ];
     for (to, word) in bytes.chunks_mut(WORD).zip(header) {
