@@ -14,6 +14,7 @@ mod daemon;
 mod demo;
 mod dns;
 mod gossip;
+mod gossip_port;
 mod history;
 mod http_client;
 mod limits;

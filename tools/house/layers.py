@@ -43,7 +43,7 @@ MODULES = {
         "deprecated",
     ],
     "agent/src/": [
-        "clock limits version",
+        "clock gossip_port limits version",
         "credentials http_client state",
         "demo dns history",
         "gossip",

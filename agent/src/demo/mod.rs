@@ -132,7 +132,9 @@ impl Scenario {
             .tempdir()?;
         let tables = create_table_dir()?;
         let origins = render_origins_file(&farm, &names);
-        let mut pop = DemoPop::write_configs(home.path(), tables.path(), options.nodes, &origins)?;
+        let port = farm.address(0).port();
+        let mut pop =
+            DemoPop::write_configs(home.path(), tables.path(), options.nodes, &origins, port)?;
         for index in 0..options.nodes {
             pop.start_agent(index)?;
         }
@@ -224,15 +226,17 @@ impl Scenario {
     fn wait_until_converged(&mut self) -> Result<(), DemoError> {
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
-            let missing = self.count_mismatched_entries(TableVerdict::Up);
+            let counts = (0..self.options.nodes).map(|index| (self.count_not_up(index), index));
+            let (missing, worst) = counts.max().unwrap_or_default();
             if missing == 0 {
                 // Members that joined later still have to receive their share of the checks.
                 return self.sleep_interruptibly(REBALANCE_TIME);
             }
             if Instant::now() > deadline {
                 return Err(DemoError::NotConverged(format!(
-                    "{missing} table entries are not Up; the log of the first agent ends with:\n{}",
-                    self.pop.log_tail(0)
+                    "{missing} origins are not Up in the table of {}; its log ends with:\n{}",
+                    self.pop.agents()[worst].name,
+                    self.pop.log_tail(worst)
                 )));
             }
             if let Some(name) = self.pop.exited_agents().first() {
@@ -250,19 +254,15 @@ impl Scenario {
         }
     }
 
-    /// Counts the entries in all tables that do not show `verdict`. All entries of an unreadable
-    /// table count.
-    fn count_mismatched_entries(&self, verdict: TableVerdict) -> usize {
-        self.pop
-            .agents()
+    /// Counts the origins that are not Up in the table of the agent at `index`. If the table is
+    /// unreadable, all origins count.
+    fn count_not_up(&self, index: usize) -> usize {
+        let verdicts = tables::read_verdicts(&self.pop.agents()[index].table, &self.names);
+        let up = verdicts
             .iter()
-            .map(
-                |agent| match tables::read_verdicts(&agent.table, &self.names) {
-                    Ok(verdicts) => verdicts.iter().filter(|shown| **shown != verdict).count(),
-                    Err(_) => self.names.len(),
-                },
-            )
-            .sum()
+            .flatten()
+            .filter(|shown| **shown == TableVerdict::Up);
+        self.names.len() - up.count()
     }
 
     /// Returns the evenly spaced origins that the demo makes fail.

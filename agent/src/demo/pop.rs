@@ -2,10 +2,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+
+use crate::gossip_port::find_free_address;
 
 /// The `User-Agent` template of the agents' probes. It contains the node name, so that the origin
 /// farm's log can distinguish the agents.
@@ -13,9 +15,6 @@ pub(super) const USER_AGENT_OF_NODE: &str = "watchfire/{version} ({node})";
 
 /// The maximum time to wait for the started agents to create their tables.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The number of ports that are tried for each agent's gossip address.
-const PORT_TRIES: usize = 16;
 
 /// The initial number of origins that each table can hold. A table grows on demand, and the value
 /// is small because a container has only 64 MB of shared memory by default.
@@ -40,14 +39,15 @@ pub(crate) struct DemoAgent {
 impl DemoPop {
     /// Writes the gossip key, the origins file with the content `origins`, and the configurations
     /// of `nodes` agents into `dir`. Does not start the agents. `tables` is a directory on a tmpfs
-    /// for their tables.
+    /// for their tables, and `origin_port` is the port of all origins.
     pub(crate) fn write_configs(
         dir: &Path,
         tables: &Path,
         nodes: usize,
         origins: &str,
+        origin_port: u16,
     ) -> io::Result<Self> {
-        let ports = find_free_addresses(nodes)?;
+        let ports = find_gossip_addresses(nodes, origin_port)?;
         let key_file = dir.join("pop.key");
         crate::credentials::gossip_key::create_key_file(&key_file, 1)?;
         let origins_file = dir.join("origins.toml");
@@ -170,25 +170,11 @@ impl Drop for DemoPop {
     }
 }
 
-/// Returns `count` loopback addresses, each with a port that is free for both UDP and TCP.
-///
-/// The addresses avoid 127.0.0.1, because probes use ephemeral ports on that address. The ports are
-/// not reserved, so an agent may still fail to bind one, and then reports the error.
-fn find_free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
-    let net = Ipv4Addr::new(127, 77, (std::process::id() % 250) as u8, 0);
-    (1..=count)
-        .map(|host| {
-            let ip = Ipv4Addr::from(u32::from(net) + host as u32);
-            let mut last = None;
-            for _ in 0..PORT_TRIES {
-                let tcp = TcpListener::bind((ip, 0))?;
-                let addr = tcp.local_addr()?;
-                match UdpSocket::bind(addr) {
-                    Ok(_) => return Ok(addr),
-                    Err(error) => last = Some(error),
-                }
-            }
-            Err(last.unwrap_or_else(|| io::ErrorKind::AddrInUse.into()))
-        })
+/// Returns `count` gossip addresses on loopback, none of which has the port `origin_port`. They
+/// avoid 127.0.0.1, because probes use ephemeral ports on that address.
+fn find_gossip_addresses(count: usize, origin_port: u16) -> io::Result<Vec<SocketAddr>> {
+    let net = u32::from(Ipv4Addr::new(127, 77, (std::process::id() % 250) as u8, 0));
+    (1..=count as u32)
+        .map(|host| find_free_address(Ipv4Addr::from(net + host), &[origin_port]))
         .collect()
 }

@@ -1,8 +1,7 @@
 //! Generates the configuration of a temporary agent from the URLs on the command line.
 
 use std::fs;
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,10 +15,8 @@ use crate::cli::client::runtime_dir::{CONFIG_FILE, SOCKET_FILE, TABLE_FILE};
 use crate::cli::output::Failure;
 use crate::cli::target::Target;
 use crate::credentials::gossip_key;
+use crate::gossip_port::find_free_address;
 use crate::limits::URLS_MAX;
-
-/// The number of random ports that are tried for the gossip socket.
-const PORT_ATTEMPTS: usize = 32;
 
 /// The URL arguments of `watchfire run`, and the options that configure their checks.
 #[derive(Args)]
@@ -101,13 +98,14 @@ impl UrlOptions {
         origins: &[UrlOrigin],
         directory: &Path,
     ) -> Result<(), Failure> {
-        let port = find_gossip_port(origins).map_err(|error| {
+        let ports: Vec<u16> = origins.iter().map(|it| it.target.port).collect();
+        let gossip = find_free_address(Ipv4Addr::LOCALHOST, &ports).map_err(|error| {
             format!(
                 "failed to bind a port on 127.0.0.1: {error}\n  \
                  help: make sure that the loopback interface is up"
             )
         })?;
-        let bind = format!("127.0.0.1:{port}");
+        let bind = gossip.to_string();
         let mut allow = vec!["127.0.0.0/8".to_owned(), "::1".to_owned()];
         allow.extend(
             origins
@@ -240,18 +238,4 @@ impl UrlOrigin {
             .map(|(key, value)| (key.to_owned(), value.into()))
             .collect()
     }
-}
-
-/// Returns a loopback port that is free for UDP and TCP. The agent never probes its gossip port
-/// number, so the port must also differ from those of `origins`.
-fn find_gossip_port(origins: &[UrlOrigin]) -> io::Result<u16> {
-    for _ in 0..PORT_ATTEMPTS {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let address = listener.local_addr()?;
-        let is_probed = origins.iter().any(|it| it.target.port == address.port());
-        if !is_probed && UdpSocket::bind(address).is_ok() {
-            return Ok(address.port());
-        }
-    }
-    Err(io::ErrorKind::AddrInUse.into())
 }
