@@ -157,10 +157,18 @@ fn check_port_range(agent: &AgentConfig) -> Option<(String, String)> {
     ))
 }
 
+/// Returns the nearest ancestor of `path` that exists. For a relative path, that may be the working
+/// directory.
+pub(crate) fn nearest_existing_ancestor(path: &Path) -> Option<&Path> {
+    let mut ancestors = path.ancestors().skip(1);
+    let found = ancestors.find(|ancestor| ancestor.exists());
+    found.or_else(|| path.is_relative().then_some(Path::new(".")))
+}
+
 /// Returns an error and a hint if `table` is not on a tmpfs, because its readers would then wait
 /// for disk I/O.
 fn check_table_on_tmpfs(table: &Path) -> Option<(String, String)> {
-    let folder = table.ancestors().skip(1).find(|folder| folder.exists())?;
+    let folder = nearest_existing_ancestor(table)?;
     let found = statfs(folder).ok()?;
     if found.filesystem_type() == TMPFS_MAGIC {
         return None;
@@ -174,7 +182,7 @@ fn check_table_on_tmpfs(table: &Path) -> Option<(String, String)> {
 /// Returns an error and a hint if the filesystem lacks the space for a table of `names` origins. A
 /// table's memory is allocated when it is created, so an existing table needs no more.
 fn check_table_space(table: &Path, names: usize) -> Option<(String, String)> {
-    let folder = table.ancestors().skip(1).find(|folder| folder.exists())?;
+    let folder = nearest_existing_ancestor(table)?;
     let found = statfs(folder).ok()?;
     let free = found.blocks_available() * u64::try_from(found.block_size()).ok()?;
     let needed = Geometry::for_names(names, 0)?.words() as u64 * 8;
@@ -220,7 +228,7 @@ fn check_events_file(file: &Path) -> Option<(String, String)> {
     let source = if file.exists() {
         std::fs::File::options().append(true).open(file).err()
     } else {
-        let folder = file.ancestors().skip(1).find(|folder| folder.exists())?;
+        let folder = nearest_existing_ancestor(file)?;
         if folder.is_dir() {
             let may = AccessFlags::W_OK | AccessFlags::X_OK;
             eaccess(folder, may).err().map(Into::into)
@@ -266,7 +274,7 @@ fn check_reports_path(agent: &AgentConfig, path: &Path) -> Option<(String, Strin
     } else if path == agent.table.path {
         "table.path has the same path".to_owned()
     } else {
-        let directory = path.ancestors().skip(1).find(|it| it.exists())?;
+        let directory = nearest_existing_ancestor(path)?;
         if !directory.is_dir() {
             format!("{} is not a directory", directory.display())
         } else if path.parent() == agent.table.path.parent() {

@@ -140,6 +140,27 @@ fn both_refuse_the_same_by_the_same_words() {
 }
 
 #[test]
+fn a_relative_table_path_must_be_on_a_tmpfs() {
+    let pop = Pop::new(1);
+    let agent = &pop.agents[0];
+    agent.write_origins(GOOD);
+    let key = pop.path().join("pop.key");
+    agent.edit("../pop.key", key.to_str().unwrap());
+    let on_disk = tempfile::tempdir_in("/var/tmp").unwrap();
+    for file in ["agent.toml", "origins.toml"] {
+        fs::copy(agent.home.join(file), on_disk.path().join(file)).unwrap();
+    }
+    let check_in = |directory| {
+        let mut check = Command::new(WATCHFIRE);
+        let check = check.args(["config", "check", "agent.toml"]);
+        check.current_dir(directory).output().unwrap()
+    };
+    assert!(check_in(agent.home.as_path()).status.success());
+    let refused = error(&check_in(on_disk.path()));
+    assert!(refused.contains("table is not on a tmpfs"), "{refused}");
+}
+
+#[test]
 fn a_gossip_address_of_another_host_and_a_bad_mode_of_a_key_are_refused() {
     let pop = Pop::new(1);
     let agent = &pop.agents[0];

@@ -14,7 +14,7 @@ use watchfire_probe::{Backend, Conntrack, FILES_BESIDE, Options as ProbeOptions,
 use super::finding::Finding;
 use super::join;
 use crate::cli::text::{MANUAL_DIR, count_with_noun};
-use crate::daemon::check_config;
+use crate::daemon::{check_config, nearest_existing_ancestor};
 
 /// The oldest recommended kernel, which is also the oldest that the io_uring backend runs on.
 const RECOMMENDED_KERNEL: (u32, u32) = (6, 1);
@@ -281,9 +281,7 @@ fn check_interface_access() -> Finding {
 
 fn check_table_free_space(path: &Path) -> Finding {
     // Configuration validation already rejects a path that is not on a tmpfs.
-    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let folder = absolute.ancestors().skip(1).find(|folder| folder.exists());
-    let Some(Ok(found)) = folder.map(statvfs) else {
+    let Some(Ok(found)) = nearest_existing_ancestor(path).map(statvfs) else {
         return Finding::problem(
             "table",
             format!("failed to access the file system of {}", path.display()),
@@ -359,7 +357,7 @@ fn find_interface_and_mtu(addr: SocketAddr) -> Option<(String, u32)> {
     Some((name, mtu))
 }
 
-/// Checks that the agent's gossip, metrics and agent-check ports are not in use by another process.
+/// Checks that no other process uses a port on which the agent listens.
 fn check_ports_free(agent: &AgentConfig) -> Vec<Finding> {
     let finding = |key: &str, addr, tool: &str, bound: std::io::Result<()>| match bound {
         Ok(()) => Finding::ok("port", format!("{key} {addr} is free")),
