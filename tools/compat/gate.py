@@ -15,6 +15,7 @@ from pathlib import Path
 import c_library
 import command_line
 import configuration
+import integrations
 import running_agent
 import sandbox
 from surface import Surface, breaks, parse, render
@@ -23,7 +24,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 
 # The parts of the surface. Each has a file with its name in the snapshot directory.
-PARTS = ["command-line", "configuration", "agent", "reports", "c-library"]
+PARTS = ["command-line", "configuration", "agent", "reports", "c-library", "integrations"]
 
 HEADER = "# Written by tools/compat/gate.py --record. Never remove or edit a line.\n"
 
@@ -59,6 +60,7 @@ def collect(options: argparse.Namespace, released: dict[str, Surface]) -> dict[s
         "agent": lambda: running_agent.collect(program),
         "reports": lambda: running_agent.collect_reports(program),
         "c-library": lambda: c_library.collect(options.library, options.header),
+        "integrations": lambda: integrations.collect(program, options.library),
     }
     with ThreadPoolExecutor(len(released)) as pool:
         futures = {part: pool.submit(collectors[part]) for part in released}

@@ -9,6 +9,7 @@ import argparse
 import os
 import shutil
 import socket
+import subprocess
 import time
 from datetime import UTC, datetime
 from pathlib import Path
@@ -34,6 +35,7 @@ defaults = { interval = "1s", timeout = "1s", rise = 1, fall = 1 }
 [origins]
 files = ["origins.toml"]
 remote = { url = "http://127.0.0.1:8080/origins" }
+proxy = [{ kind = "haproxy", socket = "haproxy.sock", pool = [{ match = "*" }] }]
 """
 
 PEER = """\
@@ -44,10 +46,18 @@ admin = { socket = "peer.sock" }
 origins = { files = [] }
 """
 
+HAPROXY = """\
+global
+    stats socket unix@haproxy.sock level admin
+backend followed
+    server one 127.0.0.1:8080 check
+"""
+
 ORIGINS = """\
 origin = [
     { name = "shop", address = "127.0.0.1:8080", path = "/shop" },
     { name = "named", address = "shop.test:8080" },
+    { name = "each", address = "each.test:8080", addresses = "each" },
     { name = "forced", address = "127.0.0.1:8080", path = "/forced" },
     { name = "drained", address = "127.0.0.1:8080", path = "/drained" },
     { name = "expired", address = "127.0.0.1:8080", path = "/expired" },
@@ -65,7 +75,7 @@ OPERATIONS = [
 
 
 def operate(program: Program) -> None:
-    for name in ("shop", "named", "forced", "drained", "expired", "remote"):
+    for name in ("shop", "named", "forced", "drained", "expired", "remote", "followed/one"):
         wait_for_verdict(program, name, "up")
     for status, verdict in ((503, "down"), (200, "up")):
         Handler.statuses["/shop"] = status
@@ -74,9 +84,11 @@ def operate(program: Program) -> None:
         program.require(f"{line} --config agent.toml")
     wait_for_verdict(program, "added", "up")
     wait_for_verdict(program, "drained", "draining")
-    with socket.create_connection(("127.0.0.1", 5777)) as haproxy:
-        haproxy.sendall(b"drained\n")
-        haproxy.recv(100)
+    wait_for_verdict(program, "each/127.0.0.2:8080", "up")
+    for name in ("drained", "forced"):
+        with socket.create_connection(("127.0.0.1", 5777)) as haproxy:
+            haproxy.sendall(f"{name}\n".encode())
+            haproxy.recv(100)
 
 
 def main() -> None:
@@ -89,6 +101,8 @@ def main() -> None:
     sandbox.start_servers()
     for name, text in (("agent.toml", AGENT), ("peer.toml", PEER), ("origins.toml", ORIGINS)):
         write(name, text)
+    write("haproxy.cfg", HAPROXY)
+    subprocess.run(["/usr/sbin/haproxy", "-D", "-q", "-f", "haproxy.cfg"], check=True)
     os.environ.update(
         LD_PRELOAD=str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
         FAKETIME=f"{RECORDED_AT.timestamp() - time.time():.0f}",

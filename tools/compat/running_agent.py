@@ -68,6 +68,7 @@ WITHOUT_AGENT = [
     "config convert haproxy haproxy.cfg",
     "config convert haproxy remark.cfg",
     "config convert haproxy missing.cfg",
+    "init --dir new --join 127.0.0.1 --interface lo --from haproxy.cfg",
     "status --socket missing.sock",
     "table get up --table missing",
     "no-such-subcommand",

@@ -24,6 +24,7 @@ def main() -> int:
     failover.add_argument("proxy", choices=["nginx", "haproxy", "envoy", "varnish"])
     failover.add_argument("--trials", type=int, default=100, help="the number of failures")
     failover.add_argument("--json", action="store_true", help="print the result as JSON")
+    commands.add_parser("interfaces", help="print the settings and JSON for the compatibility gate")
     args = parser.parse_args()
     sandbox.enter()
     if args.command == "test":
@@ -33,7 +34,10 @@ def main() -> int:
             return 1
         return int(not result.wasSuccessful() or not result.testsRun + len(result.skipped))
 
-    # The import starts a thread, which must not happen before the namespaces are entered.
+    # These imports start a thread, which must not happen before the namespaces are entered.
+    if args.command == "interfaces":
+        print(json.dumps(importlib.import_module("interfaces").collect()))
+        return 0
     scenarios = importlib.import_module("scenarios")
     proxy = importlib.import_module(f"{args.proxy}_proxy").create()
     times = scenarios.failover_ms(proxy, args.trials)

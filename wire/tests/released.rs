@@ -16,6 +16,7 @@ use watchfire_wire::message::replica::{
     Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeSummary, Question, Replica,
     Slot, Value,
 };
+use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
 use watchfire_wire::message::{Body, PROTOCOL, Packet, encode};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict, Vote};
@@ -307,11 +308,19 @@ fn encode_all_samples() -> Vec<String> {
         };
         let mut frame = FrameBuf::new();
         let body = encode(&packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
-        let frame = body.seal(PROTOCOL, Seal::Checksum, &[1; 24]);
-        let digits = frame.iter().map(|byte| format!("{byte:02x}"));
-        format!("{name} {}", digits.collect::<String>())
+        format_line(name, body.seal(PROTOCOL, Seal::Checksum, &[1; 24]))
     };
-    bodies.map(line).collect()
+    let mut frame = FrameBuf::new();
+    let report = ReportPacket::new(sample_actor(1), vec![CHECK]);
+    let report = report.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
+    let report = report.seal(PROTOCOL_REPORTS, Seal::Checksum, &[1; 24]);
+    let report = format_line("report", report);
+    bodies.map(line).chain([report]).collect()
+}
+
+fn format_line(name: &str, frame: &[u8]) -> String {
+    let digits = frame.iter().map(|byte| format!("{byte:02x}"));
+    format!("{name} {}", digits.collect::<String>())
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! This build starts on a state directory that the release wrote, and finds everything in it.
+//! This build starts on the state directory that each release wrote, and finds everything in it.
 //!
-//! `released_state/` was written by commit 2b82168 through `tools/compat/record_state.py`. Its
-//! files hold absolute paths and fixed ports, so the test runs in a sandbox. Never regenerate it.
+//! Each directory in `released_state/` was written by the release of that name, through
+//! `tools/compat/record_state.py`. The files hold absolute paths and fixed ports, so the tests run
+//! in a sandbox. Never regenerate them.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -21,8 +22,8 @@ const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/agent/released
 const HOME: &str = "/dev/shm/watchfire";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn fixture(name: &str) -> String {
-    fs::read_to_string(Path::new(FIXTURE).join("state").join(name)).unwrap()
+fn fixture(release: &str, name: &str) -> String {
+    fs::read_to_string(Path::new(FIXTURE).join(release).join("state").join(name)).unwrap()
 }
 
 fn json_lines(text: &str) -> Vec<Value> {
@@ -89,7 +90,7 @@ fn assert_origins() {
     assert_includes(&query("origin added")["added"][0], &added);
 }
 
-fn assert_overrides() {
+fn assert_overrides(release: &str) {
     wait_for_verdict("forced", "down");
     wait_for_verdict("drained", "draining");
     wait_for_verdict("expired", "up");
@@ -99,7 +100,7 @@ fn assert_overrides() {
     assert_includes(&query("member list")["evictions"][0], &evicted);
 
     // An override of an origin that is not configured here, for the longest time allowed.
-    let stored: Value = serde_json::from_str(&fixture("edge-1.overrides")).unwrap();
+    let stored: Value = serde_json::from_str(&fixture(release, "edge-1.overrides")).unwrap();
     let mut stored = stored["decisions"].as_array().unwrap().iter();
     let until_ms = &stored.find(|it| it["names"][0] == "elsewhere").unwrap()["until_ms"];
     let end = SystemTime::UNIX_EPOCH + Duration::from_millis(until_ms.as_u64().unwrap());
@@ -110,10 +111,10 @@ fn assert_overrides() {
     assert_eq!(found.map(|it| &it["until_ms"]), expected);
 }
 
-fn assert_history() {
+fn assert_history(release: &str) {
     let output = watchfire(&["events", "--config", "agent.toml", "--json"]);
     let events = json_lines(&String::from_utf8(output.stdout).unwrap());
-    let mut stored = json_lines(&fixture("edge-1.history"));
+    let mut stored = json_lines(&fixture(release, "edge-1.history"));
     stored.retain(|line| line["id"].is_string());
     assert!(
         stored.len() >= 9 && events.len() >= stored.len(),
@@ -124,45 +125,71 @@ fn assert_history() {
     }
 }
 
-/// HAProxy was told to drain this origin before the restart, and must get its weight back.
-fn assert_drain_is_undone() {
-    assert!(query("origin auto drained").is_object());
-    wait_for_verdict("drained", "up");
+fn agent_check_reply(name: &str) -> String {
     let mut stream = TcpStream::connect("127.0.0.1:5777").unwrap();
-    stream.write_all(b"drained\n").unwrap();
+    writeln!(stream, "{name}").unwrap();
     let mut reply = String::new();
     stream.read_to_string(&mut reply).unwrap();
+    reply
+}
+
+/// Starts an agent on the state of `release`, asserts that it finds what every release stores, and
+/// then calls `assert_more`.
+fn assert_state_is_found(release: &str, assert_more: impl FnOnce()) {
+    let fixture_dir = format!("{FIXTURE}/{release}");
+    let copied = Command::new("cp").args(["-r", &fixture_dir, HOME]).status();
+    assert!(copied.unwrap().success());
+    std::env::set_current_dir(HOME).unwrap();
+    fs::write("origins.toml", "this is not TOML\n").unwrap();
+    Origin::on("0.0.0.0:8080", |path| match path {
+        "/origins" => Reply::Status(503),
+        _ => Reply::Status(200),
+    });
+    let events = start_webhook();
+    let former_peer = UdpSocket::bind("127.0.0.1:7947").unwrap();
+    let mut command = Command::new(WATCHFIRE);
+    command.args(["run", "--config", &format!("{HOME}/agent.toml")]);
+    let _agent = Running(command.env_clear().spawn().unwrap());
+
+    assert_origins();
+    assert_overrides(release);
+    assert_history(release);
+    // HAProxy was told to drain this origin before the restart, and must get its weight back.
+    assert!(query("origin auto drained").is_object());
+    wait_for_verdict("drained", "up");
+    let reply = agent_check_reply("drained");
     assert!(reply.contains("100%"), "{reply}");
+    let spooled = json_lines(&fixture(release, "edge-1.webhook/000000000000.jsonl"));
+    assert!(spooled.len() >= 9);
+    for expected in &spooled {
+        assert_includes(&events.recv_timeout(TIMEOUT).unwrap(), expected);
+    }
+    // `gossip.join` lacks this address, so the agent knows it only from its state.
+    former_peer.set_read_timeout(Some(TIMEOUT)).unwrap();
+    former_peer.recv(&mut [0; 2_048]).unwrap();
+    assert_more();
 }
 
 #[test]
-fn everything_in_a_released_state_directory_is_found() {
-    watchfire_testkit::in_sandbox(|| {
-        let copied = Command::new("cp").args(["-r", FIXTURE, HOME]).status();
-        assert!(copied.unwrap().success());
-        std::env::set_current_dir(HOME).unwrap();
-        fs::write("origins.toml", "this is not TOML\n").unwrap();
-        Origin::on("127.0.0.1:8080", |path| match path {
-            "/origins" => Reply::Status(503),
-            _ => Reply::Status(200),
-        });
-        let events = start_webhook();
-        let former_peer = UdpSocket::bind("127.0.0.1:7947").unwrap();
-        let mut command = Command::new(WATCHFIRE);
-        command.args(["run", "--config", &format!("{HOME}/agent.toml")]);
-        let _agent = Running(command.env_clear().spawn().unwrap());
+fn the_state_of_2b82168_is_found() {
+    watchfire_testkit::in_sandbox(|| assert_state_is_found("2b82168", || {}));
+}
 
-        assert_origins();
-        assert_overrides();
-        assert_history();
-        assert_drain_is_undone();
-        let spooled = json_lines(&fixture("edge-1.webhook/000000000000.jsonl"));
-        assert!(spooled.len() >= 9);
-        for expected in &spooled {
-            assert_includes(&events.recv_timeout(TIMEOUT).unwrap(), expected);
-        }
-        // `gossip.join` lacks this address, so the agent knows it only from its state.
-        former_peer.set_read_timeout(Some(TIMEOUT)).unwrap();
-        former_peer.recv(&mut [0; 2_048]).unwrap();
+#[test]
+fn the_state_of_c03d2fea_is_found() {
+    watchfire_testkit::in_sandbox(|| {
+        assert_state_is_found("c03d2fea", || {
+            // Neither HAProxy nor a name server is running.
+            for name in ["followed/one", "each/127.0.0.2:8080"] {
+                wait_for_verdict(name, "up");
+            }
+            // HAProxy was told that this origin is down, so its removal must be reported as `up`.
+            let shop = "origin = [{ name = 'shop', address = '127.0.0.1:8080' }]\n";
+            fs::write("origins.toml", shop).unwrap();
+            query("reload --allow-removals");
+            wait_for_verdict("forced", "not_in_table");
+            let reply = agent_check_reply("forced");
+            assert!(reply.starts_with("up"), "{reply}");
+        });
     });
 }
