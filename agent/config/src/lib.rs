@@ -76,5 +76,5 @@ pub use resolver::ResolverConfig;
 pub use skipped::{Skipped, format_skipped_line as skipped_line};
 pub use source::{ConfigError, ConfigErrors, Source};
 pub use stamp::{FileStamp, ReferencedFiles};
-pub use table::TABLE;
+pub use table::{TABLE, TableConfig};
 pub use toml_value::to_key_value as key_value;

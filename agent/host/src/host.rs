@@ -353,8 +353,7 @@ impl<H: Home> Host<H> {
     /// this several times per [`stale_after_ms`](watchfire_table::WriterOptions::stale_after_ms),
     /// so that readers consider the table fresh.
     pub fn write_heartbeat(&mut self, now_ns: u64) {
-        self.publisher.write_deferred_groups();
-        self.publisher.writer.write_heartbeat(now_ns);
+        self.publisher.write_heartbeat(now_ns);
         self.emit_publisher_effects();
     }
 

@@ -345,9 +345,13 @@ fn format_pop_state(state: PopState) -> String {
 
 fn verify_table(options: &Options) -> Result<(), Failure> {
     let reader = options.open_table()?;
-    let Some(found) = reader.verify() else {
+    let Some(mut found) = reader.verify() else {
         return Err(KEEPS_CHANGING.into());
     };
+    if reader.verify_extension() == watchfire_table::ExtensionState::Damaged {
+        let problem = "the extension is damaged, so readers ignore it; restart the agent";
+        found.problems.push(problem.to_owned());
+    }
     if options.format.json {
         print_json(&json!({
             "live": found.live,

@@ -47,6 +47,9 @@ extern "C" {
 #define WATCHFIRE_FROZEN 4  /* held by the brake or by an operator's freeze */
 #define WATCHFIRE_DEGRADED 8 /* up, but matches a rule for degradation */
 
+/* The reason of an override. A draining origin has it unless it is also Down. */
+#define WATCHFIRE_REASON_OPERATOR 147
+
 /* Results of watchfire_use and watchfire_pool. */
 #define WATCHFIRE_DO_NOT_USE 0
 #define WATCHFIRE_TRY_LAST 1 /* use only if no USE origin can serve the request */
@@ -55,6 +58,13 @@ extern "C" {
 /* Values of when_stale, which selects how a stale table is treated. */
 #define WATCHFIRE_STATIC 0 /* keep using the last verdicts */
 #define WATCHFIRE_OPEN 1   /* use every origin that no override excludes */
+#define WATCHFIRE_LAST_RESORT 2 /* like STATIC, but try Down origins last */
+
+/* Results of watchfire_coverage. */
+#define WATCHFIRE_NO_ORIGIN 0       /* no origin has one of the server's names */
+#define WATCHFIRE_OTHER_ADDRESS 1   /* the origin probes another host */
+#define WATCHFIRE_UNKNOWN_ADDRESS 2 /* it probes a host name or another port */
+#define WATCHFIRE_COVERED 3         /* the verdict applies to the server */
 
 /* States of the POP. Use them for display and metrics, not for routing. */
 #define WATCHFIRE_NORMAL 0
@@ -122,6 +132,7 @@ uint64_t watchfire_hash(const void *name, size_t name_bytes);
  *   busy (concurrent writes)            TRY_LAST
  *   stale table, WATCHFIRE_STATIC       as above, from the last verdicts
  *   stale table, WATCHFIRE_OPEN         USE
+ *   stale table, WATCHFIRE_LAST_RESORT  as above, but Down is TRY_LAST
  *   table is NULL                       USE
  *
  * If watchfire_open fails, pass NULL as the table and retry the open
@@ -170,7 +181,8 @@ int watchfire_pool(const watchfire_table *table, const watchfire_name *names,
  *   address
  *
  * Without a pool, the first two names lack that part and the third is skipped.
- * If origin is set, only origin/address and origin are tried. */
+ * If origin is set, only origin/address and origin are tried. pool/name is
+ * skipped if its checks probe another host, unless it has an override. */
 typedef struct watchfire_server {
     watchfire_name pool;    /* the upstream, backend or cluster */
     watchfire_name name;    /* the server's name in the proxy's configuration */
@@ -185,6 +197,13 @@ typedef struct watchfire_server {
 int watchfire_match(const watchfire_table *table,
                     const watchfire_server *server, uint64_t now_ns, char *name,
                     watchfire_answer *answer);
+
+/* Returns whether the verdict of the origin that server matches by name
+ * describes the server's address: WATCHFIRE_NO_ORIGIN ... WATCHFIRE_COVERED.
+ * With WATCHFIRE_UNKNOWN_ADDRESS, the server still matches the origin, but a
+ * proxy that has its own check of the server should prefer that check. */
+int watchfire_coverage(const watchfire_table *table,
+                       const watchfire_server *server, uint64_t now_ns);
 
 /* The same as watchfire_pool, for servers instead of origin names. A server
  * that matches no origin is used. */

@@ -11,10 +11,12 @@ use std::ops::Deref;
 use watchfire_wire::NodeId;
 use watchfire_wire::limits::NODE_NAME_BYTES;
 
+use crate::address::AddressWord;
 use crate::entry::{Entry, Packed};
+use crate::extension::{Extension, ExtensionState};
 use crate::layout::{
-    self, Geometry, H_ARENA_USED, H_LIVE, H_USED, H_WRITES, OWNER_IDS, OWNER_NAME, OWNER_NAMES,
-    S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
+    self, Geometry, H_ARENA_USED, H_EXTENSION, H_LIVE, H_USED, H_WRITES, OWNER_IDS, OWNER_NAME,
+    OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
 };
 use crate::limits::{INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT};
 use crate::seqlock;
@@ -34,6 +36,8 @@ pub(crate) struct Content<R> {
     used: usize,
     live: usize,
     arena_used: usize,
+    /// Whether the end of the arena is reserved for the extension.
+    has_extension: bool,
 }
 
 /// The reason why a name cannot be inserted into a table file.
@@ -49,6 +53,7 @@ pub(crate) enum InsertError {
 
 impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     /// Creates an empty table in the zeroed `region` by writing the immutable part of the header.
+    /// The arena must have room for the extension.
     pub(crate) fn create_empty(region: R, geometry: Geometry, generation: u64, seed: u64) -> Self {
         for (word, value) in region.iter().zip(geometry.build_header(generation, seed)) {
             word.store(value, Ordering::Relaxed);
@@ -61,6 +66,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             used: 0,
             live: 0,
             arena_used: 0,
+            has_extension: true,
         }
     }
 
@@ -75,6 +81,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             used: 0,
             live: 0,
             arena_used: 0,
+            has_extension: false,
         };
         let view = content.view();
         let (mut used, mut live, mut arena_used) = (0, 0, 0);
@@ -95,7 +102,36 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         content.owners = owners.map(|(index, id)| (id, index)).collect();
         (content.used, content.live, content.arena_used) = (used, live, arena_used);
         content.publish_counts();
+        content.has_extension = arena_used + Extension::words_for(geometry.slots) <= geometry.arena;
+        let view = content.view();
+        if let Some(extension) = content.extension()
+            && (view.verify_extension() != ExtensionState::Valid
+                || view.extension().map(Extension::size_words) != Ok(extension.size_words()))
+        {
+            content.region[H_EXTENSION].store(0, Ordering::Release);
+            extension.clear();
+        }
         content
+    }
+
+    /// Returns the extension that this writer maintains, unless the arena has no room for one.
+    pub(crate) fn extension(&self) -> Option<Extension<'_>> {
+        (self.has_extension).then(|| Extension::at_end_of(&self.region, self.geometry.slots))
+    }
+
+    /// Makes readers use the extension, unless they already do. Call it after each change of the
+    /// writer's identity. Returns the state that readers saw before.
+    pub(crate) fn publish_extension(&self) -> ExtensionState {
+        let Err(state) = self.view().extension() else {
+            return ExtensionState::Valid;
+        };
+        if let Some(extension) = self.extension() {
+            if state == ExtensionState::Damaged {
+                extension.clear();
+            }
+            extension.publish(&self.region);
+        }
+        state
     }
 
     /// Copies the current names in `from`, and their owners, into this file. Removed names are
@@ -109,7 +145,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     ) -> Result<(), u64> {
         let view = from.view();
         let mut name = [0; NAME_BYTES];
-        for slot in view.slots() {
+        for (index, slot) in view.slots().iter().enumerate() {
             if slot[S_HASH].load(Ordering::Relaxed) == 0 {
                 continue;
             }
@@ -122,31 +158,51 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             let owner = self.copy_owner_from(from, packed.owner_index());
             // Each file has its own seed, so the name must be hashed again.
             let hash = self.hash_name(&name[..length]);
-            self.insert(hash, &name[..length], packed.with_owner(owner))
+            let address = from.extension().and_then(|it| it.address(index));
+            self.insert(hash, &name[..length], packed.with_owner(owner), address)
                 .map_err(|_| hash)?;
         }
         Ok(())
     }
 
     /// Stores `entry` for `name`, and allocates a slot if the name has none. `owner` is the owner's
-    /// index in the directory.
+    /// index in the directory. Without an `address`, the name keeps its recorded address.
     pub(crate) fn set(
         &mut self,
         name: &[u8],
         entry: &Entry,
         owner: u16,
+        address: Option<AddressWord>,
     ) -> Result<(), InsertError> {
         let hash = self.hash_name(name);
         let packed = Packed::new(entry, owner);
+        if address.is_some() {
+            self.set_address(name, address);
+        }
         if self.update_existing(hash, name, packed).is_some() {
             return Ok(());
         }
-        self.insert(hash, name, packed)
+        self.insert(hash, name, packed, address)
+    }
+
+    /// Stores the probed address of `name`. Returns `false` if the name has no slot.
+    pub(crate) fn set_address(&self, name: &[u8], address: Option<AddressWord>) -> bool {
+        let view = self.view();
+        let Some(slot) = view.find_slot(self.hash_name(name), name) else {
+            return false;
+        };
+        let extension = self.extension();
+        let has_changed = extension.is_some_and(|it| it.set_address(view.index_of(slot), address));
+        if has_changed && is_live(view.read_value(slot)) {
+            self.record_write();
+        }
+        true
     }
 
     /// Marks `name` as removed. Returns `true` if it was in the table.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let before = self.update_existing(self.hash_name(name), name, Packed::REMOVED);
+        self.set_address(name, None);
         is_live(before)
     }
 
@@ -243,7 +299,13 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     }
 
     /// Allocates a slot for `name`, which must not have one yet, and stores `packed` in it.
-    fn insert(&mut self, hash: u64, name: &[u8], packed: Packed) -> Result<(), InsertError> {
+    fn insert(
+        &mut self,
+        hash: u64,
+        name: &[u8],
+        packed: Packed,
+        address: Option<AddressWord>,
+    ) -> Result<(), InsertError> {
         if self.used == self.geometry.capacity {
             return Err(InsertError::Slots);
         }
@@ -261,7 +323,8 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             free[S_KEY].store(name.len() as u64, Ordering::Relaxed);
         } else {
             let words = name.len().div_ceil(WORD);
-            if arena_used + words > self.geometry.arena {
+            let reserved = self.extension().map_or(0, Extension::size_words);
+            if arena_used + words + reserved > self.geometry.arena {
                 return Err(InsertError::Arena);
             }
             let arena = &self.region[layout::SLOTS + slots.len() * SLOT..];
@@ -271,6 +334,9 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             arena_used += words;
         }
         seqlock::write(&free[S_SEQLOCK..], &packed.0);
+        if let Some(extension) = self.extension() {
+            extension.set_address(view.index_of(free), address);
+        }
         // The hash is stored last, with release ordering. Until then, readers and a later writer
         // treat the slot as free.
         free[S_HASH].store(hash, Ordering::Release);

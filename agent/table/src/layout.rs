@@ -38,6 +38,8 @@ pub(crate) const H_MOVED: usize = 9;
 pub(crate) const H_STALE_AFTER: usize = 10;
 // The state of the POP, as encoded in `pop_state`.
 pub(crate) const H_POP: usize = 11;
+// The location of the extension, as encoded in `extension`.
+pub(crate) const H_EXTENSION: usize = 12;
 // The identity of the writer.
 pub(crate) const H_NODE: usize = 16;
 pub(crate) const H_EPOCH: usize = 17;
@@ -272,6 +274,7 @@ mod tests {
             (H_MOVED, 72),
             (H_STALE_AFTER, 80),
             (H_POP, 88),
+            (H_EXTENSION, 96),
             (H_NODE, 128),
             (H_EPOCH, 136),
             (H_BOOT, 144),

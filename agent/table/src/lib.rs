@@ -42,6 +42,7 @@
 //! | [`answer`] | the lookup result for C, whose functions are in `c/` |
 //! | [`agentcheck`] | HAProxy's agent-check protocol |
 //! | [`layout`] | offsets and sizes in the file |
+//! | `extension`, `address` | the data beside the entries, such as the probed address |
 //! | `seqlock` | lock-free updates with two copies and a sequence counter |
 //! | [`view`], [`verify`] | lookups in mapped memory, and consistency checks |
 //! | `content`, [`writer`] | writes entries, and moves to a larger file |
@@ -62,6 +63,8 @@ pub use deprecated::*;
 
 // Under loom, only the seqlock is built, because loom's atomics cannot live in mapped memory.
 #[cfg(not(loom))]
+mod address;
+#[cfg(not(loom))]
 pub mod agentcheck;
 #[cfg(not(loom))]
 pub mod answer;
@@ -71,6 +74,8 @@ mod content;
 pub mod entry;
 #[cfg(not(loom))]
 pub mod error;
+#[cfg(not(loom))]
+mod extension;
 #[cfg(not(loom))]
 pub mod file;
 #[cfg(not(loom))]
@@ -102,8 +107,10 @@ pub mod writer;
 
 #[cfg(not(loom))]
 pub use self::{
+    address::{AddressMatch, ProbedAddress},
     entry::{Entry, Flags, TableVerdict},
     error::TableError,
+    extension::ExtensionState,
     file::FileHome,
     home::{HeapHome, HeapReader, Home},
     notice::Notice,
@@ -111,7 +118,7 @@ pub use self::{
     reader::{Cursor, Moved, Reader},
     report::{ReportError, Reporter},
     rule::{PoolRule, Usage, WhenStale},
-    server::{OriginName, Server},
+    server::{OriginName, Server, ServerMatch},
     verify::{Stat, Verification},
     view::{Freshness, Lookup, View},
     writer::{Writer, WriterOptions},

@@ -38,6 +38,12 @@ pub enum Notice {
         /// The error that prevented the repair.
         error: TableError,
     },
+    /// The writer found the table's extension damaged and reset it. Record the probed addresses
+    /// again.
+    ExtensionDamaged {
+        /// The path of the table.
+        path: PathBuf,
+    },
 }
 
 impl fmt::Display for Notice {
@@ -60,6 +66,12 @@ impl fmt::Display for Notice {
             Self::Restored { path } => write!(
                 f,
                 "table {} was removed or replaced; recreated it with all entries",
+                path.display()
+            ),
+            Self::ExtensionDamaged { path } => write!(
+                f,
+                "the extension of table {} was damaged, so readers ignored it; rebuilding it; \
+                 check that no other program writes to the file",
                 path.display()
             ),
             Self::NotRestored { error } => write!(

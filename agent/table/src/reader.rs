@@ -19,6 +19,7 @@ use watchfire_wire::NodeId;
 
 use crate::entry::Entry;
 use crate::error::TableError;
+use crate::extension::ExtensionState;
 use crate::file;
 use crate::layout::{self, WORD};
 use crate::limits::{
@@ -272,6 +273,23 @@ impl Reader {
         self.read_consistent(Verification::of)
     }
 
+    /// Returns the state of the table's extension, which records the probed addresses. Without a
+    /// valid extension, servers match origins by name alone.
+    #[must_use]
+    pub fn extension_state(&self) -> ExtensionState {
+        let state = self.read_consistent(|view| view.extension().err());
+        state.map_or(ExtensionState::Absent, |it| {
+            it.unwrap_or(ExtensionState::Valid)
+        })
+    }
+
+    /// Returns the [state of the extension](Self::extension_state) after checking all its contents.
+    #[must_use]
+    pub fn verify_extension(&self) -> ExtensionState {
+        let state = self.read_consistent(|view| view.verify_extension());
+        state.unwrap_or(ExtensionState::Absent)
+    }
+
     /// Performs the fast path, which serves almost every lookup. Returns `None` if the table is
     /// stale or has moved, or if a concurrent write or file switch interfered.
     #[inline(always)]
@@ -303,7 +321,7 @@ impl Reader {
 
     /// Calls `read` on the current file, and repeats the call if the reader switched files
     /// meanwhile. Returns `None` after [`MOVE_TRIES`] attempts.
-    fn read_consistent<T>(&self, mut read: impl FnMut(&View<'_>) -> T) -> Option<T> {
+    pub(crate) fn read_consistent<T>(&self, mut read: impl FnMut(&View<'_>) -> T) -> Option<T> {
         for _ in 0..MOVE_TRIES {
             let Some((view, seen)) = self.current_view() else {
                 continue;

@@ -11,7 +11,14 @@
 //!
 //! If the server has no pool, the first two names lack that part and the third is skipped. If the
 //! operator specifies an origin, only `origin/address` and `origin` are tried.
+//!
+//! `pool/name` is the only name that does not imply the server's address. Its verdict applies only
+//! if the origin's checks probe that address; see [`AddressMatch`].
 
+use std::net::SocketAddr;
+
+use crate::address::AddressMatch;
+use crate::entry::Flags;
 use crate::limits::NAME_BYTES;
 use crate::reader::Reader;
 use crate::rule::{self, PoolRule, Usage};
@@ -30,6 +37,20 @@ pub struct Server<'a> {
     pub address: &'a [u8],
     /// The origin name that the operator specified in place of `pool` and `name`.
     pub origin: &'a [u8],
+    /// The IP address and port at which the proxy's configuration has the server checked.
+    pub check_address: &'a [u8],
+}
+
+/// The origin that a server matches by name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServerMatch {
+    /// The origin's name.
+    pub origin: OriginName,
+    /// The origin's entry.
+    pub lookup: Lookup,
+    /// Whether the entry describes the server's address.
+    pub address: AddressMatch,
 }
 
 impl<'a> Server<'a> {
@@ -41,6 +62,7 @@ impl<'a> Server<'a> {
             name,
             address,
             origin: &[],
+            check_address: &[],
         }
     }
 
@@ -51,14 +73,29 @@ impl<'a> Server<'a> {
         Self { origin, ..self }
     }
 
+    /// Returns a copy of this server that also matches an origin that probes `check_address`.
+    #[must_use]
+    pub const fn with_check_address(self, check_address: &'a [u8]) -> Self {
+        Self {
+            check_address,
+            ..self
+        }
+    }
+
     /// Returns the origin names under which this server is looked up in the table, in order of
     /// precedence.
     pub fn candidate_names(&self) -> impl Iterator<Item = OriginName> {
+        self.candidates().map(|(name, _)| name)
+    }
+
+    /// Returns each candidate name, and whether the name leaves the probed address open.
+    fn candidates(&self) -> impl Iterator<Item = (OriginName, bool)> {
         let Self {
             pool,
             name,
             address,
             origin,
+            ..
         } = *self;
         let (pool, name) = match origin {
             [] => (pool, name),
@@ -74,7 +111,10 @@ impl<'a> Server<'a> {
             (by_address, [address, &[], &[]]),
         ];
         let applicable = candidates.into_iter().filter(|(applies, _)| *applies);
-        applicable.filter_map(|(_, parts)| OriginName::join(parts))
+        applicable.filter_map(move |(_, parts)| {
+            let is_by_name = origin.is_empty() && has_name && parts == [pool, name, &[]];
+            Some((OriginName::join(parts)?, is_by_name))
+        })
     }
 }
 
@@ -110,19 +150,79 @@ impl OriginName {
 }
 
 impl Reader {
-    /// Returns the name and the entry of the origin that `server` matches, if there is one.
+    /// Returns the name and the entry of the origin that `server` matches, unless there is none or
+    /// its checks probe [another host](AddressMatch::Other).
     #[must_use]
     pub fn find_server_origin(
         &self,
         server: &Server<'_>,
         now_ns: u64,
     ) -> Option<(OriginName, Lookup)> {
-        server
-            .candidate_names()
-            .find_map(|name| match self.get(name.as_bytes(), now_ns) {
-                Lookup::NotInTable { .. } => None,
-                found => Some((name, found)),
-            })
+        let found = self.match_server(server, now_ns)?;
+        (found.address != AddressMatch::Other).then_some((found.origin, found.lookup))
+    }
+
+    /// Returns the origin that `server` matches by name, and whether it probes the server's
+    /// address. An origin that probes another host is returned only if no later name matches.
+    #[must_use]
+    pub fn match_server(&self, server: &Server<'_>, now_ns: u64) -> Option<ServerMatch> {
+        let mut of_other_host = None;
+        for (name, is_by_name) in server.candidates() {
+            let Some(mut found) = self.match_name(name, now_ns) else {
+                continue;
+            };
+            if is_by_name {
+                found = self.compare_address(found, server, now_ns);
+            }
+            if found.address != AddressMatch::Other {
+                return Some(found);
+            }
+            of_other_host = Some(found);
+        }
+        of_other_host
+    }
+
+    fn match_name(&self, origin: OriginName, now_ns: u64) -> Option<ServerMatch> {
+        match self.get(origin.as_bytes(), now_ns) {
+            Lookup::NotInTable { .. } => None,
+            lookup => Some(ServerMatch {
+                origin,
+                lookup,
+                address: AddressMatch::Same,
+            }),
+        }
+    }
+
+    /// Compares the address that the origin `found` probes with the addresses of `server`. For an
+    /// origin with `addresses = "each"`, returns the entry of the server's host if there is one.
+    fn compare_address(&self, found: ServerMatch, server: &Server<'_>, now_ns: u64) -> ServerMatch {
+        let name = found.origin.as_bytes();
+        let Some(Some(probed)) = self.read_consistent(|view| view.probed_address(name)) else {
+            return found;
+        };
+        let parse = |text| str::from_utf8(text).ok()?.parse::<SocketAddr>().ok();
+        let addresses = [server.check_address, server.address].map(parse);
+        let addresses = || addresses.into_iter().flatten();
+        let entry_at = |address: SocketAddr| {
+            let at = SocketAddr::new(address.ip(), probed.port().unwrap_or(address.port()));
+            let entry = OriginName::join([name, at.to_string().as_bytes(), &[]])?;
+            let relation = match addresses().any(|it| it == at) {
+                true => AddressMatch::Same,
+                false => AddressMatch::Unknown,
+            };
+            Some((self.match_name(entry, now_ns)?, relation))
+        };
+        let entry = probed
+            .is_per_address()
+            .then(|| addresses().find_map(entry_at));
+        let (found, address) = entry.flatten().unwrap_or_else(|| {
+            let best = addresses().map(|it| probed.compare(it)).max();
+            (found, best.unwrap_or(AddressMatch::Unknown))
+        });
+        match found.lookup.entry() {
+            Some(entry) if entry.flags.contains(Flags::FORCED) => found,
+            _ => ServerMatch { address, ..found },
+        }
     }
 
     /// Decides whether to use each of a pool's `servers`, as [`Reader::pool`] does for names. A

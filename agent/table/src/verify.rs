@@ -2,6 +2,7 @@
 
 use watchfire_wire::NodeId;
 
+use crate::extension::Extension;
 use crate::layout::{
     self, H_ADOPTED, H_ARENA_USED, H_EPOCH, H_LIVE, H_NODE, H_PID, H_RATE, H_USED, H_WRITES,
     OWNER_IDS, OWNER_NAME, OWNER_NAMES, S_HASH, S_NAME, SLOT, WORD,
@@ -169,6 +170,7 @@ impl Stat {
         }
         let owners = (0..OWNERS).filter(|&i| view.load_word(OWNER_IDS + i) != 0);
         let geometry = view.geometry();
+        let extension = view.extension().map_or(0, Extension::size_words);
         Self {
             file_bytes: (geometry.words() * WORD) as u64,
             generation: view.generation(),
@@ -180,7 +182,7 @@ impl Stat {
             probe_length_mean: visits as f64 / f64::from(names.max(1)),
             probe_length_max: longest as u64,
             arena_used_bytes: view.load_word(H_ARENA_USED),
-            arena_bytes: (geometry.arena * WORD) as u64,
+            arena_bytes: ((geometry.arena - extension) * WORD) as u64,
             owners: owners.count() as u64,
             writes: view.load_word(H_WRITES),
             writes_per_s: view.load_word(H_RATE),

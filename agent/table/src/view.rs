@@ -5,7 +5,9 @@
 
 use watchfire_wire::NodeId;
 
-use crate::entry::{Entry, Packed};
+use crate::address::AddressWord;
+use crate::entry::{Entry, Flags, Packed, TableVerdict};
+use crate::extension::{Extension, ExtensionState};
 use crate::layout::{
     self, Geometry, H_GENERATION, H_HEARTBEAT, H_MOVED, H_POP, H_STALE_AFTER, LayoutError,
     OWNER_IDS, OWNER_NAME, OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
@@ -50,6 +52,21 @@ impl Lookup {
             Self::Found { entry, .. } => Some(*entry),
             Self::NotInTable { .. } | Self::Busy { .. } => None,
         }
+    }
+
+    /// Returns this result, but reports an origin that probes found Down as degraded if the table
+    /// is stale. The [routing rule](crate::rule) then tries the origin last, so that an origin that
+    /// has recovered since the agent stopped can still serve when the others fail.
+    #[must_use]
+    pub fn with_stale_down_as_last_resort(mut self) -> Self {
+        if let Self::Found { entry, freshness } = &mut self
+            && !freshness.fresh
+            && entry.verdict == TableVerdict::Down
+            && !entry.flags.contains(Flags::FORCED)
+        {
+            (entry.verdict, entry.flags) = (TableVerdict::Up, entry.flags | Flags::DEGRADED);
+        }
+        self
     }
 
     /// Returns the freshness of the table at the time of the lookup.
@@ -263,6 +280,29 @@ impl<'a> View<'a> {
     #[inline]
     pub(crate) fn load_word(&self, at: usize) -> u64 {
         self.words[at].load(Ordering::Acquire)
+    }
+
+    pub(crate) fn extension(&self) -> Result<Extension<'a>, ExtensionState> {
+        Extension::find(self.words, self.slots.len())
+    }
+
+    pub(crate) fn verify_extension(&self) -> ExtensionState {
+        match self.extension() {
+            Ok(it) if it.has_damaged_address(self.slots.len()) => ExtensionState::Damaged,
+            Ok(_) => ExtensionState::Valid,
+            Err(state) => state,
+        }
+    }
+
+    /// Returns the address that the checks of the origin `name` probe, if the table records it.
+    pub(crate) fn probed_address(&self, name: &[u8]) -> Option<AddressWord> {
+        let slot = self.find_slot(self.hash(name), name)?;
+        self.extension().ok()?.address(self.index_of(slot))
+    }
+
+    /// Returns the index of `slot`, which is one of this table's slots.
+    pub(crate) fn index_of(&self, slot: &[AtomicU64; SLOT]) -> usize {
+        (slot.as_ptr().addr() - self.slots.as_ptr().addr()) / (SLOT * WORD)
     }
 
     /// Returns the arena, which stores the names that are too long for a slot.

@@ -8,9 +8,11 @@ use std::path::Path;
 
 use watchfire_wire::{Actor, NodeId};
 
+use crate::address::{AddressWord, ProbedAddress};
 use crate::content::{Content, InsertError};
 use crate::entry::Entry;
 use crate::error::TableError;
+use crate::extension::{Extension, ExtensionState};
 use crate::file::{self, FileHome};
 use crate::home::Home;
 use crate::layout::{
@@ -123,8 +125,9 @@ impl<H: Home> Writer<H> {
             Err(error) => return Err(error),
         };
         let is_new = adopted.is_none();
+        let is_extension_damaged = adopted.as_ref().is_some_and(|(_, it)| *it);
         let content = match adopted {
-            Some(content) => content,
+            Some((content, _)) => content,
             None => {
                 let seed = home.seed()?;
                 Content::create_empty(home.allocate(wanted.words())?, wanted, 1, seed)
@@ -147,6 +150,7 @@ impl<H: Home> Writer<H> {
         writer
             .header_atomic(H_ADOPTED)
             .store(now_ns, Ordering::Relaxed);
+        writer.content.publish_extension();
         writer.heartbeat(now_ns);
         writer.last_rate_sample.1 = writer.header_atomic(H_WRITES).load(Ordering::Relaxed);
         writer.name_node(options.actor.node, &options.node_name)?;
@@ -156,12 +160,18 @@ impl<H: Home> Writer<H> {
             let path = writer.home.path().to_owned();
             writer.notice = Some(Notice::SetAside { path, aside, what });
         }
+        let found = writer.content.geometry();
         if is_new {
             writer.home.install(writer.content.region())?;
-        } else if former || writer.content.geometry().capacity < wanted.capacity {
-            let found = writer.content.geometry();
-            let larger = found.capacity < wanted.capacity;
-            writer.move_to_new_file(if larger { wanted } else { found })?;
+        } else if former || found.capacity < wanted.capacity {
+            writer.move_to_new_file(writer.geometry_with_room(wanted.capacity, 0)?)?;
+        } else if writer.content.extension().is_none() {
+            // After a failure, the table works without the extension until its next move.
+            let _ = writer.move_to_new_file(found);
+        }
+        if is_extension_damaged {
+            let path = writer.home.path().to_owned();
+            writer.notice = Some(Notice::ExtensionDamaged { path });
         }
         if former {
             let path = writer.home.path().to_owned();
@@ -192,6 +202,7 @@ impl<H: Home> Writer<H> {
         }
         if now_ns.saturating_sub(self.path_checked_ns) >= PATH_LOOK_NS {
             self.path_checked_ns = now_ns;
+            self.repair_extension();
             self.restore_if_missing();
         }
     }
@@ -209,13 +220,43 @@ impl<H: Home> Writer<H> {
     /// Fails if the name is invalid, or if the table needed to grow and could not. The previous
     /// entry is left unchanged.
     pub fn set(&mut self, name: &[u8], entry: &Entry) -> Result<(), TableError> {
+        self.write(name, entry, None)
+    }
+
+    /// Sets the entry like [`set`](Self::set), and records the `address` that it describes. No
+    /// reader sees a new name without its address.
+    ///
+    /// # Errors
+    /// Fails like [`set`](Self::set).
+    pub fn set_with_address(
+        &mut self,
+        name: &[u8],
+        entry: &Entry,
+        address: ProbedAddress,
+    ) -> Result<(), TableError> {
+        self.write(name, entry, Some(AddressWord::new(address)))
+    }
+
+    /// Records the `address` that the entry of `name` describes. Returns `false`, and records
+    /// nothing, if the name is not in the table.
+    pub fn set_address(&mut self, name: &[u8], address: ProbedAddress) -> bool {
+        self.get(name).is_some()
+            && (self.content).set_address(name, Some(AddressWord::new(address)))
+    }
+
+    fn write(
+        &mut self,
+        name: &[u8],
+        entry: &Entry,
+        address: Option<AddressWord>,
+    ) -> Result<(), TableError> {
         if name.is_empty() || name.len() > NAME_BYTES {
             return Err(TableError::BadName { bytes: name.len() });
         }
         for _ in 0..SEED_ATTEMPTS {
             // Look the owner up on each attempt, because a move can change its index.
             let owner = self.get_or_insert_owner(entry.owner)?;
-            match self.content.set(name, entry, owner) {
+            match self.content.set(name, entry, owner, address) {
                 Ok(()) => return Ok(()),
                 // A new file has a new seed, which maps the name to another slot.
                 Err(InsertError::Crowded) => self.move_to_new_file(self.content.geometry())?,
@@ -303,6 +344,17 @@ impl<H: Home> Writer<H> {
         }
     }
 
+    /// Restores the header of the extension if another process has overwritten it, and records a
+    /// notice.
+    fn repair_extension(&mut self) {
+        if self.content.extension().is_some()
+            && self.content.publish_extension() != ExtensionState::Valid
+        {
+            let path = self.home.path().to_owned();
+            self.notice = Some(Notice::ExtensionDamaged { path });
+        }
+    }
+
     /// Recreates the table at its path if the file was removed or replaced, and records a notice.
     fn restore_if_missing(&mut self) {
         let restored = match self.home.stands() {
@@ -349,8 +401,18 @@ impl<H: Home> Writer<H> {
         // If many names were removed, a file of the same capacity is large enough.
         let crowded = self.content.live_count() * 4 >= capacity * 3;
         let capacity = if crowded { capacity * 2 } else { capacity };
+        self.move_to_new_file(self.geometry_with_room(capacity, name_bytes)?)
+    }
+
+    /// Returns a geometry for at least `capacity` names, whose arena has room for the current names
+    /// and one more of `name_bytes` bytes.
+    fn geometry_with_room(
+        &self,
+        capacity: usize,
+        name_bytes: usize,
+    ) -> Result<Geometry, TableError> {
         let arena = 2 * (self.content.live_arena_words() + name_bytes.div_ceil(layout::WORD));
-        self.move_to_new_file(geometry_for(capacity, arena)?)
+        geometry_for(capacity.max(self.content.geometry().capacity), arena)
     }
 
     /// Copies the current names and their owners to a new file with the given `geometry`, and
@@ -359,6 +421,10 @@ impl<H: Home> Writer<H> {
     /// If the writer crashes before the rename, the old file stays in place. If it crashes after
     /// the rename, the old file becomes stale, and readers then find the new file at the path.
     fn move_to_new_file(&mut self, geometry: Geometry) -> Result<(), TableError> {
+        let geometry = match self.content.extension() {
+            Some(_) => geometry,
+            None => geometry_for(geometry.capacity, geometry.arena)?,
+        };
         let generation = self.view().generation() + 1;
         let mut next = self.copy_to_new_file(geometry, generation)?;
         for at in [H_HEARTBEAT, H_POP, H_WRITES, H_RATE, H_ADOPTED] {
@@ -372,6 +438,7 @@ impl<H: Home> Writer<H> {
 
         let old = std::mem::replace(&mut self.content, next);
         self.write_identity();
+        self.content.publish_extension();
         if let Err(error) = self.home.install(self.content.region()) {
             self.content = old;
             return Err(error);
@@ -402,16 +469,20 @@ impl<H: Home> Writer<H> {
     }
 }
 
-/// Returns the geometry for `capacity` names, or an error if the table would be too large.
+/// Returns the geometry for `capacity` names, `arena_words` of long names and the extension, or an
+/// error if the table would be too large.
 fn geometry_for(capacity: usize, arena_words: usize) -> Result<Geometry, TableError> {
-    Geometry::for_names(capacity, arena_words).ok_or(TableError::TooManyNames { wanted: capacity })
+    Geometry::for_names(capacity, arena_words)
+        .and_then(|it| Geometry::for_names(capacity, it.arena + Extension::words_for(it.slots)))
+        .ok_or(TableError::TooManyNames { wanted: capacity })
 }
 
 /// Verifies and adopts the table that an earlier writer left in `region`. Fails if it is damaged.
+/// Also returns whether its extension was damaged.
 fn verify_and_adopt<R: std::ops::Deref<Target = [AtomicU64]>>(
     path: &Path,
     region: R,
-) -> Result<Content<R>, TableError> {
+) -> Result<(Content<R>, bool), TableError> {
     let view = View::new_current_or_previous(&region)
         .map_err(|e| TableError::from_layout_error(path, e))?;
     if let Some(what) = Verification::of(&view).problems.into_iter().next() {
@@ -421,8 +492,9 @@ fn verify_and_adopt<R: std::ops::Deref<Target = [AtomicU64]>>(
         });
     }
     let (geometry, seed) = (view.geometry(), view.seed());
+    let is_extension_damaged = view.verify_extension() == ExtensionState::Damaged;
     region[H_MOVED].store(0, Ordering::Relaxed);
-    Ok(Content::adopt(region, geometry, seed))
+    Ok((Content::adopt(region, geometry, seed), is_extension_damaged))
 }
 
 /// Returns the writer's process ID from the header of the table at `path`, if it can be read.

@@ -84,4 +84,6 @@ fn a_table_of_the_last_release_is_read_and_adopted() {
     let mut writer = Writer::open(&path, &writer_options(16), 1).expect("this build takes it over");
     holds_all(&Reader::open(&path).expect("it is a table still"));
     writer.set(b"new", &numbered_entry(1)).expect("it fits");
+    let state = Reader::open(&path).expect("a table").verify_extension();
+    assert_eq!(state, watchfire_table::ExtensionState::Valid);
 }

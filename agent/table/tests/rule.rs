@@ -24,6 +24,28 @@ fn parse_usage(word: &str) -> Usage {
 }
 
 #[test]
+fn only_a_measured_down_in_a_stale_table_is_a_last_resort() {
+    let folder = tmpfs_dir();
+    let path = folder.path().join("table");
+    write_rule_table(&path);
+    let reader = Reader::open(&path).expect("a table");
+    for (name, now_ns, expected) in [
+        ("down", common::RULE_STALE_NS, Usage::TryLast),
+        ("down", common::RULE_FRESH_NS, Usage::DoNotUse),
+        ("forced-down", common::RULE_STALE_NS, Usage::DoNotUse),
+        ("up", common::RULE_STALE_NS, Usage::Use),
+    ] {
+        let found = reader.get(name.as_bytes(), now_ns);
+        let found = found.with_stale_down_as_last_resort();
+        assert_eq!(
+            rule::usage(Some(&found), WhenStale::Static),
+            expected,
+            "{name}"
+        );
+    }
+}
+
+#[test]
 fn the_routing_rule_passes_every_shared_case() {
     let folder = tmpfs_dir();
     let path = folder.path().join("table");

@@ -177,6 +177,7 @@ impl OriginSet {
             refused: self.origins.refused.clone(),
             references: self.origins.references.clone(),
             alternates: self.origins.alternates.clone(),
+            followed_pools: Arc::clone(&self.origins.followed_pools),
             ..build_origins(&all)
         };
         origins.checks.extend(self.origins.checks.clone());
@@ -274,6 +275,8 @@ pub fn merge(
         return Err(conflict);
     }
     set.origins = build_origins(&all);
+    let pools = files.iter().filter_map(|file| file.pools()).flatten();
+    set.origins.followed_pools = Arc::new(pools.cloned().collect());
     let places = |name: &Arc<str>| {
         let (file, entry) = places[&**name];
         (files[file].path.clone(), entry.line)

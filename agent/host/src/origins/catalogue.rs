@@ -8,6 +8,7 @@ use std::sync::Arc;
 use watchfire_core::compact::Interner;
 use watchfire_core::io::{Carried, CheckMeta, Published};
 use watchfire_probe_core::check::{CheckPacker, CheckSpec, PackedCheck};
+use watchfire_table::ProbedAddress;
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
 use super::change::{OriginChange, Refusal};
@@ -15,6 +16,7 @@ use super::check_record::CheckRecord;
 use super::combine::{CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts};
 use super::expansion::Expansion;
 use super::group;
+use super::per_address::split_entry_name;
 use super::records::Records;
 
 /// The configured origins and their checks, indexed by origin name and by check ID.
@@ -26,6 +28,7 @@ pub struct Catalogue {
     /// The last reported verdict of each origin that has several checks.
     reported_verdicts: BTreeMap<Arc<str>, Verdict>,
     references: BTreeSet<CheckId>,
+    followed_pools: Arc<BTreeSet<String>>,
     expansion: Expansion,
     /// Maps the name of each origin that belongs to a [`group`] to the name of that group.
     groups: BTreeMap<Arc<str>, Arc<str>>,
@@ -154,6 +157,38 @@ impl Catalogue {
     #[must_use]
     pub fn origin_of_entry(&self, name: &str) -> Option<&Arc<str>> {
         self.expansion.origin_of_entry(name)
+    }
+
+    /// Returns the address that the verdict of the origin `name` describes.
+    pub(crate) fn probed_address(&self, name: &str) -> ProbedAddress {
+        if self.templates_of(name).is_some() {
+            let entries = self.address_entries_of(name);
+            let ports = entries.filter_map(|it| Some(split_entry_name(it)?.1.port()));
+            let port = only_value(ports).filter(|port| *port != 0);
+            return ProbedAddress::PerAddress { port };
+        }
+        let ids = self.checks_of(name).map_or(&[][..], OriginChecks::ids);
+        let targets = ids.iter().map(|id| {
+            let spec = self.records.get(*id)?.spec();
+            spec.template().name.is_none().then(|| spec.target())
+        });
+        let Some(Some(ip)) = only_value(targets.clone().map(|it| Some(it?.ip()))) else {
+            return ProbedAddress::Unknown;
+        };
+        let port = only_value(targets.flatten().map(|it| it.port()));
+        let port = port.filter(|port| *port != 0 && !self.is_followed(name));
+        ProbedAddress::Fixed { ip, port }
+    }
+
+    /// Returns whether the origin `name` was generated from a proxy's own list of servers. If its
+    /// port differs from the server's, the operator has chosen that port.
+    fn is_followed(&self, name: &str) -> bool {
+        let pool = name.split_once('/');
+        pool.is_some_and(|(pool, _)| self.followed_pools.contains(pool))
+    }
+
+    pub(crate) fn set_followed_pools(&mut self, pools: &Arc<BTreeSet<String>>) {
+        self.followed_pools = Arc::clone(pools);
     }
 
     /// Returns the origin whose override also applies to `name`. For a per-address entry, this is
@@ -375,6 +410,12 @@ impl Catalogue {
         let before = std::mem::replace(reported, verdict);
         (before != verdict).then_some(before)
     }
+}
+
+/// Returns the value of all `values`, or `None` if they differ or there is none.
+fn only_value<T: PartialEq>(mut values: impl Iterator<Item = T>) -> Option<T> {
+    let first = values.next()?;
+    values.all(|it| it == first).then_some(first)
 }
 
 /// Builds the metadata that the POP core needs about the check `spec`.

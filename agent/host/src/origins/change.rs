@@ -30,6 +30,8 @@ pub struct Origins {
     /// reported Down. For a check with `addresses = "each"` (a [template](crate::per_address)),
     /// these are all the addresses to probe.
     pub alternates: BTreeMap<CheckId, Arc<[SocketAddr]>>,
+    /// The backends and clusters whose origins were generated from a proxy's list of servers.
+    pub followed_pools: Arc<BTreeSet<String>>,
 }
 
 /// The reason why this agent does not probe a check. Other members treat the agent as if it did not
@@ -91,6 +93,8 @@ pub struct OriginChange {
     /// The checks whose tenant is new or changed. A check that is already being probed keeps its
     /// previous tenant until probing restarts.
     pub tenants: Vec<(CheckId, Arc<str>)>,
+    /// The complete set of [followed pools](Origins::followed_pools), if it has changed.
+    pub followed_pools: Option<Arc<BTreeSet<String>>>,
     /// Whether this is one step of a larger change, and further steps follow. Other members are
     /// notified of the new configuration only after the last step.
     pub more: bool,
@@ -135,6 +139,8 @@ impl OriginChange {
                 .collect(),
             references: new.references.clone(),
             tenants: changed_entries(&old.tenants, &new.tenants),
+            followed_pools: (old.followed_pools != new.followed_pools)
+                .then(|| Arc::clone(&new.followed_pools)),
         }
     }
 
@@ -207,6 +213,10 @@ impl OriginChange {
             let at = at.unwrap_or_else(|| steps.reserve_step(1));
             steps.steps[at].checks_removed.push(id);
         }
+        if self.followed_pools.is_some() {
+            steps.reserve_step(0);
+            steps.steps[0].followed_pools = self.followed_pools;
+        }
         if let Some((_, earlier)) = steps.steps.split_last_mut() {
             for step in earlier {
                 step.more = true;
@@ -225,6 +235,7 @@ impl OriginChange {
             && self.retargeted.is_empty()
             && self.alternates.is_empty()
             && self.tenants.is_empty()
+            && self.followed_pools.is_none()
             && !self.first
     }
 }

@@ -77,6 +77,9 @@ impl<H: Home> Publisher<H> {
             self.catalogue.set_tenant(*id, tenant);
         }
         self.catalogue.set_references(&change.references);
+        if let Some(pools) = &change.followed_pools {
+            self.catalogue.set_followed_pools(pools);
+        }
         for (id, refusal) in &change.refused {
             self.set_refusal(*id, Some(refusal.clone()), wall_ms);
         }
@@ -182,8 +185,18 @@ impl<H: Home> Publisher<H> {
         }
     }
 
+    /// Writes the table's heartbeat, and the updates that waited for it.
+    pub(crate) fn write_heartbeat(&mut self, now_ns: u64) {
+        self.write_deferred_groups();
+        if self.writer.write_heartbeat(now_ns) {
+            for name in self.catalogue.origin_names() {
+                (self.writer).set_probed_address(name, self.catalogue.probed_address(name));
+            }
+        }
+    }
+
     /// Writes the verdicts of the large origin groups that have changed since the previous call.
-    pub(crate) fn write_deferred_groups(&mut self) {
+    fn write_deferred_groups(&mut self) {
         while let Some((name, wall_ms)) = self.deferred.pop_first() {
             self.write_combined_verdict(&name, wall_ms);
         }
@@ -366,6 +379,7 @@ impl<H: Home> Publisher<H> {
         };
         let carried = carried.or_else(|| self.writer.entry_to_carry(name));
         self.catalogue.set_origin_checks(name, checks);
+        (self.writer).set_probed_address(name, self.catalogue.probed_address(name));
         let record = match checks {
             OriginChecks::One(id) => self.catalogue.check_record(*id),
             OriginChecks::Several(_) => None,

@@ -1,10 +1,13 @@
 //! Writes measured entries to the verdict table, applying overrides and retrying failed writes.
 
 use core::fmt;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use watchfire_core::overrides::Decision;
-use watchfire_table::{Entry, Flags, Home, TableVerdict, Writer};
+use watchfire_table::{
+    Entry, Flags, Home, Notice, ProbedAddress, TableError, TableVerdict, Writer,
+};
 use watchfire_wire::{NodeId, Unmeasured};
 
 use super::overrides::{ActiveOverrides, EntryUpdate};
@@ -19,6 +22,8 @@ pub(crate) struct TableWriter<H: Home> {
     overrides: ActiveOverrides,
     conditions: PopConditions,
     retry_queue: WriteRetryQueue,
+    /// The probed addresses of the origins that are not in the table yet.
+    pending_addresses: BTreeMap<Box<[u8]>, ProbedAddress>,
     /// The number of table writes that have failed.
     pub(crate) failed: u64,
     problems: Vec<TableProblem>,
@@ -39,6 +44,7 @@ impl<H: Home> TableWriter<H> {
             overrides: ActiveOverrides::default(),
             conditions: PopConditions::default(),
             retry_queue: WriteRetryQueue::default(),
+            pending_addresses: BTreeMap::new(),
             failed: 0,
             problems: Vec::new(),
         }
@@ -53,6 +59,14 @@ impl<H: Home> TableWriter<H> {
                 .apply_to_entry(name, measured, self.table.get(name.as_bytes()))
         {
             self.write_entry(name, &entry);
+        }
+    }
+
+    /// Records the `address` that the checks of the origin `name` probe. A new origin receives it
+    /// together with its first entry.
+    pub(crate) fn set_probed_address(&mut self, name: &str, address: ProbedAddress) {
+        if !self.table.set_address(name.as_bytes(), address) {
+            (self.pending_addresses).insert(name.as_bytes().into(), address);
         }
     }
 
@@ -106,6 +120,7 @@ impl<H: Home> TableWriter<H> {
     pub(crate) fn remove_origin(&mut self, name: &str) {
         self.overrides.forget_origin(name);
         self.retry_queue.remove(name);
+        self.pending_addresses.remove(name.as_bytes());
         self.table.remove(name.as_bytes());
     }
 
@@ -151,15 +166,17 @@ impl<H: Home> TableWriter<H> {
     }
 
     /// Updates the table's [heartbeat](Writer::heartbeat), retries failed writes and collects the
-    /// table's notice, if any.
-    pub(crate) fn write_heartbeat(&mut self, now_ns: u64) {
+    /// table's notice, if any. Returns `true` if the table has lost its probed addresses.
+    pub(crate) fn write_heartbeat(&mut self, now_ns: u64) -> bool {
         self.table.heartbeat(now_ns);
-        let table = &mut self.table;
-        self.retry_queue
-            .retry_writes(now_ns, |name, entry| table.set(name, entry).is_ok());
-        if let Some(notice) = self.table.take_notice() {
-            self.problems.push(TableProblem::Table(notice));
-        }
+        let (table, addresses) = (&mut self.table, &mut self.pending_addresses);
+        self.retry_queue.retry_writes(now_ns, |name, entry| {
+            write_with_address(table, addresses, name, entry).is_ok()
+        });
+        let notice = self.table.take_notice();
+        let has_lost_addresses = matches!(notice, Some(Notice::ExtensionDamaged { .. }));
+        self.problems.extend(notice.map(TableProblem::Table));
+        has_lost_addresses
     }
 
     /// Stores the `name` of the member `id` in the table, so that readers can print the name
@@ -177,7 +194,8 @@ impl<H: Home> TableWriter<H> {
     }
 
     fn write_entry(&mut self, name: &Arc<str>, entry: &Entry) {
-        match self.table.set(name.as_bytes(), entry) {
+        let addresses = &mut self.pending_addresses;
+        match write_with_address(&mut self.table, addresses, name.as_bytes(), entry) {
             Ok(()) => self.retry_queue.remove(name),
             Err(error) => {
                 self.failed += 1;
@@ -188,4 +206,19 @@ impl<H: Home> TableWriter<H> {
             }
         }
     }
+}
+
+/// Writes `entry` to `table`, together with the origin's address if that is in `pending`.
+fn write_with_address<H: Home>(
+    table: &mut Writer<H>,
+    pending: &mut BTreeMap<Box<[u8]>, ProbedAddress>,
+    name: &[u8],
+    entry: &Entry,
+) -> Result<(), TableError> {
+    let Some(address) = pending.get(name) else {
+        return table.set(name, entry);
+    };
+    table.set_with_address(name, entry, *address)?;
+    pending.remove(name);
+    Ok(())
 }

@@ -18,7 +18,9 @@ use nix::errno::Errno;
 use watchfire_table::answer::Answer;
 use watchfire_table::layout::hash_name;
 use watchfire_table::limits::NAME_BYTES;
-use watchfire_table::{Cursor, Lookup, Moved, PoolRule, Reader, Server, Usage, WhenStale, rule};
+use watchfire_table::{
+    AddressMatch, Cursor, Lookup, Moved, PoolRule, Reader, Server, Usage, WhenStale, rule,
+};
 use watchfire_wire::NodeId;
 use watchfire_wire::limits::NODE_NAME_BYTES;
 
@@ -141,7 +143,8 @@ pub unsafe extern "C" fn watchfire_use(
     // SAFETY: The caller guarantees that `table` is open or null.
     let table = unsafe { table.as_ref() };
     let found = table.map(|table| table.get(name, now_ns));
-    let usage = rule::usage(found.as_ref(), when_stale_from_c(when_stale));
+    let routed = found.map(|it| demote_if_chosen(it, when_stale));
+    let usage = rule::usage(routed.as_ref(), when_stale_from_c(when_stale));
     // SAFETY: The caller guarantees that `answer` is writable or null.
     unsafe { write_answer(found.map_or(NO_TABLE, Answer::from), answer) };
     c_int::from(usage as u8)
@@ -201,6 +204,28 @@ pub unsafe extern "C" fn watchfire_match(
     origin.len() as c_int
 }
 
+/// Returns whether the origin that a proxy's server matches probes the server's address.
+///
+/// # Safety
+/// `table` must be open or null, and `server` must point to valid names.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_coverage(
+    table: *const Reader,
+    server: *const ServerNames,
+    now_ns: u64,
+) -> c_int {
+    // SAFETY: The caller guarantees that `table` is open or null, and that `server` and its names
+    // are valid for the duration of this call.
+    let (table, server) = unsafe { (table.as_ref(), (*server).as_server()) };
+    let found = table.and_then(|table| table.match_server(&server, now_ns));
+    match found.map(|it| it.address) {
+        None => 0,
+        Some(AddressMatch::Other) => 1,
+        Some(AddressMatch::Unknown) => 2,
+        Some(_) => 3,
+    }
+}
+
 /// Decides whether to use each server of a pool.
 ///
 /// # Safety
@@ -244,9 +269,11 @@ unsafe fn apply_pool_rule(
     let (table, pool_rule, usages) = unsafe {
         usages.write_bytes(0, count);
         let usages = slice::from_raw_parts_mut(usages.cast::<Usage>(), count);
-        (table.as_ref(), (*pool_rule).to_pool_rule(), usages)
+        (table.as_ref(), *pool_rule, usages)
     };
-    c_int::from(rule::pool(&pool_rule, |at| lookup_at(table?, at), usages))
+    let when_stale = pool_rule.when_stale.into();
+    let lookup = |at| Some(demote_if_chosen(lookup_at(table?, at)?, when_stale));
+    c_int::from(rule::pool(&pool_rule.to_pool_rule(), lookup, usages))
 }
 
 /// Returns a value that changes whenever the result of a lookup may have changed.
@@ -441,6 +468,15 @@ const fn when_stale_from_c(number: c_int) -> WhenStale {
         WhenStale::Open
     } else {
         WhenStale::Static
+    }
+}
+
+/// Applies the C policy `WATCHFIRE_LAST_RESORT` to `found`, if `when_stale` selects it.
+fn demote_if_chosen(found: Lookup, when_stale: c_int) -> Lookup {
+    const LAST_RESORT: c_int = 2;
+    match when_stale {
+        LAST_RESORT => found.with_stale_down_as_last_resort(),
+        _ => found,
     }
 }
 

@@ -52,6 +52,14 @@ impl PackedCheck {
         &self.template
     }
 
+    /// Returns the check's target, without unpacking the check.
+    #[must_use]
+    pub fn target(&self) -> SocketAddr {
+        let input = &mut &*self.difference;
+        let own = read_array(input).and_then(|[flags]| read_target(flags, input));
+        own.flatten().unwrap_or(self.template.target)
+    }
+
     /// Returns the encoded values in which this check differs from its template, for
     /// [`CheckSpec::with_difference`]. The encoding may change in any version, so it must not be
     /// persisted.
@@ -267,24 +275,31 @@ fn encode_difference(template: &CheckDraft, draft: &CheckDraft) -> Box<[u8]> {
     }
 }
 
+/// Reads the target from `input`, if `flags` lists one. Returns `None` if `input` is malformed.
+fn read_target(flags: u8, input: &mut &[u8]) -> Option<Option<SocketAddr>> {
+    let mut target = None;
+    if flags & TARGET_V4 != 0 {
+        let ip: [u8; 4] = read_array(input)?;
+        target = Some((ip, u16::from_le_bytes(read_array(input)?)).into());
+    }
+    if flags & TARGET_V6 != 0 {
+        let ip: [u8; 16] = read_array(input)?;
+        target = Some(SocketAddr::V6(SocketAddrV6::new(
+            ip.into(),
+            u16::from_le_bytes(read_array(input)?),
+            u32::from_le_bytes(read_array(input)?),
+            u32::from_le_bytes(read_array(input)?),
+        )));
+    }
+    Some(target)
+}
+
 /// Reverses [`encode_difference`]. Returns `None` if `input` is malformed.
 fn apply_difference(template: &CheckDraft, mut input: &[u8]) -> Option<CheckDraft> {
     let input = &mut input;
     let [flags] = read_array(input)?;
     let mut draft = template.clone();
-    if flags & TARGET_V4 != 0 {
-        let ip: [u8; 4] = read_array(input)?;
-        draft.target = (ip, u16::from_le_bytes(read_array(input)?)).into();
-    }
-    if flags & TARGET_V6 != 0 {
-        let ip: [u8; 16] = read_array(input)?;
-        draft.target = SocketAddr::V6(SocketAddrV6::new(
-            ip.into(),
-            u16::from_le_bytes(read_array(input)?),
-            u32::from_le_bytes(read_array(input)?),
-            u32::from_le_bytes(read_array(input)?),
-        ));
-    }
+    draft.target = read_target(flags, input)?.unwrap_or(draft.target);
     if flags & NAME != 0 {
         let name = HostName::from_key(&read_text(input, "")?)?;
         draft.name = Some(name.with_trust(flags & NAME_IS_TRUSTED != 0));

@@ -237,6 +237,6 @@ fn a_large_group_is_recomputed_once_for_many_changes() {
     }
     let shown = |it: &Publisher<HeapHome>| it.writer.table_entry("shop").unwrap().verdict;
     assert_eq!(shown(&publisher), TableVerdict::Unknown);
-    publisher.write_deferred_groups();
+    publisher.write_heartbeat(1);
     assert_eq!(shown(&publisher), TableVerdict::Down);
 }

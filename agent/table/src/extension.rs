@@ -1,0 +1,105 @@
+//! The table's extension, which holds the data that the slots of layout 2 have no room for.
+//!
+//! The extension occupies the end of the arena, which older readers never access. An older agent
+//! can adopt the table without knowing about the extension. The extension therefore names the
+//! adoption that maintains it, and readers ignore it after any other adoption.
+
+use crate::address::AddressWord;
+use crate::layout::{self, H_ADOPTED, H_BOOT, H_EXTENSION, SLOT};
+use crate::sync::{AtomicU64, Ordering};
+
+const MAGIC: u64 = u64::from_le_bytes(*b"WFEXTEND");
+
+// Word offsets within the extension. A later version appends its sections, and uses the rest of the
+// extension's header.
+const E_MAGIC: usize = 0;
+const E_WORDS: usize = 1;
+/// One [`AddressWord`] per slot.
+const E_ADDRESSES: usize = 16;
+
+/// The state of a table's extension.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ExtensionState {
+    /// The table's agent maintains the extension.
+    Valid,
+    /// The table's agent is older than the extension, or had no room for it.
+    Absent,
+    /// The extension is invalid, so readers ignore it.
+    Damaged,
+}
+
+/// The memory of a valid extension.
+#[derive(Clone, Copy)]
+pub(crate) struct Extension<'a>(&'a [AtomicU64]);
+
+impl<'a> Extension<'a> {
+    /// Returns the size of the extension of a table with `slots` slots, in words.
+    pub(crate) const fn words_for(slots: usize) -> usize {
+        E_ADDRESSES + slots
+    }
+
+    /// Returns the extension of the table `file`, which has `slots` slots, or why it has none.
+    pub(crate) fn find(file: &'a [AtomicU64], slots: usize) -> Result<Self, ExtensionState> {
+        let locator = file[H_EXTENSION].load(Ordering::Acquire);
+        if locator == 0 || locator >> 32 != adoption_tag(file) {
+            return Err(ExtensionState::Absent);
+        }
+        let start = locator as u32 as usize;
+        let is_valid = |words: &&[AtomicU64]| {
+            start >= layout::SLOTS + slots * SLOT
+                && words.len() >= Self::words_for(slots)
+                && words[E_MAGIC].load(Ordering::Relaxed) == MAGIC
+                && words[E_WORDS].load(Ordering::Relaxed) == words.len() as u64
+        };
+        let words = file.get(start..).filter(is_valid);
+        words.map(Self).ok_or(ExtensionState::Damaged)
+    }
+
+    /// Returns the last words of `file` as its extension, whatever they contain.
+    pub(crate) fn at_end_of(file: &'a [AtomicU64], slots: usize) -> Self {
+        Self(&file[file.len() - Self::words_for(slots)..])
+    }
+
+    pub(crate) const fn size_words(self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn clear(self) {
+        for word in self.0 {
+            word.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Makes readers of `file` use this extension until the next adoption.
+    pub(crate) fn publish(self, file: &[AtomicU64]) {
+        self.0[E_MAGIC].store(MAGIC, Ordering::Relaxed);
+        self.0[E_WORDS].store(self.0.len() as u64, Ordering::Relaxed);
+        let start = (file.len() - self.0.len()) as u64;
+        file[H_EXTENSION].store(adoption_tag(file) << 32 | start, Ordering::Release);
+    }
+
+    /// Returns the probed address of the name in `slot`, if a valid one is recorded.
+    pub(crate) fn address(self, slot: usize) -> Option<AddressWord> {
+        AddressWord::from_stored(self.0[E_ADDRESSES + slot].load(Ordering::Relaxed))
+    }
+
+    /// Stores the probed address of the name in `slot`. Returns `true` if it has changed.
+    pub(crate) fn set_address(self, slot: usize, address: Option<AddressWord>) -> bool {
+        let word = address.map_or(0, AddressWord::to_stored);
+        self.0[E_ADDRESSES + slot].swap(word, Ordering::Relaxed) != word
+    }
+
+    /// Returns `true` if the address of one of the `slots` slots fails its checksum.
+    pub(crate) fn has_damaged_address(self, slots: usize) -> bool {
+        let words = self.0[E_ADDRESSES..][..slots].iter();
+        let mut words = words.map(|word| word.load(Ordering::Relaxed));
+        words.any(|word| word != 0 && AddressWord::from_stored(word).is_none())
+    }
+}
+
+/// Returns 32 bits that differ between two adoptions of the table `file`.
+fn adoption_tag(file: &[AtomicU64]) -> u64 {
+    let words = [H_ADOPTED, H_BOOT].map(|at| file[at].load(Ordering::Relaxed).to_le_bytes());
+    layout::hash_name(0, words.as_flattened()) >> 32
+}
