@@ -370,3 +370,13 @@ pub(crate) const REPORT_LOG_BYTES: usize = 256;
 /// Maximum time that `watchfire origin report` waits for space in the reports socket's queue. At
 /// the timeout, the command fails.
 pub(crate) const REPORT_SEND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time without a heartbeat after which the agent reports a `watchfire sync` process as silent.
+pub(crate) const SYNC_SILENCE: Duration = Duration::from_secs(10);
+
+/// Time without a heartbeat after which the agent forgets a `watchfire sync` process.
+pub(crate) const SYNC_MEMORY: Duration = Duration::from_secs(24 * 3600);
+
+/// Maximum number of `watchfire sync` processes that the agent monitors. At the limit, the process
+/// with the oldest heartbeat is forgotten.
+pub(crate) const SYNC_PROCESSES: usize = 32;

@@ -22,6 +22,8 @@ mod metrics;
 mod reports;
 mod sources;
 mod state;
+mod sync_monitor;
+mod unix_socket;
 mod version;
 
 use std::process::ExitCode;

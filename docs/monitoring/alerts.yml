@@ -57,6 +57,12 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "The agent at {{ $labels.instance }} has stopped updating its verdict table, so local proxies may use outdated verdicts."
+      - alert: WatchfireSyncFailing
+        expr: watchfire_sync_working == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "The sync process at {{ $labels.instance }} no longer applies verdicts to the HAProxy at {{ $labels.socket }}."
       - alert: WatchfireProberUnhealthy
         expr: max by (pop, instance, cause) (watchfire_prober_unhealthy) == 1
         for: 2m

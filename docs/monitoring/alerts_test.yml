@@ -49,6 +49,7 @@ tests:
       - { eval_time: 15m, alertname: WatchfireProbedTwice, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireMembersMissing, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireTableStale, exp_alerts: [] }
+      - { eval_time: 15m, alertname: WatchfireSyncFailing, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireProberUnhealthy, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireProbesLate, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireIntervalsStretched, exp_alerts: [] }
@@ -153,6 +154,17 @@ tests:
         exp_alerts:
           - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "page"}
             exp_annotations: { summary: "The agent at a:9946 has stopped updating its verdict table, so local proxies may use outdated verdicts." }
+  - name: WatchfireSyncFailing
+    interval: 1m
+    input_series:
+      - series: 'watchfire_sync_working{instance="a:9946",job="watchfire",pop="ams",socket="/run/admin.sock"}'
+        values: "0x30"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: WatchfireSyncFailing
+        exp_alerts:
+          - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "page", "socket": "/run/admin.sock"}
+            exp_annotations: { summary: "The sync process at a:9946 no longer applies verdicts to the HAProxy at /run/admin.sock." }
   - name: WatchfireProberUnhealthy
     interval: 1m
     input_series:

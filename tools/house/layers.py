@@ -43,8 +43,8 @@ MODULES = {
         "deprecated",
     ],
     "agent/src/": [
-        "clock gossip_port limits version",
-        "credentials http_client state",
+        "clock gossip_port limits unix_socket version",
+        "credentials http_client state sync_monitor",
         "demo dns history",
         "gossip",
         "reports sources",

@@ -15,7 +15,7 @@ from pop import Pop
 from sandbox import (
     INCLUDE_DIR,
     LIBRARY_DIR,
-    REPOSITORY,
+    SOURCE_DIR,
     TIMEOUT_S,
     is_listening,
     need,
@@ -41,7 +41,7 @@ def build(target: str = "libwatchfire.so") -> Path:
     library = LIBRARY_DIR.resolve() / "libwatchfire_table.so"
     (out / "libwatchfire_table.so.0").symlink_to(library)
     flags = [f"WATCHFIRE_CFLAGS=-I{INCLUDE_DIR}", f"WATCHFIRE_LIBS={library} -Wl,-rpath,{out}"]
-    source = REPOSITORY / "agent/proxies/envoy"
+    source = SOURCE_DIR / "agent/proxies/envoy"
     subprocess.run(["make", "-s", "-C", str(source), f"OUT={out}", *flags, out / target], check=True)
     return out / target
 
@@ -51,9 +51,9 @@ def socket_address(address: str) -> Json:
     return {"socket_address": {"address": host.strip("[]"), "port_value": int(port)}}
 
 
-def assignment(addresses: Sequence[str]) -> Json:
+def assignment(addresses: Sequence[str], name: str = "shop") -> Json:
     endpoints = [{"endpoint": {"address": socket_address(it)}} for it in addresses]
-    return {"cluster_name": "shop", "endpoints": [{"lb_endpoints": endpoints}]}
+    return {"cluster_name": name, "endpoints": [{"lb_endpoints": endpoints}]}
 
 
 def cluster(settings: object) -> Json:
@@ -81,8 +81,9 @@ def cluster(settings: object) -> Json:
     }
 
 
-def listener() -> Json:
-    route = {"match": {"prefix": "/"}, "route": {"cluster": "shop"}}
+def listener(port: int = PORT, **action: object) -> Json:
+    """Returns a listener with one route, to the cluster "shop" unless `action` names another."""
+    route = {"match": {"prefix": "/"}, "route": {"cluster": "shop", **action}}
     router = {"@type": TYPES + "envoy.extensions.filters.http.router.v3.Router"}
     manager = {
         "@type": TYPES + "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
@@ -94,7 +95,7 @@ def listener() -> Json:
         "http_filters": [{"name": "router", "typed_config": router}],
     }
     chain = {"filters": [{"name": "http", "typed_config": manager}]}
-    return {"name": "web", "address": socket_address(f"127.0.0.1:{PORT}"), "filter_chains": [chain]}
+    return {"name": "web", "address": socket_address(f"127.0.0.1:{port}"), "filter_chains": [chain]}
 
 
 def admin(path: str) -> str:

@@ -13,11 +13,12 @@ from sandbox import TIMEOUT_S, WATCHFIRE, need, running, wait_until
 from scenarios import PORT, Proxy
 from traffic import Origin
 
+# The settings of Debian's haproxy.cfg that affect routing. It has no `option redispatch`.
 DEFAULTS = """defaults
     mode http
     timeout connect 5s
-    timeout client 30s
-    timeout server 30s
+    timeout client 50s
+    timeout server 50s
 """
 
 # The bits of srv_check_state: 2 is configured, 4 is enabled and 8 is paused.
@@ -41,12 +42,13 @@ class Instance:
         self.socket = home / "admin.sock"
 
     @staticmethod
-    def configure(home: Path, proxies: str, global_lines: str = "") -> None:
+    def configure(home: Path, proxies: str, global_lines: str = "", port: int = PORT) -> None:
+        """Writes `home`/haproxy.cfg, in which `proxies` continues the frontend on `port`."""
         (home / "haproxy.cfg").write_text(
             f"global\n    no strict-limits\n    maxconn 500\n{global_lines}\n"
             f"    stats socket {home}/admin.sock mode 600 level admin\n"
             f"    stats socket {home}/user.sock mode 666 level user\n"
-            f"{DEFAULTS}frontend web\n    bind 127.0.0.1:{PORT}\n    default_backend shop\n{proxies}"
+            f"{DEFAULTS}frontend web\n    bind 127.0.0.1:{port}\n    default_backend shop\n{proxies}"
         )
 
     @classmethod
@@ -126,8 +128,8 @@ class Haproxy(Proxy):
     bound_ms = 100
     forgets_on_reload = True
 
-    def __init__(self, keywords: str = "") -> None:
-        self.keywords = keywords
+    def __init__(self, keywords: str = "", options: Sequence[str] = ()) -> None:
+        self.keywords, self.options = keywords, options
 
     def origin_name(self, index: int, origin: Origin) -> str:
         return f"shop/s{index}"
@@ -135,7 +137,7 @@ class Haproxy(Proxy):
     @contextlib.contextmanager
     def run(self, pop: Pop, origins: Sequence[Origin]) -> Iterator[None]:
         Instance.configure(pop.home, backend(origins, self.keywords))
-        with Instance.run(pop.home) as self.instance, sync(pop):
+        with Instance.run(pop.home) as self.instance, sync(pop, *self.options):
             yield
 
     def reload(self) -> None:

@@ -2,7 +2,7 @@
 
 The default is Debian's nginx. To use another one, set NGINX_BINARY to a program that was built with
 `--with-compat --with-stream`, and NGINX_SOURCE to its source directory. NGINX_BUILD_DIR keeps the
-modules between runs.
+modules between runs, and NGINX_MODULES_DIR names a finished build.
 """
 
 import atexit
@@ -22,7 +22,7 @@ from typing import Any
 from pop import Pop
 from sandbox import (
     LIBRARY_DIR,
-    REPOSITORY,
+    SOURCE_DIR,
     TIMEOUT_S,
     is_listening,
     need,
@@ -32,7 +32,7 @@ from sandbox import (
 from scenarios import PORT, Proxy
 from traffic import Origin
 
-MODULE_DIR = REPOSITORY / "agent/proxies/nginx/module"
+MODULE_DIR = SOURCE_DIR / "agent/proxies/nginx/module"
 SOURCE = os.environ.get("NGINX_SOURCE")
 STATUS_PORT = 8001
 TEMP_PATHS = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
@@ -54,6 +54,8 @@ def run_script(name: str, *args: str | Path) -> list[Path]:
 def build() -> Path:
     """Returns a directory that contains both modules and a link to the library."""
     binary()
+    if "NGINX_MODULES_DIR" in os.environ:
+        return Path(os.environ["NGINX_MODULES_DIR"])
     if not SOURCE:
         need("/usr/share/nginx/src/conf_flags", "apt-get install nginx-dev")
     if "NGINX_BUILD_DIR" in os.environ:
@@ -87,9 +89,11 @@ class Server:
         http: str,
         stream: str = "",
         main: str = "worker_processes 2;",
+        status_port: int = STATUS_PORT,
     ) -> None:
         """If `table` is None, the Watchfire modules are not loaded."""
         self.config, self.log_path = home / "nginx.conf", home / "nginx.log"
+        self.status_port = status_port
         self.env = {"LD_LIBRARY_PATH": str(build())}
         self.command = [binary(), "-p", str(home), "-c", str(self.config), "-e", "stderr"]
         modules = [build() / "ngx_http_watchfire_module.so"] if table else []
@@ -107,7 +111,7 @@ class Server:
             + "events { worker_connections 12000; }\n"
             + f"http {{ access_log off; {named_table}\n"
             + "".join(f"{name}_temp_path temp;" for name in TEMP_PATHS)
-            + f"\n{http}\nserver {{ listen 127.0.0.1:{STATUS_PORT};"
+            + f"\n{http}\nserver {{ listen 127.0.0.1:{status_port};"
             + ("location / { watchfire_status; }" if table else "")
             + f"}} }}\n{stream}"
         )
@@ -120,7 +124,7 @@ class Server:
 
             def is_ready() -> bool:
                 assert self.process.poll() is None, "nginx exited"
-                return is_listening(STATUS_PORT)
+                return is_listening(self.status_port)
 
             wait_until("nginx", is_ready)
             yield self
@@ -135,13 +139,13 @@ class Server:
         return self.log_path.read_text(errors="replace")
 
     def status(self) -> Any:
-        return json.loads(get(STATUS_PORT)[1])
+        return json.loads(get(self.status_port)[1])
 
-    def reload(self) -> None:
-        """Reloads the configuration, and waits until the two old workers have exited."""
+    def reload(self, workers: int = 2) -> None:
+        """Reloads the configuration, and waits until the old `workers` have exited."""
         exits = self.log().count("exited with code 0")
         self.process.send_signal(signal.SIGHUP)
-        wait_until("the reload", lambda: self.log().count("exited with code 0") >= exits + 2)
+        wait_until("the reload", lambda: self.log().count("exited with code 0") >= exits + workers)
 
 
 def servers(origins: Sequence[Origin], parameters: str = "") -> str:
@@ -150,13 +154,14 @@ def servers(origins: Sequence[Origin], parameters: str = "") -> str:
 
 class Nginx(Proxy):
     bound_ms = 20
+    parameters = ""
 
     def origin_name(self, index: int, origin: Origin) -> str:
         return f"shop/{origin.address}"
 
     def run(self, pop: Pop, origins: Sequence[Origin]) -> contextlib.AbstractContextManager[object]:
         http = f"""
-            upstream shop {{ watchfire; zone shop 256k; {servers(origins)} keepalive 8; }}
+            upstream shop {{ watchfire {self.parameters}; zone shop 256k; {servers(origins)} keepalive 8; }}
             server {{
                 listen 127.0.0.1:{PORT};
                 location / {{
@@ -172,6 +177,8 @@ class Nginx(Proxy):
         self.server.reload()
 
 
-def create() -> Proxy:
+def create(parameters: str = "") -> Proxy:
     build()
-    return Nginx()
+    proxy = Nginx()
+    proxy.parameters = parameters
+    return proxy

@@ -7,9 +7,9 @@ import os
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 from sandbox import LIBRARY_DIR, WATCHFIRE, running, wait_until
 
@@ -54,10 +54,20 @@ def origins_file(origins: Mapping[str, str], keys: str = "") -> str:
     return "".join(f'[[origin]]\nname = {name}\naddress = "{to}"\n{keys}\n' for name, to in quoted)
 
 
+class Host(NamedTuple):
+    """The place of an agent: its gossip address, and the command that enters its namespace."""
+
+    gossip: str
+    enter: Sequence[str] = ()
+
+
 class Pop:
     """Agents that share one origins file. Proxies read the table of agent 0 at `table_path`."""
 
-    def __init__(self, stack: contextlib.ExitStack, origins: str, agents: int, config: str) -> None:
+    def __init__(
+        self, stack: contextlib.ExitStack, origins: str, hosts: Sequence[Host], config: str
+    ) -> None:
+        self.hosts = hosts
         self.stack = stack
         self.home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
         # Proxies run their workers as other users.
@@ -65,13 +75,17 @@ class Pop:
         self.table_path = self.home / "table-0"
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.write_origins(origins)
-        for index in range(agents):
+        seeds = json.dumps([host.gossip for host in hosts[:2]])
+        (self.home / "pop.key").write_bytes(subprocess.check_output([WATCHFIRE, "key", "new"]))
+        (self.home / "pop.key").chmod(0o600)
+        for index, host in enumerate(hosts):
             (self.home / f"agent-{index}.toml").write_text(
                 f'[node]\nname = "edge-{index}"\nstate_dir = "state"\n'
-                f'[gossip]\nbind = "127.0.0.1:{7946 + index}"\njoin = ["127.0.0.1:7946"]\n'
+                f'[gossip]\nbind = "{host.gossip}"\njoin = {seeds}\nkey_file = "pop.key"\n'
                 f'[table]\npath = "table-{index}"\nmode = "0644"\ncapacity = 64\n'
                 f'[admin]\nsocket = "admin-{index}.sock"\n[origins]\nfiles = ["origins.toml"]\n'
-                f'removals_max_percent = 100\n[probe]\nallow = ["127.0.0.0/8", "::1/128"]\n{config}'
+                f'removals_max_percent = 100\n[probe]\nallow = ["127.0.0.0/8", "::1/128"]\n'
+                + config.replace("{index}", str(index))
             )
             self.start(index)
         self.table = Table(self.table_path)
@@ -81,10 +95,11 @@ class Pop:
     def run(cls, origins: str, agents: int = 2, config: str = "") -> Iterator[Self]:
         """Runs the POP. `config` is appended to each agent.toml, in the section [probe]."""
         with contextlib.ExitStack() as stack:
-            yield cls(stack, origins, agents, config)
+            yield cls(stack, origins, [Host(f"127.0.0.1:{7946 + n}") for n in range(agents)], config)
 
     def start(self, index: int = 0) -> None:
-        command = [str(WATCHFIRE), "run", "--config", str(self.home / f"agent-{index}.toml")]
+        config = self.home / f"agent-{index}.toml"
+        command = [*self.hosts[index].enter, str(WATCHFIRE), "run", "--config", str(config)]
         log = self.home / f"agent-{index}.log"
         process = self.processes[index] = self.stack.enter_context(running(command, log))
 
@@ -109,5 +124,6 @@ class Pop:
 
     def write_origins(self, origins: str) -> None:
         """Replaces the origins. Running agents notice the change within two seconds."""
-        (self.home / "origins.new").write_text(DEFAULTS + origins)
+        defaults = "" if origins.startswith("[defaults]") else DEFAULTS
+        (self.home / "origins.new").write_text(defaults + origins)
         (self.home / "origins.new").replace(self.home / "origins.toml")

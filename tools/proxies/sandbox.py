@@ -16,7 +16,9 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 WATCHFIRE = Path(os.environ.get("WATCHFIRE", REPOSITORY / "target/debug/watchfire"))
 # The directory of libwatchfire_table.so. `cargo build --workspace --examples` creates the default.
 LIBRARY_DIR = Path(os.environ.get("WATCHFIRE_LIBRARY_DIR", REPOSITORY / "target/debug/examples"))
-INCLUDE_DIR = REPOSITORY / "agent/table/include"
+# The source tree of the proxy modules and the units, which must belong to that build.
+SOURCE_DIR = Path(os.environ.get("WATCHFIRE_SOURCE_DIR", REPOSITORY))
+INCLUDE_DIR = SOURCE_DIR / "agent/table/include"
 
 TIMEOUT_S = 60
 INSIDE = "WATCHFIRE_PROXY_SANDBOX"

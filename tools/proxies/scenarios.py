@@ -141,6 +141,34 @@ def starts_without_a_table(proxy: Proxy) -> None:
         assert not load.failures, load.failures[:5]
 
 
+def stale_down_yields(proxy: Proxy) -> None:
+    """Without an agent, an origin that has recovered serves once the other origin fails."""
+    with shop(proxy, 2) as (pop, named):
+        (name, first), (_, second) = named.items()
+        set_health(pop, name, first, False)
+        with proxy.run(pop, [first, second]), clients(PORT) as load:
+            expect_only(load, [second], "at first")
+            pop.kill()
+            wait_until("a stale table", lambda: not pop.table.is_fresh())
+            first.status = 200
+            second.status = second.client_status = 503
+            expect_only(load, [first], "after the other origin has failed")
+
+
+def uses_degraded_origins(proxy: Proxy) -> None:
+    """A proxy without panic mode uses a degraded origin when the other origin is Down."""
+    with shop(proxy, 2) as (pop, named):
+        (_, first), (name, second) = named.items()
+        targets = {name: origin.address for name, origin in named.items()}
+        pop.write_origins(origins_file(targets, 'degraded_status = "429"'))
+        pop.command("reload")
+        first.status = 429
+        wait_until("a degraded origin", lambda: "degraded" in pop.command("table", "dump").stdout)
+        set_health(pop, name, second, False)
+        with proxy.run(pop, [first, second]), clients(PORT) as load:
+            expect_only(load, [first], "with one degraded origin")
+
+
 def failover_ms(proxy: Proxy, trials: int) -> list[float]:
     """Returns each trial's time from the table's change to the last request to the dead origin."""
     times = []

@@ -37,12 +37,15 @@ class GuideProxy(scenarios.Proxy):
     language: str
     configuration: str
 
+    def __init__(self, *options: str) -> None:
+        self.options = options
+
     def origin_name(self, index: int, origin: Origin) -> str:
         return f"shop/{origin.address}"
 
     @contextlib.contextmanager
     def run(self, pop: Pop, origins: Sequence[Origin]) -> Iterator[None]:
-        with serve(pop.table_path), self.run_alone(pop, origins):
+        with serve(pop.table_path, *self.options), self.run_alone(pop, origins):
             yield
 
     @contextlib.contextmanager

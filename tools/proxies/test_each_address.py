@@ -1,45 +1,18 @@
 """A host name with four addresses, one of them dead: the proxies stop using that address only."""
 
 import contextlib
-import socket
-import socketserver
-import struct
 import subprocess
-import threading
 import unittest
-from collections.abc import Iterator, Sequence
 
 import haproxy_proxy
 import nginx_proxy
 from pop import DOWN, DRAINING, UP, Pop, origins_file
 from sandbox import wait_until
 from scenarios import PORT, expect_only, set_health
-from traffic import Origin, clients
+from traffic import Origin, clients, name_server
 
 NAME = "shop.test:8080"
 NAME_SERVER = ("127.0.0.1", 53)
-
-
-@contextlib.contextmanager
-def name_server(origins: Sequence[Origin]) -> Iterator[None]:
-    """Answers every A query with the current addresses of `origins`, and a TTL of one second."""
-
-    class Handler(socketserver.BaseRequestHandler):
-        def handle(self) -> None:
-            query, server = self.request
-            question = query[12 : query.index(0, 12) + 5]
-            hosts = [origin.host for origin in origins] if question[-4:-2] == b"\0\1" else []
-            header = query[:2] + struct.pack("!5H", 0x8580, 1, len(hosts), 0, 0)
-            record = struct.pack("!3HIH", 0xC00C, 1, 1, 1, 4)
-            records = b"".join(record + socket.inet_aton(host) for host in hosts)
-            server.sendto(header + question + records, self.client_address)
-
-    with socketserver.UDPServer(NAME_SERVER, Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield
-        finally:
-            server.shutdown()
 
 
 def entry(origin: Origin) -> str:
@@ -49,7 +22,7 @@ def entry(origin: Origin) -> str:
 class EachAddress(unittest.TestCase):
     def setUp(self) -> None:
         self.origins = [self.start_origin(number) for number in range(1, 5)]
-        self.enterContext(name_server(self.origins))
+        self.enterContext(name_server(lambda: [it.host for it in self.origins]))
         definition = origins_file({"shop": NAME}, 'addresses = "each"')
         resolver = f'[resolver]\nnameservers = ["{NAME_SERVER[0]}"]\nttl_min = "1s"\n'
         self.pop = self.enterContext(Pop.run(definition, config=resolver))

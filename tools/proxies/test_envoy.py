@@ -84,10 +84,16 @@ class Scenarios(unittest.TestCase):
         scenarios.follows_verdicts(Envoy(eds=True))
 
     def test_survives_disruptions(self):
-        scenarios.survives_disruptions(Envoy(eds=True))
+        scenarios.survives_disruptions(Envoy(eds=True, when_stale="static"))
 
     def test_starts_without_a_table(self):
         scenarios.starts_without_a_table(Envoy())
+
+    def test_a_stale_down_yields(self):
+        scenarios.stale_down_yields(Envoy())
+
+    def test_uses_degraded_origins(self):
+        scenarios.uses_degraded_origins(Envoy(at_least=0))
 
     def test_guide_starts_as_printed(self):
         add_address(self, "192.0.2.10/32")

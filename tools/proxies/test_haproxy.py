@@ -9,6 +9,7 @@ import subprocess
 import tempfile
 import threading
 import unittest
+import urllib.request
 from pathlib import Path
 
 import scenarios
@@ -23,24 +24,34 @@ from sandbox import (
     running,
     wait_until,
 )
-from scenarios import expect_only, set_health
-from traffic import Origin, clients
+from scenarios import PORT, expect_only, set_health
+from traffic import Origin, clients, name_server
+from unit import SyncUnit
 
 CHECK = "check inter 100ms rise 1 fall 1"
 # HAProxy runs this check once at its start, so any later change of state is the integration's.
 RARE_CHECK = "check inter 1h"
+EACH = 'addresses = "each"'
+RESOLVER = '[resolver]\nnameservers = ["127.0.0.1"]\n'
 FAST = ("--reconcile-interval", "100ms")
 
 
 class Scenarios(unittest.TestCase):
     def test_follows_verdicts(self):
-        scenarios.follows_verdicts(Haproxy(CHECK))
+        scenarios.follows_verdicts(Haproxy(CHECK, ["--at-least=1"]))
 
     def test_survives_disruptions(self):
         scenarios.survives_disruptions(Haproxy())
 
     def test_starts_without_a_table(self):
         scenarios.starts_without_a_table(Haproxy())
+
+    def test_a_stale_down_yields_with_and_without_an_own_check(self):
+        scenarios.stale_down_yields(Haproxy(CHECK))
+        scenarios.stale_down_yields(Haproxy())
+
+    def test_uses_degraded_origins(self):
+        scenarios.uses_degraded_origins(Haproxy(CHECK))
 
 
 class Case(unittest.TestCase):
@@ -103,10 +114,11 @@ class Control(Case):
         with sync(self.pop) as process:
             self.expect("down disabled", "down disabled", "up disabled")
             self.keep_origins(1, 2)
-            self.expect("up enabled", "down disabled", "up disabled")
+            self.expect("down enabled", "down disabled", "up disabled")
             self.expect_log("servers that match no origin (1): shop/s0")
             self.stop(process)
-        self.expect("up enabled", "up enabled", "up enabled")
+        self.expect("down enabled", "down enabled", "up enabled")
+        self.assertNotIn("marked up", self.log())
 
     def test_maintenance_drain_and_weight_stay_with_the_operator(self):
         self.start_shop(4)
@@ -177,11 +189,11 @@ class Control(Case):
                 "up disabled", "up disabled", "up disabled", "down none", "up none", "up none"
             )
 
-    def test_own_checks_resume_while_the_agent_is_dead(self):
+    def test_with_the_policy_static_only_the_checks_of_servers_in_use_resume(self):
         self.start_shop()
         self.start_haproxy(backend(self.origins, CHECK))
         self.set_health(0, False)
-        with sync(self.pop):
+        with sync(self.pop, "--when-stale=static"):
             self.expect("down disabled", "up disabled", "up disabled")
             self.pop.kill()
             self.origins[0].status, self.origins[1].status = 200, 503
@@ -225,7 +237,161 @@ class Control(Case):
             wait_until("the exit of the old worker", lambda: not os.path.exists(f"/proc/{old}"))
 
 
+class Policy(Case):
+    def test_panic_mode_applies_only_to_the_backends_that_ask_for_it(self):
+        self.start_shop(1)
+        address = self.origins[0].address
+        self.pop.write_origins(origins_file({address: address}))
+        self.origins[0].status = 503
+        self.pop.table.wait_for(address, DOWN)
+        servers = "".join(f"backend {it}\n server s {address} check\n" for it in ("shop", "a", "b"))
+        self.start_haproxy(servers + f"backend c\n server s {address} track shop/s\n")
+        with sync(self.pop, "--panic=a=1", "--panic=b=50%", "--panic=typo=1"):
+            self.expect("down disabled", "up disabled", "up disabled", "down none")
+            self.expect_log("backends in --panic that HAProxy does not have (1): typo")
+        with sync(self.pop, "--at-least=1", "--panic=a=0"):
+            self.expect("up disabled", "down disabled", "up disabled", "up none")
+
+    def test_observe_ejects_a_server_and_an_override_still_applies(self):
+        self.start_shop(2)
+        observe = "observe layer7 error-limit 3 on-error mark-down"
+        self.start_haproxy(backend(self.origins, f"check inter 100ms rise 1000 {observe}"))
+        with sync(self.pop), clients(PORT):
+            self.expect_log("`observe` needs it (2): shop/s0, shop/s1")
+            self.origins[0].client_status = 503
+            self.expect("down enabled", "up enabled")
+            self.pop.command("origin", "down", "shop/s1", "--yes")
+            self.expect("down enabled", "down disabled")
+
+    def test_a_drain_keeps_sticky_sessions_until_the_origin_is_down(self):
+        self.start_shop(2)
+        first, second = (it.address for it in self.origins)
+        self.start_haproxy(
+            f"backend shop\n cookie S insert\n server s0 {first} cookie 0\n server s1 {second}\n"
+        )
+
+        def served(cookie):
+            request = urllib.request.Request(f"http://127.0.0.1:{PORT}", headers={"Cookie": cookie})
+            return {urllib.request.urlopen(request).read().decode() for _ in range(4)}
+
+        with sync(self.pop):
+            self.pop.command("origin", "drain", "shop/s0", "--yes")
+            self.expect("stopping none", "up none")
+            self.assertEqual((served("S=0"), served("")), ({first}, {second}))
+            self.origins[0].status = 503
+            self.expect("down none", "up none")
+            self.assertEqual(served("S=0"), {second})
+
+    def test_a_verdict_applies_only_to_the_probed_address(self):
+        dead, alive = (self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2))
+        dead.status = 503
+        names = ["moved", "port", "addr", "explicit", "new-port", "name", "name-unchecked"]
+        targets = dict.fromkeys(names, dead.address) | dict.fromkeys(names[5:], "dead.test:8080")
+        definitions = origins_file({f"shop/{name}": it for name, it in targets.items()})
+        each = origins_file(dict.fromkeys(["shop/each", "shop/left"], "dead.test:8080"), EACH)
+        self.enterContext(name_server(lambda: [dead.host]))
+        self.pop = self.enterContext(Pop.run(definitions + each, 1, RESOLVER))
+        for name in [*names, "each", "left"]:
+            self.pop.table.wait_for(f"shop/{name}", DOWN)
+        self.start_haproxy(
+            f"""backend shop
+            server moved {alive.address} check
+            server port {dead.host}:1 check port 8080
+            server addr {alive.address} check addr {dead.host}
+            server explicit {alive.address} check
+            server new-port {dead.host}:1 check
+            server name {dead.address} check
+            server name-unchecked {dead.address}
+            server each {dead.host}:1 check port 8080
+            server left {alive.address}\n"""
+        )
+        with sync(self.pop, "--origin=shop/explicit=shop/explicit"):
+            taken, left = "down disabled", ("up enabled", "down none", "down disabled", "up none")
+            self.expect("up enabled", taken, taken, taken, "down enabled", *left)
+            self.expect_log("or use --origin (2): shop/moved, shop/left")
+            self.expect_log("or --origin (2): shop/new-port, shop/name")
+            self.pop.command("origin", "down", "shop/moved", "--yes")
+            self.expect(taken, taken, taken, taken, "down enabled", *left)
+        listed = json.loads(self.dry_run("--json").stdout)["left_to_haproxy"]
+        self.assertIn({"server": "shop/name", "cause": "unknown_address"}, listed)
+
+    def test_a_disabled_backend_and_a_severity_prefix_cause_no_warning(self):
+        self.start_shop(2)
+        self.pop.write_origins(origins_file({it.address: it.address for it in self.origins}))
+        self.origins[0].status = 503
+        self.pop.table.wait_for(self.origins[0].address, DOWN)
+        retired = backend(self.origins, CHECK).replace("shop\n", "retired\n disabled\n")
+        path = self.pop.home / "severity.sock"
+        socket_line = f"stats socket {path} level admin severity-output number"
+        self.start_haproxy(backend(self.origins) + retired, socket_line)
+        with running(sync_command(path, self.pop.table_path), self.pop.home / "sync.log") as process:
+            self.expect_log("marked down (1): shop/s0")
+            self.stop(process)
+        self.assertEqual(self.warnings(), [])
+
+
+class FailSafe(Case):
+    def test_checks_that_a_server_state_file_disables_run_again(self):
+        self.start_shop(2)
+        state = self.pop.home / "server-state"
+        state.write_text("1\n")
+        proxies = backend(self.origins, CHECK) + " load-server-state-from-file global\n"
+        Instance.configure(self.pop.home, proxies, f"server-state-file {state}")
+        self.set_health(0, False)
+        with Instance.run(self.pop.home) as self.haproxy, sync(self.pop):
+            self.expect("down disabled", "up disabled")
+            state.write_text(self.haproxy.command("show servers state"))
+        self.origins[0].status, self.origins[1].status = 200, 503
+        missing = self.pop.home / "missing"
+        for options in ([], ["--restore"]):
+            with Instance.run(self.pop.home) as self.haproxy:
+                self.expect("down disabled", "up disabled")
+                command = sync_command(self.haproxy.socket, missing, *options)
+                with running(command, self.pop.home / "sync.log"):
+                    self.expect("up enabled", "down enabled")
+
+    def test_the_unit_recovers_from_a_hang_and_doctor_notices_a_dead_process(self):
+        self.start_shop(2)
+        self.start_haproxy(backend(self.origins, CHECK))
+
+        def finding():
+            report = json.loads(self.pop.command("doctor", "--json", check=False).stdout)
+            return next((it["weight"] for it in report["findings"] if it["what"] == "sync"), None)
+
+        with SyncUnit(self.pop.home, f"--table {self.pop.table_path}").run() as unit:
+            self.expect("up disabled", "up disabled")
+            wait_until("a working process", lambda: finding() == "ok", 0.5)
+            unit.options = "--no-such-option"
+            unit.send_signal(signal.SIGSTOP)
+            self.origins[0].status = 503
+            self.expect("down enabled", "up enabled")
+            wait_until("a silent process", lambda: finding() == "wrong", 0.5)
+        with sync(self.pop) as process:
+            wait_until("a working process", lambda: finding() == "ok", 0.5)
+            self.stop(process)
+        self.assertEqual(finding(), "advice")
+
+
 class BadInput(Case):
+    def test_an_unexpected_response_leaves_the_servers_to_haproxy(self):
+        self.start_shop(2)
+        self.start_haproxy(backend(self.origins, CHECK))
+        self.set_health(0, False)
+        path, garbles = self.pop.home / "relay.sock", threading.Event()
+
+        def garble(data):
+            return data.replace(b"servers state", b"nonsense") if garbles.is_set() else data
+
+        self.enterContext(relay(path, self.haproxy.socket, lambda data: (garble(data), False)))
+        with running(sync_command(path, self.pop.table_path, *FAST), self.pop.home / "sync.log"):
+            self.expect("down disabled", "up disabled")
+            garbles.set()
+            self.expect("down enabled", "up enabled")
+            garbles.clear()
+            self.expect("down disabled", "up disabled")
+        [warning] = self.warnings()
+        self.assertIn("unexpected response to `show servers state`", warning)
+
     def test_a_hung_socket_and_a_restart_are_logged_once(self):
         self.start_shop(2)
         Instance.configure(self.pop.home, backend(self.origins))
@@ -253,7 +419,15 @@ class BadInput(Case):
         self.set_health(0, False)
         self.set_health(1, False)
         path = self.pop.home / "relay.sock"
-        self.enterContext(cutting_relay(path, self.haproxy.socket))
+        was_cut = threading.Event()
+
+        def cut_first_batch(data):
+            if not data.startswith(b"set server") or was_cut.is_set():
+                return data, False
+            was_cut.set()
+            return data.splitlines(keepends=True)[0], True
+
+        self.enterContext(relay(path, self.haproxy.socket, cut_first_batch))
         command = sync_command(path, self.pop.table_path, "--reconcile-interval=1h")
         with running(command, self.pop.home / "sync.log"):
             self.expect("down none", "down none", "up none")
@@ -311,6 +485,8 @@ class BadInput(Case):
         for options, message in [
             (["--origin=web1"], "expected BACKEND/SERVER=NAME"),
             (["--origin=a/b=c", "--origin=a/b=d"], "twice"),
+            (["--panic=shop=101%"], "expected BACKEND=COUNT"),
+            (["--panic=a=1", "--panic=a=2"], "twice"),
             (["--reconcile-interval=0s"], "from 100ms to 1h"),
             (["--once"], "--dry-run"),
             (["--dry-run", "--once"], "nothing listens there"),
@@ -326,18 +502,16 @@ class BadInput(Case):
 
 
 @contextlib.contextmanager
-def cutting_relay(path, target):
-    """Relays `path` to `target`. The first batch of `set server` commands ends after one command."""
-    was_cut = threading.Event()
+def relay(path, target, edit):
+    """Relays `path` to `target`. `edit` returns the data to forward, and whether it is the last."""
 
     def copy(source, sink):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
-                if data.startswith(b"set server") and not was_cut.is_set():
-                    was_cut.set()
-                    sink.sendall(data.splitlines(keepends=True)[0])
-                    break
+                data, is_last = edit(data)
                 sink.sendall(data)
+                if is_last:
+                    break
         with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_WR)
 
@@ -377,7 +551,7 @@ class DryRun(Case):
             pool, server = name.split("/")
             proxies += f"backend {pool}\n option httpchk GET /health\n" * (server == "s0")
             origin = failing if name in only_haproxy | both else healthy
-            proxies += f" server {server} {origin.address} {RARE_CHECK}\n"
+            proxies += f" server {server} {probed[name].address} {RARE_CHECK} addr {origin.host}\n"
         self.start_haproxy(proxies, "max-spread-checks 2s")
         wait_until(
             "all checks", lambda: json.loads(self.dry_run("--json").stdout)["compared"] == 1000, 0.3
@@ -421,8 +595,8 @@ class Guide(Case):
             self.enterContext(contextlib.closing(Origin("192.0.2.10", 7001 + n))) for n in range(3)
         ]
         # Watchfire probes a closed port, so HAProxy's own check of web1 keeps passing.
-        self.pop = self.enterContext(Pop.run(origins_file({"shop/web1": "127.0.0.1:1"}), 1))
-        self.pop.table.wait_for("shop/web1", DOWN)
+        self.pop = self.enterContext(Pop.run(origins_file({origins[0].address: "127.0.0.1:1"}), 1))
+        self.pop.table.wait_for(origins[0].address, DOWN)
         [configuration] = code_blocks("haproxy.md", "haproxy")
         (self.pop.home / "haproxy.cfg").write_text(configuration)
         path = Path("/run/haproxy/admin.sock")

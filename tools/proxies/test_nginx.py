@@ -120,6 +120,12 @@ class Scenarios(unittest.TestCase):
     def test_starts_without_a_table(self):
         scenarios.starts_without_a_table(nginx_proxy.create())
 
+    def test_a_stale_down_yields(self):
+        scenarios.stale_down_yields(nginx_proxy.create())
+
+    def test_uses_degraded_origins(self):
+        scenarios.uses_degraded_origins(nginx_proxy.create("at_least=0"))
+
 
 class Balancing(PopTest):
     def assert_reaches(self, request, expected, what):
@@ -228,6 +234,34 @@ class Balancing(PopTest):
         self.pop.kill()
         self.wait_for_log("is stale; check that the agent is running")
         self.assertEqual(counts(), [1, 4, 4, 4, 4])
+
+    def test_a_degraded_server_precedes_a_backup_and_follows_a_failed_server(self):
+        degraded, healthy = self.start_pop(2, keys='degraded_status = "429"')
+        self.start_nginx(
+            f"""upstream backed {{ watchfire; {servers([degraded])} {servers([healthy], "backup")} }}
+            upstream retried {{ watchfire; {servers([degraded])} server 127.0.0.1:1 max_fails=0; }}"""
+        )
+        degraded.status = 429
+        wait_until("a degraded origin", lambda: '"degraded": true' in json.dumps(self.server.status()))
+        self.settle()
+        self.assertEqual(reached("backed"), {degraded.address})
+        for _ in range(3):
+            self.assertEqual(get(PORT, "/retried/")[::2], (200, f"127.0.0.1:1, {degraded.address}"))
+
+    def test_only_an_explicit_static_policy_keeps_a_down_after_the_others_fail(self):
+        first, second = self.start_pop(2)
+        self.set_health(False, 0)
+        body = f"zone {{}} 256k; {servers([first])} server 127.0.0.1:1;"
+        self.start_nginx(
+            f"""upstream unset {{ watchfire; {body.format("a")} }}
+            upstream chosen {{ watchfire when_stale=static; {body.format("b")} }}
+            upstream healthy {{ watchfire; {servers([first, second])} }}"""
+        )
+        self.pop.kill()
+        self.wait_for_log("is stale")
+        self.assertIn(first.address, reached("unset"))
+        self.assertEqual(get(PORT, "/chosen/")[0], 502)
+        self.assertEqual(reached("healthy"), {second.address})
 
     def test_excluded_servers_use_no_try_and_leave_max_fails_alone(self):
         origins = self.start_pop()
@@ -378,7 +412,19 @@ class Matching(PopTest):
         )
         last = {"name": origins[3].address, "address": origins[3].address}
         self.assertEqual(listed[3], {**last, "backup": True, "used": True, "origin": None})
-        self.assertEqual(status["http"]["unmatched"], [{"upstream": "shop", **last}])
+        self.assertEqual(status["http"]["unmatched"], [{"upstream": "shop", "other_address": False, **last}])
+
+    def test_the_name_of_the_block_and_the_probed_address_decide(self):
+        first, second = self.start_pop(2, ["shop/127.0.1.1:8080", "shop/localhost:8080"])
+        moved = self.enterContext(contextlib.closing(Origin("127.0.0.1")))
+        self.set_health(False, 0, 1)
+        self.start_nginx(
+            f"""server {{ listen 127.0.0.1:8002; location / {{ proxy_pass http://Shop; }} }}
+            upstream shop {{ watchfire; server {first.address}; server localhost:8080; }}"""
+        )
+        self.assertEqual((answered(8002), second.requests), ({moved.address}, 0))
+        self.wait_for_log("because the origin of that name probes another address")
+        self.assertTrue(self.server.status()["http"]["unmatched"][0]["other_address"])
 
     def test_one_dead_address_of_a_host_name(self):
         origins = self.start_pop(4, [f"shop/app.test:8080/127.0.1.{n}:8080" for n in (1, 2, 3, 4)])

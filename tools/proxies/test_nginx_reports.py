@@ -232,7 +232,9 @@ class Reports(unittest.TestCase):
         self.listen()
         self.start_nginx(
             "proxy_cache_path cache keys_zone=c:64k; proxy_cache c; proxy_cache_use_stale http_503;"
-            + f"upstream shop {{ watchfire; server {MANUAL}; }}"
+            + f"upstream shop {{ watchfire; server {MANUAL}; }}",
+            # Another worker could receive the second request before the response is stored.
+            main="worker_processes 1;",
         )
         with ThreadPoolExecutor() as executor:
             # nginx stores the first response although it has already expired.

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import re
 import resource
 import socket
 import subprocess
@@ -94,10 +95,38 @@ class Proxies(unittest.TestCase):
             load.failures = [it for it in load.failures if not it.startswith(closed)]
 
         with unittest.mock.patch("scenarios.clients", counting_only_responses):
-            scenarios.survives_disruptions(Caddy())
+            scenarios.survives_disruptions(Caddy("--when-stale=static"))
 
     def test_caddy_starts_without_a_table(self) -> None:
         scenarios.starts_without_a_table(Caddy())
+
+    def test_caddy_with_https_origins_as_printed(self) -> None:
+        [commands] = (it for it in code_blocks("serve.md", "sh") if it.startswith("openssl"))
+        [transport] = code_blocks("serve.md", "text")
+        with scenarios.shop(Caddy(), 2) as (pop, named):
+            subprocess.run(["sh", "-c", commands], cwd=pop.home, capture_output=True, check=True)
+            certificate, key = pop.home / "serve.crt", pop.home / "serve.key"
+            (name, dead), (_, alive) = named.items()
+            set_health(pop, name, dead, False)
+            # A second site of the same Caddy is the HTTPS origin at port 8443 of each address.
+            hosts = f"{dead.host}:8443 {alive.host}:8443"
+            pop.write_origins(
+                origins_file({f"shop/{it.host}:8443": it.address for it in named.values()})
+            )
+            pop.table.wait_for(f"shop/{dead.host}:8443", DOWN)
+            [site] = code_blocks("serve.md", "caddyfile")
+            site = re.sub(r"(reverse_proxy) .* \{", rf"\1 {hosts} {{\nTRANSPORT", site)
+            origin = f"https://:8443 {{\ntls {certificate} {key}\nrespond {{http.request.local.host}}\n}}\n"
+            trusting = transport.replace("/etc/watchfire", str(pop.home))
+            files = ["--tls-certificate", str(certificate), "--tls-key", str(key)]
+            insecure = "transport http {\ntls_insecure_skip_verify\n}"
+            for settings, options in ((trusting, files), (insecure, [])):
+                text = "{\nauto_https off\n}\n" + site.replace("TRANSPORT", settings) + origin
+                (pop.home / "Caddyfile").write_text(text)
+                homes = dict.fromkeys(["HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME"], str(pop.home))
+                caddy = running(Caddy().command(pop.home / "Caddyfile"), pop.home / "caddy.log", homes)
+                with serve(pop.table_path, *options), caddy, clients(PORT, rate=100) as load:
+                    wait_until("only the healthy origin", lambda it=load: it.sample() == {alive.host})
 
     def test_caddy_as_printed(self) -> None:
         self.check_as_printed(Caddy())
@@ -161,6 +190,23 @@ class Proxies(unittest.TestCase):
 
 
 class Requests(unittest.TestCase):
+    def test_a_server_is_not_withheld_without_a_better_one_or_current_knowledge(self) -> None:
+        with guide_shop() as (pop, names, origins), serve(pop.table_path, "--at-least=0"):
+
+            def statuses() -> list[int]:
+                return [get("/v1/up", pool="shop", address=it.address)[0] for it in origins]
+
+            statuses()
+            degrade(names[0], origins[0])
+            set_health(pop, names[1], origins[1], False)
+            self.assertEqual(statuses(), [503, 503, 200])
+            set_health(pop, names[2], origins[2], False)
+            self.assertEqual(statuses(), [200, 503, 503])
+            set_health(pop, names[2], origins[2], True)
+            pop.kill()
+            wait_until("a stale table", lambda: not pop.table.is_fresh())
+            self.assertEqual(statuses(), [503, 200, 200])
+
     def test_names_and_protocols(self) -> None:
         names = ["a/b:80", "[::1]:80", "100%41", "a;b?c#d", 'say"+é\\', "a//../b/"]
         with (
@@ -199,7 +245,7 @@ class Requests(unittest.TestCase):
                 (b"POST /v1/up/a HTTP/1.0", 405),
             ]:
                 self.assertRegex(exchange(request + b"\r\n\r\n"), rb'(?s)^HTTP/1.0 %d .*"error"' % status)
-            self.assertRegex(exchange(b"\x16\x03\x01 binary\r\n\r\n"), rb"^HTTP/1.1 400 ")
+            self.assertRegex(exchange(b"\x17\x03\x01 binary\r\n\r\n"), rb"^HTTP/1.1 400 ")
             self.assertRegex(exchange(b"GET / HTTP/1.1\r\nX: ".ljust(16_384, b"x")), rb"^HTTP/1.1 431 ")
 
     def test_unmatched_servers_are_listed_as_text(self) -> None:

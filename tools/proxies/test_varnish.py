@@ -19,6 +19,8 @@ from scenarios import PORT, expect_only, set_health, shop
 from traffic import Origin, addresses, clients
 from varnish_proxy import DIRECTORS, Varnish, backend, build, program
 
+PROBE = '.probe = { .url = "/health"; .interval = 0.1s; .window = 1; .threshold = 1; }'
+
 # Statements of vcl_init, each with a part of the error that it causes.
 INVALID = [
     ('new other = watchfire.pool("table");', "pool other: table must be an absolute path"),
@@ -118,6 +120,13 @@ class Scenarios(unittest.TestCase):
 
     def test_starts_without_a_table(self):
         scenarios.starts_without_a_table(Varnish())
+
+    def test_a_stale_down_yields_with_and_without_a_probe(self):
+        scenarios.stale_down_yields(Varnish())
+        scenarios.stale_down_yields(Varnish(probe=PROBE))
+
+    def test_uses_degraded_origins(self):
+        scenarios.uses_degraded_origins(Varnish(settings=", at_least = 0"))
 
     def test_the_guide_runs_as_printed(self):
         (vcl,) = code_blocks("varnish.md", "vcl")
@@ -276,11 +285,11 @@ class Routing(Case):
         checked = [Origin(f"127.0.2.{n}") for n in (1, 2, 3)]
         for origin in self.origins + checked:
             self.addCleanup(origin.close)
-        named = {f"shop{n}": it.address for n, it in enumerate(checked)}
+        named = {a.address: b.address for a, b in zip(self.origins, checked, strict=True)}
         pop = self.enterContext(Pop.run(origins_file(named), agents=1))
         with varnish.run(pop, self.origins), clients(PORT) as load:
             expect_only(load, self.origins, "at first")
-            set_health(pop, "shop0", checked[0], False)
+            set_health(pop, self.origins[0].address, checked[0], False)
             self.origins[1].status = 503
             expect_only(load, self.origins[2:], "when each check rejects one backend")
             self.origins[2].status = 503
@@ -327,6 +336,22 @@ class Routing(Case):
 
 
 class Matching(Case):
+    def test_a_verdict_applies_only_to_the_probed_address(self):
+        self.start(Varnish())
+        # Nothing listens on port 1, so all three origins are Down.
+        targets = {"shop0": "127.0.1.9:8080", "shop1": "127.0.1.2:1", "shop2": "127.0.1.3:1"}
+        self.pop.write_origins(origins_file(targets))
+        for name in targets:
+            self.pop.table.wait_for(name, DOWN)
+        vcl = self.varnish.vcl.replace('"127.0.1.2"; .port = "8080";', f'"127.0.1.2:8080"; {PROBE}')
+        self.varnish.use(vcl)
+        wait_until("the probe", lambda: column(self.varnish.status(), "used")["shop1"])
+        self.assert_used(0, 1)
+        status = self.varnish.status()
+        self.assertEqual(list(column(status, "other_address").values()), [True, False, False])
+        self.assertEqual(list(column(status, "left_to_probe").values()), [False, True, False])
+        self.assertIn("shop0 (its origin probes another address)", self.varnish.log())
+
     def test_names_addresses_and_unmatched_backends(self):
         varnish = self.varnish = Varnish()
         hosts = ["127.0.1.1", "127.0.1.2", "::1", "127.0.1.4", "127.0.1.5"]

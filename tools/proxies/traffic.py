@@ -3,9 +3,12 @@
 import asyncio
 import collections
 import contextlib
+import socket
+import socketserver
+import struct
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 REQUEST_TIMEOUT_S = 10
 ERRORS = (OSError, EOFError, ValueError, asyncio.LimitOverrunError)
@@ -20,13 +23,21 @@ class Origin:
     An unhealthy origin still serves clients, so that a request that reaches it can be timed.
     """
 
-    def __init__(self, host: str, port: int = 8080) -> None:
+    def __init__(self, host: str, port: int = 8080, listener: socket.socket | None = None) -> None:
+        """`listener` is a socket that is already bound to the address, in any network namespace."""
         self.host, self.port = host, port
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.status = 200
+        self.client_status = 200
+        self.hangs = False
+        # The number of probes for each path, including its query.
+        self.probes: collections.Counter[str] = collections.Counter()
         self.requests = 0
         self.last_request_ns = 0
-        start = asyncio.start_server(self._serve, host, port, backlog=1024)
+        if listener:
+            start = asyncio.start_server(self._serve, sock=listener, backlog=1024)
+        else:
+            start = asyncio.start_server(self._serve, host, port, backlog=1024)
         self._server = asyncio.run_coroutine_threadsafe(start, loop).result()
 
     def close(self) -> None:
@@ -41,11 +52,16 @@ class Origin:
         with contextlib.closing(writer), contextlib.suppress(*ERRORS):
             while True:
                 head = (await reader.readuntil(b"\r\n\r\n")).lower()
-                is_probe = head.split()[1] == b"/health"
-                if not is_probe:
+                path = head.split()[1].decode()
+                is_probe = path.partition("?")[0] == "/health"
+                if is_probe:
+                    self.probes[path] += 1
+                else:
                     self.requests += 1
                     self.last_request_ns = time.monotonic_ns()
-                status = self.status if is_probe else 200
+                while self.hangs:
+                    await asyncio.sleep(0.05)
+                status = self.status if is_probe else self.client_status
                 length = len(self.address)
                 response = f"HTTP/1.1 {status} X\r\nContent-Length: {length}\r\n\r\n{self.address}"
                 writer.write(response.encode())
@@ -108,7 +124,8 @@ class Clients:
 
     def _wait_for(self, count: int) -> None:
         target = self.sent + count
-        while self.sent < target and len(self.failures) < 1000:
+        failures = len(self.failures)
+        while self.sent < target and len(self.failures) < failures + 1000:
             time.sleep(0.002)
 
 
@@ -126,3 +143,25 @@ def clients(port: int, rate: float = 300, keep_alive: bool = False) -> Iterator[
 
 def addresses(origins: Sequence[Origin]) -> set[str]:
     return {origin.address for origin in origins}
+
+
+@contextlib.contextmanager
+def name_server(hosts: Callable[[], Sequence[str]], address: str = "127.0.0.1") -> Iterator[None]:
+    """Answers every A query with the current `hosts`, and a TTL of one second."""
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            query, server = self.request
+            question = query[12 : query.index(0, 12) + 5]
+            answers = hosts() if question[-4:-2] == b"\0\1" else []
+            header = query[:2] + struct.pack("!5H", 0x8580, 1, len(answers), 0, 0)
+            record = struct.pack("!3HIH", 0xC00C, 1, 1, 1, 4)
+            records = b"".join(record + socket.inet_aton(host) for host in answers)
+            server.sendto(header + question + records, self.client_address)
+
+    with socketserver.UDPServer((address, 53), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield
+        finally:
+            server.shutdown()

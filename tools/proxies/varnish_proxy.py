@@ -17,7 +17,7 @@ from pop import Pop
 from sandbox import (
     INCLUDE_DIR,
     LIBRARY_DIR,
-    REPOSITORY,
+    SOURCE_DIR,
     is_listening,
     need,
     running,
@@ -26,7 +26,7 @@ from sandbox import (
 from scenarios import PORT
 from traffic import Origin
 
-SOURCE_DIR = REPOSITORY / "agent/proxies/varnish"
+MODULE_DIR = SOURCE_DIR / "agent/proxies/varnish"
 # For each standard director: the extra arguments of add_backend(), and those of backend().
 DIRECTORS = {
     "round_robin": ("", ""),
@@ -60,7 +60,7 @@ def build(cflags: str = "-O2 -g") -> Path:
         f"WATCHFIRE_LIBS=-L{LIBRARY_DIR} -lwatchfire_table -Wl,-rpath,{home}",
     ]
     for target in ("all", "install"):
-        subprocess.run(["make", "-s", "-C", SOURCE_DIR, *variables, target], check=True)
+        subprocess.run(["make", "-s", "-C", MODULE_DIR, *variables, target], check=True)
     return home
 
 
@@ -85,6 +85,7 @@ class Varnish(scenarios.Proxy):
     def __init__(self, director: str = "round_robin", settings: str = "", probe: str = "") -> None:
         self.director, self.settings, self.probe = director, settings, probe
         self.jail = "none"
+        self.port = PORT
         self.env: dict[str, str] = {}
         self.vmod_dir = build()
         self.home = Path()
@@ -130,7 +131,7 @@ class Varnish(scenarios.Proxy):
             command = [varnishd, "-j", self.jail, "-F", "-n", f"{home}/work", "-s", "malloc,8m"]
             command += [
                 "-a",
-                f"127.0.0.1:{PORT}",
+                f"127.0.0.1:{self.port}",
                 "-T",
                 "127.0.0.1:0",
                 "-f",
@@ -141,7 +142,7 @@ class Varnish(scenarios.Proxy):
 
                 def is_ready() -> bool:
                     assert process.poll() is None, "varnishd exited"
-                    return "Child starts" in self.log() and is_listening(PORT)
+                    return "Child starts" in self.log() and is_listening(self.port)
 
                 wait_until("varnishd", is_ready)
                 yield
@@ -178,7 +179,7 @@ class Varnish(scenarios.Proxy):
         return (self.home / "varnishd.log").read_text(errors="replace")
 
     def get(self, path: str) -> str:
-        with urllib.request.urlopen(f"http://127.0.0.1:{PORT}{path}", timeout=60) as response:
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=60) as response:
             return str(response.read().decode())
 
     def status(self) -> Any:

@@ -111,6 +111,9 @@ pub struct Status {
     /// checks pass. The list has at most 20 names.
     #[serde(default)]
     pub reported_while_up: Vec<String>,
+    /// The `watchfire sync` processes on this server that have sent a heartbeat to this agent.
+    #[serde(default)]
+    pub sync_processes: Vec<SyncStatus>,
     /// The value of each counter since the agent started, keyed by counter name.
     pub counters: BTreeMap<String, u64>,
     /// Summaries of the probe timing histograms. The key `lateness` holds the scheduling delay, and
@@ -165,6 +168,21 @@ pub struct SourceStatus {
     pub skipped: usize,
     /// The causes for up to 20 skipped targets or servers, followed by warnings about the response.
     pub notices: Vec<String>,
+}
+
+/// The state of a `watchfire sync` process, which applies the verdicts to a proxy.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct SyncStatus {
+    /// The path of the proxy's runtime socket.
+    pub socket: String,
+    /// The state of the process: `working`, `failing` if it cannot apply the verdicts, `silent` if
+    /// it hangs or has crashed, or `stopped` after an orderly exit.
+    pub state: String,
+    /// The problem that the process last reported, or null.
+    pub problem: Option<String>,
+    /// The time since the last heartbeat of the process, in seconds.
+    pub heartbeat_age_s: u64,
 }
 
 /// An origins file or control plane whose current content the agent has not applied.

@@ -1,6 +1,7 @@
 //! The result of converting another program's configuration: origins and remarks.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 
 use serde::Serialize;
 use watchfire_config::limits::{EXPANDED_BYTES, ORIGINS};
@@ -40,6 +41,8 @@ pub struct Converted {
     pub origins: Vec<ConvertedOrigin>,
     /// The remarks about settings that were not converted exactly, sorted by line number.
     pub remarks: Vec<Remark>,
+    /// The servers for which the proxy must keep running its own check.
+    pub own_checks: Vec<OwnCheck>,
     /// Lines that are written as comments at the top of the origins file. They are not remarks.
     pub(super) comments: Vec<String>,
     /// The `FILE:LINE` of each origin that an included file defines, by its index in `origins`.
@@ -47,6 +50,29 @@ pub struct Converted {
     /// The total size of all origin names and key values, in bytes. An inherited value counts once
     /// for each origin.
     pub(super) expanded_bytes: usize,
+}
+
+/// A server that has an origin, but still depends on the proxy's own check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct OwnCheck {
+    /// The name of the server's origin.
+    pub origin: String,
+    /// The reason why the origin's verdict does not replace the proxy's check.
+    pub cause: OwnCheckCause,
+}
+
+/// The reason why an origin's verdict does not replace the proxy's check of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum OwnCheckCause {
+    /// The origin has a host name, so its verdict can describe another address than the proxy uses.
+    HostName,
+    /// A `connect` rule selects the check's address or port, which HAProxy does not report.
+    ConnectRule,
+    /// HAProxy's `observe` needs the check.
+    Observe,
 }
 
 /// An origin that was converted from one server in a proxy's configuration.
@@ -71,11 +97,23 @@ impl ConvertedOrigin {
     pub(super) fn key_sets(&self) -> impl Iterator<Item = &KeyValues> {
         std::iter::once(&self.keys).chain(&self.checks)
     }
+
+    /// Returns whether the origin has one verdict for all addresses of a host name.
+    pub(super) fn has_unknown_address(&self) -> bool {
+        let texts = |key| self.key_sets().filter_map(move |it| it.get(key)?.as_str());
+        texts("address").any(|it| it.parse::<SocketAddr>().is_err())
+            && !texts("addresses").any(|it| it == "each")
+    }
 }
 
 impl Converted {
     pub(super) fn remark(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {
         self.remarks.push(Remark::new(line, what, help));
+    }
+
+    pub(super) fn keep_own_check(&mut self, origin: &str, cause: OwnCheckCause) {
+        let origin = origin.to_owned();
+        self.own_checks.push(OwnCheck { origin, cause });
     }
 
     /// Returns whether `line` has a remark that contains `what` and has a help text.

@@ -25,7 +25,7 @@ use std::path::Path;
 
 use watchfire_config::{ConfigError, Source};
 
-pub use self::converted::{Converted, ConvertedOrigin, Program};
+pub use self::converted::{Converted, ConvertedOrigin, OwnCheck, OwnCheckCause, Program};
 pub use self::keys::KeyValues;
 pub use self::remark::Remark;
 pub use self::write::file;
@@ -56,7 +56,16 @@ fn convert_text(program: Program, path: &Path, text: &str) -> Result<Converted, 
     let read = match program {
         Program::Haproxy => haproxy::read(&text, &|name| std::env::var(name).ok()),
         Program::Envoy => envoy::read(&text),
-        Program::Varnish => varnish::read(&text),
+        Program::Varnish => varnish::read(&text).map(|mut converted| {
+            let named = converted
+                .origins
+                .iter()
+                .filter(|it| it.has_unknown_address());
+            for name in Vec::from_iter(named.map(|it| it.name.clone())) {
+                converted.keep_own_check(&name, OwnCheckCause::HostName);
+            }
+            converted
+        }),
         Program::Nginx => nginx::read(&text, path),
     };
     let converted = read.map_err(|error| ConfigError {

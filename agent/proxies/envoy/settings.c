@@ -152,7 +152,8 @@ static bool parse_document(struct settings *settings, envoy_buffer json) {
 }
 
 bool settings_parse(struct settings *settings, envoy_buffer json) {
-    *settings = (struct settings){.table = DEFAULT_TABLE, .rule = {.at_least = 1}};
+    *settings = (struct settings){.table = DEFAULT_TABLE,
+                                  .rule = {.at_least = 1, .when_stale = WATCHFIRE_LAST_RESORT}};
     if (!parse_document(settings, json)) {
         settings_free(settings);
         return false;

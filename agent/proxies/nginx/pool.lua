@@ -5,8 +5,9 @@
 -- Options:
 --   panic_below     If the usable fraction of the pool is below this value, use
 --                   every origin that no override excludes. Default: 0.5.
---   when_stale      How to treat a stale table: "static" (the default) keeps the
---                   last verdicts, and "open" ignores them.
+--   when_stale      How to treat a stale table: "static" keeps the last verdicts,
+--                   "open" ignores them, and "last_resort" (the default) tries
+--                   the Down origins when the others fail.
 --   slow_start_ms   The time over which an origin's weight ramps up after it
 --                   becomes Up. Default: 0, which disables slow start.
 
@@ -28,7 +29,7 @@ function Pool.new(table_, servers, options)
         weights = {},
         pool = table_.pool(names, {
             share_percent = math.floor((options.panic_below or 0.5) * 100 + 0.5),
-            when_stale = options.when_stale,
+            when_stale = options.when_stale or "last_resort",
         }),
         slow_start_ms = options.slow_start_ms or 0,
     }, Pool)
@@ -48,12 +49,13 @@ local function slow_start(self, server, now_ns, now_ms)
     return math.max(0.1, up_ms / self.slow_start_ms)
 end
 
--- Sets the weights of the origins whose usage is `wanted`, and returns their sum.
-local function weigh(self, usages, wanted, slowly, now_ns, now_ms)
+-- Sets the weights of the origins whose usage is `wanted` and that are not in the
+-- set `tried`, and returns their sum.
+local function weigh(self, usages, wanted, tried, slowly, now_ns, now_ms)
     local servers, weights, total = self.servers, self.weights, 0
     for i = 1, #servers do
         local weight = 0
-        if usages[i - 1] == wanted then
+        if usages[i - 1] == wanted and not tried[servers[i]] then
             weight = slowly and slow_start(self, servers[i], now_ns, now_ms) or 1
         end
         weights[i] = weight
@@ -62,15 +64,22 @@ local function weigh(self, usages, wanted, slowly, now_ns, now_ms)
     return total
 end
 
--- Returns the server for the next request, or nil if no origin is usable.
-function Pool:pick()
+local NONE = {}
+
+-- Returns the server for the next try, or nil if no origin is usable. `tried` is
+-- an optional table that lasts for one request. With it, a retry prefers the
+-- servers that the request has not tried, including those to try last.
+function Pool:pick(tried)
     local now_ns, now_ms = self.table.now_ns(), ngx.now() * 1000
     local servers, weights = self.servers, self.weights
     local usages, panic = self.pool.look(now_ns)
     local slowly = self.slow_start_ms > 0 and not panic
-    local total = weigh(self, usages, watchfire.USE, slowly, now_ns, now_ms)
+    local total = weigh(self, usages, watchfire.USE, tried or NONE, slowly, now_ns, now_ms)
     if total == 0 then
-        total = weigh(self, usages, watchfire.TRY_LAST, false, now_ns, now_ms)
+        total = weigh(self, usages, watchfire.TRY_LAST, tried or NONE, false, now_ns, now_ms)
+    end
+    if total == 0 and tried and next(tried) then
+        return self:pick()
     end
     if total == 0 then
         return nil
@@ -84,6 +93,9 @@ function Pool:pick()
                 break
             end
         end
+    end
+    if tried then
+        tried[chosen] = true
     end
     return chosen
 end

@@ -59,7 +59,7 @@ local _M = {
 }
 
 -- The values of when_stale.
-local WHEN_STALE = { static = 0, open = 1 }
+local WHEN_STALE = { static = 0, open = 1, last_resort = 2 }
 
 -- Libraries by name. One that nothing holds any more is unloaded, be it that the
 -- functions of a table still are.

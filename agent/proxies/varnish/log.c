@@ -3,6 +3,11 @@
 
 #include "vmod_watchfire.h"
 
+/* Before Varnish 7.3, a transaction ID is an integer. */
+#ifndef NO_VXID
+#define NO_VXID 0
+#endif
+
 #define LINE_BYTES 1024
 /* The manager copies standard error to its log, but does not read it while a
  * VCL loads. These limits keep the output well below the capacity of the pipe,
@@ -50,7 +55,7 @@ void wf_log(const char *format, ...) {
     va_end(arguments);
     join_lines(line);
 
-    VSL(SLT_Error, 0, "watchfire: %s", line);
+    VSL(SLT_Error, NO_VXID, "watchfire: %s", line);
     uint64_t position = count_line();
     if (position <= STDERR_LINES_MAX) {
         fprintf(stderr, "watchfire: %s\n", line);

@@ -14,6 +14,8 @@
 #define DECISION_AGE_MAX_NS (10 * NS_PER_MS)
 /* The maximum time between two evaluations of a pool whose inputs appear unchanged. */
 #define EVALUATE_NS NS_PER_S
+/* The time for which an observed failure makes a pool prefer its other members. */
+#define FAILING_NS (5 * NS_PER_S)
 /* The maximum number of unmatched backends that a log line names. */
 #define LOGGED_NAMES_MAX 10
 
@@ -40,17 +42,51 @@ static watchfire_name name_of(const char *text) {
     return (watchfire_name){text, text ? strlen(text) : 0};
 }
 
-/* Updates each member's `available` field. Returns true if one changed. */
-static bool poll_availability(VRT_CTX, struct vmod_watchfire_pool *pool) {
+/* Updates each member's `available` and `is_failing` fields. Returns true if one changed. */
+static bool poll_availability(VRT_CTX, struct vmod_watchfire_pool *pool, uint64_t now_ns) {
     bool changed = false;
     for (size_t i = 0; i < pool->count; i++) {
         struct wf_member *member = pool->members[i];
         bool available = member->wrapper->vdir->admin_health != VDI_AH_SICK &&
                          VRT_Healthy(ctx, member->backend, NULL);
-        changed |= available != member->available;
+        uint64_t failed_ns = atomic_load(&member->failed_ns);
+        bool is_failing = failed_ns != 0 && now_ns < failed_ns + FAILING_NS && !member->has_probe;
+        changed |= available != member->available || is_failing != member->is_failing;
         member->available = available;
+        member->is_failing = is_failing;
     }
     return changed;
+}
+
+/* Matches member, and returns the names under which the pool rule looks it up. */
+static watchfire_server match_member(struct wf_member *member, const watchfire_table *table,
+                                     uint64_t now_ns) {
+    watchfire_server server = {
+        .name = name_of(member->backend->vcl_name),
+        .address = name_of(member->address),
+        .origin = name_of(member->explicit_origin),
+    };
+    int bytes = watchfire_match(table, &server, now_ns, member->origin, &member->answer);
+    member->origin_bytes = bytes > 0 ? (size_t)bytes : 0;
+    int coverage = WATCHFIRE_COVERED;
+    if (bytes <= 0 || member->has_probe) {
+        coverage = watchfire_coverage(table, &server, now_ns);
+    }
+    member->has_other_address = coverage == WATCHFIRE_OTHER_ADDRESS;
+    member->is_left_to_probe =
+        member->has_probe && !(member->answer.flags & WATCHFIRE_FORCED) &&
+        (coverage == WATCHFIRE_UNKNOWN_ADDRESS || atomic_load(&member->pool->observes_fetches));
+    static const watchfire_server unmatched;
+    return member->is_left_to_probe ? unmatched : server;
+}
+
+/* Returns the preference for a member with the given usage. Only the highest rank is selected. */
+static int rank_member(const struct wf_member *member, uint8_t usage) {
+    if (usage == WATCHFIRE_DO_NOT_USE) {
+        return 0;
+    }
+    /* Among failing members, any may be the first to recover. */
+    return member->is_failing && atomic_load(&member->pool->observes_fetches) ? 1 : 1 + usage;
 }
 
 /* Matches each member and sets its `selected` field. Returns true in panic mode.
@@ -59,32 +95,27 @@ static bool poll_availability(VRT_CTX, struct vmod_watchfire_pool *pool) {
  * in the table but sick in Varnish could leave the pool without any backend. */
 static bool select_members(struct vmod_watchfire_pool *pool, const watchfire_table *table,
                            uint64_t now_ns) {
+    bool is_stale = table && !watchfire_fresh(table, now_ns, NULL);
+    atomic_store(&pool->observes_fetches,
+                 is_stale && pool->rule.when_stale == WATCHFIRE_LAST_RESORT);
     size_t count = 0;
     for (size_t i = 0; i < pool->count; i++) {
-        struct wf_member *member = pool->members[i];
-        watchfire_server server = {
-            .name = name_of(member->backend->vcl_name),
-            .address = name_of(member->address),
-            .origin = name_of(member->explicit_origin),
-        };
-        int bytes = watchfire_match(table, &server, now_ns, member->origin, &member->answer);
-        member->origin_bytes = bytes > 0 ? (size_t)bytes : 0;
-        if (member->available) {
+        watchfire_server server = match_member(pool->members[i], table, now_ns);
+        if (pool->members[i]->available) {
             pool->servers[count++] = server;
         }
     }
 
-    bool panic = false;
-    uint8_t required = WATCHFIRE_USE;
-    if (count > 0) {
-        panic = watchfire_route(table, pool->servers, count, now_ns, &pool->rule, pool->usages) > 0;
-        if (!memchr(pool->usages, WATCHFIRE_USE, count)) {
-            required = WATCHFIRE_TRY_LAST;
-        }
+    bool panic = watchfire_route(table, pool->servers, count, now_ns, &pool->rule, pool->usages) > 0;
+    int best = 1;
+    for (size_t i = 0, next = 0; i < pool->count; i++) {
+        const struct wf_member *member = pool->members[i];
+        int rank = member->available ? rank_member(member, pool->usages[next++]) : 0;
+        best = rank > best ? rank : best;
     }
     for (size_t i = 0, next = 0; i < pool->count; i++) {
         struct wf_member *member = pool->members[i];
-        member->selected = member->available && pool->usages[next++] == required;
+        member->selected = member->available && rank_member(member, pool->usages[next++]) == best;
     }
     return panic;
 }
@@ -133,7 +164,8 @@ static void log_unmatched(struct vmod_watchfire_pool *pool) {
     for (size_t i = 0; i < pool->count; i++) {
         const struct wf_member *member = pool->members[i];
         if (member->logged_unmatched && ++count <= LOGGED_NAMES_MAX) {
-            VSB_printf(names, "%s%s", count > 1 ? ", " : "", member->backend->vcl_name);
+            VSB_printf(names, "%s%s%s", count > 1 ? ", " : "", member->backend->vcl_name,
+                       member->has_other_address ? " (its origin probes another address)" : "");
         }
     }
     if (count > LOGGED_NAMES_MAX) {
@@ -177,7 +209,7 @@ static void poll_pool(VRT_CTX, struct vmod_watchfire_pool *pool) {
     uint64_t polled_ns = atomic_load(&pool->polled_ns);
     const watchfire_table *table = wf_table_open(pool->table, now_ns);
     uint64_t version = watchfire_version(table, now_ns);
-    bool changed = poll_availability(ctx, pool) || version != pool->version;
+    bool changed = poll_availability(ctx, pool, now_ns) || version != pool->version;
     bool is_due = polled_ns == 0 || now_ns >= pool->evaluated_ns + EVALUATE_NS;
     if (changed || is_due || pool->handing_over) {
         pool->version = version;

@@ -45,6 +45,8 @@ static void append_member(struct vsb *out, const struct wf_member *member) {
     } else {
         VSB_cat(out, ",\"origin\":null,\"reason\":null");
     }
+    VSB_printf(out, ",\"other_address\":%s,\"left_to_probe\":%s", boolean(member->has_other_address),
+               boolean(member->is_left_to_probe));
     VSB_printf(out, ",\"verdict\":\"%s\",\"sick_in_varnish\":%s,\"used\":%s}", verdict_name(member),
                boolean(!member->available), boolean(is_healthy(member)));
 }

@@ -38,9 +38,12 @@ static VCL_BOOL wrapper_healthy(VRT_CTX, VCL_BACKEND wrapper, VCL_TIME *changed)
 /* Ignores the verdict, so that a request does not fail if the verdict changes
  * after a director has selected the wrapper. */
 static VCL_BACKEND wrapper_resolve(VRT_CTX, VCL_BACKEND wrapper) {
-    (void)ctx;
-    const struct wf_member *member = wrapper->priv;
-    return wrapper->vdir->admin_health == VDI_AH_SICK ? NULL : member->backend;
+    struct wf_member *member = wrapper->priv;
+    if (wrapper->vdir->admin_health == VDI_AH_SICK) {
+        return NULL;
+    }
+    wf_observe_fetch(ctx, member);
+    return member->backend;
 }
 
 static const struct vdi_methods wrapper_methods = {
@@ -112,7 +115,9 @@ VCL_VOID vmod_pool__init(VRT_CTX, struct vmod_watchfire_pool **result, const cha
     pool->rule = (watchfire_rule){
         .at_least = (uint32_t)at_least,
         .share_percent = (uint8_t)share_percent,
-        .when_stale = when_stale == VENUM(open) ? WATCHFIRE_OPEN : WATCHFIRE_STATIC,
+        .when_stale = when_stale == VENUM(open)     ? WATCHFIRE_OPEN
+                      : when_stale == VENUM(static) ? WATCHFIRE_STATIC
+                                                    : WATCHFIRE_LAST_RESORT,
     };
     AZ(pthread_mutex_init(&pool->lock, NULL));
 
@@ -214,6 +219,7 @@ VCL_BACKEND vmod_pool_wrap(VRT_CTX, struct vmod_watchfire_pool *pool, VCL_BACKEN
         AN(member->explicit_origin);
     }
     format_address(backend, member->address);
+    member->has_probe = ((const struct backend *)backend->priv)->probe != NULL;
     VRT_Assign_Backend(&member->backend, backend);
     member->wrapper =
         VRT_AddDirector(ctx, &wrapper_methods, member, "%s:%s", pool->name, backend->vcl_name);

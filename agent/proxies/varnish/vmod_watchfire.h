@@ -39,14 +39,19 @@ struct wf_member {
     char address[ADDRESS_BYTES];
     /* The origin name from the VCL, or NULL. */
     char *explicit_origin;
+    bool has_probe;
 
-    /* Requests read these two fields without a lock. */
+    /* Requests access these three fields without a lock. */
+    _Atomic uint64_t failed_ns; /* When the last observed fetch failed, or 0 if it succeeded. */
     atomic_bool used;
     _Atomic VCL_TIME changed;
 
     /* The pool's lock protects the fields below. */
     bool available; /* Neither its own probe nor an operator marks it sick. */
     bool selected;  /* The value that `used` has or is about to get. */
+    bool is_failing; /* An observed fetch has failed recently. */
+    bool is_left_to_probe; /* The verdict is stale or may describe another address. */
+    bool has_other_address; /* The origin of its name probes another address. */
     bool logged_unmatched;
     watchfire_answer answer;
     size_t origin_bytes; /* 0 if it matches no origin. */
@@ -62,6 +67,8 @@ struct vmod_watchfire_pool {
     watchfire_rule rule;
     /* The time of the last poll, or 0 to force an evaluation. */
     _Atomic uint64_t polled_ns;
+    /* Whether the table is stale and the policy is WATCHFIRE_LAST_RESORT. */
+    atomic_bool observes_fetches;
 
     /* Members are only added in vcl_init, before any request can read them. */
     struct wf_member **members;
@@ -79,6 +86,11 @@ struct vmod_watchfire_pool {
 };
 
 #pragma GCC visibility push(hidden)
+
+/* fetch.c */
+
+/* Sets the member's `failed_ns` when the fetch of ctx ends, if its pool observes fetches. */
+void wf_observe_fetch(VRT_CTX, struct wf_member *member);
 
 /* log.c */
 

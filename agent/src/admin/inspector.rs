@@ -18,6 +18,7 @@ use crate::gossip::timeout_advice::build_timeout_advice;
 use crate::gossip::why::Explanation;
 use crate::history::Recorder;
 use crate::reports::IntakeCounters;
+use crate::sync_monitor::SyncMonitor;
 use crate::{clock, history};
 
 /// The agent state that request handlers can read without querying the gossip thread.
@@ -35,6 +36,7 @@ pub(crate) struct Inspector {
     pub(crate) user_agent: String,
     pub(crate) names: NamesView,
     pub(crate) reports: Arc<IntakeCounters>,
+    pub(crate) sync_monitor: SyncMonitor,
 }
 
 impl Inspector {

@@ -11,16 +11,15 @@ pub(super) struct RoutingOptions {
     /// Read the table file at PATH
     #[arg(long, value_name = "PATH", default_value = TABLE)]
     pub(super) table: PathBuf,
-    /// Enter panic mode, which also uses Down servers, if a pool has fewer than COUNT usable servers
-    #[arg(long, value_name = "COUNT", default_value_t = 1)]
-    at_least: u32,
     /// Enter panic mode if less than PERCENT of a pool's servers are usable
     #[arg(long, value_name = "PERCENT", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u8).range(..=100))]
     share_percent: u8,
-    /// Policy for a stale table, whose agent has stopped
-    #[arg(long, value_name = "POLICY", value_enum, default_value_t = StalePolicy::Static)]
-    when_stale: StalePolicy,
+    /// Policy for a stale table, whose agent has stopped; unless this option is given, a Down
+    /// verdict also ends when the proxy's own check passes or the other servers fail [default:
+    /// static]
+    #[arg(long, value_name = "POLICY", value_enum)]
+    when_stale: Option<StalePolicy>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -32,14 +31,18 @@ enum StalePolicy {
 }
 
 impl RoutingOptions {
-    pub(super) const fn pool_rule(&self) -> PoolRule {
+    pub(super) const fn pool_rule(&self, at_least: u32) -> PoolRule {
         PoolRule {
-            at_least: self.at_least,
+            at_least,
             share_percent: self.share_percent,
             when_stale: match self.when_stale {
-                StalePolicy::Static => WhenStale::Static,
-                StalePolicy::Open => WhenStale::Open,
+                Some(StalePolicy::Static) | None => WhenStale::Static,
+                Some(StalePolicy::Open) => WhenStale::Open,
             },
         }
+    }
+
+    pub(super) const fn is_stale_policy_explicit(&self) -> bool {
+        self.when_stale.is_some()
     }
 }

@@ -27,6 +27,16 @@ pub(super) struct Options {
     listen: SocketAddr,
     #[command(flatten)]
     routing: RoutingOptions,
+    /// Enter panic mode, which also uses Down servers, if a pool has fewer than COUNT usable servers
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    at_least: u32,
+    /// Present the certificate chain in this PEM file to a proxy that connects with TLS, instead of
+    /// a temporary self-signed certificate
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_certificate: Option<PathBuf>,
+    /// PEM file with the private key of --tls-certificate
+    #[arg(long, value_name = "FILE", requires = "tls_certificate")]
+    tls_key: Option<PathBuf>,
     /// Remove a server from its pool after DURATION without a request; this must exceed the proxy's
     /// check interval
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
@@ -53,10 +63,13 @@ pub(super) fn run_serve_command(options: &Options) -> Result<(), Failure> {
         LogFormat::Text
     };
     let _log = start_logging(format, &options.journal);
-    Ok(watchfire_serve::run(Settings {
+    let mut settings = watchfire_serve::Options::new(Settings {
         listen: options.listen,
         table: options.routing.table.clone(),
-        rule: options.routing.pool_rule(),
+        rule: options.routing.pool_rule(options.at_least),
         forget_after: options.forget_after,
-    })?)
+    });
+    settings.tries_stale_down_last = !options.routing.is_stale_policy_explicit();
+    settings.tls_files = options.tls_certificate.clone().zip(options.tls_key.clone());
+    Ok(watchfire_serve::run_with(settings)?)
 }

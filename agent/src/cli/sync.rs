@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use nix::sys::signal::{SigSet, Signal};
-use watchfire_haproxy::sync::{self, Report};
+use watchfire_haproxy::sync::{self, PanicThreshold, Report};
 
 use super::output::{Failure, Format, print_json};
 use super::routing::RoutingOptions;
 use super::text::{count_with_noun, format_columns};
 use super::transcript::escape_for_terminal;
-use crate::daemon::{self, JOURNAL_SOCKET, LogFormat};
+use crate::daemon::{self, JOURNAL_SOCKET, LogFormat, Supervisor};
 
 /// Apply the table's verdicts to a running proxy.
 #[derive(Args)]
@@ -31,7 +31,7 @@ enum Proxy {
     /// drain mode or weight.
     ///
     /// On SIGTERM, SIGINT or SIGHUP, the command enables those checks again, marks up the servers
-    /// that it marked down, and exits.
+    /// that have no check, and exits.
     #[command(after_help = "Examples:\n  \
                             watchfire sync haproxy /run/haproxy/admin.sock --dry-run --once\n  \
                             watchfire sync haproxy /run/haproxy/admin.sock")]
@@ -44,6 +44,14 @@ struct HaproxyOptions {
     socket: PathBuf,
     #[command(flatten)]
     routing: RoutingOptions,
+    /// Enter panic mode, which also uses Down servers, if a backend has fewer than COUNT usable
+    /// servers
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    at_least: u32,
+    /// Set the panic threshold of one backend to a number of servers, or to a percentage such as
+    /// 50%; can be repeated
+    #[arg(long, value_name = "BACKEND=THRESHOLD", value_parser = parse_panic_threshold)]
+    panic: Vec<(String, PanicThreshold)>,
     /// Match a server to the origin NAME only; can be repeated
     #[arg(long, value_name = "BACKEND/SERVER=NAME", value_parser = parse_server_mapping)]
     origin: Vec<(String, String)>,
@@ -55,6 +63,10 @@ struct HaproxyOptions {
     /// if they no longer match an origin
     #[arg(long, value_name = "FILE")]
     state_file: Option<PathBuf>,
+    /// Hand the servers that an earlier process changed back to HAProxy, and exit; without
+    /// --state-file, enable every disabled check and mark up every server that has no check
+    #[arg(long, conflicts_with = "dry_run")]
+    restore: bool,
     /// Change nothing, and list the servers for which HAProxy's own check disagrees with Watchfire
     /// whenever that list changes
     #[arg(long)]
@@ -75,6 +87,17 @@ fn parse_server_mapping(text: &str) -> Result<(String, String), String> {
     }
 }
 
+fn parse_panic_threshold(text: &str) -> Result<(String, PanicThreshold), String> {
+    let parsed = text.split_once('=').and_then(|(backend, amount)| {
+        let threshold = match amount.strip_suffix('%') {
+            Some(percent) => PanicThreshold::Percent(percent.parse().ok().filter(|it| *it <= 100)?),
+            None => PanicThreshold::Count(amount.parse().ok()?),
+        };
+        (!backend.is_empty()).then(|| (backend.to_owned(), threshold))
+    });
+    parsed.ok_or_else(|| "expected BACKEND=COUNT or BACKEND=PERCENT%, such as shop=50%".to_owned())
+}
+
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(100)..=Duration::from_secs(3600);
     let interval = humantime::parse_duration(text).ok();
@@ -85,7 +108,15 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 impl HaproxyOptions {
     fn to_settings(&self) -> Result<sync::Options, Failure> {
         let mut settings = sync::Options::new(self.socket.clone(), self.routing.table.clone());
-        settings.rule = self.routing.pool_rule();
+        settings.rule = self.routing.pool_rule(self.at_least);
+        settings.is_stale_policy_explicit = self.routing.is_stale_policy_explicit();
+        for (backend, threshold) in &self.panic {
+            if settings.panic.insert(backend.clone(), *threshold).is_some() {
+                return Err(
+                    format!("--panic names the backend {backend:?} twice; remove one").into(),
+                );
+            }
+        }
         settings.reconcile_interval = self.reconcile_interval;
         settings.state_file.clone_from(&self.state_file);
         for (server, name) in &self.origin {
@@ -127,7 +158,12 @@ pub(super) fn run_sync_command(options: &Options) -> Result<(), Failure> {
             print_report(report, options.format)
         });
     }
-    Ok(sync::run(&settings, &stop)?)
+    if options.restore {
+        return Ok(sync::restore(&settings)?);
+    }
+    let supervisor = Supervisor::from_environment();
+    let feed_watchdog = || supervisor.iter().for_each(Supervisor::feed_watchdog);
+    Ok(sync::run_supervised(&settings, &stop, &feed_watchdog)?)
 }
 
 /// Returns a channel that receives a message on the first SIGTERM, SIGINT or SIGHUP. Call this
@@ -161,6 +197,14 @@ fn print_report(report: &Report, format: Format) -> Result<(), Failure> {
             "{} matches no origin",
             escape_for_terminal(server.as_bytes())
         );
+    }
+    let mut left: Vec<_> = report.left_to_haproxy.iter().collect();
+    left.sort_by_key(|it| it.cause);
+    for servers in left.chunk_by(|a, b| a.cause == b.cause) {
+        outln!("Servers that {}:", servers[0].description);
+        for it in servers {
+            outln!("  {}", escape_for_terminal(it.server.as_bytes()));
+        }
     }
     outln!(
         "{}, {} compared, {}, {} unmatched{}",

@@ -36,6 +36,7 @@ use crate::sources::request::{ControlRequest, ReloadScope, Requests};
 use crate::state::epoch;
 use crate::state::overrides::{DecisionsFile, PersistResult};
 use crate::state::peers::Peers;
+use crate::sync_monitor::SyncMonitor;
 
 const GOSSIP_PANICKED: &str = "the gossip thread panicked\n  \
                                help: report this bug, and include the panic message from the log";
@@ -159,7 +160,7 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
                 ControlRequest::Read(scope, reply) => configuration.request_reload(Some(reply), scope),
                 ControlRequest::Diff(reply) => configuration.request_diff(reply),
             },
-            _ = socket_timer.tick() => sockets.recreate_deleted_sockets(config),
+            _ = socket_timer.tick() => sockets.recreate_deleted_sockets(),
             Some(changes) = gossip.name_demand.recv() => configuration.set_name_demand(&changes),
             () = names.wait_for_change() => configuration.apply_name_changes(&gossip.commands).await,
             _ = egress_timer.tick() => {
@@ -252,6 +253,7 @@ fn build_handles(
         user_agent: config.probe.user_agent.clone(),
         names: configuration.names_view(),
         reports: Arc::default(),
+        sync_monitor: SyncMonitor::default(),
     });
     let commands = gossip.commands.clone();
     // The ID differs on every start. The PID distinguishes two starts in the same millisecond.

@@ -1,13 +1,13 @@
 //! Defines the errors that prevent the control thread from starting.
 
-use crate::admin::socket::AdminError;
 use crate::reports::ReportsError;
+use crate::unix_socket::BindError;
 
 /// An error that prevents the control thread from starting.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ControlError {
-    #[error("{0}")]
-    Admin(#[from] AdminError),
+    #[error(transparent)]
+    Bind(#[from] BindError),
     #[error(
         "failed to listen on {addr} for {what}: {source}\n  \
          help: configure another address, or run `ss -ltnp` to find the process that uses this one"

@@ -16,6 +16,7 @@ use crate::credentials::admin_token::AdminToken;
 use crate::limits::{ADMIN_CONNECTIONS, ADMIN_PER_USER};
 use crate::reports::{Intake, ReportsSocket};
 use crate::state::agent_check::SentFiles;
+use crate::sync_monitor::SyncSocket;
 use crate::{admin, metrics};
 
 /// The bound listeners of the agent. They are bound early, before the agent creates anything that a
@@ -32,15 +33,19 @@ pub(crate) struct Listeners {
 pub(super) struct UnixSockets {
     admin: ServedAdminSocket,
     reports: Option<Intake>,
+    sync: Option<SyncSocket>,
 }
 
 impl UnixSockets {
     /// Recreates each socket whose file was deleted.
-    pub(super) fn recreate_deleted_sockets(&mut self, config: &AgentConfig) {
+    pub(super) fn recreate_deleted_sockets(&mut self) {
         self.admin.recreate_if_deleted();
-        if let (Some(intake), Some(config)) = (&mut self.reports, &config.reports) {
-            intake.recreate_if_deleted(config);
-        }
+        self.reports
+            .iter_mut()
+            .for_each(Intake::recreate_if_deleted);
+        self.sync
+            .iter_mut()
+            .for_each(SyncSocket::recreate_if_deleted);
     }
 }
 
@@ -68,7 +73,7 @@ impl Listeners {
                     listen(Some(tcp.listen), "the admin API")?.map(|listener| (listener, token))
                 }
             },
-            admin: AdminSocket::bind(&config.admin_socket, config.admin_group.as_deref())?,
+            admin: AdminSocket::bind(config)?,
             reports: config
                 .reports
                 .as_ref()
@@ -106,6 +111,11 @@ impl Listeners {
             Intake::start(socket, &config.table.path, handles.gossip.clone(), counters)
         });
         let reports = reports.transpose()?;
-        Ok(UnixSockets { admin, reports })
+        let sync = SyncSocket::start(&config.table, &handles.inspector.sync_monitor);
+        Ok(UnixSockets {
+            admin,
+            reports,
+            sync,
+        })
     }
 }

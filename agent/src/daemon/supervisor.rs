@@ -32,7 +32,7 @@ const KEEPALIVES_PER_TIMEOUT: u32 = 6;
 
 /// The connection to the service manager's notification socket.
 #[derive(Debug)]
-pub(super) struct Supervisor {
+pub(crate) struct Supervisor {
     socket: UnixDatagram,
     to: SocketAddr,
     /// The service manager's watchdog timeout, if the watchdog is enabled.
@@ -42,7 +42,7 @@ pub(super) struct Supervisor {
 impl Supervisor {
     /// Returns the service manager that `NOTIFY_SOCKET` specifies, or `None` if the variable is
     /// unset or unusable.
-    pub(super) fn from_environment() -> Option<Self> {
+    pub(crate) fn from_environment() -> Option<Self> {
         let name = std::env::var_os("NOTIFY_SOCKET")?;
         let number = |key| std::env::var(key).ok()?.parse::<u64>().ok();
         let ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
@@ -75,6 +75,11 @@ impl Supervisor {
     fn send_notification(&self, state: &str) {
         // An error is ignored: the service manager either gets a later notification or times out.
         let _ = self.socket.send_to_addr(state.as_bytes(), &self.to);
+    }
+
+    /// Restarts the service manager's watchdog timeout.
+    pub(crate) fn feed_watchdog(&self) {
+        self.send_notification("WATCHDOG=1");
     }
 
     /// Notifies the service manager that the agent is shutting down.
@@ -120,9 +125,7 @@ impl Supervisor {
             )
             .await
             {
-                Ok(Some(age)) if age < PROBE_HEARTBEAT_AGE_MAX => {
-                    self.send_notification("WATCHDOG=1")
-                }
+                Ok(Some(age)) if age < PROBE_HEARTBEAT_AGE_MAX => self.feed_watchdog(),
                 Ok(Some(age)) => tracing::error!(
                     ?age,
                     "a probe thread is unresponsive; skipping the watchdog keep-alive, so the \

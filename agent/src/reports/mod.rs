@@ -7,21 +7,62 @@ mod batch;
 mod counters;
 mod datagram;
 mod receiver;
-mod socket;
 
 use std::io;
 use std::net::Shutdown;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use socket2::Type;
 use watchfire_config::ReportsConfig;
 use watchfire_table::Reader;
 
 pub(crate) use self::counters::IntakeCounters;
 use self::receiver::Receiver;
-pub(crate) use self::socket::{ReportsError, ReportsSocket};
 use crate::gossip::command::CommandSender;
+use crate::unix_socket::{BindError, SocketFile, SocketSpec};
+
+/// An error that prevents the agent from receiving failure reports.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReportsError {
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    #[error(
+        "failed to start the thread for failure reports: {0}\n  \
+         help: check the limits on processes and open files (`ulimit -u`, `ulimit -n`)"
+    )]
+    Thread(io::Error),
+    #[error(transparent)]
+    Table(#[from] watchfire_table::TableError),
+}
+
+/// The bound, non-blocking socket. Dropping it removes its file.
+pub(crate) struct ReportsSocket {
+    datagrams: UnixDatagram,
+    file: SocketFile,
+}
+
+impl ReportsSocket {
+    /// Binds the socket, so that only root, the agent's user and the configured group can send.
+    pub(crate) fn bind(config: &ReportsConfig) -> Result<Self, BindError> {
+        Self::from_spec(SocketSpec {
+            name: "reports socket",
+            key: "reports.socket",
+            path: config.socket.clone(),
+            kind: Type::DGRAM,
+            group: config.group.clone(),
+            mode: 0o660,
+        })
+    }
+
+    fn from_spec(spec: SocketSpec) -> Result<Self, BindError> {
+        let (socket, file) = spec.bind()?;
+        let datagrams = socket.into();
+        Ok(Self { datagrams, file })
+    }
+}
 
 /// The reports socket and the thread that reads it. Dropping it stops the thread and removes the
 /// socket's file.
@@ -31,7 +72,6 @@ pub(crate) struct Intake {
     gossip: CommandSender,
     counters: Arc<IntakeCounters>,
     is_stopped: Arc<AtomicBool>,
-    has_logged_failure: bool,
 }
 
 impl Intake {
@@ -56,30 +96,22 @@ impl Intake {
             gossip,
             counters,
             is_stopped,
-            has_logged_failure: false,
         })
     }
 
     /// Creates the socket again if its file was deleted.
-    pub(crate) fn recreate_if_deleted(&mut self, config: &ReportsConfig) {
-        if config.socket.symlink_metadata().is_ok() {
-            return;
-        }
-        let (gossip, counters) = (self.gossip.clone(), Arc::clone(&self.counters));
-        let socket = ReportsSocket::bind(config);
-        match socket.and_then(|socket| Self::start(socket, &self.table, gossip, counters)) {
-            Ok(intake) => {
-                tracing::warn!(
-                    socket = %config.socket.display(),
-                    "recreated the reports socket because its file had been deleted"
-                );
-                *self = intake;
-            }
-            Err(error) if !self.has_logged_failure => {
-                self.has_logged_failure = true;
-                tracing::warn!("failed to recreate the deleted reports socket: {error}");
-            }
-            Err(_) => {}
+    pub(crate) fn recreate_if_deleted(&mut self) {
+        let recreate = |spec| {
+            let (gossip, counters) = (self.gossip.clone(), Arc::clone(&self.counters));
+            Self::start(
+                ReportsSocket::from_spec(spec)?,
+                &self.table,
+                gossip,
+                counters,
+            )
+        };
+        if let Some(intake) = self.socket.file.recreate_if_deleted(recreate) {
+            *self = intake;
         }
     }
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::origin::{Origin, Reply};
 use crate::support::program::Running;
-use crate::support::{Agent, Pop, free_addresses, watchfire};
+use crate::support::{Agent, Pop, WATCHFIRE, free_addresses, watchfire};
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use watchfire_table::TableVerdict::Up;
 use watchfire_testkit::{has_program, has_root};
@@ -272,6 +272,12 @@ fn every_alert_fires_for_its_cause() {
     ];
     dark.pop.wait_for(Up, 40, TIMEOUT);
     all.extend([dark, small]);
+
+    // No HAProxy listens on this socket.
+    let table = all[1].pop.agents[0].home.join("table");
+    let mut sync = Command::new(WATCHFIRE);
+    sync.args(["sync", "haproxy", "/nonexistent.sock", "--table"]);
+    let _sync = Running(sync.arg(table).spawn().unwrap());
 
     let folder = tempfile::tempdir().unwrap();
     let targets = all.iter().flat_map(|it| {

@@ -222,7 +222,7 @@ fn the_socket_of_an_agent_that_does_not_answer_is_left_alone() {
         std::thread::sleep(Duration::from_millis(20));
     }
     pop.agents[1].edit("\"admin.sock\"", "\"../node-0/admin.sock\"");
-    assert!(error(&run(&pop.agents[1])).contains("is in use by another agent"));
+    assert!(error(&run(&pop.agents[1])).contains("is in use by another process"));
     assert!(socket.exists());
     assert!(pop.agents[0].cli(&["status"]).status.success());
     assert!(!pop.agents[1].table().exists());

@@ -133,3 +133,22 @@ fn config_check_accepts_an_origins_file() {
         "{output}"
     );
 }
+
+#[test]
+fn the_servers_that_keep_their_own_check_are_listed() {
+    let dir = tempfile::tempdir().unwrap();
+    let haproxy = "backend a\n option httpchk\n http-check connect port 8008\n \
+                   server rule 192.0.2.1:80 check\nbackend b\n server name a.test:80 check\n \
+                   server passive 192.0.2.1:80 check observe layer7\n \
+                   server covered 192.0.2.1:80 check port 81 addr 192.0.2.2\n";
+    fs::write(dir.path().join("haproxy.cfg"), haproxy).unwrap();
+    let (_, text) = run(dir.path(), "init --dir new --from haproxy.cfg");
+    for expected in [
+        "another port or address:\n    a/rule\n  help: add the same `port`",
+        "than HAProxy uses:\n    b/name\n  help: set addresses = \"each\"",
+        "`observe` needs it:\n    b/passive\n",
+    ] {
+        assert!(text.contains(expected), "{text}");
+    }
+    assert!(!text.contains("b/covered"), "{text}");
+}

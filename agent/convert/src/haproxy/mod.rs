@@ -25,7 +25,9 @@ mod tcp_check;
 mod tests;
 mod variables;
 
+use crate::OwnCheckCause;
 use std::collections::HashMap;
+use std::net::IpAddr;
 
 use self::check::CheckedServer;
 use self::findings::Findings;
@@ -147,7 +149,11 @@ impl Converter<'_> {
                 false => keys.clone(),
             };
             let checks = checks.iter().map(fill).collect();
-            self.out.add(origin(name, server.line, checks, off.clone()))
+            let origin = origin(name, server.line, checks, off.clone());
+            if let Some(cause) = own_check_cause(server, &origin).filter(|_| off.is_none()) {
+                self.out.keep_own_check(&origin.name, cause);
+            }
+            self.out.add(origin)
         };
         // The HAProxy integration matches each slot to an address of the origin `BACKEND`. A second
         // template in the backend needs an origin per slot, and so does a request with its name.
@@ -221,6 +227,37 @@ impl Converter<'_> {
             );
         }
         Ok(())
+    }
+}
+
+/// Returns why `watchfire sync haproxy` leaves the check of `server` enabled, if it does.
+fn own_check_cause(server: &Server, origin: &ConvertedOrigin) -> Option<OwnCheckCause> {
+    let settings = &server.settings;
+    let (host, port) = address::split(&server.address);
+    let hosts = [
+        Some(host),
+        settings.addr.as_deref().map(|it| address::split(it).0),
+    ];
+    let probed = origin
+        .key_sets()
+        .filter_map(|it| it.get("address")?.as_str());
+    let probed: Vec<_> = probed.map(address::split).collect();
+    let is_server = |host: &str| {
+        let mut known = hosts.iter().flatten();
+        known.any(|it| *it == host || it.parse::<IpAddr>().is_ok_and(|it| host.parse() == Ok(it)))
+    };
+    let is_other_port = |(_, it): &(&str, Option<u16>)| {
+        it.is_some() && *it == probed[0].1 && ![port, settings.port].contains(it)
+    };
+    if settings.observes {
+        Some(OwnCheckCause::Observe)
+    } else if server.slots.is_some() && !origin.name.contains('/') {
+        None
+    } else if origin.has_unknown_address() {
+        Some(OwnCheckCause::HostName)
+    } else {
+        let differs = !probed.iter().all(|it| is_server(it.0)) || probed.iter().all(is_other_port);
+        differs.then_some(OwnCheckCause::ConnectRule)
     }
 }
 

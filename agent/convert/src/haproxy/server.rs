@@ -74,6 +74,7 @@ fn slots(words: &mut Words<'_>) -> Result<(u64, u64), Remark> {
 pub(super) struct Settings {
     pub(super) check: bool,
     pub(super) disabled: bool,
+    pub(super) observes: bool,
     pub(super) inter: Option<Duration>,
     pub(super) fast_inter: Option<Duration>,
     pub(super) down_inter: Option<Duration>,
@@ -180,6 +181,7 @@ impl Settings {
         words: &mut Words<'_>,
         findings: &mut Findings,
     ) -> Result<(), Remark> {
+        self.observes |= keyword == "observe";
         match keyword {
             "check" | "no-check" => self.check = keyword == "check",
             "disabled" | "enabled" => self.disabled = keyword == "disabled",

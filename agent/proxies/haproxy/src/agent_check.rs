@@ -52,7 +52,8 @@ struct Responder {
 
 impl Responder {
     fn answer(&mut self, name: &[u8], found: &Lookup) -> String {
-        let answer = self.sent.answer(name, found, WhenStale::Static);
+        // In a stale table, the reply `up` leaves the server to HAProxy's own check, if it has one.
+        let answer = self.sent.answer(name, found, WhenStale::Open);
         self.store.store(&self.sent, name);
         answer
     }

@@ -17,9 +17,11 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_rustls::TlsAcceptor;
 
 use crate::limits::{
     SERVE_ACCEPT_RETRY, SERVE_BACKLOG, SERVE_HEAD_BYTES, SERVE_IDLE_TIMEOUT,
@@ -27,6 +29,7 @@ use crate::limits::{
     SERVE_REQUEST_TIMEOUT, SERVE_RESERVED_FILES,
 };
 use crate::responder::Responder;
+use crate::tls::HANDSHAKE_RECORD;
 
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let bind = || {
@@ -62,7 +65,11 @@ fn raise_file_limit_and_count_slots() -> usize {
 }
 
 /// Accepts connections on `listener` forever, and serves each in a task on the current thread.
-pub(crate) async fn accept(listener: TcpListener, responder: &Rc<RefCell<Responder>>) {
+pub(crate) async fn accept(
+    listener: TcpListener,
+    tls: &TlsAcceptor,
+    responder: &Rc<RefCell<Responder>>,
+) {
     let new_slots = Arc::new(Semaphore::new(raise_file_limit_and_count_slots()));
     let keep_alive_slots = Arc::new(Semaphore::new(SERVE_KEEP_ALIVE_CONNECTIONS));
     let overloaded = watch::Sender::new(false);
@@ -94,7 +101,7 @@ pub(crate) async fn accept(listener: TcpListener, responder: &Rc<RefCell<Respond
             slot: RefCell::new(slot.expect("the semaphore is never closed")),
             last_request: Cell::new(None),
         };
-        tokio::task::spawn_local(connection.serve(stream, overloaded.subscribe()));
+        tokio::task::spawn_local(connection.serve(stream, tls.clone(), overloaded.subscribe()));
     }
 }
 
@@ -109,9 +116,26 @@ struct Connection {
 }
 
 impl Connection {
-    async fn serve(self, stream: TcpStream, overloaded: watch::Receiver<bool>) {
+    async fn serve(self, stream: TcpStream, tls: TlsAcceptor, overloaded: watch::Receiver<bool>) {
         // The error is ignored, because responses are only slower without `TCP_NODELAY`.
         let _ = stream.set_nodelay(true);
+        let connection = async {
+            let mut first = [0];
+            stream.peek(&mut first).await?;
+            match first {
+                [HANDSHAKE_RECORD] => self.answer_requests(tls.accept(stream).await?).await,
+                _ => self.answer_requests(stream).await,
+            }
+            io::Result::Ok(())
+        };
+        tokio::select! {
+            biased;
+            _ = connection => {}
+            () = self.wait_for_timeout(overloaded) => {}
+        }
+    }
+
+    async fn answer_requests(&self, stream: impl AsyncRead + AsyncWrite + Unpin) {
         let service = service_fn(|request| {
             let (head, _body) = request.into_parts();
             let mut response = self.responder.borrow_mut().respond(&head);
@@ -121,16 +145,12 @@ impl Connection {
             }
             ready(Ok::<_, Infallible>(response))
         });
-        let connection = http1::Builder::new()
+        // hyper has already answered a malformed request with a 4xx status.
+        let _ = http1::Builder::new()
             .half_close(true)
             .max_buf_size(SERVE_HEAD_BYTES)
-            .serve_connection(TokioIo::new(stream), service);
-        tokio::select! {
-            biased;
-            // hyper has already answered a malformed request with a 4xx status.
-            _ = connection => {}
-            () = self.wait_for_timeout(overloaded) => {}
-        }
+            .serve_connection(TokioIo::new(stream), service)
+            .await;
     }
 
     /// Records a request. Returns `true` if the connection may remain open afterwards.

@@ -6,6 +6,7 @@
 //! | `request` | extracts the server from a request's path and headers |
 //! | `pools` | learns each pool's servers from the requests, and applies the pool rule |
 //! | `responder` | opens the table, and builds the responses and the status |
+//! | `tls` | loads or creates the certificate |
 
 #![forbid(unsafe_code)]
 
@@ -14,6 +15,7 @@ pub mod limits;
 mod pools;
 mod request;
 mod responder;
+mod tls;
 
 use std::cell::RefCell;
 use std::io;
@@ -42,21 +44,56 @@ pub struct Settings {
     pub forget_after: Duration,
 }
 
+/// The settings of [`run_with`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The settings that [`run`] also has.
+    pub settings: Settings,
+    /// Whether a server that is Down in a stale table is reported as degraded.
+    pub tries_stale_down_last: bool,
+    /// The PEM files of the certificate chain and of its key, for proxies that connect with TLS.
+    /// Without them, the certificate is self-signed.
+    pub tls_files: Option<(PathBuf, PathBuf)>,
+}
+
+impl Options {
+    /// Creates the options with which [`run`] applies `settings`.
+    #[must_use]
+    pub const fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            tries_stale_down_last: false,
+            tls_files: None,
+        }
+    }
+}
+
 /// Answers requests on the current thread until the process receives SIGTERM or SIGINT.
 ///
 /// # Errors
 ///
 /// Fails if the address cannot be bound or the runtime cannot start.
 pub fn run(settings: Settings) -> io::Result<()> {
+    run_with(Options::new(settings))
+}
+
+/// Answers requests like [`run`].
+///
+/// # Errors
+///
+/// Fails like [`run`], or if the TLS files are invalid.
+pub fn run_with(options: Options) -> io::Result<()> {
+    let tls = tls::create_acceptor(options.tls_files.as_ref())?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     LocalSet::new().block_on(&runtime.enable_all().build()?, async {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
-        let listener = connections::listen(settings.listen)?;
+        let listener = connections::listen(options.settings.listen)?;
         tracing::info!(address = %listener.local_addr()?, "listening for HTTP health requests");
-        let responder = Rc::new(RefCell::new(Responder::new(settings)));
+        let responder = Rc::new(RefCell::new(Responder::new(options)));
         tokio::select! {
-            () = connections::accept(listener, &responder) => {}
+            () = connections::accept(listener, &tls, &responder) => {}
             () = run_maintenance(&responder) => {}
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use watchfire_table::{PoolRule, Reader, Usage};
+use watchfire_table::{Lookup, PoolRule, Reader, Usage, rule};
 
 use crate::limits::SERVE_SERVERS;
 use crate::request::ServerId;
@@ -27,6 +27,15 @@ struct Pool {
     /// The table version from which `panic` and each member's `usage` were computed.
     version: Option<u64>,
     panic: bool,
+    has_usable_member: bool,
+}
+
+/// The result of the pool rule for one server.
+pub(crate) struct Route {
+    pub(crate) usage: Usage,
+    pub(crate) panic: bool,
+    /// Whether the pool has a server with [`Usage::Use`].
+    pub(crate) has_better_server: bool,
 }
 
 struct Member {
@@ -69,27 +78,33 @@ impl Pools {
         false
     }
 
-    /// Returns whether the proxy should use `server`, given the health of its whole pool. Also
-    /// returns whether that pool is in panic mode.
+    /// Returns whether the proxy should use `server`, given the health of its whole pool. `find`
+    /// looks up a server in `table`.
     pub(crate) fn route(
         &mut self,
         server: &ServerId,
         table: &Reader,
         rule: &PoolRule,
+        find: impl Fn(&ServerId) -> Option<Lookup>,
         now_ns: u64,
-    ) -> Option<(Usage, bool)> {
+    ) -> Option<Route> {
         let pool = self.by_name.get_mut(&server.pool)?;
         let version = Some(table.version(now_ns));
         if pool.version != version {
-            let servers: Vec<_> = pool.members.keys().map(ServerId::as_server).collect();
-            let mut usages = vec![Usage::Use; servers.len()];
-            pool.panic = table.route_servers(&servers, now_ns, rule, &mut usages);
+            let found: Vec<_> = pool.members.keys().map(find).collect();
+            let mut usages = vec![Usage::Use; found.len()];
+            pool.panic = rule::pool(rule, |at| found[at], &mut usages);
+            pool.has_usable_member = usages.contains(&Usage::Use);
             pool.version = version;
             for (member, usage) in pool.members.values_mut().zip(usages) {
                 member.usage = usage;
             }
         }
-        Some((pool.members.get(server)?.usage, pool.panic))
+        Some(Route {
+            usage: pool.members.get(server)?.usage,
+            panic: pool.panic,
+            has_better_server: pool.has_usable_member,
+        })
     }
 
     /// Removes the servers that were not requested within `max_age`, and discards cached results.

@@ -9,13 +9,14 @@ use http::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 use watchfire_table::{Lookup, Reader, TableError, Usage, monotonic_ns, rule};
 
-use crate::Settings;
 use crate::limits::{SERVE_SERVERS, SERVE_UNMATCHED_LISTED, SERVE_UNMATCHED_LOGGED};
 use crate::pools::Pools;
 use crate::request::{HealthRequest, ServerId};
+use crate::{Options, Settings};
 
 pub(crate) struct Responder {
     settings: Settings,
+    tries_stale_down_last: bool,
     table: Result<Reader, TableError>,
     pools: Pools,
     hasher: RandomState,
@@ -26,10 +27,11 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    pub(crate) fn new(settings: Settings) -> Self {
+    pub(crate) fn new(options: Options) -> Self {
         Self {
-            table: open_table(&settings, None),
-            settings,
+            table: open_table(&options.settings, None),
+            settings: options.settings,
+            tries_stale_down_last: options.tries_stale_down_last,
             pools: Pools::default(),
             hasher: RandomState::new(),
             logged_unmatched: None,
@@ -64,27 +66,40 @@ impl Responder {
         let (server, pool_rule, now_ns) = (&request.server, &self.settings.rule, monotonic_ns());
         let table = self.table.as_ref().ok();
         let found = table.and_then(|table| table.find_server_origin(&server.as_server(), now_ns));
-        let own = rule::usage(found.as_ref().map(|it| &it.1), pool_rule.when_stale);
+        let apply_policy = |found: Lookup| match self.tries_stale_down_last {
+            true => found.with_stale_down_as_last_resort(),
+            false => found,
+        };
+        let entry = found.and_then(|it| it.1.entry());
+        let own = found.map(|it| apply_policy(it.1));
+        // A proxy that cannot try a server last would never find out that it has recovered.
+        let is_stale_down = own.is_some_and(|it| it.entry() != entry);
+        let own = rule::usage(own.as_ref(), pool_rule.when_stale);
         // Without a table, no name can be identified as a typo.
         let is_matched = found.is_some() || table.is_none();
         let has_pool = self
             .pools
             .record_request(server, is_matched, Instant::now());
         // The pool rule never excludes a usable server.
-        let routed = table
-            .filter(|_| has_pool && own != Usage::Use)
-            .and_then(|table| self.pools.route(server, table, pool_rule, now_ns));
-        let (usage, panic) = routed.unwrap_or((own, false));
+        let routed = table.filter(|_| has_pool && own != Usage::Use);
+        let routed = routed.and_then(|table| {
+            let find = |server: &ServerId| {
+                Some(apply_policy(
+                    table.find_server_origin(&server.as_server(), now_ns)?.1,
+                ))
+            };
+            self.pools.route(server, table, pool_rule, find, now_ns)
+        });
+        let (usage, panic) = routed
+            .as_ref()
+            .map_or((own, false), |it| (it.usage, it.panic));
+        let is_displaced = routed.is_some_and(|it| it.has_better_server)
+            && !request.supports_try_last
+            && !is_stale_down;
         let status = match usage {
             Usage::DoNotUse => StatusCode::SERVICE_UNAVAILABLE,
-            Usage::TryLast if has_pool && !request.supports_try_last => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            Usage::TryLast if is_displaced => StatusCode::SERVICE_UNAVAILABLE,
             Usage::TryLast | Usage::Use => StatusCode::OK,
-        };
-        let entry = match found {
-            Some((_, Lookup::Found { entry, .. })) => Some(entry),
-            _ => None,
         };
         let body = json!({
             "result": usage.as_str(),
@@ -137,7 +152,7 @@ impl Responder {
                 count => tracing::warn!(
                     count, servers = %servers_to_json(&unmatched, SERVE_UNMATCHED_LOGGED),
                     "servers match no origin and are reported as healthy; compare their names \
-                     with the origins file; /v1/status lists them"
+                     and addresses with the origins file; /v1/status lists them"
                 ),
             }
         }

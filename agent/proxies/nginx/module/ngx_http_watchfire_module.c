@@ -9,6 +9,7 @@ extern ngx_module_t ngx_http_watchfire_module;
 #define PROTOCOL(name) ngx_http_##name
 #define PROTOCOL_NAME "http"
 #define HAS_RESOLVE (NGX_HTTP_UPSTREAM_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
+#define HAS_STICKY NGX_HTTP_UPSTREAM_STICKY
 typedef ngx_http_request_t session_t;
 static ngx_watchfire_t *worker;
 
@@ -20,6 +21,12 @@ static ngx_flag_t
 has_response_header(const session_upstream_t *session)
 {
     return session->state->header_time != (ngx_msec_t) -1;
+}
+
+static ngx_flag_t
+has_server_error(const session_upstream_t *session)
+{
+    return has_response_header(session) && session->state->status >= 500;
 }
 
 /* Returns whether the try has a status that the upstream reports. It reads the try's state, because
@@ -77,8 +84,9 @@ filter_header(ngx_http_request_t *request)
     if (session != NULL && session->peer.free == free_peer && session->peer.sockaddr != NULL) {
         hooks_t *hooks = get_hooks(session->upstream);
 
-        if (is_failure(hooks, session, 0)) {
+        if (sends_reports(&hooks->upstream) && is_failure(hooks, session, 0)) {
             ngx_watchfire_report(&hooks->upstream, &session->peer);
+            open_after_failure(hooks, session, 0);
             /* No retry can follow, and the end of this try must not report it again. */
             session->peer.free = hooks->original_free_peer;
         }

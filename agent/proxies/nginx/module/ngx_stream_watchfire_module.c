@@ -11,6 +11,7 @@ ngx_watchfire_t *ngx_stream_watchfire_worker;
 #define PROTOCOL(name) ngx_stream_##name
 #define PROTOCOL_NAME "stream"
 #define HAS_RESOLVE (NGX_STREAM_UPSTREAM_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
+#define HAS_STICKY 0
 #define worker ngx_stream_watchfire_worker
 typedef ngx_stream_session_t session_t;
 
@@ -22,6 +23,13 @@ is_failure(const hooks_t *hooks, const session_upstream_t *session, ngx_uint_t s
     (void) hooks;
     (void) session;
     return (state & NGX_PEER_FAILED) != 0;
+}
+
+static ngx_flag_t
+has_server_error(const session_upstream_t *session)
+{
+    (void) session;
+    return 0;
 }
 
 static ngx_command_t commands[] = {

@@ -13,8 +13,14 @@
 
 #include <watchfire.h>
 
-/* The bit in peer->down. nginx uses 0x1 for `down` and 0x8 for `drain`. */
+/* The bits in peer->down. nginx uses 0x1 for `down` and 0x8 for `drain`. A peer that is tried last
+ * is skipped like an excluded one, but a request has a try for it. */
 #define NGX_WATCHFIRE_EXCLUDED ((ngx_uint_t) 0x4000)
+#define NGX_WATCHFIRE_TRIED_LAST ((ngx_uint_t) 0x8000)
+#define NGX_WATCHFIRE_DRAINING ((ngx_uint_t) 0x8)
+
+/* The shortest time between two evaluations that failed tries cause. */
+#define NGX_WATCHFIRE_REOPEN_MS 100
 
 /* The shortest time between two reads of the table's version. It bounds how often a burst of
  * writes can make a worker evaluate a large upstream. */
@@ -41,6 +47,9 @@ typedef struct {
     watchfire_server server;
     ngx_uint_t *down;
     ngx_uint_t *tries; /* the number of usable peers in this peer's list */
+    /* A field that records that the module has set NGX_WATCHFIRE_DRAINING, because any further bit
+     * in `down` would end the sticky sessions. It is NULL if nginx has no sticky sessions. */
+    ngx_msec_t *drain_owner;
     unsigned backup:1;
 } ngx_watchfire_peer_t;
 
@@ -90,6 +99,7 @@ struct ngx_watchfire_upstream_s {
     /* The versions from which this worker last marked the peers. */
     ngx_uint_t marked_peers_version;
     uint64_t marked_table_version;
+    ngx_msec_t opened_ms; /* when a failed try last ended the Down verdicts of a stale table */
 
     ngx_str_t name;
     void *conf; /* nginx's own configuration of the upstream */
@@ -98,6 +108,9 @@ struct ngx_watchfire_upstream_s {
     const ngx_watchfire_statuses_t *report_statuses;
     unsigned reports_off:1; /* the upstream has `watchfire_reports off` */
     unsigned enabled:1;
+    unsigned has_tried_last:1;
+    unsigned awaits_failure:1; /* the table is stale, and the operator chose no policy */
+    unsigned is_open:1;        /* a try has failed since the table became stale */
     unsigned panic:1;
     unsigned logged_panic:1;
 };
@@ -178,8 +191,11 @@ ngx_watchfire_peer_t *ngx_watchfire_add_peer(ngx_watchfire_upstream_t *upstream,
                                              const ngx_str_t *name,
                                              const ngx_str_t *address);
 
-/* Applies the table to the peers of `upstream`. */
-void ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream);
+/* Applies the table to the peers of `upstream`. With `uses_all`, no peer is tried last. */
+void ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all);
+
+/* Leaves the peers to nginx's own failure handling until the stale table is fresh again. */
+void ngx_watchfire_open_upstream(ngx_watchfire_upstream_t *upstream);
 
 /* ngx_watchfire_reports.c */
 
@@ -224,7 +240,7 @@ ngx_watchfire_update(ngx_watchfire_upstream_t *upstream)
     if (ngx_watchfire_poll(upstream->module) != upstream->marked_table_version
         || *upstream->peers_version != upstream->marked_peers_version)
     {
-        ngx_watchfire_mark(upstream);
+        ngx_watchfire_mark(upstream, 0);
     }
 }
 

@@ -76,7 +76,7 @@ ngx_watchfire_enable(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
     }
     upstream->enabled = 1;
     upstream->rule.at_least = DEFAULT_AT_LEAST;
-    upstream->rule.when_stale = WATCHFIRE_STATIC;
+    upstream->rule.when_stale = WATCHFIRE_LAST_RESORT;
 
     for (ngx_uint_t i = 1; i < cf->args->nelts; i++) {
         ngx_int_t at_least = parse_number(&args[i], "at_least=");

@@ -48,33 +48,76 @@ ngx_watchfire_lock_peers(ngx_watchfire_upstream_t *upstream)
     return NGX_OK;
 }
 
+/* The value of *drain_owner while the module drains the peer. */
+#define DRAINED_BY_MODULE ((ngx_msec_t) -2)
+
+/* Returns the bits of the peer's `down` field that nginx's configuration has set. */
+static ngx_uint_t
+get_configured_bits(const ngx_watchfire_peer_t *peer)
+{
+    ngx_uint_t own = NGX_WATCHFIRE_EXCLUDED | NGX_WATCHFIRE_TRIED_LAST;
+
+    if (peer->drain_owner != NULL && *peer->drain_owner == DRAINED_BY_MODULE) {
+        own |= NGX_WATCHFIRE_DRAINING;
+    }
+    return *peer->down & ~own;
+}
+
 /* Returns whether the peer counts towards the pool. A server that nginx's configuration marks
  * `down` or `drain` takes no new clients, so its healthy origin must not prevent panic mode. */
 static ngx_flag_t
 is_in_pool(const ngx_watchfire_peer_t *peer)
 {
-    return (*peer->down & ~NGX_WATCHFIRE_EXCLUDED) == 0;
+    return get_configured_bits(peer) == 0;
 }
 
-static void
-set_excluded(const ngx_watchfire_peer_t *peer, ngx_flag_t excluded)
+static ngx_flag_t
+has_try(ngx_uint_t down)
 {
-    ngx_uint_t before = *peer->down;
-    ngx_uint_t after = excluded ? before | NGX_WATCHFIRE_EXCLUDED : before & ~NGX_WATCHFIRE_EXCLUDED;
+    return (down & ~NGX_WATCHFIRE_TRIED_LAST) == 0;
+}
 
+/* Replaces the module's bits in the peer's `down` field with `mark`. */
+static void
+set_mark(const ngx_watchfire_peer_t *peer, ngx_uint_t mark)
+{
+    ngx_uint_t configured = get_configured_bits(peer);
+
+    if (peer->drain_owner != NULL && mark == NGX_WATCHFIRE_DRAINING && configured == 0) {
+        *peer->drain_owner = DRAINED_BY_MODULE;
+    } else if (peer->drain_owner != NULL && *peer->drain_owner == DRAINED_BY_MODULE) {
+        *peer->drain_owner = 0;
+    }
     /* With too many tries, nginx replaces the last server's error with "no live upstreams". */
-    *peer->tries += (ngx_uint_t) ((after == 0) - (before == 0));
-    *peer->down = after;
+    *peer->tries += (ngx_uint_t) (has_try(configured | mark) - has_try(*peer->down));
+    *peer->down = configured | mark;
+}
+
+/* Returns the mark of a peer that must receive no new clients. */
+static ngx_uint_t
+get_exclusion(const watchfire_table *table, const ngx_watchfire_peer_t *peer, uint64_t now_ns)
+{
+    char origin[WATCHFIRE_NAME_BYTES];
+    watchfire_answer answer;
+
+    if (peer->drain_owner != NULL
+        && watchfire_match(table, &peer->server, now_ns, origin, &answer) > 0
+        && answer.verdict == WATCHFIRE_DRAINING && answer.reason == WATCHFIRE_REASON_OPERATOR)
+    {
+        return NGX_WATCHFIRE_DRAINING;
+    }
+    return NGX_WATCHFIRE_EXCLUDED;
 }
 
 /* Marks module->peers. Primary and backup servers form one pool. */
 static ngx_int_t
-mark_locked(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
+mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t now_ns)
 {
     ngx_watchfire_t *module = upstream->module;
     const ngx_watchfire_peer_t *peers = module->peers.elts;
     ngx_uint_t count = module->peers.nelts;
-    ngx_uint_t members = 0;
+    ngx_uint_t members = 0, primaries = 0;
+    watchfire_rule rule = upstream->rule;
 
     module->servers.nelts = 0;
     module->usages.nelts = 0;
@@ -84,31 +127,52 @@ mark_locked(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
         return NGX_ERROR;
     }
 
+    upstream->awaits_failure =
+        rule.when_stale == WATCHFIRE_LAST_RESORT && !watchfire_fresh(module->table, now_ns, NULL);
+    upstream->is_open &= upstream->awaits_failure;
+    if (upstream->is_open) {
+        rule.when_stale = WATCHFIRE_OPEN;
+    }
     for (ngx_uint_t i = 0; i < count; i++) {
         if (is_in_pool(&peers[i])) {
             servers[members++] = peers[i].server;
+            primaries += !peers[i].backup;
         }
     }
-    upstream->panic =
-        watchfire_route(module->table, servers, members, now_ns, &upstream->rule, usages) == 1;
+    upstream->panic = watchfire_route(module->table, servers, members, now_ns, &rule, usages) == 1;
 
+    /* nginx uses backup servers only if no other is available, so they displace no primary. */
+    const ngx_flag_t has_better[] = {
+        !uses_all && memchr(usages, WATCHFIRE_USE, primaries) != NULL,
+        !uses_all && memchr(usages + primaries, WATCHFIRE_USE, members - primaries) != NULL,
+    };
+    upstream->has_tried_last = 0;
     for (ngx_uint_t i = 0; i < count; i++) {
+        uint8_t usage;
+
         if (is_in_pool(&peers[i])) {
-            set_excluded(&peers[i], *usages++ != WATCHFIRE_USE);
+            usage = *usages++;
         } else {
             /* A server marked `drain` still receives its sticky sessions, unless it is dead. */
-            watchfire_rule no_panic = {.when_stale = upstream->rule.when_stale};
-            uint8_t usage;
+            watchfire_rule no_panic = {.when_stale = rule.when_stale};
 
             watchfire_route(module->table, &peers[i].server, 1, now_ns, &no_panic, &usage);
-            set_excluded(&peers[i], usage == WATCHFIRE_DO_NOT_USE);
+            usage = usage == WATCHFIRE_DO_NOT_USE ? usage : WATCHFIRE_USE;
+        }
+        if (usage == WATCHFIRE_DO_NOT_USE) {
+            set_mark(&peers[i], get_exclusion(module->table, &peers[i], now_ns));
+        } else if (usage == WATCHFIRE_TRY_LAST && has_better[peers[i].backup]) {
+            set_mark(&peers[i], NGX_WATCHFIRE_TRIED_LAST);
+            upstream->has_tried_last = 1;
+        } else {
+            set_mark(&peers[i], 0);
         }
     }
     return NGX_OK;
 }
 
 void
-ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream)
+ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all)
 {
     ngx_watchfire_t *module = upstream->module;
 
@@ -121,9 +185,20 @@ ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream)
     uint64_t now_ns = watchfire_now_ns();
 
     module->table_version = watchfire_version(module->table, now_ns);
-    if (mark_locked(upstream, now_ns) == NGX_OK) {
+    if (mark_locked(upstream, uses_all, now_ns) == NGX_OK) {
         upstream->marked_table_version = module->table_version;
         upstream->marked_peers_version = *upstream->peers_version;
     }
     module->protocol->unlock(upstream);
+}
+
+void
+ngx_watchfire_open_upstream(ngx_watchfire_upstream_t *upstream)
+{
+    /* In a zone, a worker that has seen no failure can have marked the peers again. */
+    if (!upstream->is_open || ngx_current_msec - upstream->opened_ms >= NGX_WATCHFIRE_REOPEN_MS) {
+        upstream->is_open = 1;
+        upstream->opened_ms = ngx_current_msec;
+        ngx_watchfire_mark(upstream, 0);
+    }
 }

@@ -161,6 +161,8 @@ append_server(json_t *json, json_t *unmatched, const watchfire_table *table,
     append_string(unmatched, "{\"upstream\":", peer->server.pool);
     append_string(unmatched, ",\"name\":", peer->server.name);
     append_string(unmatched, ",\"address\":", peer->server.address);
+    int coverage = watchfire_coverage(table, &peer->server, watchfire_now_ns());
+    append_flag(unmatched, ",\"other_address\":", coverage == WATCHFIRE_OTHER_ADDRESS);
     append(unmatched, "}");
 }
 

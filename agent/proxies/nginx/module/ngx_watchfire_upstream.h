@@ -6,10 +6,11 @@
  *   PROTOCOL(name)  nginx's identifier ngx_http_name or ngx_stream_name
  *   PROTOCOL_NAME   "http" or "stream"
  *   HAS_RESOLVE     whether nginx supports `server ... resolve`
+ *   HAS_STICKY      whether nginx supports sticky sessions and `server ... drain`
  *   session_t       the type of a request or session
  *   worker          a pointer that receives the module's state in a worker
  *
- * After the inclusion, each module defines is_failure.
+ * After the inclusion, each module defines is_failure and has_server_error.
  */
 
 typedef PROTOCOL(upstream_srv_conf_t) upstream_conf_t;
@@ -28,6 +29,9 @@ typedef struct {
 /* Returns whether to report the try that nginx ends with `state`. */
 static ngx_flag_t is_failure(const hooks_t *hooks, const session_upstream_t *session,
                              ngx_uint_t state);
+
+/* Returns whether the server has responded to the try with a status of 500 or above. */
+static ngx_flag_t has_server_error(const session_upstream_t *session);
 
 static hooks_t *
 get_hooks(const upstream_conf_t *conf)
@@ -87,6 +91,12 @@ add_peers(ngx_watchfire_upstream_t *upstream)
             }
             added->down = &peer->down;
             added->tries = &peers->tries;
+#if HAS_STICKY
+            /* Only the commercial nginx uses this field, for its slow start. */
+            added->drain_owner = &peer->start_time;
+#else
+            added->drain_owner = NULL;
+#endif
             added->backup = peers != primary;
         }
     }
@@ -141,7 +151,31 @@ get_peer(ngx_peer_connection_t *connection, void *data)
     hooks_t *hooks = get_hooks(get_session(connection)->upstream);
 
     ngx_watchfire_update(&hooks->upstream);
-    return hooks->original_get_peer(connection, data);
+    ngx_int_t result = hooks->original_get_peer(connection, data);
+
+    /* Every better peer has failed, in this request or within its `fail_timeout`. */
+    if (result == NGX_BUSY && hooks->upstream.has_tried_last) {
+        hooks->upstream.is_open = 1;
+        ngx_watchfire_mark(&hooks->upstream, 1);
+        result = hooks->original_get_peer(connection, data);
+        ngx_watchfire_mark(&hooks->upstream, 0);
+    }
+    return result;
+}
+
+static ngx_flag_t
+sends_reports(const ngx_watchfire_upstream_t *upstream)
+{
+    return upstream->module->reports.enabled && !upstream->reports_off;
+}
+
+/* Ends the Down verdicts of a stale table if the try has failed. */
+static void
+open_after_failure(hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
+{
+    if (hooks->upstream.awaits_failure && ((state & NGX_PEER_FAILED) || has_server_error(session))) {
+        ngx_watchfire_open_upstream(&hooks->upstream);
+    }
 }
 
 /* Ends one try. nginx calls this before it starts a retry. */
@@ -151,10 +185,11 @@ free_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
     const session_upstream_t *session = get_session(connection);
     hooks_t *hooks = get_hooks(session->upstream);
 
-    if (is_failure(hooks, session, state)) {
+    if (sends_reports(&hooks->upstream) && is_failure(hooks, session, state)) {
         ngx_watchfire_report(&hooks->upstream, connection);
     }
     hooks->original_free_peer(connection, data, state);
+    open_after_failure(hooks, session, state);
 }
 
 /* Marks the peers before the balancing method counts the tries of a new request. */
@@ -178,7 +213,7 @@ init_peer(session_t *session, upstream_conf_t *conf)
     if (connection->get == hooks->original_get_peer) {
         connection->get = get_peer;
     }
-    if (hooks->upstream.module->reports.enabled && !hooks->upstream.reports_off
+    if ((sends_reports(&hooks->upstream) || hooks->upstream.awaits_failure)
         && connection->free != NULL && connection->free == hooks->original_free_peer)
     {
         connection->free = free_peer;
@@ -195,7 +230,14 @@ create_main_conf(ngx_conf_t *cf)
 static void *
 create_srv_conf(ngx_conf_t *cf)
 {
-    return ngx_pcalloc(cf->pool, sizeof(hooks_t));
+    hooks_t *hooks = ngx_pcalloc(cf->pool, sizeof(hooks_t));
+
+    /* The arguments are those of the block's own directive. nginx names an upstream after its first
+     * mention instead, which can be a `proxy_pass` in another letter case. */
+    if (hooks != NULL && cf->args->nelts == 2) {
+        hooks->upstream.name = ((const ngx_str_t *) cf->args->elts)[1];
+    }
+    return hooks;
 }
 
 /* Wraps the enabled upstreams. This runs after every balancing method and `keepalive` have
@@ -218,7 +260,6 @@ install_hooks(ngx_conf_t *cf)
         {
             continue;
         }
-        hooks->upstream.name = conf->host;
         hooks->upstream.conf = conf;
 
         /* Only nginx's own peer list has this pointer at this offset. */

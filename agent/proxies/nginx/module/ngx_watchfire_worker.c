@@ -105,10 +105,14 @@ static void
 log_unmatched_server(const ngx_watchfire_t *module, const watchfire_server *server)
 {
     u_char pool[ESCAPED_NAME_BYTES], name[ESCAPED_NAME_BYTES], address[ESCAPED_NAME_BYTES];
+    int coverage = watchfire_coverage(module->table, server, watchfire_now_ns());
 
-    log_message(NGX_LOG_ERR, module, "no origin matches server \"%s\" (%s) in upstream \"%s\"",
+    log_message(NGX_LOG_ERR, module, "no origin matches server \"%s\" (%s) in upstream \"%s\"%s",
                 escape(name, server->name), escape(address, server->address),
-                escape(pool, server->pool));
+                escape(pool, server->pool),
+                coverage == WATCHFIRE_OTHER_ADDRESS
+                    ? ", because the origin of that name probes another address"
+                    : "");
 }
 
 static uint64_t

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use watchfire_api::{AdminCall, MemberStatus, Status};
+use watchfire_api::{AdminCall, MemberStatus, Status, SyncStatus};
 
 use super::finding::Finding;
 use crate::cli::output::Failure;
 use crate::cli::text::{count_with_noun, runbook_reference};
+use crate::cli::transcript::escape_for_terminal;
 
 /// The largest offset of a member's clock from the POP's median that is not reported, in
 /// milliseconds.
@@ -37,6 +38,32 @@ pub(super) fn summarize_agent(status: &Status) -> String {
         status.checks_probed,
         count_with_noun(status.checks, "check")
     )
+}
+
+fn diagnose_sync_process(sync: &SyncStatus) -> Finding {
+    let process = format!("the sync process for {}", sync.socket.escape_debug());
+    let runbook = format!("see {}", runbook_reference("WatchfireSyncFailing"));
+    match (sync.state.as_str(), &sync.problem) {
+        ("working", _) => Finding::ok("sync", format!("{process} applies the verdicts")),
+        ("stopped", _) => Finding::advice(
+            "sync",
+            format!("{process} was stopped, so the proxy uses only its own checks"),
+            "run `systemctl start watchfire-sync-haproxy`",
+        ),
+        ("failing", Some(problem)) => {
+            let problem = escape_for_terminal(problem.as_bytes());
+            Finding::problem("sync", format!("{process} fails: {problem}"), runbook)
+        }
+        _ => Finding::problem(
+            "sync",
+            format!(
+                "{process} has sent no heartbeat for {} s, so the proxy may have outdated server \
+                 states and disabled checks",
+                sync.heartbeat_age_s
+            ),
+            runbook,
+        ),
+    }
 }
 
 /// Returns findings for the problems that the local agent reports in `status`.
@@ -73,6 +100,7 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
              proxy's error log with the check's path, Host header and port in `watchfire why NAME`",
         ));
     }
+    findings.extend(status.sync_processes.iter().map(diagnose_sync_process));
     for held in &status.files_held {
         findings.push(Finding::problem(
             "files",

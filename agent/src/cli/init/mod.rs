@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 use watchfire_config::AgentConfig;
-use watchfire_convert::{Converted, Program, Remark};
+use watchfire_convert::{Converted, OwnCheck, Program, Remark};
 
 use self::files::{Entry, Outcome};
 use super::convert::print_remarks;
@@ -62,6 +62,8 @@ struct Report<'a> {
     warnings: Vec<String>,
     /// The lines to add to the proxy's configuration.
     proxy_lines: Option<String>,
+    /// The servers for which the proxy keeps running its own check.
+    own_checks: &'a [OwnCheck],
 }
 
 /// The proxy configuration given with `--from`, and the origins that were converted from it.
@@ -168,6 +170,7 @@ fn write_converted_origins<'a>(
     }
     report.files.push(file);
     report.remarks = &converted.remarks;
+    report.own_checks = &converted.own_checks;
     report.proxy_lines = Some(proxy::proxy_config_snippet(program, converted));
     Ok(())
 }
@@ -201,6 +204,9 @@ fn print_report(report: &Report<'_>, import: Option<&Import<'_>>) {
             outln!("converted {origins} from {}", import.from.display());
         }
         print_remarks(import.from, report.remarks);
+        for line in proxy::describe_own_checks(import.program, report.own_checks) {
+            outln!("{line}");
+        }
     }
     for warning in &report.warnings {
         errln!("warning: {warning}");

@@ -3,9 +3,10 @@
 
 use std::path::Path;
 
-use watchfire_convert::{Converted, Program};
+use watchfire_convert::{Converted, OwnCheck, OwnCheckCause, Program};
 
 use crate::cli::text::MANUAL_DIR;
+use crate::cli::transcript::escape_for_terminal;
 
 /// Guesses from the name and path of `file` which proxy it configures.
 pub(super) fn detect_program(file: &Path) -> Option<Program> {
@@ -30,6 +31,41 @@ pub(super) fn detect_program(file: &Path) -> Option<Program> {
     }
 }
 
+/// Returns the lines that list the servers in `own_checks` by cause, with the remedies.
+pub(super) fn describe_own_checks(program: Program, own_checks: &[OwnCheck]) -> Vec<String> {
+    let mut sorted: Vec<_> = own_checks.iter().collect();
+    sorted.sort_by_key(|it| it.cause);
+    let mut lines = Vec::new();
+    for servers in sorted.chunk_by(|a, b| a.cause == b.cause) {
+        let (cause, remedy) = match (servers[0].cause, program) {
+            (OwnCheckCause::HostName, Program::Haproxy) => (
+                "a verdict on a host name can describe another address than HAProxy uses",
+                "set addresses = \"each\" in their origins, or follow the proxy with [[origins.proxy]]",
+            ),
+            (OwnCheckCause::HostName, _) => (
+                "a verdict on a host name can describe another address than the proxy uses",
+                "keep their probes; with addresses = \"each\" in their origins, you can remove the \
+                 probes if you reload the proxy whenever an address changes",
+            ),
+            (OwnCheckCause::ConnectRule, _) => (
+                "a `connect` rule selects another port or address",
+                "add the same `port` or `addr` to the servers, or use `watchfire sync haproxy --origin`",
+            ),
+            _ => ("`observe` needs it", "no action is needed"),
+        };
+        lines.push(format!(
+            "these servers keep {}'s own check, because {cause}:",
+            program.name()
+        ));
+        let names = servers
+            .iter()
+            .map(|it| escape_for_terminal(it.origin.as_bytes()));
+        lines.extend(names.map(|name| format!("    {name}")));
+        lines.push(format!("  help: {remedy}"));
+    }
+    lines
+}
+
 /// Returns the setup instructions for `program` that are printed before and after its
 /// [`proxy_config_snippet`].
 pub(super) fn setup_instructions(program: Program) -> (String, String) {
@@ -44,7 +80,8 @@ pub(super) fn setup_instructions(program: Program) -> (String, String) {
         ),
         Program::Envoy => (
             "Install the Envoy module, and replace the health checks of each cluster like this:",
-            "Then restart Envoy.",
+            "In a cluster that belongs to an aggregate cluster, or that has no panic mode today, \
+             also\n   set `at_least: 0` in `value`. Then restart Envoy.",
         ),
         Program::Varnish => (
             "Install the VMOD, remove the probes, and wrap each backend of a director like this:",
@@ -91,6 +128,9 @@ const ENVOY: &str = r#"ignore_health_on_host_removal: true
 common_lb_config:
   update_merge_window: 0s
   healthy_panic_threshold: {value: 0}
+# Omit this block if you do not use outlier detection.
+outlier_detection:
+  successful_active_health_check_uneject_host: false
 health_checks:
 - timeout: 1s
   interval: 0.1s
@@ -112,7 +152,7 @@ const VARNISH: &str = "\
 import directors;
 import watchfire;
 sub vcl_init {
-    new health = watchfire.pool();
+    new health = watchfire.pool(at_least = 0);
     new origins = directors.round_robin();
     origins.add_backend(health.wrap({pool}));
 }

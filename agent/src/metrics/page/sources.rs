@@ -1,6 +1,6 @@
-//! The metrics of the control plane and the proxies that the agent polls for origins.
+//! The metrics of the sources that the agent polls for origins, and of the sync processes.
 
-use watchfire_api::SourceStatus;
+use watchfire_api::{SourceStatus, SyncStatus};
 
 use crate::metrics::writer::{EncodeResult, FamilyWriter, ms_to_seconds, saturating_i64};
 
@@ -25,6 +25,25 @@ pub(super) fn encode_sources(
         "Unix time of the last successful fetch from a polled source, or 0 if no fetch has \
          succeeded since the agent started.",
         &series_per_source(sources, |it| ms_to_seconds(it.answered_ms.unwrap_or(0))),
+    )
+}
+
+pub(super) fn encode_sync_processes(
+    processes: &[SyncStatus],
+    writer: &mut FamilyWriter<'_, '_>,
+) -> EncodeResult {
+    let running = processes.iter().filter(|it| it.state != "stopped");
+    let series = running.map(|it| {
+        (
+            [("socket", it.socket.as_str())],
+            i64::from(it.state == "working"),
+        )
+    });
+    writer.write_labelled_gauge(
+        "sync_working",
+        "1 if the `watchfire sync` process for the proxy's `socket` applies the verdicts, and 0 if \
+         it fails, hangs or has crashed. An orderly stop removes the series.",
+        &series.collect::<Vec<_>>(),
     )
 }
 

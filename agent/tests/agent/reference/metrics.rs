@@ -126,6 +126,10 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     agent.start();
     let drained = agent.cli(&["origin", "drain", "absent", "--for", "1h"]);
     assert!(drained.status.success(), "{drained:?}\n{}", agent.log());
+    let mut sync = std::process::Command::new(crate::support::WATCHFIRE);
+    sync.args(["sync", "haproxy", "absent", "--table"]);
+    let _sync =
+        crate::support::program::Running(sync.arg(agent.home.join("table")).spawn().unwrap());
 
     let mut families = BTreeMap::new();
     agent.wait("a series in every family", Duration::from_secs(30), || {

@@ -1,22 +1,25 @@
 //! The loop that polls the table and HAProxy, and sends the planner's commands.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
-use watchfire_table::{Reader, WhenStale, monotonic_ns};
+use watchfire_table::{ExtensionState, Reader, WhenStale, monotonic_ns};
 
 use super::error::{Error, SocketError, excerpt};
+use super::heartbeat::Heartbeat;
 use super::limits::{
-    PIPELINED_COMMANDS, RELOAD_POLL_INTERVAL, REPORT_INTERVAL, SOCKET_TIMEOUT, TABLE_POLL_INTERVAL,
-    TABLE_RETRY_INTERVAL,
+    COUNTER_POLL_INTERVAL, HEARTBEAT_INTERVAL, PIPELINED_COMMANDS, RELOAD_POLL_INTERVAL,
+    REPORT_INTERVAL, SOCKET_TIMEOUT, TABLE_POLL_INTERVAL, TABLE_RETRY_INTERVAL,
 };
 use super::log::{self, Names, Problem};
 use super::options::Options;
 use super::plan::{Action, Command, Outcome, Planner};
 use super::servers::{self, Health};
 use super::socket::{Process, Session};
-use super::state_file;
+use super::target::{Exception, Rule};
+use super::{state_file, statistics};
 
 /// Applies the table to HAProxy until `stop` receives a message or is disconnected, and then undoes
 /// all changes. While it runs, failures are logged and retried.
@@ -24,20 +27,43 @@ use super::state_file;
 /// # Errors
 /// Fails if the state file is unusable at the start, or if the changes cannot be undone.
 pub fn run(options: &Options, stop: &Receiver<()>) -> Result<(), Error> {
-    let mut driver = Driver::new(options)?;
+    run_supervised(options, stop, &|| {})
+}
+
+/// Runs like [`run`], and calls `feed_watchdog` as long as it makes progress. Two calls are at most
+/// [`SOCKET_TIMEOUT`] plus [`HEARTBEAT_INTERVAL`] apart.
+///
+/// # Errors
+/// Fails like [`run`].
+pub fn run_supervised(
+    options: &Options,
+    stop: &Receiver<()>,
+    feed_watchdog: &dyn Fn(),
+) -> Result<(), Error> {
+    let mut driver = Driver::new(options, Some(feed_watchdog))?;
     loop {
         driver.poll_table();
         if let Err(cause) = driver.synchronize() {
-            // HAProxy may have executed any part of the last request.
-            driver.is_current = false;
-            driver.socket_problem.report(options.socket_error(cause));
+            driver.handle_failure(cause);
         }
+        driver.send_heartbeat_if_due();
         if stop.recv_timeout(TABLE_POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
-            return driver
-                .restore_servers()
-                .map_err(|it| options.socket_error(it));
+            (driver.restore_servers()).map_err(|it| options.socket_error(it))?;
+            driver.send_heartbeat(true);
+            return Ok(());
         }
     }
+}
+
+/// Hands the servers that an earlier process has changed back to HAProxy. Without a state file,
+/// every disabled check is enabled, and every server without a check is marked up.
+///
+/// # Errors
+/// Fails if the state file is unusable, or if the changes cannot be undone.
+pub fn restore(options: &Options) -> Result<(), Error> {
+    let mut driver = Driver::new(options, None)?;
+    driver.claims_all = options.state_file.is_none();
+    (driver.restore_servers()).map_err(|it| options.socket_error(it))
 }
 
 /// The timer of a periodic task. It is due immediately after it is created.
@@ -61,18 +87,22 @@ struct Timers {
     poll_process: Timer,
     reconcile: Timer,
     report: Timer,
+    heartbeat: Timer,
+    poll_counters: Timer,
 }
 
 #[derive(Default)]
 struct Reported {
-    unmatched: Names,
-    skipped: Names,
+    exceptions: [Names; Exception::ALL.len()],
     in_panic: Names,
     unused_origins: Names,
+    unused_thresholds: Names,
 }
 
 struct Driver<'a> {
     options: &'a Options,
+    /// Reports progress to the service manager. It is `None` if the process only restores servers.
+    feed_watchdog: Option<&'a dyn Fn()>,
     planner: Planner,
     table: Option<Reader>,
     /// The table's `Reader::version` when commands were last planned, or 0 if no table was open.
@@ -84,16 +114,26 @@ struct Driver<'a> {
     is_current: bool,
     /// Whether the lists of problematic servers have been logged since commands were last planned.
     is_reported: bool,
+    /// Whether all changes that a new HAProxy process shows are attributed to Watchfire.
+    claims_all: bool,
+    /// Whether HAProxy has reloaded since the keywords of its servers were read.
+    has_outdated_keywords: bool,
+    /// The number of failed tries of each backend when the table became stale.
+    failures_before: HashMap<String, u64>,
+    /// The backends in which a request has failed since the table became stale.
+    failing_backends: HashSet<String>,
     timers: Timers,
     reported: Reported,
     socket_problem: Problem,
     table_problem: Problem,
-    command_problem: Problem,
+    extension_problem: Problem,
+    /// The last logged response with which HAProxy rejected a command.
+    last_rejection: Option<String>,
     state_file_problem: Problem,
 }
 
 impl<'a> Driver<'a> {
-    fn new(options: &'a Options) -> Result<Self, Error> {
+    fn new(options: &'a Options, feed_watchdog: Option<&'a dyn Fn()>) -> Result<Self, Error> {
         let mut planner = Planner::default();
         if let Some(path) = &options.state_file {
             planner = Planner::new(state_file::read(path)?);
@@ -101,17 +141,23 @@ impl<'a> Driver<'a> {
         }
         Ok(Self {
             options,
+            feed_watchdog,
             planner,
             table: None,
             version: 0,
             process: None,
             is_current: false,
             is_reported: false,
+            claims_all: false,
+            has_outdated_keywords: false,
+            failures_before: HashMap::new(),
+            failing_backends: HashSet::new(),
             timers: Timers::default(),
             reported: Reported::default(),
             socket_problem: Problem::default(),
             table_problem: Problem::default(),
-            command_problem: Problem::default(),
+            extension_problem: Problem::default(),
+            last_rejection: None,
             state_file_problem: Problem::default(),
         })
     }
@@ -130,20 +176,70 @@ impl<'a> Driver<'a> {
                 })
                 .ok();
         }
+        self.claims_all = self.table.is_none();
         let Some(table) = &self.table else { return };
+        match table.extension_state() {
+            ExtensionState::Damaged => self.extension_problem.report(format_args!(
+                "the extension of the table {} is damaged, so servers match origins by name \
+                 alone; restart the agent",
+                path.display()
+            )),
+            _ => _ = self.extension_problem.clear(),
+        }
         if !table.freshness(monotonic_ns()).fresh {
             let effect = match self.options.rule.when_stale {
-                WhenStale::Static => "servers that are out stay out",
+                _ if self.stale_down_yields() => "HAProxy's own checks resume",
+                WhenStale::Static => "only the checks of the servers that are in use resume",
                 WhenStale::Open => "only overrides apply",
             };
             self.table_problem.report(format_args!(
-                "the table {} is stale, so {effect} and HAProxy's own checks resume for the other \
-                 servers; check that the agent is running",
+                "the table {} is stale, so {effect}; check that the agent is running",
                 path.display()
             ));
         } else if self.table_problem.clear() {
             info!("the table {} is fresh", path.display());
         }
+    }
+
+    fn stale_down_yields(&self) -> bool {
+        !self.options.is_stale_policy_explicit && self.options.rule.when_stale == WhenStale::Static
+    }
+
+    fn send_heartbeat_if_due(&mut self) {
+        if let Some(feed_watchdog) = self.feed_watchdog
+            && self.timers.heartbeat.restart_if_due(HEARTBEAT_INTERVAL)
+        {
+            feed_watchdog();
+            self.send_heartbeat(false);
+        }
+    }
+
+    fn send_heartbeat(&self, has_stopped: bool) {
+        let table_problem = self
+            .table_problem
+            .message()
+            .filter(|_| self.table.is_none());
+        let heartbeat = Heartbeat {
+            socket: self.options.socket.display().to_string(),
+            has_stopped,
+            problem: self.socket_problem.message().or(table_problem).cloned(),
+        };
+        heartbeat.send(&self.options.table);
+    }
+
+    fn handle_failure(&mut self, cause: SocketError) {
+        // HAProxy may have executed any part of the last request.
+        self.is_current = false;
+        // Without a readable state, the servers are handed back according to the last known one.
+        if matches!(
+            cause,
+            SocketError::Unexpected { .. } | SocketError::TooLarge
+        ) {
+            let commands = self.planner.plan(|_| Rule::default(), |_| None);
+            // A failure is retried after the next unexpected response.
+            let _ = self.send_commands(&commands);
+        }
+        self.socket_problem.report(self.options.socket_error(cause));
     }
 
     fn synchronize(&mut self) -> Result<(), SocketError> {
@@ -163,16 +259,17 @@ impl<'a> Driver<'a> {
         if reconciles {
             self.read_servers()?;
         }
+        let has_new_failures = self.poll_failures()?;
         let now_ns = monotonic_ns();
         let version = self.table.as_ref().map_or(0, |it| it.version(now_ns));
-        if reconciles || version != self.version {
+        if reconciles || has_new_failures || version != self.version {
             self.version = version;
-            self.is_reported = false;
-            let (options, table) = (self.options, self.table.as_ref());
-            let commands = self.planner.plan(&options.rule, |server| {
-                Some(options.find_origin(table?, server, now_ns)?.1)
-            });
-            self.send_commands(&commands)?;
+            self.apply_table(now_ns)?;
+            // After a reload, the verdicts come first, because `show stat` is slow.
+            if self.has_outdated_keywords && self.is_current {
+                self.read_keywords(&mut Session::open(&self.options.socket)?)?;
+                self.apply_table(monotonic_ns())?;
+            }
             if self.socket_problem.clear() {
                 info!("HAProxy responds again");
             }
@@ -184,8 +281,68 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
+    fn apply_table(&mut self, now_ns: u64) -> Result<(), SocketError> {
+        self.is_reported = false;
+        let (options, table, yields) =
+            (self.options, self.table.as_ref(), self.stale_down_yields());
+        let rule_of = |backend: &str| {
+            let (mut pool, is_failing) = (
+                options.rule_of(backend),
+                self.failing_backends.contains(backend),
+            );
+            if is_failing {
+                pool.when_stale = WhenStale::Open;
+            }
+            Rule {
+                pool,
+                stale_down_yields: yields && !is_failing,
+            }
+        };
+        let commands = self.planner.plan(rule_of, |server| {
+            let found = options.find_origin(table?, server, now_ns)?;
+            Some((found.lookup, found.address))
+        });
+        self.send_commands(&commands)
+    }
+
+    /// While the table is stale, finds the backends whose requests fail although a Down verdict
+    /// keeps one of their servers out. Returns `true` if there is a new one.
+    fn poll_failures(&mut self) -> Result<bool, SocketError> {
+        let is_fresh = |table: &Reader| table.freshness(monotonic_ns()).fresh;
+        if !self.stale_down_yields() || self.table.as_ref().is_none_or(is_fresh) {
+            self.failures_before.clear();
+            self.failing_backends.clear();
+            return Ok(false);
+        }
+        if !self
+            .timers
+            .poll_counters
+            .restart_if_due(COUNTER_POLL_INTERVAL)
+        {
+            return Ok(false);
+        }
+        let backends = self.planner.backends_with_stale_downs();
+        if backends.is_empty() {
+            return Ok(false);
+        }
+        let response = Session::open(&self.options.socket)?.query(statistics::OF_BACKENDS)?;
+        let failures = statistics::parse_backend_failures(&response)?;
+        let known = self.failing_backends.len();
+        let before = std::mem::replace(&mut self.failures_before, failures);
+        let is_failing = |backend: &&str| {
+            let before = before.get(*backend);
+            before.is_some() && before < self.failures_before.get(*backend)
+        };
+        let failing = backends.into_iter().filter(is_failing);
+        self.failing_backends.extend(failing.map(str::to_owned));
+        Ok(self.failing_backends.len() > known)
+    }
+
     fn read_servers(&mut self) -> Result<(), SocketError> {
+        self.send_heartbeat_if_due();
+        let opened = Instant::now();
         let mut session = Session::open(&self.options.socket)?;
+        self.send_heartbeat_if_due();
         if session.level != "admin" {
             return Err(SocketError::NotAdmin(excerpt(&session.level)));
         }
@@ -196,7 +353,28 @@ impl<'a> Driver<'a> {
             info!("synchronizing {count} servers of HAProxy process {pid}");
         }
         self.planner.load(servers, is_new_process);
+        // Only a server state file makes a state older than its process. Both times are rounded.
+        let uptime_s = session
+            .uptime_s
+            .map(|it| it + opened.elapsed().as_secs() + 1);
+        let has_state_file = uptime_s.is_some_and(|it| self.planner.longest_unchanged_s() > it);
+        if is_new_process && (self.claims_all || has_state_file) {
+            self.planner.claim_all();
+        }
+        self.has_outdated_keywords |= is_new_process;
+        if self.planner.lacks_keywords() {
+            self.read_keywords(&mut session)?;
+        }
         self.is_current = true;
+        Ok(())
+    }
+
+    fn read_keywords(&mut self, session: &mut Session) -> Result<(), SocketError> {
+        self.send_heartbeat_if_due();
+        let response = session.query(statistics::OF_SERVERS)?;
+        self.planner
+            .set_keywords(&statistics::parse_keywords(&response)?);
+        self.has_outdated_keywords = false;
         Ok(())
     }
 
@@ -208,6 +386,7 @@ impl<'a> Driver<'a> {
         if commands.is_empty() {
             return Ok(());
         }
+        self.send_heartbeat_if_due();
         let mut session = Session::open(&self.options.socket)?;
         if self.process != Some(session.process) {
             self.is_current = false;
@@ -220,6 +399,7 @@ impl<'a> Driver<'a> {
                 .iter()
                 .map(|it| self.planner.command_line(*it))
                 .collect();
+            self.send_heartbeat_if_due();
             let responses = session.execute(&lines)?;
             for ((command, line), response) in chunk.iter().zip(lines).zip(responses) {
                 match self.planner.record_response(*command, &response) {
@@ -231,12 +411,13 @@ impl<'a> Driver<'a> {
             Ok(())
         });
         self.log_changes(&changes);
-        match rejection {
-            Some((line, response)) => self.command_problem.report(format_args!(
-                "HAProxy rejected `{line}`: {:?}; retrying at the next reconciliation",
-                excerpt(&response)
-            )),
-            None => _ = self.command_problem.clear(),
+        if let Some((line, response)) = rejection {
+            // The next plan hands the server back.
+            self.version = 0;
+            let response = excerpt(&response);
+            if self.last_rejection.replace(response.clone()) != Some(response.clone()) {
+                warn!("HAProxy rejected `{line}`: {response:?}; leaving the server to HAProxy");
+            }
         }
         result
     }
@@ -283,25 +464,25 @@ impl<'a> Driver<'a> {
         let ids = self.options.origins.keys().map(String::as_str);
         let unused = planner.filter_unknown_ids(ids);
         (reported.unused_origins).report("servers in --origin that HAProxy does not have", &unused);
+        let backends = self.options.panic.keys().map(String::as_str);
+        let unused: Vec<_> = backends.filter(|it| !planner.has_backend(it)).collect();
+        (reported.unused_thresholds)
+            .report("backends in --panic that HAProxy does not have", &unused);
         if self.table.is_none() {
             return;
         }
-        (reported.unmatched).report(
-            "servers that match no origin",
-            &planner.unmatched_server_ids(),
-        );
+        for (exception, names) in Exception::ALL.into_iter().zip(&mut reported.exceptions) {
+            let description = format!("servers that {}", exception.key_and_description().1);
+            names.report(&description, &planner.server_ids_with(exception));
+        }
         (reported.in_panic).report("backends in panic mode", &planner.backends_in_panic());
-        reported.skipped.report(
-            "servers that are left to HAProxy because of `track`, `agent-check`, or a duplicate or \
-             invalid name",
-            &planner.skipped_server_ids(),
-        );
     }
 
     /// Undoes all changes that Watchfire has made to HAProxy's servers.
     fn restore_servers(&mut self) -> Result<(), SocketError> {
         let deadline = Instant::now() + SOCKET_TIMEOUT;
-        while !self.planner.claimed_server_ids().is_empty() {
+        let mut is_first_round = self.feed_watchdog.is_none();
+        while std::mem::take(&mut is_first_round) || !self.planner.claimed_server_ids().is_empty() {
             match self.read_servers() {
                 // The changes ended with the HAProxy process.
                 Err(SocketError::NotListening) => return Ok(()),
@@ -309,7 +490,7 @@ impl<'a> Driver<'a> {
             }
             // A server is removed from the state file in the first round that finds nothing to undo
             // for it.
-            let commands = self.planner.plan(&self.options.rule, |_| None);
+            let commands = self.planner.plan(|_| Rule::default(), |_| None);
             self.send_commands(&commands)?;
             if commands.is_empty() {
                 break;

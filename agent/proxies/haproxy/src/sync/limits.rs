@@ -37,3 +37,17 @@ pub const LOGGED_NAMES: usize = 20;
 
 /// Maximum number of characters of an unexpected response that an error message quotes.
 pub const QUOTED_CHARS: usize = 120;
+
+/// Interval at which `watchfire sync haproxy` sends a heartbeat to the agent and to the service
+/// manager's watchdog.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Maximum size of a heartbeat, in bytes. The description of a problem is truncated to fit.
+pub const HEARTBEAT_BYTES: usize = 1_024;
+
+/// Interval at which `watchfire sync haproxy` reads the failure counters of HAProxy's backends.
+pub const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Number of reconciliations for which a server is left to HAProxy after HAProxy has rejected a
+/// command for it. A reload ends this period early.
+pub const REJECTED_RECONCILIATIONS: u8 = 30;

@@ -30,6 +30,10 @@ impl Problem {
         }
     }
 
+    pub(super) const fn message(&self) -> Option<&String> {
+        self.0.as_ref()
+    }
+
     pub(super) fn is_active(&self) -> bool {
         self.0.is_some()
     }

@@ -5,6 +5,7 @@
 
 mod driver;
 mod error;
+pub mod heartbeat;
 mod inventory;
 pub mod limits;
 mod log;
@@ -14,9 +15,11 @@ mod servers;
 mod shadow;
 mod socket;
 mod state_file;
+mod statistics;
+mod target;
 
-pub use self::driver::run;
+pub use self::driver::{restore, run, run_supervised};
 pub use self::error::{Error, SocketError};
 pub use self::inventory::{ListedServer, list_servers};
-pub use self::options::Options;
-pub use self::shadow::{Disagreement, Report, compare, shadow};
+pub use self::options::{Options, PanicThreshold};
+pub use self::shadow::{Disagreement, LeftServer, Report, compare, shadow};

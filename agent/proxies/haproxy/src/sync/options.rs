@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use watchfire_table::{Lookup, OriginName, PoolRule, Reader};
+use watchfire_table::{PoolRule, Reader, ServerMatch};
 
 use super::error::{Error, SocketError};
 use super::limits::{RECONCILE_INTERVAL_MIN, RECONCILE_INTERVAL_PER_SERVER};
@@ -21,6 +21,11 @@ pub struct Options {
     pub table: PathBuf,
     /// The panic thresholds and the stale-table policy that apply to each HAProxy backend.
     pub rule: PoolRule,
+    /// Whether the operator chose `rule.when_stale`. If not, a stale table's Down verdict ends when
+    /// HAProxy's own check passes or, for a server without one, when the backend's requests fail.
+    pub is_stale_policy_explicit: bool,
+    /// The panic thresholds that replace those of `rule` for some backends, by backend name.
+    pub panic: BTreeMap<String, PanicThreshold>,
     /// The origin names that the operator assigned to HAProxy servers, keyed by `backend/server`.
     pub origins: BTreeMap<String, String>,
     /// The file that lists the HAProxy servers that Watchfire has changed, so that the changes can
@@ -31,6 +36,16 @@ pub struct Options {
     pub reconcile_interval: Option<Duration>,
 }
 
+/// The amount of usable servers below which one backend enters panic mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PanicThreshold {
+    /// A number of servers. Zero disables panic mode.
+    Count(u32),
+    /// A percentage of the backend's servers.
+    Percent(u8),
+}
+
 impl Options {
     /// Creates the default settings for a runtime socket and a table.
     #[must_use]
@@ -38,10 +53,9 @@ impl Options {
         Self {
             socket,
             table,
-            rule: PoolRule {
-                at_least: 1,
-                ..PoolRule::default()
-            },
+            rule: PoolRule::default(),
+            is_stale_policy_explicit: false,
+            panic: BTreeMap::new(),
             origins: BTreeMap::new(),
             state_file: None,
             reconcile_interval: None,
@@ -54,20 +68,34 @@ impl Options {
         self.reconcile_interval.unwrap_or(default)
     }
 
-    /// Returns the name and the entry of the origin that `server` matches.
+    pub(super) fn rule_of(&self, backend: &str) -> PoolRule {
+        let (at_least, share_percent) = match self.panic.get(backend) {
+            None => return self.rule,
+            Some(PanicThreshold::Count(count)) => (*count, 0),
+            Some(PanicThreshold::Percent(percent)) => (0, *percent),
+        };
+        PoolRule {
+            at_least,
+            share_percent,
+            ..self.rule
+        }
+    }
+
+    /// Returns the origin that `server` matches by name.
     pub(super) fn find_origin(
         &self,
         table: &Reader,
         server: &Server,
         now_ns: u64,
-    ) -> Option<(OriginName, Lookup)> {
+    ) -> Option<ServerMatch> {
         let origin = self.origins.get(&server.id).map_or("", String::as_str);
         let key = watchfire_table::Server::new(
             server.backend().as_bytes(),
             server.name().as_bytes(),
             server.address.as_bytes(),
         );
-        table.find_server_origin(&key.with_origin(origin.as_bytes()), now_ns)
+        let key = key.with_check_address(server.check_address.as_bytes());
+        table.match_server(&key.with_origin(origin.as_bytes()), now_ns)
     }
 
     pub(super) fn socket_error(&self, cause: SocketError) -> Error {

@@ -2,34 +2,13 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use watchfire_table::{
-    Entry, Flags, Freshness, Lookup, PoolRule, TableVerdict, Usage, WhenStale, rule,
-};
-
+use super::limits::REJECTED_RECONCILIATIONS;
 use super::servers::{Check, Health, Server};
+use super::statistics::Keywords;
+use super::target::{Exception, Found, Member, Rule, evaluate_backend};
 
 #[cfg(test)]
 mod tests;
-
-/// HAProxy's response to `set server ... health` for a server with the keyword `track`.
-const TRACKING_RESPONSE: &str = "cannot change health on a tracking server";
-
-/// A substitute table entry for a server that HAProxy itself marked down, so that the server counts
-/// as failed when the backend's panic threshold is evaluated.
-const FAILED: Lookup = Lookup::Found {
-    freshness: Freshness {
-        age_ns: 0,
-        fresh: true,
-    },
-    entry: Entry {
-        verdict: TableVerdict::Down,
-        flags: Flags::NONE,
-        reason: watchfire_table::Cause::from_code(0),
-        since_ms: 0,
-        latency_us: 0,
-        owner: None,
-    },
-};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -45,34 +24,38 @@ pub(super) struct Command {
     pub(super) action: Action,
 }
 
-/// The changes to revert when Watchfire stops controlling a server.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Claim {
-    #[default]
-    None,
-    /// Watchfire has only disabled HAProxy's health check, and must enable it again. The server's
-    /// health is still the result of that check.
-    Check,
-    CheckAndHealth,
-}
-
 /// The reason why Watchfire cannot change the state of an HAProxy server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Obstacle {
     /// The name is invalid, or the backend has two servers of this name.
     Name,
-    Tracking,
-    /// HAProxy rejected a command. It is retried after the next [`Planner::load`].
-    Rejected,
+    /// The backend has the keyword `disabled`.
+    Disabled,
+    /// HAProxy rejected a command. The server is left to HAProxy for this many more calls of
+    /// [`Planner::load`].
+    Rejected(u8),
+    /// HAProxy also rejected a command that hands the server back.
+    Unresponsive(u8),
 }
 
 /// The planner's own state for a server, in addition to the state that HAProxy reports.
 #[derive(Clone, Copy, Debug, Default)]
 struct ServerState {
-    claim: Claim,
+    /// Whether Watchfire may have changed the server, and must eventually hand it back.
+    is_claimed: bool,
+    /// The server's keywords, or `None` until they have been read.
+    keywords: Option<Keywords>,
     obstacle: Option<Obstacle>,
-    is_matched: bool,
+    exception: Option<Exception>,
     is_in_panic: bool,
+    has_stale_down: bool,
+}
+
+impl ServerState {
+    fn accepts_commands(self) -> bool {
+        matches!(self.obstacle, None | Some(Obstacle::Rejected(_)))
+            && !self.keywords.is_some_and(|it| it.is_tracking)
+    }
 }
 
 /// The last known state of HAProxy's servers, and the changes that Watchfire has made to them.
@@ -103,7 +86,14 @@ impl Planner {
     /// Replaces the known HAProxy state with `servers`. The record of Watchfire's changes is kept
     /// across an HAProxy reload, because `load-server-state-from-file` carries those changes over
     /// to the new process.
-    pub(super) fn load(&mut self, servers: Vec<Server>, is_new_process: bool) {
+    pub(super) fn load(&mut self, mut servers: Vec<Server>, is_new_process: bool) {
+        // The last known state tells how to hand a server with a malformed line back.
+        for server in servers.iter_mut().filter(|it| it.is_malformed) {
+            if let Some(known) = self.servers.iter().find(|it| it.id == server.id) {
+                server.clone_from(known);
+                server.is_malformed = true;
+            }
+        }
         let same_ids = (self.servers.iter().map(|it| &it.id)).eq(servers.iter().map(|it| &it.id));
         if !same_ids {
             self.states = self.carry_over_states(&servers);
@@ -113,18 +103,54 @@ impl Planner {
         self.servers = servers;
         for state in &mut self.states {
             state.obstacle.take_if(|obstacle| match obstacle {
-                Obstacle::Name => false,
-                Obstacle::Tracking => is_new_process,
-                Obstacle::Rejected => true,
+                Obstacle::Name | Obstacle::Disabled => false,
+                Obstacle::Rejected(loads) | Obstacle::Unresponsive(loads) => {
+                    *loads -= 1;
+                    *loads == 0 || is_new_process
+                }
             });
         }
+    }
+
+    /// Returns `true` if a server has appeared since [`Planner::set_keywords`] was last called.
+    pub(super) fn lacks_keywords(&self) -> bool {
+        self.states.iter().any(|it| it.keywords.is_none())
+    }
+
+    /// Records the `keywords` of the servers of all enabled backends.
+    pub(super) fn set_keywords(&mut self, keywords: &HashMap<String, Keywords>) {
+        for (server, state) in self.servers.iter().zip(&mut self.states) {
+            let found = keywords.get(&server.id).copied();
+            state.keywords = Some(found.unwrap_or_default());
+            state.obstacle.take_if(|it| *it == Obstacle::Disabled);
+            if found.is_none() && !server.is_malformed {
+                state.obstacle.get_or_insert(Obstacle::Disabled);
+            }
+        }
+    }
+
+    /// Attributes every disabled check, and the health of every server without a check, to
+    /// Watchfire. HAProxy's `server-state-file` preserves those changes, but not who made them.
+    pub(super) fn claim_all(&mut self) {
+        for (server, state) in self.servers.iter().zip(&mut self.states) {
+            state.is_claimed |= !server.has_agent_check;
+        }
+    }
+
+    /// Returns the longest time for which a server's health has not changed, in seconds.
+    pub(super) fn longest_unchanged_s(&self) -> u64 {
+        self.servers
+            .iter()
+            .map(|it| it.unchanged_s)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns the planner's state for each of `servers`, carried over from the known server with
     /// the same name.
     fn carry_over_states(&self, servers: &[Server]) -> Vec<ServerState> {
         let inherited = ServerState {
-            claim: Claim::CheckAndHealth,
+            is_claimed: true,
             ..ServerState::default()
         };
         let known: HashMap<_, _> = (self.inherited.iter().map(|id| (id, inherited)))
@@ -149,23 +175,28 @@ impl Planner {
     /// Watchfire's changes.
     pub(super) fn plan(
         &mut self,
-        rule: &PoolRule,
-        mut find: impl FnMut(&Server) -> Option<Lookup>,
+        rule_of: impl Fn(&str) -> Rule,
+        mut find: impl FnMut(&Server) -> Option<Found>,
     ) -> Vec<Command> {
-        let mut steps = Vec::new();
-        let mut pool = Pool::default();
+        let (mut steps, mut members, mut scratch) = (Vec::new(), Vec::new(), Default::default());
         let mut index = 0;
         for servers in self.servers.chunk_by(|a, b| a.backend() == b.backend()) {
+            let rule = rule_of(servers[0].backend());
             let states = &mut self.states[index..][..servers.len()];
-            pool.evaluate(servers, states, rule, &mut find);
-            for ((server, state), target) in servers.iter().zip(states).zip(&pool.targets) {
-                let was_claimed = state.claim != Claim::None;
-                let actions = match *target {
-                    _ if state.obstacle.is_some() => [None, None],
+            members.clear();
+            for (server, state) in servers.iter().zip(&mut *states) {
+                let found = (!server.is_empty_slot()).then(|| find(server)).flatten();
+                members.push(classify(server, state, found, rule));
+            }
+            let is_in_panic = evaluate_backend(&mut members, rule, &mut scratch);
+            for ((server, state), member) in servers.iter().zip(states).zip(&members) {
+                let (was_claimed, target) = (state.is_claimed, member.target(server));
+                (state.is_in_panic, state.has_stale_down) = (is_in_panic, member.has_stale_down());
+                let actions = match target {
                     Some(health) => plan_health_change(server, state, health),
                     None => plan_release(server, state),
                 };
-                self.claims_changed |= was_claimed != (state.claim != Claim::None);
+                self.claims_changed |= was_claimed != state.is_claimed;
                 if actions[0].is_some() || actions[1].is_some() {
                     // Servers go up before others go down, so that no backend is empty in between.
                     // Changes of health precede the bulk of commands that only switch a check.
@@ -201,13 +232,11 @@ impl Planner {
     pub(super) fn record_response(&mut self, command: Command, response: &str) -> Outcome {
         let server = &mut self.servers[command.index];
         let state = &mut self.states[command.index];
-        if response.starts_with(TRACKING_RESPONSE) {
-            (state.obstacle, state.claim) = (Some(Obstacle::Tracking), Claim::None);
-            self.claims_changed = true;
-            return Outcome::Unchanged;
-        }
         if !response.trim().is_empty() {
-            state.obstacle = Some(Obstacle::Rejected);
+            state.obstacle = Some(match state.obstacle {
+                None => Obstacle::Rejected(REJECTED_RECONCILIATIONS),
+                Some(_) => Obstacle::Unresponsive(REJECTED_RECONCILIATIONS),
+            });
             return Outcome::Rejected;
         }
         match command.action {
@@ -226,25 +255,34 @@ impl Planner {
 
     /// Returns the IDs of the servers that Watchfire may have changed and must eventually restore.
     pub(super) fn claimed_server_ids(&self) -> Vec<&str> {
-        let mut ids = self.ids_where(|_, state| state.claim != Claim::None);
+        let mut ids = self.ids_where(|_, state| state.is_claimed);
         ids.extend(self.inherited.iter().map(String::as_str));
         ids
     }
 
-    pub(super) fn unmatched_server_ids(&self) -> Vec<&str> {
-        self.ids_where(|server, state| !state.is_matched && !server.is_empty_slot())
-    }
-
-    /// Returns the servers that match an origin, but whose health cannot be set.
-    pub(super) fn skipped_server_ids(&self) -> Vec<&str> {
+    /// Returns the servers that are left to HAProxy because of `exception`.
+    pub(super) fn server_ids_with(&self, exception: Exception) -> Vec<&str> {
         self.ids_where(|server, state| {
-            let is_permanent = matches!(state.obstacle, Some(Obstacle::Name | Obstacle::Tracking));
-            state.is_matched && (is_permanent || server.has_agent_check)
+            let is_idle = server.is_empty_slot() || state.obstacle == Some(Obstacle::Disabled);
+            state.exception == Some(exception) && !is_idle
         })
     }
 
     pub(super) fn backends_in_panic(&self) -> Vec<&str> {
-        let servers = self.entries().filter(|(_, state)| state.is_in_panic);
+        self.backends_where(|state| state.is_in_panic)
+    }
+
+    /// Returns the backends in which a stale table's Down verdict keeps a server out.
+    pub(super) fn backends_with_stale_downs(&self) -> Vec<&str> {
+        self.backends_where(|state| state.has_stale_down)
+    }
+
+    pub(super) fn has_backend(&self, name: &str) -> bool {
+        self.servers.iter().any(|it| it.backend() == name)
+    }
+
+    fn backends_where(&self, condition: impl Fn(ServerState) -> bool) -> Vec<&str> {
+        let servers = self.entries().filter(|(_, state)| condition(*state));
         let mut backends: Vec<_> = servers.map(|(server, _)| server.backend()).collect();
         backends.dedup();
         backends
@@ -280,79 +318,26 @@ pub(super) enum Outcome {
     Rejected,
 }
 
-/// Scratch buffers for computing the target health of one backend's servers. They are reused for
-/// each backend.
-#[derive(Default)]
-struct Pool {
-    /// The health to set for each server, or `None` to leave the server to HAProxy.
-    targets: Vec<Option<Health>>,
-    /// The index and the table entry of each server that counts towards the backend's panic
-    /// threshold.
-    members: Vec<(usize, Option<Lookup>)>,
-    usages: Vec<Usage>,
-}
-
-impl Pool {
-    fn evaluate(
-        &mut self,
-        servers: &[Server],
-        states: &mut [ServerState],
-        rule: &PoolRule,
-        find: &mut impl FnMut(&Server) -> Option<Lookup>,
-    ) {
-        self.targets.clear();
-        self.members.clear();
-        for (index, (server, state)) in servers.iter().zip(&mut *states).enumerate() {
-            let found = (!server.is_empty_slot()).then(|| find(server)).flatten();
-            state.is_matched = found.is_some();
-            let is_controlled = state.obstacle.is_none()
-                && !server.has_agent_check
-                && found.is_some_and(|found| overrides_haproxy_check(&found, rule.when_stale));
-            // A server that is outside the pool keeps this target, which ignores the panic rule.
-            let target = is_controlled
-                .then(|| health_for_usage(rule::usage(found.as_ref(), rule.when_stale)));
-            self.targets.push(target);
-            if !server.in_maintenance && !server.is_drained {
-                let stays_out = !is_controlled
-                    && server.health != Health::Up
-                    && !needs_health_restored(server, state);
-                self.members
-                    .push((index, if stays_out { Some(FAILED) } else { found }));
-            }
-        }
-        self.usages.resize(self.members.len(), Usage::Use);
-        let is_in_panic = rule::pool(rule, |at| self.members[at].1, &mut self.usages);
-        let mut controls_any = false;
-        for ((index, _), usage) in self.members.iter().zip(&self.usages) {
-            if let Some(target) = &mut self.targets[*index] {
-                *target = health_for_usage(*usage);
-                controls_any = true;
-            }
-        }
-        for state in states {
-            state.is_in_panic = is_in_panic && controls_any;
-        }
-    }
-}
-
-const fn health_for_usage(usage: Usage) -> Health {
-    match usage {
-        Usage::Use => Health::Up,
-        Usage::TryLast => Health::Stopping,
-        Usage::DoNotUse => Health::Down,
-    }
-}
-
-/// Returns `true` if the table entry `found` takes precedence over HAProxy's own health check.
-/// Returns `false` if the entry permits requests only because the origin has no current verdict.
-fn overrides_haproxy_check(found: &Lookup, when_stale: WhenStale) -> bool {
-    let Some(entry) = found.entry() else {
-        return true;
+/// Records why `server` is left to HAProxy, if it is, and returns it as a member of its backend.
+fn classify(server: &Server, state: &mut ServerState, found: Option<Found>, rule: Rule) -> Member {
+    let keywords = state.keywords.unwrap_or_default();
+    state.exception = match found {
+        _ if server.is_malformed => Some(Exception::Malformed),
+        None => Some(Exception::Unmatched),
+        Some(_) if state.obstacle == Some(Obstacle::Name) => Some(Exception::Uncontrollable),
+        Some((_, address)) => Exception::of(server, keywords, address),
     };
-    let is_measured = found.freshness().fresh && entry.verdict != TableVerdict::Unknown;
-    is_measured
-        || entry.flags.contains(Flags::FORCED)
-        || rule::usage(Some(found), when_stale) != Usage::Use
+    let stays_out = server.health != Health::Up && !needs_health_restored(server, state);
+    let mut member = Member::new(server, keywords, stays_out);
+    let is_controllable = state.obstacle.is_none()
+        && !matches!(
+            state.exception,
+            Some(Exception::Malformed | Exception::Uncontrollable)
+        );
+    if let Some((lookup, _)) = found.filter(|_| is_controllable) {
+        member.apply(server, lookup, state.exception.is_some(), rule);
+    }
+    member
 }
 
 /// Returns the actions that put `server` into the state `health` and keep it there.
@@ -365,18 +350,11 @@ fn plan_health_change(
         // HAProxy resumes a paused check only if it is enabled when the maintenance ends, and
         // `enable health` does not resume it later. A paused check must therefore stay enabled.
         let is_stuck = server.check == Check::Disabled && server.is_check_paused;
-        if server.check == Check::Disabled {
-            state.claim = Claim::CheckAndHealth;
-        }
+        state.is_claimed |= server.check == Check::Disabled;
         return [is_stuck.then_some(Action::EnableCheck), None];
     }
     let is_checked = server.check == Check::Enabled;
-    state.claim = match state.claim {
-        _ if server.health != health => Claim::CheckAndHealth,
-        _ if is_checked => Claim::Check,
-        Claim::Check => Claim::Check,
-        Claim::None | Claim::CheckAndHealth => Claim::CheckAndHealth,
-    };
+    state.is_claimed = true;
     // An enabled check may have changed the server's health since it was read.
     let sets_health = is_checked || server.health != health;
     [
@@ -385,13 +363,13 @@ fn plan_health_change(
     ]
 }
 
-/// Returns the actions that hand control of `server` back to HAProxy. Clears its [`Claim`] once no
-/// action remains.
+/// Returns the actions that hand control of `server` back to HAProxy. Ends the claim on the server
+/// once no action remains.
 fn plan_release(server: &Server, state: &mut ServerState) -> [Option<Action>; 2] {
     let enables = server.check == Check::Disabled && is_managed_by_watchfire(server, state);
     let restores = needs_health_restored(server, state);
-    if !enables && !restores {
-        state.claim = Claim::None;
+    if !enables && !restores && !matches!(state.obstacle, Some(Obstacle::Unresponsive(_))) {
+        state.is_claimed = false;
     }
     [
         restores.then_some(Action::SetHealth(Health::Up)),
@@ -399,18 +377,18 @@ fn plan_release(server: &Server, state: &mut ServerState) -> [Option<Action>; 2]
     ]
 }
 
-/// Returns `true` if changes to `server` are attributed to Watchfire. This includes every matched
-/// server, because a crashed process may have changed it.
+/// Returns `true` if Watchfire can undo the changes to `server`, and attributes them to itself. This
+/// includes every matched server, because a crashed process may have changed it.
 fn is_managed_by_watchfire(server: &Server, state: &ServerState) -> bool {
-    state.claim != Claim::None || state.is_matched && !server.has_agent_check
+    let is_matched = state.exception != Some(Exception::Unmatched);
+    state.accepts_commands() && (state.is_claimed || is_matched && !server.has_agent_check)
 }
 
-/// Returns `true` if `server` must be marked up when Watchfire hands its control back to HAProxy.
+/// Returns `true` if `server` must be marked up when Watchfire hands its control back to HAProxy. A
+/// server with its own check stays as it is until that check passes.
 fn needs_health_restored(server: &Server, state: &ServerState) -> bool {
     server.health != Health::Up
         && !server.in_maintenance
-        && server.check != Check::Enabled
-        && state.obstacle.is_none()
-        && state.claim != Claim::Check
+        && server.check == Check::Absent
         && is_managed_by_watchfire(server, state)
 }

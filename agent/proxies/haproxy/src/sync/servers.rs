@@ -6,8 +6,8 @@ use super::error::SocketError;
 
 pub(super) const COMMAND: &str = "show servers state";
 
-/// The columns to read from `show servers state`, in the order in which HAProxy prints them.
-const COLUMNS: [&str; 10] = [
+/// The columns to read from `show servers state`. The last three may be missing.
+const COLUMNS: [&str; 13] = [
     "be_name",
     "srv_name",
     "srv_addr",
@@ -18,7 +18,11 @@ const COLUMNS: [&str; 10] = [
     "srv_check_state",
     "srv_agent_state",
     "srv_port",
+    "srv_check_port",
+    "srv_check_addr",
+    "srv_time_since_last_change",
 ];
+const REQUIRED_COLUMNS: usize = 10;
 
 /// The bits of `srv_admin_state` for forced, inherited and DNS maintenance. The bit for the keyword
 /// `disabled` is omitted, because it remains set after `state ready`.
@@ -65,6 +69,13 @@ pub(super) struct Server {
     backend_bytes: usize,
     /// The IP address and port, or an empty string if the server lacks either.
     pub(super) address: String,
+    /// The target of the server's check if the keywords `addr` or `port` set one, or else an empty
+    /// string.
+    pub(super) check_address: String,
+    /// The time since the server's health last changed, in seconds.
+    pub(super) unchanged_s: u64,
+    /// Whether the server's line could not be parsed. Only `id` is valid in that case.
+    pub(super) is_malformed: bool,
     pub(super) health: Health,
     pub(super) in_maintenance: bool,
     /// Whether the server is in drain mode or has the weight 0.
@@ -76,6 +87,24 @@ pub(super) struct Server {
 }
 
 impl Server {
+    fn malformed(backend: &str, name: &str) -> Self {
+        Self {
+            id: [backend, "/", name].concat(),
+            backend_bytes: backend.len(),
+            address: String::new(),
+            check_address: String::new(),
+            unchanged_s: 0,
+            is_malformed: true,
+            health: Health::Up,
+            in_maintenance: false,
+            is_drained: false,
+            check: Check::Absent,
+            is_check_paused: false,
+            has_check_result: false,
+            has_agent_check: false,
+        }
+    }
+
     pub(super) fn backend(&self) -> &str {
         &self.id[..self.backend_bytes]
     }
@@ -108,41 +137,54 @@ pub(super) fn parse(response: &str) -> Result<Vec<Server>, SocketError> {
     let wanted: Vec<_> = (header.split(' '))
         .map(|name| COLUMNS.iter().position(|column| *column == name))
         .collect();
-    if wanted.iter().flatten().count() != COLUMNS.len() {
+    if !(0..REQUIRED_COLUMNS).all(|column| wanted.contains(&Some(column))) {
         return Err(invalid(header));
     }
-    lines
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .map(|line| parse_line(line, &wanted).ok_or_else(|| invalid(line)))
-        .collect()
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let servers = lines.map(|line| {
+        let mut values = [""; COLUMNS.len()];
+        let mut fields = line.split_ascii_whitespace();
+        let mut count = 0;
+        for (column, field) in wanted.iter().zip(&mut fields) {
+            count += 1;
+            if let Some(index) = column {
+                values[*index] = field;
+            }
+        }
+        let is_complete = count == wanted.len() && fields.next().is_none();
+        let server = is_complete.then(|| parse_server(values)).flatten();
+        server.unwrap_or_else(|| Server::malformed(values[0], values[1]))
+    });
+    Ok(servers.collect())
 }
 
-/// Parses one server. `wanted` maps each field of `line` to its index in [`COLUMNS`].
-fn parse_line(line: &str, wanted: &[Option<usize>]) -> Option<Server> {
-    let mut values = [""; COLUMNS.len()];
-    let mut fields = line.split_ascii_whitespace();
-    for column in wanted {
-        let field = fields.next()?;
-        if let Some(index) = column {
-            values[*index] = field;
-        }
-    }
-    if fields.next().is_some() {
-        return None;
-    }
-    let [backend, name, ip, numbers @ ..] = values;
-    let [state, admin, weight, status, check, agent, port] =
+/// Parses one server from the `values` of [`COLUMNS`].
+fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
+    let [backend, name, ip, numbers @ .., check_ip, unchanged_s] = values;
+    let [state, admin, weight, status, check, agent, port, check_port] =
         numbers.map(|text| text.parse::<u16>().ok());
     let (admin, check) = (admin?, check?);
     // A server with a negative port offset, such as `:-1`, has no port of its own.
-    let address = match (ip.parse::<IpAddr>(), port) {
-        (Ok(ip), Some(port @ 1..)) if !ip.is_unspecified() => SocketAddr::new(ip, port).to_string(),
-        _ => String::new(),
+    let [port, check_port] = [port, check_port].map(|port| port.filter(|it| *it != 0));
+    let [ip, check_ip] = [ip, check_ip].map(|text| {
+        text.parse::<IpAddr>()
+            .ok()
+            .filter(|ip| !ip.is_unspecified())
+    });
+    let format = |ip: Option<IpAddr>, port| {
+        let address = ip.zip(port).map(SocketAddr::from);
+        address.map(|it| it.to_string()).unwrap_or_default()
     };
     Some(Server {
         id: [backend, "/", name].concat(),
         backend_bytes: backend.len(),
-        address,
+        address: format(ip, port),
+        check_address: match (check_ip, check_port) {
+            (None, None) => String::new(),
+            _ => format(check_ip.or(ip), check_port.or(port)),
+        },
+        unchanged_s: unchanged_s.parse().unwrap_or(0),
+        is_malformed: false,
         health: match state? {
             0 => Health::Down,
             1 | 2 => Health::Up,
@@ -162,12 +204,12 @@ fn parse_line(line: &str, wanted: &[Option<usize>]) -> Option<Server> {
     })
 }
 
-/// Parses `rows`, whose fields are those of [`COLUMNS`].
+/// Parses `rows`, whose fields are the required ones of [`COLUMNS`].
 #[cfg(test)]
 pub(super) fn from_rows(rows: &[&str]) -> Vec<Server> {
     parse(&format!(
         "1\n# {}\n{}\n",
-        COLUMNS.join(" "),
+        COLUMNS[..REQUIRED_COLUMNS].join(" "),
         rows.join("\n")
     ))
     .unwrap()
@@ -208,17 +250,22 @@ mod tests {
 
     #[test]
     fn rejects_other_formats() {
-        let truncated = format!("{HEADER}2 b 2 s 127.0.0.1 0 0 1");
-        let shifted = format!("{HEADER}2 b 2 s 1 1 0 0 1 1 0 8 2 0 6 0 0 0 - 81 - 0 0 - - 0");
-        for response in [
-            "",
-            "Unknown command",
-            "2\n# be_name",
-            "1\n# be_name",
-            &truncated,
-            &shifted,
-        ] {
+        for response in ["", "Unknown command", "2\n# be_name", "1\n# be_name"] {
             assert!(parse(response).is_err(), "{response}");
         }
+    }
+
+    #[test]
+    fn a_malformed_line_affects_only_its_server() {
+        let rows = "2 b 1 truncated 127.0.0.1 0 0 1\n\
+                    2 b 2 shifted 1 1 0 0 1 1 0 8 2 0 6 0 0 0 - 81 - 0 0 - - 0\n\
+                    2 b 3 valid 127.0.0.1 0 0 1 1 0 8 2 0 6 0 0 0 - 81 - 0 8008 - - 0\n";
+        let servers = parse(&format!("{HEADER}{rows}")).unwrap();
+        let parsed = Vec::from_iter(servers.iter().map(|it| (it.name(), it.is_malformed)));
+        assert_eq!(
+            parsed,
+            [("truncated", true), ("shifted", true), ("valid", false)]
+        );
+        assert_eq!(servers[2].check_address, "127.0.0.1:8008");
     }
 }

@@ -1,19 +1,19 @@
 //! Compares the results of HAProxy's own checks with the table, and changes nothing.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
 use serde::Serialize;
-use watchfire_table::{Entry, Flags, Lookup, Reader, TableVerdict, monotonic_ns};
+use watchfire_table::{AddressMatch, Entry, Flags, Reader, TableVerdict, monotonic_ns};
 
 use super::error::{Error, SocketError};
 use super::log::Problem;
 use super::options::Options;
 use super::servers::{self, Check, Health, Server};
 use super::socket::{Process, Session};
-
-/// The HAProxy command that prints the statistics of all servers as CSV.
-const STATISTICS: &str = "show stat -1 4 -1";
+use super::statistics::{self, Keywords};
+use super::target::{Exception, Found};
 
 /// The result of comparing HAProxy's health check results with Watchfire's verdicts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -29,6 +29,21 @@ pub struct Report {
     pub disagreements: Vec<Disagreement>,
     /// The servers that match no origin, as `backend/server`.
     pub unmatched: Vec<String>,
+    /// The servers that match an origin by name, but would be left to HAProxy.
+    pub left_to_haproxy: Vec<LeftServer>,
+}
+
+/// A server to which only overrides would apply, or no verdict at all.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct LeftServer {
+    /// The server, as `backend/server`.
+    pub server: String,
+    /// The cause: `other_address`, `unknown_address`, `observe` or `uncontrollable`.
+    pub cause: &'static str,
+    /// The text that completes "servers that".
+    #[serde(skip)]
+    pub description: &'static str,
 }
 
 /// A server that HAProxy considers usable and Watchfire does not, or vice versa.
@@ -93,14 +108,17 @@ fn compare_with(options: &Options, table: &Reader) -> Result<Report, SocketError
     Process::query_at(&options.socket)?;
     let mut session = Session::open(&options.socket)?;
     let servers = servers::parse(&session.query(servers::COMMAND)?)?;
+    let response = session.query(statistics::OF_SERVERS)?;
+    let keywords = statistics::parse_keywords(&response)?;
     let now_ns = monotonic_ns();
-    let mut report = build_report(&servers, |server| {
-        let (name, found) = options.find_origin(table, server, now_ns)?;
-        Some((String::from_utf8_lossy(name.as_bytes()).into_owned(), found))
+    let mut report = build_report(&servers, &keywords, |server| {
+        let found = options.find_origin(table, server, now_ns)?;
+        let name = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
+        Some((name, (found.lookup, found.address)))
     });
     report.fresh = table.freshness(now_ns).fresh;
     if !report.disagreements.is_empty() {
-        let reasons = parse_reasons(&session.query(STATISTICS)?)?;
+        let reasons = parse_reasons(&response)?;
         for it in &mut report.disagreements {
             it.haproxy_reason = reasons.get(&it.server).cloned().unwrap_or_default();
         }
@@ -110,16 +128,32 @@ fn compare_with(options: &Options, table: &Reader) -> Result<Report, SocketError
 
 /// Compares the health of `servers` with their origins' verdicts, and leaves each `haproxy_reason`
 /// for the caller to fill in. `find` returns the origin that a server matches.
-fn build_report(servers: &[Server], find: impl Fn(&Server) -> Option<(String, Lookup)>) -> Report {
+fn build_report(
+    servers: &[Server],
+    keywords: &HashMap<String, Keywords>,
+    find: impl Fn(&Server) -> Option<(String, Found)>,
+) -> Report {
     let mut report = Report::default();
     for server in servers.iter().filter(|server| !server.is_empty_slot()) {
         report.servers += 1;
-        let Some((origin, found)) = find(server) else {
+        let Some((origin, (found, address))) = find(server) else {
             report.unmatched.push(server.id.clone());
             continue;
         };
-        let is_checked =
-            server.check == Check::Enabled && server.has_check_result && !server.in_maintenance;
+        let keywords = keywords.get(&server.id).copied().unwrap_or_default();
+        if let Some(exception) = Exception::of(server, keywords, address) {
+            let (cause, description) = exception.key_and_description();
+            let server = server.id.clone();
+            (report.left_to_haproxy).push(LeftServer {
+                server,
+                cause,
+                description,
+            });
+        }
+        let is_checked = address != AddressMatch::Other
+            && server.check == Check::Enabled
+            && server.has_check_result
+            && !server.in_maintenance;
         let entry = found
             .entry()
             .filter(|it| it.verdict != TableVerdict::Unknown);
@@ -148,17 +182,13 @@ fn describe_reason(entry: &Entry) -> String {
     }
 }
 
-/// Returns the result of the last check of each server in `statistics`, keyed by `backend/server`.
-fn parse_reasons(statistics: &str) -> Result<HashMap<String, String>, SocketError> {
-    let invalid = || SocketError::unexpected(STATISTICS, statistics);
-    let mut rows = parse_csv(statistics.strip_prefix("# ").ok_or_else(invalid)?);
-    let header = rows.next().ok_or_else(invalid)?;
-    let columns = ["pxname", "svname", "check_desc", "check_code", "last_chk"]
-        .map(|name| header.iter().position(|column| column == name));
-    let reason_of = |row: Vec<String>| {
-        let [backend, server, description, code, detail] =
-            columns.map(|column| column.and_then(|at| row.get(at)).map_or("", String::as_str));
-        let mut reason = description.to_owned();
+/// Returns the result of the last check of each server in the `response` to `show stat`, keyed by
+/// `backend/server`.
+fn parse_reasons(response: &str) -> Result<HashMap<String, String>, SocketError> {
+    let columns = ["pxname", "svname", "check_desc", "check_code", "last_chk"];
+    let rows = statistics::parse(statistics::OF_SERVERS, response, columns)?;
+    let reason_of = |[backend, server, description, code, detail]: [Cow<'_, str>; 5]| {
+        let mut reason = description.into_owned();
         if !code.is_empty() {
             reason += &format!(", code {code}");
         }
@@ -170,30 +200,9 @@ fn parse_reasons(statistics: &str) -> Result<HashMap<String, String>, SocketErro
     Ok(rows.map(reason_of).collect())
 }
 
-/// Splits the CSV `text` into rows of fields. A field in double quotes may contain commas, newlines
-/// and doubled quotes.
-fn parse_csv(text: &str) -> impl Iterator<Item = Vec<String>> {
-    let mut chars = text.chars().peekable();
-    std::iter::from_fn(move || {
-        chars.peek()?;
-        let (mut row, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
-        while let Some(char) = chars.next() {
-            match char {
-                '"' if is_quoted && chars.next_if_eq(&'"').is_some() => field.push('"'),
-                '"' => is_quoted = !is_quoted,
-                ',' if !is_quoted => row.push(std::mem::take(&mut field)),
-                '\n' if !is_quoted => break,
-                _ => field.push(char),
-            }
-        }
-        row.push(field);
-        Some(row)
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use watchfire_table::Freshness;
+    use watchfire_table::{Freshness, Lookup};
 
     use super::*;
 
@@ -210,7 +219,7 @@ mod tests {
             "b unmatched 192.0.2.1 2 0 1 15 6 0 80",
             "b slot - 0 32 1 1 14 0 80",
         ]);
-        let report = build_report(&servers, |server| {
+        let report = build_report(&servers, &HashMap::new(), |server| {
             let mut verdicts = (0..4).filter_map(TableVerdict::from_code);
             let verdict = verdicts.find(|it| it.as_str() == server.name())?;
             let entry = Entry {
@@ -221,7 +230,8 @@ mod tests {
                 age_ns: 0,
                 fresh: true,
             };
-            Some((server.id.clone(), Lookup::Found { entry, freshness }))
+            let found = Lookup::Found { entry, freshness };
+            Some((server.id.clone(), (found, AddressMatch::Same)))
         });
         let listed: Vec<_> = report.disagreements.iter().map(|it| &it.server).collect();
         assert_eq!(listed, ["differs/down", "differs/up"]);

@@ -32,13 +32,17 @@ impl Process {
     }
 
     fn parse(info: &str) -> Result<Self, SocketError> {
-        let value = |key| info.split_once(key)?.1.lines().next();
-        let pid = value("\nPid: ").and_then(|text| text.parse().ok());
+        let pid = parse_info_field(info, "\nPid: ");
         Ok(Self {
             pid: pid.ok_or_else(|| SocketError::unexpected("show info", info))?,
-            start_time_s: value("\nStart_time_sec: ").and_then(|text| text.parse().ok()),
+            start_time_s: parse_info_field(info, "\nStart_time_sec: "),
         })
     }
+}
+
+/// Returns the value that follows `key` in the response `info` to `show info`.
+fn parse_info_field<T: std::str::FromStr>(info: &str, key: &str) -> Option<T> {
+    info.split_once(key)?.1.lines().next()?.parse().ok()
 }
 
 /// A connection to HAProxy's runtime socket in interactive mode, which stays open between commands.
@@ -47,16 +51,26 @@ pub(super) struct Session {
     pub(super) process: Process,
     /// The privilege level of the socket: `user`, `operator` or `admin`.
     pub(super) level: String,
+    /// The time since the process started, in seconds.
+    pub(super) uptime_s: Option<u64>,
 }
 
 impl Session {
     pub(super) fn open(path: &Path) -> Result<Self, SocketError> {
         let mut stream = connect(&SockAddr::unix(path)?)?;
-        let responses = execute_pipelined(&mut stream, &["prompt", "show info", "show cli level"])?;
+        // The socket's `severity-output` would add a prefix to some responses.
+        let commands = [
+            "prompt",
+            "set severity-output none",
+            "show info",
+            "show cli level",
+        ];
+        let responses = execute_pipelined(&mut stream, &commands)?;
         Ok(Self {
             stream,
-            process: Process::parse(&responses[1])?,
-            level: responses[2].trim().to_owned(),
+            process: Process::parse(&responses[2])?,
+            level: responses[3].trim().to_owned(),
+            uptime_s: parse_info_field(&responses[2], "\nUptime_sec: "),
         })
     }
 

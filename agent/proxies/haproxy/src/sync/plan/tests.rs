@@ -1,10 +1,27 @@
+use watchfire_table::{
+    AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, TableVerdict, WhenStale,
+};
+use watchfire_wire::Unmeasured;
+
 use super::*;
 use crate::sync::servers::from_rows;
 
-const RULE: PoolRule = PoolRule {
-    at_least: 1,
-    share_percent: 0,
-    when_stale: WhenStale::Static,
+/// The rule of `--at-least 1 --when-stale static`.
+const RULE: Rule = Rule {
+    pool: PoolRule {
+        at_least: 1,
+        share_percent: 0,
+        when_stale: WhenStale::Static,
+    },
+    stale_down_yields: false,
+};
+
+const WITHOUT_OPTIONS: Rule = Rule {
+    pool: PoolRule {
+        at_least: 0,
+        ..RULE.pool
+    },
+    stale_down_yields: true,
 };
 
 /// Returns servers that are described by an ID and by words such as `check`, `down` and `maint`.
@@ -23,6 +40,8 @@ fn make_servers(descriptions: &[&str]) -> Vec<Server> {
                 "maint" => (it.in_maintenance, it.health) = (true, Health::Down),
                 "drain" => it.is_drained = true,
                 "no-address" => it.address.clear(),
+                "malformed" => it.is_malformed = true,
+                "observe" | "backup" | "track" | "tracked" | "disabled-backend" => {}
                 _ => panic!("unknown word {word}"),
             }
         }
@@ -34,11 +53,25 @@ fn make_servers(descriptions: &[&str]) -> Vec<Server> {
 fn make_planner(descriptions: &[&str]) -> Planner {
     let mut planner = Planner::default();
     planner.load(make_servers(descriptions), true);
+    let enabled = descriptions
+        .iter()
+        .filter(|it| !it.ends_with("disabled-backend"));
+    let keywords = enabled.map(|description| {
+        let words: Vec<_> = description.split(' ').collect();
+        let keywords = Keywords {
+            has_observe: words.contains(&"observe"),
+            is_backup: words.contains(&"backup"),
+            is_tracking: words.contains(&"track"),
+            is_tracked: words.contains(&"tracked"),
+        };
+        (words[0].to_owned(), keywords)
+    });
+    planner.set_keywords(&keywords.collect());
     planner
 }
 
 /// Returns the entry that `description` stands for, such as `down stale`. `-` is no entry.
-fn make_lookup(description: &str) -> Option<Lookup> {
+fn make_lookup(description: &str) -> Option<Found> {
     let mut verdicts = (0..4).filter_map(TableVerdict::from_code);
     let verdict = verdicts.find(|it| description.starts_with(it.as_str()))?;
     let flags = match description.split(' ').nth(1) {
@@ -47,22 +80,31 @@ fn make_lookup(description: &str) -> Option<Lookup> {
         _ => Flags::NONE,
     };
     let fresh = !description.ends_with("stale");
-    Some(Lookup::Found {
-        entry: Entry {
-            verdict,
-            flags,
-            ..Entry::default()
-        },
-        freshness: Freshness { age_ns: 0, fresh },
-    })
+    let address = match description {
+        _ if description.contains("other-address") => AddressMatch::Other,
+        _ if description.contains("host-name") => AddressMatch::Unknown,
+        _ => AddressMatch::Same,
+    };
+    let reason = match description.contains("failing") {
+        true => watchfire_table::Cause::from_code(1),
+        false => Unmeasured::Operator.cause(),
+    };
+    let entry = Entry {
+        verdict,
+        flags,
+        reason,
+        ..Entry::default()
+    };
+    let freshness = Freshness { age_ns: 0, fresh };
+    Some((Lookup::Found { entry, freshness }, address))
 }
 
 /// Plans with one of `entries` per server, records each command as successful, and returns the
 /// commands. Also asserts that a second plan is empty.
-fn apply_rule(planner: &mut Planner, rule: &PoolRule, entries: &[&str]) -> Vec<String> {
+fn apply_rule(planner: &mut Planner, rule: &Rule, entries: &[&str]) -> Vec<String> {
     let plan = |planner: &mut Planner| {
         let mut entries = entries.iter();
-        planner.plan(rule, |_| make_lookup(entries.next().unwrap_or(&"-")))
+        planner.plan(|_| *rule, |_| make_lookup(entries.next().unwrap_or(&"-")))
     };
     let commands = plan(planner);
     for command in &commands {
@@ -75,7 +117,7 @@ fn apply_rule(planner: &mut Planner, rule: &PoolRule, entries: &[&str]) -> Vec<S
         .collect()
 }
 
-fn apply_default_rule(planner: &mut Planner, entries: &[&str]) -> Vec<String> {
+fn apply_panic_rule(planner: &mut Planner, entries: &[&str]) -> Vec<String> {
     apply_rule(planner, &RULE, entries)
 }
 
@@ -85,11 +127,11 @@ const NOTHING: [&str; 0] = [];
 fn servers_go_up_before_others_go_down() {
     let mut planner = make_planner(&["b/1", "b/2"]);
     assert_eq!(
-        apply_default_rule(&mut planner, &["up", "down"]),
+        apply_panic_rule(&mut planner, &["up", "down"]),
         ["set server b/2 health down"]
     );
     assert_eq!(
-        apply_default_rule(&mut planner, &["down", "up"]),
+        apply_panic_rule(&mut planner, &["down", "up"]),
         ["set server b/2 health up", "set server b/1 health down"]
     );
 }
@@ -98,7 +140,7 @@ fn servers_go_up_before_others_go_down() {
 fn checks_are_disabled_first_and_enabled_last() {
     let mut planner = make_planner(&["b/1 check", "b/2 check", "b/3 check down"]);
     assert_eq!(
-        apply_default_rule(&mut planner, &["up", "down", "-"]),
+        apply_panic_rule(&mut planner, &["up", "down", "-"]),
         [
             "disable health b/2",
             "set server b/2 health down",
@@ -106,15 +148,11 @@ fn checks_are_disabled_first_and_enabled_last() {
             "set server b/1 health up"
         ]
     );
-    assert_eq!(planner.unmatched_server_ids(), ["b/3"]);
+    assert_eq!(planner.server_ids_with(Exception::Unmatched), ["b/3"]);
     assert_eq!(planner.claimed_server_ids(), ["b/1", "b/2"]);
     assert_eq!(
-        apply_default_rule(&mut planner, &[]),
-        [
-            "set server b/2 health up",
-            "enable health b/2",
-            "enable health b/1"
-        ]
+        apply_panic_rule(&mut planner, &[]),
+        ["enable health b/2", "enable health b/1"]
     );
     assert_eq!(planner.claimed_server_ids(), NOTHING);
 }
@@ -122,19 +160,22 @@ fn checks_are_disabled_first_and_enabled_last() {
 #[test]
 fn a_server_that_its_own_check_marked_down_is_not_marked_up_on_release() {
     let mut planner = make_planner(&["b/1", "b/2 check down"]);
-    apply_default_rule(&mut planner, &["up", "down"]);
-    assert_eq!(apply_default_rule(&mut planner, &[]), ["enable health b/2"]);
+    apply_panic_rule(&mut planner, &["up", "down"]);
+    assert_eq!(apply_panic_rule(&mut planner, &[]), ["enable health b/2"]);
 }
 
 #[test]
 fn the_panic_rule_applies_to_each_backend() {
     let mut planner = make_planner(&["a/1", "a/2", "a/3", "b/1", "b/2"]);
     assert_eq!(
-        apply_default_rule(
+        apply_panic_rule(
             &mut planner,
             &["down", "down", "draining forced", "down", "up"]
         ),
-        ["set server a/3 health down", "set server b/1 health down"]
+        [
+            "set server a/3 health stopping",
+            "set server b/1 health down"
+        ]
     );
     assert_eq!(planner.backends_in_panic(), ["a"]);
 }
@@ -150,7 +191,7 @@ fn servers_that_cannot_take_requests_do_not_prevent_panic_mode() {
     ] {
         let mut planner = make_planner(&["b/1", other]);
         assert_eq!(
-            apply_default_rule(&mut planner, &["down", entry]),
+            apply_panic_rule(&mut planner, &["down", entry]),
             NOTHING,
             "{other}"
         );
@@ -163,13 +204,11 @@ fn a_degraded_server_is_out_while_enough_others_are_up() {
     let mut planner = make_planner(&["b/1", "b/2"]);
     let entries = ["up degraded", "up"];
     assert_eq!(
-        apply_default_rule(&mut planner, &entries),
+        apply_panic_rule(&mut planner, &entries),
         ["set server b/1 health stopping"]
     );
-    let rule = PoolRule {
-        share_percent: 60,
-        ..RULE
-    };
+    let mut rule = RULE;
+    rule.pool.share_percent = 60;
     assert_eq!(
         apply_rule(&mut planner, &rule, &entries),
         ["set server b/1 health up"]
@@ -179,43 +218,38 @@ fn a_degraded_server_is_out_while_enough_others_are_up() {
 #[test]
 fn an_unknown_verdict_returns_the_server_to_its_own_check() {
     let mut planner = make_planner(&["b/1", "b/2 check"]);
+    assert_eq!(apply_panic_rule(&mut planner, &["up", "unknown"]), NOTHING);
+    apply_panic_rule(&mut planner, &["up", "down"]);
     assert_eq!(
-        apply_default_rule(&mut planner, &["up", "unknown"]),
-        NOTHING
-    );
-    apply_default_rule(&mut planner, &["up", "down"]);
-    assert_eq!(
-        apply_default_rule(&mut planner, &["up", "unknown"]),
-        ["set server b/2 health up", "enable health b/2"]
+        apply_panic_rule(&mut planner, &["up", "unknown"]),
+        ["enable health b/2"]
     );
 }
 
 #[test]
 fn a_stale_table_resumes_the_checks_of_the_servers_in_use() {
     let mut planner = make_planner(&["b/1 check", "b/2 check", "b/3 check"]);
-    apply_default_rule(&mut planner, &["up", "down", "down forced"]);
+    apply_panic_rule(&mut planner, &["up", "down", "down forced"]);
     let stale = ["up stale", "down stale", "down forced stale"];
     assert_eq!(
-        apply_default_rule(&mut planner, &stale),
+        apply_panic_rule(&mut planner, &stale),
         ["enable health b/1"]
     );
-    let open = PoolRule {
-        when_stale: WhenStale::Open,
-        ..RULE
-    };
+    let mut open = RULE;
+    open.pool.when_stale = WhenStale::Open;
     assert_eq!(
         apply_rule(&mut planner, &open, &stale),
-        ["set server b/2 health up", "enable health b/2"]
+        ["enable health b/2"]
     );
 }
 
 #[test]
 fn a_server_in_maintenance_is_marked_down_when_it_returns() {
     let mut planner = make_planner(&["b/1", "b/2 maint check paused"]);
-    assert_eq!(apply_default_rule(&mut planner, &["up", "down"]), NOTHING);
+    assert_eq!(apply_panic_rule(&mut planner, &["up", "down"]), NOTHING);
     planner.load(make_servers(&["b/1", "b/2 check"]), false);
     assert_eq!(
-        apply_default_rule(&mut planner, &["up", "down"]),
+        apply_panic_rule(&mut planner, &["up", "down"]),
         ["disable health b/2", "set server b/2 health down"]
     );
 }
@@ -227,10 +261,10 @@ fn a_paused_check_is_not_left_disabled() {
         "b/2 maint disabled-check",
     ]);
     assert_eq!(
-        apply_default_rule(&mut planner, &["up", "up"]),
+        apply_panic_rule(&mut planner, &["up", "up"]),
         ["enable health b/1"]
     );
-    assert_eq!(apply_default_rule(&mut planner, &[]), ["enable health b/2"]);
+    assert_eq!(apply_panic_rule(&mut planner, &[]), ["enable health b/2"]);
 }
 
 #[test]
@@ -243,54 +277,147 @@ fn a_restarted_process_adopts_matched_and_recorded_servers_only() {
     ];
     planner.load(make_servers(&left), true);
     assert_eq!(
-        apply_default_rule(&mut planner, &["down"]),
+        apply_panic_rule(&mut planner, &["down"]),
         ["set server b/recorded health up"]
     );
     assert_eq!(planner.claimed_server_ids(), ["b/matched"]);
     assert_eq!(
-        apply_default_rule(&mut planner, &[]),
-        ["set server b/matched health up", "enable health b/matched"]
+        apply_panic_rule(&mut planner, &[]),
+        ["enable health b/matched"]
     );
 }
 
 #[test]
 fn claims_follow_their_servers_through_a_reload() {
     let mut planner = make_planner(&["b/1", "b/2"]);
-    apply_default_rule(&mut planner, &["up", "down"]);
+    apply_panic_rule(&mut planner, &["up", "down"]);
     planner.load(make_servers(&["b/2 down", "b/3 down", "b/1"]), true);
     assert_eq!(
-        apply_default_rule(&mut planner, &[]),
+        apply_panic_rule(&mut planner, &[]),
         ["set server b/2 health up"]
     );
 }
 
 #[test]
-fn a_tracking_server_is_retried_only_after_a_reload_and_others_after_a_reconciliation() {
-    let all = ["b/tracker", "b/deleted", "b/other"];
+fn a_server_for_which_a_command_is_rejected_is_handed_back_until_a_retry() {
+    let all = ["b/1 check", "b/2"];
     let mut planner = make_planner(&all);
-    let find = |server: &Server| {
-        make_lookup(if server.name() == "other" {
-            "up"
-        } else {
-            "down"
-        })
-    };
-    let commands = planner.plan(&RULE, find);
-    let tracking = "cannot change health on a tracking server.\n";
+    let find = |server: &Server| make_lookup(if server.name() == "1" { "down" } else { "up" });
+    let commands = planner.plan(|_| RULE, find);
+    assert_eq!(planner.record_response(commands[0], ""), Outcome::Changed);
     assert_eq!(
-        planner.record_response(commands[0], tracking),
-        Outcome::Unchanged
-    );
-    assert_eq!(
-        planner.record_response(commands[1], "No such server.\n"),
+        planner.record_response(commands[1], "No.\n"),
         Outcome::Rejected
     );
-    assert_eq!(planner.plan(&RULE, find), []);
-    assert_eq!(planner.skipped_server_ids(), ["b/tracker"]);
-    planner.load(make_servers(&all), false);
-    assert_eq!(planner.plan(&RULE, find), commands[1..]);
-    planner.load(make_servers(&all), true);
-    assert_eq!(planner.plan(&RULE, find), commands);
+    assert_eq!(
+        apply_panic_rule(&mut planner, &["down", "up"]),
+        ["enable health b/1"]
+    );
+    for _ in 0..REJECTED_RECONCILIATIONS {
+        assert_eq!(planner.plan(|_| RULE, find), []);
+        planner.load(make_servers(&all), false);
+    }
+    assert_eq!(planner.plan(|_| RULE, find), commands);
+}
+
+#[test]
+fn a_server_whose_line_becomes_malformed_is_handed_back() {
+    let mut planner = make_planner(&["b/1 check", "b/2"]);
+    apply_panic_rule(&mut planner, &["down", "up"]);
+    planner.load(make_servers(&["b/1 malformed", "b/2"]), false);
+    assert_eq!(
+        apply_panic_rule(&mut planner, &["down", "up"]),
+        ["enable health b/1"]
+    );
+    assert_eq!(planner.server_ids_with(Exception::Malformed), ["b/1"]);
+}
+
+/// Returns the health of each server after the `entries` were applied without options. The health
+/// has a `*` if HAProxy's own check runs.
+fn healths(servers: &[&str], entries: &[&str]) -> String {
+    let mut planner = make_planner(servers);
+    apply_rule(&mut planner, &WITHOUT_OPTIONS, entries);
+    let describe = |it: &Server| {
+        let mark = if it.check == Check::Enabled { "*" } else { "" };
+        format!("{}{mark}", it.health.as_str())
+    };
+    Vec::from_iter(planner.servers.iter().map(describe)).join(" ")
+}
+
+#[test]
+fn policy_stays_with_haproxy() {
+    let rows: [(&[&str], &[&str], &str); _] = [
+        (&["b/1 check", "b/2"], &["down", "down"], "down down"),
+        (&["b/1", "b/2"], &["up degraded", "down"], "up down"),
+        (&["b/1", "b/2 backup"], &["up degraded", "up"], "up up"),
+        (
+            &["b/1", "b/2 check down"],
+            &["up degraded", "-"],
+            "up down*",
+        ),
+        (&["b/1 tracked", "b/2"], &["up degraded", "up"], "up up"),
+        (
+            &["b/1 check observe", "b/2 observe"],
+            &["down", "down"],
+            "up* down",
+        ),
+        (&["b/1 check observe"], &["down forced"], "down"),
+        (
+            &["b/1 track", "c/1 check disabled-backend"],
+            &["down", "down"],
+            "up up*",
+        ),
+        (
+            &["b/1", "b/2"],
+            &["draining forced", "draining forced failing"],
+            "stopping down",
+        ),
+        (&["b/1 check observe down"], &["draining forced"], "down"),
+    ];
+    for (servers, entries, expected) in rows {
+        assert_eq!(
+            healths(servers, entries),
+            expected,
+            "{servers:?} {entries:?}"
+        );
+    }
+}
+
+#[test]
+fn a_verdict_applies_only_to_the_probed_address() {
+    let servers = ["b/1 check", "b/2", "b/3 check", "b/4"];
+    let entries = [
+        "down other-address",
+        "down other-address",
+        "down host-name",
+        "down host-name",
+    ];
+    assert_eq!(healths(&servers, &entries), "up* up up* down");
+}
+
+#[test]
+fn a_stale_down_yields_to_the_own_check_and_to_an_empty_backend() {
+    let stale = ["down stale", "down stale", "up stale"];
+    let servers = ["b/1 disabled-check down", "b/2 down", "b/3"];
+    assert_eq!(healths(&servers, &stale), "down* down up");
+    assert_eq!(healths(&servers[..2], &stale), "down* up");
+}
+
+#[test]
+fn changes_from_a_server_state_file_are_undone() {
+    let servers = [
+        "b/1 disabled-check down",
+        "b/2 down",
+        "b/3 down agent-check",
+        "b/4 down track",
+    ];
+    let mut planner = make_planner(&servers);
+    planner.claim_all();
+    assert_eq!(
+        apply_panic_rule(&mut planner, &[]),
+        ["enable health b/1", "set server b/2 health up"]
+    );
+    assert_eq!(planner.claimed_server_ids(), NOTHING);
 }
 
 #[test]
@@ -307,16 +434,16 @@ fn no_command_names_an_invalid_or_ambiguous_server_or_one_with_an_agent_check() 
         "@1/x",
     ];
     let mut planner = make_planner(&ids);
+    assert_eq!(apply_panic_rule(&mut planner, &["down forced"; 9]), NOTHING);
     assert_eq!(
-        apply_default_rule(&mut planner, &["down forced"; 9]),
-        NOTHING
+        planner.server_ids_with(Exception::Uncontrollable).len(),
+        ids.len()
     );
-    assert_eq!(planner.skipped_server_ids().len(), ids.len());
 }
 
 #[test]
 fn an_empty_slot_is_not_listed_as_unmatched() {
     let mut planner = make_planner(&["b/slot maint no-address", "b/unix no-address"]);
-    assert_eq!(apply_default_rule(&mut planner, &[]), NOTHING);
-    assert_eq!(planner.unmatched_server_ids(), ["b/unix"]);
+    assert_eq!(apply_panic_rule(&mut planner, &[]), NOTHING);
+    assert_eq!(planner.server_ids_with(Exception::Unmatched), ["b/unix"]);
 }
