@@ -1,0 +1,240 @@
+"""The faults of the failover benchmark."""
+
+import dataclasses
+import functools
+import signal
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import network
+from pairs import Side
+from pop import Pop
+from traffic import Origin
+
+PROXIES = ("HAProxy", "nginx", "Envoy", "Varnish")
+# These proxies have no check of their own while Watchfire's module is in use.
+WITHOUT_FALLBACK = ("Envoy", "Varnish")
+REFUSE = "reject with tcp reset"
+
+
+@dataclasses.dataclass
+class World:
+    """Everything that a fault can act on."""
+
+    pop: Pop
+    pool: list[Origin]
+    # The origin to which the host name of the pool's first server can move.
+    other: Origin
+    # The address that this host name currently has.
+    named: list[str]
+    sides: Sequence[Side] = ()
+    # The actions that end the fault.
+    repairs: list[Callable[[], object]] = dataclasses.field(default_factory=list)
+
+    def set(self, origins: Sequence[Origin], **attributes: object) -> None:
+        for origin in origins:
+            before = {name: getattr(origin, name) for name in attributes}
+            vars(origin).update(attributes)
+            self.repairs.append(functools.partial(vars(origin).update, before))
+
+    def filter(self, *rules: str) -> None:
+        network.set_filter(rules)
+        self.repairs.append(lambda: network.set_filter([]))
+
+    def refuse(self, origins: Sequence[Origin]) -> None:
+        self.filter(f"{network.to(origins)} {REFUSE}")
+
+    def signal_sync(self, number: signal.Signals) -> None:
+        for side in self.sides:
+            if side.sync:
+                side.sync.send_signal(number)
+
+
+Action = Callable[[World], None]
+
+
+@dataclasses.dataclass(frozen=True)
+class Fault:
+    name: str
+    title: str
+    begin: Action
+    # Runs before the proxies start.
+    prepare: Action = lambda world: None
+    proxies: Sequence[str] = PROXIES
+    # The proxies whose loss is published instead of bounded.
+    unbounded: Sequence[str] = ()
+    origins: int = 3
+    # The fields of pairs.Setup, except for the pool.
+    setup: dict[str, Any] = dataclasses.field(default_factory=dict)
+    has_host_name: bool = False
+    # Whether only a request that reaches an origin with a failing check counts as failed.
+    counts_replicas: bool = False
+    # The share of the requests that the failing origins received before the fault.
+    share: float = 1 / 3
+    # The time in which both sides must detect the fault.
+    detection_s: int = 8
+    # The seconds of those origins' traffic that Watchfire may lose in addition to the control's loss.
+    allowance_s: int = 2
+
+
+def refuse_first(world: World) -> None:
+    world.refuse(world.pool[:1])
+
+
+def first_answers_503(world: World) -> None:
+    world.set(world.pool[:1], status=503, client_status=503)
+
+
+def refuse_all(world: World) -> None:
+    world.refuse(world.pool)
+
+
+def swap_refusing_origin(world: World) -> None:
+    world.refuse(world.pool[1:])
+
+
+def elect_primary(world: World) -> None:
+    for replica in world.pool[1:]:
+        replica.status = 503
+
+
+def move_name(world: World) -> None:
+    world.named[0] = world.other.host
+    world.repairs.append(lambda: world.named.__setitem__(0, world.pool[0].host))
+    refuse_first(world)
+
+
+def kill_agent(world: World) -> None:
+    world.pop.kill()
+    world.repairs.append(world.pop.start)
+
+
+def suspend_agent(world: World) -> None:
+    world.pop.processes[0].send_signal(signal.SIGSTOP)
+    world.repairs.append(lambda: world.pop.processes[0].send_signal(signal.SIGCONT))
+
+
+def suspend_sync(world: World) -> None:
+    world.signal_sync(signal.SIGSTOP)
+    world.repairs.append(lambda: world.signal_sync(signal.SIGCONT))
+
+
+def restart_sync(world: World) -> None:
+    for side in world.sides:
+        if side.sync:
+            side.sync.restart()
+
+
+def break_sync(world: World) -> None:
+    for unit in filter(None, (side.sync for side in world.sides)):
+        world.repairs.append(functools.partial(setattr, unit, "options", unit.options))
+        unit.options = "--no-such-option"
+    world.signal_sync(signal.SIGKILL)
+
+
+def partition(world: World) -> None:
+    network.set_gossip_link(0, False)
+    world.repairs.append(lambda: network.set_gossip_link(0, True))
+
+
+def reload_proxies(world: World) -> None:
+    for side in world.sides:
+        threading.Thread(target=side.reload).start()
+
+
+def own_faults(name: str, title: str, begin: Action, **fields: Any) -> list[Fault]:
+    """Combines one of Watchfire's faults with an origin that fails, and with one that recovers."""
+
+    def then(action: Action) -> Action:
+        def both(world: World) -> None:
+            begin(world)
+            action(world)
+
+        return both
+
+    return [
+        Fault(f"{name}-fails", f"{title}; an origin answers 503", then(first_answers_503), **fields),
+        Fault(
+            f"{name}-recovers",
+            f"{title}; one origin recovers and the other refuses",
+            then(swap_refusing_origin),
+            prepare=refuse_first,
+            origins=2,
+            share=1,
+            **fields,
+        ),
+    ]
+
+
+DEAD_PROCESS: dict[str, Any] = {"detection_s": 12, "allowance_s": 10}
+DEAD_AGENT: dict[str, Any] = DEAD_PROCESS | {"unbounded": WITHOUT_FALLBACK}
+DEAD_SYNC: dict[str, Any] = DEAD_PROCESS | {"proxies": ["HAProxy"]}
+
+FAULTS = [
+    Fault("refuses", "An origin refuses connections", refuse_first),
+    Fault("hangs", "An origin hangs", lambda it: it.set(it.pool[:1], hangs=True)),
+    Fault("503", "An origin answers 503", first_answers_503),
+    Fault("fallback", "A pool with a fallback dies", refuse_all, setup={"spare": True}, share=1),
+    Fault(
+        "grace",
+        "A pool dies, and the cache has stale content",
+        refuse_all,
+        proxies=["Varnish"],
+        setup={"grace": True},
+        share=1,
+    ),
+    Fault(
+        "no-primary",
+        "A role check has no primary (requests that reach a replica)",
+        lambda it: it.set(it.pool[:1], status=503),
+        prepare=elect_primary,
+        setup={"no_panic": True},
+        counts_replicas=True,
+        share=1,
+    ),
+    Fault("address", "An origin changes its address", move_name, has_host_name=True),
+    Fault(
+        "checks-fail",
+        "Every check fails, but requests succeed",
+        lambda it: it.set(it.pool, status=503),
+        share=1,
+    ),
+    Fault(
+        "degraded",
+        "Every origin is degraded, and panic mode is off",
+        lambda it: it.set(it.pool, status=202),
+        setup={"no_panic": True},
+        share=1,
+    ),
+    Fault(
+        "passive",
+        "An origin passes its check and fails every request",
+        lambda it: it.set(it.pool[:1], client_status=503),
+        setup={"passive": True},
+    ),
+    *own_faults("agent-killed", "The agent is killed", kill_agent, **DEAD_AGENT),
+    *own_faults("agent-hangs", "The agent hangs", suspend_agent, **DEAD_AGENT),
+    *own_faults(
+        "agent-killed-retries",
+        "The agent is killed, and the proxy retries",
+        kill_agent,
+        proxies=WITHOUT_FALLBACK,
+        setup={"hardened": True},
+        **DEAD_PROCESS,
+    ),
+    *own_faults(
+        "sync-killed",
+        "The sync process is killed",
+        lambda it: it.signal_sync(signal.SIGKILL),
+        **DEAD_SYNC,
+    ),
+    *own_faults("sync-broken", "The sync process cannot restart", break_sync, **DEAD_SYNC),
+    *own_faults("sync-hangs", "The sync process hangs", suspend_sync, **DEAD_SYNC),
+    *own_faults("sync-restarts", "The sync process restarts", restart_sync, proxies=["HAProxy"]),
+    *own_faults("partition", "The server is cut off from gossip", partition, detection_s=22, allowance_s=20),
+    *own_faults("reload", "The proxy reloads", reload_proxies),
+]
+
+# The selection that CI runs.
+SHORT = ["fallback", "agent-killed-recovers", "sync-hangs-fails"]
