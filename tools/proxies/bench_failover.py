@@ -93,7 +93,8 @@ def start_world(stack: contextlib.ExitStack, fault: Fault) -> tuple[World, list[
         addresses[0] = f"{pairs.HOST_NAME}:{network.ORIGIN_PORT}"
     features: dict[str, Any] = fault.setup | {"spare": [other.address] if fault.setup.get("spare") else []}
     setup = pairs.Setup(addresses, **features)
-    definitions = DEFAULTS + "".join(
+    definitions = DEFAULTS + 'fast_interval = "200ms"\n' * fault.is_fast
+    definitions += "".join(
         origins_file({name: address}, 'addresses = "each"' * address.startswith(pairs.HOST_NAME))
         for name, address in setup.origins().items()
     )

@@ -68,6 +68,8 @@ class Fault:
     # The fields of pairs.Setup, except for the pool.
     setup: dict[str, Any] = dataclasses.field(default_factory=dict)
     has_host_name: bool = False
+    # Whether Watchfire has a `fast_interval`, because a control decides on one failed check.
+    is_fast: bool = False
     # Whether only a request that reaches an origin with a failing check counts as failed.
     counts_replicas: bool = False
     # The share of the requests that the failing origins received before the fault.
@@ -174,7 +176,7 @@ DEAD_SYNC: dict[str, Any] = DEAD_PROCESS | {"proxies": ["HAProxy"]}
 FAULTS = [
     Fault("refuses", "An origin refuses connections", refuse_first),
     Fault("hangs", "An origin hangs", lambda it: it.set(it.pool[:1], hangs=True)),
-    Fault("503", "An origin answers 503", first_answers_503),
+    Fault("503", "An origin answers 503", first_answers_503, is_fast=True),
     Fault("fallback", "A pool with a fallback dies", refuse_all, setup={"spare": True}, share=1),
     Fault(
         "grace",
@@ -233,7 +235,7 @@ FAULTS = [
     *own_faults("sync-hangs", "The sync process hangs", suspend_sync, **DEAD_SYNC),
     *own_faults("sync-restarts", "The sync process restarts", restart_sync, proxies=["HAProxy"]),
     *own_faults("partition", "The server is cut off from gossip", partition, detection_s=22, allowance_s=20),
-    *own_faults("reload", "The proxy reloads", reload_proxies),
+    *own_faults("reload", "The proxy reloads", reload_proxies, is_fast=True),
 ]
 
 # The selection that CI runs.

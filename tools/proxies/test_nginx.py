@@ -353,6 +353,26 @@ class Balancing(PopTest):
         # Debian's nginx lacks `resolve`. The script newer-nginx runs this test.
         del test_resolve_follows_the_addresses_of_a_name
 
+    def test_a_drain_keeps_sticky_sessions_until_the_checks_fail(self):
+        origins = self.start_pop(2)
+        routed = "".join(f"server {it.address} route={it.host};" for it in origins)
+        self.start_nginx(f"upstream shop {{ watchfire; sticky route $arg_to; {routed} }}")
+        self.pop.command("origin", "drain", origins[0].address, "--yes")
+        self.pop.table.wait_for(origins[0].address, DRAINING)
+        self.settle()
+
+        def session():
+            return get(PORT, f"/shop/?to={origins[0].host}")[1]
+
+        self.assertEqual(reached("shop"), {origins[1].address})
+        self.assertEqual({session() for _ in range(4)}, {origins[0].address})
+        origins[0].status = 503
+        wait_until("the session to move", lambda: session() == origins[1].address)
+
+    if not (nginx_proxy.SOURCE and "STICKY" in Path(nginx_proxy.SOURCE, "auto/options").read_text()):
+        # `sticky` needs nginx 1.30.
+        del test_a_drain_keeps_sticky_sessions_until_the_checks_fail
+
 
 @contextlib.contextmanager
 def dns_server(hosts):

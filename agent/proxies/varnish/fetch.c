@@ -13,21 +13,30 @@ static void finish_fetch(VRT_CTX, void *member) {
     }
 }
 
+static const struct vmod_priv_methods methods = {
+    .magic = VMOD_PRIV_METHODS_MAGIC, .type = "watchfire fetch", .fini = finish_fetch};
+
+void wf_observe_retry(VRT_CTX) {
+    if (!ctx->bo || ctx->bo->retries == 0) {
+        return;
+    }
+    struct vmod_priv *task = VRT_priv_task_get(ctx, &methods);
+    if (task && task->priv && task->len < (long)ctx->bo->retries) {
+        struct wf_member *member = task->priv;
+        task->priv = NULL;
+        record_outcome(member, true);
+        atomic_store(&member->pool->polled_ns, 0);
+    }
+}
+
 void wf_observe_fetch(VRT_CTX, struct wf_member *member) {
-    static const struct vmod_priv_methods methods = {
-        .magic = VMOD_PRIV_METHODS_MAGIC, .type = "watchfire fetch", .fini = finish_fetch};
+    wf_observe_retry(ctx);
     if (!ctx->bo || !atomic_load(&member->pool->observes_fetches)) {
         return;
     }
     /* The allocation fails if the workspace is full. */
     struct vmod_priv *task = VRT_priv_task(ctx, &methods);
-    if (!task) {
-        return;
+    if (task) {
+        *task = (struct vmod_priv){.priv = member, .len = ctx->bo->retries, .methods = &methods};
     }
-    /* The VCL retries the fetch, so the previous try has failed. */
-    if (task->priv && ctx->bo->retries > 0) {
-        record_outcome(task->priv, true);
-    }
-    task->priv = member;
-    task->methods = &methods;
 }

@@ -24,6 +24,7 @@ struct task_string {
 
 static VCL_BOOL wrapper_healthy(VRT_CTX, VCL_BACKEND wrapper, VCL_TIME *changed) {
     struct wf_member *member = wrapper->priv;
+    wf_observe_retry(ctx);
     wf_pool_update(ctx, member->pool);
     bool used = atomic_load(&member->used);
     bool healthy = VRT_Healthy(ctx, member->backend, changed);

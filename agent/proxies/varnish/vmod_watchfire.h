@@ -91,6 +91,9 @@ struct vmod_watchfire_pool {
 
 /* Sets the member's `failed_ns` when the fetch of ctx ends, if its pool observes fetches. */
 void wf_observe_fetch(VRT_CTX, struct wf_member *member);
+/* Records the failure of the previous try if the VCL retries the fetch of ctx, so that the
+ * director can select another member. */
+void wf_observe_retry(VRT_CTX);
 
 /* log.c */
 
