@@ -20,7 +20,7 @@ pub(crate) use self::stretch::ProbeLoad;
 pub use self::stretch::Stretch;
 use super::config::OwnershipConfig;
 use crate::compact::{self, CheckIndex, Interner};
-use crate::io::{CheckMeta, Published};
+use crate::io::{Carried, CheckMeta, Published};
 use crate::prefetch::prefetch;
 
 /// The configured checks, by ID and by index. Indices are dense and are reused. The entry at a free
@@ -208,6 +208,14 @@ impl Checks {
         if what.is_some_and(|what| what.verdict != Verdict::Unknown) {
             // From here on, the check's own slots record since when the verdict has held.
             check.update_rare_state(|rare| rare.carried = None);
+        } else if let Some(before) = check.published
+            && before.verdict != Verdict::Unknown
+            && what.is_some_and(|what| what.is_undecided())
+        {
+            // A second prober has overwritten the verdict with its first result, but the table
+            // keeps that verdict.
+            let (verdict, since_ms) = (before.verdict, before.since_ms);
+            check.update_rare_state(|rare| rare.carried = Some(Carried { verdict, since_ms }));
         }
         if check.published == what {
             return false;
