@@ -170,16 +170,17 @@ impl Fetcher {
         for floor in floors {
             let known = ctx.store.floors_mut();
             // A floor above `epoch_max` would lock the node's name out permanently.
-            if known.is_blocked(floor.node)
-                || floor.epoch <= known.min_epoch(floor.node).unwrap_or(0)
-                || floor.epoch > self.epoch_max
-            {
+            if known.is_blocked(floor.node) || floor.epoch > self.epoch_max {
                 continue;
             }
-            if known.len() >= limits::FLOORS {
-                known.remove_lowest_floor();
+            if floor.epoch > known.min_epoch(floor.node).unwrap_or(0) {
+                if known.len() >= limits::FLOORS {
+                    known.remove_lowest_floor();
+                }
+                ctx.store.raise_floor(floor.node, floor.epoch);
             }
-            ctx.store.raise_floor(floor.node, floor.epoch);
+            // A known floor counts too. This node raises its own floor when it collects the log of
+            // another instance with its name and epoch.
             let me = ctx.store.local_actor();
             if floor.node == me.node && floor.epoch > me.epoch {
                 ctx.out.push(ReplicaOutput::EpochNeeded(floor.epoch));
@@ -577,9 +578,7 @@ impl Fetcher {
             return pull.send_datagram(ctx, id, self.answer_time.smoothed_rtt());
         }
         self.pulls.mark_timed_out(id);
-        if self.pulls.open.contains_key(&id) {
-            self.retry_with_other_peers(ctx, id, peer);
-        }
+        self.retry_with_other_peers(ctx, id, peer);
     }
 
     /// Fails the pull that uses the closed TCP connection `conn`, if there is one.

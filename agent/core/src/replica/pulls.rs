@@ -392,19 +392,19 @@ impl Pulls {
         });
     }
 
-    /// Stops waiting for pull `id`, but keeps it open for a late reply. Removes the oldest such
-    /// pull if there are more than [`limits::PULLS_LAPSED`].
+    /// Stops waiting for pull `id`, but keeps it open for a late reply. If that makes more than
+    /// [`limits::PULLS_LAPSED`] such pulls, removes the oldest of the others.
     pub(super) fn mark_timed_out(&mut self, id: u64) {
-        if let Some(pull) = self.open.get_mut(&id) {
-            pull.timed_out = true;
-            pull.deadline = Time::NEVER;
-        }
         let timed_out = self.open.iter().filter(|(_, pull)| pull.timed_out);
         let oldest = timed_out.clone().min_by_key(|(_, pull)| pull.sent);
-        if timed_out.clone().count() > limits::PULLS_LAPSED
+        if timed_out.clone().count() >= limits::PULLS_LAPSED
             && let Some((&oldest, _)) = oldest
         {
             self.open.remove(&oldest);
+        }
+        if let Some(pull) = self.open.get_mut(&id) {
+            pull.timed_out = true;
+            pull.deadline = Time::NEVER;
         }
     }
 
@@ -486,6 +486,19 @@ mod tests {
         assert_eq!(took(&pull, 90), 90);
         pull.last_sent = Time::from_millis(100);
         assert_eq!([101, 150].map(|ms| took(&pull, ms)), [1, 150]);
+    }
+
+    #[test]
+    fn pull_that_times_out_last_stays_open_although_it_is_the_oldest() {
+        let mut pulls = Pulls::default();
+        for id in (0..=limits::PULLS_LAPSED as u64).rev() {
+            let mut pull = test_pull();
+            pull.sent = Time::from_millis(id);
+            pulls.open.insert(id, pull);
+            pulls.mark_timed_out(id);
+        }
+        assert_eq!(pulls.open.len(), limits::PULLS_LAPSED);
+        assert!(pulls.open.contains_key(&0) && !pulls.open.contains_key(&1));
     }
 
     fn empty_snapshot(node: u64, hi: u64) -> Delta {
