@@ -284,6 +284,14 @@ fn the_guard_counts_pools_and_the_last_list_survives_restarts() {
     haproxy.add("a/s", new);
     wait_for_error(agent, "2 of the proxy's 3 pools");
     expect(agent, &["a", "b", "c"], new);
+    // The remaining pool still follows the proxy.
+    haproxy.execute(&format!(
+        "set server a/s addr 127.0.0.1 port {}",
+        old.port()
+    ));
+    let [a, b, c] = [format!("a/{old}"), format!("b/{new}"), format!("c/{new}")];
+    wait_for_table(agent, &[(&a, Up), (&b, Up), (&c, Up)]);
+    haproxy.execute(&replace("a"));
     haproxy.add("b/s", new);
     expect(agent, &["a", "b"], new);
 

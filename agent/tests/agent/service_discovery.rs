@@ -91,6 +91,21 @@ fn foreign_labels_are_ignored_and_an_invalid_target_affects_no_other() {
 }
 
 #[test]
+fn a_group_follows_a_replacement_of_all_its_targets() {
+    let targets = [200, 200, 200, 200, 200, 503]
+        .map(|status| Origin::new("127.0.0.1", move |_| Reply::Status(status)).addr);
+    let [a, b, c, d, e, f] = targets.map(|address| format!("shop/{address}"));
+    let group = |targets: &[_]| json!([{"targets": targets, "labels": {"name": "shop"}}]);
+    let mut pop = Pop::new(1);
+    let agent = &mut pop.agents[0];
+    let body = control_plane(agent, group(&targets[..3]));
+    agent.start();
+    wait_for_table(agent, &[("shop", Up), (&a, Up), (&b, Up), (&c, Up)]);
+    *body.lock().unwrap() = group(&targets[3..]);
+    wait_for_table(agent, &[("shop", Up), (&d, Up), (&e, Up), (&f, Down)]);
+}
+
+#[test]
 fn a_group_keeps_its_names_when_it_grows_and_shrinks() {
     let status = Arc::new(AtomicU16::new(200));
     let served = Arc::clone(&status);

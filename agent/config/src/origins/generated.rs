@@ -22,7 +22,7 @@ use crate::source::{Source, is_terminal_control_char};
 const HEADER: &str = "# Written by the agent";
 
 /// The start of the line that holds the [`Annotations`] as JSON.
-const ANNOTATIONS: &str = "#@ ";
+pub(super) const ANNOTATIONS: &str = "#@ ";
 
 /// The properties of a generated file that the syntax of origins files cannot express.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]

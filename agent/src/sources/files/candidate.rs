@@ -1,10 +1,12 @@
 //! Tracks which content of an origins file may become active: the new content, the last valid
 //! content, or none.
 
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use watchfire_config::{ConfigError, FileStamp, ReferencedFiles};
+use watchfire_config::delayed::{self, FileVersion};
+use watchfire_config::{ConfigError, FileStamp, OriginDefaults, ReferencedFiles};
 
 use super::content::{HeldFile, ValidContent};
 
@@ -101,6 +103,55 @@ impl Candidate {
             errors,
         });
         self.new = None;
+    }
+
+    /// Reports `error`, and keeps the origins named in `kept` although the new content lacks them.
+    /// The file's other changes apply, unless the kept origins depend on settings that have changed.
+    /// `size` is the size of the file to which the limit on removals refers.
+    pub(super) fn delay_removals(
+        &mut self,
+        kept: &HashSet<&str>,
+        size: usize,
+        mut error: ConfigError,
+        defaults: &OriginDefaults,
+    ) {
+        let merge = |(old, new): (&ValidContent, &ValidContent)| {
+            let texts = [old.stored.text(), new.stored.text()];
+            let [before, after] =
+                [(&texts[0], old), (&texts[1], new)].map(|(text, it)| FileVersion {
+                    text,
+                    origins: &it.origins,
+                });
+            let text = delayed::delay_removals(before, after, kept, size)?;
+            let merged = ValidContent::parse_text(&self.path, text.into(), defaults).ok()?;
+            let by_name: HashMap<_, _> = merged
+                .origins
+                .origins
+                .iter()
+                .map(|it| (&it.name, it))
+                .collect();
+            let mut kept = old
+                .origins
+                .origins
+                .iter()
+                .filter(|it| kept.contains(&*it.name));
+            let is_intact = kept.all(|it| {
+                by_name
+                    .get(&it.name)
+                    .is_some_and(|now| now.has_definition_of(it))
+            });
+            is_intact.then_some(merged)
+        };
+        let new = self
+            .new
+            .as_ref()
+            .filter(|it| !it.origins.origins.is_empty());
+        let merged = self.old.as_ref().zip(new).and_then(merge);
+        if merged.is_some() {
+            error.what += "; only the removals are delayed";
+        }
+        self.reject(vec![error]);
+        self.new = merged;
     }
 
     pub(super) fn has_accepted_change(&self) -> bool {

@@ -567,7 +567,9 @@ fn log_rejection_change(candidate: &Candidate, before: Option<&HeldFile>) {
                 return;
             }
             let errors = ConfigErrors(held.errors.clone());
-            if held.has_last_good {
+            if candidate.new.is_some() {
+                tracing::error!("kept origins that an origins file no longer has: {errors}");
+            } else if held.has_last_good {
                 tracing::error!(
                     "rejected an origins file and kept its last valid content: {errors}"
                 );

@@ -1,10 +1,11 @@
 //! Selects the active content of each origins file. A file keeps its last valid content if its new
-//! content exceeds a quota, conflicts with another file or removes too many origins. Other files
-//! are not affected.
+//! content exceeds a quota or conflicts with another file. If it removes too many origins, it keeps
+//! those. Other files are not affected.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+use watchfire_config::delayed::size_before_delayed_removals;
 use watchfire_config::{AgentConfig, ConfigError, OriginSet, merge};
 use watchfire_host::Refusal;
 use watchfire_probe_core::CheckSpec;
@@ -32,11 +33,11 @@ pub(super) fn select_contents(
 ) -> Selection {
     quota::reject_over_quota(&mut candidates, &agent.quotas);
     let mut set = merge_resolving_conflicts(&mut candidates, refusal_for);
-    if !allow_removals && reject_excessive_pool_removals(&mut candidates, agent) {
-        set = merge_resolving_conflicts(&mut candidates, refusal_for);
-    }
-    if !allow_removals && reject_excessive_removals(&mut candidates, &set, agent) {
-        set = merge_resolving_conflicts(&mut candidates, refusal_for);
+    for delay in [delay_pool_removals, delay_origin_removals] {
+        if !allow_removals && delay(&mut candidates, &set, agent) {
+            quota::reject_over_quota(&mut candidates, &agent.quotas);
+            set = merge_resolving_conflicts(&mut candidates, refusal_for);
+        }
     }
     Selection { set, candidates }
 }
@@ -74,10 +75,21 @@ fn merge_resolving_conflicts(
     }
 }
 
-/// Rejects the new server list of an `[[origins.proxy]]` source if the list would empty all of the
-/// proxy's pools, or more of them than `origins.removals_max_percent` allows. Returns whether any
-/// file was rejected.
-fn reject_excessive_pool_removals(candidates: &mut [Candidate], agent: &AgentConfig) -> bool {
+/// Returns the size to which the limit on the removals of `candidate` refers. While removals are
+/// delayed, that is the size before them, so that the additions cannot bring them under the limit.
+fn size_before_removals(candidate: &Candidate, size: usize) -> usize {
+    let text = candidate
+        .old
+        .as_ref()
+        .filter(|_| candidate.has_accepted_change());
+    let before = text.and_then(|old| size_before_delayed_removals(&old.stored.text()));
+    before.unwrap_or(size)
+}
+
+/// Keeps the pools that have left the server list of an `[[origins.proxy]]` source, if they are all
+/// of the proxy's pools or more than `origins.removals_max_percent` allows. Returns whether any
+/// removal was delayed.
+fn delay_pool_removals(candidates: &mut [Candidate], _: &OriginSet, agent: &AgentConfig) -> bool {
     fn pool_names(content: Option<&ValidContent>) -> Option<&BTreeSet<String>> {
         content?.origins.pools()
     }
@@ -101,45 +113,61 @@ fn reject_excessive_pool_removals(candidates: &mut [Candidate], agent: &AgentCon
         let is_lost = |pool: &&String| successors.iter().all(|it| !it.contains(*pool));
         let lost: Vec<_> = old.iter().filter(is_lost).collect();
         let percent = usize::from(agent.removals_max_percent);
-        if lost.is_empty() || (lost.len() * 100 <= old.len() * percent && lost.len() < old.len()) {
+        let had = size_before_removals(candidate, old.len());
+        if lost.is_empty() || (lost.len() * 100 <= had * percent && lost.len() < had) {
             continue;
         }
         let what = format!(
-            "the change would remove all servers from {} of the proxy's {} pools, such as {:?}, \
+            "the change would remove all servers from {} of the proxy's {had} pools, such as {:?}, \
              but origins.removals_max_percent allows {percent}% and at least one pool must remain",
             lost.len(),
-            old.len(),
             lost[0]
         );
         let error = ConfigError::for_file(&candidate.path, what, ALLOW_REMOVALS);
-        candidates[index].reject(vec![error]);
+        let is_in_lost_pool = |name: &&Arc<str>| {
+            let mut pools = name.match_indices('/').map(|(at, _)| &name[..at]);
+            pools.any(|pool| lost.binary_search_by(|it| it.as_str().cmp(pool)).is_ok())
+        };
+        let names = candidate.old.iter().flat_map(|it| &it.origins.origins);
+        let kept: Vec<_> = (names.map(|it| &it.name).filter(is_in_lost_pool).cloned()).collect();
+        let kept = kept.iter().map(|it| &**it).collect();
+        candidates[index].delay_removals(&kept, had, error, &agent.defaults);
         held = true;
     }
     held
 }
 
-/// Rejects changes whose removals are probably accidental. Returns whether any file was rejected.
+/// Delays removals that are probably accidental. Returns whether it delayed any.
 ///
-/// A file that has become empty is rejected. If the total removals exceed
-/// `origins.removals_max_percent`, so is each file that loses more than that share of its own
+/// A file that has become empty keeps its origins. If the total removals exceed
+/// `origins.removals_max_percent`, so does each file that loses more than that share of its own
 /// origins. Smaller removals still apply, unless no origin would remain.
-fn reject_excessive_removals(
+fn delay_origin_removals(
     candidates: &mut [Candidate],
     set: &OriginSet,
     agent: &AgentConfig,
 ) -> bool {
     let lost_of = |candidate: &Candidate| -> Vec<Arc<str>> {
-        let old = candidate
-            .old
+        let old = candidate.old.as_ref().map(|it| &it.origins);
+        let Some(old) = old.filter(|it| !candidate.has_explicit_removals && it.pools().is_none())
+        else {
+            return Vec::new();
+        };
+        let new = candidate.new.iter();
+        let replaced: HashSet<_> = new
+            .flat_map(|new| old.replaced_members(&new.origins))
+            .collect();
+        let is_lost = |name: &&Arc<str>| {
+            !set.origins.names.contains_key(*name) && !replaced.contains(&***name)
+        };
+        old.origins
             .iter()
-            .filter(|_| !candidate.has_explicit_removals);
-        let old = old.filter(|old| old.origins.pools().is_none());
-        let old = old.flat_map(|old| &old.origins.origins);
-        old.map(|entry| &entry.name)
-            .filter(|name| !set.origins.names.contains_key(*name))
+            .map(|it| &it.name)
+            .filter(is_lost)
             .cloned()
             .collect()
     };
+    let size_of = |it: &Candidate| it.old.as_ref().map_or(0, |old| old.origins.origins.len());
     let lost: HashSet<_> = candidates.iter().flat_map(&lost_of).collect();
     if lost.is_empty() {
         return false;
@@ -149,17 +177,18 @@ fn reject_excessive_removals(
         .filter_map(|one| one.old.as_ref())
         .flat_map(|old| old.origins.origins.iter().map(|entry| &entry.name))
         .collect();
-    let all = all.len();
+    let added = |it: &Candidate| size_of(it).saturating_sub(size_before_removals(it, size_of(it)));
+    let all = all.len().saturating_sub(candidates.iter().map(added).sum());
     let share_of = |all: usize| all * usize::from(agent.removals_max_percent) / 100;
     let is_empty = set.origins.names.is_empty();
     let too_many = lost.len() > share_of(all) || is_empty;
     let mut held = false;
     for candidate in candidates {
-        let own = lost_of(candidate).len();
-        let had = candidate
-            .old
-            .as_ref()
-            .map_or(0, |old| old.origins.origins.len());
+        let kept = lost_of(candidate);
+        let (own, had) = (
+            kept.len(),
+            size_before_removals(candidate, size_of(candidate)),
+        );
         if own == 0 || !candidate.has_accepted_change() {
             continue;
         }
@@ -180,7 +209,12 @@ fn reject_excessive_removals(
             continue;
         };
         let error = ConfigError::for_file(&candidate.path, what, ALLOW_REMOVALS);
-        candidate.reject(vec![error]);
+        candidate.delay_removals(
+            &kept.iter().map(|it| &**it).collect(),
+            had,
+            error,
+            &agent.defaults,
+        );
         held = true;
     }
     held

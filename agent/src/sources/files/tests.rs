@@ -124,6 +124,36 @@ fn all_errors_of_a_file_are_reported() {
 }
 
 #[test]
+fn the_limit_on_removals_delays_nothing_else() {
+    let inline = |names: &[&str], port: u16| {
+        let entry = |name| format!("{{ name = \"{name}\", address = \"192.0.2.1:{port}\" }},");
+        format!(
+            "origin = [{}]\n",
+            names.iter().map(entry).collect::<String>()
+        )
+    };
+    for layout in [&origins_toml as &dyn Fn(&[&str], u16) -> String, &inline] {
+        let mut fixture = Fixture::new(&[("a.toml", layout(&["a", "b", "c", "d"], 80))]);
+        fixture.read(ReadMode::Start);
+        fixture.replace_file("a.toml", &layout(&["a", "e", "f", "g"], 81));
+        let all = ["a", "b", "c", "d", "e", "f", "g"];
+        // The additions must not bring the removals under the limit, not even after a restart.
+        for mode in [RELOAD, RELOAD, ReadMode::Start] {
+            if mode == ReadMode::Start {
+                fixture.restart();
+            }
+            assert_active_and_held(fixture.read(mode), &all, &["a.toml"]);
+            let read = fixture.files.read(&fixture.agent, RELOAD).unwrap();
+            let origins = read.unwrap().origins.origins;
+            let port = |name| origins.checks[&origins.names[name].ids()[0]].target.port();
+            assert_eq!(["a", "b", "e"].map(port), [81, 80, 81]);
+        }
+        fixture.replace_file("a.toml", &layout(&all[..6], 81));
+        assert_active_and_held(fixture.read(RELOAD), &all[..6], &[]);
+    }
+}
+
+#[test]
 fn mass_removals_are_rejected_until_they_are_allowed() {
     let many = ["b1", "b2", "b3", "b4", "b5", "b6"];
     let mut fixture = Fixture::new(&[
