@@ -87,6 +87,18 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "POP {{ $labels.pop }} has suspended new Down verdicts because a mass failure suggests that its own uplink is broken."
+      - alert: WatchfireOriginDownLocally
+        expr: watchfire_origin_local_down == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The server at {{ $labels.instance }} cannot reach origin {{ $labels.origin }} from {{ $labels.source }}, although other servers can (reason: {{ $labels.reason }})."
+      - alert: WatchfireServerCutOff
+        expr: watchfire_cut_off == 1
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "The server at {{ $labels.instance }} reaches no origin, although other servers in POP {{ $labels.pop }} do."
       - alert: WatchfireConfigRefused
         expr: watchfire_config_refused == 1
         for: 1m

@@ -316,3 +316,29 @@ tests:
           - exp_labels: { severity: ticket, pop: ams }
             exp_annotations:
               summary: "An override or a freeze has been active in POP ams for more than 24 hours."
+  - name: WatchfireOriginDownLocally
+    interval: 1m
+    input_series:
+      - series: 'watchfire_origin_local_down{origin="shop",source="192.0.2.1",reason="connect_timeout",instance="a:9946",pop="ams"}'
+        values: "_x5 1x10"
+    alert_rule_test:
+      - { eval_time: 5m, alertname: WatchfireOriginDownLocally, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: WatchfireOriginDownLocally
+        exp_alerts:
+          - exp_labels: { severity: ticket, origin: shop, source: 192.0.2.1, reason: connect_timeout, instance: "a:9946", pop: ams }
+            exp_annotations:
+              summary: "The server at a:9946 cannot reach origin shop from 192.0.2.1, although other servers can (reason: connect_timeout)."
+  - name: WatchfireServerCutOff
+    interval: 1m
+    input_series:
+      - series: 'watchfire_cut_off{instance="a:9946",pop="ams"}'
+        values: "0x5 1x10"
+    alert_rule_test:
+      - { eval_time: 5m, alertname: WatchfireServerCutOff, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: WatchfireServerCutOff
+        exp_alerts:
+          - exp_labels: { severity: page, instance: "a:9946", pop: ams }
+            exp_annotations:
+              summary: "The server at a:9946 reaches no origin, although other servers in POP ams do."

@@ -9,6 +9,7 @@
 mod client;
 mod events;
 pub mod limits;
+mod local;
 mod origins;
 mod overrides;
 mod request;
@@ -18,6 +19,7 @@ mod why;
 
 pub use client::{AdminError, call_agent};
 pub use events::{Flapper, Record, Said};
+pub use local::{LocalDown, LocalStatus};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use overrides::{Done, OverrideRequest, OverrideStatus, OverridesStatus};
 pub use request::{

@@ -154,4 +154,7 @@ pub struct Glance {
     /// The most recent active overrides of origins, up to 200. The counts in `overrides` include
     /// all active overrides.
     pub given: Vec<OverrideStatus>,
+    /// This server's own view of the origins, where it differs from the POP's.
+    #[serde(default)]
+    pub local: crate::LocalStatus,
 }

@@ -111,6 +111,9 @@ pub struct Status {
     /// checks pass. The list has at most 20 names.
     #[serde(default)]
     pub reported_while_up: Vec<String>,
+    /// This server's own view of the origins, where it differs from the POP's.
+    #[serde(default)]
+    pub local: crate::LocalStatus,
     /// The `watchfire sync` processes on this server that have sent a heartbeat to this agent.
     #[serde(default)]
     pub sync_processes: Vec<SyncStatus>,

@@ -41,6 +41,10 @@ pub struct Why {
     /// decided.
     #[serde(default)]
     pub history: Vec<Record>,
+    /// This server's own view of the origin. `down` lists the origin's checks that fail only here.
+    /// The other fields of the explanation describe the POP's verdict.
+    #[serde(default)]
+    pub local: crate::LocalStatus,
 }
 
 /// The explanation of one check's verdict.

@@ -63,6 +63,8 @@ pub struct AgentConfig {
     pub brake: BrakeConfig,
     /// The time that a starting agent waits for another member before it probes alone.
     pub join_patience: Duration,
+    /// Whether an origin that only this server cannot reach is Down in this server's table.
+    pub local_verdicts: bool,
     /// The settings of the shared-memory verdict table.
     pub table: TableConfig,
     /// The path of the Unix socket that serves the admin API.
@@ -351,7 +353,7 @@ impl AgentConfig {
             .zip(probe)
             .zip(policy.zip(table))
             .zip(brake.zip(resolver));
-        let Some((((gossip, probe), (policy, table)), (brake, resolver))) =
+        let Some((((gossip, (probe, join_patience)), (policy, table)), (brake, resolver))) =
             parts.filter(|_| errors.0.is_empty())
         else {
             return Err(ConfigErrors(errors.0));
@@ -359,7 +361,6 @@ impl AgentConfig {
         if raw.node.name.is_none() {
             host_errors.extend(check_host_name(&source, &name, gossip.joins_others()).err());
         }
-        let (probe, join_patience) = probe;
         let path_or = |path: Option<PathBuf>, usual: &str| base.join(path.unwrap_or(usual.into()));
         // By default, the group that may read the table may also query the admin API.
         let admin_group = admin.group.or_else(|| table.group.clone());
@@ -373,6 +374,7 @@ impl AgentConfig {
             resolver,
             brake,
             join_patience,
+            local_verdicts: raw.probe.local_verdicts.unwrap_or(true),
             reports: raw.reports.map(|it| it.resolve(base, &table)),
             table,
             admin_socket: path_or(admin.socket, "/run/watchfire/admin.sock"),

@@ -29,7 +29,7 @@ pub(super) struct RawBrake {
     share_percent: Option<Spanned<u64>>,
     /// The maximum time for which the brake delays Down verdicts while more than 5% of the probed
     /// checks and networks still respond. After this time, failing origins are marked Down as
-    /// usual.
+    /// usual. If the other origins pass steadily, the brake releases sooner.
     ///
     /// - Type: duration
     /// - Range: `"1ms"` to `"24h"`

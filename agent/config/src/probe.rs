@@ -163,6 +163,13 @@ pub(super) struct RawProbe {
     /// - Default: `"3s"`
     /// - Example: `"10s"`
     join_patience: Option<Spanned<Span>>,
+    /// Whether this server marks an origin Down in its own table if it alone cannot reach the
+    /// origin. If the value is false, the agent sends no probes for that purpose.
+    ///
+    /// - Type: boolean
+    /// - Default: `true`
+    /// - Example: `false`
+    pub(super) local_verdicts: Option<bool>,
 }
 
 /// Validates the `[probe]` section. Returns the options of the probe threads and the value of

@@ -6,9 +6,9 @@
 use core::net::SocketAddr;
 use core::ops::RangeInclusive;
 
+use watchfire_wire::frame::Unsealed;
 use watchfire_wire::frame::{self, FrameBuf, FrameError, Seal};
 use watchfire_wire::keys::{KeyId, KeyRing};
-use watchfire_wire::message::reports::{ArchivedReportPacket, PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::message::{
     self, ArchivedPacket, DecodeError, EncodeError, PROTOCOL, PROTOCOL_MIN, Packet,
 };
@@ -206,15 +206,16 @@ impl Gate {
         Ok(frame.to_vec())
     }
 
-    /// Encodes and seals failure reports, like [`seal`](Self::seal).
-    pub(crate) fn seal_report(
+    /// Seals the packet that `encode` writes, in a frame of the version `protocol`. This is for the
+    /// packet types other than [`Packet`].
+    pub(crate) fn seal_as(
         &mut self,
-        packet: &ReportPacket,
-        max_bytes: usize,
+        protocol: u8,
+        encode: impl FnOnce(&mut FrameBuf) -> Result<Unsealed<'_>, EncodeError>,
     ) -> Result<Vec<u8>, EncodeError> {
-        let body = packet.encode(max_bytes, &mut self.frame)?;
+        let body = encode(&mut self.frame)?;
         let frame = body.seal(
-            PROTOCOL_REPORTS,
+            protocol,
             self.keys.primary_seal(),
             &self.nonces.next_nonce(),
         );
@@ -235,17 +236,8 @@ impl Gate {
         self.open_unless_replayed(from, bytes, PROTOCOL_MIN..=PROTOCOL, message::access)
     }
 
-    /// Opens a datagram with failure reports, like [`open_datagram`](Self::open_datagram).
-    pub(crate) fn open_report_datagram<'a>(
-        &mut self,
-        from: SocketAddr,
-        bytes: &'a mut [u8],
-    ) -> Result<&'a ArchivedReportPacket, FrameRefused> {
-        let versions = PROTOCOL_REPORTS..=PROTOCOL_REPORTS;
-        self.open_unless_replayed(from, bytes, versions, ReportPacket::access)
-    }
-
-    fn open_unless_replayed<'a, T>(
+    /// Opens a datagram that has one of the protocol `versions`, and reads its packet with `access`.
+    pub(crate) fn open_unless_replayed<'a, T>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],

@@ -370,6 +370,8 @@ pub enum BrakeReleaseReason {
     Bound,
     /// Other members can reach the origins, so the fault is in this node's own connectivity.
     Blind,
+    /// Other origins pass steadily, so the failing ones are unreachable from this POP.
+    Split,
 }
 
 #[deprecated(note = "renamed to `BrakeReleaseReason`")]

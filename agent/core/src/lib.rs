@@ -84,7 +84,8 @@ pub mod overrides;
 pub mod ownership;
 pub mod prefetch;
 pub mod query;
-mod rate;
+#[doc(hidden)]
+pub mod rate;
 mod replay;
 pub mod replica;
 pub mod reports;

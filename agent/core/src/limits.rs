@@ -272,15 +272,19 @@ pub const SHADOW_TENTHS: u64 = 1;
 /// probe rate.
 pub const SHADOW_SAVED_US: u64 = 1_000_000;
 
-/// Maximum number of second-opinion requests that an agent serves per second. Further requests are
-/// answered without a vote.
+/// Number of second-opinion requests that an agent may send, and may serve, for each of its
+/// scheduled probes. It raises `OPINIONS_PER_S`, `QUESTIONS_PER_S` and their burst sizes.
+pub const OPINIONS_PER_PROBE: u32 = 4;
+
+/// Maximum number of second-opinion requests that an agent with few checks serves per second.
+/// Further requests are answered without a vote.
 pub const OPINIONS_PER_S: u32 = 50;
 
 /// Burst size of the [`OPINIONS_PER_S`] rate limit, in requests.
 pub const OPINIONS_BURST: u32 = 500;
 
-/// Maximum number of second-opinion requests that an agent sends per second. Further requests wait,
-/// and count as returning no vote if they time out.
+/// Maximum number of second-opinion requests that an agent with few checks sends per second.
+/// Further requests wait, and count as returning no vote if they time out.
 pub const QUESTIONS_PER_S: u32 = 100;
 
 /// Burst size of the [`QUESTIONS_PER_S`] rate limit, in requests.

@@ -57,7 +57,7 @@ pub enum Mutation {
     SocketsFirst,
     /// Once the brake has engaged, it never releases the suspended Down verdicts.
     BrakeNeverLetsGo,
-    /// The brake's threshold is so low that it hides a real failure of a third of the origins.
+    /// The brake hides a real failure of a third of the origins, although the others pass.
     BrakeHidesAThird,
     /// The brake never engages, regardless of how many checks fail.
     NoBrake,
@@ -90,6 +90,18 @@ pub enum Mutation {
     /// The brake counts the failure of a probe that a proxy's report triggered like that of a
     /// scheduled probe, which inflates the failure ratio.
     ReportsBiasTheBrake,
+    /// The brake releases if any origin passes, even one inside the POP.
+    AnyPassEndsTheHold,
+    /// The brake releases although the failing checks keep recovering.
+    LossEndsTheHold,
+    /// A local Down starts without proof that this server reaches other origins.
+    LocalDownWithoutWitness,
+    /// Every failure report causes a local probe, although those probes pass.
+    LocalProbesNeverBackOff,
+    /// A check that is locally Down is not probed again.
+    LocalDownNeverEnds,
+    /// Reports of error responses and of failed connections share one backoff.
+    ErrorsDelayLocalProbes,
 }
 
 impl Mutation {
@@ -131,6 +143,12 @@ impl Mutation {
         Self::ReportsNotDeduplicated,
         Self::ReportsNeverBackOff,
         Self::ReportsBiasTheBrake,
+        Self::AnyPassEndsTheHold,
+        Self::LossEndsTheHold,
+        Self::LocalDownWithoutWitness,
+        Self::LocalProbesNeverBackOff,
+        Self::LocalDownNeverEnds,
+        Self::ErrorsDelayLocalProbes,
     ];
 
     /// Returns the name of this mutation, as used in the simulator's options and reports.
@@ -173,6 +191,12 @@ impl Mutation {
             Self::ReportsNotDeduplicated => "reports-not-deduplicated",
             Self::ReportsNeverBackOff => "reports-never-back-off",
             Self::ReportsBiasTheBrake => "reports-bias-the-brake",
+            Self::AnyPassEndsTheHold => "any-pass-ends-the-hold",
+            Self::LossEndsTheHold => "loss-ends-the-hold",
+            Self::LocalDownWithoutWitness => "local-down-without-witness",
+            Self::LocalProbesNeverBackOff => "local-probes-never-back-off",
+            Self::LocalDownNeverEnds => "local-down-never-ends",
+            Self::ErrorsDelayLocalProbes => "errors-delay-local-probes",
         }
     }
 }

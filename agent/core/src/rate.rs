@@ -4,7 +4,7 @@ use watchfire_wire::Time;
 
 /// A token bucket that allows `per_s` events per second, with bursts of up to `burst` events.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TokenBucket {
+pub struct TokenBucket {
     tokens: u32,
     refilled_at: Time,
     per_s: u32,
@@ -13,7 +13,8 @@ pub(crate) struct TokenBucket {
 
 impl TokenBucket {
     /// Creates a full bucket.
-    pub(crate) const fn new(per_s: u32, burst: u32) -> Self {
+    #[must_use]
+    pub const fn new(per_s: u32, burst: u32) -> Self {
         Self {
             tokens: burst,
             refilled_at: Time::ZERO,
@@ -22,9 +23,17 @@ impl TokenBucket {
         }
     }
 
+    /// Sets the rate to `per_s`, and scales the burst size and the tokens with it.
+    pub(crate) fn set_rate(&mut self, per_s: u32) {
+        let scale = |it: u32| u64::from(it) * u64::from(per_s) / u64::from(self.per_s.max(1));
+        let [tokens, burst] = [self.tokens, self.burst].map(|it| scale(it).try_into());
+        (self.tokens, self.burst) = (tokens.unwrap_or(u32::MAX), burst.unwrap_or(u32::MAX));
+        self.per_s = per_s;
+    }
+
     /// Refills the bucket and takes one token. Returns `false` if no token is available.
-    pub(crate) fn try_acquire(&mut self, now: Time) -> bool {
-        let each_us = 1_000_000 / u64::from(self.per_s.max(1));
+    pub fn try_acquire(&mut self, now: Time) -> bool {
+        let each_us = (1_000_000 / u64::from(self.per_s.max(1))).max(1);
         let earned = now.as_micros().saturating_sub(self.refilled_at.as_micros()) / each_us;
         if earned > 0 {
             let tokens = u64::from(self.tokens).saturating_add(earned);

@@ -14,6 +14,8 @@ use watchfire_probe_core::engine::Inherited;
 use watchfire_table::{Notice, TableError};
 use watchfire_wire::{Actor, CheckId, First, Verdict};
 
+use crate::local::LocalChange;
+
 /// An action that the caller of a [`Host`](crate::Host) must perform. Effects must be performed in
 /// the order in which they are returned.
 #[derive(Debug)]
@@ -91,6 +93,8 @@ pub enum Effect {
     /// A problem with the verdict table that an operator should investigate.
     #[doc(alias = "TableProblem")]
     Trouble(TableProblem),
+    /// This server's own view of the origins has changed. The table has already been updated.
+    Local(LocalChange),
 }
 
 /// A change of an origin's verdict that cannot be derived from an [`Effect::Published`], such as a

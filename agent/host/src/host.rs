@@ -3,6 +3,7 @@
 
 mod convert;
 mod deprecated;
+mod local;
 mod reports;
 #[cfg(test)]
 mod tests;
@@ -24,8 +25,10 @@ use watchfire_table::{Home, Writer};
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
 use self::convert::{inherited_from_carried, to_core_report};
+pub use self::local::LocalCounters;
 use crate::dns::demand::{NameDemand, NameDemands};
 use crate::effect::{Effect, ProbeEffect};
+use crate::local::LocalView;
 use crate::origins::catalogue;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
@@ -45,6 +48,7 @@ pub struct Host<H: Home> {
     prober_healthy: bool,
     probes: Probes,
     demands: NameDemands,
+    local: LocalView,
     out: VecDeque<Effect>,
 }
 
@@ -59,8 +63,10 @@ impl<H: Home> Host<H> {
             prober_healthy: true,
             probes: Probes::default(),
             demands: NameDemands::default(),
+            local: LocalView::default(),
             out: VecDeque::new(),
         };
+        host.local.checks.mutations = host.node.mutations();
         host.process_core_outputs(Time::ZERO);
         host
     }
@@ -75,6 +81,9 @@ impl<H: Home> Host<H> {
                 self.forward_report_to_core(now, report);
             }
         }
+        if self.local.next_timeout() <= now {
+            self.run_local_view(now);
+        }
     }
 
     /// Handles a report from a probe thread, and queues the resulting effects.
@@ -87,6 +96,9 @@ impl<H: Home> Host<H> {
     /// Passes a probe report to the POP core, after per-address results have been combined. A
     /// certificate expiry report is recorded locally instead.
     fn forward_report_to_core(&mut self, now: Time, report: engine::Report) {
+        if self.observe_probe_locally(now, &report) {
+            return;
+        }
         if let engine::ReportKind::Certificate { not_after_s } = report.kind
             && self.node.is_probing(report.check)
         {
@@ -150,6 +162,10 @@ impl<H: Home> Host<H> {
         // A check that is no longer refused is removed and added again, to reset its state.
         let leaving = leaving.chain(&change.accepted);
         let remove: Vec<_> = leaving.filter(|id| is_in_core(id)).copied().collect();
+        let moved = change.retargeted.iter().map(|(id, _)| id);
+        for check in remove.iter().chain(moved) {
+            self.cancel_local_check(now, *check);
+        }
         self.publisher.apply_origin_change(change, wall_ms);
         self.update_name_tracking(now, change);
         let added = change.checks_added.iter().map(|(id, _)| id);
@@ -367,7 +383,8 @@ impl<H: Home> Host<H> {
     /// unless another input arrives first.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        self.node.next_timeout().min(self.probes.next_timeout())
+        let own = self.probes.next_timeout().min(self.local.next_timeout());
+        self.node.next_timeout().min(own)
     }
 
     /// Returns the POP core, which holds the membership, ownership and replication state.
@@ -456,7 +473,13 @@ impl<H: Home> Host<H> {
             Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
             Output::Queried { query, said } => Effect::Queried { query, said },
             Output::Ask { check, ask } => Effect::Probe(self.one_off_probe_command(check, ask)?),
-            Output::Publish { check, what } => self.publish_verdict(check, what, wall_ms),
+            Output::Publish { check, what } => {
+                let effect = self.publish_verdict(check, what, wall_ms);
+                if what.is_none_or(|it| it.verdict != Verdict::Up) {
+                    self.cancel_local_check(now, check);
+                }
+                effect
+            }
             Output::Override { name, what } => {
                 self.publisher.apply_override(&name, what, wall_ms);
                 return None;
@@ -470,6 +493,7 @@ impl<H: Home> Host<H> {
             Output::Left => Effect::Left,
             Output::Conflict { addr, actor } => Effect::Conflict { addr, actor },
             Output::Event(event) => {
+                self.observe_event_locally(now, &event);
                 match event {
                     Event::Joined(actor, _) => self.register_node_name(actor.node),
                     Event::Braked { .. } => self.publisher.writer.set_braked_since(Some(wall_ms)),

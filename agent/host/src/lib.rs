@@ -51,6 +51,7 @@ pub mod dns;
 mod effect;
 mod host;
 pub mod limits;
+mod local;
 mod origins;
 mod probing;
 mod publish;
@@ -64,7 +65,8 @@ pub use dns::resolve;
 #[allow(deprecated)]
 pub use effect::deprecated::{JointTransition, Trouble};
 pub use effect::{Effect, OriginTransition, ProbeEffect, TableProblem};
-pub use host::Host;
+pub use host::{Host, LocalCounters};
+pub use local::{FailureKind, LocalChange};
 pub use origins::catalogue::Catalogue;
 pub use origins::change::{OriginChange, Origins, Refusal};
 pub use origins::combine::{

@@ -79,3 +79,40 @@ pub const TRIGGER_QUOTA_BURST: Duration = Duration::from_secs(10);
 /// Maximum number of checks to which one failure report applies. A report about a name with more
 /// checks applies to the first ones.
 pub const CHECKS_PER_REPORT: usize = 64;
+
+/// Maximum number of checks that an agent tracks for local verdicts. Reports of error responses can
+/// fill half of them. At the limit, reports about other checks cause no local probe.
+pub const LOCAL_CHECKS: usize = 16_384;
+
+/// Maximum number of local checks that are failing or Down. At the limit, further failures are
+/// ignored.
+pub const LOCAL_CHECKS_FAILING: usize = 1_024;
+
+/// Maximum number of probes of local checks that an agent starts per second.
+pub const LOCAL_PROBES_PER_S: u32 = 200;
+
+/// Maximum number of local probes per second that reports of error responses cause.
+pub const LOCAL_RESPONSE_PROBES_PER_S: u32 = 50;
+
+/// Time between two local probes of an origin that is reported continuously and keeps passing.
+pub const LOCAL_BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum time for which a local Down waits for a path test or for the end of an overload. The
+/// check then starts again with the next report.
+pub const LOCAL_CLEARANCE_WAIT: Duration = Duration::from_secs(30);
+
+/// Maximum time for which a local Down lasts while a quota or a local problem prevents its probes.
+/// The POP's verdict then applies again.
+pub const LOCAL_UNMEASURED_MAX: Duration = Duration::from_secs(120);
+
+/// Maximum number of networks in the sample with which an agent tests its own path.
+pub const SAMPLE_NETWORKS: usize = 40;
+
+/// Number of further probes that must all get a response before a local Down.
+pub const SAMPLE_WITNESS_PROBES: usize = 12;
+
+/// Minimum time between two path tests of an agent, for each address family.
+pub const SAMPLE_GAP: Duration = Duration::from_secs(3);
+
+/// Time between two path tests that a lasting suspicion causes, after the backoff has grown.
+pub const SAMPLE_GAP_MAX: Duration = Duration::from_secs(24);

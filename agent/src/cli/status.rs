@@ -68,8 +68,11 @@ fn print_agent_summary(status: &Status) {
     }
 }
 
-/// Prints the state of the brake if it is engaged, and the evictions of this agent and of other
-/// members.
+/// The maximum number of locally Down origins that the text output lists.
+const LOCAL_DOWNS_LISTED: usize = 10;
+
+/// Prints the state of the brake if it is engaged, this server's own view where it differs, and the
+/// evictions of this agent and of other members.
 fn print_brake_and_evictions(status: &Status) {
     if let Some(braked) = status.braked {
         outln!(
@@ -79,6 +82,9 @@ fn print_brake_and_evictions(status: &Status) {
             humantime::format_duration(std::time::Duration::from_secs(braked.for_s)),
             count_with_noun(braked.held, "failing check")
         );
+    }
+    for (label, text) in super::text::describe_local_view(&status.local, LOCAL_DOWNS_LISTED) {
+        outln!("{label}: {text}");
     }
     if let Some(evicted) = &status.evicted {
         outln!(

@@ -131,6 +131,48 @@ pub(super) fn format_reason_suffix(why: &str) -> String {
     }
 }
 
+/// Returns a label and a sentence for each difference between this server's view and the POP's.
+/// At most `limit` origins are listed.
+pub(super) fn describe_local_view(
+    local: &watchfire_api::LocalStatus,
+    limit: usize,
+) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    if !local.unreachable.is_empty() {
+        let others = if local.cut_off {
+            ", although other members do"
+        } else {
+            ""
+        };
+        let text = format!(
+            "this server reaches practically no {} origin{others}, so Up verdicts are not current \
+             here (see {})",
+            local.unreachable.join(" or "),
+            runbook_reference("WatchfireServerCutOff")
+        );
+        lines.push(("UNREACHABLE", text));
+    }
+    for it in local.down.iter().take(limit) {
+        let text = format!(
+            "{} has failed to reach {} ({}) from {} for {}: {}",
+            it.node,
+            it.origin,
+            it.address,
+            it.source,
+            format_age(it.since_ms),
+            it.reason
+        );
+        lines.push(("LOCAL DOWN", text));
+    }
+    if let Some(rest @ 1..) = local.down.len().checked_sub(limit) {
+        lines.push((
+            "LOCAL DOWN",
+            format!("{rest} more origins, which --json lists"),
+        ));
+    }
+    lines
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

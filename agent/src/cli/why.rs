@@ -9,8 +9,8 @@ use super::history::{format_timestamp, format_transition, parse_time_ms};
 use super::output::{Failure, print_json};
 use super::probe_history;
 use super::text::{
-    count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
-    runbook_reference,
+    count_with_noun, describe_local_view, format_age, format_columns, format_expiry_suffix,
+    format_reason_suffix, runbook_reference,
 };
 use crate::clock;
 
@@ -169,11 +169,17 @@ fn format_headlines(why: &Why) -> Vec<String> {
                 &format!("{}: {}", decides.verdict, decides.because),
             ));
         }
+        None if !why.local.down.is_empty() => lines.push(format!(
+            "{} is {} in the POP, but a check of it is down on this server",
+            why.origin, decides.verdict
+        )),
         None => lines.push(format!(
             "{} is {}: {}",
             why.origin, decides.verdict, decides.because
         )),
     }
+    let local = describe_local_view(&why.local, usize::MAX).into_iter();
+    lines.extend(local.map(|(label, text)| format_field(label, &text)));
     if let Some(it) = &why.frozen {
         let by = format!(
             "by {} {} ago{}{}: probe results do not change the tables",

@@ -27,7 +27,11 @@ pub(crate) enum Command {
     /// of those checks are lengthened.
     Crowds(Arc<Crowds>),
     /// Submits the names of origins for which the local proxy has reported failed requests.
-    Failures(Vec<Box<str>>),
+    Failures(Vec<(Box<str>, watchfire_host::FailureKind)>),
+    /// Requests whether the agent has joined the POP and has verdicts.
+    IsReady(oneshot::Sender<bool>),
+    /// Requests whether this server reaches no origin while other members do.
+    IsCutOff(oneshot::Sender<bool>),
     /// Sets each tenant's quota for the probes that failure reports trigger.
     TriggerQuotas(BTreeMap<Tenant, TriggerQuota>),
     /// Applies a new value of `node.capacity`.

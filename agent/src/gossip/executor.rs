@@ -17,7 +17,7 @@ use super::periodic::PeriodicTasks;
 use super::queries::OpenQueries;
 use super::shell::{ExitReason, LoopResult, Shell};
 use super::why::explain_verdict;
-use super::{log, overrides, reports, status, summary};
+use super::{local, log, overrides, reports, status, summary};
 use crate::history::RecorderMessage;
 use crate::{clock, history};
 
@@ -111,6 +111,7 @@ impl Executor {
                     }
                 }
                 Effect::Trouble(trouble) => log::log_host_error(trouble),
+                Effect::Local(change) => local::record_change(shell, change),
             }
         }
         Ok(())
@@ -129,10 +130,11 @@ impl Executor {
                 shell.prober.share_out(crowds);
             }
             Command::Failures(names) => {
-                shell
-                    .host
-                    .report_failures(now, names.iter().map(|it| &**it));
+                let reports = names.iter().map(|(name, kind)| (&**name, *kind));
+                shell.host.report_failures_by_kind(now, reports);
             }
+            Command::IsReady(reply) => _ = reply.send(status::is_ready(&shell.host)),
+            Command::IsCutOff(reply) => _ = reply.send(shell.host.is_cut_off(now)),
             Command::TriggerQuotas(quotas) => shell.host.set_trigger_quotas(quotas),
             Command::Capacity(capacity) => shell.host.handle(now, Input::Capacity(capacity)),
             Command::Seeds {

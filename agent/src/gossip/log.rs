@@ -95,6 +95,7 @@ const fn describe_release(why: BrakeReleaseReason) -> &'static str {
     match why {
         BrakeReleaseReason::Passing => "most origins respond again",
         BrakeReleaseReason::References => "the reference addresses respond, so the uplink works",
+        BrakeReleaseReason::Split => "other origins pass steadily, so the uplink works",
         BrakeReleaseReason::Blind => {
             "other members can reach the origins and take over this agent's checks"
         }

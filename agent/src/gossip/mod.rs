@@ -10,6 +10,7 @@ mod datagrams;
 mod event_loop;
 mod executor;
 mod generations;
+mod local;
 mod log;
 mod members;
 mod observer;
@@ -121,6 +122,8 @@ impl Gossip {
         })?;
         // `first` lists every origin, so free it now instead of when the agent exits.
         drop(first);
+        host.set_local_verdicts(crate::clock::now(), config.local_verdicts);
+        let sources = local::SourceAddresses::new(config.probe.source_addrs.clone());
         let name = config.name.clone();
         let statistics = prober.statistics().clone();
         let timings = Timings::new();
@@ -143,6 +146,7 @@ impl Gossip {
                     cpu: CpuBudget::new(crate::clock::now(), crate::clock::thread_cpu_time()),
                     prober,
                     host,
+                    sources,
                     epoch: epoch_sender,
                     kept: kept_sender,
                     name_demand: demand_sender,

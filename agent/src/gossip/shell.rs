@@ -46,6 +46,7 @@ pub(super) struct Shell {
     pub(super) cpu: CpuBudget,
     pub(super) prober: Prober,
     pub(super) host: Host<FileHome>,
+    pub(super) sources: super::local::SourceAddresses,
     pub(super) epoch: watch::Sender<u64>,
     pub(super) kept: watch::Sender<Arc<KeptOverrides>>,
     pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,

@@ -15,7 +15,7 @@ use watchfire_wire::{NodeId, Reason, Unmeasured};
 
 use super::members::member_statuses;
 use super::shell::Shell;
-use super::{overrides, reports};
+use super::{local, overrides, reports};
 use crate::clock;
 use crate::limits::ORIGIN_SERIES;
 
@@ -75,6 +75,7 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
         gossip_cpu_us: u64::try_from(clock::thread_cpu_time().as_micros()).unwrap_or(u64::MAX),
         backend: shell.prober.backend().to_string(),
         reported_while_up: reports::origins_reported_while_up(host),
+        local: local::describe(shell, ORIGIN_SERIES, |_| true),
         counters: by_name.collect(),
         generations,
         keys: key_status(node.keys(), node.members()),
@@ -119,7 +120,14 @@ fn collect_counters(shell: &Shell) -> Vec<Counter> {
             shell.host.publisher().failed_write_count(),
         ),
     ]);
+    counted.extend(local::counters(shell));
     counted
+}
+
+/// Returns whether the agent has joined the POP and, if it has origins, a verdict on one of them.
+pub(super) fn is_ready(host: &Host<FileHome>) -> bool {
+    let origins = host.catalogue().origin_count();
+    host.node().is_ready() && (origins == 0 || host.publisher().verdict_counts().unknown < origins)
 }
 
 /// Returns the earliest certificate expiry times of the origins that this agent probes, in Unix

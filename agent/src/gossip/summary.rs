@@ -13,6 +13,9 @@ use super::shell::Shell;
 use super::status::brake_status;
 use crate::limits::SUMMARY_OVERRIDES;
 
+/// The maximum number of locally Down origins that a summary names.
+const SUMMARY_LOCAL_DOWNS: usize = 20;
+
 /// Builds the current summary of the POP.
 pub(super) fn build_summary(shell: &Shell) -> Glance {
     let node = shell.host.node();
@@ -33,6 +36,7 @@ pub(super) fn build_summary(shell: &Shell) -> Glance {
         evicted: overrides::own_eviction(&shell.host),
         overrides: overrides::summarize_overrides(&shell.host),
         given: newest_origin_overrides(shell),
+        local: super::local::describe(shell, SUMMARY_LOCAL_DOWNS, |_| true),
     }
 }
 

@@ -59,6 +59,7 @@ pub(crate) fn rewind_explanation(
     why.operator =
         active_override(own, &why.origin).or_else(|| active_override(inherited, entry_of?));
     why.frozen = active_override(why.frozen.take(), POP);
+    why.local = watchfire_api::LocalStatus::default();
     let decides = &mut why.decides;
     let Some(last) = why.history.last() else {
         let not_yet = Unmeasured::NotYet;
@@ -131,6 +132,7 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
         frozen: frozen.map(|it| describe_override("", it, true, host)),
         told_by: None,
         history: Vec::new(),
+        local: super::local::describe(shell, checks.ids().len(), |it| **it == *name),
     };
     Some(Explanation {
         why,

@@ -27,6 +27,7 @@ use tokio::time::timeout;
 use self::page::{FallbackPage, Page};
 use crate::admin::connection_limits::LimitedListener;
 use crate::admin::handles::Handles;
+use crate::gossip::command::Command;
 use crate::limits::{METRICS_CONNECTIONS, METRICS_PER_ADDRESS, METRICS_STATUS};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -34,11 +35,13 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const PROTOBUF: &str = "application/vnd.google.protobuf; \
                         proto=io.prometheus.client.MetricFamily; encoding=delimited";
 
-/// Spawns a task that serves `/metrics` on `listener`.
+/// Spawns a task that serves `/metrics`, `/ready` and `/reachable` on `listener`.
 pub(crate) fn serve_metrics(listener: TcpListener, handles: Handles) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let app = Router::new()
         .route("/metrics", get(handle_scrape))
+        .route("/ready", get(handle_ready))
+        .route("/reachable", get(handle_reachable))
         .with_state(handles);
     let limits = (METRICS_CONNECTIONS, METRICS_PER_ADDRESS);
     tokio::spawn(async move {
@@ -46,6 +49,33 @@ pub(crate) fn serve_metrics(listener: TcpListener, handles: Handles) -> io::Resu
         let _ = axum::serve(LimitedListener::new(listener, limits), app).await;
     });
     Ok(())
+}
+
+async fn handle_ready(State(handles): State<Handles>) -> (StatusCode, &'static str) {
+    let reply = handles.gossip.send_and_await_reply(Command::IsReady);
+    match timeout(METRICS_STATUS, reply).await {
+        Ok(Some(true)) => (StatusCode::OK, "ready\n"),
+        Ok(Some(false)) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the agent has no verdicts yet\n",
+        ),
+        Ok(None) | Err(_) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the agent is not running\n",
+        ),
+    }
+}
+
+/// Responds with 503 only on evidence, so that a fault of the agent cannot withdraw the server.
+async fn handle_reachable(State(handles): State<Handles>) -> (StatusCode, &'static str) {
+    let reply = handles.gossip.send_and_await_reply(Command::IsCutOff);
+    match timeout(METRICS_STATUS, reply).await {
+        Ok(Some(true)) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "this server reaches no origin, but other members do\n",
+        ),
+        _ => (StatusCode::OK, "reachable\n"),
+    }
 }
 
 async fn handle_scrape(State(handles): State<Handles>, headers: HeaderMap) -> impl IntoResponse {

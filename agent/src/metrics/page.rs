@@ -2,6 +2,7 @@
 //!
 //! The help texts become the descriptions in `docs/reference/metrics.md`.
 
+mod local;
 mod origins;
 mod probes;
 mod sources;
@@ -405,6 +406,7 @@ impl Collector for Page {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> EncodeResult {
         let writer = &mut FamilyWriter(&mut encoder);
         self.encode_agent_state(writer)?;
+        local::encode(&self.status.local, writer)?;
         self.encode_event_delivery(writer)?;
         self.encode_members(writer)?;
         self.encode_origin_counts(writer)?;

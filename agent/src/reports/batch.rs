@@ -3,12 +3,14 @@
 use std::collections::HashSet;
 use std::time::Instant;
 
+use watchfire_host::FailureKind;
+
 use super::counters::Count;
 use crate::limits::{REPORT_BATCH_INTERVAL, REPORT_BATCH_NAMES, REPORT_DUPLICATE_WINDOW};
 
 /// Collects and de-duplicates reported origin names until they are sent to the gossip thread.
 pub(super) struct Batcher {
-    names: Vec<Box<str>>,
+    names: Vec<(Box<str>, FailureKind)>,
     /// The earliest time at which the next batch may be sent to the gossip thread.
     next_at: Instant,
     /// The hashes of the origin names that were accepted in the current de-duplication window. The
@@ -29,12 +31,17 @@ impl Batcher {
 
     /// Adds the origin `name` to the next batch. If the name is a duplicate or the batch is full,
     /// drops the name and returns the counter to increment.
-    pub(super) fn push(&mut self, now: Instant, name: &[u8]) -> Result<(), Count> {
+    pub(super) fn push(
+        &mut self,
+        now: Instant,
+        name: &[u8],
+        kind: FailureKind,
+    ) -> Result<(), Count> {
         if now >= self.window_end {
             self.seen.clear();
             self.window_end = now + REPORT_DUPLICATE_WINDOW;
         }
-        let hash = xxhash_rust::xxh3::xxh3_64(name);
+        let hash = xxhash_rust::xxh3::xxh3_64_with_seed(name, kind as u64);
         if self.seen.contains(&hash) {
             return Err(Count::Duplicate);
         }
@@ -42,7 +49,8 @@ impl Batcher {
             return Err(Count::Limit);
         }
         self.seen.insert(hash);
-        self.names.push(String::from_utf8_lossy(name).into());
+        self.names
+            .push((String::from_utf8_lossy(name).into(), kind));
         Ok(())
     }
 
@@ -52,7 +60,7 @@ impl Batcher {
     }
 
     /// Removes and returns the collected origin names if it is time to send them.
-    pub(super) fn take_due(&mut self, now: Instant) -> Option<Vec<Box<str>>> {
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<Vec<(Box<str>, FailureKind)>> {
         self.due_at().filter(|due_at| *due_at <= now)?;
         self.next_at = now + REPORT_BATCH_INTERVAL;
         Some(std::mem::take(&mut self.names))
@@ -61,23 +69,32 @@ impl Batcher {
 
 #[cfg(test)]
 mod tests {
+    use super::FailureKind::{Connection, Response};
     use super::*;
 
     #[test]
     fn the_first_report_is_due_at_once_and_later_reports_are_coalesced() {
         let start = Instant::now();
         let mut batcher = Batcher::new(start);
-        batcher.push(start, b"a").unwrap();
-        assert_eq!(batcher.take_due(start).unwrap(), ["a".into()]);
+        batcher.push(start, b"a", Response).unwrap();
+        assert_eq!(batcher.take_due(start).unwrap(), [("a".into(), Response)]);
         assert_eq!(batcher.due_at(), None);
 
-        assert_eq!(batcher.push(start, b"a"), Err(Count::Duplicate));
-        batcher.push(start, b"b").unwrap();
-        batcher.push(start, b"c").unwrap();
+        assert_eq!(batcher.push(start, b"a", Response), Err(Count::Duplicate));
+        batcher.push(start, b"b", Response).unwrap();
+        batcher.push(start, b"c", Response).unwrap();
         assert_eq!(batcher.take_due(start), None);
         let batch = batcher.take_due(start + REPORT_BATCH_INTERVAL);
-        assert_eq!(batch.unwrap(), ["b".into(), "c".into()]);
-        batcher.push(start + REPORT_DUPLICATE_WINDOW, b"a").unwrap();
+        assert_eq!(
+            batch.unwrap(),
+            [("b".into(), Response), ("c".into(), Response)]
+        );
+        batcher
+            .push(start + REPORT_DUPLICATE_WINDOW, b"a", Response)
+            .unwrap();
+        batcher
+            .push(start + REPORT_DUPLICATE_WINDOW, b"a", Connection)
+            .unwrap();
     }
 
     #[test]
@@ -85,10 +102,12 @@ mod tests {
         let now = Instant::now();
         let mut batcher = Batcher::new(now);
         for number in 0..REPORT_BATCH_NAMES {
-            batcher.push(now, number.to_string().as_bytes()).unwrap();
+            batcher
+                .push(now, number.to_string().as_bytes(), Response)
+                .unwrap();
         }
-        assert_eq!(batcher.push(now, b"late"), Err(Count::Limit));
+        assert_eq!(batcher.push(now, b"late", Response), Err(Count::Limit));
         assert_eq!(batcher.take_due(now).unwrap().len(), REPORT_BATCH_NAMES);
-        batcher.push(now, b"late").unwrap();
+        batcher.push(now, b"late", Response).unwrap();
     }
 }

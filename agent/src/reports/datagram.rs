@@ -200,15 +200,16 @@ impl<'a> Line<'a> {
         Ok(line)
     }
 
-    /// Calls `report` with the backend server of each failed attempt that this log line describes.
-    pub(crate) fn for_each_failure(&self, mut report: impl FnMut(&Server<'_>)) {
+    /// Calls `report` with the backend server of each failed attempt that this log line describes,
+    /// and with whether the proxy failed to connect.
+    pub(crate) fn for_each_failure(&self, mut report: impl FnMut(&Server<'_>, bool)) {
         let (origin, pool) = (value_or_empty(self.origin), value_or_empty(self.pool));
         // The list starts with the last try, which the other fields describe.
         let earlier = value_or_empty(self.tried)
             .split(|byte| *byte == b'/')
             .skip(1);
         for name in earlier.filter(|name| !name.is_empty()) {
-            report(&Server::new(pool, name, &[]).with_origin(origin));
+            report(&Server::new(pool, name, &[]).with_origin(origin), true);
         }
         // HAProxy prefixes the count with "+" if a retry went to another server.
         let is_retried = matches!(self.retries, Some([b'1'..=b'9', ..]));
@@ -216,12 +217,19 @@ impl<'a> Line<'a> {
         let (mut statuses, mut connect_times) =
             (split_list(self.status), split_list(self.connect_time));
         for address in split_list(self.address.or(Some(b""))) {
-            if self.has_failed(statuses.next(), connect_times.next()) || is_retried {
+            let connect_time = connect_times.next();
+            let is_connect_failure = is_retried
+                || matches!(connect_time, Some(b"-"))
+                || matches!(self.termination, Some([b'S' | b's', b'C', ..]));
+            if self.has_failed(statuses.next(), connect_time) || is_retried {
                 // If no server was available, nginx logs the upstream's name as the address.
                 let address = parse_address(address).map(|it| it.to_string());
                 let address = address.as_deref().unwrap_or_default().as_bytes();
                 if [origin, server, address].iter().any(|it| !it.is_empty()) {
-                    report(&Server::new(pool, server, address).with_origin(origin));
+                    report(
+                        &Server::new(pool, server, address).with_origin(origin),
+                        is_connect_failure,
+                    );
                 }
             }
         }
@@ -283,7 +291,7 @@ mod tests {
             panic!("{text} is not a syslog line");
         };
         let mut names = Vec::new();
-        line.for_each_failure(|server| {
+        line.for_each_failure(|server, _| {
             let name = server.candidate_names().next().unwrap();
             names.push(name.as_bytes().escape_ascii().to_string());
         });

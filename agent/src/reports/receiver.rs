@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, ppoll};
+use watchfire_host::FailureKind;
 use watchfire_table::{Lookup, Reader, Server};
 
 use super::batch::Batcher;
@@ -109,7 +110,7 @@ impl Receiver {
         // The table comes first, because an origin's name may look like a syslog line.
         let (name, now_ns) = (datagram::strip_newline(bytes), clock::now_ns());
         if !matches!(self.table.get(name, now_ns), Lookup::NotInTable { .. }) {
-            self.queue_report(now, name);
+            self.queue_report(now, name, FailureKind::Response);
             return 1;
         }
         match datagram::parse(bytes) {
@@ -120,10 +121,14 @@ impl Receiver {
             }
             Ok(Datagram::Line(line)) => {
                 let mut reports = 0;
-                line.for_each_failure(|server| {
+                line.for_each_failure(|server, is_connect_failure| {
                     reports += 1;
+                    let kind = match is_connect_failure {
+                        true => FailureKind::Connection,
+                        false => FailureKind::Response,
+                    };
                     match self.table.find_server_origin(server, now_ns) {
-                        Some((name, _)) => self.queue_report(now, name.as_bytes()),
+                        Some((name, _)) => self.queue_report(now, name.as_bytes(), kind),
                         None => {
                             let cause = format_args!("no origin is named {}", Candidates(server));
                             self.drop_report(now, Count::UnknownName, bytes, cause);
@@ -141,8 +146,8 @@ impl Receiver {
         }
     }
 
-    fn queue_report(&mut self, now: Instant, name: &[u8]) {
-        if let Err(cause) = self.batcher.push(now, name) {
+    fn queue_report(&mut self, now: Instant, name: &[u8], kind: FailureKind) {
+        if let Err(cause) = self.batcher.push(now, name, kind) {
             self.counters.add(cause, 1);
         }
     }

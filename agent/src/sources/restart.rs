@@ -29,6 +29,7 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
         resolver,
         brake,
         join_patience,
+        local_verdicts,
         table,
         admin_socket,
         admin_group,
@@ -58,6 +59,10 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
         ("node.state_dir", old.state_dir != *state_dir),
         ("probe", old.probe != probe),
         ("probe.join_patience", old.join_patience != *join_patience),
+        (
+            "probe.local_verdicts",
+            old.local_verdicts != *local_verdicts,
+        ),
         ("resolver", old.resolver != *resolver),
         ("brake", old.brake != *brake),
         ("table", old.table != *table),

@@ -65,6 +65,7 @@ extern "C" {
 #define WATCHFIRE_OTHER_ADDRESS 1   /* the origin probes another host */
 #define WATCHFIRE_UNKNOWN_ADDRESS 2 /* it probes a host name or another port */
 #define WATCHFIRE_COVERED 3         /* the verdict applies to the server */
+#define WATCHFIRE_UNVERIFIED 4      /* it is Up, but this host reaches no origin */
 
 /* States of the POP. Use them for display and metrics, not for routing. */
 #define WATCHFIRE_NORMAL 0
@@ -199,9 +200,10 @@ int watchfire_match(const watchfire_table *table,
                     watchfire_answer *answer);
 
 /* Returns whether the verdict of the origin that server matches by name
- * describes the server's address: WATCHFIRE_NO_ORIGIN ... WATCHFIRE_COVERED.
- * With WATCHFIRE_UNKNOWN_ADDRESS, the server still matches the origin, but a
- * proxy that has its own check of the server should prefer that check. */
+ * describes the server's address: WATCHFIRE_NO_ORIGIN ... WATCHFIRE_UNVERIFIED.
+ * With WATCHFIRE_UNKNOWN_ADDRESS and WATCHFIRE_UNVERIFIED, the server still
+ * matches the origin, but a proxy that has its own check of the server should
+ * prefer that check. */
 int watchfire_coverage(const watchfire_table *table,
                        const watchfire_server *server, uint64_t now_ns);
 
@@ -294,6 +296,11 @@ void watchfire_reporter_close(watchfire_reporter *reporter);
  *   -EBADF                   reporter is NULL */
 int watchfire_report(const watchfire_reporter *reporter, const void *name,
                      size_t name_bytes);
+
+/* The same as watchfire_report, if the proxy failed to connect. Error responses,
+ * which clients can provoke, do not delay the agent's reaction to this report. */
+int watchfire_report_connect_failure(const watchfire_reporter *reporter,
+                                     const void *name, size_t name_bytes);
 
 #ifdef __cplusplus
 }

@@ -199,6 +199,15 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         true
     }
 
+    pub(crate) fn set_unreachable(&self, families: [bool; 2]) {
+        if self
+            .extension()
+            .is_some_and(|it| it.set_unreachable(families))
+        {
+            self.record_write();
+        }
+    }
+
     /// Marks `name` as removed. Returns `true` if it was in the table.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let before = self.update_existing(self.hash_name(name), name, Packed::REMOVED);

@@ -14,6 +14,8 @@ const MAGIC: u64 = u64::from_le_bytes(*b"WFEXTEND");
 // extension's header.
 const E_MAGIC: usize = 0;
 const E_WORDS: usize = 1;
+/// One bit per address family in which the server reaches no origin: 1 for IPv4, 2 for IPv6.
+const E_UNREACHABLE: usize = 2;
 /// One [`AddressWord`] per slot.
 const E_ADDRESSES: usize = 16;
 
@@ -77,6 +79,18 @@ impl<'a> Extension<'a> {
         self.0[E_WORDS].store(self.0.len() as u64, Ordering::Relaxed);
         let start = (file.len() - self.0.len()) as u64;
         file[H_EXTENSION].store(adoption_tag(file) << 32 | start, Ordering::Release);
+    }
+
+    /// Returns whether the server reaches no origin, for IPv4 and for IPv6.
+    pub(crate) fn unreachable(self) -> [bool; 2] {
+        let word = self.0[E_UNREACHABLE].load(Ordering::Relaxed);
+        [word & 1 != 0, word & 2 != 0]
+    }
+
+    /// Stores the value of [`unreachable`](Self::unreachable). Returns `true` if it has changed.
+    pub(crate) fn set_unreachable(self, [ipv4, ipv6]: [bool; 2]) -> bool {
+        let word = u64::from(ipv4) | u64::from(ipv6) << 1;
+        self.0[E_UNREACHABLE].swap(word, Ordering::Relaxed) != word
     }
 
     /// Returns the probed address of the name in `slot`, if a valid one is recorded.

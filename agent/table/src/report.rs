@@ -1,6 +1,6 @@
 //! Sends failure reports to the agent's `reports.socket`.
 //!
-//! A report makes the origin's owner probe it early. It never changes a verdict or the table.
+//! A report only causes probes. It never changes a verdict by itself.
 
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::Path;
@@ -56,15 +56,34 @@ impl Reporter {
     /// # Errors
     /// Fails if the report was not sent. The reporter remains usable.
     pub fn report(&self, name: &[u8]) -> Result<(), ReportError> {
-        if name.len() > NAME_BYTES {
-            return Err(ReportError::NameTooLong);
+        validate_name(name)?;
+        self.send(name)
+    }
+
+    /// Reports like [`report`](Self::report) that the proxy failed to connect to the origin `name`.
+    /// Error responses, which clients can provoke, do not delay the agent's reaction to this report.
+    ///
+    /// # Errors
+    /// Fails like [`report`](Self::report).
+    pub fn report_connect_failure(&self, name: &[u8]) -> Result<(), ReportError> {
+        const START: &[u8] = b"<11>1 - - - - - [watchfire connect_time=\"-\" origin=\"";
+        const END: &[u8] = b"\"]";
+        validate_name(name)?;
+        // The agent does not unescape values.
+        if name == b"-" || name.iter().any(|byte| b"\"\\".contains(byte)) {
+            return self.send(name);
         }
-        // The agent removes a trailing newline, so such a name would denote another origin.
-        if name.is_empty() || name.contains(&b'\n') {
-            return Err(ReportError::InvalidName);
+        let (mut line, mut length) = ([0; START.len() + NAME_BYTES + END.len()], 0);
+        for part in [START, name, END] {
+            line[length..][..part.len()].copy_from_slice(part);
+            length += part.len();
         }
+        self.send(&line[..length])
+    }
+
+    fn send(&self, datagram: &[u8]) -> Result<(), ReportError> {
         let socket = self.socket.as_raw_fd();
-        match sendto(socket, name, &self.agent, MsgFlags::MSG_NOSIGNAL) {
+        match sendto(socket, datagram, &self.agent, MsgFlags::MSG_NOSIGNAL) {
             Ok(_) => Ok(()),
             Err(Errno::ENOENT) => Err(ReportError::NoSocket),
             Err(Errno::ECONNREFUSED) => Err(ReportError::Refused),
@@ -73,6 +92,17 @@ impl Reporter {
             Err(errno) => Err(ReportError::Os(errno as i32)),
         }
     }
+}
+
+fn validate_name(name: &[u8]) -> Result<(), ReportError> {
+    if name.len() > NAME_BYTES {
+        return Err(ReportError::NameTooLong);
+    }
+    // The agent removes a trailing newline, so such a name would denote another origin.
+    if name.is_empty() || name.contains(&b'\n') {
+        return Err(ReportError::InvalidName);
+    }
+    Ok(())
 }
 
 /// An error from creating a [`Reporter`] or sending a report.

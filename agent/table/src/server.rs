@@ -18,7 +18,7 @@
 use std::net::SocketAddr;
 
 use crate::address::AddressMatch;
-use crate::entry::Flags;
+use crate::entry::{Entry, Flags, TableVerdict};
 use crate::limits::NAME_BYTES;
 use crate::reader::Reader;
 use crate::rule::{self, PoolRule, Usage};
@@ -51,6 +51,9 @@ pub struct ServerMatch {
     pub lookup: Lookup,
     /// Whether the entry describes the server's address.
     pub address: AddressMatch,
+    /// Whether the entry is Up although this host reaches no origin in the server's address family.
+    /// A proxy that has its own check of the server should then use that check.
+    pub is_unverified: bool,
 }
 
 impl<'a> Server<'a> {
@@ -175,11 +178,24 @@ impl Reader {
                 found = self.compare_address(found, server, now_ns);
             }
             if found.address != AddressMatch::Other {
+                let is_probed_up =
+                    |it: Entry| it.verdict == TableVerdict::Up && !it.flags.contains(Flags::FORCED);
+                let family = usize::from(server.address.starts_with(b"["));
+                found.is_unverified = self.unreachable_families()[family]
+                    && found.lookup.entry().is_some_and(is_probed_up);
                 return Some(found);
             }
             of_other_host = Some(found);
         }
         of_other_host
+    }
+
+    /// Returns whether this host reaches practically no origin, for IPv4 and for IPv6. The table's
+    /// Up verdicts for that family are then not current. Both are `false` during a freeze.
+    #[must_use]
+    pub fn unreachable_families(&self) -> [bool; 2] {
+        let read = self.read_consistent(|view| Some(view.extension().ok()?.unreachable()));
+        read.flatten().unwrap_or_default()
     }
 
     fn match_name(&self, origin: OriginName, now_ns: u64) -> Option<ServerMatch> {
@@ -189,6 +205,7 @@ impl Reader {
                 origin,
                 lookup,
                 address: AddressMatch::Same,
+                is_unverified: false,
             }),
         }
     }

@@ -273,6 +273,12 @@ impl<H: Home> Writer<H> {
             .store(state.to_word(), Ordering::Release);
     }
 
+    /// Publishes whether this server reaches no origin, for IPv4 and for IPv6; see
+    /// [`Reader::unreachable_families`](crate::Reader::unreachable_families).
+    pub fn set_unreachable_families(&mut self, families: [bool; 2]) {
+        self.content.set_unreachable(families);
+    }
+
     /// Removes `name` from the table. Returns `true` if it was present.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         self.content.remove(name)
@@ -431,6 +437,11 @@ impl<H: Home> Writer<H> {
             let value = self.header_atomic(at).load(Ordering::Relaxed);
             next.region()[at].store(value, Ordering::Relaxed);
         }
+        next.set_unreachable(
+            self.content
+                .extension()
+                .map_or([false; 2], Extension::unreachable),
+        );
         let me = next
             .get_or_insert_owner(self.options.actor.node)
             .unwrap_or(0);

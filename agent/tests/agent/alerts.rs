@@ -209,6 +209,28 @@ fn dark(port: u16) -> Trouble {
     trouble.start()
 }
 
+/// Starts two agents with `count` origins, which the test can make ignore the first agent. That
+/// agent owns no check, so only a report makes it probe.
+fn blocked(label: &'static str, port: u16, count: usize) -> Trouble {
+    let trouble = Trouble::new(label, 2);
+    let at = |n| format!("127.52.{n}.1:{port}");
+    let all: String = (0..count)
+        .map(|n| origin(&format!("o{n}"), at(n), "blocked"))
+        .collect();
+    let first = &trouble.pop.agents[0];
+    first.edit("[node]\n", "[node]\ncapacity = 0\n");
+    first.edit(
+        "[origins]",
+        "[reports]\nsocket = \"reports.sock\"\n[origins]",
+    );
+    for agent in &trouble.pop.agents {
+        agent.write_origins(&all);
+    }
+    let trouble = trouble.start();
+    trouble.pop.wait_for(Up, count, TIMEOUT);
+    trouble
+}
+
 /// Starts two agents, of which one has a small table and a blocked log.
 fn small(at: SocketAddr) -> Trouble {
     let mut trouble = Trouble::new("small", 2);
@@ -249,6 +271,7 @@ fn every_alert_fires_for_its_cause() {
     let is_silent = Arc::clone(&silent);
     let server = Origin::new("0.0.0.0", move |path| match path {
         "/dark" if is_silent.load(Ordering::Relaxed) => Reply::Hang,
+        "/blocked" if is_silent.load(Ordering::Relaxed) => Reply::HangFor("(node-0)"),
         "/503" => Reply::Status(503),
         "/hang" => Reply::Hang,
         _ => Reply::Status(200),
@@ -269,6 +292,8 @@ fn every_alert_fires_for_its_cause() {
         waits(at),
         busy.start(),
         hung.start(),
+        blocked("denied", port, 1),
+        blocked("cut", port, 4),
     ];
     dark.pop.wait_for(Up, 40, TIMEOUT);
     all.extend([dark, small]);
@@ -287,6 +312,7 @@ fn every_alert_fires_for_its_cause() {
     let prometheus = Prometheus::start(folder.path(), &targets.collect::<Vec<_>>());
     let find = |label: &str| all.iter().position(|it| it.label == label).unwrap();
     let (busy, hung, small) = (find("busy"), find("hung"), find("small"));
+    let reporters = [find("denied"), find("cut")];
     // Prometheus detects an increase only after it has scraped the earlier value.
     let target_count: usize = all.iter().map(|it| it.metrics.len()).sum();
     all[0].pop.agents[0].wait("two scrapes of every agent", TIMEOUT, || {
@@ -320,6 +346,9 @@ fn every_alert_fires_for_its_cause() {
             all[busy].pop.agents[0].kill();
         }
         assert!(Instant::now() < deadline, "{missing:?} did not fire");
+        for reporter in reporters {
+            all[reporter].pop.agents[0].cli(&["origin", "report", "o0"]);
+        }
         if all[busy].pop.agents[0].is_running() {
             // Simulate CPU starvation.
             all[busy].pop.agents[0].signal(SIGSTOP);

@@ -14,6 +14,8 @@ pub(crate) enum Reply {
     Close,
     /// Sends nothing for two seconds, and then closes the connection.
     Hang,
+    /// Acts like `Hang` if the request contains this text, and otherwise responds with 200.
+    HangFor(&'static str),
 }
 
 /// The arrival time and path of each request.
@@ -89,14 +91,17 @@ fn serve(mut stream: TcpStream, requests: &RequestLog, plan: &Mutex<Plan>) -> st
     let text = String::from_utf8_lossy(&request);
     let path = text.split(' ').nth(1).unwrap_or_default();
     (requests.lock().unwrap()).push((Instant::now(), path.to_owned()));
-    let reply = (plan.lock().unwrap())(path);
+    let reply = match (plan.lock().unwrap())(path) {
+        Reply::HangFor(marker) if !text.contains(marker) => Reply::Status(200),
+        reply => reply,
+    };
     match reply {
         Reply::Status(status) => write!(
             stream,
             "HTTP/1.1 {status} X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
         ),
         Reply::Close => Ok(()),
-        Reply::Hang => {
+        Reply::Hang | Reply::HangFor(_) => {
             std::thread::sleep(Duration::from_secs(2));
             Ok(())
         }

@@ -19,7 +19,7 @@ fn names(input: &[u8]) -> Option<Vec<Vec<u8>>> {
         return None;
     };
     let mut names = Vec::new();
-    line.for_each_failure(|server| {
+    line.for_each_failure(|server, _| {
         names.extend(
             server
                 .candidate_names()

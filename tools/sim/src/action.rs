@@ -63,6 +63,12 @@ pub(crate) enum Action {
     Uplink(Option<Uplink>),
     /// Selects the hosts that lose their uplink during [`Uplink::HalfOfPop`].
     WithoutUplink(Vec<usize>),
+    /// Selects the hosts and checks between which no connection succeeds.
+    Block(Vec<(usize, u32)>),
+    /// Verifies that exactly the blocked origins are Down, in the tables of the blocked hosts.
+    JudgeLocalDowns,
+    /// Verifies that exactly the hosts without a route say that they are cut off.
+    JudgeCutOff,
     /// Verifies that exactly the failed origins are Down in every table.
     JudgeDowns,
     /// Verifies that the recovery of the uplink has not caused a burst of probes.

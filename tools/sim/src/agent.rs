@@ -141,6 +141,24 @@ impl Agent {
         self.host.report_failures(now, names);
     }
 
+    /// Passes a proxy's reports of failed connections to the origins in `names` to the agent.
+    pub(crate) fn report_connect_failures<'a>(
+        &mut self,
+        now: Time,
+        names: impl Iterator<Item = &'a str>,
+    ) {
+        let reports = names.map(|name| (name, watchfire_host::FailureKind::Connection));
+        self.host.report_failures_by_kind(now, reports);
+    }
+
+    pub(crate) const fn local_probe_count(&self) -> u64 {
+        self.host.local_counters().check_probes
+    }
+
+    pub(crate) fn is_cut_off(&self, now: Time) -> bool {
+        self.host.is_cut_off(now)
+    }
+
     /// Applies `change` to the agent's origins. See [`Host::configure_origins`].
     pub fn configure_origins(&mut self, now: Time, change: &OriginChange) {
         self.host.configure_origins(now, change);

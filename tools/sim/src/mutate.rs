@@ -71,6 +71,13 @@ pub fn standard_test_for(mutation: Mutation) -> MutationTest {
         Mutation::ReportsNotDeduplicated => reported(ReportScenario::Burst),
         Mutation::ReportsNeverBackOff => reported(ReportScenario::Healthy),
         Mutation::ReportsBiasTheBrake => reported(ReportScenario::Mass),
+        Mutation::LocalProbesNeverBackOff => reported(ReportScenario::Healthy),
+        Mutation::LocalDownWithoutWitness => reported(ReportScenario::UplinkRefuses),
+        Mutation::LocalDownNeverEnds | Mutation::ErrorsDelayLocalProbes => {
+            reported(ReportScenario::Blocked)
+        }
+        Mutation::AnyPassEndsTheHold => with_uplink(Uplink::DeadWithInside),
+        Mutation::LossEndsTheHold => with_uplink(Uplink::Lossy),
         Mutation::NoBrake | Mutation::BrakeNeverLetsGo => with_uplink(Uplink::Dead),
         Mutation::BrakeHidesAThird => with_uplink(Uplink::Third),
         Mutation::NewAddressIsNewCheck | Mutation::DeadResolverIsNoAddress => Options {

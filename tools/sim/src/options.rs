@@ -1,7 +1,7 @@
 //! The parameters of a simulation run.
 
 use watchfire_wire::message::PROTOCOL;
-use watchfire_wire::message::reports::PROTOCOL_REPORTS;
+use watchfire_wire::message::evidence::PROTOCOL_EVIDENCE;
 
 use crate::agent::Mutation;
 use crate::clock::SECOND_US;
@@ -83,13 +83,13 @@ impl Options {
 
     /// Returns the highest protocol version that the agent on `host` supports.
     pub(crate) const fn protocol_max(&self, host: usize) -> u8 {
-        let supports_reports = if self.faults.contains(Fault::MixedVersions) {
+        let is_newest = if self.faults.contains(Fault::MixedVersions) {
             host.is_multiple_of(2)
         } else {
-            self.reports.is_some()
+            self.has_many_networks()
         };
-        if supports_reports {
-            PROTOCOL_REPORTS
+        if is_newest {
+            PROTOCOL_EVIDENCE
         } else {
             PROTOCOL
         }

@@ -26,13 +26,21 @@ pub enum ReportScenario {
     Mass,
     /// The proxies keep reporting origins while the faults of `--faults` occur.
     Faults,
+    /// Clients provoke error responses from some origins, which then block single servers. Later,
+    /// one server loses its uplink.
+    Blocked,
+    /// The uplink loses 30 % of the packets, and the proxies report the origins.
+    UplinkLossy,
 }
 
 impl ReportScenario {
     /// Returns whether this scenario justifies engaging the brake, which suspends Down verdicts
     /// when many origins fail at once.
     pub(crate) const fn may_brake(self) -> bool {
-        matches!(self, Self::UplinkDrops | Self::UplinkRefuses | Self::Faults)
+        !matches!(
+            self,
+            Self::Single | Self::SingleHttp | Self::Burst | Self::Healthy | Self::Mass
+        )
     }
 }
 

@@ -29,8 +29,7 @@ pub enum Uplink {
     /// Half of the origins fail while the reference addresses stay reachable, and then the uplink
     /// fails too.
     Half,
-    /// Half of the origins fail in a POP without reference addresses. The origins become Down when
-    /// the brake reaches its time limit.
+    /// Half of the origins fail in a POP without reference addresses.
     HalfUnknown,
     /// A third of the origins fail, spread over all networks.
     Third,
@@ -40,6 +39,10 @@ pub enum Uplink {
     /// `half-of-pop`, `third`, and the failure of one network. The seed selects their order, timing
     /// and targets.
     Series,
+    /// Nine tenths of the networks fail.
+    Most,
+    /// The uplink drops all packets, but the origins in 4 % of the networks are inside the POP.
+    DeadWithInside,
 }
 
 impl Uplink {
@@ -47,7 +50,7 @@ impl Uplink {
     pub(crate) const fn has_origin_failures(self) -> bool {
         matches!(
             self,
-            Self::Third | Self::Networks | Self::Half | Self::HalfUnknown
+            Self::Third | Self::Networks | Self::Half | Self::HalfUnknown | Self::Most
         )
     }
 

@@ -163,3 +163,11 @@ fn reports_stay_bounded_during_faults_in_a_mixed_pop() {
     let measures = run_and_measure(options);
     assert!(measures.report_datagrams > 0 && measures.triggered_probes > 0);
 }
+
+#[test]
+fn an_origin_that_blocks_one_server_is_down_only_there() {
+    for seed in 0..4 {
+        let options = pop_options(4, 60, ReportOptions::new(ReportScenario::Blocked));
+        assert_eq!(run_and_measure_seed(options, seed).false_downs, 0);
+    }
+}

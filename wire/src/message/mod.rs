@@ -2,8 +2,9 @@
 //!
 //! A datagram carries one [`Packet`]. Its body belongs to one of three protocols: [`swim`]
 //! (membership), [`replica`] (replication of verdicts) and [`overrides`] (operators' overrides).
-//! Failure reports have a packet type of their own, in [`reports`].
+//! Failure [`reports`] and the brake's [`evidence`] have packet types of their own.
 
+pub mod evidence;
 pub mod overrides;
 pub mod replica;
 pub mod reports;
@@ -26,8 +27,8 @@ use crate::frame::{FrameBuf, HEADER_BYTES, OVERHEAD_BYTES, Unsealed};
 use crate::ids::Actor;
 use crate::limits::{BUFFER_ALIGN, MESSAGE_DEPTH};
 
-/// The protocol version of a frame that contains a [`Packet`]. Version 3 adds only
-/// [another packet type](reports::PROTOCOL_REPORTS).
+/// The protocol version of a frame that contains a [`Packet`]. Versions
+/// [3](reports::PROTOCOL_REPORTS) and [4](evidence::PROTOCOL_EVIDENCE) only add packet types.
 pub const PROTOCOL: u8 = 2;
 
 /// The oldest protocol version that this build can read. A build must also support the previous

@@ -12,8 +12,7 @@ use crate::ids::{Actor, CheckId};
 use crate::limits::BUFFER_ALIGN;
 
 /// The protocol version of a frame that contains a [`ReportPacket`]. Such a frame may be sent only
-/// to a member whose `protocol_max` is at least this version. All other frames have the version
-/// [`PROTOCOL`](super::PROTOCOL).
+/// to a member whose `protocol_max` is at least this version.
 pub const PROTOCOL_REPORTS: u8 = 3;
 
 /// A request to bring the next probe of each listed check forward. The receiver does not reply.

@@ -127,7 +127,7 @@ impl NodeConfig {
             rng_seed: [0; 32],
             protocol: (
                 watchfire_wire::message::PROTOCOL_MIN,
-                watchfire_wire::message::reports::PROTOCOL_REPORTS,
+                watchfire_wire::message::evidence::PROTOCOL_EVIDENCE,
             ),
             swim: SwimConfig::default(),
             replica: ReplicaConfig::default(),

@@ -466,7 +466,7 @@ impl Node {
         for send in self.overrides.take_outgoing_messages() {
             sender.send_datagram(send.class, send.to, Body::Overrides(send.body), Vec::new());
         }
-        sender.send_second_opinions(&mut self.ownership, &mut self.questions_open_at);
+        sender.send_second_opinions(&mut self.ownership, &mut self.vote_pace);
         sender.flush_pop_queries(&mut self.queries);
         let members = self.config.ownership.brake.peers;
         sender.send_failure_share(&mut self.ownership, members, &mut self.rng);

@@ -14,6 +14,7 @@ mod inbound;
 mod load;
 mod metrics;
 mod outbound;
+mod path;
 mod reports;
 mod retention;
 mod startup;
@@ -22,6 +23,7 @@ mod transport;
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use watchfire_wire::message::evidence::PROTOCOL_EVIDENCE;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::message::reports::PROTOCOL_REPORTS;
 use watchfire_wire::message::swim::Profile;
@@ -79,7 +81,7 @@ pub struct Node {
     /// and overrides.
     peers_changed: bool,
     /// The earliest time at which the next batch of second-opinion requests and votes may be sent.
-    questions_open_at: Time,
+    vote_pace: outbound::VotePace,
     out: VecDeque<Output>,
     swim_out: Vec<swim::Output>,
     replica_out: Vec<replica::ReplicaOutput>,
@@ -181,7 +183,7 @@ impl Node {
             own_seq: 0,
             load: LoadMeter::default(),
             peers_changed: false,
-            questions_open_at: now,
+            vote_pace: outbound::VotePace::default(),
             out: VecDeque::new(),
             swim_out: Vec::new(),
             replica_out: Vec::new(),
@@ -206,10 +208,12 @@ impl Node {
             Input::Datagram { from, bytes, age } => {
                 self.record_scheduling_delay(now, age);
                 let received_bytes = bytes.len();
-                if frame::peek(bytes).is_ok_and(|it| it.protocol == PROTOCOL_REPORTS)
-                    && self.config.protocol.1 >= PROTOCOL_REPORTS
-                {
+                let protocol = frame::peek(bytes).ok().map(|it| it.protocol);
+                let protocol = protocol.filter(|it| *it <= self.config.protocol.1);
+                if protocol == Some(PROTOCOL_REPORTS) {
                     self.handle_report_datagram(now, from, bytes);
+                } else if protocol == Some(PROTOCOL_EVIDENCE) {
+                    self.handle_evidence_datagram(now, from, bytes);
                 } else if let Some(packet) =
                     self.transport
                         .open_datagram(now, from, bytes, &mut self.out)
@@ -368,7 +372,7 @@ impl Node {
             .min(self.next_phase_deadline())
             .min(self.replicator.next_reply_time())
             .min(if self.ownership.has_vote_messages() {
-                self.questions_open_at
+                self.vote_pace.open_at
             } else {
                 Time::NEVER
             })

@@ -1,9 +1,11 @@
 //! Sends the messages that a node's components have queued, as datagrams and TCP frames.
 
 use core::net::SocketAddr;
+use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::Body;
+use watchfire_wire::message::evidence::{EvidencePacket, PROTOCOL_EVIDENCE};
 use watchfire_wire::message::replica::Replica;
 use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::{Actor, NodeId, Time};
@@ -17,6 +19,21 @@ use crate::query::PopQueries;
 use crate::replica::{Frame, Replicator};
 use crate::rng::Rng;
 use crate::swim::Membership;
+
+/// The pause after each datagram with vote requests, per used tenth of the send budget. From half of
+/// the budget on, requests and their votes take at most half of its rate. The requests of a mass
+/// failure then share datagrams, and its verdicts can still be replicated.
+const REQUEST_PAUSE: Duration = Duration::from_millis(1_000 / limits::DATAGRAMS_PER_SECOND);
+
+/// The longest pause between two batches of vote requests, which a round must outlast.
+const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The earliest times for the next second-opinion messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct VotePace {
+    pub(super) open_at: Time,
+    requests_at: Time,
+}
 
 /// Sends queued messages on behalf of the node. It borrows the membership list to look up
 /// addresses, and modifies only the transport and the outgoing queues.
@@ -48,29 +65,35 @@ impl MessageSender<'_> {
             .send_datagram(self.now, datagram, usize::MAX, self.out);
     }
 
-    /// Sends the queued second-opinion requests and votes, and sets `open_at` to the earliest time
-    /// for the next batch. Before `open_at`, the messages stay queued.
-    pub(super) fn send_second_opinions(&mut self, ownership: &mut Ownership, open_at: &mut Time) {
-        if self.now < *open_at || !ownership.has_vote_messages() {
+    /// Sends the queued second-opinion votes and requests, as far as `pace` allows.
+    pub(super) fn send_second_opinions(&mut self, ownership: &mut Ownership, pace: &mut VotePace) {
+        if self.now < pace.open_at || !ownership.has_vote_messages() {
             return;
         }
         let spare = self.transport.remaining_budget(self.now);
         let missing = 10_u32.saturating_sub(spare.fill_tenths());
-        *open_at = self.now + limits::QUESTION_GAP * (1 + 2 * missing);
+        pace.open_at = self.now + limits::QUESTION_GAP * (1 + 2 * missing);
         if !spare.allows(Class::Opinion) {
             return;
         }
         let most = limits::questions_per_datagram(self.transport.datagram_bytes);
-        for (peer, questions) in ownership.take_vote_requests() {
-            for questions in questions.chunks(most).map(<[_]>::to_vec) {
-                self.send_to_live_member(peer, Class::Opinion, Replica::Ask { questions });
-            }
-        }
         for (asker, opinions) in ownership.take_vote_replies() {
             for opinions in opinions.chunks(most).map(<[_]>::to_vec) {
                 self.send_to_live_member(asker.node, Class::Opinion, Replica::Opinion { opinions });
             }
         }
+        if self.now < pace.requests_at {
+            return;
+        }
+        let mut datagrams = 0;
+        for (peer, questions) in ownership.take_vote_requests() {
+            for questions in questions.chunks(most).map(<[_]>::to_vec) {
+                self.send_to_live_member(peer, Class::Opinion, Replica::Ask { questions });
+                datagrams += 1;
+            }
+        }
+        let pause = REQUEST_PAUSE * datagrams * missing.saturating_sub(1).min(4);
+        pace.requests_at = self.now + pause.min(REQUEST_PAUSE_MAX);
     }
 
     /// Sends the queued requests and replies of POP-wide queries, and outputs the results of
@@ -106,6 +129,8 @@ impl MessageSender<'_> {
         let Some(failure_share) = ownership.take_failure_counts() else {
             return;
         };
+        let evidence =
+            EvidencePacket::new(self.me, ownership.brake().last_evidence(), failure_share);
         let living = self.swim.living_ids();
         let first = rng.random_below(living.len().max(1));
         for &node in living
@@ -114,7 +139,12 @@ impl MessageSender<'_> {
             .skip(first)
             .take(members.min(living.len()))
         {
-            self.send_to_live_member(node, Class::Opinion, Replica::Failures { failure_share });
+            let member = self.swim.member(node);
+            if let Some(member) = member.filter(|it| it.profile.protocol_max >= PROTOCOL_EVIDENCE) {
+                (self.transport).send_evidence(self.now, member.addr, &evidence, self.out);
+            } else {
+                self.send_to_live_member(node, Class::Opinion, Replica::Failures { failure_share });
+            }
         }
     }
 

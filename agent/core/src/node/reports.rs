@@ -3,7 +3,7 @@
 use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
+use watchfire_wire::message::reports::{ArchivedReportPacket, PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::{Actor, CheckId, NodeId, Reason, Time, Verdict};
 
 use super::Node;
@@ -57,22 +57,12 @@ impl Node {
 
     /// Handles a datagram whose header has the version [`PROTOCOL_REPORTS`].
     pub(super) fn handle_report_datagram(&mut self, now: Time, from: SocketAddr, bytes: &mut [u8]) {
-        let Some(packet) = self
-            .transport
-            .open_report_datagram(now, from, bytes, &mut self.out)
-        else {
-            return;
-        };
+        let access: fn(&[u8]) -> Result<&ArchivedReportPacket, _> = ReportPacket::access;
+        let kind = (PROTOCOL_REPORTS, access);
+        let opened = (self.transport).open_datagram_as(now, (from, bytes), kind, &mut self.out);
+        let Some(packet) = opened else { return };
         let sender = Actor::from(&packet.from);
-        if self
-            .evictions
-            .is_sender_blocked(sender.node, from, &self.swim)
-        {
-            self.counters.evicted += 1;
-            return;
-        }
-        if self.find_live_peer(sender).is_none_or(|it| it.addr != from) {
-            self.counters.non_member_messages += 1;
+        if !self.accept_member_packet(sender, from) {
             return;
         }
         for check in packet.checks.iter() {
@@ -81,6 +71,20 @@ impl Node {
                 self.trigger_probe(now, check, sender.node);
             }
         }
+    }
+
+    /// Returns whether `sender` is a live member at the address `from`. If not, counts its packet as
+    /// dropped.
+    pub(super) fn accept_member_packet(&mut self, sender: Actor, from: SocketAddr) -> bool {
+        if (self.evictions).is_sender_blocked(sender.node, from, &self.swim) {
+            self.counters.evicted += 1;
+            return false;
+        }
+        let is_member = self
+            .find_live_peer(sender)
+            .is_some_and(|it| it.addr == from);
+        self.counters.non_member_messages += u64::from(!is_member);
+        is_member
     }
 
     /// Brings the next probe of `check` forward, if this node probes it and no limit applies.

@@ -3,10 +3,12 @@
 use core::net::SocketAddr;
 use std::collections::VecDeque;
 
+use watchfire_wire::message::evidence::{EvidencePacket, PROTOCOL_EVIDENCE};
 use watchfire_wire::message::replica::Replica;
-use watchfire_wire::message::reports::{ArchivedReportPacket, ReportPacket};
+use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::message::{ArchivedPacket, Body, Packet};
+use watchfire_wire::message::{DecodeError, EncodeError};
 use watchfire_wire::{Actor, Time};
 
 use super::counters::TransportCounters;
@@ -15,6 +17,9 @@ use crate::gate::{FrameRefused, Gate};
 use crate::io::{Event, Output};
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
+
+/// A function that validates the bytes of a packet.
+type Access<T> = fn(&[u8]) -> Result<&T, DecodeError>;
 
 /// Converts between gossip messages and authenticated frames, and enforces the send budget.
 #[derive(Clone, Debug)]
@@ -80,18 +85,18 @@ impl SealedTransport {
             .ok()
     }
 
-    /// Authenticates and decrypts a datagram with failure reports in place. Returns `None` if the
-    /// gate rejects it.
-    pub(super) fn open_report_datagram<'a>(
+    /// Opens a datagram of the version `protocol`, whose packet type `access` reads, like
+    /// [`open_datagram`](Self::open_datagram).
+    pub(super) fn open_datagram_as<'a, T>(
         &mut self,
         now: Time,
-        from: SocketAddr,
-        bytes: &'a mut [u8],
+        (from, bytes): (SocketAddr, &'a mut [u8]),
+        (protocol, access): (u8, Access<T>),
         out: &mut VecDeque<Output>,
-    ) -> Option<&'a ArchivedReportPacket> {
+    ) -> Option<&'a T> {
         self.counters.datagrams_in += 1;
         self.counters.bytes_in += bytes.len() as u64;
-        let opened = self.gate.open_report_datagram(from, bytes);
+        let opened = (self.gate).open_unless_replayed(from, bytes, protocol..=protocol, access);
         opened
             .map_err(|refused| self.on_frame_rejected(now, refused, out))
             .ok()
@@ -109,7 +114,35 @@ impl SealedTransport {
         if !self.remaining_budget(now).is_nearly_full() {
             return false;
         }
-        let Ok(bytes) = self.gate.seal_report(packet, self.datagram_bytes) else {
+        let max_bytes = self.datagram_bytes;
+        let sealed = (self.gate).seal_as(PROTOCOL_REPORTS, |it| packet.encode(max_bytes, it));
+        self.send_sealed(now, to, sealed, out)
+    }
+
+    /// Sends `packet` with the priority of second opinions.
+    pub(super) fn send_evidence(
+        &mut self,
+        now: Time,
+        to: SocketAddr,
+        packet: &EvidencePacket,
+        out: &mut VecDeque<Output>,
+    ) {
+        if !self.remaining_budget(now).allows(Class::Opinion) {
+            return self.budget.record_withheld(Class::Opinion);
+        }
+        let max_bytes = self.datagram_bytes;
+        let sealed = (self.gate).seal_as(PROTOCOL_EVIDENCE, |it| packet.encode(max_bytes, it));
+        self.send_sealed(now, to, sealed, out);
+    }
+
+    fn send_sealed(
+        &mut self,
+        now: Time,
+        to: SocketAddr,
+        sealed: Result<Vec<u8>, EncodeError>,
+        out: &mut VecDeque<Output>,
+    ) -> bool {
+        let Ok(bytes) = sealed else {
             self.counters.unsendable += 1;
             return false;
         };

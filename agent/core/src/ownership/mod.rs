@@ -29,7 +29,7 @@ pub(crate) use self::checks::Checks;
 pub use self::checks::Stretch;
 pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
-pub use self::machine::Ownership;
+pub use self::machine::{Ownership, PathStatus};
 pub use self::placement::members::Candidacy;
 pub use self::placement::{hrw, ranks};
 pub use self::timeouts::timeout_period;

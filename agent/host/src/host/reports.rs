@@ -11,17 +11,33 @@ use watchfire_wire::{CheckId, Time};
 use super::Host;
 use crate::effect::{Effect, ProbeEffect};
 use crate::limits::CHECKS_PER_REPORT;
+use crate::local::FailureKind;
 use crate::probing::trigger_quota::TriggerQuota;
 
 impl<H: Home> Host<H> {
     /// Handles the local proxy's reports of failed requests to the origins in `names`. A name that
     /// is no longer configured is ignored.
     pub fn report_failures<'a>(&mut self, now: Time, names: impl IntoIterator<Item = &'a str>) {
-        let known = names
-            .into_iter()
-            .filter_map(|it| self.catalogue().checks_of(it));
-        let checks = known.flat_map(|it| it.ids().iter().take(CHECKS_PER_REPORT));
-        let checks: Vec<_> = checks.copied().collect();
+        let reports = names.into_iter().map(|name| (name, FailureKind::Response));
+        self.report_failures_by_kind(now, reports);
+    }
+
+    /// Handles `reports` like [`report_failures`](Self::report_failures), each with the kind of its
+    /// failure.
+    pub fn report_failures_by_kind<'a>(
+        &mut self,
+        now: Time,
+        reports: impl IntoIterator<Item = (&'a str, FailureKind)>,
+    ) {
+        let mut checks = Vec::new();
+        for (name, kind) in reports {
+            let first = checks.len();
+            let known = self.catalogue().checks_of(name).into_iter();
+            checks.extend(known.flat_map(|it| it.ids().iter().take(CHECKS_PER_REPORT)));
+            for check in &checks[first..] {
+                self.report_to_local_check(now, *check, kind);
+            }
+        }
         self.handle(now, Input::Failures(&checks));
     }
 

@@ -32,6 +32,17 @@ pub struct Catalogue {
     expansion: Expansion,
     /// Maps the name of each origin that belongs to a [`group`] to the name of that group.
     groups: BTreeMap<Arc<str>, Arc<str>>,
+    /// The checks that are Down on this server alone.
+    local_downs: BTreeMap<CheckId, Published>,
+}
+
+/// The verdicts that a combination is based on, as seen by the member that it contains.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Viewpoint {
+    /// The verdicts of the POP.
+    Pop(NodeId),
+    /// The verdicts of the POP, with this server's local Downs in their place.
+    Local(NodeId),
 }
 
 // The released API allows sharing a catalogue between threads.
@@ -338,18 +349,18 @@ impl Catalogue {
         &self,
         name: &str,
         several: &CombinedChecks,
-        me: NodeId,
+        from: Viewpoint,
     ) -> CombinedVerdict {
         if group::is_group(name, several) {
-            return self.combine_member_verdicts(several, me);
+            return self.combine_member_verdicts(several, from);
         }
         let entries = self.expansion.address_entries_of(name);
         let Some((_, OriginChecks::Several(first))) = entries.first() else {
-            return self.combine_check_verdicts(several, me);
+            return self.combine_check_verdicts(several, from);
         };
         // Each address combines its own checks first. `several` lists them address by address.
         let of_entries = entries.iter().map(|(_, checks)| match checks {
-            OriginChecks::Several(checks) => match self.combine_check_verdicts(checks, me) {
+            OriginChecks::Several(checks) => match self.combine_check_verdicts(checks, from) {
                 CombinedVerdict::Is(index, what) => (index, Some(what)),
                 CombinedVerdict::NotYet => (0, None),
             },
@@ -366,17 +377,19 @@ impl Catalogue {
 
     /// Combines the verdicts of the origins in `group` into the group's verdict. An origin with
     /// several checks contributes its own combined verdict.
-    fn combine_member_verdicts(&self, group: &CombinedChecks, me: NodeId) -> CombinedVerdict {
+    fn combine_member_verdicts(&self, group: &CombinedChecks, from: Viewpoint) -> CombinedVerdict {
         let verdict = |member: &str, ids: &[CheckId]| {
             if let [id] = ids {
-                return Some((0, self.records.get(*id)?.published_or_refusal(me)?));
+                return Some((0, self.verdict_of(*id, from)?));
             }
             // During a reload, a member and its group can change in different steps.
             match self.checks_of(member).filter(|it| it.ids() == ids)? {
-                OriginChecks::Several(checks) => match self.combined_verdict(member, checks, me) {
-                    CombinedVerdict::Is(index, what) => Some((index, what)),
-                    CombinedVerdict::NotYet => None,
-                },
+                OriginChecks::Several(checks) => {
+                    match self.combined_verdict(member, checks, from) {
+                        CombinedVerdict::Is(index, what) => Some((index, what)),
+                        CombinedVerdict::NotYet => None,
+                    }
+                }
                 OriginChecks::One(_) => None,
             }
         };
@@ -393,10 +406,42 @@ impl Catalogue {
         }
     }
 
-    fn combine_check_verdicts(&self, several: &CombinedChecks, me: NodeId) -> CombinedVerdict {
-        let verdicts = |&id| self.records.get(id)?.published_or_refusal(me);
+    fn combine_check_verdicts(&self, several: &CombinedChecks, from: Viewpoint) -> CombinedVerdict {
+        let verdicts = |&id| self.verdict_of(id, from);
         let verdicts: Vec<_> = several.checks.iter().map(verdicts).collect();
         combine_verdicts(several.combine, &verdicts)
+    }
+
+    fn verdict_of(&self, id: CheckId, from: Viewpoint) -> Option<Published> {
+        let (local, me) = match from {
+            Viewpoint::Pop(me) => (None, me),
+            Viewpoint::Local(me) => (self.local_downs.get(&id).copied(), me),
+        };
+        local.or_else(|| self.records.get(id)?.published_or_refusal(me))
+    }
+
+    pub(crate) fn local_downs(&self) -> impl Iterator<Item = (CheckId, Published)> + '_ {
+        self.local_downs.iter().map(|(id, down)| (*id, *down))
+    }
+
+    pub(crate) fn set_local_down(&mut self, id: CheckId, down: Option<Published>) {
+        match down {
+            Some(down) => self.local_downs.insert(id, down),
+            None => self.local_downs.remove(&id),
+        };
+    }
+
+    /// Returns the verdict of the origin `name` on this server, if local Downs make it Down.
+    pub(crate) fn local_down_of(&self, name: &str, me: NodeId) -> Option<Published> {
+        self.local_downs.first_key_value()?;
+        let several = match self.checks_of(name)? {
+            OriginChecks::One(id) => return self.local_downs.get(id).copied(),
+            OriginChecks::Several(several) => several,
+        };
+        match self.combined_verdict(name, several, Viewpoint::Local(me)) {
+            CombinedVerdict::Is(_, what) => Some(what).filter(|it| it.verdict == Verdict::Down),
+            CombinedVerdict::NotYet => None,
+        }
     }
 
     /// Records `verdict` as the last reported verdict of the multi-check origin `name`. Returns the

@@ -21,7 +21,7 @@ use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured, Verdict};
 use super::table_writer::TableWriter;
 use super::verdict_counts::VerdictCounts;
 use crate::effect::OriginTransition;
-use crate::origins::catalogue::Catalogue;
+use crate::origins::catalogue::{Catalogue, Viewpoint};
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::check_record::CheckRecord;
 use crate::origins::combine::{CombinedVerdict, OriginChecks};
@@ -185,6 +185,28 @@ impl<H: Home> Publisher<H> {
         }
     }
 
+    /// Starts or ends the local Down of the check `id`, and rewrites the entries of its origins.
+    pub(crate) fn set_local_down(&mut self, id: CheckId, down: Option<Published>, wall_ms: u64) {
+        self.catalogue.set_local_down(id, down);
+        let names: Vec<_> = self.catalogue.origins_using_check(id).cloned().collect();
+        for name in &names {
+            if self.catalogue.group_checks(name).is_some() {
+                self.write_or_defer_combined_verdict(name, wall_ms);
+                continue;
+            }
+            let measured = self.writer.measured_entry(name);
+            self.update_local_entry(name);
+            if let Some(measured) = measured {
+                self.writer.write_measured_entry(name, measured);
+            }
+        }
+    }
+
+    fn update_local_entry(&mut self, name: &Arc<str>) {
+        let down = self.catalogue.local_down_of(name, self.me);
+        (self.writer).set_local_entry(name, down.map(|it| published_to_entry(it, false)));
+    }
+
     /// Writes the table's heartbeat, and the updates that waited for it.
     pub(crate) fn write_heartbeat(&mut self, now_ns: u64) {
         self.write_deferred_groups();
@@ -325,9 +347,11 @@ impl<H: Home> Publisher<H> {
     #[must_use]
     pub fn combined_verdict(&self, name: &str) -> Option<CombinedVerdict> {
         match self.catalogue.checks_of(name)? {
-            OriginChecks::Several(several) => {
-                Some(self.catalogue.combined_verdict(name, several, self.me))
-            }
+            OriginChecks::Several(several) => Some(self.catalogue.combined_verdict(
+                name,
+                several,
+                Viewpoint::Pop(self.me),
+            )),
             OriginChecks::One(_) => None,
         }
     }
@@ -338,7 +362,9 @@ impl<H: Home> Publisher<H> {
         let Some(OriginChecks::Several(several)) = self.catalogue.checks_of(name).cloned() else {
             return;
         };
-        let (index, what) = match self.catalogue.combined_verdict(name, &several, self.me) {
+        self.update_local_entry(name);
+        let from = Viewpoint::Pop(self.me);
+        let (index, what) = match self.catalogue.combined_verdict(name, &several, from) {
             CombinedVerdict::Is(index, what) => (index, what),
             CombinedVerdict::NotYet => {
                 if !self.writer.has_measured_verdict(name) {
@@ -379,6 +405,7 @@ impl<H: Home> Publisher<H> {
         };
         let carried = carried.or_else(|| self.writer.entry_to_carry(name));
         self.catalogue.set_origin_checks(name, checks);
+        self.update_local_entry(name);
         (self.writer).set_probed_address(name, self.catalogue.probed_address(name));
         let record = match checks {
             OriginChecks::One(id) => self.catalogue.check_record(*id),

@@ -24,6 +24,10 @@ pub(crate) struct TableWriter<H: Home> {
     retry_queue: WriteRetryQueue,
     /// The probed addresses of the origins that are not in the table yet.
     pending_addresses: BTreeMap<Box<[u8]>, ProbedAddress>,
+    /// For each origin that is Down on this server alone, that entry and the POP's.
+    local: BTreeMap<Arc<str>, (Entry, Option<Entry>)>,
+    /// Whether this server reaches no origin, for IPv4 and for IPv6.
+    unreachable: [bool; 2],
     /// The number of table writes that have failed.
     pub(crate) failed: u64,
     problems: Vec<TableProblem>,
@@ -45,13 +49,22 @@ impl<H: Home> TableWriter<H> {
             conditions: PopConditions::default(),
             retry_queue: WriteRetryQueue::default(),
             pending_addresses: BTreeMap::new(),
+            local: BTreeMap::new(),
+            unreachable: [false; 2],
             failed: 0,
             problems: Vec::new(),
         }
     }
 
-    /// Writes `measured` as the entry of the origin `name`, after applying any override or freeze.
-    pub(crate) fn write_measured_entry(&mut self, name: &Arc<str>, measured: Entry) {
+    /// Writes `measured` as the entry of the origin `name`, after applying any local Down, override
+    /// or freeze.
+    pub(crate) fn write_measured_entry(&mut self, name: &Arc<str>, mut measured: Entry) {
+        if let Some((local, shared)) = self.local.get_mut(name) {
+            *shared = Some(measured);
+            if measured.verdict == TableVerdict::Up {
+                measured = *local;
+            }
+        }
         if self.overrides.is_unaffected(name) {
             self.write_entry(name, &measured);
         } else if let EntryUpdate::Entry(entry) =
@@ -60,6 +73,23 @@ impl<H: Home> TableWriter<H> {
         {
             self.write_entry(name, &entry);
         }
+    }
+
+    /// Sets or clears the entry that replaces an Up verdict of `name` from the next write on.
+    pub(crate) fn set_local_entry(&mut self, name: &Arc<str>, local: Option<Entry>) {
+        match local {
+            Some(local) => self
+                .local
+                .insert(Arc::clone(name), (local, self.measured_entry(name))),
+            None => self.local.remove(name),
+        };
+    }
+
+    /// Sets whether this server reaches no origin. The table does not show that during a freeze.
+    pub(crate) fn set_unreachable(&mut self, families: [bool; 2]) {
+        self.unreachable = families;
+        let is_frozen = self.overrides.active_freeze().is_some();
+        (self.table).set_unreachable_families(families.map(|it| it && !is_frozen));
     }
 
     /// Records the `address` that the checks of the origin `name` probe. A new origin receives it
@@ -103,8 +133,12 @@ impl<H: Home> TableWriter<H> {
         })
     }
 
-    /// Returns the entry that the origin `name` would have without overrides or a freeze, if known.
+    /// Returns the entry that the origin `name` would have without local Downs, overrides or a
+    /// freeze, if known.
     pub(crate) fn measured_entry(&self, name: &str) -> Option<Entry> {
+        if let Some((_, shared)) = self.local.get(name) {
+            return *shared;
+        }
         let current = self.table.get(name.as_bytes());
         self.overrides.measured_entry(name, current)
     }
@@ -119,6 +153,7 @@ impl<H: Home> TableWriter<H> {
     /// Removes the origin `name` from the table and from the retry queue.
     pub(crate) fn remove_origin(&mut self, name: &str) {
         self.overrides.forget_origin(name);
+        self.local.remove(name);
         self.retry_queue.remove(name);
         self.pending_addresses.remove(name.as_bytes());
         self.table.remove(name.as_bytes());
@@ -163,12 +198,14 @@ impl<H: Home> TableWriter<H> {
         self.conditions.frozen_ms = what.as_ref().map(|decision| decision.at_ms);
         self.table.set_pop_state(self.conditions.to_pop_state());
         self.overrides.set_freeze(what);
+        self.set_unreachable(self.unreachable);
     }
 
     /// Updates the table's [heartbeat](Writer::heartbeat), retries failed writes and collects the
     /// table's notice, if any. Returns `true` if the table has lost its probed addresses.
     pub(crate) fn write_heartbeat(&mut self, now_ns: u64) -> bool {
         self.table.heartbeat(now_ns);
+        self.set_unreachable(self.unreachable);
         let (table, addresses) = (&mut self.table, &mut self.pending_addresses);
         self.retry_queue.retry_writes(now_ns, |name, entry| {
             write_with_address(table, addresses, name, entry).is_ok()

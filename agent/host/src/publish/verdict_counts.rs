@@ -5,7 +5,7 @@ use watchfire_wire::NodeId;
 
 use super::overrides::forced_verdict;
 use super::table_writer::TableWriter;
-use crate::origins::catalogue::Catalogue;
+use crate::origins::catalogue::{Catalogue, Viewpoint};
 use crate::origins::check_record::CheckRecord;
 use crate::origins::combine::{CombinedVerdict, OriginChecks};
 
@@ -102,11 +102,12 @@ fn verdict_without_override<H: Home>(
             let record = catalogue.check_record(*check);
             record.map(CheckRecord::verdict).unwrap_or_default().into()
         }
-        Some(OriginChecks::Several(several)) => match catalogue.combined_verdict(name, several, me)
-        {
-            CombinedVerdict::Is(_, what) => what.verdict.into(),
-            CombinedVerdict::NotYet => TableVerdict::Unknown,
-        },
+        Some(OriginChecks::Several(several)) => {
+            match catalogue.combined_verdict(name, several, Viewpoint::Pop(me)) {
+                CombinedVerdict::Is(_, what) => what.verdict.into(),
+                CombinedVerdict::NotYet => TableVerdict::Unknown,
+            }
+        }
         None => TableVerdict::Unknown,
     }
 }

@@ -192,6 +192,9 @@ function head() {
     + pop.braked.held + " failing checks from being marked Down.");
   const others = pop.members.filter((it) => it.braked && it.name !== pop.node).map((it) => it.name);
   if (others.length) alarms.push("The brake is engaged on these members: " + others.join(", "));
+  if (pop.local.unreachable.length) alarms.push("This server reaches practically no " + pop.local.unreachable.join(" or ") + " origin"
+    + (pop.local.cut_off ? ", although other members do" : "") + ". Its Up verdicts are not current.");
+  for (const it of pop.local.down) alarms.push(it.origin + " is Down on this server only: " + it.node + " cannot reach " + it.address + " from " + it.source + " (" + it.reason + ").");
   if (pop.overrides.frozen) alarms.push("The POP is frozen, so probe results do not change existing verdicts: " + by(pop.overrides.frozen));
   if (pop.evicted) alarms.push("This agent was evicted from the POP: " + by(pop.evicted));
   for (const it of pop.evictions) alarms.push("Member " + it.name + " was evicted from the POP: " + by(it));

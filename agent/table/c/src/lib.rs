@@ -220,6 +220,7 @@ pub unsafe extern "C" fn watchfire_coverage(
     let found = table.and_then(|table| table.match_server(&server, now_ns));
     match found.map(|it| it.address) {
         None => 0,
+        _ if found.is_some_and(|it| it.is_unverified) => 4,
         Some(AddressMatch::Other) => 1,
         Some(AddressMatch::Unknown) => 2,
         Some(_) => 3,

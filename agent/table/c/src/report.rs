@@ -63,3 +63,21 @@ pub unsafe extern "C" fn watchfire_report(
         Err(error) => -error.errno(),
     }
 }
+
+/// Reports that the proxy failed to connect to the origin `name`.
+///
+/// # Safety
+/// The requirements of [`watchfire_report`] apply.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_report_connect_failure(
+    reporter: *const Reporter,
+    name: *const c_void,
+    name_bytes: usize,
+) -> c_int {
+    // SAFETY: The caller guarantees that `reporter` is null or open, and that `name` is readable.
+    let (reporter, name) = unsafe { (reporter.as_ref(), bytes_from_raw(name, name_bytes)) };
+    match reporter.map(|it| it.report_connect_failure(name)) {
+        None => -(Errno::EBADF as c_int),
+        Some(result) => result.map_or_else(|error| -error.errno(), |()| 0),
+    }
+}

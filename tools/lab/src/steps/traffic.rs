@@ -16,6 +16,9 @@ use crate::values::Length;
 /// failure reports trigger. Probes in this period are counted separately.
 const BACKOFF_GRACE: Micros = 10 * SECOND;
 
+/// The corresponding time for the local probes of the other agents.
+const LOCAL_BACKOFF_GRACE: Micros = 60 * SECOND;
+
 pub(super) fn set_request_rate(lab: &mut Lab, per_origin: f64) -> Result<()> {
     let per_s = per_origin * lab.scenario.pop.checks as f64;
     lab.proxies()?.clients.lock_state().per_s = per_s;
@@ -52,9 +55,16 @@ pub(super) fn provoke_origin_errors(
     let errors = filter_by_kind(&packets, PacketKind::FailedTry);
     let servers: BTreeSet<usize> = errors.map(|it| it.server).collect();
     lab.record_metric(name, "servers_with_errors", servers.len() as f64);
-    let probes = filter_by_kind(&packets, PacketKind::Probe).map(|it| it.at);
+    let probes = || filter_by_kind(&packets, PacketKind::Probe);
+    let settled_at = from + LOCAL_BACKOFF_GRACE;
+    let seconds = clock::seconds(lab.last_action_at.saturating_sub(settled_at));
+    let settled = probes().filter(|it| it.at >= settled_at).count();
+    lab.record_metric(name, "settled_per_s", settled as f64 / seconds);
+    let probes_of = |server| probes().filter(move |it| it.server == server);
+    let busiest = (0..lab.scenario.pop.agents).max_by_key(|it| probes_of(*it).count());
+    let times = busiest.into_iter().flat_map(probes_of).map(|it| it.at);
     let (early, late): (Vec<Micros>, Vec<Micros>) =
-        probes.partition(|&at| at < from + BACKOFF_GRACE);
+        times.partition(|&at| at < from + BACKOFF_GRACE);
     let seconds = clock::seconds(lab.last_action_at.saturating_sub(from + BACKOFF_GRACE));
     lab.record_metric(name, "early_probes", early.len() as f64);
     lab.record_metric(name, "late_probes", late.len() as f64);

@@ -52,6 +52,9 @@ pub(crate) fn execute_action(world: &mut World, action: Action) {
         } => set_origin_health(world, &checks, health, why),
         Action::ProxyReports { host, checks } => proxies::report_failures(world, host, &checks),
         Action::Blind { host, on } => set_blind(world, host, on),
+        Action::Block(pairs) => world.oracles.local.blocked = pairs.into_iter().collect(),
+        Action::JudgeLocalDowns => crate::oracle::local::check_tables(world),
+        Action::JudgeCutOff => crate::oracle::local::check_cut_off(world),
         Action::Uplink(uplink) => world.uplink = uplink,
         Action::WithoutUplink(hosts) => {
             let all = 0..world.hosts.len();

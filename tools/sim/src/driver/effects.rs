@@ -10,7 +10,7 @@ use watchfire_wire::{CheckId, First, Verdict};
 use crate::cpu::ProbeCommand;
 use crate::driver::{bulk, forgery, probing, process};
 use crate::faults::Fault;
-use crate::oracle::{events, reports, truth, writes};
+use crate::oracle::{events, local, reports, truth, writes};
 use crate::world::World;
 use crate::world::addresses::Endpoint;
 use crate::world::event::WorldEvent;
@@ -45,6 +45,7 @@ pub(crate) fn execute_effect(world: &mut World, host: usize, effect: Effect) {
             });
             process::kill_agent(world, host);
         }
+        Effect::Local(change) => local::on_change(world, host, change),
         Effect::Event(event) => events::on_node_event(world, host, &event),
         Effect::Trouble(trouble) => {
             world.record_violation(Some(host), "tables", || {
@@ -96,6 +97,7 @@ fn execute_probe_effect(world: &mut World, host: usize, what: ProbeEffect) {
             check, spec, ask, ..
         } => {
             let check = world.catalog.check_index(check);
+            local::check_probe(world, host, check);
             // The simulator stores one address per host and check, so a second opinion must not
             // replace the address of the regular probes.
             if !world.hosts[host].probed.contains(&check) {

@@ -10,7 +10,7 @@ use crate::faults::Fault;
 use crate::oracle::reports;
 use crate::uplink::Uplink;
 use crate::world::World;
-use crate::world::addresses::has_ipv6;
+use crate::world::addresses::{has_ipv6, is_inside_pop};
 use crate::world::origin::OriginHealth;
 
 /// The minimum and the maximum latency of a probe of a healthy origin, in microseconds.
@@ -69,6 +69,12 @@ pub(crate) fn simulate_probe(world: &mut World, host: usize, check: u32) -> (Sim
         world.fired.record(Fault::Blind);
         return (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us);
     }
+    if world.oracles.local.blocked.contains(&(host, check)) {
+        return match check.is_multiple_of(2) {
+            true => (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us),
+            false => (SimOutcome::Fail(Reason::ConnectRefused), LATENCY_US.0),
+        };
+    }
     if let Some(outcome) = uplink_failure(world, host, check) {
         let is_refused = outcome == SimOutcome::Fail(Reason::ConnectRefused);
         return (outcome, if is_refused { LATENCY_US.0 } else { timeout_us });
@@ -101,6 +107,7 @@ fn uplink_failure(world: &mut World, host: usize, check: u32) -> Option<SimOutco
     let timeout = SimOutcome::Fail(Reason::ConnectTimeout);
     match world.uplink? {
         Uplink::Dead | Uplink::Restart => Some(timeout),
+        Uplink::DeadWithInside => (!is_inside_pop(check, &world.options)).then_some(timeout),
         Uplink::Refusing => Some(SimOutcome::Fail(Reason::ConnectRefused)),
         Uplink::Ipv6 => has_ipv6(check, &world.options).then_some(timeout),
         Uplink::Slow => Some(SimOutcome::Fail(Reason::FirstByteTimeout)),
@@ -112,6 +119,7 @@ fn uplink_failure(world: &mut World, host: usize, check: u32) -> Option<SimOutco
         | Uplink::Third
         | Uplink::Networks
         | Uplink::Half
+        | Uplink::Most
         | Uplink::HalfUnknown => None,
     }
 }

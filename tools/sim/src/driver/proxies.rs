@@ -17,9 +17,18 @@ pub(crate) fn report_failures(world: &mut World, host: usize, checks: &[u32]) {
         return;
     }
     reports::record_reports(world, checks);
-    let name = |&check: &u32| Arc::clone(world.catalog.origin_name(check));
-    let names: Vec<Arc<str>> = checks.iter().map(name).collect();
+    let is_path_down = world.hosts[host].blind || world.uplink.is_some();
+    let fails_to_connect =
+        |check: u32| is_path_down || world.oracles.local.blocked.contains(&(host, check));
+    let report = |&check: &u32| {
+        (
+            Arc::clone(world.catalog.origin_name(check)),
+            fails_to_connect(check),
+        )
+    };
+    let (connects, responses): (Vec<_>, Vec<_>) = checks.iter().map(report).partition(|it| it.1);
     inputs::with_agent(world, host, |agent, now| {
-        agent.report_failures(now, names.iter().map(|name| &**name));
+        agent.report_failures(now, responses.iter().map(|it| &*it.0));
+        agent.report_connect_failures(now, connects.iter().map(|it| &*it.0));
     });
 }

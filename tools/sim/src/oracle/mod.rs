@@ -8,6 +8,7 @@ mod coverage;
 pub(crate) mod events;
 pub(crate) mod forged_state;
 mod gate;
+pub(crate) mod local;
 mod membership;
 mod overrides;
 pub(crate) mod reports;

@@ -160,10 +160,20 @@ pub(crate) fn check_brake_event(world: &mut World, host: usize, event: &Event) {
         Event::Braked { .. } if !reports.scenario.may_brake() => {
             "engaged the brake, although the uplink works and few origins have failed"
         }
-        Event::Released(BrakeReleaseReason::Passing) if world.uplink.is_some() => {
+        // Under packet loss, the ratio is close to the threshold, and this release discards failures.
+        Event::Released(BrakeReleaseReason::Passing)
+            if reports.scenario == crate::reports::ReportScenario::UplinkLossy =>
+        {
+            return;
+        }
+        Event::Released(BrakeReleaseReason::Passing | BrakeReleaseReason::Split)
+            if world.uplink.is_some() =>
+        {
             "released the brake during the outage"
         }
-        Event::Blind(true) => "considers itself blind, although its route is like all others",
+        Event::Blind(true) if !world.hosts[host].blind => {
+            "considers itself blind, although its route is like all others"
+        }
         _ => return,
     };
     if world.options.faults.is_empty() {

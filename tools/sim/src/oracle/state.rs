@@ -33,6 +33,7 @@ pub(crate) struct Oracles {
     pub(crate) coverage: Coverage,
     pub(crate) gate: GateOracle,
     pub(crate) reports: ReportMemory,
+    pub(crate) local: super::local::LocalMemory,
     /// For each check, the last time at which its verdict changed in any table.
     pub(crate) changed_us: Vec<u64>,
     pub(crate) overrides: SubmittedOverrides,
@@ -76,6 +77,7 @@ impl Oracles {
             coverage: Coverage::new(options),
             gate: GateOracle::default(),
             reports: ReportMemory::default(),
+            local: super::local::LocalMemory::default(),
             changed_us: vec![0; options.checks],
             overrides: SubmittedOverrides::default(),
             calm_since_us: 0,

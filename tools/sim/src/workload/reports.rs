@@ -23,6 +23,10 @@ const SINGLE_FAILURES: usize = 10;
 /// The limit on the time from the first report of a single origin until it is Down in all tables.
 const SINGLE_DOWN_WITHIN_US: u64 = SECOND_US;
 
+/// The limit on the time until a reported origin that blocks one server is Down in its table. If that
+/// server owns the check, the reports trigger its probe after at most 8 s.
+const LOCAL_DOWN_WITHIN_US: u64 = 16 * SECOND_US;
+
 /// Appends the actions of the failure report scenario `reports` to `plan`. `settled_us` is the time
 /// by which the POP has formed, and `calm_us` is the time by which all injected faults have ended.
 pub(super) fn plan_report_scenario(
@@ -52,6 +56,8 @@ pub(super) fn plan_report_scenario(
         }
         ReportScenario::UplinkDrops => planner.plan_uplink_outage(from_us, Uplink::Dead),
         ReportScenario::UplinkRefuses => planner.plan_uplink_outage(from_us, Uplink::Refusing),
+        ReportScenario::UplinkLossy => planner.plan_uplink_outage(from_us, Uplink::Lossy),
+        ReportScenario::Blocked => planner.plan_blocked_servers(from_us),
         ReportScenario::Mass => planner.plan_mass_failure(from_us),
         ReportScenario::Faults => {
             let checks = planner.choose_percent_of_checks(reports.reported_percent);
@@ -85,6 +91,37 @@ impl Planner<'_> {
         self.plan_recovery(at_us)
     }
 
+    fn plan_blocked_servers(&mut self, from_us: u64) -> u64 {
+        let (checks, nodes) = (self.choose_checks(4), self.options.nodes);
+        let pairs = checks
+            .iter()
+            .map(|&check| (self.rng.index(nodes), check))
+            .collect();
+        // This is early in the first full minute between two probes that error responses cause.
+        let blocked_us = from_us + 85 * SECOND_US;
+        let down_us = blocked_us + LOCAL_DOWN_WITHIN_US;
+        self.plan_proxy_reports(&checks, from_us..down_us);
+        let cut_us = down_us + 3 * self.options.probe_period_us();
+        let (host, judged_us) = (
+            self.rng.index(nodes),
+            cut_us + 3 * self.options.probe_period_us(),
+        );
+        let end_us = judged_us + 10 * SECOND_US;
+        self.plan.extend([
+            (blocked_us, Action::Block(pairs)),
+            (down_us, Action::JudgeLocalDowns),
+            (down_us, Action::JudgeDowns),
+            (down_us, Action::JudgeCutOff),
+            (down_us + 1, Action::Block(Vec::new())),
+            (cut_us - 1, Action::JudgeLocalDowns),
+            (cut_us, Action::Blind { host, on: true }),
+            (judged_us, Action::JudgeCutOff),
+            (judged_us + 1, Action::Blind { host, on: false }),
+            (end_us, Action::JudgeCutOff),
+        ]);
+        end_us + 2 * self.options.probe_period_us()
+    }
+
     fn plan_mass_failure(&mut self, at_us: u64) -> u64 {
         let checks = self.choose_percent_of_checks(5);
         // Reports must be faster than the schedule alone, even with a few lost messages.
@@ -107,6 +144,9 @@ impl Planner<'_> {
         let checks = self.choose_percent_of_checks(self.reports.reported_percent);
         let delay_us = self.reports.delay_us;
         self.plan_proxy_reports(&checks, from_us + delay_us..end_us + delay_us);
+        if uplink == Uplink::Lossy {
+            return end_us + 3 * self.options.probe_period_us();
+        }
         // Afterwards, a real failure must be detected as usual.
         let at_us = end_us + 3 * self.options.probe_period_us();
         let dead = self.choose_checks(1);

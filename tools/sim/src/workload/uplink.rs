@@ -38,15 +38,15 @@ pub(super) fn plan_uplink_scenario(
         let dead = (0..options.checks as u32).filter(|&check| match uplink {
             Uplink::Networks => network_index(check, options).is_multiple_of(5),
             Uplink::Half | Uplink::HalfUnknown => check % 2 == 0,
+            Uplink::Most => !network_index(check, options).is_multiple_of(10),
             _ => check % 3 == 0,
         });
         let dead = dead.filter(|&check| check >= uplink.reference_count());
         let checks: Vec<u32> = dead.collect();
-        let held_us = brake_hold_us(uplink, options);
-        let down_us = at_us + held_us + max_time_to_down_us(options);
+        let down_us = at_us + max_time_to_down_us(options);
         plan.push((down_us, Action::JudgeDowns));
         let died_us = at_us;
-        if held_us > 0 {
+        if matches!(uplink, Uplink::Half | Uplink::HalfUnknown) {
             at_us = down_us + SECOND_US;
             plan.push((at_us, Action::Uplink(Some(Uplink::Dead))));
         }
@@ -100,13 +100,4 @@ pub(super) fn plan_uplink_scenario(
 /// Returns the maximum time from an origin's failure until it is Down in all tables.
 pub(super) fn max_time_to_down_us(options: &Options) -> u64 {
     3 * options.probe_period_us() + 2 * options.timeout_us() + DOWN_WITHIN_US
-}
-
-/// Returns the maximum time for which the brake may suspend the Down verdicts of this scenario.
-fn brake_hold_us(uplink: Uplink, options: &Options) -> u64 {
-    match uplink {
-        Uplink::Half => 4 * options.probe_period_us() + options.timeout_us() + 2 * SECOND_US,
-        Uplink::HalfUnknown => 301 * SECOND_US,
-        _ => 0,
-    }
 }

@@ -110,3 +110,10 @@ const IPV6_ORIGINS: u128 = 0x2001_0db8 << 96;
 pub(crate) fn has_ipv6(check: u32, options: &Options) -> bool {
     options.has_ipv6() && network_index(check, options) % 10 < 3
 }
+
+/// Returns whether the origin of `check` stays reachable during [`Uplink::DeadWithInside`].
+///
+/// [`Uplink::DeadWithInside`]: crate::uplink::Uplink::DeadWithInside
+pub(crate) fn is_inside_pop(check: u32, options: &Options) -> bool {
+    network_index(check, options) < network_count(options) / 25
+}

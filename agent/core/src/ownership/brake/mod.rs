@@ -6,20 +6,26 @@
 //! computed both by checks and by networks, so that one tenant with many names, or one network with
 //! many origins, is not mistaken for the uplink.
 //!
+//! The ratio only raises the suspicion. If the members' [`evidence`] shows that other origins pass
+//! steadily, the failing ones are not held.
+//!
 //! IPv4 and IPv6 can fail independently, so each address family is evaluated separately if its
 //! sample is large enough. Each node decides alone. A held Down is never written to any table.
 
 mod control_probes;
+mod evidence;
 mod rules;
 mod survey;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use watchfire_wire::message::evidence::PathEvidence;
 use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{NodeId, Time};
 
 use self::control_probes::ControlProbes;
+use self::evidence::{Evidence, SplitQuery};
 pub(crate) use self::rules::{BrakeDecision, PerFamily, ReleaseCause, family_of};
 use self::rules::{
     BrakeFacts, References, add_counts, checks_probed, decide_for_family, is_conclusive,
@@ -30,10 +36,10 @@ pub(crate) use self::survey::{
     is_path_failing,
 };
 use self::survey::{SurveyWindow, has_any_response, loses_packets};
-use super::checks::{Check, CheckIx, Checks, PathSigns};
+use super::checks::{Check, PathSigns};
 use super::config::BrakeConfig;
-use super::context::Ctx;
 use super::timeouts::brake_extension;
+use crate::mutations::Mutation;
 
 /// One node's counts of probed and failing checks, for IPv4 and for IPv6.
 type FamilyCounts = PerFamily<FailureShare>;
@@ -57,6 +63,9 @@ pub struct Brake {
     /// See [`Brake::distrust_path`].
     unproven_until: PerFamily<Time>,
     pub(crate) controls: PerFamily<ControlProbes>,
+    evidence: Evidence,
+    /// The last time that the evidence showed a split. Failures from before then are not held.
+    split_at: PerFamily<Option<Time>>,
 }
 
 /// The brake's decision on whether a failing check may be marked Down.
@@ -90,7 +99,7 @@ pub(crate) enum Missing {
 pub(crate) struct BrakeHold {
     pub(crate) since: Time,
     /// The time of the first failure of the check that engaged the brake.
-    failed_at: Time,
+    pub(crate) failed_at: Time,
     /// Whether no reference address was Up at some time while the brake was engaged. The failures
     /// in that period are then attributed to the uplink and not to the origins.
     pub(crate) lost_references: bool,
@@ -165,8 +174,15 @@ impl Brake {
             return Clearance::Held { first: false };
         }
         let (now, since) = (survey.now, path.failed_at);
+        if since.is_some() && since <= self.split_at[family] {
+            return Clearance::Open;
+        }
         let Some(cleared) = self.try_clear(survey, family, since) else {
-            let first = self.engage(now, since.unwrap_or(now), family, survey.config);
+            let since = since.unwrap_or(now);
+            if self.find_split(survey, family, since) {
+                return Clearance::Open;
+            }
+            let first = self.engage(now, since, family, survey.config);
             return Clearance::Held { first };
         };
         if let Some(since) = since.filter(|&since| survey.outruns_schedule(check, since)) {
@@ -253,7 +269,47 @@ impl Brake {
         hold.lost_references |= dark.contains(&true);
         hold.was_widespread = alone.is_widespread(survey.config);
         self.holds[family] = Some(hold);
+        if !hold.lost_references && self.find_split(survey, family, hold.failed_at) {
+            return BrakeDecision::Free(ReleaseCause::Split);
+        }
         decide_for_family(&alone, &world, survey.config)
+    }
+
+    /// Returns whether some origins of `family` have passed steadily after others began to fail at
+    /// `since`, and records that.
+    fn find_split(&mut self, survey: &Survey<'_>, family: usize, since: Time) -> bool {
+        let (now, mutations) = (survey.now, survey.mutations());
+        self.evidence.refresh(now, survey.checks, survey.config);
+        let query = SplitQuery {
+            now,
+            family,
+            since,
+            needs_reference: survey.reference_state(Some(family)) != References::None,
+            mutations,
+        };
+        let is_split = survey.reference_state(None) != References::Dead
+            && !mutations.is_enabled(Mutation::BrakeHidesAThird)
+            && self.evidence.shows_split(query, survey.config);
+        if is_split {
+            (self.split_at[family], self.signs) = (Some(now), None);
+        }
+        is_split
+    }
+
+    /// Returns whether each engaged brake has stayed on although its checks were probed again.
+    pub(crate) fn has_outlasted_evidence(&self) -> bool {
+        let mut holds = self.holds.iter().enumerate();
+        holds.all(|(family, hold)| hold.is_none_or(|it| self.evidence.covers(family, it.failed_at)))
+    }
+
+    /// Records the evidence that the member `from` has sent.
+    pub(crate) fn on_evidence(&mut self, now: Time, from: NodeId, of: PerFamily<PathEvidence>) {
+        self.evidence.record_peer(now, from, of);
+    }
+
+    /// Returns the evidence that accompanies [`take_failure_counts`](Self::take_failure_counts).
+    pub(crate) const fn last_evidence(&self) -> PerFamily<PathEvidence> {
+        self.evidence.own()
     }
 
     /// Returns the inputs of the brake rules, first for the address `family` alone and then for
@@ -305,27 +361,37 @@ impl Brake {
         }
     }
 
-    /// Returns the signs of a local network fault in the address family of the check at `ix`. The
-    /// result is cached briefly, because it takes a scan of all probed checks and a mass failure
-    /// needs it often.
-    pub(crate) fn path_signs(&mut self, ctx: &Ctx<'_>, checks: &Checks, ix: CheckIx) -> PathSigns {
-        let (now, config) = (ctx.now, &ctx.config.brake);
-        let cached = self
-            .signs
-            .filter(|(at, _)| now.since(*at) < config.survey_lasts);
-        let (_, signs) = *self.signs.insert(cached.unwrap_or_else(|| {
-            let loses_packets = loses_packets(checks, now, config);
-            let of_family = |is_path_dead| PathSigns {
-                is_path_dead,
+    /// Returns the signs of a local network fault in the address `family`. The result is cached
+    /// briefly, because it takes a scan of all probed checks and a mass failure needs it often.
+    pub(crate) fn path_signs(&mut self, survey: &Survey<'_>, family: usize) -> PathSigns {
+        let (now, checks, config) = (survey.now, survey.checks, survey.config);
+        let cached = (self.signs).filter(|(at, _)| now.since(*at) < config.survey_lasts);
+        let (at, signs) = cached.unwrap_or_else(|| {
+            let (dead, loses_packets) = (
+                find_dead_paths(checks, now, config),
+                loses_packets(checks, now, config),
+            );
+            let of_family = |family: usize| PathSigns {
+                is_path_dead: dead[family] && !self.reaches_survivors(survey, family),
                 loses_packets,
             };
-            (now, find_dead_paths(checks, now, config).map(of_family))
-        }));
-        let family = family_of(checks[ix].meta.network);
+            (now, [0, 1].map(of_family))
+        });
+        self.signs = Some((at, signs));
         let mut signs = signs[family];
         signs.is_path_dead |=
             now < self.unproven_until[family] && !has_any_response(checks, family);
         signs
+    }
+
+    /// Returns whether this node reaches the origins of `family` that pass during a split.
+    fn reaches_survivors(&mut self, survey: &Survey<'_>, family: usize) -> bool {
+        let Some(since) = survey.first_ongoing_failure(family) else {
+            return false;
+        };
+        self.find_split(survey, family, since)
+            && self.evidence.covers(family, since)
+            && self.evidence.has_own_passing(family)
     }
 
     /// Treats this node's network path for the address `family` as broken until an origin responds,
@@ -351,6 +417,7 @@ impl Brake {
 
     pub(crate) fn forget_peer(&mut self, node: NodeId) {
         self.peers.remove(&node);
+        self.evidence.forget_peer(node);
     }
 
     /// Returns how far back the failure counts of the peers that report many failures reach.
@@ -399,6 +466,7 @@ impl Brake {
         let own = survey.own_failure_counts(self.survey_window(now, None, hold, config));
         if self.poll_send_due(now, &own, config) {
             self.outgoing = Some(own);
+            self.evidence.refresh(now, survey.checks, config);
         }
     }
 

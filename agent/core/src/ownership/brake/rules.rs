@@ -81,6 +81,8 @@ pub(crate) enum ReleaseCause {
     Passing,
     /// The reference addresses are Up, so the uplink works and the origins have really failed.
     References,
+    /// Other origins pass steadily, so the failing ones are unreachable from this POP.
+    Split,
     /// The brake has been engaged for the maximum duration.
     Bound,
 }

@@ -8,7 +8,7 @@ use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{Time, Verdict};
 
 use super::rules::{PerFamily, References, family_of};
-use crate::mutations::Mutation;
+use crate::mutations::{Mutation, Mutations};
 use crate::ownership::checks::{Check, Checks, PathState};
 use crate::ownership::config::{BrakeConfig, OwnershipConfig};
 use crate::ownership::context::Ctx;
@@ -27,7 +27,7 @@ pub(crate) struct Survey<'a> {
     pub(super) now: Time,
     pub(super) config: &'a BrakeConfig,
     ownership: &'a OwnershipConfig,
-    checks: &'a Checks,
+    pub(super) checks: &'a Checks,
     roster: &'a Roster,
     store: &'a Store,
 }
@@ -153,6 +153,17 @@ impl<'a> Survey<'a> {
             roster,
             store: ctx.store,
         }
+    }
+
+    pub(super) const fn mutations(&self) -> Mutations {
+        self.ownership.mutations
+    }
+
+    /// Returns the start of the oldest failure in `family` that has neither ended nor become Down.
+    pub(super) fn first_ongoing_failure(&self, family: usize) -> Option<Time> {
+        let samples = self.checks.probed_checks().filter_map(as_sample);
+        let failing = samples.filter(|it| it.family() == family && it.path.failing);
+        failing.filter_map(|it| it.path.failed_at).min()
     }
 
     pub(super) fn peer_count(&self) -> usize {

@@ -18,6 +18,10 @@ pub(crate) struct PathSigns {
 pub(crate) struct PathState {
     /// Whether the last probe failed without a response, so that the path may be the cause.
     pub(crate) failing: bool,
+    /// Whether the last two reported probes both failed without a response.
+    pub(crate) has_failed_again: bool,
+    /// Whether the last probe before a restart of probing failed, and no probe has ended since.
+    failed_before_restart: bool,
     /// The start time of the latest failure streak that began while the check was not Down.
     pub(crate) failed_at: Option<Time>,
     /// The duration of the probe that started at `failed_at`.
@@ -43,6 +47,16 @@ impl PathState {
         self.expedited_until.is_some_and(|until| now <= until)
     }
 
+    /// Returns the state for a restart of probing, which discards failures. Recoveries still count,
+    /// because the first origins to respond after an outage have not passed steadily.
+    pub(crate) fn restarted(&self) -> Self {
+        Self {
+            recovered_at: self.recovered_at,
+            failed_before_restart: self.failing || self.failed_before_restart,
+            ..Self::default()
+        }
+    }
+
     /// Records a measured probe. `good` is `false` if the check is already Down. Returns `true` if
     /// the probe begins a failure streak of a check that is not Down.
     pub(crate) fn on_probe(&mut self, now: Time, good: bool, cause: Cause, took: Duration) -> bool {
@@ -60,9 +74,12 @@ impl PathState {
             self.took = took;
             self.was_triggered = is_triggered;
         }
-        if self.failing && !fails && good && self.failed_at.is_some() {
+        let was_failing = core::mem::take(&mut self.failed_before_restart)
+            || self.failing && self.failed_at.is_some();
+        if was_failing && !fails && good {
             self.recovered_at = Some(now);
         }
+        self.has_failed_again = self.failing && fails;
         self.failing = fails;
         self.is_accepted &= fails;
         first

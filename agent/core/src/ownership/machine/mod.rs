@@ -2,21 +2,20 @@
 
 mod backlog;
 mod expedite;
+mod path;
 mod reconcile;
 mod timers;
 
 use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::{FailureShare, Hold, Opinion, Question};
+use watchfire_wire::message::replica::{Hold, Opinion, Question};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
 
 use self::backlog::Backlog;
+pub use self::path::PathStatus;
 use self::reconcile::Reconciler;
 use self::timers::Timers;
-use super::brake::{
-    Brake, BrakeDecision, ReleaseCause, Survey, can_reach_origins, count_held_checks, family_of,
-    is_failing_or_pending_down, is_path_failing,
-};
+use super::brake::{Brake, can_reach_origins, count_held_checks};
 use super::checks::{Backoff, CheckIx, Checks, ProbeLoad, Stretch};
 use super::config::OwnershipConfig;
 use super::context::Ctx;
@@ -33,9 +32,8 @@ use super::second_opinion::self_doubt::{Confirmation, SELF_TEST_CHECKS};
 use super::second_opinion::{SecondOpinions, VoterPool};
 use super::timeouts::timeout_excess;
 use crate::holdings::Holdings;
-use crate::io::{BrakeReleaseReason, CheckMeta, Event, Output, Proximity, Report, ReportKind};
+use crate::io::{CheckMeta, Output, Proximity, Report, ReportKind};
 use crate::limits;
-use crate::mutations::Mutation;
 use crate::replica::{AuthoredSlot, Store};
 
 /// The state machine that decides which checks this node probes and which verdicts it writes.
@@ -55,6 +53,10 @@ pub struct Ownership {
     responder: Responder,
     brake: Brake,
     shedder: LoadShedder,
+    /// Whether `fast_interval` is suspended because of the brake.
+    is_slowed: bool,
+    /// The time at which the limits on second opinions were last adapted to the probe rate.
+    limits_scaled_at: Option<Time>,
 }
 
 impl Ownership {
@@ -74,6 +76,8 @@ impl Ownership {
             responder: Responder::default(),
             brake: Brake::default(),
             shedder: LoadShedder::default(),
+            is_slowed: false,
+            limits_scaled_at: None,
         }
     }
 
@@ -313,7 +317,18 @@ impl Ownership {
         if let ReportKind::Opinion { ask, answer } = report.kind {
             self.on_one_off_result(ctx, ask, answer);
         } else {
+            self.scale_opinion_limits(ctx.now);
             self.reconciler(ctx).on_probe_report(report);
+        }
+    }
+
+    /// Adapts the rate limits on second opinions to this node's probe rate, at most once a second.
+    fn scale_opinion_limits(&mut self, now: Time) {
+        if (self.limits_scaled_at).is_none_or(|at| now.since(at).as_secs() > 0) {
+            self.limits_scaled_at = Some(now);
+            let per_s = (self.checks.probe_rate()).saturating_mul(limits::OPINIONS_PER_PROBE);
+            self.responder.raise_rate_limit(per_s);
+            self.opinions.rounds.raise_rate_limit(per_s);
         }
     }
 
@@ -361,6 +376,7 @@ impl Ownership {
 
     /// Handles a request from the live member `from` for a vote in a second opinion.
     pub fn on_vote_request(&mut self, ctx: &mut Ctx<'_>, from: Actor, question: Question) {
+        self.scale_opinion_limits(ctx.now);
         let members = &self.roster.members;
         if self.responder.has_too_many_requesters() {
             self.responder
@@ -386,8 +402,7 @@ impl Ownership {
         let ix = of_other.and_then(|check| self.checks.index_of(check));
         let fails = ix.filter(|_| answer == Vote::Fail);
         // A node that has just become blind has no probed checks left that could show this.
-        let is_path_dead =
-            |ix| self.is_blind() || self.brake.path_signs(ctx, &self.checks, ix).is_path_dead;
+        let is_path_dead = |ix| self.is_blind() || self.path_signs(ctx, ix).is_path_dead;
         let answer = if fails.is_some_and(is_path_dead) {
             Vote::Silent
         } else {
@@ -425,21 +440,11 @@ impl Ownership {
         self.responder.take_replies()
     }
 
-    /// Records the IPv4 and IPv6 failure counts that the member `from` has sent.
-    pub fn on_failure_counts(&mut self, ctx: &mut Ctx<'_>, from: NodeId, share: [FailureShare; 2]) {
-        self.brake.on_failure_counts(ctx.now, from, share);
-    }
-
-    /// Removes and returns this node's failure counts, if they are due to be sent to peers.
-    pub const fn take_failure_counts(&mut self) -> Option<[FailureShare; 2]> {
-        self.brake.take_failure_counts()
-    }
-
     /// Confirms, postpones or discards the pending Down verdict of each finished second opinion.
     fn finish_rounds(&mut self, ctx: &mut Ctx<'_>, rounds: impl IntoIterator<Item = RoundResult>) {
         for round in rounds {
             let ix = round.ix;
-            let path = self.brake.path_signs(ctx, &self.checks, ix);
+            let path = self.path_signs(ctx, ix);
             let pool = voter_pool(&self.roster, &self.checks);
             match self.opinions.conclude_round(ctx, pool, round, path) {
                 Confirmation::Held => {}
@@ -498,83 +503,6 @@ impl Ownership {
         self.reconcile_or_defer(ctx, given_up);
     }
 
-    /// Queues this node's failure counts and re-evaluates an engaged brake, if either is due.
-    fn review_brake(&mut self, ctx: &mut Ctx<'_>) {
-        if self.brake.next_timeout() > ctx.now {
-            return;
-        }
-        self.brake
-            .queue_failure_counts(&Survey::new(ctx, &self.roster, &self.checks));
-        if !self.brake.poll_review_due(ctx.now, &ctx.config.brake)
-            || ctx.config.mutations.is_enabled(Mutation::BrakeNeverLetsGo)
-        {
-            return;
-        }
-        for family in 0..2 {
-            let survey = Survey::new(ctx, &self.roster, &self.checks);
-            match self.brake.review_hold(&survey, family) {
-                BrakeDecision::Free(cause) => self.release_brake(ctx, family, cause),
-                BrakeDecision::Blind => return self.become_blind(ctx),
-                BrakeDecision::Hold => {}
-            }
-        }
-    }
-
-    /// Releases the brake after peers' results have shown that the fault is local. Counts every
-    /// failing check as contradicted by peers, so that they take the checks over.
-    fn become_blind(&mut self, ctx: &mut Ctx<'_>) {
-        for family in 0..2 {
-            self.brake.release(family);
-        }
-        emit_brake_released(ctx, BrakeReleaseReason::Blind);
-        for check in self.checks.probed_checks().filter(|it| is_path_failing(it)) {
-            self.opinions
-                .record_overruled(ctx, check.id, self.assignments.probed_count());
-        }
-    }
-
-    /// Releases the brake for the address `family`. If the origins have really failed, each check
-    /// that was probed again while the brake was engaged proceeds to a second opinion. Other
-    /// failing checks restart on schedule and must fail again, to avoid a burst of verdicts or
-    /// probes.
-    fn release_brake(&mut self, ctx: &mut Ctx<'_>, family: usize, cause: ReleaseCause) {
-        let Some(hold) = self.brake.current_hold(family) else {
-            return;
-        };
-        let (why, is_real) = match cause {
-            ReleaseCause::Passing => (BrakeReleaseReason::Passing, false),
-            ReleaseCause::References => (BrakeReleaseReason::References, !hold.lost_references),
-            ReleaseCause::Bound => (BrakeReleaseReason::Bound, true),
-        };
-        if self.brake.release(family) {
-            emit_brake_released(ctx, why);
-        }
-        if cause == ReleaseCause::Passing {
-            let timeout = self.checks.probed_checks().map(|it| it.meta.timeout).max();
-            let window = ctx.config.blind_window + timeout_excess(timeout.unwrap_or_default());
-            self.brake.distrust_path(family, ctx.now + window);
-        }
-        let held_for = ctx.now.since(hold.since);
-        let mut going_on = Vec::new();
-        for ix in self.checks.indices() {
-            let check = &self.checks[ix];
-            if family_of(check.meta.network) != family || !is_failing_or_pending_down(check) {
-                continue;
-            }
-            let goes_on = is_real && self.checks.stretched_interval(check) <= held_for;
-            if !goes_on {
-                self.reconciler(ctx).restart_probing(ix);
-            }
-            if let Some(probing) = self.checks[ix].probing_mut() {
-                probing.path.is_accepted = is_real;
-            }
-            if goes_on {
-                going_on.push(ix);
-            }
-        }
-        self.reconcile_or_defer(ctx, going_on);
-    }
-
     /// Re-evaluates the first `CHECKS_PER_TURN` of `checks` now, and queues the rest in the
     /// backlog.
     fn reconcile_or_defer(&mut self, ctx: &mut Ctx<'_>, checks: impl IntoIterator<Item = CheckIx>) {
@@ -601,9 +529,4 @@ impl Ownership {
 
 const fn voter_pool<'a>(roster: &'a Roster, checks: &'a Checks) -> VoterPool<'a> {
     VoterPool { roster, checks }
-}
-
-fn emit_brake_released(ctx: &mut Ctx<'_>, why: BrakeReleaseReason) {
-    ctx.out.push_back(Output::Hurry(true));
-    ctx.emit_event(Event::Released(why));
 }

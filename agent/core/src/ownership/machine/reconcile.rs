@@ -332,7 +332,10 @@ impl Reconciler<'_, '_> {
             roster: self.roster,
             checks: self.checks,
         };
-        let path = |ctx: &Ctx<'_>| self.brake.path_signs(ctx, pool.checks, ix);
+        let family = family_of(pool.checks[ix].meta.network);
+        let path = |ctx: &Ctx<'_>| {
+            (self.brake).path_signs(&Survey::new(ctx, pool.roster, pool.checks), family)
+        };
         self.opinions
             .request_opinion(self.ctx, pool, ix, path)
             .then_some((0, 0))
@@ -371,7 +374,6 @@ impl Reconciler<'_, '_> {
             Clearance::Held { first: true } => {
                 let failing = count_held_checks(self.checks, self.brake.engaged_families());
                 self.ctx.counters.brakes += 1;
-                self.ctx.out.push_back(Output::Hurry(false));
                 self.ctx.emit_event(Event::Braked {
                     held: failing.checks,
                     networks: failing.networks,

@@ -79,6 +79,11 @@ impl Responder {
             .map_or(Time::NEVER, |(&(at, _), ())| at)
     }
 
+    /// Sets the limit on probes to `per_s`, or to [`limits::OPINIONS_PER_S`] if that is higher.
+    pub(crate) fn raise_rate_limit(&mut self, per_s: u32) {
+        self.rate.set_rate(per_s.max(limits::OPINIONS_PER_S));
+    }
+
     /// Handles a vote request from the live member `from`. `able` is whether this node can probe
     /// the check, and `linger` is how long the request is remembered after it expires.
     pub(crate) fn on_vote_request(

@@ -16,6 +16,10 @@ use crate::ownership::checks::CheckIx;
 use crate::ownership::config::OwnershipConfig;
 use crate::rate::TokenBucket;
 
+/// The number of simultaneous rounds from which requests and votes may wait for a batch. Each round
+/// then has the longer deadline of an overloaded node.
+const BATCHED_ROUNDS: usize = 8;
+
 /// The second-opinion rounds that are in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct OpinionRounds {
@@ -168,6 +172,21 @@ impl OpinionRounds {
             .map_or(Time::NEVER, |(&(at, _), ())| at)
     }
 
+    /// Sets the limit on requests to `per_s`, or to [`limits::QUESTIONS_PER_S`] if that is higher.
+    pub(crate) fn raise_rate_limit(&mut self, per_s: u32) {
+        self.rate.set_rate(per_s.max(limits::QUESTIONS_PER_S));
+    }
+
+    /// Queues a request to `peer` that belongs to no round and is not repeated.
+    pub(crate) fn queue_single_request(&mut self, peer: NodeId, check: CheckId, wait: Duration) {
+        self.next_ask += 1;
+        self.questions.entry(peer).or_default().push(Question {
+            ask: self.next_ask,
+            check,
+            wait_ms: saturating_millis(wait),
+        });
+    }
+
     /// Starts collecting peers' votes on `subject`, unless a round for it is already in progress.
     pub(crate) fn start_round(&mut self, env: RoundEnv<'_>, subject: Subject) -> RoundStart {
         if self.rounds.contains_key(&subject.ix) {
@@ -247,6 +266,10 @@ impl OpinionRounds {
                     self.insert_round(round);
                 }
                 continue;
+            }
+            if self.rounds.len() >= BATCHED_ROUNDS {
+                let deadline = config.opinion_deadline(round.subject.timeout, true);
+                round.ends = round.ends.max(round.asked_at + deadline);
             }
             if round.ends <= now || !round.awaits_votes() {
                 over.push(round.to_result());
@@ -340,6 +363,7 @@ impl OpinionRounds {
         self.next_ask += 1;
         round.asks.resize(round.peers.len(), self.next_ask);
         let timeout = round.subject.timeout;
+        let late = late || self.rounds.len() >= BATCHED_ROUNDS;
         round.ends = (now + config.opinion_deadline(timeout, late))
             .min(round.asked_at + config.round_deadline(timeout));
         let times = if late { MAX_RETRY_FACTOR } else { 1 };

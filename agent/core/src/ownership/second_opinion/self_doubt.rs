@@ -128,6 +128,10 @@ impl SelfDoubt {
         self.contradicted_at = now;
     }
 
+    pub(crate) const fn last_pass_vote(&self) -> Time {
+        self.contradicted_at
+    }
+
     /// Decides from the votes of a finished `round` whether a check with this `timeout` is Down.
     ///
     /// The majority decides, and a tie leaves the verdict unchanged. This node's own result counts

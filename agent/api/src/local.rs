@@ -1,0 +1,36 @@
+//! One server's own view of the origins, where it differs from the POP's.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The origins that this server cannot reach, although the POP considers them Up.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct LocalStatus {
+    /// The number of checks that are Down in this server's table only.
+    pub checks_down: usize,
+    /// The origins of those checks. The list has at most 1,000 entries, or 20 in a summary.
+    pub down: Vec<LocalDown>,
+    /// The address families (`IPv4`, `IPv6`) in which this server reaches practically no origin.
+    pub unreachable: Vec<String>,
+    /// True if this server reaches no origin while other members do. `/reachable` then returns 503.
+    pub cut_off: bool,
+}
+
+/// An origin with a check that is Down in this server's table only.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct LocalDown {
+    /// The origin's name.
+    pub origin: String,
+    /// The name of the server that cannot reach the origin.
+    pub node: String,
+    /// The IP address and port that the server fails to reach.
+    pub address: String,
+    /// The server's source address for those probes, before any NAT, or `unknown`.
+    pub source: String,
+    /// The reason key for the failure, such as `connect_timeout`.
+    pub reason: String,
+    /// The time at which the check became Down on this server, in Unix milliseconds.
+    pub since_ms: u64,
+}

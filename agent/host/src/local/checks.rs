@@ -1,0 +1,556 @@
+//! Local checks: origins that the POP considers Up, and that this server probes itself because its
+//! proxy reported them or because its own failure was overruled.
+//!
+//! A check's first `fall - 1` failures follow each other at the check's own pace. The deciding probe
+//! then waits until a real failure would have produced the shared Down, and until other origins have
+//! proved that this server's path works.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use watchfire_core::limits::REPORT_MEMORY;
+use watchfire_core::mutations::{Mutation, Mutations};
+use watchfire_core::ownership::timeout_period;
+use watchfire_core::rate::TokenBucket;
+use watchfire_probe_core::check::HealthRule;
+use watchfire_probe_core::{CheckSpec, Outcome};
+use watchfire_wire::{CheckId, Reason, Time};
+
+use super::FailureKind;
+use crate::limits::{
+    LOCAL_BACKOFF_MAX, LOCAL_CHECKS, LOCAL_CHECKS_FAILING, LOCAL_CLEARANCE_WAIT,
+    LOCAL_PROBES_PER_S, LOCAL_RESPONSE_PROBES_PER_S, LOCAL_UNMEASURED_MAX,
+};
+
+const BACKOFF_FIRST: Duration = Duration::from_secs(1);
+
+/// The time in which a shared Down reaches this server.
+const SPREAD: Duration = Duration::from_secs(1);
+
+/// The time after which a check that could not be probed is considered again.
+pub(super) const RETRY: Duration = Duration::from_millis(250);
+
+/// The settings of a check that determine its local probes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pace {
+    fall: u8,
+    rise: u8,
+    fast: Duration,
+    down: Duration,
+}
+
+impl Pace {
+    pub(crate) fn of(spec: &CheckSpec) -> Self {
+        let (rise, fall) = match spec.rule {
+            HealthRule::RiseFall { rise, fall } => (rise, fall),
+            HealthRule::Window {
+                window, threshold, ..
+            } => (threshold, window - threshold + 1),
+        };
+        Self {
+            fall,
+            rise,
+            fast: spec.fast_interval.unwrap_or(spec.interval),
+            down: spec.down_interval.unwrap_or(spec.interval),
+        }
+    }
+}
+
+/// Whether this server's path allows a local Down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Clearance {
+    Granted,
+    /// The evidence is not complete yet.
+    Pending,
+    /// The brake is engaged, or the path loses packets or reaches nothing.
+    Denied,
+}
+
+/// The next step of a check whose timer has expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Probe,
+    /// Limits or local problems have prevented the check's probes for too long, so it must end.
+    Cancel,
+    /// The deciding probe is due, and needs a [`Clearance`].
+    Decide {
+        /// The start of the first failed probe.
+        since: Time,
+        /// Whether the origin responded, which proves that the path works.
+        has_response: bool,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+enum State {
+    /// The last probe passed, or none has finished. A probe follows only a report of this kind.
+    Passing(FailureKind),
+    Failing {
+        failures: u8,
+        since: Time,
+        has_response: bool,
+        /// The time from which the deciding probe may start, once only that probe is missing.
+        decides_at: Option<Time>,
+    },
+    Down {
+        passes: u8,
+    },
+}
+
+/// The delay before a report of one kind may cause another probe.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backoff {
+    until: Time,
+    gap: Duration,
+}
+
+#[derive(Debug)]
+struct LocalCheck {
+    state: State,
+    pace: Pace,
+    /// The start of the probe that is in flight.
+    started_at: Option<Time>,
+    due: Time,
+    reported_at: Time,
+    /// The end of the last probe that passed or failed.
+    measured_at: Time,
+    /// The backoff for each [`FailureKind`].
+    backoffs: [Backoff; 2],
+}
+
+/// The local checks and their timers.
+#[derive(Debug)]
+pub(crate) struct LocalChecks {
+    all: BTreeMap<CheckId, LocalCheck>,
+    timers: BTreeSet<(Time, CheckId)>,
+    /// The number of checks that are failing or Down.
+    failing: usize,
+    rate: TokenBucket,
+    /// Keeps error responses, which clients can provoke, from using up `rate`.
+    response_rate: TokenBucket,
+    /// The number of reports and failures that a limit has dropped.
+    pub(crate) limited: u64,
+    pub(crate) mutations: Mutations,
+}
+
+impl Default for LocalChecks {
+    fn default() -> Self {
+        Self {
+            all: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            failing: 0,
+            rate: TokenBucket::new(LOCAL_PROBES_PER_S, LOCAL_PROBES_PER_S),
+            response_rate: TokenBucket::new(
+                LOCAL_RESPONSE_PROBES_PER_S,
+                LOCAL_RESPONSE_PROBES_PER_S,
+            ),
+            limited: 0,
+            mutations: Mutations::NONE,
+        }
+    }
+}
+
+impl LocalChecks {
+    pub(crate) fn next_timeout(&self) -> Time {
+        self.timers.first().map_or(Time::NEVER, |it| it.0)
+    }
+
+    pub(crate) fn ids(&self) -> Vec<CheckId> {
+        self.all.keys().copied().collect()
+    }
+
+    /// Schedules a probe of `id` for a proxy's report, unless the check is backing off or is being
+    /// probed already.
+    pub(crate) fn on_report(
+        &mut self,
+        now: Time,
+        id: CheckId,
+        kind: FailureKind,
+        pace: impl FnOnce() -> Option<Pace>,
+    ) {
+        let kind = match self.mutations.is_enabled(Mutation::ErrorsDelayLocalProbes) {
+            true => FailureKind::Response,
+            false => kind,
+        };
+        // Half of the entries stay available for failed connections.
+        let limit = LOCAL_CHECKS / (1 + usize::from(kind == FailureKind::Response));
+        let backs_off = !self.mutations.is_enabled(Mutation::LocalProbesNeverBackOff);
+        let Some(mut check) = self.take_or_create(now, id, limit, pace) else {
+            return;
+        };
+        check.reported_at = now;
+        if check.is_idle() && (now >= check.backoffs[kind as usize].until || !backs_off) {
+            if kind == FailureKind::Connection || self.response_rate.try_acquire(now) {
+                (check.state, check.due) = (State::Passing(kind), now);
+            } else {
+                self.limited += 1;
+            }
+        }
+        self.insert(id, check);
+    }
+
+    /// Records that other members reach the origin of `id`, which has failed `fall` times here.
+    pub(crate) fn on_overruled(&mut self, now: Time, id: CheckId, pace: Pace) {
+        let has_room = self.failing < LOCAL_CHECKS_FAILING;
+        self.limited += u64::from(!has_room);
+        let Some(mut check) = self.take_or_create(now, id, LOCAL_CHECKS, || Some(pace)) else {
+            return;
+        };
+        if check.is_idle() && has_room {
+            check.state = State::Failing {
+                failures: pace.fall,
+                since: now,
+                has_response: false,
+                decides_at: Some(now),
+            };
+            (check.due, check.measured_at) = (now, now);
+        }
+        self.insert(id, check);
+    }
+
+    /// Stops the local check `id`. Returns whether it was Down.
+    pub(crate) fn cancel(&mut self, id: CheckId) -> bool {
+        (self.take(id)).is_some_and(|it| matches!(it.state, State::Down { .. }))
+    }
+
+    /// Returns the next check whose timer has expired. The caller must then call
+    /// [`try_start_probe`](Self::try_start_probe), [`defer`](Self::defer) or
+    /// [`cancel`](Self::cancel).
+    pub(crate) fn poll_due(&mut self, now: Time) -> Option<(CheckId, Step)> {
+        loop {
+            let &(_, id) = self.timers.first().filter(|it| it.0 <= now)?;
+            let check = &self.all[&id];
+            match check.state {
+                _ if check.is_idle() => _ = self.take(id),
+                State::Down { .. } | State::Failing { .. } if check.is_outdated(now) => {
+                    return Some((id, Step::Cancel));
+                }
+                State::Failing {
+                    since,
+                    has_response,
+                    decides_at: Some(_),
+                    ..
+                } => {
+                    return Some((
+                        id,
+                        Step::Decide {
+                            since,
+                            has_response,
+                        },
+                    ));
+                }
+                _ => return Some((id, Step::Probe)),
+            }
+        }
+    }
+
+    /// Marks the probe of `id` as started, if the rate limit and then `is_allowed` permit it.
+    /// Otherwise, the check is considered again later.
+    pub(crate) fn try_start_probe(
+        &mut self,
+        now: Time,
+        id: CheckId,
+        is_allowed: impl FnOnce() -> bool,
+    ) -> bool {
+        let starts = self.rate.try_acquire(now) && is_allowed();
+        self.limited += u64::from(!starts);
+        self.update(id, |check| match check.state {
+            _ if starts => (check.started_at, check.due) = (Some(now), Time::NEVER),
+            // The next report repeats the attempt.
+            State::Passing(_) => check.due = Time::NEVER,
+            _ => check.due = now + 4 * RETRY,
+        });
+        starts
+    }
+
+    /// Postpones the deciding probe of `id`. If the clearance is denied or overdue, the failures so
+    /// far are discarded.
+    pub(crate) fn defer(&mut self, now: Time, id: CheckId, clearance: Clearance) {
+        self.update(id, |check| match check.state {
+            State::Failing {
+                decides_at: Some(at),
+                ..
+            } if clearance == Clearance::Pending && now.since(at) < LOCAL_CLEARANCE_WAIT => {
+                // The waiting checks become due together.
+                check.due = Time((now.0 + 1).next_multiple_of(RETRY.as_micros() as u64));
+            }
+            _ => check.back_off(now, FailureKind::Connection, BACKOFF_FIRST),
+        });
+    }
+
+    /// Records the result of the probe of `id`. A failure makes the check Down only if
+    /// `may_turn_down` is set. Returns the new local verdict if it has changed: the reason for a
+    /// Down, or `None` for its end.
+    pub(crate) fn on_result(
+        &mut self,
+        now: Time,
+        id: CheckId,
+        outcome: Outcome,
+        may_turn_down: bool,
+    ) -> Option<Option<Reason>> {
+        self.all.get(&id)?.started_at?;
+        let mut check = self.take(id)?;
+        let (started_at, pace) = (check.started_at.take()?, check.pace);
+        if !matches!(outcome, Outcome::NotMeasured(_)) {
+            check.measured_at = now;
+        }
+        let mut change = None;
+        match (check.state, outcome) {
+            (State::Down { passes }, Outcome::Pass) if passes + 1 >= pace.rise => {
+                return Some(None);
+            }
+            (State::Down { passes }, Outcome::Pass) => {
+                check.state = State::Down { passes: passes + 1 };
+                check.due = started_at + pace.fast;
+            }
+            (State::Down { .. }, _) => {
+                check.state = State::Down { passes: 0 };
+                check.due = started_at + pace.down;
+            }
+            (
+                State::Failing {
+                    decides_at: Some(_),
+                    ..
+                },
+                Outcome::Fail(reason),
+            ) if may_turn_down => {
+                (check.state, check.due) = (State::Down { passes: 0 }, started_at + pace.down);
+                if self.mutations.is_enabled(Mutation::LocalDownNeverEnds) {
+                    check.due = Time::NEVER;
+                }
+                change = Some(Some(reason));
+            }
+            (
+                State::Failing {
+                    decides_at: Some(_),
+                    ..
+                },
+                Outcome::Fail(_),
+            ) => {
+                check.back_off(now, FailureKind::Connection, BACKOFF_FIRST);
+            }
+            (_, Outcome::Fail(reason)) if self.failing < LOCAL_CHECKS_FAILING => {
+                check.record_failure(started_at, now, reason);
+            }
+            (state, _) => {
+                self.limited += u64::from(matches!(outcome, Outcome::Fail(_)));
+                let kind = match state {
+                    State::Passing(kind) => kind,
+                    _ => FailureKind::Connection,
+                };
+                let doubled = 2 * check.backoffs[kind as usize].gap;
+                check.back_off(now, kind, doubled.clamp(BACKOFF_FIRST, LOCAL_BACKOFF_MAX));
+            }
+        }
+        self.insert(id, check);
+        change
+    }
+
+    /// Removes and returns the entry of `id`, or creates one if there are fewer than `limit`.
+    fn take_or_create(
+        &mut self,
+        now: Time,
+        id: CheckId,
+        limit: usize,
+        pace: impl FnOnce() -> Option<Pace>,
+    ) -> Option<LocalCheck> {
+        if let Some(check) = self.take(id) {
+            return Some(check);
+        }
+        if self.all.len() >= limit {
+            self.limited += 1;
+            return None;
+        }
+        Some(LocalCheck {
+            state: State::Passing(FailureKind::Response),
+            pace: pace()?,
+            started_at: None,
+            due: Time::NEVER,
+            reported_at: now,
+            measured_at: now,
+            backoffs: [Backoff::default(); 2],
+        })
+    }
+
+    fn update(&mut self, id: CheckId, change: impl FnOnce(&mut LocalCheck)) {
+        if let Some(mut check) = self.take(id) {
+            change(&mut check);
+            self.insert(id, check);
+        }
+    }
+
+    fn take(&mut self, id: CheckId) -> Option<LocalCheck> {
+        let check = self.all.remove(&id)?;
+        self.timers.remove(&(check.wakes_at(), id));
+        self.failing -= usize::from(!matches!(check.state, State::Passing(_)));
+        Some(check)
+    }
+
+    fn insert(&mut self, id: CheckId, check: LocalCheck) {
+        self.timers.insert((check.wakes_at(), id));
+        self.failing += usize::from(!matches!(check.state, State::Passing(_)));
+        self.all.insert(id, check);
+    }
+}
+
+impl LocalCheck {
+    /// Returns whether only a report can cause the next probe.
+    fn is_idle(&self) -> bool {
+        matches!(self.state, State::Passing(_))
+            && self.started_at.is_none()
+            && self.due == Time::NEVER
+    }
+
+    fn is_outdated(&self, now: Time) -> bool {
+        now.since(self.measured_at) > self.pace.down.max(self.pace.fast) + LOCAL_UNMEASURED_MAX
+    }
+
+    /// Returns the time of the next probe or, for an idle check, of its removal.
+    fn wakes_at(&self) -> Time {
+        if !self.is_idle() {
+            return self.due;
+        }
+        let backoffs = self.backoffs.iter().map(|it| it.until);
+        backoffs.fold(self.reported_at + REPORT_MEMORY, Time::max)
+    }
+
+    /// Makes the check idle, and ignores reports of `kind` for at least `gap`. Error responses never
+    /// delay the reaction to a failed connection, but a failed connection delays them.
+    fn back_off(&mut self, now: Time, kind: FailureKind, gap: Duration) {
+        (self.state, self.due) = (State::Passing(kind), Time::NEVER);
+        let backoff = &mut self.backoffs[kind as usize];
+        backoff.gap = backoff.gap.max(gap);
+        backoff.until = now + gap;
+        if kind == FailureKind::Connection {
+            let response = &mut self.backoffs[FailureKind::Response as usize];
+            response.until = response.until.max(now + gap + 2 * BACKOFF_FIRST);
+        }
+    }
+
+    /// Counts the failure of a probe that ran from `started_at` to `now`, and schedules the next.
+    fn record_failure(&mut self, started_at: Time, now: Time, reason: Reason) {
+        let (failures, since) = match self.state {
+            State::Failing {
+                failures, since, ..
+            } => (failures + 1, since),
+            _ => (1, started_at),
+        };
+        let (pace, took) = (self.pace, now.since(started_at));
+        // The owner needs `fall` probes at the same pace, and then a second opinion.
+        let before_last = timeout_period(pace.fast, took) * u32::from(pace.fall.saturating_sub(1));
+        let decides_at =
+            (failures + 1 >= pace.fall).then(|| now.max(since + before_last + 2 * took + SPREAD));
+        self.due = decides_at.unwrap_or(started_at + pace.fast);
+        self.state = State::Failing {
+            failures,
+            since,
+            has_response: reason.is_answer(),
+            decides_at,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: CheckId = CheckId([1; 16]);
+    const PACE: Pace = Pace {
+        fall: 3,
+        rise: 2,
+        fast: Duration::from_secs(1),
+        down: Duration::from_secs(5),
+    };
+    const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
+
+    /// Reports `kinds` ten times a second, and returns the seconds of the probes and the changes.
+    fn run(
+        checks: &mut LocalChecks,
+        seconds: std::ops::Range<u64>,
+        kinds: &[FailureKind],
+        outcome: Outcome,
+    ) -> (Vec<u64>, Vec<Option<Reason>>) {
+        let (mut probes, mut changes) = (Vec::new(), Vec::new());
+        for tenth in seconds.start * 10..seconds.end * 10 {
+            let now = Time::from_millis(tenth * 100);
+            for kind in kinds {
+                checks.on_report(now, ID, *kind, || Some(PACE));
+            }
+            while checks.poll_due(now).is_some() {
+                assert!(checks.try_start_probe(now, ID, || true));
+                probes.push(tenth / 10);
+                changes.extend(checks.on_result(now, ID, outcome, true));
+            }
+        }
+        (probes, changes)
+    }
+
+    #[test]
+    fn fall_failures_make_a_local_down_and_rise_passes_end_it() {
+        let checks = &mut LocalChecks::default();
+        let down = run(checks, 0..10, &[FailureKind::Connection], REFUSED);
+        assert_eq!(down, (vec![0, 1, 3, 8], vec![Some(Reason::ConnectRefused)]));
+        assert_eq!(
+            run(checks, 10..60, &[], Outcome::Pass),
+            (vec![13, 14], vec![None])
+        );
+        assert_eq!((checks.next_timeout(), checks.failing), (Time::NEVER, 0));
+    }
+
+    #[test]
+    fn passing_probes_back_off_to_one_a_minute_for_any_mix_of_reports() {
+        use FailureKind::{Connection, Response};
+        for kinds in [&[Response][..], &[Connection], &[Response, Connection]] {
+            let (probes, changes) = run(&mut LocalChecks::default(), 0..660, kinds, Outcome::Pass);
+            assert_eq!(
+                probes.iter().filter(|it| **it >= 60).count(),
+                10,
+                "{probes:?}"
+            );
+            assert!(changes.is_empty());
+        }
+    }
+
+    #[test]
+    fn error_responses_do_not_delay_the_reaction_to_a_failed_connection() {
+        let checks = &mut LocalChecks::default();
+        run(checks, 0..130, &[FailureKind::Response], Outcome::Pass);
+        assert_eq!(
+            run(checks, 130..134, &[FailureKind::Connection], REFUSED).0,
+            [130, 131, 133]
+        );
+    }
+
+    #[test]
+    fn a_local_down_ends_if_a_quota_prevents_its_probes() {
+        let checks = &mut LocalChecks::default();
+        run(checks, 0..4, &[FailureKind::Connection], REFUSED);
+        let cancelled_s = (8..600).find(|second| {
+            let now = Time::from_millis(second * 1_000);
+            checks.poll_due(now) == Some((ID, Step::Cancel))
+                || checks.try_start_probe(now, ID, || false)
+        });
+        assert_eq!(cancelled_s, Some(9 + LOCAL_UNMEASURED_MAX.as_secs()));
+        assert!(checks.cancel(ID));
+    }
+
+    #[test]
+    fn an_idle_check_is_forgotten() {
+        let checks = &mut LocalChecks::default();
+        run(checks, 0..1, &[FailureKind::Response], Outcome::Pass);
+        run(checks, 1..62, &[], Outcome::Pass);
+        assert!(checks.ids().is_empty());
+    }
+
+    #[test]
+    fn provoked_reports_leave_room_for_failed_connections() {
+        let mut checks = LocalChecks::default();
+        let id = |n: usize| CheckId((n as u128).to_le_bytes());
+        for kind in [FailureKind::Response, FailureKind::Connection] {
+            for n in 0..2 * LOCAL_CHECKS {
+                checks.on_report(Time::ZERO, id(n), kind, || Some(PACE));
+            }
+            assert_eq!(checks.ids().len(), LOCAL_CHECKS / (2 - kind as usize));
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Describes and logs this server's own view of the origins, where it differs from the POP's.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::sync::Arc;
+
+use watchfire_api::{LocalDown, LocalStatus};
+use watchfire_core::counters::Counter;
+use watchfire_host::LocalChange;
+use watchfire_probe::CheckSpec;
+use watchfire_wire::CheckId;
+
+use super::shell::Shell;
+use crate::clock;
+
+/// The source addresses from which this server probes.
+pub(super) struct SourceAddresses {
+    /// The value of `probe.source_addresses`.
+    configured: Vec<IpAddr>,
+    /// The source address of each check that is Down on this server alone.
+    of_downs: HashMap<CheckId, String>,
+}
+
+impl SourceAddresses {
+    pub(super) fn new(configured: Vec<IpAddr>) -> Self {
+        let of_downs = HashMap::new();
+        Self {
+            configured,
+            of_downs,
+        }
+    }
+
+    /// Returns the addresses that the probes of `spec` use, separated by commas.
+    fn find(&self, spec: &CheckSpec) -> String {
+        let is_usable = |it: &&IpAddr| it.is_ipv4() == spec.target.is_ipv4();
+        let configured = self.configured.iter().filter(is_usable);
+        let configured: Vec<_> = configured.map(IpAddr::to_string).collect();
+        match spec.egress.as_ref().and_then(|it| it.source) {
+            Some(source) => source.to_string(),
+            None if configured.is_empty() => {
+                routed_source(spec).map_or_else(|_| "unknown".to_owned(), |it| it.to_string())
+            }
+            None => configured.join(","),
+        }
+    }
+}
+
+/// Returns the source address that the kernel selects for `spec`. No packet is sent.
+fn routed_source(spec: &CheckSpec) -> std::io::Result<IpAddr> {
+    let any: IpAddr = match spec.target.is_ipv4() {
+        true => Ipv4Addr::UNSPECIFIED.into(),
+        false => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    if let Some(egress) = &spec.egress {
+        let socket = socket2::SockRef::from(&socket);
+        egress.mark.map_or(Ok(()), |it| socket.set_mark(it))?;
+        (egress.interface.as_ref()).map_or(Ok(()), |it| socket.bind_device(Some(it.as_bytes())))?;
+    }
+    socket.connect(spec.target)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+pub(super) fn record_change(shell: &mut Shell, change: LocalChange) {
+    let catalogue = shell.host.catalogue();
+    let origin_of = |check| catalogue.origins_using_check(check).next().map(|it| &**it);
+    match change {
+        LocalChange::Down(check, reason) => {
+            let spec = catalogue.unpack_spec(check);
+            let source = spec.map(|it| shell.sources.find(&it)).unwrap_or_default();
+            tracing::warn!(
+                origin = origin_of(check),
+                source,
+                reason = reason.key(),
+                "origin marked Down on this server only, because other members reach it; check \
+                 the origin's allow-list and this server's route"
+            );
+            shell.sources.of_downs.insert(check, source);
+        }
+        LocalChange::Ended(check) => {
+            tracing::info!(
+                origin = origin_of(check),
+                "origin is no longer Down on this server only"
+            );
+            shell.sources.of_downs.remove(&check);
+        }
+        LocalChange::Unreachable([false, false]) => {
+            tracing::info!("a sample of origins responds to this server again");
+        }
+        LocalChange::Unreachable(families) => tracing::error!(
+            families = family_names(families).join(","),
+            "this server reaches practically no origin, so its proxies' own checks resume; check \
+             the uplink"
+        ),
+        _ => {}
+    }
+}
+
+fn family_names(families: [bool; 2]) -> Vec<String> {
+    let named = ["IPv4", "IPv6"].into_iter().zip(families);
+    named.filter(|it| it.1).map(|it| it.0.to_owned()).collect()
+}
+
+/// Returns this server's own view, with at most `limit` origins that `is_wanted` selects.
+pub(super) fn describe(
+    shell: &Shell,
+    limit: usize,
+    is_wanted: impl Fn(&Arc<str>) -> bool,
+) -> LocalStatus {
+    let (host, mut status) = (&shell.host, LocalStatus::default());
+    for (check, verdict) in host.local_downs() {
+        status.checks_down += 1;
+        let origins = host.catalogue().origins_using_check(check);
+        for origin in origins
+            .filter(|it| is_wanted(it))
+            .take(limit - status.down.len())
+        {
+            let mut down = LocalDown::default();
+            (down.origin, down.node) = (origin.to_string(), shell.name.clone());
+            let spec = host.catalogue().unpack_spec(check);
+            down.address = spec.map(|it| it.target.to_string()).unwrap_or_default();
+            down.source = shell
+                .sources
+                .of_downs
+                .get(&check)
+                .cloned()
+                .unwrap_or_default();
+            (down.reason, down.since_ms) = (verdict.reason.key().to_owned(), verdict.since_ms);
+            status.down.push(down);
+        }
+    }
+    status.down.sort_by(|a, b| a.origin.cmp(&b.origin));
+    status.unreachable = family_names(host.unreachable_families());
+    status.cut_off = host.is_cut_off(clock::now());
+    status
+}
+
+pub(super) fn counters(shell: &Shell) -> [Counter; 3] {
+    let counts = shell.host.local_counters();
+    [
+        Counter::new(
+            "local_probes",
+            "Probes of origins that this server's proxy reported, or that are Down only here.",
+            counts.check_probes,
+        ),
+        Counter::new(
+            "local_probes_limited",
+            "Local probes that a rate limit, a tenant's quota or a full list dropped or delayed.",
+            counts.limited,
+        ),
+        Counter::new(
+            "sample_probes",
+            "Probes with which this agent tested its own path to the origins.",
+            counts.sample_probes,
+        ),
+    ]
+}

@@ -1,0 +1,43 @@
+//! The metrics of this server's own view of the origins.
+
+use watchfire_api::LocalStatus;
+
+use crate::metrics::writer::{EncodeResult, FamilyWriter};
+
+pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+    writer.write_gauges(&[
+        (
+            "checks_local_down",
+            "Number of checks that are Down in this server's table only.",
+            local.checks_down,
+        ),
+        (
+            "unreachable",
+            "1 if this server reaches practically no origin of an address family, otherwise 0.",
+            usize::from(!local.unreachable.is_empty()),
+        ),
+        (
+            "cut_off",
+            "1 if this server reaches no origin while other members do, otherwise 0.",
+            usize::from(local.cut_off),
+        ),
+    ])?;
+    let series = local.down.iter().map(|it| {
+        let labels = [
+            ("origin", &it.origin),
+            ("source", &it.source),
+            ("reason", &it.reason),
+        ];
+        (labels.map(|(key, value)| (key, value.as_str())), 1)
+    });
+    let mut series: Vec<_> = series.collect();
+    // An origin can have several checks with the same labels.
+    series.sort_unstable();
+    series.dedup();
+    writer.write_labelled_gauge(
+        "origin_local_down",
+        "1 for each `origin` that this server cannot reach from the address `source`, although \
+         the POP considers it Up. An agent exports at most 1,000 of these series.",
+        &series,
+    )
+}
