@@ -45,6 +45,7 @@ VARNISH_POOLS = [
     "watchfire.pool(TABLE)",
     "watchfire.pool(TABLE, 2, 50, open)",
     "watchfire.pool(TABLE, when_stale = last_resort)",
+    'watchfire.pool(TABLE, reports = "/run/watchfire/reports.sock")',
     "watchfire.pool(table = TABLE, at_least = 0, share_percent = 0, when_stale = static)",
 ]
 VARNISH_CALLS = ["pool0.wrap(up)", 'pool0.wrap(backend = other, origin = "down")', "pool0.wrap(typo)"]

@@ -81,9 +81,25 @@ def use_name_server(address: str, home: Path) -> None:
 
 def set_filter(rules: Sequence[str]) -> None:
     """Replaces the nftables rules for the packets that reach the origins."""
-    chain = "".join(f"tcp dport {ORIGIN_PORT} {rule};" for rule in rules)
+    replace_rules(ROUTER, "".join(f"tcp dport {ORIGIN_PORT} {rule};" for rule in rules))
+
+
+def replace_rules(enter: Sequence[str], chain: str) -> None:
     table = f"table inet faults {{ chain in {{ type filter hook input priority 0; {chain} }}; }}"
-    run([*ROUTER, "nft", "-f", "-"], f"flush ruleset\n{table}\n")
+    run([*enter, "nft", "-f", "-"], f"flush ruleset\n{table}\n")
+
+
+def set_loss(hosts: Sequence[Host], percent: int) -> None:
+    """Drops `percent` of the packets to and from the origins, at their receivers."""
+    rule = f"numgen random mod 100 < {percent} drop"
+    set_filter([rule])
+    for host in hosts:
+        replace_rules(host.enter, f"tcp sport {ORIGIN_PORT} {rule};")
+
+
+def from_server(server: int) -> str:
+    """Returns the nftables expression for the packets from a server's uplink."""
+    return f"ip saddr {uplink_address(server)}"
 
 
 def to(origins: Sequence[Origin]) -> str:

@@ -92,6 +92,8 @@ def start_nginx(stack: contextlib.ExitStack, side: Side, setup: Setup, pop: Pop)
         proxy_read_timeout 1s;
         proxy_next_upstream error timeout {"http_503" if setup.passive else ""};
         server {{ listen 127.0.0.1:{side.port}; location / {{ proxy_pass http://shop; }} }}"""
+    if side.has_watchfire:
+        http += f"watchfire_reports {pop.reports_path}; watchfire_report_statuses 403 502-504;"
     table = pop.table_path if side.has_watchfire else None
     server = nginx_proxy.Server(side.home, table, http, main="", status_port=side.port + 100)
     stack.enter_context(server.run())
@@ -168,7 +170,7 @@ def start_varnish(stack: contextlib.ExitStack, side: Side, setup: Setup, pop: Po
     probe = f".probe = {{ {probe} .window = 4; .threshold = 2; }}"
     declarations, init = "", ""
     if side.has_watchfire:
-        init += f'new health = watchfire.pool("{pop.table_path}", at_least = 0);\n'
+        init += f'new health = watchfire.pool("{pop.table_path}", at_least = 0, reports = "{pop.reports_path}");\n'
     for pool, addresses in (("shop", setup.pool), ("spare", setup.spare)):
         init += f"new {pool} = directors.round_robin();\n"
         for index, address in enumerate(addresses):

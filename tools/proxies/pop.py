@@ -73,6 +73,7 @@ class Pop:
         # Proxies run their workers as other users.
         self.home.chmod(0o755)
         self.table_path = self.home / "table-0"
+        self.reports_path = self.home / "reports-0.sock"
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.write_origins(origins)
         seeds = json.dumps([host.gossip for host in hosts[:2]])
@@ -121,6 +122,11 @@ class Pop:
         result = subprocess.run(line, capture_output=True, text=True, check=False)
         assert result.returncode == 0 or not check, result.stderr
         return result
+
+    def owners(self) -> dict[str, int]:
+        """Returns, for each origin, the index of the agent that wrote its verdict."""
+        dump = subprocess.check_output([WATCHFIRE, "table", "dump", "--json", "--table", self.table_path])
+        return {it["name"]: int(it["owner"].removeprefix("edge-")) for it in json.loads(dump)["origins"]}
 
     def write_origins(self, origins: str) -> None:
         """Replaces the origins. Running agents notice the change within two seconds."""

@@ -110,9 +110,18 @@ class Reports(unittest.TestCase):
         client.sendall(f"GET {path} HTTP/1.1\r\nHost: shop\r\n\r\n".encode())
         return client
 
+    def receive_name(self) -> str:
+        """Returns the name in the next report, which must be a connect failure if the origin refuses."""
+        report = self.receiver.recv(4096).decode()
+        name = report.removeprefix('<11>1 - - - - - [watchfire connect_time="-" origin="')
+        if name != report:
+            return name.removesuffix('"]')
+        self.assertNotEqual(name, REFUSING)
+        return name
+
     def wait_for_report(self) -> str:
         self.receiver.settimeout(TIMEOUT_S)
-        return self.receiver.recv(4096).decode()
+        return self.receive_name()
 
     def take_reports(self) -> list[str]:
         """Returns the queued reports. nginx sends a report before it responds to the client."""
@@ -120,7 +129,7 @@ class Reports(unittest.TestCase):
         reports = []
         with contextlib.suppress(BlockingIOError):
             while True:
-                reports.append(self.receiver.recv(4096).decode())
+                reports.append(self.receive_name())
         return reports
 
     def counters(self, block: str = "http") -> Any:
@@ -253,7 +262,8 @@ class Reports(unittest.TestCase):
         self.assertEqual((get(PORT, "/slow/")[0], self.take_reports()), (504, [MANUAL]))
         with socket.socket(type=socket.SOCK_DGRAM) as client:
             client.sendto(b"query", ("127.0.0.1", 9000))
-        self.assertEqual(self.wait_for_report(), REFUSING)
+        self.receiver.settimeout(TIMEOUT_S)
+        self.assertEqual(self.receiver.recv(4096).decode(), REFUSING)
 
     def test_client_aborts_and_disabled_upstreams_are_not_reported(self) -> None:
         self.listen()

@@ -30,6 +30,8 @@ class Origin:
         self.status = 200
         self.client_status = 200
         self.hangs = False
+        # The source addresses whose probes and requests receive the status 403.
+        self.denied: set[str] = set()
         # The number of probes for each path, including its query.
         self.probes: collections.Counter[str] = collections.Counter()
         self.requests = 0
@@ -62,6 +64,8 @@ class Origin:
                 while self.hangs:
                     await asyncio.sleep(0.05)
                 status = self.status if is_probe else self.client_status
+                if self.denied and writer.get_extra_info("peername")[0] in self.denied:
+                    status = 403
                 length = len(self.address)
                 response = f"HTTP/1.1 {status} X\r\nContent-Length: {length}\r\n\r\n{self.address}"
                 writer.write(response.encode())

@@ -56,7 +56,7 @@ class SyncUnit:
             "/usr/bin/watchfire": WATCHFIRE,
             "${SOCKET}": self.home / "admin.sock",
             "/run/watchfire-sync-haproxy": self.home,
-            "/run/watchfire/reports.sock": self.home.parent / "reports-0.sock",
+            "${REPORTS}": self.home.parent / "reports-0.sock",
             "$OPTIONS": self.options,
         }.items():
             line = line.replace(old, str(new))

@@ -1,15 +1,56 @@
-/* Observes the outcome of fetches. Varnish has no passive health checks, so
- * nothing else notices a failing backend while the table is stale. */
+/* Observes the outcome of fetches, for failure reports and because Varnish has no
+ * passive health check that would notice a failing backend while the table is stale. */
 #include "vmod_watchfire.h"
 
-static void record_outcome(struct wf_member *member, bool has_failed) {
-    atomic_store(&member->failed_ns, has_failed ? watchfire_now_ns() : 0);
+/* The minimum time between two reports of one kind about one member. */
+#define REPORT_NS NS_PER_S
+
+/* One try of a fetch. */
+struct attempt {
+    /* NULL once the outcome is recorded. */
+    struct wf_member *member;
+    unsigned retries;
+    /* The bytes of request headers that the earlier tries have sent. */
+    uint64_t sent_bytes;
+};
+
+static void report(struct wf_member *member, bool is_connect_failure) {
+    struct vmod_watchfire_pool *pool = member->pool;
+    _Atomic uint64_t *last = &member->reported_ns[is_connect_failure];
+    uint64_t now_ns = watchfire_now_ns(), last_ns = atomic_load(last);
+    if (!pool->reporter || now_ns < last_ns + REPORT_NS ||
+        !atomic_compare_exchange_strong(last, &last_ns, now_ns)) {
+        return;
+    }
+    AZ(pthread_mutex_lock(&pool->lock));
+    int result = 0;
+    if (member->origin_bytes > 0) {
+        result = (is_connect_failure ? watchfire_report_connect_failure : watchfire_report)(
+            pool->reporter, member->origin, member->origin_bytes);
+    }
+    if (result < 0 && result != pool->report_error) {
+        pool->report_error = result;
+        wf_log("pool %s: failed to send a report: %s; check the agent's reports.socket",
+               pool->full_name, VAS_errtxt(-result));
+    }
+    AZ(pthread_mutex_unlock(&pool->lock));
 }
 
-static void finish_fetch(VRT_CTX, void *member) {
-    /* A failed connection or a timeout also has the status 503. */
-    if (ctx->bo && ctx->bo->beresp->status != 0) {
-        record_outcome(member, ctx->bo->beresp->status % 1000 >= 500);
+static void record_outcome(VRT_CTX, struct attempt *attempt, bool has_failed, bool is_reported) {
+    atomic_store(&attempt->member->failed_ns, has_failed ? watchfire_now_ns() : 0);
+    if (is_reported) {
+        report(attempt->member, ctx->bo->acct.bereq_hdrbytes == attempt->sent_bytes);
+    }
+    attempt->member = NULL;
+}
+
+static void finish_fetch(VRT_CTX, void *priv) {
+    struct attempt *attempt = priv;
+    if (attempt->member && ctx->bo && ctx->bo->beresp->status != 0) {
+        /* A failed connection or a timeout also has the status 503. */
+        int status = ctx->bo->beresp->status % 1000;
+        record_outcome(ctx, attempt, status >= 500,
+                       status == 403 || (status >= 502 && status <= 504));
     }
 }
 
@@ -21,22 +62,29 @@ void wf_observe_retry(VRT_CTX) {
         return;
     }
     struct vmod_priv *task = VRT_priv_task_get(ctx, &methods);
-    if (task && task->priv && task->len < (long)ctx->bo->retries) {
-        struct wf_member *member = task->priv;
-        task->priv = NULL;
-        record_outcome(member, true);
-        atomic_store(&member->pool->polled_ns, 0);
+    struct attempt *attempt = task ? task->priv : NULL;
+    if (attempt && attempt->member && attempt->retries < (unsigned)ctx->bo->retries) {
+        struct vmod_watchfire_pool *pool = attempt->member->pool;
+        record_outcome(ctx, attempt, true, true);
+        if (atomic_load(&pool->observes_fetches)) {
+            atomic_store(&pool->polled_ns, 0);
+        }
     }
 }
 
 void wf_observe_fetch(VRT_CTX, struct wf_member *member) {
     wf_observe_retry(ctx);
-    if (!ctx->bo || !atomic_load(&member->pool->observes_fetches)) {
+    if (!ctx->bo || !(member->pool->reporter || atomic_load(&member->pool->observes_fetches))) {
         return;
     }
-    /* The allocation fails if the workspace is full. */
+    /* The allocations fail if the workspace is full. */
     struct vmod_priv *task = VRT_priv_task(ctx, &methods);
-    if (task) {
-        *task = (struct vmod_priv){.priv = member, .len = ctx->bo->retries, .methods = &methods};
+    if (task && !task->priv) {
+        task->priv = WS_Alloc(ctx->ws, sizeof(struct attempt));
+        task->methods = &methods;
+    }
+    if (task && task->priv) {
+        *(struct attempt *)task->priv =
+            (struct attempt){member, ctx->bo->retries, ctx->bo->acct.bereq_hdrbytes};
     }
 }

@@ -75,7 +75,8 @@ static watchfire_server match_member(struct wf_member *member, const watchfire_t
     member->has_other_address = coverage == WATCHFIRE_OTHER_ADDRESS;
     member->is_left_to_probe =
         member->has_probe && !(member->answer.flags & WATCHFIRE_FORCED) &&
-        (coverage == WATCHFIRE_UNKNOWN_ADDRESS || atomic_load(&member->pool->observes_fetches));
+        (coverage == WATCHFIRE_UNKNOWN_ADDRESS || coverage == WATCHFIRE_UNVERIFIED ||
+         atomic_load(&member->pool->observes_fetches));
     static const watchfire_server unmatched;
     return member->is_left_to_probe ? unmatched : server;
 }

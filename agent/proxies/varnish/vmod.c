@@ -91,14 +91,17 @@ int vmod_handle_event(VRT_CTX, struct vmod_priv *priv, enum vcl_event_e event) {
 
 VCL_VOID vmod_pool__init(VRT_CTX, struct vmod_watchfire_pool **result, const char *name,
                          struct vmod_priv *priv, VCL_STRING table, VCL_INT at_least,
-                         VCL_INT share_percent, VCL_ENUM when_stale) {
+                         VCL_INT share_percent, VCL_ENUM when_stale, VCL_STRING reports) {
     const char *error = NULL;
+    watchfire_reporter *reporter = NULL;
     if (!table || table[0] != '/') {
         error = "table must be an absolute path, such as \"/run/watchfire/table\"";
     } else if (at_least < 0 || at_least > UINT32_MAX) {
         error = "at_least must be from 0 to 4294967295";
     } else if (share_percent < 0 || share_percent > 100) {
         error = "share_percent must be from 0 to 100";
+    } else if (reports && (reports[0] != '/' || watchfire_reporter_open(reports, &reporter) < 0)) {
+        error = "reports must be an absolute path of at most 107 bytes";
     }
     if (error) {
         VRT_fail(ctx, "watchfire: failed to create pool %s: %s", name, error);
@@ -113,6 +116,7 @@ VCL_VOID vmod_pool__init(VRT_CTX, struct vmod_watchfire_pool **result, const cha
     int printed = asprintf(&pool->full_name, "%s.%s", VCL_Name(ctx->vcl), name);
     assert(printed > 0);
     pool->table = wf_table_find_or_add(&state->tables, table);
+    pool->reporter = reporter;
     pool->rule = (watchfire_rule){
         .at_least = (uint32_t)at_least,
         .share_percent = (uint8_t)share_percent,
@@ -146,6 +150,7 @@ VCL_VOID vmod_pool__fini(struct vmod_watchfire_pool **pointer) {
         free(member);
     }
     AZ(pthread_mutex_destroy(&pool->lock));
+    watchfire_reporter_close(pool->reporter);
     free(pool->members);
     free(pool->servers);
     free(pool->usages);

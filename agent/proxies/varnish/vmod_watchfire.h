@@ -41,7 +41,8 @@ struct wf_member {
     char *explicit_origin;
     bool has_probe;
 
-    /* Requests access these three fields without a lock. */
+    /* Requests access these four fields without a lock. */
+    _Atomic uint64_t reported_ns[2]; /* The last report of a response and of a failed connection. */
     _Atomic uint64_t failed_ns; /* When the last observed fetch failed, or 0 if it succeeded. */
     atomic_bool used;
     _Atomic VCL_TIME changed;
@@ -65,6 +66,8 @@ struct vmod_watchfire_pool {
     char *full_name;
     struct wf_table *table;
     watchfire_rule rule;
+    /* NULL unless the pool sends failure reports. */
+    watchfire_reporter *reporter;
     /* The time of the last poll, or 0 to force an evaluation. */
     _Atomic uint64_t polled_ns;
     /* Whether the table is stale and the policy is WATCHFIRE_LAST_RESORT. */
@@ -81,6 +84,7 @@ struct vmod_watchfire_pool {
     uint8_t *usages;
     uint64_t version;
     uint64_t evaluated_ns;
+    int report_error; /* The last error that was logged. */
     bool handing_over;
     bool panic;
 };
@@ -89,7 +93,8 @@ struct vmod_watchfire_pool {
 
 /* fetch.c */
 
-/* Sets the member's `failed_ns` when the fetch of ctx ends, if its pool observes fetches. */
+/* Sets the member's `failed_ns` and reports a failure when the fetch of ctx ends, if its pool
+ * needs that. */
 void wf_observe_fetch(VRT_CTX, struct wf_member *member);
 /* Records the failure of the previous try if the VCL retries the fetch of ctx, so that the
  * director can select another member. */

@@ -63,6 +63,10 @@ struct HaproxyOptions {
     /// if they no longer match an origin
     #[arg(long, value_name = "FILE")]
     state_file: Option<PathBuf>,
+    /// Report the servers whose counters show failed connections or error responses to the agent's
+    /// reports.socket at SOCKET
+    #[arg(long, value_name = "SOCKET")]
+    reports: Option<PathBuf>,
     /// Hand the servers that an earlier process changed back to HAProxy, and exit; without
     /// --state-file, enable every disabled check and mark up every server that has no check
     #[arg(long, conflicts_with = "dry_run")]
@@ -119,6 +123,10 @@ impl HaproxyOptions {
         }
         settings.reconcile_interval = self.reconcile_interval;
         settings.state_file.clone_from(&self.state_file);
+        if let Some(path) = &self.reports {
+            watchfire_table::Reporter::open(path).map_err(|error| format!("--reports: {error}"))?;
+            settings.reports = Some(path.clone());
+        }
         for (server, name) in &self.origin {
             if settings
                 .origins

@@ -55,7 +55,8 @@ fn existing_files_are_never_overwritten() {
     let first = contents();
     assert_eq!(
         first[0],
-        "[gossip]\njoin = [\"a.example\"]\nkey_file = \"pop.key\"\n"
+        "[gossip]\njoin = [\"a.example\"]\nkey_file = \"pop.key\"\n\n\
+         [reports]\nsocket = \"/run/watchfire/reports.sock\"\n"
     );
 
     let (same, warnings) = outcomes("a.example");

@@ -102,7 +102,12 @@ impl Fixture {
         let guide = include_str!("../../../docs/reports.md");
         let (_, block) = guide.split_once(&format!("```{language}\n")).unwrap();
         let (block, _) = block.split_once("```").unwrap();
-        block
+        self.localize(block, servers)
+    }
+
+    /// Returns `config` with this test's socket and `servers`.
+    fn localize(&self, config: &str, servers: [SocketAddr; 2]) -> String {
+        config
             .replace(
                 "/run/watchfire/reports.sock",
                 self.socket().to_str().unwrap(),
@@ -184,7 +189,7 @@ fn haproxy_reports_the_server_that_failed_before_a_redispatch() {
     }
     let fixture = Fixture::new(&["shop/web1", "shop/web2", "victim"]).start();
     let port = free_port();
-    let config = fixture.example("haproxy", servers());
+    let config = fixture.localize(include_str!("report_intake.cfg"), servers());
     let config = config.replace(":8080", &format!("127.0.0.1:{port}"));
     let config = config.replace("global\n    log", "global\n    maxconn 100\n    log");
     let mut haproxy = ProxyProcess::haproxy(fixture.pop.path(), &config).unwrap();

@@ -85,7 +85,7 @@ filter_header(ngx_http_request_t *request)
         hooks_t *hooks = get_hooks(session->upstream);
 
         if (sends_reports(&hooks->upstream) && is_failure(hooks, session, 0)) {
-            ngx_watchfire_report(&hooks->upstream, &session->peer);
+            ngx_watchfire_report(&hooks->upstream, &session->peer, 0);
             open_after_failure(hooks, session, 0);
             /* No retry can follow, and the end of this try must not report it again. */
             session->peer.free = hooks->original_free_peer;

@@ -206,7 +206,7 @@ ngx_int_t ngx_watchfire_add_report_zone(ngx_conf_t *cf, ngx_watchfire_t *module,
 /* Reports that the try of `connection` has failed, unless its peer was reported recently. Call it
  * before the balancing method releases the peer. */
 void ngx_watchfire_report(ngx_watchfire_upstream_t *upstream,
-                          const ngx_peer_connection_t *connection);
+                          const ngx_peer_connection_t *connection, ngx_flag_t is_connect_failure);
 
 /* ngx_watchfire_worker.c */
 

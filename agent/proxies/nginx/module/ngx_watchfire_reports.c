@@ -6,7 +6,10 @@
 
 #include "ngx_watchfire.h"
 
-/* The shortest time between two reports for one peer. */
+/* The report of a failed connection. Any other report is only the origin's name. */
+#define CONNECT_FAILURE "<11>1 - - - - - [watchfire connect_time=\"-\" origin=\"%*s\"]"
+
+/* The shortest time between two reports of one kind for one peer. */
 #define REPORT_INTERVAL_MS 1000
 /* The shortest time between a report that could not be sent and the next one for that peer. */
 #define RETRY_INTERVAL_MS 100
@@ -187,7 +190,8 @@ log_send_error(const ngx_watchfire_t *module, ngx_err_t error, uint64_t now_ms)
 }
 
 void
-ngx_watchfire_report(ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *connection)
+ngx_watchfire_report(ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *connection,
+                     ngx_flag_t is_connect_failure)
 {
     ngx_watchfire_t *module = upstream->module;
     shared_t *shared = get_shared(module);
@@ -196,7 +200,7 @@ ngx_watchfire_report(ngx_watchfire_upstream_t *upstream, const ngx_peer_connecti
     /* The workers compare their times, so nginx's cached time is not precise enough. */
     uint64_t now_ns = watchfire_now_ns();
     uint64_t now_ms = now_ns / 1000000;
-    uint64_t hash = hash_peer(connection);
+    uint64_t hash = is_connect_failure ? ~hash_peer(connection) : hash_peer(connection);
     uint64_t claim = (hash & ~EXPIRY_MASK) | (now_ms + REPORT_INTERVAL_MS);
     uint64_t *slot = claim_slot(shared->slots[hash % BUCKETS], claim, now_ms);
 
@@ -213,7 +217,18 @@ ngx_watchfire_report(ngx_watchfire_upstream_t *upstream, const ngx_peer_connecti
         return;
     }
 
-    ngx_err_t error = send_name(&module->reports, name, length);
+    char line[sizeof(CONNECT_FAILURE) + WATCHFIRE_NAME_BYTES];
+    const char *datagram = name;
+
+    /* The agent does not unescape values. */
+    if (is_connect_failure && !memchr(name, '"', length) && !memchr(name, '\\', length)) {
+        u_char *end = ngx_sprintf((u_char *) line, CONNECT_FAILURE, length, name);
+
+        length = (size_t) (end - (u_char *) line);
+        datagram = line;
+    }
+
+    ngx_err_t error = send_name(&module->reports, datagram, length);
 
     counters->last_error = (ngx_atomic_uint_t) error;
     ngx_atomic_fetch_add(error == 0 ? &counters->sent : &counters->send_errors, 1);

@@ -186,7 +186,8 @@ free_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
     hooks_t *hooks = get_hooks(session->upstream);
 
     if (sends_reports(&hooks->upstream) && is_failure(hooks, session, state)) {
-        ngx_watchfire_report(&hooks->upstream, connection);
+        ngx_watchfire_report(&hooks->upstream, connection,
+                             session->state->connect_time == (ngx_msec_t) -1);
     }
     hooks->original_free_peer(connection, data, state);
     open_after_failure(hooks, session, state);

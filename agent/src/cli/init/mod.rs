@@ -146,7 +146,10 @@ fn render_agent_toml(options: &Options) -> String {
     if let Some(interface) = options.interface.as_deref().map(toml::Value::from) {
         writeln!(text, "interface = {interface}").expect("writing to a string does not fail");
     }
-    text
+    text + &format!(
+        "\n[reports]\nsocket = \"{}\"\n",
+        watchfire_config::REPORTS_SOCKET
+    )
 }
 
 fn write_converted_origins<'a>(

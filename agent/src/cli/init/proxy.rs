@@ -75,7 +75,7 @@ pub(super) fn setup_instructions(program: Program) -> (String, String) {
             "Then reload HAProxy, and run `systemctl enable --now watchfire-sync-haproxy`.",
         ),
         Program::Nginx => (
-            "Install the nginx module, and add its directive to each upstream:",
+            "Install the nginx module, and add these directives to the `http` block and each upstream:",
             "Then run `systemctl restart nginx`.",
         ),
         Program::Envoy => (
@@ -118,6 +118,8 @@ global
 ";
 
 const NGINX: &str = "\
+watchfire_reports /run/watchfire/reports.sock;
+watchfire_report_statuses 403 502-504;
 upstream {pool} {
     watchfire;
     # The existing directives stay here.
@@ -152,7 +154,7 @@ const VARNISH: &str = "\
 import directors;
 import watchfire;
 sub vcl_init {
-    new health = watchfire.pool(at_least = 0);
+    new health = watchfire.pool(at_least = 0, reports = \"/run/watchfire/reports.sock\");
     new origins = directors.round_robin();
     origins.add_backend(health.wrap({pool}));
 }

@@ -5,7 +5,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
-use watchfire_table::{ExtensionState, Reader, WhenStale, monotonic_ns};
+use watchfire_table::{
+    AddressMatch, ExtensionState, Lookup, Reader, ReportError, Reporter, TableVerdict, WhenStale,
+    monotonic_ns,
+};
 
 use super::error::{Error, SocketError, excerpt};
 use super::heartbeat::Heartbeat;
@@ -16,6 +19,7 @@ use super::limits::{
 use super::log::{self, Names, Problem};
 use super::options::Options;
 use super::plan::{Action, Command, Outcome, Planner};
+use super::reports::Counters;
 use super::servers::{self, Health};
 use super::socket::{Process, Session};
 use super::target::{Exception, Rule};
@@ -89,6 +93,7 @@ struct Timers {
     report: Timer,
     heartbeat: Timer,
     poll_counters: Timer,
+    send_reports: Timer,
 }
 
 #[derive(Default)]
@@ -122,6 +127,9 @@ struct Driver<'a> {
     failures_before: HashMap<String, u64>,
     /// The backends in which a request has failed since the table became stale.
     failing_backends: HashSet<String>,
+    reporter: Option<Reporter>,
+    counters: Counters,
+    reports_problem: Problem,
     timers: Timers,
     reported: Reported,
     socket_problem: Problem,
@@ -152,6 +160,9 @@ impl<'a> Driver<'a> {
             has_outdated_keywords: false,
             failures_before: HashMap::new(),
             failing_backends: HashSet::new(),
+            reporter: None,
+            counters: Counters::default(),
+            reports_problem: Problem::default(),
             timers: Timers::default(),
             reported: Reported::default(),
             socket_problem: Problem::default(),
@@ -278,6 +289,55 @@ impl<'a> Driver<'a> {
             self.is_reported = true;
             self.log_server_lists();
         }
+        self.send_reports()
+    }
+
+    /// Reports the servers whose counters show new failures to the agent.
+    fn send_reports(&mut self) -> Result<(), SocketError> {
+        let (Some(path), Some(table)) = (&self.options.reports, &self.table) else {
+            return Ok(());
+        };
+        if !(self.timers.send_reports).restart_if_due(self.counters.poll_interval()) {
+            return Ok(());
+        }
+        let opened = match path.try_exists() {
+            Ok(false) => Err(ReportError::NoSocket),
+            _ => self
+                .reporter
+                .take()
+                .map_or_else(|| Reporter::open(path), Ok),
+        };
+        let reporter = match opened {
+            Ok(reporter) => self.reporter.insert(reporter),
+            Err(error) => {
+                self.counters = Counters::default();
+                self.reports_problem
+                    .report(format_args!("{}: {error}", path.display()));
+                return Ok(());
+            }
+        };
+        let mut session = Session::open(&self.options.socket)?;
+        let failures = self.counters.poll(|commands| session.execute(commands))?;
+        let failures: HashMap<_, _> = (failures.iter().map(|it| (&it.id, it))).collect();
+        let servers = self
+            .planner
+            .servers()
+            .iter()
+            .take_while(|_| !failures.is_empty());
+        for (server, failure) in servers.filter_map(|it| Some((it, failures.get(&it.id)?))) {
+            let found = self.options.find_origin(table, server, monotonic_ns());
+            let sent = match found.filter(|it| it.address != AddressMatch::Other) {
+                None => continue,
+                Some(it) if failure.is_connect_failure => {
+                    reporter.report_connect_failure(it.origin.as_bytes())
+                }
+                Some(it) => reporter.report(it.origin.as_bytes()),
+            };
+            if let Err(error) = sent {
+                self.reports_problem
+                    .report(format_args!("{}: {error}", path.display()));
+            }
+        }
         Ok(())
     }
 
@@ -300,7 +360,11 @@ impl<'a> Driver<'a> {
         };
         let commands = self.planner.plan(rule_of, |server| {
             let found = options.find_origin(table?, server, now_ns)?;
-            Some((found.lookup, found.address))
+            let mut lookup = found.lookup;
+            if let (true, Lookup::Found { entry, .. }) = (found.is_unverified, &mut lookup) {
+                entry.verdict = TableVerdict::Unknown;
+            }
+            Some((lookup, found.address))
         });
         self.send_commands(&commands)
     }
@@ -350,6 +414,7 @@ impl<'a> Driver<'a> {
         let is_new_process = self.process.replace(session.process) != Some(session.process);
         if is_new_process {
             let (pid, count) = (session.process.pid, servers.len());
+            self.counters = Counters::default();
             info!("synchronizing {count} servers of HAProxy process {pid}");
         }
         self.planner.load(servers, is_new_process);

@@ -48,6 +48,13 @@ pub const HEARTBEAT_BYTES: usize = 1_024;
 /// Interval at which `watchfire sync haproxy` reads the failure counters of HAProxy's backends.
 pub const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Interval per HAProxy backend at which `--reports` reads those counters, if that is longer.
+pub const COUNTER_POLL_INTERVAL_PER_BACKEND: Duration = Duration::from_millis(5);
+
+/// Maximum number of backends whose servers `--reports` reads in one poll. The others follow in the
+/// next polls, and failed connections come first.
+pub const BACKENDS_READ_PER_POLL: usize = 32;
+
 /// Number of reconciliations for which a server is left to HAProxy after HAProxy has rejected a
 /// command for it. A reload ends this period early.
 pub const REJECTED_RECONCILIATIONS: u8 = 30;

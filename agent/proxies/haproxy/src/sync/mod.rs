@@ -11,6 +11,7 @@ pub mod limits;
 mod log;
 mod options;
 mod plan;
+mod reports;
 mod servers;
 mod shadow;
 mod socket;

@@ -34,6 +34,8 @@ pub struct Options {
     /// The interval at which the state of all servers is read. By default, the interval grows with
     /// the number of servers.
     pub reconcile_interval: Option<Duration>,
+    /// The agent's `reports.socket`, to which the failures in HAProxy's counters are reported.
+    pub reports: Option<PathBuf>,
 }
 
 /// The amount of usable servers below which one backend enters panic mode.
@@ -59,6 +61,7 @@ impl Options {
             origins: BTreeMap::new(),
             state_file: None,
             reconcile_interval: None,
+            reports: None,
         }
     }
 

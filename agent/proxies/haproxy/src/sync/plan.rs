@@ -79,6 +79,10 @@ impl Planner {
         }
     }
 
+    pub(super) fn servers(&self) -> &[Server] {
+        &self.servers
+    }
+
     pub(super) fn server_count(&self) -> usize {
         self.servers.len()
     }
