@@ -9,6 +9,7 @@ import argparse
 import asyncio
 import collections
 import contextlib
+import dataclasses
 import functools
 import itertools
 import json
@@ -98,6 +99,8 @@ def start_world(stack: contextlib.ExitStack, fault: Fault) -> tuple[World, list[
         origins_file({name: address}, 'addresses = "each"' * address.startswith(pairs.HOST_NAME))
         for name, address in setup.origins().items()
     )
+    unused = [network.start_origin(f"10.20.{n + 101}.1") for n in range(fault.unused_origins)]
+    definitions += origins_file({origin.address: origin.address for origin in unused})
     with network.inside("router"):
         stack.enter_context(traffic.name_server(lambda: named, "10.2.0.254"))
     config = '[resolver]\nnameservers = ["10.2.0.254"]\nttl_min = "1s"\n'
@@ -143,7 +146,7 @@ def measure(fault: Fault) -> list[dict[str, Any]]:
         results = dict(zip(map(id, world.sides), responses.result(), strict=True))
 
     def summarize(side: pairs.Side) -> dict[str, Any]:
-        summary: dict[str, Any] = {}
+        summary: dict[str, Any] = {"last_failure_s": 0}
         for phase, end in list(ends.items())[1:]:
             sent = results[id(side)][(end - lengths[phase]) * RATE : end * RATE]
             wrong = replicas | ({world.pool[0].address} if phase == "settled" else set())
@@ -151,6 +154,8 @@ def measure(fault: Fault) -> list[dict[str, Any]]:
             slow = sum(bool(it.origin) and it.seconds > SLOW_S for it in sent)
             last = max((at for at, it in enumerate(failed, 1) if it), default=0)
             summary[phase] = {"failed": sum(failed), "slow": slow, "last_s": round(last / RATE, 1)}
+            if last:
+                summary["last_failure_s"] = round(end - lengths[phase] - ends["healthy"] + last / RATE, 1)
         paths = [side.probe_path, *["/health"] * side.has_watchfire]
         counts = {phase: sum(counter[it] for it in paths) for phase, counter in probes.items()}
         summary["healthy_probes_per_origin_s"] = round(
@@ -159,13 +164,19 @@ def measure(fault: Fault) -> list[dict[str, Any]]:
         summary["fault_probes"] = counts["settled"] - counts["healthy"]
         return summary
 
+    def allowance_s(side: pairs.Side) -> float:
+        return fault.allowance_s + fault.first_try_s.get(side.proxy, 0)
+
     return [
         {
             "fault": fault.name,
             "title": fault.title,
             "proxy": ours.proxy,
             "sent": (fault.detection_s + SETTLED_S) * RATE,
-            "allowance": round(fault.allowance_s * fault.share * RATE),
+            "allowance": round(allowance_s(ours) * fault.share * RATE),
+            "lag_limit_s": allowance_s(ours) if fault.bounds_lag else None,
+            "is_random": fault.is_random,
+            "must_improve": ours.proxy in fault.must_improve,
             "is_bounded": ours.proxy not in fault.unbounded,
             "watchfire": summarize(ours),
             "control": summarize(control),
@@ -176,7 +187,7 @@ def measure(fault: Fault) -> list[dict[str, Any]]:
 
 def measure_in_sandbox(fault: Fault) -> Any:
     outside = {name: value for name, value in os.environ.items() if name != sandbox.INSIDE}
-    command = [sys.executable, "-B", __file__, "--worker", fault.name]
+    command = [sys.executable, "-B", __file__, fault.name, "--worker", *fault.proxies]
     cells = json.loads(subprocess.check_output(command, env=outside))
     print(f"measured: {fault.title}", file=sys.stderr, flush=True)
     return cells
@@ -190,14 +201,19 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=2, help="the number of simultaneous faults")
     parser.add_argument("--chart", type=Path, default=sandbox.REPOSITORY / "target/failover.svg")
     parser.add_argument("--json", action="store_true", help="print the cells as JSON")
-    parser.add_argument("--worker", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--worker", nargs="+", help=argparse.SUPPRESS)
     args = parser.parse_args()
     if unknown := set(args.faults) - set(by_name):
         parser.error(f"unknown fault {min(unknown)}; --help lists the faults")
     faults = [by_name[name] for name in args.faults or (SHORT if args.short else by_name)]
     if args.worker:
-        print(json.dumps(measure(faults[0])))
+        print(json.dumps(measure(dataclasses.replace(faults[0], proxies=args.worker))))
         return 0
+    faults = [
+        dataclasses.replace(fault, proxies=proxies)
+        for fault in faults
+        for proxies in ([[it] for it in fault.proxies] if fault.is_isolated else [fault.proxies])
+    ]
     print(f"measuring {len(faults)} faults of about a minute each", file=sys.stderr, flush=True)
     os.environ["NGINX_MODULES_DIR"] = str(nginx_proxy.build())
     with ThreadPoolExecutor(args.jobs) as pool:

@@ -25,19 +25,26 @@ def misses(cell: Cell) -> list[str]:
         "fault": during_fault(cell, "watchfire") > limit,
         "recovery": ours["recovery"]["failed"] > control["recovery"]["failed"] + cell["allowance"],
     }
+    if cell["lag_limit_s"] is not None:
+        is_missed["lag"] = ours["last_failure_s"] > control["last_failure_s"] + cell["lag_limit_s"]
+    if cell["is_random"]:
+        failed, alone = (during_fault(cell, side) for side in SIDES)
+        # The difference of two equal Poisson counts rarely exceeds three standard deviations.
+        limit = alone - 1 if cell["must_improve"] else alone + 3 * (failed + alone) ** 0.5
+        is_missed = {"fault": failed > limit}
     return [bound for bound, missed in is_missed.items() if missed and cell["is_bounded"]]
 
 
 def table(cells: Sequence[Cell]) -> str:
     """Returns a Markdown table. Each pair of figures is Watchfire's, then the control's."""
     rows = [
-        ["Fault", "Proxy", "Sent", "Failed", "Slow", "Failed once settled", "Failed in recovery"]
+        ["Fault", "Proxy", "Sent", "Failed", "Slow", "Last failure (s)", "Failed once settled", "Failed in recovery"]
         + ["Slow in recovery", "Probes/s when healthy", "Probes in the fault", "Result"]
     ]
     for cell in cells:
         figures = [
             [during_fault(cell, side), during_fault(cell, side, "slow")]
-            + [cell[side]["settled"]["failed"]]
+            + [cell[side]["last_failure_s"], cell[side]["settled"]["failed"]]
             + [cell[side]["recovery"]["failed"], cell[side]["recovery"]["slow"]]
             + [cell[side]["healthy_probes_per_origin_s"], cell[side]["fault_probes"]]
             for side in SIDES

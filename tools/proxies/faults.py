@@ -15,7 +15,10 @@ from traffic import Origin
 PROXIES = ("HAProxy", "nginx", "Envoy", "Varnish")
 # These proxies have no check of their own while Watchfire's module is in use.
 WITHOUT_FALLBACK = ("Envoy", "Varnish")
+WITHOUT_REPORTS = ("Envoy",)
 REFUSE = "reject with tcp reset"
+# The time after which each proxy gives up a connection whose packets are dropped.
+CONNECT_TIMEOUT_S = {"HAProxy": 5, "nginx": 1, "Envoy": 5, "Varnish": 3.5}
 
 
 @dataclasses.dataclass
@@ -65,6 +68,8 @@ class Fault:
     # The proxies whose loss is published instead of bounded.
     unbounded: Sequence[str] = ()
     origins: int = 3
+    # The number of further origins that the POP checks, and that the proxies do not use.
+    unused_origins: int = 0
     # The fields of pairs.Setup, except for the pool.
     setup: dict[str, Any] = dataclasses.field(default_factory=dict)
     has_host_name: bool = False
@@ -78,6 +83,16 @@ class Fault:
     detection_s: int = 8
     # The seconds of those origins' traffic that Watchfire may lose in addition to the control's loss.
     allowance_s: int = 2
+    # Whether Watchfire's last failed request must also follow the control's within the allowance.
+    bounds_lag: bool = False
+    # For each proxy, the time until its first try fails, if the allowance starts only then.
+    first_try_s: dict[str, float] = dataclasses.field(default_factory=dict)
+    # Whether requests fail at random, so that only the totals can be compared.
+    is_random: bool = False
+    # The proxies with which Watchfire must fail fewer requests than the control.
+    must_improve: Sequence[str] = ()
+    # Whether each proxy gets a POP of its own, so that another proxy's reports cannot help it.
+    is_isolated: bool = False
 
 
 def refuse_first(world: World) -> None:
@@ -145,6 +160,27 @@ def reload_proxies(world: World) -> None:
         threading.Thread(target=side.reload).start()
 
 
+def lose_packets(world: World) -> None:
+    network.set_loss(world.pop.hosts, 30)
+    world.repairs.append(lambda: network.set_loss(world.pop.hosts, 0))
+
+
+def mass_failure(percent: int, name: str, title: str, rule: str) -> Fault:
+    def begin(world: World) -> None:
+        failing = [it for n, it in enumerate(world.pool) if n * percent % 100 < percent]
+        world.filter(f"{network.to(failing)} {rule}")
+
+    title = f"{percent} % of the origins {title}"
+    return Fault(f"{percent}-{name}", title, begin, origins=30, share=percent / 100, **PATH_FAULT)
+
+
+def block_one_server(rule: str, world: World) -> None:
+    """Blocks the proxies' server at an origin that another server probes, so that only reports show it."""
+    owners = world.pop.owners()
+    origin = next(it for it in world.pool if owners[it.address] != 0)
+    world.filter(f"{network.from_server(0)} {network.to([origin])} {rule}")
+
+
 def own_faults(name: str, title: str, begin: Action, **fields: Any) -> list[Fault]:
     """Combines one of Watchfire's faults with an origin that fails, and with one that recovers."""
 
@@ -172,6 +208,10 @@ def own_faults(name: str, title: str, begin: Action, **fields: Any) -> list[Faul
 DEAD_PROCESS: dict[str, Any] = {"detection_s": 12, "allowance_s": 10}
 DEAD_AGENT: dict[str, Any] = DEAD_PROCESS | {"unbounded": WITHOUT_FALLBACK}
 DEAD_SYNC: dict[str, Any] = DEAD_PROCESS | {"proxies": ["HAProxy"]}
+PATH_FAULT: dict[str, Any] = {"detection_s": 16, "allowance_s": 5, "bounds_lag": True}
+IN_LARGER_POP: dict[str, Any] = PATH_FAULT | {"unused_origins": 27}
+ONE_SERVER: dict[str, Any] = IN_LARGER_POP | {"unbounded": WITHOUT_REPORTS, "is_isolated": True}
+LOSS: dict[str, Any] = {"unused_origins": 57, "share": 1, "detection_s": 82, "is_random": True}
 
 FAULTS = [
     Fault("refuses", "An origin refuses connections", refuse_first),
@@ -215,6 +255,47 @@ FAULTS = [
         lambda it: it.set(it.pool[:1], client_status=503),
         setup={"passive": True},
     ),
+    *(mass_failure(percent, "drop", "drop packets", "drop") for percent in (50, 90)),
+    *(mass_failure(percent, "refuse", "refuse connections", REFUSE) for percent in (50, 90)),
+    Fault("uplink", "The POP's uplink fails and returns", lambda it: it.filter("drop"), share=1, **IN_LARGER_POP),
+    Fault(
+        "server-uplink",
+        "One server loses its uplink",
+        lambda it: it.filter(f"{network.from_server(0)} drop"),
+        share=1,
+        **IN_LARGER_POP,
+    ),
+    Fault(
+        "server-dropped",
+        "An origin drops one server's packets",
+        functools.partial(block_one_server, "drop"),
+        first_try_s=CONNECT_TIMEOUT_S,
+        **ONE_SERVER,
+    ),
+    Fault(
+        "server-dropped-retries",
+        "An origin drops one server's packets, and the proxy retries",
+        functools.partial(block_one_server, "drop"),
+        proxies=WITHOUT_REPORTS,
+        setup={"hardened": True},
+        **IN_LARGER_POP,
+    ),
+    Fault(
+        "server-refused",
+        "An origin refuses one server's connections",
+        functools.partial(block_one_server, REFUSE),
+        **ONE_SERVER,
+    ),
+    Fault("loss", "The uplink loses 30 % of the packets", lose_packets, must_improve=["HAProxy"], **LOSS),
+    Fault(
+        "loss-one-origin",
+        "The same loss, with one origin and without panic mode",
+        lose_packets,
+        origins=1,
+        setup={"no_panic": True},
+        must_improve=["HAProxy", "Envoy"],
+        **LOSS,
+    ),
     *own_faults("agent-killed", "The agent is killed", kill_agent, **DEAD_AGENT),
     *own_faults("agent-hangs", "The agent hangs", suspend_agent, **DEAD_AGENT),
     *own_faults(
@@ -239,4 +320,4 @@ FAULTS = [
 ]
 
 # The selection that CI runs.
-SHORT = ["fallback", "agent-killed-recovers", "sync-hangs-fails"]
+SHORT = ["fallback", "agent-killed-recovers", "sync-hangs-fails", "50-drop"]
