@@ -104,6 +104,21 @@ fn a_stall_behind_a_one_way_partition_marks_no_healthy_origin_down() {
     );
 }
 
+/// In two of these seeds, a member's vote requests go unanswered during a mass failure. In the other,
+/// votes arrive after the Down was written, and the member loses its route after the recovery.
+#[test]
+fn neither_missing_nor_outdated_votes_confirm_a_down() {
+    for seed in [1, 454, 733] {
+        let options = Options {
+            nodes: 24,
+            checks: 200,
+            faults: FaultSet::ALL,
+            ..Options::default()
+        };
+        assert_no_violations(options, 1_798_462_456_112_000 + seed);
+    }
+}
+
 /// In this seed, a member loses its route to the origins while a one-way partition leaves it one
 /// peer, which is not among the two highest ranks of any of its checks.
 #[test]

@@ -297,7 +297,11 @@ impl Reconciler<'_, '_> {
             fresh: probing.fresh || self.ctx.config.mutations.is_enabled(Mutation::WriteOnPull),
         };
         let votes = match decide_write(&measured, &known) {
-            WriteDecision::Nothing => return,
+            WriteDecision::Nothing => {
+                // Votes that arrive after the Down was written must not confirm a later one.
+                probing.confirmed = None;
+                return;
+            }
             WriteDecision::Restart => return self.restart_probing(ix),
             WriteDecision::Later => return Assignments::request_next_result(self.ctx, check),
             WriteDecision::Verdict => (0, 0),

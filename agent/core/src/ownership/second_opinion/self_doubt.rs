@@ -78,7 +78,7 @@ const ABSTAINED_WAIT: Duration = Duration::from_secs(6);
 const UNCONFIRMED_WAIT: Duration = Duration::from_secs(12);
 
 /// The number of Down verdicts that peers must confirm within [`MASS_WINDOW`] to indicate a mass
-/// failure, in which vote requests exceed the rate limits and go unanswered.
+/// failure, in which vote requests may exceed the rate limits.
 const MASS_AGREEMENTS: usize = 8;
 
 /// The period in which [`MASS_AGREEMENTS`] are counted.
@@ -179,7 +179,9 @@ impl SelfDoubt {
             // The fault that delayed this node's verdicts may also have made its peers seem dead.
             return (now < self.doubts_until).then_some(UNCONFIRMED_WAIT);
         }
-        if round.agreed > 1 || self.is_mass_failure(now, round.since) {
+        // Even in a mass failure, a round without any answer may mean that this node is cut off.
+        let is_answered = round.agreed > 0 || round.complete;
+        if round.agreed > 1 || is_answered && self.is_mass_failure(now, round.since) {
             return None;
         }
         // A single vote may come from a peer whose network is stalling too.
@@ -370,9 +372,9 @@ mod tests {
     }
 
     #[test]
-    fn a_mass_failure_excuses_missing_votes() {
+    fn a_mass_failure_excuses_abstentions_but_not_silence() {
         let rows = [
-            // The Downs that were confirmed at 7 s, the start and the end of the unanswered round,
+            // The Downs that were confirmed at 7 s, the start and the end of a round of abstentions,
             // and whether its Down is held.
             (MASS_AGREEMENTS, 6_500, 8_000, false),
             (MASS_AGREEMENTS - 1, 6_500, 8_000, true),
@@ -384,13 +386,15 @@ mod tests {
             for _ in 0..confirmed {
                 decide_down(&mut doubt, 7_000, &round_of(2, 0, true, 6_000), HEALTHY);
             }
-            let finding = decide_down(
-                &mut doubt,
-                over_ms,
-                &round_of(0, 0, false, asked_ms),
-                HEALTHY,
-            );
-            assert_eq!(finding == Confirmation::Held, is_held, "{row:?}");
+            let signs = NetworkSigns {
+                is_path_dead: true,
+                ..HEALTHY
+            };
+            let held = [true, false].map(|complete| {
+                let round = round_of(0, 0, complete, asked_ms);
+                decide_down(&mut doubt, over_ms, &round, signs) == Confirmation::Held
+            });
+            assert_eq!(held, [is_held, true], "{row:?}");
         }
     }
 
