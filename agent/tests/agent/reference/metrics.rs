@@ -7,6 +7,7 @@ use regex::Regex;
 use watchfire_origin::{Farm, FarmOptions};
 
 use super::{Markdown, code, prose, read};
+use crate::support::origin::{Origin, Reply};
 use crate::support::tls::{certificate, serve};
 use crate::support::{Pop, scrape};
 
@@ -35,6 +36,10 @@ const AREAS: &[(&str, &str)] = &[
     ),
     ("Origins and checks", "origin checks reference"),
     ("Probes", "probe"),
+    (
+        "Local verdicts",
+        "local_ sample_ checks_local origin_local unreachable cut_off",
+    ),
     ("DNS", "name"),
     (
         "Overrides and freezes",
@@ -108,12 +113,21 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
         ..FarmOptions::default()
     })
     .unwrap();
-    let mut pop = Pop::new(1);
+    let mut pop = Pop::new(2);
+    // This origin ignores the first agent, which therefore marks it Down locally.
+    let blocking = Origin::new("127.0.0.1", |_| Reply::HangFor("(node-0)"));
+    let blocked = format!(
+        "[[origin]]\nname = \"blocked\"\nkind = \"http\"\naddress = \"{}\"\n\
+         interval = \"500ms\"\ntimeout = \"400ms\"\n",
+        blocking.addr
+    );
+    pop.agents[1].write_origins(&blocked);
+    pop.agents[1].start();
     certificate(pop.path(), "/CN=origin.test", "DNS:origin.test");
     let (_server, port) = serve(pop.path(), &["-www"]);
     let agent = &mut pop.agents[0];
     agent.write_origins(&format!(
-        "[[origin]]\nname = \"shop\"\nkind = \"https\"\nverify = false\n\
+        "{blocked}[[origin]]\nname = \"shop\"\nkind = \"https\"\nverify = false\n\
          address = \"127.0.0.1:{port}\"\n\n\
          [[reference]]\nname = \"uplink\"\naddress = \"{}\"\n",
         farm.address(0)
@@ -123,6 +137,10 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     let files = "files = [\"origins.toml\"]\n";
     let proxy = "proxy = [{ kind = 'haproxy', socket = 'absent', pool = [{ match = '*' }] }]\n";
     agent.edit(files, &format!("{files}{proxy}"));
+    agent.edit(
+        "[origins]",
+        "[reports]\nsocket = \"reports.sock\"\n[origins]",
+    );
     agent.start();
     let drained = agent.cli(&["origin", "drain", "absent", "--for", "1h"]);
     assert!(drained.status.success(), "{drained:?}\n{}", agent.log());
@@ -133,6 +151,7 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
 
     let mut families = BTreeMap::new();
     agent.wait("a series in every family", Duration::from_secs(30), || {
+        agent.cli(&["origin", "report", "blocked"]);
         families = parse(&scrape(listen, "text/plain"));
         // While the gossip thread is unresponsive, a scrape has only one family.
         families.len() > 1 && families.values().all(|it| it.has_series)
