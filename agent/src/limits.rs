@@ -74,17 +74,16 @@ pub(crate) const ORIGINS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// applies a changed file once two consecutive polls find it identical.
 pub(crate) const ORIGINS_CHANGING_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time without a reload after which the agent compresses the parsed origins files in its memory.
-/// An earlier reload restarts the wait.
-pub(crate) const COMPACTION_DELAY: Duration = Duration::from_secs(1);
+/// Number of origins files above which a poll examines only the files that inotify reports as changed.
+pub(crate) const ORIGINS_FILES_POLLED: usize = 256;
 
-/// Time after startup at which the agent first compresses the parsed origins files. On a busy host,
-/// compressing them earlier delays the join, so that agents start probing before they know the POP.
-pub(crate) const STARTUP_COMPACTION_DELAY: Duration = Duration::from_secs(15);
+/// Interval at which the agent examines all origins files although it relies on inotify.
+pub(crate) const ORIGINS_RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Delays between the further attempts to return freed memory to the operating system after a
+/// Delays before the attempts to return freed memory to the operating system after a
 /// reload. They cover the time that the POP needs to reassign the checks.
-pub(crate) const HEAP_TRIM_DELAYS: [Duration; 3] = [
+pub(crate) const HEAP_TRIM_DELAYS: [Duration; 4] = [
+    Duration::from_secs(1),
     Duration::from_secs(3),
     Duration::from_secs(15),
     Duration::from_secs(120),

@@ -203,6 +203,9 @@ impl Quotas {
             let used = usage.0.entry(entry.tenant.clone()).or_default();
             used.checks = used.checks.saturating_sub(max_check_count(spec));
             used.probes_per_s -= max_probes_per_s(spec);
+            if used.checks == 0 {
+                usage.0.remove(&entry.tenant);
+            }
         }
     }
 

@@ -103,7 +103,7 @@ pub struct Source {
     path: PathBuf,
     text: String,
     /// The byte offset of each newline, which lets a binary search find a line number.
-    line_ends: Vec<usize>,
+    line_ends: OnceCell<Vec<u32>>,
     named: RefCell<ReferencedFiles>,
     is_operators: OnceCell<bool>,
 }
@@ -183,11 +183,10 @@ impl Source {
                 )
             });
         }
-        let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
         Ok(Self {
             path: path.to_owned(),
             text,
-            line_ends,
+            line_ends: OnceCell::new(),
             named: RefCell::default(),
             is_operators: OnceCell::new(),
         })
@@ -197,6 +196,11 @@ impl Source {
     /// concurrent change is detected later.
     pub(super) fn record_referenced_file(&self, path: &Path) {
         self.named.borrow_mut().record_file(path);
+    }
+
+    /// Records the files that the unchanged parts of an earlier version referred to.
+    pub(super) fn inherit_referenced_files(&self, files: &ReferencedFiles) {
+        self.named.borrow_mut().extend(files);
     }
 
     /// Returns the files that the keys parsed so far refer to.
@@ -249,7 +253,10 @@ impl Source {
     /// Returns the number of the line that contains the start of the byte range `span`, counted
     /// from 1.
     pub fn line(&self, span: Range<usize>) -> usize {
-        1 + self.line_ends.partition_point(|end| *end < span.start)
+        let ends = memchr::memchr_iter(b'\n', self.text.as_bytes());
+        let ends =
+            (self.line_ends).get_or_init(|| ends.map_while(|at| at.try_into().ok()).collect());
+        1 + ends.partition_point(|end| (*end as usize) < span.start)
     }
 
     /// Returns the full content of the file.
@@ -303,7 +310,7 @@ pub(super) fn read_regular_file(path: &Path, most: u64) -> Result<(Metadata, Vec
         .open(path)?;
     // The type is checked again, because the file may have been replaced in the meantime.
     let meta = regular(file.metadata()?)?;
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(meta.len().min(most) as usize + 1);
     file.take(most + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > most {
         return Err(ReadError::TooLong);

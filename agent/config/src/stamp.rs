@@ -84,6 +84,15 @@ impl ReferencedFiles {
         )
     }
 
+    /// Returns whether all referenced files were recorded, and none has changed since.
+    pub(super) fn are_unchanged(&self) -> bool {
+        self.0.len() < WATCHED_FILES && self.with_current_stamps() == *self
+    }
+
+    pub(super) fn extend(&mut self, other: &Self) {
+        self.0.extend(other.0.clone());
+    }
+
     /// Returns whether no file was recorded.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -122,8 +122,8 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     let (recorder, _recording) = Recorder::start(&config.name, &config.state_dir, &config.events)?;
     let names = Names::start(&config)?;
     sources.origin_sources().start(&config)?;
-    let configuration = Configuration::new(sources, reading, names);
-    let first = configuration.initial_origins();
+    let (configuration, first) = Configuration::new(sources, reading, names);
+    watchfire_probe::heap::release_free_pages();
     let gossip = Gossip::start(&config, node, first, recorder.clone(), || {
         open_table(&config, actor)
     })?;

@@ -69,13 +69,23 @@ impl Names {
     }
 
     /// Assigns the already resolved addresses to the checks in `origins`, and passes the checks'
-    /// host names to the resolver.
-    pub(crate) fn register_origins(&mut self, origins: &mut Origins, judge: ProbePolicy<'_>) {
+    /// host names to the resolver in place of those of `previous`.
+    pub(crate) fn register_origins(
+        &mut self,
+        previous: &Origins,
+        origins: &mut Origins,
+        judge: ProbePolicy<'_>,
+    ) {
         let mut book = lock_ignoring_poison(&self.book);
-        let wanted = book.load_origins(origins, judge);
+        let before: Vec<_> = previous
+            .checks
+            .values()
+            .filter_map(|it| it.name.clone())
+            .collect();
+        let wanted = book.replace_names(&before, origins, judge);
         self.is_dirty = true;
         self.resolver.cache().update(|cache| {
-            cache.set_names(&wanted, |name| book.resolution(name));
+            cache.replace_names(&before, &wanted, |name| book.resolution(name));
             let now = clock::now();
             for name in wanted.keys() {
                 if let Some(demand) = book.demand_for(name) {

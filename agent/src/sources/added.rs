@@ -5,6 +5,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tokio::sync::Mutex;
 use toml::{Table, Value as Toml};
@@ -53,7 +54,34 @@ pub(crate) struct AddedOrigins {
     /// The last valid content of the file, which is used if another process has damaged the file.
     last_good: LastGood,
     requests: Requests,
-    update_lock: Mutex<()>,
+    /// The blocks of the file when it was last read or written. An edit holds the lock throughout.
+    blocks: Mutex<Vec<Arc<Block>>>,
+}
+
+/// One added origin and its text in the file.
+struct Block {
+    name: String,
+    address: String,
+    text: String,
+}
+
+impl Block {
+    fn new(origin: Toml) -> Result<Arc<Self>, String> {
+        let [name, address] = ["name", "address"].map(|key| {
+            origin
+                .get(key)
+                .and_then(Toml::as_str)
+                .unwrap_or_default()
+                .to_owned()
+        });
+        let table = Table::from_iter([("origin".to_owned(), Toml::Array(vec![origin]))]);
+        let text = toml::to_string(&table).map_err(|error| format!("origin {name:?}: {error}"))?;
+        Ok(Arc::new(Self {
+            name,
+            address,
+            text,
+        }))
+    }
 }
 
 impl AddedOrigins {
@@ -62,7 +90,7 @@ impl AddedOrigins {
             file: AddedFile::new(agent).0,
             last_good: LastGood::new(&agent.state_dir, &agent.name),
             requests,
-            update_lock: Mutex::default(),
+            blocks: Mutex::default(),
         }
     }
 
@@ -72,15 +100,10 @@ impl AddedOrigins {
     ///
     /// Fails if the file of added origins cannot be read.
     pub(crate) async fn list(&self) -> Result<Vec<AddedOrigin>, String> {
-        let _guard = self.update_lock.lock().await;
-        let text = |origin: &Toml, key| {
-            let text = origin.get(key).and_then(Toml::as_str);
-            text.unwrap_or_default().to_owned()
-        };
-        let all = self.read_origins()?;
+        let all = self.read_origins(&self.blocks.lock().await)?;
         let shown = all.iter().map(|origin| AddedOrigin {
-            name: text(origin, "name"),
-            address: text(origin, "address"),
+            name: origin.name.clone(),
+            address: origin.address.clone(),
         });
         Ok(shown.collect())
     }
@@ -99,9 +122,9 @@ impl AddedOrigins {
         let mut keys = untyped::table_from_json(keys)?;
         keys.insert("name".to_owned(), name.clone().into());
         keys.insert("address".to_owned(), address.into());
-        let add = |origins: &mut Vec<Toml>| {
-            origins.retain(|known| !has_name(known, &name));
-            origins.push(Toml::Table(keys));
+        let add = |origins: &mut Vec<Arc<Block>>| {
+            origins.retain(|known| known.name != name);
+            origins.push(Block::new(Toml::Table(keys))?);
             Ok(())
         };
         self.edit_and_reload(add).await?;
@@ -116,9 +139,9 @@ impl AddedOrigins {
     ///
     /// Fails without changing anything if `name` was not added to this agent.
     pub(crate) async fn remove(&self, name: &str) -> Result<String, String> {
-        let remove = |origins: &mut Vec<Toml>| {
+        let remove = |origins: &mut Vec<Arc<Block>>| {
             let before = origins.len();
-            origins.retain(|known| !has_name(known, name));
+            origins.retain(|known| known.name != name);
             if origins.len() == before {
                 return Err(format!(
                     "no origin named \"{name}\" was added to this agent\n  \
@@ -136,26 +159,30 @@ impl AddedOrigins {
     /// reload rejects it.
     async fn edit_and_reload(
         &self,
-        edit: impl FnOnce(&mut Vec<Toml>) -> Result<(), String>,
+        edit: impl FnOnce(&mut Vec<Arc<Block>>) -> Result<(), String>,
     ) -> Result<(), String> {
-        let _guard = self.update_lock.lock().await;
-        let old = self.read_origins()?;
+        let mut blocks = self.blocks.lock().await;
+        let old = self.read_origins(&blocks)?;
         let mut new = old.clone();
         edit(&mut new)?;
-        self.write_origins(new)?;
+        self.write_origins(&new)?;
+        *blocks = new;
         let read = self.request_reload().await;
         if read.is_err() {
-            self.write_origins(old)?;
+            self.write_origins(&old)?;
+            *blocks = old;
             // The restored content was already active, so the result of this reload is not needed.
             let _ = self.request_reload().await;
         }
         read
     }
 
-    fn read_origins(&self) -> Result<Vec<Toml>, String> {
+    /// Reads the file, and parses it unless it consists of the `expected` blocks.
+    fn read_origins(&self, expected: &[Arc<Block>]) -> Result<Vec<Arc<Block>>, String> {
         let parse = |text: &str| toml::from_str::<Table>(text).map_err(|error| error.to_string());
         let read = match std::fs::read_to_string(&self.file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Ok(text) if text == render(expected) => return Ok(expected.to_vec()),
             Ok(text) => parse(&text),
             Err(error) => Err(error.to_string()),
         };
@@ -171,16 +198,13 @@ impl AddedOrigins {
             )
         })?;
         match table.remove("origin") {
-            Some(Toml::Array(origins)) => Ok(origins),
+            Some(Toml::Array(origins)) => origins.into_iter().map(Block::new).collect(),
             _ => Ok(Vec::new()),
         }
     }
 
-    fn write_origins(&self, origins: Vec<Toml>) -> Result<(), String> {
-        let table = Table::from_iter([("origin".to_owned(), Toml::Array(origins))]);
-        let text = toml::to_string(&table).map_err(|error| self.describe_write_error(error))?;
-        let head = "# Written by the agent: `watchfire origin add` and `remove` change it.\n";
-        write_atomically(&self.file, format!("{head}{text}"))
+    fn write_origins(&self, origins: &[Arc<Block>]) -> Result<(), String> {
+        write_atomically(&self.file, render(origins))
             .map_err(|error| self.describe_write_error(error))
     }
 
@@ -200,6 +224,9 @@ impl AddedOrigins {
     }
 }
 
-fn has_name(origin: &Toml, name: &str) -> bool {
-    origin.get("name").and_then(Toml::as_str) == Some(name)
+fn render(blocks: &[Arc<Block>]) -> String {
+    let head = "# Written by the agent: `watchfire origin add` and `remove` change it.\n";
+    let texts = blocks.iter().map(|it| it.text.as_str());
+    let none = blocks.is_empty().then_some("origin = []\n");
+    Vec::from_iter([head].into_iter().chain(texts).chain(none)).join("\n")
 }

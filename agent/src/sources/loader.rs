@@ -151,6 +151,9 @@ impl Sources {
             );
             Err(error.into())
         });
+        if result.is_err() {
+            self.files.discard_baseline();
+        }
         self.refused = result.is_err() || self.refused && mode == ReadMode::DryRun;
         // Two polls in quick succession would mistake a half-written file for a stable one.
         if mode == ReadMode::Poll || self.has_pending_changes() {

@@ -10,7 +10,6 @@ mod active;
 pub(crate) mod added;
 pub(crate) mod files;
 pub(crate) mod loader;
-mod name_set;
 mod notices;
 mod patterns;
 mod poller;

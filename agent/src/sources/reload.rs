@@ -5,16 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_blocking};
 use watchfire_api::{Diff, Status};
-use watchfire_config::{AgentConfig, ConfigErrors, OriginSet};
+use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, QuotaUsage, Scope, StoredOrigins};
 use watchfire_core::gate::Sealing;
 use watchfire_host::limits::CHANGES_PER_TURN;
 use watchfire_host::{NameDemand, OriginChange, Origins};
-use watchfire_probe::{Crowds, Trust};
+use watchfire_probe::{Crowds, Trust, heap};
 use watchfire_wire::CheckId;
 
 use super::active::ActiveOrigins;
-use super::files::{HeldFile, ReadMode, StoredFile};
+use super::files::{HeldFile, ReadMode};
 use super::loader::{Reading, Sources};
 use super::read_scheduler::{FinishedRead, ReadScheduler};
 use super::request::{DiffReply, ReloadScope, Reply};
@@ -22,7 +23,10 @@ use super::source::{Generated, OriginSources};
 use super::{rate_caps, restart};
 use crate::dns::{Names, NamesView};
 use crate::gossip::command::{Command, CommandSender};
-use crate::limits::{COMPACTION_DELAY, STARTUP_COMPACTION_DELAY};
+use crate::limits::HEAP_TRIM_DELAYS;
+
+/// The number of origins that a reload must examine before its memory is worth releasing.
+const HEAP_TRIM_ORIGINS: usize = 1_000;
 
 /// The active configuration, and the state that is needed to reload it.
 pub(crate) struct Configuration {
@@ -42,6 +46,8 @@ pub(crate) struct Configuration {
     crowds: Arc<Crowds>,
     /// Whether resolved addresses have changed since `crowds` was computed.
     addresses_changed: bool,
+    usage: QuotaUsage,
+    heap_trim: Option<JoinHandle<()>>,
 }
 
 /// The state of the active configuration, as the admin API reports it.
@@ -72,14 +78,34 @@ impl ConfigState {
 
 impl Configuration {
     /// Creates the active configuration from the initial `reading`, and passes its host names to
-    /// the resolver `names`.
-    pub(crate) fn new(sources: Sources, reading: Reading, mut names: Names) -> Self {
-        let (mut origins, files, held, generated) = match reading.read {
-            Some(read) => (read.origins, read.files, read.held, read.generated),
+    /// the resolver `names`. Also returns all origins as the first change for the gossip thread.
+    pub(crate) fn new(
+        sources: Sources,
+        reading: Reading,
+        mut names: Names,
+    ) -> (Self, OriginChange) {
+        let (mut origins, files, held, generated, usage) = match reading.read {
+            Some(read) => (
+                read.origins,
+                read.files,
+                read.held,
+                read.generated,
+                read.usage,
+            ),
             None => Default::default(),
         };
         let agent = reading.agent;
-        names.register_origins(&mut origins.origins, &agent.refusal_checker());
+        names.register_origins(
+            &Origins::default(),
+            &mut origins.origins,
+            &agent.refusal_checker(),
+        );
+        origins.log_denied(None, |line| tracing::warn!("{line}"));
+        let (first, mut active) = (
+            OriginChange::between(None, &origins.origins),
+            ActiveOrigins::default(),
+        );
+        active.replace(OriginSet::default(), origins, files);
         let state = ConfigState {
             loaded_ms: crate::clock::wall_ms(),
             error: format_file_errors(&held),
@@ -87,9 +113,9 @@ impl Configuration {
             held: held.clone(),
             generated,
         };
-        Self {
+        let configuration = Self {
             agent,
-            active: ActiveOrigins::new(origins, files),
+            active,
             keys: reading.keys,
             trust: reading.trust,
             state: watch::Sender::new(state),
@@ -100,7 +126,10 @@ impl Configuration {
             names,
             crowds: Arc::default(),
             addresses_changed: false,
-        }
+            usage,
+            heap_trim: None,
+        };
+        (configuration, first)
     }
 
     /// Returns a read-only handle to the DNS results.
@@ -156,7 +185,7 @@ impl Configuration {
     /// Sends the tenants' quotas for triggered probes to the gossip thread. An agent without a
     /// reports socket needs them too, because other members forward reports to it.
     async fn send_trigger_quotas(&self, gossip: &CommandSender) {
-        let quotas = self.active.trigger_quotas(&self.agent.quotas);
+        let quotas = self.agent.quotas.for_triggered_probes(&self.usage);
         gossip.send(Command::TriggerQuotas(quotas)).await;
     }
 
@@ -167,15 +196,7 @@ impl Configuration {
 
     /// Returns the number of active origins.
     pub(crate) fn origin_count(&self) -> usize {
-        self.active.origin_count()
-    }
-
-    /// Returns all origins as the initial change for the gossip thread, and logs denied checks.
-    pub(crate) fn initial_origins(&self) -> OriginChange {
-        self.active
-            .set
-            .log_denied(None, |line| tracing::warn!("{line}"));
-        OriginChange::between(None, &self.active.all_origins())
+        self.active.origin_count
     }
 
     /// Queues a reload of the files in `scope`. The result is sent to `reply`, if there is one.
@@ -193,7 +214,7 @@ impl Configuration {
     pub(crate) async fn start_watching(&mut self, gossip: &CommandSender) {
         self.update_rate_limits(gossip).await;
         self.send_trigger_quotas(gossip).await;
-        self.active.compact(STARTUP_COMPACTION_DELAY);
+        self.release_free_memory();
         self.readings.start_next_read(&self.agent);
     }
 
@@ -240,11 +261,7 @@ impl Configuration {
             FinishedRead::Planned(result, replies) => {
                 for reply in replies {
                     let _ = reply.send(match &result {
-                        Ok(reading) => Ok(compute_diff(
-                            &self.agent,
-                            &self.active.all_origins(),
-                            reading,
-                        )),
+                        Ok(reading) => Ok(compute_diff(&self.agent, &self.active, reading)),
                         Err(errors) => Err(errors.to_string()),
                     });
                 }
@@ -264,7 +281,6 @@ impl Configuration {
                 }
             }
         }
-        self.active.compact(COMPACTION_DELAY);
         self.readings.start_next_read(&self.agent);
     }
 
@@ -324,7 +340,11 @@ impl Configuration {
             waiting = read.waiting;
             generated = Some(read.generated);
             self.held_origins = read.held;
-            summary = Some(self.apply_origins(read.origins, read.files, gossip).await);
+            self.usage = read.usage;
+            summary = Some(
+                self.apply_origins((read.origins, read.scope), read.files, gossip)
+                    .await,
+            );
         }
         if took {
             self.send_trigger_quotas(gossip).await;
@@ -365,40 +385,55 @@ impl Configuration {
         }
     }
 
+    /// Applies `origins`, which are the merged `scope` of `files`, and returns a summary.
     async fn apply_origins(
         &mut self,
-        mut origins: OriginSet,
-        files: Vec<Arc<StoredFile>>,
+        (mut origins, scope): (OriginSet, Scope),
+        files: Vec<Arc<StoredOrigins>>,
         gossip: &CommandSender,
     ) -> String {
-        self.names
-            .register_origins(&mut origins.origins, &self.agent.refusal_checker());
-        let previous = self.active.all_origins();
-        let change = OriginChange::between(Some(&previous), &origins.origins);
-        let mut summary = format!(
-            "{} origins, {} checks: {} added or changed, {} removed",
-            origins.origins.names.len(),
-            origins.origins.checks.len(),
-            change.names_set.len(),
-            change.names_removed.len()
+        let previous = self.active.select(&scope);
+        self.names.register_origins(
+            &previous.origins,
+            &mut origins.origins,
+            &self.agent.refusal_checker(),
         );
-        let refused = origins.origins.refused.len();
-        if refused > 0 {
-            summary.push_str(&format!(
-                ", {refused} checks cannot be probed by this agent"
-            ));
+        let change = OriginChange::between(Some(&previous.origins), &origins.origins);
+        let (set, removed) = (change.names_set.len(), change.names_removed.len());
+        let examined = previous.origins.names.len() + origins.origins.names.len();
+        origins.log_denied(Some(&previous), |line| tracing::warn!("{line}"));
+        if !change.is_empty() {
+            send_origin_change(change, &previous.origins, gossip).await;
         }
-        origins.log_denied(Some(&self.active.set), |line| tracing::warn!("{line}"));
-        if origins.origins.names.is_empty() && !previous.names.is_empty() {
+        self.active.replace(previous, origins, files);
+        self.update_rate_limits(gossip).await;
+        if examined >= HEAP_TRIM_ORIGINS {
+            self.release_free_memory();
+        }
+        let (origins, checks) = (self.active.origin_count, self.active.check_count);
+        if origins == 0 && removed > 0 {
             tracing::warn!("the reload removed all origins; this agent has nothing to probe");
         }
-        if !change.is_empty() {
-            send_origin_change(change, &previous, gossip).await;
+        let summary = format!(
+            "{origins} origins, {checks} checks: {set} added or changed, {removed} removed"
+        );
+        match self.active.set.origins.refused.len() {
+            0 => summary,
+            refused => format!("{summary}, {refused} checks cannot be probed by this agent"),
         }
-        drop(previous);
-        self.active.replace(origins, files);
-        self.update_rate_limits(gossip).await;
-        summary
+    }
+
+    /// Returns the memory that a large change has freed to the operating system, in the background.
+    fn release_free_memory(&mut self) {
+        let task = tokio::spawn(async {
+            for delay in HEAP_TRIM_DELAYS {
+                tokio::time::sleep(delay).await;
+                let _ = spawn_blocking(heap::release_free_pages).await;
+            }
+        });
+        if let Some(previous) = self.heap_trim.replace(task) {
+            previous.abort();
+        }
     }
 
     async fn apply_gossip_keys(&mut self, keys: Option<Sealing>, gossip: &CommandSender) {
@@ -434,11 +469,12 @@ impl Configuration {
     }
 }
 
-/// Returns the changes that applying `reading` would make to the active `origins`.
-fn compute_diff(agent: &AgentConfig, origins: &Origins, reading: &Reading) -> Diff {
+/// Returns the changes that applying `reading` would make to the `active` origins.
+fn compute_diff(agent: &AgentConfig, active: &ActiveOrigins, reading: &Reading) -> Diff {
     let Some(read) = &reading.read else {
         return Diff::default();
     };
+    let origins = &active.select(&read.scope).origins;
     let (old, new) = (&origins.names, &read.origins.origins.names);
     let change = OriginChange::between(Some(origins), &read.origins.origins);
     let set = change.names_set.iter().map(|(name, _)| name);

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use watchfire_api::Status;
-use watchfire_config::{AgentConfig, ConfigError, OriginSet, Skipped};
+use watchfire_config::{AgentConfig, ConfigError, OriginSet, Skipped, StoredOrigins};
 
-use super::name_set::NameSet;
 use super::notices::Notices;
 
 /// A provider of origins files. Only [`list_files`](Self::list_files) may block.
@@ -97,6 +96,14 @@ impl OriginSources {
         listing
     }
 
+    /// Returns the paths at which the agent generates origins files.
+    pub(super) fn generated_files(&self, agent: &AgentConfig) -> Vec<PathBuf> {
+        self.0
+            .iter()
+            .flat_map(|it| it.generated_files(agent))
+            .collect()
+    }
+
     /// Returns the generated files from which an origin is removed only on an operator's explicit
     /// request.
     pub(super) fn files_with_explicit_removals(&self, agent: &AgentConfig) -> Vec<PathBuf> {
@@ -110,18 +117,18 @@ impl OriginSources {
         sources.flat_map(|it| it.generated_files(agent)).collect()
     }
 
-    /// Pairs each generated file with its source. `names_of` returns the names in a file's active
-    /// content, and `set` is the result of merging all files.
+    /// Pairs each generated file with its source. `content_of` returns a file's active
+    /// content, and `set` is a merge that includes every shadowed name.
     pub(super) fn pair_generated_files(
         &self,
         agent: &AgentConfig,
         set: &OriginSet,
-        names_of: impl Fn(&Path) -> Option<Arc<NameSet>>,
+        content_of: impl Fn(&Path) -> Option<Arc<StoredOrigins>>,
     ) -> Generated {
         let mut files = Vec::new();
         for source in &self.0 {
             for path in source.generated_files(agent) {
-                let active = ActiveFile::new(names_of(&path), path, set);
+                let active = ActiveFile::new(content_of(&path), path, set);
                 files.push((Arc::new(active), Arc::clone(source)));
             }
         }
@@ -136,13 +143,13 @@ pub(crate) struct ActiveFile {
     pub(super) origins: usize,
     /// One warning for each origin name in `shadowed`.
     pub(super) notices: Notices,
-    names: Option<Arc<NameSet>>,
+    content: Option<Arc<StoredOrigins>>,
     /// The origin names in this file that are ignored because another file takes precedence.
     shadowed: Vec<Arc<str>>,
 }
 
 impl ActiveFile {
-    fn new(names: Option<Arc<NameSet>>, path: PathBuf, set: &OriginSet) -> Self {
+    fn new(content: Option<Arc<StoredOrigins>>, path: PathBuf, set: &OriginSet) -> Self {
         let shadowed = set.shadowed.iter().filter(|it| it.file == path);
         let shadowed: Vec<_> = shadowed.map(|it| Arc::clone(&it.name)).collect();
         let mut notices = Notices::default();
@@ -154,15 +161,15 @@ impl ActiveFile {
         }
         Self {
             path,
-            origins: names.as_ref().map_or(0, |names| names.origin_count()),
+            origins: content.as_ref().map_or(0, |content| content.origin_count()),
             notices,
-            names,
+            content,
             shadowed,
         }
     }
 
     fn provides_origin(&self, name: &str) -> bool {
-        self.names.as_ref().is_some_and(|it| it.contains(name))
+        self.content.as_ref().is_some_and(|it| it.defines(name))
             && self.shadowed.iter().all(|it| **it != *name)
     }
 }

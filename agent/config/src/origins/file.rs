@@ -1,12 +1,9 @@
 //! Parses the text of one origins file into its origins.
-//!
-//! The TOML parser's output is thirty times as large as its input, and the page faults for that
-//! memory cost more than the parsing. A long file is therefore parsed in chunks, each of which
-//! reuses the memory of the previous one.
 
 use std::cell::Cell;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,10 +13,13 @@ use toml::Spanned;
 use watchfire_host::OriginChecks;
 use watchfire_host::per_address::{SUFFIX_BYTES, is_template, split_entry_name};
 use watchfire_probe_core::CheckSpec;
+use watchfire_probe_core::check::CheckPacker;
 use watchfire_probe_core::keys::{self, KeyError};
 
 use super::checks;
 use super::generated::Annotations;
+use super::scope::Scope;
+use super::stored::StoredOrigins;
 use crate::keys::{InheritedKeys, Layers, NamedChecks, OriginDefaults, RawOrigin};
 use crate::limits::{ERRORS_PER_FILE, EXPANDED_BYTES};
 use crate::source::{ConfigError, Source, is_terminal_control_char};
@@ -27,12 +27,8 @@ use crate::source::{ConfigError, Source, is_terminal_control_char};
 /// The maximum length of an origin's name in bytes, which the table imposes.
 pub(super) const ORIGIN_NAME_BYTES: usize = watchfire_table::limits::NAME_BYTES;
 
-/// The minimum size of the chunks in which a long origins file is parsed, in bytes. A chunk extends
-/// to the end of its last origin.
-const CHUNK_BYTES: usize = 4 << 10;
-
-/// The table header before which an origins file may be split into chunks for parsing.
-const HEADER: &str = "\n[[origin]]";
+/// The size from which a file is parsed in segments, which needs less memory, in bytes.
+const SEGMENTED_BYTES: usize = 64 << 10;
 
 /// The parsed origins of one origins file.
 #[derive(Debug, PartialEq)]
@@ -138,7 +134,7 @@ struct File {
     reference: Vec<Spanned<RawOrigin>>,
 }
 
-/// A chunk of an origins file other than the first. It can contain only origins and references.
+/// A segment of an origins file other than the first. It can contain only origins and references.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Chunk {
@@ -166,53 +162,80 @@ pub fn parse(
     source: &Source,
     agent_defaults: &OriginDefaults,
 ) -> Result<FileOrigins, Vec<ConfigError>> {
-    parse_in_chunks(source, agent_defaults, CHUNK_BYTES)
-        .map_or_else(|| parse_whole_file(source, agent_defaults), Ok)
+    if source.text().len() < SEGMENTED_BYTES {
+        return parse_whole_file(source, agent_defaults);
+    }
+    let stored = StoredOrigins::parse(source, agent_defaults, None, &mut CheckPacker::default())?;
+    Ok(stored.select(&Scope::everything()))
 }
 
-fn parse_whole_file(
+pub(super) fn parse_whole_file(
     source: &Source,
     agent: &OriginDefaults,
 ) -> Result<FileOrigins, Vec<ConfigError>> {
     let file: File = source.parse().map_err(|error| vec![error])?;
-    let mut reader = OriginReader::new(source, &file, agent);
+    let mut reader = OriginReader::new(source, &file, agent, default_tenant(source));
+    reader.reject_unknown_keys();
     reader.read_tables(&file.origin, 0, false);
     reader.read_tables(&file.reference, 0, true);
     reader.finish()
 }
 
-/// Parses `source` in chunks of at least `bytes` bytes. Returns `None` on any error, so that the
-/// caller parses the whole file instead. The split itself can cause an error, for example inside a
-/// multi-line string, or if `[defaults]` follows the first chunk.
-fn parse_in_chunks(source: &Source, agent: &OriginDefaults, bytes: usize) -> Option<FileOrigins> {
-    let text = source.text();
-    let end_of = |from: usize| {
-        let mut headers = text[from..].match_indices(HEADER).map(|(at, _)| at + 1);
-        headers
-            .find(|&at| at > bytes)
-            .map_or(text.len(), |at| from + at)
-    };
-    let mut at = end_of(text.find(HEADER)? + 1);
-    let file: File = toml::from_str(&text[..at]).ok()?;
-    let mut reader = OriginReader::new(source, &file, agent);
-    reader.read_tables(&file.origin, 0, false);
-    let mut references = Vec::new();
-    while at < text.len() && reader.errors.is_empty() {
-        let end = end_of(at);
-        let chunk: Chunk = toml::from_str(&text[at..end]).ok()?;
-        // TOML forbids extending an inline array, which the first chunk may have used.
-        if !file.reference.is_empty() && !chunk.reference.is_empty() {
+/// The origins of a part of a file, and the size of their values, which [`EXPANDED_BYTES`] limits.
+type ParsedPart = (Vec<FileOrigin>, usize);
+
+/// The tables before the first `[[origin]]` of a file, from which its origins inherit.
+pub(super) struct FileHead<'a> {
+    source: &'a Source,
+    file: File,
+    agent: &'a OriginDefaults,
+    own: Arc<str>,
+}
+
+impl<'a> FileHead<'a> {
+    /// Parses the first `bytes` of `source`, and returns them with their reference addresses. Returns
+    /// `None` on any error.
+    pub(super) fn parse(
+        source: &'a Source,
+        bytes: usize,
+        agent: &'a OriginDefaults,
+    ) -> Option<(Self, ParsedPart)> {
+        let tables = toml::de::DeTable::parse(&source.text()[..bytes]).ok()?;
+        // TOML forbids extending an inline array, even an empty one.
+        let [has_origins, has_references] =
+            ["origin", "reference"].map(|key| tables.get_ref().contains_key(key));
+        let file = File::deserialize(toml::de::Deserializer::from(tables)).ok()?;
+        if has_origins || has_references && file.reference.is_empty() {
             return None;
         }
-        reader.read_tables(&chunk.origin, at, false);
-        references.push((at, chunk.reference));
-        at = end;
+        let mut reader = OriginReader::new(source, &file, agent, default_tenant(source));
+        reader.reject_unknown_keys();
+        reader.read_tables(&file.reference, 0, true);
+        let (own, references) = (Arc::clone(&reader.own), reader.into_part()?);
+        Some((
+            Self {
+                source,
+                file,
+                agent,
+                own,
+            },
+            references,
+        ))
     }
-    reader.read_tables(&file.reference, 0, true);
-    for (at, tables) in references {
-        reader.read_tables(&tables, at, true);
+
+    /// Parses the `[[origin]]` blocks in `range` of the file. Returns `None` on any error.
+    pub(super) fn parse_blocks(&self, range: Range<usize>) -> Option<ParsedPart> {
+        let chunk: Chunk = toml::from_str(&self.source.text()[range.clone()]).ok()?;
+        let mut reader =
+            OriginReader::new(self.source, &self.file, self.agent, Arc::clone(&self.own));
+        reader.read_tables(&chunk.origin, range.start, false);
+        reader.read_tables(&chunk.reference, range.start, true);
+        reader.into_part()
     }
-    reader.finish().ok()
+}
+
+fn default_tenant(source: &Source) -> Arc<str> {
+    source.path().display().to_string().into()
 }
 
 /// Accumulates the origins and errors of one file while it is parsed.
@@ -230,25 +253,34 @@ struct OriginReader<'a> {
 }
 
 impl<'a> OriginReader<'a> {
-    fn new(source: &'a Source, file: &'a File, agent: &'a OriginDefaults) -> Self {
-        let known = [
-            file.defaults.reject_unknown_keys(source),
-            file.check.reject_unknown_keys(source),
-        ];
+    fn new(source: &'a Source, file: &'a File, agent: &'a OriginDefaults, own: Arc<str>) -> Self {
         Self {
             source,
             file,
             agent,
             expanded_bytes: Cell::new(0),
-            own: source.path().display().to_string().into(),
+            own,
             origins: Vec::new(),
             by_name: HashMap::new(),
-            errors: known.into_iter().filter_map(Result::err).collect(),
+            errors: Vec::new(),
         }
+    }
+
+    fn reject_unknown_keys(&mut self) {
+        self.errors
+            .extend(self.file.defaults.reject_unknown_keys(self.source).err());
+        self.errors
+            .extend(self.file.check.reject_unknown_keys(self.source).err());
+    }
+
+    fn into_part(self) -> Option<ParsedPart> {
+        (self.errors.is_empty()).then(|| (self.origins, self.expanded_bytes.get()))
     }
 
     /// Parses and adds `tables`, whose spans are relative to the byte `offset` of the file.
     fn read_tables(&mut self, tables: &[Spanned<RawOrigin>], offset: usize, are_references: bool) {
+        self.origins.reserve(tables.len());
+        self.by_name.reserve(tables.len());
         for table in tables {
             if self.errors.len() >= ERRORS_PER_FILE || self.exceeds_size_limit() {
                 return;
@@ -454,6 +486,7 @@ fn check_name<'a>(source: &Source, name: &'a Spanned<String>) -> Result<&'a str,
 
 #[cfg(test)]
 mod tests {
+    use super::super::stored::parse_segments;
     use super::*;
 
     #[test]
@@ -473,12 +506,15 @@ mod tests {
             "[check.web]\nkind = \"http\"\n".to_owned(),
         ];
         let (agent, many) = (OriginDefaults::default(), blocks.len());
-        let (mut pieced, mut whole_only) = (0, 0);
+        let (mut pieced, mut whole_only, mut previous) = (0, 0, None);
         for number in 0..many.pow(4) {
             let text = (0..4).map(|place| &*blocks[number / many.pow(place) % many]);
             let source = Source::from_text(Path::new("o.toml"), text.collect()).unwrap();
             let whole = parse_whole_file(&source, &agent).ok();
-            if let Some(read) = parse_in_chunks(&source, &agent, 1) {
+            let packer = &mut CheckPacker::default();
+            if let Some(stored) = parse_segments(&source, &agent, previous.as_ref(), packer, 1) {
+                assert_eq!(stored.text(), source.text());
+                let read = previous.insert(stored).select(&Scope::everything());
                 assert_eq!(Some(read), whole, "{}", source.text());
                 pieced += 1;
             } else {

@@ -12,7 +12,9 @@ mod expand;
 mod file;
 pub mod generated;
 mod packed;
+mod scope;
 mod spec;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod warnings;
@@ -27,6 +29,8 @@ pub use expand::expand;
 use file::conflicting_definition_error;
 pub use file::{FileOrigin, FileOrigins, is_origins_file, parse};
 pub use packed::PackedOrigins;
+pub use scope::Scope;
+pub use stored::StoredOrigins;
 use warnings::ConfigWarning;
 use watchfire_host::per_address::{ENTRIES, split_entry_name};
 use watchfire_host::{Origins, Refusal};
@@ -162,6 +166,50 @@ impl OriginSet {
         origins.names = names.collect();
         self.denied = Vec::new();
         fixed
+    }
+
+    /// Copies the resolved addresses and the refusals of the checks in `part` from this set, which
+    /// was merged from the same files.
+    pub fn copy_state_to(&self, part: &mut Origins) {
+        let all = &self.origins;
+        for (id, spec) in &mut part.checks {
+            if let Some(current) = all.checks.get(id) {
+                *spec = Arc::clone(current);
+            }
+            (part.refused).extend(all.refused.get(id).map(|it| (*id, it.clone())));
+            (part.alternates).extend(all.alternates.get(id).map(|it| (*id, it.clone())));
+        }
+    }
+
+    /// Replaces the origins `old` of a closed [`Scope`] with `new`, from which
+    /// [`take_fixed`](Self::take_fixed) may have removed checks. The scope must include all reference
+    /// addresses.
+    pub fn replace_part(&mut self, old: &Origins, mut new: Self) {
+        let all = &mut self.origins;
+        for name in old.names.keys() {
+            all.names.remove(name);
+        }
+        for id in old.checks.keys() {
+            // An unchanged check keeps its `Arc`, which the gossip thread shares.
+            if let Some((before, after)) = all.checks.remove(id).zip(new.origins.checks.get_mut(id))
+                && before == *after
+            {
+                *after = before;
+            }
+            all.refused.remove(id);
+            all.tenants.remove(id);
+            all.alternates.remove(id);
+        }
+        self.host_dependent
+            .retain(|id| !old.checks.contains_key(id));
+        self.host_dependent.extend(new.host_dependent);
+        let new = new.origins;
+        all.names.extend(new.names);
+        all.checks.extend(new.checks);
+        all.refused.extend(new.refused);
+        all.tenants.extend(new.tenants);
+        all.alternates.extend(new.alternates);
+        (all.references, all.followed_pools) = (new.references, new.followed_pools);
     }
 
     /// Rebuilds the complete `Origins` from `files`, after [`take_fixed`](Self::take_fixed) has
@@ -422,6 +470,9 @@ fn record_denied_origins(
         if let Some(refusal) = judge(spec) {
             origins.refused.insert(*id, refusal);
         }
+    }
+    if origins.refused.is_empty() {
+        return;
     }
     for (name, checks) in &origins.names {
         for check in checks.ids() {

@@ -17,7 +17,7 @@ const IS_REFERENCE: u8 = 1;
 const LACKS_TLS_TIMEOUT: u8 = 2;
 const HAS_SEVERAL_CHECKS: u8 = 4;
 
-/// A compressed form of a [`FileOrigins`], which needs about a twentieth of the memory.
+/// A compressed form of a [`FileOrigins`], which needs about a tenth of the memory.
 #[derive(Debug)]
 pub struct PackedOrigins {
     path: PathBuf,

@@ -115,16 +115,23 @@ impl Cache {
     /// Replaces the set of host names with `wanted`. A new name starts with the resolution
     /// `initial(name)`, and is not queried until `set_demand` marks it as needed.
     pub fn set_names(&mut self, wanted: &NameTenants, initial: impl Fn(&HostName) -> Resolution) {
-        self.names.retain(|name, state| {
-            let stays = wanted.contains_key(name);
-            if !stays {
-                for question in &state.questions {
-                    self.questions.unsubscribe(question, name);
-                }
-                self.changed.remove(name);
+        let names: Vec<_> = self.names.keys().cloned().collect();
+        self.replace_names(&names, wanted, initial);
+    }
+
+    /// Acts like [`set_names`](Self::set_names), but removes only names that are in `before`.
+    pub fn replace_names(
+        &mut self,
+        before: &[HostName],
+        wanted: &NameTenants,
+        initial: impl Fn(&HostName) -> Resolution,
+    ) {
+        for name in before.iter().filter(|it| !wanted.contains_key(*it)) {
+            for question in self.names.remove(name).iter().flat_map(|it| &it.questions) {
+                self.questions.unsubscribe(question, name);
             }
-            stays
-        });
+            self.changed.remove(name);
+        }
         for (name, tenant) in wanted {
             let state = self.names.entry(name.clone()).or_insert_with(|| NameState {
                 tenant: Arc::clone(tenant),

@@ -6,11 +6,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use watchfire_config::delayed::{self, FileVersion};
-use watchfire_config::{ConfigError, FileStamp, OriginDefaults, ReferencedFiles};
+use watchfire_config::{
+    ConfigError, FileStamp, OriginDefaults, ReferencedFiles, Scope, StoredOrigins,
+};
+use watchfire_probe_core::check::CheckPacker;
 
-use super::content::{HeldFile, ValidContent};
+use super::content::{HeldFile, ValidContent, parse_text};
 
 /// The new and the last valid content of one origins file, between which a reload chooses.
+#[derive(Clone)]
 pub(super) struct Candidate {
     pub(super) path: PathBuf,
     /// The file's metadata stamp, if the file was examined in this read.
@@ -32,6 +36,10 @@ pub(super) struct Candidate {
     previous_rejection: Option<HeldFile>,
     /// Whether the file is left out entirely, so that not even its last valid content is used.
     pub(super) is_excluded: bool,
+    /// Whether all origins of the file are in the scope, which a rejection requires.
+    pub(super) is_whole: bool,
+    /// Whether the file was rejected in this read, although it is not whole.
+    pub(super) needs_whole: bool,
 }
 
 impl Candidate {
@@ -51,7 +59,31 @@ impl Candidate {
             previous_rejection: held.clone(),
             held,
             is_excluded: false,
+            is_whole: false,
+            needs_whole: false,
         }
+    }
+
+    /// Returns this file with the origins that are in `scope`.
+    pub(super) fn within(&self, scope: &Scope) -> Self {
+        let select = |it: &ValidContent| ValidContent::new(&it.stored, scope);
+        let old = self.old.as_ref().map(select);
+        let same = |new: &ValidContent| {
+            old.clone()
+                .filter(|it| Arc::ptr_eq(&it.stored, &new.stored))
+        };
+        Self {
+            new: (self.new.as_ref()).map(|it| same(it).unwrap_or_else(|| select(it))),
+            old,
+            is_whole: self.is_whole || scope.is_everything(),
+            needs_whole: false,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the last valid and the new content.
+    pub(super) fn versions(&self) -> [Option<&StoredOrigins>; 2] {
+        [&self.old, &self.new].map(|it| it.as_ref().map(|it| &*it.stored))
     }
 
     /// Returns the content that will be active: the new content, or else the last valid content.
@@ -103,6 +135,7 @@ impl Candidate {
             errors,
         });
         self.new = None;
+        self.needs_whole = !self.is_whole;
     }
 
     /// Reports `error`, and keeps the origins named in `kept` although the new content lacks them.
@@ -123,7 +156,9 @@ impl Candidate {
                     origins: &it.origins,
                 });
             let text = delayed::delay_removals(before, after, kept, size)?;
-            let merged = ValidContent::parse_text(&self.path, text.into(), defaults).ok()?;
+            let merged =
+                parse_text(&self.path, text, defaults, &mut CheckPacker::default()).ok()?;
+            let merged = ValidContent::new(&merged, &Scope::everything());
             let by_name: HashMap<_, _> = merged
                 .origins
                 .origins
@@ -145,7 +180,7 @@ impl Candidate {
         let new = self
             .new
             .as_ref()
-            .filter(|it| !it.origins.origins.is_empty());
+            .filter(|it| self.is_whole && it.stored.origin_count() > 0);
         let merged = self.old.as_ref().zip(new).and_then(merge);
         if merged.is_some() {
             error.what += "; only the removals are delayed";

@@ -4,56 +4,37 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use watchfire_api::HeldStatus;
-use watchfire_config::{ConfigError, ConfigErrors, FileOrigins, OriginDefaults, Source, parse};
-
-use super::stored::StoredFile;
+use watchfire_config::{
+    ConfigError, ConfigErrors, FileOrigins, OriginDefaults, Scope, Source, StoredOrigins,
+};
+use watchfire_probe_core::check::CheckPacker;
 
 /// The content of an origins file that was parsed without errors.
 #[derive(Clone, Debug)]
 pub(super) struct ValidContent {
-    pub(super) stored: Arc<StoredFile>,
+    pub(super) stored: Arc<StoredOrigins>,
+    /// The origins that are in the scope of the current reload.
     pub(super) origins: Arc<FileOrigins>,
 }
 
 impl ValidContent {
-    /// Parses `text` as the origins file at `path`, applying `defaults`.
-    pub(super) fn parse_text(
-        path: &Path,
-        text: Arc<str>,
-        defaults: &OriginDefaults,
-    ) -> Result<Self, Vec<ConfigError>> {
-        let source = Source::from_text(path, text.to_string()).map_err(|error| vec![error])?;
-        Self::parse_source(&source, text, defaults)
-    }
-
-    /// Parses the origins file `source`, applying `defaults`. `text` must be the text of `source`.
-    pub(super) fn parse_source(
-        source: &Source,
-        text: Arc<str>,
-        defaults: &OriginDefaults,
-    ) -> Result<Self, Vec<ConfigError>> {
-        let origins = Arc::new(parse(source, defaults)?);
-        let stored = Arc::new(StoredFile::new(
-            text,
-            Arc::clone(&origins),
-            source.referenced_files(),
-        ));
-        Ok(Self { stored, origins })
-    }
-
-    /// Returns the content of `stored`, which is decompressed if necessary.
-    pub(super) fn from_stored(stored: &Arc<StoredFile>) -> Self {
+    pub(super) fn new(stored: &Arc<StoredOrigins>, scope: &Scope) -> Self {
         Self {
             stored: Arc::clone(stored),
-            origins: stored.origins(),
+            origins: Arc::new(stored.select(scope)),
         }
     }
+}
 
-    /// Returns whether parsing `text` would yield the same origins, because the text is identical
-    /// and refers to no other files.
-    pub(super) fn is_equivalent_to_text(&self, text: &str) -> bool {
-        self.stored.named.is_empty() && self.stored.has_text(text)
-    }
+/// Parses `text` as the origins file at `path`, applying `defaults`.
+pub(super) fn parse_text(
+    path: &Path,
+    text: String,
+    defaults: &OriginDefaults,
+    packer: &mut CheckPacker,
+) -> Result<Arc<StoredOrigins>, Vec<ConfigError>> {
+    let source = Source::from_text(path, text).map_err(|error| vec![error])?;
+    StoredOrigins::parse(&source, defaults, None, packer).map(Arc::new)
 }
 
 /// A configuration file whose current content was rejected, with the errors.

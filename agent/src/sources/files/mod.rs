@@ -8,8 +8,9 @@
 mod candidate;
 mod content;
 mod quota;
+mod revise;
 mod select;
-mod stored;
+mod watch;
 mod writers;
 
 use std::collections::{BTreeMap, HashSet};
@@ -18,17 +19,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use watchfire_config::{
-    AgentConfig, ConfigError, ConfigErrors, FileStamp, OriginDefaults, OriginSet, ReferencedFiles,
-    Skipped, Source, skipped_line,
+    AgentConfig, ConfigError, ConfigErrors, FileStamp, OriginDefaults, OriginSet, QuotaUsage,
+    ReferencedFiles, Scope, Skipped, Source, StoredOrigins, skipped_line,
 };
+use watchfire_probe_core::check::CheckPacker;
 
-use self::candidate::Candidate;
 pub(crate) use self::content::HeldFile;
-use self::content::ValidContent;
+use self::content::parse_text;
+use self::revise::Baseline;
 use self::select::Selection;
-pub(super) use self::stored::StoredFile;
+use self::watch::PatternWatch;
 use self::writers::Writers;
 use super::source::{Generated, Listing, OriginSources};
+use crate::limits::ORIGINS_FILES_POLLED;
 use crate::state::last_good::LastGood;
 
 /// The interval at which a reload or diff polls the origins files while it waits for them to stop
@@ -69,15 +72,23 @@ pub(crate) enum ReadMode {
 
 /// The result of reading the origins files.
 pub(crate) struct Read {
+    /// The merged origins of `scope`.
     pub(crate) origins: OriginSet,
+    /// The origins that may differ from the previous read. At startup, these are all origins.
+    pub(super) scope: Scope,
+    /// The usage of the tenants' quotas by all origins.
+    pub(super) usage: QuotaUsage,
     /// The active files, in the order in which they are merged.
-    pub(super) files: Vec<Arc<StoredFile>>,
+    pub(super) files: Vec<Arc<StoredOrigins>>,
     pub(crate) held: Vec<HeldFile>,
     /// The files that are still being written. They are read once they stop changing.
     pub(crate) waiting: Vec<PathBuf>,
     /// The active content of the origins files that the agent generates.
     pub(crate) generated: Generated,
 }
+
+/// The files that a poll examines, and the known files that no source lists any more.
+type Paths = (Vec<PathBuf>, Vec<PathBuf>);
 
 /// The cached state of one origins file.
 #[derive(Debug, Default)]
@@ -86,8 +97,12 @@ struct FileState {
     seen: Option<FileStamp>,
     /// The files that this file refers to, with their stamps at the time it was last read.
     named: ReferencedFiles,
-    good: Option<Arc<StoredFile>>,
+    good: Option<Arc<StoredOrigins>>,
     held: Option<HeldFile>,
+    /// Whether the quotas have changed since `good` was accepted, so that the file's next change must
+    /// validate all of its origins.
+    predates_quotas: bool,
+    is_symlink: bool,
 }
 
 impl FileState {
@@ -139,6 +154,10 @@ pub(crate) struct OriginsFileReader {
     defaults: OriginDefaults,
     /// Whether the directory of some pattern was missing in the last scan.
     has_missing_directory: bool,
+    /// `None` if the next read must examine all origins.
+    baseline: Option<Baseline>,
+    watch: Option<PatternWatch>,
+    packer: CheckPacker,
 }
 
 impl OriginsFileReader {
@@ -148,15 +167,15 @@ impl OriginsFileReader {
         sources: OriginSources,
         last_good: Option<LastGood>,
     ) -> Self {
-        let mut known = BTreeMap::new();
+        let (mut known, mut packer) = (BTreeMap::new(), CheckPacker::default());
         for (path, text) in last_good.as_ref().map(LastGood::load).unwrap_or_default() {
             // Skip a persisted copy that no longer parses.
-            if let Ok(good) = ValidContent::parse_text(&path, text.into(), &agent.defaults) {
+            if let Ok(good) = parse_text(&path, text, &agent.defaults, &mut packer) {
                 known.insert(
                     path,
                     FileState {
-                        named: good.stored.named.clone(),
-                        good: Some(good.stored),
+                        named: good.referenced_files().clone(),
+                        good: Some(good),
                         ..FileState::default()
                     },
                 );
@@ -171,6 +190,9 @@ impl OriginsFileReader {
             skipped: Vec::new(),
             defaults: agent.defaults.clone(),
             has_missing_directory: false,
+            baseline: None,
+            watch: None,
+            packer,
         }
     }
 
@@ -192,8 +214,14 @@ impl OriginsFileReader {
         let mut polls = 0;
         let (stable, waiting) = loop {
             polls += 1;
-            let Some(paths) = self.list_paths(agent, mode)? else {
-                return Ok(None);
+            // An operator's request does not rely on inotify.
+            let scans_all = polls == 1 && !matches!(mode, ReadMode::Poll | ReadMode::GeneratedFile);
+            let paths = match self.list_touched_paths(agent).filter(|_| !scans_all) {
+                Some(paths) => (paths, Vec::new()),
+                None => match self.list_paths(agent, mode)? {
+                    Some(paths) => paths,
+                    None => return Ok(None),
+                },
             };
             self.scan_for_changes(&paths, is_requested);
             let (stable, waiting) = self.take_stable_changes(mode);
@@ -211,12 +239,7 @@ impl OriginsFileReader {
             }
             // Poll the stable files again too, so that all changes are applied together.
             self.pending.extend(stable);
-            // The wait is long enough to decompress the active files, which are needed next.
-            let next_poll = Instant::now() + REPOLL_INTERVAL;
-            self.active_files()
-                .iter()
-                .for_each(|file| drop(file.origins()));
-            std::thread::sleep(next_poll.saturating_duration_since(Instant::now()));
+            std::thread::sleep(REPOLL_INTERVAL);
         };
         if !is_requested {
             self.warn_about_unstable_files(&waiting);
@@ -224,28 +247,38 @@ impl OriginsFileReader {
                 return Ok(None);
             }
         }
-        let candidates = self.build_candidates(stable, reparsed.as_ref(), agent);
-        let allow_removals = mode
-            == ReadMode::Reload {
-                allow_removals: true,
-            };
-        let decided =
-            select::select_contents(candidates, agent, allow_removals, &agent.refusal_checker());
+        let changed = self.parse_changes(stable, reparsed, agent);
+        let allow_removals = matches!(
+            mode,
+            ReadMode::Reload {
+                allow_removals: true
+            }
+        );
+        let (selection, scope) = self.select_changes(changed, agent, allow_removals);
         if mode == ReadMode::Start {
-            require_any_valid_file(&decided, &self.sources.polled_files(agent))?;
+            require_any_valid_file(&selection, &self.sources.polled_files(agent))?;
         }
+        let held = self.held_files(&selection.candidates);
         if mode == ReadMode::DryRun {
-            let candidates = decided.candidates.into_iter();
-            return Ok(Some(Read {
-                generated: self.active_generated_files(agent, &decided.set),
-                origins: decided.set,
-                files: self.active_files(),
-                held: candidates.filter_map(|one| one.held).collect(),
-                waiting,
-            }));
+            // The dry run has consumed the events of the files that are still to be applied.
+            self.watch = None;
+        } else {
+            self.commit_selection(&selection, agent);
         }
-        self.defaults = agent.defaults.clone();
-        Ok(Some(self.commit_selection(decided, waiting, agent)))
+        Ok(Some(Read {
+            generated: self.active_generated_files(agent, &selection.set),
+            origins: selection.set,
+            scope,
+            usage: selection.totals.usage,
+            files: self.active_files(),
+            held,
+            waiting,
+        }))
+    }
+
+    /// Makes the next read examine all origins, because the caller has not applied the last one.
+    pub(crate) fn discard_baseline(&mut self) {
+        (self.baseline, self.watch) = (None, None);
     }
 
     /// Returns whether a detected change has not been applied yet, or a directory is missing.
@@ -253,24 +286,51 @@ impl OriginsFileReader {
         !self.pending.is_empty() || self.has_missing_directory
     }
 
-    /// Parses all valid contents again with `defaults`. Returns `None` if the defaults are
-    /// unchanged.
+    /// Parses all valid contents again if `defaults` have changed.
     fn reparse_with_defaults(
-        &self,
+        &mut self,
         defaults: &OriginDefaults,
-    ) -> Result<Option<BTreeMap<PathBuf, ValidContent>>, ConfigErrors> {
-        if *defaults == self.defaults {
-            return Ok(None);
-        }
+    ) -> Result<BTreeMap<PathBuf, Arc<StoredOrigins>>, ConfigErrors> {
         let mut all = BTreeMap::new();
+        if *defaults == self.defaults {
+            return Ok(all);
+        }
         for (path, known) in &self.known {
             if let Some(old) = &known.good {
-                let new =
-                    ValidContent::parse_text(path, old.text(), defaults).map_err(ConfigErrors)?;
-                all.insert(path.clone(), new);
+                let new = parse_text(path, old.text(), defaults, &mut self.packer);
+                all.insert(path.clone(), new.map_err(ConfigErrors)?);
             }
         }
-        Ok(Some(all))
+        Ok(all)
+    }
+
+    /// Returns the files that may have changed, or `None` if all files must be listed.
+    fn list_touched_paths(&mut self, agent: &AgentConfig) -> Option<Vec<PathBuf>> {
+        let Some(mut paths) = self.watch.as_ref().and_then(|it| it.take_touched(agent)) else {
+            let is_large = self.known.len() > ORIGINS_FILES_POLLED;
+            self.watch = is_large.then(|| PatternWatch::start(agent)).flatten();
+            return None;
+        };
+        let unwatched = self
+            .known
+            .iter()
+            .filter(|it| it.1.is_symlink || it.1.needs_reread_on_reload());
+        paths.extend(unwatched.map(|it| it.0).chain(self.pending.keys()).cloned());
+        paths.extend(self.sources.generated_files(agent));
+        paths.sort();
+        paths.dedup();
+        paths.retain(|it| {
+            self.known.contains_key(it) || self.pending.contains_key(it) || it.exists()
+        });
+        // Only a listing decides whether a file is added or removed.
+        let is_listed = |path: &PathBuf| match self.pending.get(path) {
+            Some(pending) => pending.source.is_some(),
+            None => (self.known.get(path)).is_some_and(|it| it.seen != Some(FileStamp::Missing)),
+        };
+        paths
+            .iter()
+            .all(|it| is_listed(it) && it.is_file())
+            .then_some(paths)
     }
 
     /// Returns the paths of all origins files, or `None` if a background poll finds that a
@@ -282,7 +342,7 @@ impl OriginsFileReader {
         &mut self,
         agent: &AgentConfig,
         mode: ReadMode,
-    ) -> Result<Option<Vec<PathBuf>>, ConfigErrors> {
+    ) -> Result<Option<Paths>, ConfigErrors> {
         let Listing {
             files: mut paths,
             skipped,
@@ -314,23 +374,17 @@ impl OriginsFileReader {
             }
             self.skipped = skipped;
         }
-        let mut seen = HashSet::new();
-        paths.retain(|path| seen.insert(path.clone()));
-        Ok(Some(paths))
+        let mut listed = HashSet::with_capacity(paths.len());
+        paths.retain(|path| listed.insert(path.clone()));
+        (self.pending).retain(|path, _| listed.contains(path) || self.known.contains_key(path));
+        let gone = self.known.keys().filter(|path| !listed.contains(*path));
+        Ok(Some((paths, gone.cloned().collect())))
     }
 
     /// Reads each file whose stamp has changed, and records it as a pending change. With
     /// `include_rejected`, it also reads rejected files and files that refer to other files.
-    fn scan_for_changes(&mut self, paths: &[PathBuf], include_rejected: bool) {
-        let named = self.known.values().flat_map(|known| known.named.paths());
-        self.writers
-            .watch_parent_directories(paths.iter().map(PathBuf::as_path).chain(named));
+    fn scan_for_changes(&mut self, (paths, gone): &Paths, include_rejected: bool) {
         self.writers.process_events();
-        let named: HashSet<_> = paths.iter().collect();
-        let known = self.known.keys().filter(|path| !named.contains(path));
-        let gone: Vec<_> = known.cloned().collect();
-        self.pending
-            .retain(|path, _| named.contains(path) || self.known.contains_key(path));
         let named = paths.iter().map(|path| (path, true));
         let all = named.chain(gone.iter().map(|path| (path, false)));
         for (path, is_named) in all {
@@ -350,6 +404,7 @@ impl OriginsFileReader {
                 self.pending.remove(path);
                 continue;
             }
+            (self.writers).watch_parent_directories(named.paths().chain([path.as_path()]));
             let new = PendingChange {
                 stamp,
                 named,
@@ -416,109 +471,7 @@ impl OriginsFileReader {
         }
     }
 
-    /// Builds a candidate for every known or changed file, parsing the `stable` changes.
-    fn build_candidates(
-        &self,
-        stable: Vec<(PathBuf, PendingChange)>,
-        reparsed: Option<&BTreeMap<PathBuf, ValidContent>>,
-        agent: &AgentConfig,
-    ) -> Vec<Candidate> {
-        let mut changed: BTreeMap<_, _> = stable.into_iter().collect();
-        let mut paths: Vec<_> = self.known.keys().cloned().collect();
-        paths.extend(
-            changed
-                .keys()
-                .filter(|path| !self.known.contains_key(*path))
-                .cloned(),
-        );
-        paths.sort();
-        let by_name = self.sources.files_with_explicit_removals(agent);
-        let mut candidate = |path: PathBuf| {
-            let known = self.known.get(&path);
-            let old = reparsed
-                .and_then(|all| all.get(&path))
-                .cloned()
-                .or_else(|| known?.good.as_ref().map(ValidContent::from_stored));
-            let held = known.and_then(|known| known.held.clone());
-            let mut candidate = Candidate::unchanged(path.clone(), old, held);
-            candidate.has_explicit_removals = by_name.contains(&path);
-            let Some(pending) = changed.remove(&path) else {
-                return candidate;
-            };
-            candidate.seen = Some(pending.stamp);
-            candidate.held = None;
-            match pending.source {
-                None => candidate.gone = true,
-                Some(Err(error)) => candidate.reject(vec![error]),
-                Some(Ok(source)) => {
-                    // At startup, most files equal their persisted copy and need no second parse.
-                    let same = candidate.old.as_ref();
-                    let same = same.filter(|old| old.is_equivalent_to_text(source.text()));
-                    let read = || {
-                        ValidContent::parse_source(&source, source.text().into(), &agent.defaults)
-                    };
-                    match same.map_or_else(read, |old| Ok(old.clone())) {
-                        Ok(good) => candidate.new = Some(good),
-                        Err(errors) => candidate.reject(errors),
-                    }
-                    candidate.named = Some(source.referenced_files());
-                }
-            }
-            candidate
-        };
-        paths.into_iter().map(&mut candidate).collect()
-    }
-
-    /// Stores the selection `decided` in the cache, persists the valid contents and logs
-    /// rejections.
-    fn commit_selection(
-        &mut self,
-        decided: Selection,
-        waiting: Vec<PathBuf>,
-        agent: &AgentConfig,
-    ) -> Read {
-        let mut held = Vec::new();
-        for candidate in decided.candidates {
-            let path = candidate.path.clone();
-            let before = self.known.remove(&path).unwrap_or_default();
-            log_rejection_change(&candidate, before.held.as_ref());
-            let active_content = candidate
-                .selected_content()
-                .map(|good| Arc::clone(&good.stored));
-            if let Some(last_good) = &mut self.last_good {
-                match (&active_content, &before.good) {
-                    (Some(new), Some(old))
-                        if Arc::ptr_eq(new, old) || old.has_text(&new.text()) => {}
-                    (Some(new), _) => last_good.store(&path, &new.text()),
-                    (None, Some(_)) => last_good.remove(&path),
-                    (None, None) => {}
-                }
-            }
-            held.extend(candidate.held.clone());
-            if candidate.gone && candidate.held.is_none() {
-                continue;
-            }
-            // Changed defaults can change the referenced files of a file that was not read again.
-            let of_good = active_content.as_ref().filter(|_| candidate.held.is_none());
-            let named = of_good.map_or(before.named, |good| good.named.clone());
-            let known = FileState {
-                seen: candidate.seen.or(before.seen),
-                named: candidate.named.unwrap_or(named),
-                good: active_content,
-                held: candidate.held,
-            };
-            self.known.insert(path, known);
-        }
-        Read {
-            generated: self.active_generated_files(agent, &decided.set),
-            origins: decided.set,
-            files: self.active_files(),
-            held,
-            waiting,
-        }
-    }
-
-    fn active_files(&self) -> Vec<Arc<StoredFile>> {
+    fn active_files(&self) -> Vec<Arc<StoredOrigins>> {
         let known = self.known.values();
         known.filter_map(|known| known.good.clone()).collect()
     }
@@ -526,10 +479,7 @@ impl OriginsFileReader {
     /// Returns the active content of the origins files that the agent generates.
     fn active_generated_files(&self, agent: &AgentConfig, set: &OriginSet) -> Generated {
         self.sources
-            .pair_generated_files(agent, set, |path: &Path| {
-                let good = self.known.get(path)?.good.as_ref()?;
-                Some(good.names())
-            })
+            .pair_generated_files(agent, set, |path: &Path| self.known.get(path)?.good.clone())
     }
 }
 
@@ -557,37 +507,6 @@ fn require_any_valid_file(decided: &Selection, polled: &[PathBuf]) -> Result<(),
         return Ok(());
     }
     Err(ConfigErrors(errors))
-}
-
-/// Logs if the file was newly rejected, has different errors than `before`, or was corrected.
-fn log_rejection_change(candidate: &Candidate, before: Option<&HeldFile>) {
-    match (&candidate.held, before) {
-        (Some(held), before) => {
-            if before.is_some_and(|before| before.errors == held.errors) {
-                return;
-            }
-            let errors = ConfigErrors(held.errors.clone());
-            if candidate.new.is_some() {
-                tracing::error!("kept origins that an origins file no longer has: {errors}");
-            } else if held.has_last_good {
-                tracing::error!(
-                    "rejected an origins file and kept its last valid content: {errors}"
-                );
-            } else {
-                tracing::error!(
-                    "skipped an invalid origins file; no earlier valid content can replace it: \
-                     {errors}"
-                );
-            }
-        }
-        (None, Some(_)) => {
-            tracing::info!(
-                file = %candidate.path.display(),
-                "a previously rejected origins file has been corrected or removed"
-            );
-        }
-        (None, None) => {}
-    }
 }
 
 #[cfg(test)]

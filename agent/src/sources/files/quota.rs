@@ -6,14 +6,19 @@ use watchfire_config::{ConfigError, QuotaUsage, Quotas};
 use super::candidate::Candidate;
 use super::content::ValidContent;
 
-/// Rejects the files whose new content would put a tenant over its quota.
-pub(super) fn reject_over_quota(candidates: &mut [Candidate], quotas: &Quotas) {
+/// Rejects the files whose new content would put a tenant over its quota. `outside` is the usage of
+/// the origins that are not in the scope.
+pub(super) fn reject_over_quota(
+    candidates: &mut [Candidate],
+    quotas: &Quotas,
+    outside: &QuotaUsage,
+) {
     if quotas.is_empty() {
         return;
     }
     // Each change is validated against the usage of all active content. A change that exceeds the
     // quota is rejected until there is room, and does not block changes within the quota.
-    let mut usage = QuotaUsage::default();
+    let mut usage = outside.clone();
     for candidate in candidates.iter() {
         add_usage(&mut usage, candidate.retained_content(), quotas);
     }
@@ -33,7 +38,7 @@ pub(super) fn reject_over_quota(candidates: &mut [Candidate], quotas: &Quotas) {
     }
 }
 
-fn subtract_usage(usage: &mut QuotaUsage, content: Option<&ValidContent>) {
+pub(super) fn subtract_usage(usage: &mut QuotaUsage, content: Option<&ValidContent>) {
     for entry in content.iter().flat_map(|it| &it.origins.origins) {
         Quotas::subtract_usage(usage, entry);
     }
@@ -41,7 +46,7 @@ fn subtract_usage(usage: &mut QuotaUsage, content: Option<&ValidContent>) {
 
 /// Adds the origins of `content` to `usage`. Returns an error for the first one that exceeds a
 /// quota.
-fn add_usage(
+pub(super) fn add_usage(
     usage: &mut QuotaUsage,
     content: Option<&ValidContent>,
     quotas: &Quotas,

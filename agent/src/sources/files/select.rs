@@ -6,9 +6,10 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use watchfire_config::delayed::size_before_delayed_removals;
-use watchfire_config::{AgentConfig, ConfigError, OriginSet, merge};
+use watchfire_config::{AgentConfig, ConfigError, OriginSet, QuotaUsage, merge};
 use watchfire_host::Refusal;
 use watchfire_probe_core::CheckSpec;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::candidate::Candidate;
 use super::content::ValidContent;
@@ -20,26 +21,68 @@ const ALLOW_REMOVALS: &str = "if the removal is intended, run `watchfire reload 
 pub(super) struct Selection {
     pub(super) set: OriginSet,
     pub(super) candidates: Vec<Candidate>,
+    /// The totals of all selected origins, including those that are not in the scope.
+    pub(super) totals: Totals,
+}
+
+/// The sums over origins that the quotas and the limit on removals refer to.
+#[derive(Clone, Default)]
+pub(super) struct Totals {
+    names: usize,
+    pub(super) usage: QuotaUsage,
+}
+
+impl Totals {
+    /// Returns these totals without the last valid origins of `candidates`.
+    pub(super) fn without(&self, candidates: &[Candidate]) -> Self {
+        let (old, mut usage) = (
+            candidates.iter().map(|it| it.old.as_ref()),
+            self.usage.clone(),
+        );
+        old.clone()
+            .for_each(|it| quota::subtract_usage(&mut usage, it));
+        let names = self.names - count_names(old);
+        Self { names, usage }
+    }
+}
+
+/// Returns the number of distinct origin names in `contents`.
+fn count_names<'a>(contents: impl Iterator<Item = Option<&'a ValidContent>>) -> usize {
+    let origins = contents.flatten().flat_map(|it| &it.origins.origins);
+    let mut hashes: Vec<_> = origins.map(|it| xxh3_128(it.name.as_bytes())).collect();
+    hashes.sort_unstable();
+    hashes.dedup();
+    hashes.len()
 }
 
 /// Selects the content of every file and merges the origins. Each error rejects only one file.
 /// `refusal_for` returns the reason why this agent cannot probe a check, if any. `allow_removals`
-/// disables the limits on removals.
+/// disables the limits on removals. `outside` covers the origins that are not in the scope.
 pub(super) fn select_contents(
     mut candidates: Vec<Candidate>,
     agent: &AgentConfig,
+    outside: Totals,
     allow_removals: bool,
     refusal_for: &dyn Fn(&CheckSpec) -> Option<Refusal>,
 ) -> Selection {
-    quota::reject_over_quota(&mut candidates, &agent.quotas);
+    quota::reject_over_quota(&mut candidates, &agent.quotas, &outside.usage);
     let mut set = merge_resolving_conflicts(&mut candidates, refusal_for);
     for delay in [delay_pool_removals, delay_origin_removals] {
-        if !allow_removals && delay(&mut candidates, &set, agent) {
-            quota::reject_over_quota(&mut candidates, &agent.quotas);
+        if !allow_removals && delay(&mut candidates, &set, outside.names, agent) {
+            quota::reject_over_quota(&mut candidates, &agent.quotas, &outside.usage);
             set = merge_resolving_conflicts(&mut candidates, refusal_for);
         }
     }
-    Selection { set, candidates }
+    let (selected, mut totals) = (candidates.iter().map(Candidate::selected_content), outside);
+    totals.names += count_names(selected.clone());
+    for content in selected.filter(|_| !agent.quotas.is_empty()) {
+        quota::add_usage(&mut totals.usage, content, &agent.quotas);
+    }
+    Selection {
+        set,
+        candidates,
+        totals,
+    }
 }
 
 /// Merges the files, and rejects one file for each conflict. The file that already defined the
@@ -89,7 +132,12 @@ fn size_before_removals(candidate: &Candidate, size: usize) -> usize {
 /// Keeps the pools that have left the server list of an `[[origins.proxy]]` source, if they are all
 /// of the proxy's pools or more than `origins.removals_max_percent` allows. Returns whether any
 /// removal was delayed.
-fn delay_pool_removals(candidates: &mut [Candidate], _: &OriginSet, agent: &AgentConfig) -> bool {
+fn delay_pool_removals(
+    candidates: &mut [Candidate],
+    _: &OriginSet,
+    _: usize,
+    agent: &AgentConfig,
+) -> bool {
     fn pool_names(content: Option<&ValidContent>) -> Option<&BTreeSet<String>> {
         content?.origins.pools()
     }
@@ -145,6 +193,7 @@ fn delay_pool_removals(candidates: &mut [Candidate], _: &OriginSet, agent: &Agen
 fn delay_origin_removals(
     candidates: &mut [Candidate],
     set: &OriginSet,
+    names_outside: usize,
     agent: &AgentConfig,
 ) -> bool {
     let lost_of = |candidate: &Candidate| -> Vec<Arc<str>> {
@@ -167,20 +216,16 @@ fn delay_origin_removals(
             .cloned()
             .collect()
     };
-    let size_of = |it: &Candidate| it.old.as_ref().map_or(0, |old| old.origins.origins.len());
+    let size_of = |it: &Candidate| it.old.as_ref().map_or(0, |old| old.stored.origin_count());
     let lost: HashSet<_> = candidates.iter().flat_map(&lost_of).collect();
     if lost.is_empty() {
         return false;
     }
-    let all: HashSet<_> = candidates
-        .iter()
-        .filter_map(|one| one.old.as_ref())
-        .flat_map(|old| old.origins.origins.iter().map(|entry| &entry.name))
-        .collect();
+    let all = names_outside + count_names(candidates.iter().map(|it| it.old.as_ref()));
     let added = |it: &Candidate| size_of(it).saturating_sub(size_before_removals(it, size_of(it)));
-    let all = all.len().saturating_sub(candidates.iter().map(added).sum());
+    let all = all.saturating_sub(candidates.iter().map(added).sum());
     let share_of = |all: usize| all * usize::from(agent.removals_max_percent) / 100;
-    let is_empty = set.origins.names.is_empty();
+    let is_empty = set.origins.names.is_empty() && names_outside == 0;
     let too_many = lost.len() > share_of(all) || is_empty;
     let mut held = false;
     for candidate in candidates {
@@ -202,7 +247,7 @@ fn delay_origin_removals(
         } else if candidate
             .new
             .as_ref()
-            .is_some_and(|new| new.origins.origins.is_empty())
+            .is_some_and(|new| new.stored.origin_count() == 0)
         {
             format!("the reload would remove all {had} origins of this file")
         } else {

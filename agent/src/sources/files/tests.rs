@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+mod edits;
+
 use super::*;
 use crate::sources::all_sources;
 
@@ -57,7 +59,10 @@ impl Fixture {
     fn read(&mut self, mode: ReadMode) -> (Vec<String>, Vec<String>) {
         let read = self.files.read(&self.agent, mode).unwrap().unwrap();
         assert_eq!(read.waiting, Vec::<PathBuf>::new());
-        let names = read.origins.origins.names.keys().map(ToString::to_string);
+        let names = all_origins(&read)
+            .names
+            .into_keys()
+            .map(|it| it.to_string());
         let held = read.held.iter().map(|held| held.file.file_name().unwrap());
         let held = held.map(|name| name.to_string_lossy().into_owned());
         (names.collect(), held.collect())
@@ -68,6 +73,18 @@ impl Fixture {
         let last_good = LastGood::new(self.dir.path(), "a");
         self.files = OriginsFileReader::new(&self.agent, all_sources(&self.agent), Some(last_good));
     }
+}
+
+/// Returns all active origins after `read`, which itself has only those of its scope.
+fn all_origins(read: &Read) -> watchfire_host::Origins {
+    let files: Vec<_> = read
+        .files
+        .iter()
+        .map(|it| it.select(&Scope::everything()))
+        .collect();
+    watchfire_config::merge(&Vec::from_iter(&files), &|_| None)
+        .unwrap()
+        .origins
 }
 
 fn assert_active_and_held(read: (Vec<String>, Vec<String>), names: &[&str], held: &[&str]) {
@@ -144,7 +161,7 @@ fn the_limit_on_removals_delays_nothing_else() {
             }
             assert_active_and_held(fixture.read(mode), &all, &["a.toml"]);
             let read = fixture.files.read(&fixture.agent, RELOAD).unwrap();
-            let origins = read.unwrap().origins.origins;
+            let origins = all_origins(&read.unwrap());
             let port = |name| origins.checks[&origins.names[name].ids()[0]].target.port();
             assert_eq!(["a", "b", "e"].map(port), [81, 80, 81]);
         }
@@ -236,7 +253,7 @@ fn the_file_that_already_defines_a_name_wins_a_conflict() {
     assert_active_and_held(fixture.read(RELOAD), &["a", "b"], &["a.toml"]);
     let port = |fixture: &mut Fixture| {
         let read = fixture.files.read(&fixture.agent, RELOAD).unwrap().unwrap();
-        let origins = read.origins.origins;
+        let origins = all_origins(&read);
         origins.checks[&origins.names["b"].ids()[0]].target.port()
     };
     assert_eq!(port(&mut fixture), 80);
@@ -273,7 +290,7 @@ fn a_poll_applies_a_file_only_once_it_is_stable() {
         "one poll does not show that the file is stable"
     );
     let read = poll().unwrap();
-    assert_eq!(read.origins.origins.names.len(), 2);
+    assert_eq!(all_origins(&read).names.len(), 2);
 }
 
 #[test]
@@ -288,7 +305,7 @@ fn a_change_of_a_referenced_file_is_applied() {
         fs::rename(&new, &secret).unwrap();
     };
     renew("one");
-    let id = |read: &Read| read.origins.origins.names["a"].ids()[0];
+    let id = |read: &Read| all_origins(read).names["a"].ids()[0];
     let first = fixture
         .files
         .read(&fixture.agent, ReadMode::Start)
@@ -338,7 +355,7 @@ fn a_missing_directory_does_not_block_other_files() {
     let mut polls =
         (0..4).filter_map(|_| fixture.files.read(&fixture.agent, ReadMode::Poll).unwrap());
     let read = polls.next().unwrap();
-    assert_eq!((read.origins.origins.names.len(), read.held.len()), (3, 1));
+    assert_eq!((all_origins(&read).names.len(), read.held.len()), (3, 1));
     assert_active_and_held(fixture.read(RELOAD), &["a", "b", "c"], &["a.toml"]);
     // A pattern in a missing directory that never had any files is reported as an error.
     fixture.agent.origins.push("nowhere/*.toml".into());
@@ -430,7 +447,7 @@ fn a_rejected_duplicate_name_does_not_block_the_file_that_defines_it() {
             error.file.ends_with(wants),
             "the error must refer to the rejected file: {error}"
         );
-        assert_eq!(read.origins.origins.names.len(), 4);
+        assert_eq!(all_origins(&read).names.len(), 4);
     }
 }
 

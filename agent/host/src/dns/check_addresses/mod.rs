@@ -79,23 +79,42 @@ impl CheckAddresses {
     /// Registers the host names of the newly loaded `origins`, and applies the addresses that are
     /// already known to their checks. Returns the names that the resolver must look up.
     pub fn load_origins(&mut self, origins: &mut Origins, policy: ProbePolicy<'_>) -> NameTenants {
-        self.checks.clear();
+        let names: Vec<_> = self.checks.keys().cloned().collect();
+        self.replace_names(&names, origins, policy)
+    }
+
+    /// Acts like [`load_origins`](Self::load_origins) for a part of the origins, which used the host
+    /// names `before`. `origins` must contain every check that uses one of its host names or one of
+    /// `before`. If the names of all origins exceed [`NAMES`], it must contain all checks.
+    pub fn replace_names(
+        &mut self,
+        before: &[HostName],
+        origins: &mut Origins,
+        policy: ProbePolicy<'_>,
+    ) -> NameTenants {
+        let mut checks: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (id, spec) in &origins.checks {
             if let Some(name) = &spec.name {
-                self.checks.entry(name.clone()).or_default().push(*id);
+                checks.entry(name.clone()).or_default().push(*id);
             }
             if is_template(spec) {
                 // Every member needs the addresses to write the address entries.
                 self.demands.insert(*id, NameDemand::Standby);
             }
         }
-        let (wanted, left_out) = self.allocate_name_quota(origins);
+        let (wanted, left_out) = self.allocate_name_quota(&checks, origins);
         self.left_out = left_out;
-        self.known.retain(|name, _| wanted.contains_key(name));
-        self.failing.retain(|name| wanted.contains_key(name));
-        self.change_logged_at
-            .retain(|name, _| wanted.contains_key(name));
-        self.demands.retain(|id, _| origins.checks.contains_key(id));
+        for name in before {
+            let ids = self.checks.remove(name).into_iter().flatten();
+            for id in ids.filter(|id| !origins.checks.contains_key(id)) {
+                self.demands.remove(&id);
+            }
+            if !wanted.contains_key(name) {
+                self.known.remove(name);
+                self.failing.remove(name);
+                self.change_logged_at.remove(name);
+            }
+        }
         let persisted = core::mem::take(&mut self.persisted);
         for name in wanted.keys().take_while(|_| !persisted.is_empty()) {
             let untrusted = || persisted.get(&name.with_trust(false));
@@ -103,9 +122,13 @@ impl CheckAddresses {
                 self.known.entry(name.clone()).or_insert(known.clone());
             }
         }
-        let ids: Vec<_> = self.checks.values().flatten().copied().collect();
-        for id in ids {
-            self.assign_addresses(id, origins, policy);
+        for id in checks.values().flatten() {
+            self.assign_addresses(*id, origins, policy);
+        }
+        if self.checks.is_empty() {
+            self.checks = checks;
+        } else {
+            self.checks.extend(checks);
         }
         wanted
     }
@@ -141,11 +164,15 @@ impl CheckAddresses {
     ///
     /// Each tenant gets an equal share, or all its names if it has fewer. Within a tenant, names
     /// that are already resolved take priority over new ones.
-    fn allocate_name_quota(&self, origins: &Origins) -> (NameTenants, BTreeSet<HostName>) {
+    fn allocate_name_quota(
+        &self,
+        checks: &BTreeMap<HostName, Vec<CheckId>>,
+        origins: &Origins,
+    ) -> (NameTenants, BTreeSet<HostName>) {
         let no_tenant: Arc<str> = "".into();
         let tenant = |id| origins.tenants.get(id).unwrap_or(&no_tenant);
         let mut names_by_tenant: BTreeMap<&Arc<str>, BTreeSet<(bool, &HostName)>> = BTreeMap::new();
-        for (name, ids) in &self.checks {
+        for (name, ids) in checks {
             let sort_key = (!self.known.contains_key(name), name);
             for id in ids {
                 names_by_tenant

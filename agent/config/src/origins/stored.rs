@@ -1,0 +1,385 @@
+//! Stores a valid origins file as compressed *segments*, so that a new version of the file needs to
+//! parse only the segments that differ.
+//!
+//! The first segment is the text before the first `[[origin]]` header, and the others are runs of
+//! `[[origin]]` blocks. The content of a block decides whether a segment ends with it, so an edit does
+//! not move the other boundaries. A file with any other layout is a single segment.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use watchfire_host::per_address::ENTRIES;
+use watchfire_probe_core::check::CheckPacker;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
+
+use super::file::{FileHead, FileOrigin, FileOrigins, parse_whole_file};
+use super::generated::Annotations;
+use super::packed::PackedOrigins;
+use super::scope::{KeyList, Scope};
+use crate::compressed::Compressed;
+use crate::keys::OriginDefaults;
+use crate::limits::EXPANDED_BYTES;
+use crate::source::{ConfigError, Source, effective_file_owner};
+use crate::stamp::ReferencedFiles;
+
+/// The header before which a segment may end, at the start of a line.
+const HEADER: &[u8] = b"[[origin]]";
+
+/// The mean number of blocks in a segment. The TOML parser's output is thirty times as large as its
+/// input, so short segments also let the parser reuse its memory.
+const SEGMENT_BLOCKS: u64 = 32;
+
+/// The size at which a segment ends whatever its content, in bytes.
+const SEGMENT_BYTES_MAX: usize = 16 << 10;
+
+/// The text of a valid origins file and the origins that it defines.
+#[derive(Debug)]
+pub struct StoredOrigins {
+    path: PathBuf,
+    text_hash: u128,
+    /// The hash of the file's head and owner, on which all segments depend. It is `None` if the file
+    /// is a single segment.
+    context: Option<u128>,
+    segments: Box<[Arc<Segment>]>,
+    groups: Option<Box<Groups>>,
+    pools: Option<BTreeSet<String>>,
+    referenced: ReferencedFiles,
+    pub(super) size: Size,
+}
+
+#[derive(Debug)]
+struct Segment {
+    hash: u128,
+    text: Compressed,
+    lines: usize,
+    /// The origins, with lines that are counted from the start of the segment.
+    origins: PackedOrigins,
+    keys: KeyList,
+    names: Box<[u64]>,
+    has_references: bool,
+    size: Size,
+}
+
+/// The service discovery groups of a generated file.
+#[derive(Debug)]
+struct Groups {
+    /// One line of JSON for each group.
+    lines: Compressed,
+    keys: KeyList,
+    names: Box<[u64]>,
+}
+
+/// The amounts that count towards the limits of a file or of the agent.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Size {
+    origins: usize,
+    pub(super) entries: usize,
+    pub(super) hosts: usize,
+    expanded_bytes: usize,
+}
+
+impl StoredOrigins {
+    /// Parses `source`. Unchanged segments are taken from `previous`, an earlier version of the file
+    /// that must have been parsed with the same `defaults`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`parse`](super::parse).
+    pub fn parse(
+        source: &Source,
+        defaults: &OriginDefaults,
+        previous: Option<&Self>,
+        packer: &mut CheckPacker,
+    ) -> Result<Self, Vec<ConfigError>> {
+        let in_segments = parse_segments(source, defaults, previous, packer, SEGMENT_BLOCKS);
+        if let Some(stored) = in_segments {
+            return Ok(stored);
+        }
+        let origins = parse_whole_file(source, defaults)?.origins;
+        let whole = Segment::new(source, 0..source.text().len(), (origins, 0), packer);
+        Ok(Self::from_segments(source, None, vec![whole]))
+    }
+
+    fn from_segments(source: &Source, context: Option<u128>, segments: Vec<Arc<Segment>>) -> Self {
+        let Annotations { groups, pools } = Annotations::from_source(source);
+        let sum = |of: fn(Size) -> usize| segments.iter().map(|it| of(it.size)).sum::<usize>();
+        let size = Size {
+            origins: sum(|it| it.origins),
+            entries: sum(|it| it.entries) + groups.len(),
+            hosts: sum(|it| it.hosts),
+            expanded_bytes: sum(|it| it.expanded_bytes),
+        };
+        let groups = (!groups.is_empty()).then(|| {
+            let line = |group| serde_json::to_string(&group).expect("names are strings") + "\n";
+            // The only member of a group is an alias, which no origin of the file defines.
+            let aliases = groups.values().filter(|it| it.len() == 1).flatten();
+            Box::new(Groups {
+                lines: Compressed::new(groups.iter().map(line).collect::<String>().as_bytes()),
+                keys: KeyList::of_groups(groups.iter()),
+                names: groups
+                    .keys()
+                    .chain(aliases)
+                    .map(|it| xxh3_64(it.as_bytes()))
+                    .collect(),
+            })
+        });
+        Self {
+            path: source.path().to_owned(),
+            text_hash: xxh3_128(source.text().as_bytes()),
+            context,
+            segments: segments.into(),
+            groups,
+            pools,
+            referenced: source.referenced_files(),
+            size,
+        }
+    }
+
+    /// Returns the text of the file.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let parts: Vec<_> = self
+            .segments
+            .iter()
+            .map(|it| it.text.decompress())
+            .collect();
+        String::from_utf8(parts.concat()).expect("the text was compressed from a valid string")
+    }
+
+    /// Returns whether `other` has the same text.
+    #[must_use]
+    pub const fn has_text_of(&self, other: &Self) -> bool {
+        self.text_hash == other.text_hash
+    }
+
+    /// Returns whether parsing `text` would yield the same origins, because the text is identical and
+    /// refers to no other files.
+    #[must_use]
+    pub fn is_equivalent_to_text(&self, text: &str) -> bool {
+        self.referenced.is_empty() && self.text_hash == xxh3_128(text.as_bytes())
+    }
+
+    /// Returns the files that this file refers to, with their stamps from when they were read.
+    #[must_use]
+    pub const fn referenced_files(&self) -> &ReferencedFiles {
+        &self.referenced
+    }
+
+    /// Returns the number of origins and reference addresses, without groups.
+    #[must_use]
+    pub const fn origin_count(&self) -> usize {
+        self.size.origins
+    }
+
+    /// Returns whether the file defines an origin, a group or an alias called `name`.
+    #[must_use]
+    pub fn defines(&self, name: &str) -> bool {
+        let (hash, groups) = (
+            xxh3_64(name.as_bytes()),
+            self.groups.iter().map(|it| &it.names),
+        );
+        let mut names = self.segments.iter().map(|it| &it.names).chain(groups);
+        names.any(|it| it.contains(&hash))
+    }
+
+    /// Returns whether merging the origins in `scope` needs this file.
+    #[must_use]
+    pub fn is_in(&self, scope: &Scope) -> bool {
+        self.pools.is_some() || self.key_lists().any(|it| scope.touches(it))
+    }
+
+    /// Returns the file with only the origins and groups in `scope`.
+    #[must_use]
+    pub fn select(&self, scope: &Scope) -> FileOrigins {
+        let mut origins =
+            Vec::with_capacity(self.size.origins * usize::from(scope.is_everything()));
+        let mut lines_before = 0;
+        for segment in &self.segments {
+            if scope.touches(&segment.keys) {
+                let all = segment
+                    .origins
+                    .unpack()
+                    .origins
+                    .into_iter()
+                    .zip(segment.keys.items());
+                origins.extend(
+                    all.filter(|it| scope.contains_any(it.1))
+                        .map(|(mut origin, _)| {
+                            origin.line += lines_before;
+                            origin
+                        }),
+                );
+            }
+            lines_before += segment.lines;
+        }
+        if self.segments.iter().any(|it| it.has_references) {
+            origins.sort_by_key(|it| it.is_reference);
+        }
+        let mut annotations = Annotations {
+            pools: self.pools.clone(),
+            ..Annotations::default()
+        };
+        if let Some(groups) = self.groups.as_ref().filter(|it| scope.touches(&it.keys)) {
+            let text = groups.lines.decompress();
+            let lines = groups.items(&text).filter(|it| scope.contains_any(it.1));
+            let parse =
+                |(line, _)| serde_json::from_slice::<(_, _)>(line).expect("`parse` wrote it");
+            annotations.groups = lines.map(parse).collect();
+        }
+        FileOrigins {
+            path: self.path.clone(),
+            origins,
+            annotations,
+        }
+    }
+
+    /// Adds the origins and groups to `scope` in which this file may differ from its version `old`.
+    pub fn add_changes_since(&self, old: &Self, scope: &mut Scope) {
+        let mut removed: HashMap<_, _> = old.segments.iter().map(Arc::as_ptr).zip(0..).collect();
+        let mut last = None;
+        for segment in &self.segments {
+            // A segment that has moved counts as changed, because a shared check belongs to its
+            // first origin.
+            match removed.remove(&Arc::as_ptr(segment)) {
+                index if index > last => last = index,
+                _ => scope.add_list(&segment.keys),
+            }
+        }
+        for index in removed.into_values() {
+            let segment: &Arc<Segment> = &old.segments[index];
+            scope.add_list(&segment.keys);
+        }
+        let groups = [old, self].map(|it| it.groups.as_ref().map(|it| (it, it.lines.decompress())));
+        let [before, after] = (groups.each_ref()).map(|it| {
+            it.iter()
+                .flat_map(|(it, text)| it.items(text))
+                .collect::<HashSet<_>>()
+        });
+        (before.symmetric_difference(&after)).for_each(|(_, keys)| scope.add_keys(keys));
+    }
+
+    pub(super) fn key_lists(&self) -> impl Iterator<Item = &KeyList> {
+        let groups = self.groups.iter().map(|it| &it.keys);
+        self.segments.iter().map(|it| &it.keys).chain(groups)
+    }
+}
+
+impl Groups {
+    /// Returns the line and the keys of each group. `text` is the decompressed `lines`.
+    fn items<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a [u32])> {
+        text.split(|it| *it == b'\n').zip(self.keys.items())
+    }
+}
+
+impl Segment {
+    /// Stores `range` of `source`, which has these `origins`.
+    fn new(
+        source: &Source,
+        range: Range<usize>,
+        (mut origins, expanded_bytes): (Vec<FileOrigin>, usize),
+        packer: &mut CheckPacker,
+    ) -> Arc<Self> {
+        let text = source.text()[range.clone()].as_bytes();
+        let lines_before = source.line(range) - 1;
+        origins.iter_mut().for_each(|it| it.line -= lines_before);
+        let templates = origins.iter().filter(|it| it.is_per_address()).count();
+        let specs = origins.iter().flat_map(FileOrigin::specs);
+        Arc::new(Self {
+            hash: xxh3_128(text),
+            text: Compressed::new(text),
+            lines: memchr::memchr_iter(b'\n', text).count(),
+            keys: KeyList::of_origins(&origins),
+            names: origins
+                .iter()
+                .map(|it| xxh3_64(it.name.as_bytes()))
+                .collect(),
+            has_references: origins.iter().any(|it| it.is_reference),
+            size: Size {
+                origins: origins.len(),
+                entries: origins.len() + templates * ENTRIES,
+                hosts: specs.filter(|it| it.name.is_some()).count(),
+                expanded_bytes,
+            },
+            origins: PackedOrigins::new(
+                &FileOrigins {
+                    path: PathBuf::new(),
+                    origins,
+                    annotations: Annotations::default(),
+                },
+                packer,
+            ),
+        })
+    }
+}
+
+/// Returns the end of each segment of `text`, for segments of `blocks` blocks on average.
+fn find_segment_ends(text: &[u8], blocks: u64) -> Vec<usize> {
+    let headers = memchr::memmem::find_iter(text, HEADER);
+    let (mut ends, mut block_start) = (Vec::new(), 0);
+    for at in headers.filter(|&at| at == 0 || text[at - 1] == b'\n') {
+        let is_full = ends
+            .last()
+            .is_none_or(|start| at - start >= SEGMENT_BYTES_MAX);
+        if is_full || xxh3_64(&text[block_start..at]).is_multiple_of(blocks) {
+            ends.push(at);
+        }
+        block_start = at;
+    }
+    ends.push(text.len());
+    ends
+}
+
+/// Parses `source` segment by segment. Returns `None` on any error and if a name occurs in two
+/// segments, so that the caller parses the whole file. The split itself can cause an error, for
+/// example inside a multi-line string, or if `[defaults]` follows an origin.
+pub(super) fn parse_segments(
+    source: &Source,
+    defaults: &OriginDefaults,
+    previous: Option<&StoredOrigins>,
+    packer: &mut CheckPacker,
+    blocks: u64,
+) -> Option<StoredOrigins> {
+    let text = source.text();
+    let ends = find_segment_ends(text.as_bytes(), blocks);
+    let (head, references) =
+        FileHead::parse(source, ends[0], defaults).filter(|_| ends.len() > 1)?;
+    // Leading comments, such as a timestamp or the annotations, do not affect any origin.
+    let comments = text
+        .split_inclusive('\n')
+        .take_while(|it| it.starts_with('#'));
+    let settings = &text.as_bytes()[comments.map(str::len).sum()..ends[0]];
+    let owner = effective_file_owner(source.path()).as_raw();
+    let context = Some(xxh3_128_with_seed(settings, owner.into()));
+    let previous = previous.filter(|it| it.context == context && it.referenced.are_unchanged());
+    let known = previous.iter().flat_map(|it| &it.segments[1..]);
+    let mut known: HashMap<_, _> = known.map(|it| (it.hash, it)).collect();
+
+    let mut segments = vec![Segment::new(source, 0..ends[0], references, packer)];
+    let mut expanded_bytes = segments[0].size.expanded_bytes;
+    for range in ends.windows(2).map(|it| it[0]..it[1]) {
+        let segment = match known.remove(&xxh3_128(text[range.clone()].as_bytes())) {
+            Some(segment) => Arc::clone(segment),
+            None => Segment::new(source, range.clone(), head.parse_blocks(range)?, packer),
+        };
+        expanded_bytes += segment.size.expanded_bytes;
+        // TOML forbids extending an inline array, which the head may have used.
+        if expanded_bytes > EXPANDED_BYTES || segment.has_references && segments[0].has_references {
+            return None;
+        }
+        segments.push(segment);
+    }
+    let mut names: Vec<_> = segments
+        .iter()
+        .flat_map(|it| it.names.iter().copied())
+        .collect();
+    names.sort_unstable();
+    if names.windows(2).any(|it| it[0] == it[1]) {
+        return None;
+    }
+    if let Some(previous) = previous.filter(|it| known.len() + 1 < it.segments.len()) {
+        source.inherit_referenced_files(&previous.referenced);
+    }
+    Some(StoredOrigins::from_segments(source, context, segments))
+}

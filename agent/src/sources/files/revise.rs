@@ -1,0 +1,271 @@
+//! Turns the changed files into the next active state, and examines only the origins that the
+//! changes can affect.
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use watchfire_config::{AgentConfig, ConfigErrors, Quotas, Scope, StoredOrigins};
+use watchfire_probe_core::policy::Policy;
+
+use super::candidate::Candidate;
+use super::content::{HeldFile, ValidContent};
+use super::select::{Selection, Totals, select_contents};
+use super::{FileState, OriginsFileReader, PendingChange};
+
+/// What the last read has established about all origins. While these settings stay the same, the
+/// next read need not examine the unchanged origins again.
+pub(super) struct Baseline {
+    policy: Policy,
+    quotas: Quotas,
+    tls_roots: Option<PathBuf>,
+    totals: Totals,
+    /// The origins that every read includes: reference addresses and shadowed names, whose complete
+    /// lists it returns, and checks that this host may become able to probe.
+    always: Scope,
+}
+
+impl Baseline {
+    fn new(selection: &Selection, agent: &AgentConfig) -> Self {
+        let (set, mut always) = (&selection.set, Scope::default());
+        let unable = set
+            .origins
+            .refused
+            .iter()
+            .filter(|it| it.1.accepts_peer_verdicts());
+        for id in unable.map(|it| it.0).chain(&set.origins.references) {
+            always.add_check(id);
+        }
+        set.shadowed.iter().for_each(|it| always.add_name(&it.name));
+        Self {
+            policy: agent.policy.clone(),
+            quotas: agent.quotas.clone(),
+            tls_roots: agent.probe.tls_roots.clone(),
+            totals: selection.totals.clone(),
+            always,
+        }
+    }
+
+    fn holds_for(&self, agent: &AgentConfig) -> bool {
+        (&self.policy, &self.quotas, &self.tls_roots)
+            == (&agent.policy, &agent.quotas, &agent.probe.tls_roots)
+    }
+}
+
+impl OriginsFileReader {
+    /// Parses the `stable` changes, and returns a candidate for each of those files and for each file
+    /// that was `reparsed` with new defaults.
+    pub(super) fn parse_changes(
+        &mut self,
+        stable: Vec<(PathBuf, PendingChange)>,
+        reparsed: BTreeMap<PathBuf, Arc<StoredOrigins>>,
+        agent: &AgentConfig,
+    ) -> BTreeMap<PathBuf, Candidate> {
+        let unselected = |it: &Arc<StoredOrigins>| ValidContent::new(it, &Scope::default());
+        let mut changed = BTreeMap::new();
+        for (path, stored) in reparsed {
+            let mut candidate = self.unchanged_candidate(&path);
+            candidate.old = Some(unselected(&stored));
+            changed.insert(path, candidate);
+        }
+        let by_name = self.sources.files_with_explicit_removals(agent);
+        for (path, pending) in stable {
+            let candidate = changed
+                .entry(path)
+                .or_insert_with_key(|it| self.unchanged_candidate(it));
+            let known = self.known.get(&candidate.path);
+            candidate.has_explicit_removals = by_name.contains(&candidate.path);
+            candidate.is_whole = known.is_none_or(|it| it.predates_quotas);
+            (candidate.seen, candidate.held) = (Some(pending.stamp), None);
+            match pending.source {
+                None => candidate.gone = true,
+                Some(Err(error)) => candidate.reject(vec![error]),
+                Some(Ok(source)) => {
+                    let [old, _] = candidate.versions();
+                    // At startup, most files equal their persisted copy and need no second parse.
+                    if old.is_some_and(|old| old.is_equivalent_to_text(source.text())) {
+                        candidate.new = candidate.old.clone();
+                    } else {
+                        match StoredOrigins::parse(&source, &agent.defaults, old, &mut self.packer)
+                        {
+                            Ok(new) => candidate.new = Some(unselected(&Arc::new(new))),
+                            Err(errors) => candidate.reject(errors),
+                        }
+                    }
+                    candidate.named = Some(source.referenced_files());
+                }
+            }
+        }
+        changed
+    }
+
+    fn unchanged_candidate(&self, path: &PathBuf) -> Candidate {
+        let known = self.known.get(path);
+        let old =
+            known.and_then(|it| Some(ValidContent::new(it.good.as_ref()?, &Scope::default())));
+        Candidate::unchanged(path.clone(), old, known.and_then(|it| it.held.clone()))
+    }
+
+    /// Selects the content of the `changed` files, and merges the origins that they affect. Returns
+    /// the result and its scope.
+    pub(super) fn select_changes(
+        &self,
+        mut changed: BTreeMap<PathBuf, Candidate>,
+        agent: &AgentConfig,
+        allow_removals: bool,
+    ) -> (Selection, Scope) {
+        let holds = |it: &&Baseline| it.holds_for(agent) && self.defaults == agent.defaults;
+        let baseline = self.baseline.as_ref().filter(holds);
+        let mut scope = baseline.map_or_else(Scope::everything, |it| it.always.clone());
+        // Each repetition makes at least one more file whole.
+        loop {
+            for candidate in changed.values() {
+                match candidate.versions() {
+                    both if candidate.is_whole || candidate.gone || both[0].is_none() => {
+                        both.into_iter().flatten().for_each(|it| scope.add_file(it));
+                    }
+                    [Some(old), Some(new)] => new.add_changes_since(old, &mut scope),
+                    _ => {}
+                }
+            }
+            let paths: HashSet<_> = changed.keys().map(|it| it.as_os_str()).collect();
+            let others = self
+                .known
+                .iter()
+                .filter(|it| !paths.contains(it.0.as_os_str()));
+            let others: Vec<_> = others
+                .filter_map(|(path, it)| Some((path, it.good.as_deref()?)))
+                .collect();
+            let versions = others.iter().map(|it| [Some(it.1), None]);
+            scope.close(&Vec::from_iter(
+                versions.chain(changed.values().map(Candidate::versions)),
+            ));
+
+            let related = others.iter().filter(|it| it.1.is_in(&scope));
+            let related = related.map(|it| self.unchanged_candidate(it.0).within(&scope));
+            let mut all: Vec<_> = changed
+                .values()
+                .map(|it| it.within(&scope))
+                .chain(related)
+                .collect();
+            all.sort_by(|a, b| a.path.cmp(&b.path));
+            let outside = baseline
+                .map(|it| it.totals.without(&all))
+                .unwrap_or_default();
+            let selection = select_contents(
+                all,
+                agent,
+                outside,
+                allow_removals,
+                &agent.refusal_checker(),
+            );
+
+            let mut partial = selection
+                .candidates
+                .iter()
+                .filter(|it| it.needs_whole)
+                .peekable();
+            if partial.peek().is_none() {
+                return (selection, scope);
+            }
+            for Candidate { path, .. } in partial {
+                let entry = changed.entry(path.clone());
+                entry
+                    .or_insert_with_key(|it| self.unchanged_candidate(it))
+                    .is_whole = true;
+            }
+        }
+    }
+
+    /// Returns the files that are rejected if `candidates` are applied.
+    pub(super) fn held_files(&self, candidates: &[Candidate]) -> Vec<HeldFile> {
+        let is_other = |it: &HeldFile| {
+            candidates
+                .binary_search_by(|one| one.path.cmp(&it.file))
+                .is_err()
+        };
+        let others = self
+            .known
+            .values()
+            .filter_map(|it| it.held.clone())
+            .filter(is_other);
+        let mut held: Vec<_> = others
+            .chain(candidates.iter().filter_map(|it| it.held.clone()))
+            .collect();
+        held.sort_by(|a, b| a.file.cmp(&b.file));
+        held
+    }
+
+    /// Stores `selection` in the cache, persists the valid contents and logs rejections.
+    pub(super) fn commit_selection(&mut self, selection: &Selection, agent: &AgentConfig) {
+        let previous = self.baseline.replace(Baseline::new(selection, agent));
+        let has_new_quotas = previous.is_none_or(|it| it.quotas != agent.quotas);
+        self.defaults = agent.defaults.clone();
+        for candidate in &selection.candidates {
+            let path = &candidate.path;
+            let before = self.known.remove(path).unwrap_or_default();
+            log_rejection_change(candidate, before.held.as_ref());
+            let active = (candidate.selected_content()).map(|good| Arc::clone(&good.stored));
+            if let Some(last_good) = &mut self.last_good {
+                match (&active, &before.good) {
+                    (Some(new), Some(old)) if new.has_text_of(old) => {}
+                    (Some(new), _) => last_good.store(path, &new.text()),
+                    (None, Some(_)) => last_good.remove(path),
+                    (None, None) => {}
+                }
+            }
+            if candidate.gone && candidate.held.is_none() {
+                continue;
+            }
+            // Changed defaults can change the referenced files of a file that was not read again.
+            let of_good = active.as_ref().filter(|_| candidate.held.is_none());
+            let named = of_good.map_or(before.named, |good| good.referenced_files().clone());
+            let named = candidate.named.clone().unwrap_or(named);
+            self.writers.watch_parent_directories(named.paths());
+            let known = FileState {
+                seen: candidate.seen.or(before.seen),
+                named,
+                good: active,
+                held: candidate.held.clone(),
+                predates_quotas: (has_new_quotas || before.predates_quotas)
+                    && candidate.new.is_none()
+                    && !agent.quotas.is_empty(),
+                is_symlink: candidate
+                    .seen
+                    .map_or(before.is_symlink, |_| path.is_symlink()),
+            };
+            self.known.insert(path.clone(), known);
+        }
+    }
+}
+
+/// Logs if the file was newly rejected, has different errors than `before`, or was corrected.
+fn log_rejection_change(candidate: &Candidate, before: Option<&HeldFile>) {
+    match (&candidate.held, before) {
+        (Some(held), before) => {
+            if before.is_some_and(|before| before.errors == held.errors) {
+                return;
+            }
+            let errors = ConfigErrors(held.errors.clone());
+            if candidate.new.is_some() {
+                tracing::error!("kept origins that an origins file no longer has: {errors}");
+            } else if held.has_last_good {
+                tracing::error!(
+                    "rejected an origins file and kept its last valid content: {errors}"
+                );
+            } else {
+                tracing::error!(
+                    "skipped an invalid origins file; no earlier valid content can replace it: \
+                     {errors}"
+                );
+            }
+        }
+        (None, Some(_)) => {
+            tracing::info!(
+                file = %candidate.path.display(),
+                "a previously rejected origins file has been corrected or removed"
+            );
+        }
+        (None, None) => {}
+    }
+}
