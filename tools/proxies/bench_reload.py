@@ -81,6 +81,8 @@ def measure(binary: Path, home: Path, origins: int, files: int) -> dict[str, flo
             peak_kb = Path(f"/proc/{agent.pid}/status").read_text().split("VmHWM:")[1].split()[0]
             time.sleep(5)
             idle = (cpu_ms(agent.pid) - start) / 5
+            if idle * SETTLE_S > start / 2:
+                sys.exit(f"{binary} is still busy after {SETTLE_S} s; use fewer files or origins")
             return {
                 "start_ms": start - idle * SETTLE_S,
                 "peak_mb": int(peak_kb) / 1024,
