@@ -13,7 +13,7 @@ use super::content::{HeldFile, ValidContent};
 use super::select::{Selection, Totals, select_contents};
 use super::{FileState, OriginsFileReader, PendingChange};
 
-/// What the last read has established about all origins. While these settings stay the same, the
+/// The settings and the totals of the last read. While these settings stay the same, the
 /// next read need not examine the unchanged origins again.
 pub(super) struct Baseline {
     policy: Policy,

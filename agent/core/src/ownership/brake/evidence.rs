@@ -1,5 +1,5 @@
 //! Recognizes a *split*: some origins fail steadily while others pass steadily. The uplink then
-//! works, and the failing origins are unreachable from this POP, whoever is at fault.
+//! works, and the failing origins are unreachable from this POP, regardless of the cause.
 //!
 //! The failure ratio is an estimate, which can rule out an uplink failure only if few checks fail.
 //! The evidence here is exact instead. Probe threads report every failure, so a check that has not

@@ -14,7 +14,7 @@ use crate::ownership::checks::{CheckIx, PathSigns};
 use crate::ownership::context::Ctx;
 use crate::ownership::timeouts::timeout_excess;
 
-/// What a node's scheduled probes show about its path to the origins of one address family.
+/// The state of a node's path to the origins of one address family, from its scheduled probes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PathStatus {
