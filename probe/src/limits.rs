@@ -70,8 +70,11 @@ pub(crate) const CACHED_EGRESSES_MAX: usize = 1_024;
 /// mode, address family and port range.
 pub(crate) const PLANS_PER_EGRESS: usize = SocketMode::ALL.len() * 2 * 3;
 
-/// Minimum interval between polls of the network interfaces' link state.
+/// Minimum mean interval between polls of the network interfaces' link state.
 pub(crate) const LINK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The number of polls of the link state that may follow each other without a pause.
+pub(crate) const LINK_POLL_BURST: u32 = 16;
 
 /// Minimum interval between polls of the conntrack table by one probe thread.
 pub(crate) const CONNTRACK_POLL: Duration = Duration::from_millis(200);

@@ -1,7 +1,8 @@
 //! Detects network interfaces that have lost their link. The kernel silently drops packets on such
 //! an interface, so a probe times out exactly as if the origin were unreachable.
 //!
-//! The link state is queried only when an origin is about to be reported Down.
+//! The link state is queried each time that an origin is about to be reported Down. In a mass
+//! failure, a rate limit makes several reports share one query.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -12,12 +13,13 @@ use watchfire_probe_core::CheckSpec;
 use watchfire_wire::Time;
 
 use crate::host;
-use crate::limits::LINK_POLL_INTERVAL;
+use crate::limits::{LINK_POLL_BURST, LINK_POLL_INTERVAL};
 
 /// Caches the names and addresses of the interfaces that had no link at the last poll.
 #[derive(Debug, Default)]
 pub(crate) struct LinkMonitor {
-    polled_at: Option<Time>,
+    /// The time at which the whole burst of polls is available again.
+    refilled_at: Time,
     names: HashSet<String>,
     addresses: HashSet<IpAddr>,
 }
@@ -25,11 +27,7 @@ pub(crate) struct LinkMonitor {
 impl LinkMonitor {
     /// Returns whether the packets of the check `spec` leave through an interface that has no link.
     pub(crate) fn is_egress_link_down(&mut self, now: Time, spec: &CheckSpec) -> bool {
-        if self
-            .polled_at
-            .is_none_or(|polled_at| now.since(polled_at) >= LINK_POLL_INTERVAL)
-        {
-            self.polled_at = Some(now);
+        if self.try_acquire_poll(now) {
             self.poll_interfaces();
         }
         if self.names.is_empty() {
@@ -42,6 +40,15 @@ impl LinkMonitor {
         let source = egress.and_then(|egress| egress.source);
         source_address_for(spec.target, source)
             .is_some_and(|source| self.addresses.contains(&source))
+    }
+
+    fn try_acquire_poll(&mut self, now: Time) -> bool {
+        let refilled_at = self.refilled_at.max(now) + LINK_POLL_INTERVAL;
+        let is_allowed = refilled_at.since(now) <= LINK_POLL_INTERVAL * LINK_POLL_BURST;
+        if is_allowed {
+            self.refilled_at = refilled_at;
+        }
+        is_allowed
     }
 
     fn poll_interfaces(&mut self) {
@@ -87,4 +94,17 @@ fn source_address_for(target: SocketAddr, source: Option<IpAddr>) -> Option<IpAd
     target.set_port(target.port().max(1));
     socket.connect(target).ok()?;
     Some(socket.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn close_reports_each_get_a_poll_until_the_burst_is_used() {
+        let mut monitor = LinkMonitor::default();
+        let polls = (0..1_000).filter(|ms| monitor.try_acquire_poll(Time::from_millis(*ms)));
+        let expected = (0..u64::from(LINK_POLL_BURST)).chain([200, 400, 600, 800]);
+        assert!(polls.eq(expected));
+    }
 }
