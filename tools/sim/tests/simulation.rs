@@ -119,6 +119,19 @@ fn neither_missing_nor_outdated_votes_confirm_a_down() {
     }
 }
 
+/// In this seed, the whole POP restarts. A member's network stalls while it knows only one peer, which
+/// is still joining.
+#[test]
+fn a_stall_after_a_restart_of_the_pop_marks_no_healthy_origin_down() {
+    let options = Options {
+        nodes: 24,
+        checks: 200,
+        faults: FaultSet::ALL,
+        ..Options::default()
+    };
+    assert_no_violations(options, 1_798_467_156_196_940);
+}
+
 /// In this seed, a member loses its route to the origins while a one-way partition leaves it one
 /// peer, which is not among the two highest ranks of any of its checks.
 #[test]

@@ -324,8 +324,8 @@ impl Membership {
             .silence_duration(now, self.living_count())
     }
 
-    /// Returns the end time and the length of the last period in which this node was isolated from
-    /// all members. See [`silence_duration`](Self::silence_duration).
+    /// Returns the end time and the length of the last long period in which no member's packet
+    /// arrived. See [`silence_duration`](Self::silence_duration).
     #[must_use]
     pub fn last_isolation(&self, now: Time) -> Option<(Time, Duration)> {
         (self.router.detector.isolation).last_silence(now, self.living_count())

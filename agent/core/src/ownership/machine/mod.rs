@@ -385,7 +385,7 @@ impl Ownership {
         let me = members.get(self.roster.me);
         let healthy = me.is_some_and(|me| me.healthy);
         let check = question.check;
-        let able = self.ready && healthy && self.checks.can_probe(check);
+        let able = healthy && self.checks.can_probe(check);
         let linger = ctx.config.opinion_bound;
         let responder = &mut self.responder;
         match responder.on_vote_request(ctx.now, from, question, able, linger) {
@@ -401,8 +401,9 @@ impl Ownership {
         let of_other = self.responder.peer_requested_check(ask);
         let ix = of_other.and_then(|check| self.checks.index_of(check));
         let fails = ix.filter(|_| answer == Vote::Fail);
-        // A node that has just become blind has no probed checks left that could show this.
-        let is_path_dead = |ix| self.is_blind() || self.path_signs(ctx, ix).is_path_dead;
+        // A node that is joining or blind has no probed checks that could show this.
+        let is_path_dead =
+            |ix| !self.ready || self.is_blind() || self.path_signs(ctx, ix).is_path_dead;
         let answer = if fails.is_some_and(is_path_dead) {
             Vote::Silent
         } else {

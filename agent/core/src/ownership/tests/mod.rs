@@ -1,5 +1,6 @@
 //! Tests the ownership state machine of one node, with scripted inputs and virtual time.
 
+mod joining;
 mod long_timeouts;
 mod overload;
 mod timing;

@@ -27,6 +27,9 @@ pub(crate) struct IsolationDetector {
     last_received: Time,
     /// The end time and the length of the last isolation.
     last_isolation: Option<(Time, Duration)>,
+    /// The end time and the length of the last silence of several periods. Unlike an isolation, it
+    /// may have occurred with a single peer.
+    last_silence: Option<(Time, Duration)>,
     /// Whether an origin has answered a probe since the last packet from a member.
     reaches_origins: bool,
     /// The senders of the most recent packets, with the latest first.
@@ -40,6 +43,7 @@ impl IsolationDetector {
         Self {
             last_received: now,
             last_isolation: None,
+            last_silence: None,
             reaches_origins: false,
             recent: SmallVec::new(),
             next_test: Time::ZERO,
@@ -70,11 +74,14 @@ impl IsolationDetector {
             self.recent.insert(0, sender);
         }
         let is_long = silence >= shared.config.period * ISOLATION_PERIODS;
-        let was_isolated = is_long && living > 1 && !shared.is_stall_protection_disabled();
-        if was_isolated {
-            self.last_isolation = Some((now, silence));
+        if !is_long || shared.is_stall_protection_disabled() {
+            return false;
         }
-        was_isolated
+        self.last_silence = Some((now, silence));
+        if living > 1 {
+            self.last_isolation = self.last_silence;
+        }
+        living > 1
     }
 
     /// Returns the arrival time of the last packet from a living member.
@@ -104,11 +111,11 @@ impl IsolationDetector {
         }
     }
 
-    /// Returns the end time and the length of the last isolation. Returns `None` with at most one
-    /// `living` peer, and after the isolation limit.
+    /// Returns the end time and the length of the last silence of several periods. Returns `None`
+    /// without a `living` peer, and after the isolation limit.
     pub(crate) fn last_silence(&self, now: Time, living: usize) -> Option<(Time, Duration)> {
-        self.last_isolation
-            .filter(|_| living > 1 && !self.has_isolation_expired(now))
+        self.last_silence
+            .filter(|_| living > 0 && !self.has_isolation_expired(now))
     }
 
     /// Returns `true` if the silence has lasted so long that the other members are assumed to have
