@@ -5,13 +5,14 @@ nginx has 10,000 servers in 1,000 upstreams, and a real agent probes all of them
 the upstreams. Client and upstream connections are keep-alive and nothing is logged, which makes
 nginx's own work as small as possible. The benchmark fails if the module adds more than 2 %.
 
-A second figure shows the worst case, in which the table changes between any two requests to an
-upstream. It depends mostly on the library, so set WATCHFIRE_LIBRARY_DIR to a release build.
+For a second figure, the entry of one of the servers changes after every 100 requests, and the bound
+is 3 %. That figure depends on the library, so set WATCHFIRE_LIBRARY_DIR to a release build.
 """
 
 import argparse
 import contextlib
 import importlib
+import itertools
 import json
 import re
 import resource
@@ -26,7 +27,9 @@ import sandbox
 UPSTREAMS = 1000
 SERVERS_PER_UPSTREAM = 10
 CONNECTIONS = 10
+REQUESTS_PER_CHANGE = 100
 BOUND_PERCENT = 2
+CHANGING_BOUND_PERCENT = 3
 PORT = 8000
 ORIGIN_PORT = 8080
 
@@ -52,9 +55,11 @@ def http_block(directive: str, zone: bool) -> str:
     return text
 
 
-def send_round(connections: list[socket.socket]) -> None:
-    """Sends one request to each upstream."""
+def send_round(connections: list[socket.socket], step: Callable[[], None] = lambda: None) -> None:
+    """Sends one request to each upstream, and calls `step` before every REQUESTS_PER_CHANGE."""
     for first in range(0, UPSTREAMS, CONNECTIONS):
+        if first % REQUESTS_PER_CHANGE == 0:
+            step()
         for offset, connection in enumerate(connections):
             connection.sendall(f"GET / HTTP/1.1\r\nHost: u{first + offset}\r\n\r\n".encode())
         for connection in connections:
@@ -63,7 +68,7 @@ def send_round(connections: list[socket.socket]) -> None:
 
 
 def count_instructions(server: Any, rounds: int, steps: list[Callable[[], None]]) -> list[float]:
-    """Returns the instructions per request for each of `steps`, which runs before every round."""
+    """Returns the instructions per request for each of `steps`, which `send_round` calls."""
     output = server.config.with_name("callgrind.out")
     vgdb = f"--vgdb-prefix={output.parent}/vgdb"
     wrapper = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={output}", vgdb]
@@ -85,8 +90,7 @@ def count_instructions(server: Any, rounds: int, steps: list[Callable[[], None]]
             control("zero")
             for index in range(rounds):
                 print(f"\r  round {index + 1} of {rounds}", end="", file=sys.stderr, flush=True)
-                step()
-                send_round(connections)
+                send_round(connections, step)
             control("dump")
             print(file=sys.stderr)
             dump = output.with_name(f"{output.name}.{part}").read_text()
@@ -100,7 +104,7 @@ def measure(rounds: int, zone: bool, reports: bool) -> dict[str, float]:
     sandbox.need("valgrind", "apt-get install valgrind")
     nginx.build()
     named = {f"u{n}/{address}": address for n in range(UPSTREAMS) for address in addresses(n)}
-    definitions = pops.origins_file({**named, "other": addresses(0)[0]}, 'interval = "10s"')
+    definitions = pops.origins_file(named, 'interval = "10s"')
     with contextlib.ExitStack() as stack:
         pop = stack.enter_context(pops.Pop.run("", agents=1))
         (pop.home / "origin.conf").write_text(
@@ -114,13 +118,18 @@ def measure(rounds: int, zone: bool, reports: bool) -> dict[str, float]:
         sandbox.wait_until("the origins", lambda: sandbox.is_listening(ORIGIN_PORT))
         print("Waiting until 10,000 origins are Up", file=sys.stderr)
         pop.write_origins(definitions)
-        for name in [*named, "other"]:
+        for name in named:
             pop.table.wait_for(name, pops.UP)
 
+        # Each change affects another upstream than the previous 49.
+        upstreams = itertools.cycle(range(0, UPSTREAMS, 20))
+
         def change_table() -> None:
-            drained = pop.table.verdict("other") == pops.DRAINING
-            pop.command("origin", *(["auto", "other"] if drained else ["drain", "other", "--yes"]))
-            pop.table.wait_for("other", pops.UP if drained else pops.DRAINING)
+            upstream = next(upstreams)
+            name = f"u{upstream}/{addresses(upstream)[0]}"
+            drained = pop.table.verdict(name) == pops.DRAINING
+            pop.command("origin", *(["auto", name] if drained else ["drain", name, "--yes"]))
+            pop.table.wait_for(name, pops.UP if drained else pops.DRAINING)
 
         main = "master_process off;"
         print("Without the module", file=sys.stderr)
@@ -158,10 +167,11 @@ def main() -> int:
     else:
         print(
             "Instructions per request: {instructions_without} without the module, {instructions_with} "
-            "with it ({added_percent:+} %), and {instructions_with_changes} if the table changes before "
-            "every request to an upstream ({added_percent_with_changes:+} %)".format(**result)
+            "with it ({added_percent:+} %), and {instructions_with_changes} with one table change per "
+            "100 requests ({added_percent_with_changes:+} %)".format(**result)
         )
-    return int(result["added_percent"] > BOUND_PERCENT)
+    changing = result["added_percent_with_changes"]
+    return int(result["added_percent"] > BOUND_PERCENT or changing > CHANGING_BOUND_PERCENT)
 
 
 if __name__ == "__main__":

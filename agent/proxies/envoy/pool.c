@@ -44,11 +44,12 @@ struct pool {
     size_t count;
     size_t capacity;
 
-    /* The last evaluation, and the changes to the hosts since then. */
-    uint64_t version;
+    /* The last evaluation, and the changes to the table and the hosts since then. */
+    watchfire_tracker *tracker;
     uint64_t evaluated_at_ns;
     bool is_in_panic;
     bool has_usable_host;
+    bool has_new_entries;
     bool has_new_hosts;
     bool has_lost_hosts;
 
@@ -94,6 +95,7 @@ struct pool *pool_new(envoy_buffer json) {
     for (struct pool *older = TAILQ_FIRST(&pools); older; older = TAILQ_NEXT(older, link)) {
         pool->predecessors += is_same_cluster(older, pool);
     }
+    pool->tracker = watchfire_tracker_new();
     TAILQ_INSERT_TAIL(&pools, pool, link);
     return pool;
 }
@@ -104,6 +106,7 @@ void pool_free(struct pool *pool) {
     }
     TAILQ_REMOVE(&pools, pool, link);
     table_release(pool->table);
+    watchfire_tracker_free(pool->tracker);
     settings_free(&pool->settings);
     free(pool->hosts);
     free(pool->servers);
@@ -208,11 +211,15 @@ static void log_unmatched(struct pool *pool, const watchfire_table *table, uint6
 /* Applies the pool rule to all hosts, unless the last results are recent enough. */
 static void evaluate(struct pool *pool, uint64_t now_ns) {
     const watchfire_table *table = table_open(pool->table, now_ns);
-    uint64_t version = watchfire_version(table, now_ns);
-    bool has_changed = version != pool->version || pool->has_lost_hosts;
+    pool->has_new_entries |=
+        watchfire_tracker_poll(pool->tracker, table, now_ns, NULL) != WATCHFIRE_NO_CHANGE;
+    bool has_changed = pool->has_new_entries || pool->has_lost_hosts;
     uint64_t gap_ns = has_changed ? EVALUATION_GAP_MIN_NS : EVALUATION_GAP_MAX_NS;
     if (!pool->has_new_hosts && now_ns < pool->evaluated_at_ns + gap_ns) {
         return;
+    }
+    if (pool->has_new_hosts || pool->has_lost_hosts) {
+        watchfire_tracker_watch(pool->tracker, pool, pool->servers, pool->count);
     }
     bool is_in_panic = watchfire_route(table, pool->servers, pool->count, now_ns,
                                        &pool->settings.rule, pool->usages) == 1;
@@ -227,8 +234,7 @@ static void evaluate(struct pool *pool, uint64_t now_ns) {
     for (size_t i = 0; i < pool->count && !pool->has_usable_host; i++) {
         pool->has_usable_host = pool->usages[i] != WATCHFIRE_DO_NOT_USE;
     }
-    pool->has_new_hosts = pool->has_lost_hosts = false;
-    pool->version = version;
+    pool->has_new_entries = pool->has_new_hosts = pool->has_lost_hosts = false;
     if (table && pool->count > 0 && now_ns >= pool->scan_at_ns) {
         pool->scan_at_ns = now_ns + UNMATCHED_SCAN_GAP_NS;
         log_unmatched(pool, table, now_ns);

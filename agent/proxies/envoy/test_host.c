@@ -26,8 +26,10 @@ struct session {
 static atomic_ulong evaluations;
 
 /* The linker redirects the module's calls here. The table appears to change constantly. */
-uint64_t __wrap_watchfire_version(const watchfire_table *table, uint64_t now_ns) {
-    return table ? now_ns : 0;
+int __wrap_watchfire_tracker_poll(watchfire_tracker *tracker, const watchfire_table *table,
+                                  uint64_t now_ns, void (*report)(void *)) {
+    (void)tracker, (void)now_ns, (void)report;
+    return table ? WATCHFIRE_ALL_CHANGED : WATCHFIRE_NO_CHANGE;
 }
 
 int __real_watchfire_route(const watchfire_table *, const watchfire_server *, size_t, uint64_t,

@@ -58,14 +58,18 @@ static bool poll_availability(VRT_CTX, struct vmod_watchfire_pool *pool, uint64_
     return changed;
 }
 
-/* Matches member, and returns the names under which the pool rule looks it up. */
-static watchfire_server match_member(struct wf_member *member, const watchfire_table *table,
-                                     uint64_t now_ns) {
-    watchfire_server server = {
+static watchfire_server describe_member(const struct wf_member *member) {
+    return (watchfire_server){
         .name = name_of(member->backend->vcl_name),
         .address = name_of(member->address),
         .origin = name_of(member->explicit_origin),
     };
+}
+
+/* Matches member, and returns the names under which the pool rule looks it up. */
+static watchfire_server match_member(struct wf_member *member, const watchfire_table *table,
+                                     uint64_t now_ns) {
+    watchfire_server server = describe_member(member);
     int bytes = watchfire_match(table, &server, now_ns, member->origin, &member->answer);
     member->origin_bytes = bytes > 0 ? (size_t)bytes : 0;
     int coverage = WATCHFIRE_COVERED;
@@ -209,11 +213,16 @@ static void poll_pool(VRT_CTX, struct vmod_watchfire_pool *pool) {
     uint64_t now_ns = watchfire_now_ns();
     uint64_t polled_ns = atomic_load(&pool->polled_ns);
     const watchfire_table *table = wf_table_open(pool->table, now_ns);
-    uint64_t version = watchfire_version(table, now_ns);
-    bool changed = poll_availability(ctx, pool, now_ns) || version != pool->version;
+    if (polled_ns == 0) {
+        for (size_t i = 0; i < pool->count; i++) {
+            pool->servers[i] = describe_member(pool->members[i]);
+        }
+        watchfire_tracker_watch(pool->tracker, pool, pool->servers, pool->count);
+    }
+    int changes = watchfire_tracker_poll(pool->tracker, table, now_ns, NULL);
+    bool changed = poll_availability(ctx, pool, now_ns) || changes != WATCHFIRE_NO_CHANGE;
     bool is_due = polled_ns == 0 || now_ns >= pool->evaluated_ns + EVALUATE_NS;
     if (changed || is_due || pool->handing_over) {
-        pool->version = version;
         evaluate(pool, table, now_ns, now_ns < polled_ns + DECISION_AGE_MAX_NS);
     }
     atomic_store(&pool->polled_ns, now_ns);

@@ -125,6 +125,7 @@ VCL_VOID vmod_pool__init(VRT_CTX, struct vmod_watchfire_pool **result, const cha
                                                     : WATCHFIRE_LAST_RESORT,
     };
     AZ(pthread_mutex_init(&pool->lock, NULL));
+    pool->tracker = watchfire_tracker_new();
 
     struct vmod_watchfire_pool **last = &state->pools;
     while (*last) {
@@ -154,6 +155,7 @@ VCL_VOID vmod_pool__fini(struct vmod_watchfire_pool **pointer) {
     free(pool->members);
     free(pool->servers);
     free(pool->usages);
+    watchfire_tracker_free(pool->tracker);
     free(pool->full_name);
     free(pool->name);
     free(pool);

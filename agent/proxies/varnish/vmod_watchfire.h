@@ -82,7 +82,7 @@ struct vmod_watchfire_pool {
     pthread_mutex_t lock;
     watchfire_server *servers;
     uint8_t *usages;
-    uint64_t version;
+    watchfire_tracker *tracker;
     uint64_t evaluated_ns;
     int report_error; /* The last error that was logged. */
     bool handing_over;

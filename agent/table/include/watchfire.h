@@ -67,6 +67,11 @@ extern "C" {
 #define WATCHFIRE_COVERED 3         /* the verdict applies to the server */
 #define WATCHFIRE_UNVERIFIED 4      /* it is Up, but this host reaches no origin */
 
+/* Results of watchfire_tracker_poll. */
+#define WATCHFIRE_NO_CHANGE 0      /* no watched pool is affected */
+#define WATCHFIRE_LISTED_CHANGED 1 /* only the reported pools are affected */
+#define WATCHFIRE_ALL_CHANGED 2    /* evaluate every pool again */
+
 /* States of the POP. Use them for display and metrics, not for routing. */
 #define WATCHFIRE_NORMAL 0
 #define WATCHFIRE_BRAKED 1     /* mass failure: new Down verdicts are held back */
@@ -219,6 +224,36 @@ int watchfire_route(const watchfire_table *table,
  * change of freshness. Read the version before the lookups whose results you
  * cache, and repeat them when it differs. Returns 0 only if table is NULL. */
 uint64_t watchfire_version(const watchfire_table *table, uint64_t now_ns);
+
+/* A tracker reports which pools must be evaluated again, at a cost that
+ * depends on the number of writes and not on the number of servers. Only one
+ * thread at a time may use it. Its functions allocate memory, and abort the
+ * process if none is left. */
+typedef struct watchfire_tracker watchfire_tracker;
+
+watchfire_tracker *watchfire_tracker_new(void);
+
+/* Frees tracker, which may be NULL. */
+void watchfire_tracker_free(watchfire_tracker *tracker);
+
+/* Sets the count servers of pool, and replaces its earlier ones. pool is any
+ * value that identifies the pool to the caller. With a count of 0, the tracker
+ * forgets the pool. */
+void watchfire_tracker_watch(watchfire_tracker *tracker, void *pool,
+                             const watchfire_server *servers, size_t count);
+
+/* Reads the writes since the last poll. With WATCHFIRE_LISTED_CHANGED, it has
+ * called report once for each affected pool, unless report is NULL. report must
+ * not use the tracker. To miss no change, watch a pool and poll the tracker
+ * before you evaluate the pool, with the same now_ns.
+ *
+ * Returns WATCHFIRE_ALL_CHANGED at the first poll, after a restart of the
+ * agent, a move to another file or a change of freshness, if the tracker has
+ * fallen behind, and after any write by an agent that keeps no change log.
+ * Returns WATCHFIRE_NO_CHANGE if table is NULL. */
+int watchfire_tracker_poll(watchfire_tracker *tracker,
+                           const watchfire_table *table, uint64_t now_ns,
+                           void (*report)(void *pool));
 
 /* Returns the state of the POP: WATCHFIRE_NORMAL, WATCHFIRE_BRAKED or
  * WATCHFIRE_POP_FROZEN. Unless since_ms is NULL, writes the time at which

@@ -194,7 +194,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         let extension = self.extension();
         let has_changed = extension.is_some_and(|it| it.set_address(view.index_of(slot), address));
         if has_changed && is_live(view.read_value(slot)) {
-            self.record_write();
+            self.record_write(Some(view.index_of(slot)));
         }
         true
     }
@@ -204,7 +204,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             .extension()
             .is_some_and(|it| it.set_unreachable(families))
         {
-            self.record_write();
+            self.record_write(None);
         }
     }
 
@@ -298,12 +298,13 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             return Some(before);
         }
         seqlock::write(&slot[S_SEQLOCK..], &packed.0);
+        let index = view.index_of(slot);
         match (is_live(Some(before)), is_live(Some(packed))) {
             (false, true) => self.live += 1,
             (true, false) => self.live -= 1,
             _ => {}
         }
-        self.record_write();
+        self.record_write(Some(index));
         Some(before)
     }
 
@@ -343,8 +344,9 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             arena_used += words;
         }
         seqlock::write(&free[S_SEQLOCK..], &packed.0);
+        let index = view.index_of(free);
         if let Some(extension) = self.extension() {
-            extension.set_address(view.index_of(free), address);
+            extension.set_address(index, address);
         }
         // The hash is stored last, with release ordering. Until then, readers and a later writer
         // treat the slot as free.
@@ -353,7 +355,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         self.arena_used = arena_used;
         self.used += 1;
         self.live += usize::from(is_live(Some(packed)));
-        self.record_write();
+        self.record_write(Some(index));
         Ok(())
     }
 
@@ -381,11 +383,14 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         index
     }
 
-    /// Increments the header's write count. Call it after storing the entry, so that a reader that
-    /// sees the new count also sees the entry.
-    fn record_write(&self) {
+    /// Logs a change of `slot`, or of every lookup, and increments the header's write count. Call it
+    /// after storing the entry, so that a reader that sees the new count also sees the entry.
+    fn record_write(&self, slot: Option<usize>) {
         let writes = &self.region[H_WRITES];
         let count = writes.load(Ordering::Relaxed).wrapping_add(1);
+        if let Some(extension) = self.extension() {
+            extension.log_change(self.geometry.slots, count, slot);
+        }
         writes.store(count, Ordering::Release);
         self.publish_counts();
     }

@@ -6,6 +6,7 @@
 
 use crate::address::AddressWord;
 use crate::layout::{self, H_ADOPTED, H_BOOT, H_EXTENSION, SLOT};
+use crate::limits::CHANGE_LOG_WRITES;
 use crate::sync::{AtomicU64, Ordering};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"WFEXTEND");
@@ -16,7 +17,7 @@ const E_MAGIC: usize = 0;
 const E_WORDS: usize = 1;
 /// One bit per address family in which the server reaches no origin: 1 for IPv4, 2 for IPv6.
 const E_UNREACHABLE: usize = 2;
-/// One [`AddressWord`] per slot.
+/// One [`AddressWord`] per slot, followed by the change log.
 const E_ADDRESSES: usize = 16;
 
 /// The state of a table's extension.
@@ -38,7 +39,7 @@ pub(crate) struct Extension<'a>(&'a [AtomicU64]);
 impl<'a> Extension<'a> {
     /// Returns the size of the extension of a table with `slots` slots, in words.
     pub(crate) const fn words_for(slots: usize) -> usize {
-        E_ADDRESSES + slots
+        E_ADDRESSES + slots + CHANGE_LOG_WRITES
     }
 
     /// Returns the extension of the table `file`, which has `slots` slots, or why it has none.
@@ -102,6 +103,25 @@ impl<'a> Extension<'a> {
     pub(crate) fn set_address(self, slot: usize, address: Option<AddressWord>) -> bool {
         let word = address.map_or(0, AddressWord::to_stored);
         self.0[E_ADDRESSES + slot].swap(word, Ordering::Relaxed) != word
+    }
+
+    /// Records in the change log that the write with the number `write` changed `slot`, or every
+    /// lookup if `slot` is `None`. The table has `slots` slots.
+    pub(crate) fn log_change(self, slots: usize, write: u64, slot: Option<usize>) {
+        let word = write << 32 | slot.map_or(0, |it| it as u64 + 1);
+        self.log_word(slots, write).store(word, Ordering::Relaxed);
+    }
+
+    /// Returns the slot that the write with the number `write` changed. Returns `None` if the write
+    /// affected every lookup, or if a later write has replaced its record.
+    pub(crate) fn changed_slot(self, slots: usize, write: u64) -> Option<usize> {
+        let word = self.log_word(slots, write).load(Ordering::Relaxed);
+        let slot = (word as u32 as usize).checked_sub(1)?;
+        (word >> 32 == u64::from(write as u32)).then_some(slot)
+    }
+
+    fn log_word(self, slots: usize, write: u64) -> &'a AtomicU64 {
+        &self.0[E_ADDRESSES + slots + (write % CHANGE_LOG_WRITES as u64) as usize]
     }
 
     /// Returns `true` if the address of one of the `slots` slots fails its checksum.

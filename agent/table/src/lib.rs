@@ -99,6 +99,8 @@ pub mod rule;
 #[cfg(not(loom))]
 pub mod server;
 #[cfg(not(loom))]
+mod tracker;
+#[cfg(not(loom))]
 pub mod verify;
 #[cfg(not(loom))]
 pub mod view;
@@ -119,6 +121,7 @@ pub use self::{
     report::{ReportError, Reporter},
     rule::{PoolRule, Usage, WhenStale},
     server::{OriginName, Server, ServerMatch},
+    tracker::{Changes, Tracker},
     verify::{Stat, Verification},
     view::{Freshness, Lookup, View},
     writer::{Writer, WriterOptions},

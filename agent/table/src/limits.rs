@@ -67,6 +67,10 @@ pub(crate) const CLOCK_SKEW_NS: u64 = 1_000_000_000;
 /// Default heartbeat age after which readers treat the table as stale, in milliseconds.
 pub(crate) const STALE_AFTER_MS: u64 = 3_000;
 
+/// Number of recent writes that the table's change log records. A reader that falls further behind
+/// evaluates all of its servers again.
+pub(crate) const CHANGE_LOG_WRITES: usize = 4096;
+
 /// Maximum number of problems that a table verification reports. Verification stops at the limit.
 pub const PROBLEMS: usize = 100;
 

@@ -245,6 +245,7 @@ impl Reader {
     /// Read the version before the lookups whose results you cache, and repeat them when it
     /// differs. Like a lookup, this method follows the writer to a new file. An agent that is
     /// suspended in the middle of a write delays the change until the table becomes stale.
+    /// A [`Tracker`](crate::Tracker) also finds out which pools a write has affected.
     #[must_use]
     pub fn version(&self, now_ns: u64) -> u64 {
         let version = self.read_consistent(|view| {
@@ -354,7 +355,7 @@ impl Reader {
     /// Returns the freshness of `view`, and checks for a new file if the table has moved or is
     /// stale. If the reader switches files, the enclosing read restarts.
     #[inline]
-    fn check_freshness_and_follow(&self, view: &View<'_>, now_ns: u64) -> Freshness {
+    pub(crate) fn check_freshness_and_follow(&self, view: &View<'_>, now_ns: u64) -> Freshness {
         let freshness = view.freshness(now_ns);
         let moved = view.moved();
         if moved || !freshness.fresh {

@@ -15,6 +15,7 @@ use watchfire_table::{
 };
 
 const ADOPTED_OFFSET: u64 = 160;
+const CHANGE_LOG_BYTES: u64 = 8 * 4_096;
 
 fn fixed(ip: &str, port: Option<u16>) -> ProbedAddress {
     let ip = ip.parse().unwrap();
@@ -138,7 +139,7 @@ fn a_damaged_extension_is_ignored_and_reported() {
     let path = folder.path().join("table");
     let (mut writer, reader) = open_with_address(&path);
     let stat = reader.stat(0).unwrap();
-    let bytes = 8 * (16 + stat.slots);
+    let bytes = 8 * (16 + stat.slots) + CHANGE_LOG_BYTES;
     overwrite(&path, stat.file_bytes - bytes, &vec![0xa5; bytes as usize]);
     assert_eq!(reader.extension_state(), ExtensionState::Damaged);
     assert_eq!(match_at(&reader, "192.0.2.2:80").1, AddressMatch::Same);
@@ -148,7 +149,7 @@ fn a_damaged_extension_is_ignored_and_reported() {
     assert_eq!(writer.take_notice(), notice);
     assert_eq!(reader.verify_extension(), ExtensionState::Valid);
 
-    overwrite(&path, stat.file_bytes - 8, &[0xa5; 8]);
+    overwrite(&path, stat.file_bytes - CHANGE_LOG_BYTES - 8, &[0xa5; 8]);
     assert_eq!(reader.verify_extension(), ExtensionState::Damaged);
     drop(writer);
     assert_eq!(open_fresh_writer(&path).take_notice(), notice);

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use watchfire_table::{Lookup, PoolRule, Reader, Usage, rule};
+use watchfire_table::{Changes, Lookup, PoolRule, Reader, Tracker, Usage, rule};
 
 use crate::limits::SERVE_SERVERS;
 use crate::request::ServerId;
@@ -24,8 +24,9 @@ pub(crate) struct Pools {
 #[derive(Default)]
 struct Pool {
     members: HashMap<ServerId, Member>,
-    /// The table version from which `panic` and each member's `usage` were computed.
-    version: Option<u64>,
+    tracker: Tracker,
+    /// Whether `panic` and each member's `usage` were computed for the current members.
+    is_evaluated: bool,
     panic: bool,
     has_usable_member: bool,
 }
@@ -73,7 +74,7 @@ impl Pools {
         };
         let pool = self.by_name.entry(server.pool.clone()).or_default();
         pool.members.insert(server.clone(), member);
-        pool.version = None;
+        pool.is_evaluated = false;
         self.servers += 1;
         false
     }
@@ -89,13 +90,15 @@ impl Pools {
         now_ns: u64,
     ) -> Option<Route> {
         let pool = self.by_name.get_mut(&server.pool)?;
-        let version = Some(table.version(now_ns));
-        if pool.version != version {
+        if !pool.is_evaluated {
+            (pool.tracker).watch(0, pool.members.keys().map(ServerId::as_server));
+        }
+        if pool.tracker.poll(table, now_ns, drop) != Changes::None || !pool.is_evaluated {
             let found: Vec<_> = pool.members.keys().map(find).collect();
             let mut usages = vec![Usage::Use; found.len()];
             pool.panic = rule::pool(rule, |at| found[at], &mut usages);
             pool.has_usable_member = usages.contains(&Usage::Use);
-            pool.version = version;
+            pool.is_evaluated = true;
             for (member, usage) in pool.members.values_mut().zip(usages) {
                 member.usage = usage;
             }
@@ -110,7 +113,7 @@ impl Pools {
     /// Removes the servers that were not requested within `max_age`, and discards cached results.
     pub(crate) fn expire(&mut self, max_age: Duration, now: Instant) {
         self.by_name.retain(|_, pool| {
-            pool.version = None;
+            pool.is_evaluated = false;
             let members = &mut pool.members;
             members.retain(|_, it| now.duration_since(it.last_request) <= max_age);
             !members.is_empty()

@@ -22,7 +22,7 @@
 /* The shortest time between two evaluations that failed tries cause. */
 #define NGX_WATCHFIRE_REOPEN_MS 100
 
-/* The shortest time between two reads of the table's version. It bounds how often a burst of
+/* The shortest time between two polls of the table's changes. It bounds how often a burst of
  * writes can make a worker evaluate a large upstream. */
 #define NGX_WATCHFIRE_POLL_MS 5
 
@@ -96,9 +96,12 @@ struct ngx_watchfire_upstream_s {
     ngx_watchfire_t *module;
     /* nginx increments this counter when `resolve` adds or removes a peer. */
     const volatile ngx_uint_t *peers_version;
-    /* The versions from which this worker last marked the peers. */
+    /* The versions from which this worker last marked the peers. A write that affects this
+     * upstream resets the second to 0. */
     ngx_uint_t marked_peers_version;
     uint64_t marked_table_version;
+    /* The sum of the hashes of the servers that match no origin, as of the last scan. */
+    uint64_t unmatched_hash;
     ngx_msec_t opened_ms; /* when a failed try last ended the Down verdicts of a stale table */
 
     ngx_str_t name;
@@ -108,6 +111,8 @@ struct ngx_watchfire_upstream_s {
     const ngx_watchfire_statuses_t *report_statuses;
     unsigned reports_off:1; /* the upstream has `watchfire_reports off` */
     unsigned enabled:1;
+    unsigned is_watched:1; /* the tracker has the servers of marked_peers_version */
+    unsigned is_scanned:1; /* unmatched_hash is current */
     unsigned has_tried_last:1;
     unsigned awaits_failure:1; /* the table is stale, and the operator chose no policy */
     unsigned is_open:1;        /* a try has failed since the table became stale */
@@ -117,8 +122,9 @@ struct ngx_watchfire_upstream_s {
 
 /* The configuration and per-worker state of the `http` or `stream` block. */
 struct ngx_watchfire_s {
-    uint64_t table_version;
-    ngx_msec_t polled_ms; /* when table_version was read */
+    uint64_t table_version; /* the number of table changes that affected every upstream */
+    ngx_msec_t polled_ms;
+    watchfire_tracker *tracker;
     ngx_str_t path;
     watchfire_table *table;                /* NULL until it can be opened */
     char error[NGX_WATCHFIRE_ERROR_BYTES]; /* why the table is NULL */
@@ -133,8 +139,6 @@ struct ngx_watchfire_s {
     ngx_array_t usages;  /* uint8_t */
 
     /* The state that the log last reported. */
-    uint64_t logged_table_version;
-    ngx_uint_t logged_peers_version;
     uint64_t logged_unmatched_hash;
     unsigned logged_stale:1;
 };
@@ -191,6 +195,9 @@ ngx_watchfire_peer_t *ngx_watchfire_add_peer(ngx_watchfire_upstream_t *upstream,
                                              const ngx_str_t *name,
                                              const ngx_str_t *address);
 
+/* Finds the upstreams that the table's writes since the last poll have affected. */
+void ngx_watchfire_poll(ngx_watchfire_t *module, uint64_t now_ns);
+
 /* Applies the table to the peers of `upstream`. With `uses_all`, no peer is tried last. */
 void ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all);
 
@@ -222,22 +229,16 @@ ngx_buf_t *ngx_watchfire_status(ngx_pool_t *pool, ngx_watchfire_t *http,
 
 #pragma GCC visibility pop
 
-/* Returns the table's version, which is at most NGX_WATCHFIRE_POLL_MS old. */
-static ngx_inline uint64_t
-ngx_watchfire_poll(ngx_watchfire_t *module)
-{
-    if (ngx_current_msec - module->polled_ms >= NGX_WATCHFIRE_POLL_MS) {
-        module->polled_ms = ngx_current_msec;
-        module->table_version = watchfire_version(module->table, watchfire_now_ns());
-    }
-    return module->table_version;
-}
-
-/* Marks the peers of `upstream` again if the table or the peers have changed. */
+/* Marks the peers of `upstream` again if their entries or the peers themselves have changed. */
 static ngx_inline void
 ngx_watchfire_update(ngx_watchfire_upstream_t *upstream)
 {
-    if (ngx_watchfire_poll(upstream->module) != upstream->marked_table_version
+    ngx_watchfire_t *module = upstream->module;
+
+    if (ngx_current_msec - module->polled_ms >= NGX_WATCHFIRE_POLL_MS) {
+        ngx_watchfire_poll(module, watchfire_now_ns());
+    }
+    if (module->table_version != upstream->marked_table_version
         || *upstream->peers_version != upstream->marked_peers_version)
     {
         ngx_watchfire_mark(upstream, 0);

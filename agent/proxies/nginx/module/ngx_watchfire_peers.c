@@ -127,6 +127,14 @@ mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t no
         return NGX_ERROR;
     }
 
+    if (!upstream->is_watched || *upstream->peers_version != upstream->marked_peers_version) {
+        for (ngx_uint_t i = 0; i < count; i++) {
+            servers[i] = peers[i].server;
+        }
+        watchfire_tracker_watch(module->tracker, upstream, servers, count);
+        upstream->is_watched = 1;
+    }
+
     upstream->awaits_failure =
         rule.when_stale == WATCHFIRE_LAST_RESORT && !watchfire_fresh(module->table, now_ns, NULL);
     upstream->is_open &= upstream->awaits_failure;
@@ -171,6 +179,21 @@ mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t no
     return NGX_OK;
 }
 
+static void
+invalidate_marks(void *upstream)
+{
+    ((ngx_watchfire_upstream_t *) upstream)->marked_table_version = 0;
+}
+
+void
+ngx_watchfire_poll(ngx_watchfire_t *module, uint64_t now_ns)
+{
+    int changes = watchfire_tracker_poll(module->tracker, module->table, now_ns, invalidate_marks);
+
+    module->table_version += changes == WATCHFIRE_ALL_CHANGED;
+    module->polled_ms = ngx_current_msec;
+}
+
 void
 ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all)
 {
@@ -184,7 +207,8 @@ ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all)
     /* The table is read under the lock, so a slow worker cannot overwrite a newer verdict. */
     uint64_t now_ns = watchfire_now_ns();
 
-    module->table_version = watchfire_version(module->table, now_ns);
+    ngx_watchfire_poll(module, now_ns);
+    upstream->is_scanned = 0;
     if (mark_locked(upstream, uses_all, now_ns) == NGX_OK) {
         upstream->marked_table_version = module->table_version;
         upstream->marked_peers_version = *upstream->peers_version;

@@ -318,5 +318,7 @@ exit_process(ngx_cycle_t *cycle)
     if (worker != NULL) {
         watchfire_close(worker->table);
         worker->table = NULL;
+        watchfire_tracker_free(worker->tracker);
+        worker->tracker = NULL;
     }
 }

@@ -16,12 +16,6 @@
     ngx_log_error(level, (module)->timer.log, 0, "watchfire (%s): " format,                        \
                   (module)->protocol->name, __VA_ARGS__)
 
-/* The servers that match no origin. */
-typedef struct {
-    ngx_uint_t count;
-    uint64_t hash;
-} unmatched_t;
-
 static ngx_flag_t
 is_logging_worker(void)
 {
@@ -55,7 +49,7 @@ open_table(ngx_watchfire_t *module)
         }
     }
     ngx_memcpy(module->error, error, sizeof(error));
-    /* The next poll must not return the version from before the table was open. */
+    /* The next request must poll the table. */
     module->polled_ms = ngx_current_msec - NGX_WATCHFIRE_POLL_MS;
 }
 
@@ -123,55 +117,64 @@ hash_server(const watchfire_server *server)
            * watchfire_hash(server->address.bytes, server->address.length);
 }
 
-/* Finds the servers that match no origin, and logs the first `lines` of them. */
-static unmatched_t
-find_unmatched(ngx_watchfire_t *module, ngx_uint_t lines)
+/* Adds the servers of `upstream` that match no origin to `*count`, and logs them until `*count`
+ * reaches `lines`. */
+static void
+scan_unmatched(ngx_watchfire_upstream_t *upstream, ngx_uint_t *count, ngx_uint_t lines)
 {
-    ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
+    const ngx_watchfire_t *module = upstream->module;
     uint64_t now_ns = watchfire_now_ns();
-    unmatched_t unmatched = {0, 0};
 
-    for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
-        if (ngx_watchfire_lock_peers(upstreams[i]) != NGX_OK) {
+    if (ngx_watchfire_lock_peers(upstream) != NGX_OK) {
+        return;
+    }
+    const ngx_watchfire_peer_t *peers = module->peers.elts;
+
+    upstream->unmatched_hash = 0;
+    for (ngx_uint_t i = 0; i < module->peers.nelts; i++) {
+        char origin[WATCHFIRE_NAME_BYTES];
+
+        if (watchfire_match(module->table, &peers[i].server, now_ns, origin, NULL) > 0) {
             continue;
         }
-        const ngx_watchfire_peer_t *peers = module->peers.elts;
-
-        for (ngx_uint_t j = 0; j < module->peers.nelts; j++) {
-            char origin[WATCHFIRE_NAME_BYTES];
-
-            if (watchfire_match(module->table, &peers[j].server, now_ns, origin, NULL) > 0) {
-                continue;
-            }
-            unmatched.hash += hash_server(&peers[j].server);
-            if (unmatched.count++ < lines) {
-                log_unmatched_server(module, &peers[j].server);
-            }
+        upstream->unmatched_hash += hash_server(&peers[i].server);
+        if ((*count)++ < lines) {
+            log_unmatched_server(module, &peers[i].server);
         }
-        module->protocol->unlock(upstreams[i]);
     }
-    return unmatched;
+    upstream->is_scanned = 1;
+    module->protocol->unlock(upstream);
 }
 
 /* Logs the servers that match no origin, if that set has changed. */
 static void
 log_unmatched(ngx_watchfire_t *module)
 {
-    uint64_t hash = find_unmatched(module, 0).hash;
+    ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
+    ngx_uint_t count = 0;
+    uint64_t hash = 0;
 
+    for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
+        if (!upstreams[i]->is_scanned) {
+            scan_unmatched(upstreams[i], &count, 0);
+        }
+        hash += upstreams[i]->unmatched_hash;
+    }
     if (hash == module->logged_unmatched_hash) {
         return;
     }
-    unmatched_t unmatched = find_unmatched(module, LOGGED_LINES_MAX);
-
-    module->logged_unmatched_hash = unmatched.hash;
-    if (unmatched.count == 0) {
+    module->logged_unmatched_hash = count = 0;
+    for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
+        scan_unmatched(upstreams[i], &count, LOGGED_LINES_MAX);
+        module->logged_unmatched_hash += upstreams[i]->unmatched_hash;
+    }
+    if (count == 0) {
         log_message(NGX_LOG_NOTICE, module, "every server matches an origin in %V", &module->path);
     } else {
         log_message(NGX_LOG_ERR, module,
                     "servers that match no origin and are always used: %ui (\"watchfire_status\" "
                     "lists all); add their origins or use \"watchfire_origin\"",
-                    unmatched.count);
+                    count);
     }
 }
 
@@ -180,7 +183,6 @@ on_timer(ngx_event_t *timer)
 {
     ngx_watchfire_t *module = timer->data;
     ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
-    ngx_uint_t peers_version = 0;
 
     ngx_add_timer(timer, TIMER_PERIOD_MS);
     if (module->table == NULL) {
@@ -192,11 +194,8 @@ on_timer(ngx_event_t *timer)
 
     /* If only this worker saw the table go stale, only this worker can revert a zone's marks
      * afterwards, and it may receive no further request for that upstream. */
-    uint64_t table_version = ngx_watchfire_poll(module);
-
     for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
         ngx_watchfire_update(upstreams[i]);
-        peers_version += upstreams[i]->marked_peers_version;
     }
 
     if (!is_logging_worker()) {
@@ -204,18 +203,13 @@ on_timer(ngx_event_t *timer)
     }
     log_freshness(module);
     log_panic(module);
-    if (table_version != module->logged_table_version
-        || peers_version != module->logged_peers_version)
-    {
-        module->logged_table_version = table_version;
-        module->logged_peers_version = peers_version;
-        log_unmatched(module);
-    }
+    log_unmatched(module);
 }
 
 void
 ngx_watchfire_start(ngx_watchfire_t *module, ngx_cycle_t *cycle)
 {
+    module->tracker = watchfire_tracker_new();
     module->timer.handler = on_timer;
     module->timer.data = module;
     module->timer.log = cycle->log;

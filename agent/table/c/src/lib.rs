@@ -8,6 +8,7 @@
 #![allow(unsafe_code)]
 
 pub mod report;
+pub mod tracker;
 
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 use watchfire_table::{
-    AddressMatch, ExtensionState, Lookup, Reader, ReportError, Reporter, TableVerdict, WhenStale,
-    monotonic_ns,
+    AddressMatch, Changes, ExtensionState, Lookup, Reader, ReportError, Reporter, TableVerdict,
+    Tracker, WhenStale, monotonic_ns,
 };
 
 use super::error::{Error, SocketError, excerpt};
@@ -110,8 +110,10 @@ struct Driver<'a> {
     feed_watchdog: Option<&'a dyn Fn()>,
     planner: Planner,
     table: Option<Reader>,
-    /// The table's `Reader::version` when commands were last planned, or 0 if no table was open.
-    version: u64,
+    /// Finds the backends that the table's writes affect, by their index in the planner.
+    tracker: Tracker,
+    /// Whether HAProxy has rejected a command since commands were last planned.
+    has_rejection: bool,
     /// The HAProxy process from which the planner's server states were read.
     process: Option<Process>,
     /// Whether the planner's state is valid for the HAProxy process that currently accepts
@@ -152,7 +154,8 @@ impl<'a> Driver<'a> {
             feed_watchdog,
             planner,
             table: None,
-            version: 0,
+            tracker: Tracker::default(),
+            has_rejection: false,
             process: None,
             is_current: false,
             is_reported: false,
@@ -268,18 +271,32 @@ impl<'a> Driver<'a> {
         let interval = (self.options).reconcile_interval_for(self.planner.server_count());
         let reconciles = self.timers.reconcile.restart_if_due(interval) || !self.is_current;
         if reconciles {
+            let backends_before = self.planner.backends().count();
             self.read_servers()?;
+            let backends = self.planner.backends();
+            let removed = backends_before.saturating_sub(self.planner.backends().count());
+            for (index, servers) in backends.chain(vec![&[][..]; removed]).enumerate() {
+                (self.tracker).watch(index, servers.iter().map(|it| self.options.describe(it)));
+            }
         }
         let has_new_failures = self.poll_failures()?;
         let now_ns = monotonic_ns();
-        let version = self.table.as_ref().map_or(0, |it| it.version(now_ns));
-        if reconciles || has_new_failures || version != self.version {
-            self.version = version;
-            self.apply_table(now_ns)?;
+        let mut affected = HashSet::new();
+        let poll = |table| {
+            self.tracker
+                .poll(table, now_ns, |it| _ = affected.insert(it))
+        };
+        let plans_all = self.table.as_ref().map(poll) == Some(Changes::All)
+            || reconciles
+            || has_new_failures
+            || self.has_rejection;
+        if plans_all || !affected.is_empty() {
+            self.has_rejection = false;
+            self.apply_table(now_ns, |it| plans_all || affected.contains(&it))?;
             // After a reload, the verdicts come first, because `show stat` is slow.
             if self.has_outdated_keywords && self.is_current {
                 self.read_keywords(&mut Session::open(&self.options.socket)?)?;
-                self.apply_table(monotonic_ns())?;
+                self.apply_table(monotonic_ns(), |_| true)?;
             }
             if self.socket_problem.clear() {
                 info!("HAProxy responds again");
@@ -341,7 +358,12 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    fn apply_table(&mut self, now_ns: u64) -> Result<(), SocketError> {
+    /// Applies the table to the backends whose index `includes` accepts.
+    fn apply_table(
+        &mut self,
+        now_ns: u64,
+        includes: impl Fn(usize) -> bool,
+    ) -> Result<(), SocketError> {
         self.is_reported = false;
         let (options, table, yields) =
             (self.options, self.table.as_ref(), self.stale_down_yields());
@@ -358,7 +380,7 @@ impl<'a> Driver<'a> {
                 stale_down_yields: yields && !is_failing,
             }
         };
-        let commands = self.planner.plan(rule_of, |server| {
+        let commands = self.planner.plan_backends(includes, rule_of, |server| {
             let found = options.find_origin(table?, server, now_ns)?;
             let mut lookup = found.lookup;
             if let (true, Lookup::Found { entry, .. }) = (found.is_unverified, &mut lookup) {
@@ -478,7 +500,7 @@ impl<'a> Driver<'a> {
         self.log_changes(&changes);
         if let Some((line, response)) = rejection {
             // The next plan hands the server back.
-            self.version = 0;
+            self.has_rejection = true;
             let response = excerpt(&response);
             if self.last_rejection.replace(response.clone()) != Some(response.clone()) {
                 warn!("HAProxy rejected `{line}`: {response:?}; leaving the server to HAProxy");

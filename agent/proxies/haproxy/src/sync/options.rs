@@ -91,6 +91,11 @@ impl Options {
         server: &Server,
         now_ns: u64,
     ) -> Option<ServerMatch> {
+        table.match_server(&self.describe(server), now_ns)
+    }
+
+    /// Returns the names by which `server` is matched to an origin.
+    pub(super) fn describe<'a>(&'a self, server: &'a Server) -> watchfire_table::Server<'a> {
         let origin = self.origins.get(&server.id).map_or("", String::as_str);
         let key = watchfire_table::Server::new(
             server.backend().as_bytes(),
@@ -98,7 +103,7 @@ impl Options {
             server.address.as_bytes(),
         );
         let key = key.with_check_address(server.check_address.as_bytes());
-        table.match_server(&key.with_origin(origin.as_bytes()), now_ns)
+        key.with_origin(origin.as_bytes())
     }
 
     pub(super) fn socket_error(&self, cause: SocketError) -> Error {

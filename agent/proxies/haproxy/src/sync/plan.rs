@@ -69,6 +69,10 @@ pub(super) struct Planner {
     claims_changed: bool,
 }
 
+fn is_same_backend(a: &Server, b: &Server) -> bool {
+    a.backend() == b.backend()
+}
+
 impl Planner {
     /// Creates a planner. `claimed` lists the servers that an earlier process changed. The planner
     /// undoes those changes unless the server matches an origin.
@@ -180,11 +184,31 @@ impl Planner {
     pub(super) fn plan(
         &mut self,
         rule_of: impl Fn(&str) -> Rule,
+        find: impl FnMut(&Server) -> Option<Found>,
+    ) -> Vec<Command> {
+        self.plan_backends(|_| true, rule_of, find)
+    }
+
+    /// Returns the servers of each backend.
+    pub(super) fn backends(&self) -> impl Iterator<Item = &[Server]> {
+        self.servers.chunk_by(is_same_backend)
+    }
+
+    /// Plans like [`Planner::plan`], for the [backends](Self::backends) whose index `includes`
+    /// accepts.
+    pub(super) fn plan_backends(
+        &mut self,
+        includes: impl Fn(usize) -> bool,
+        rule_of: impl Fn(&str) -> Rule,
         mut find: impl FnMut(&Server) -> Option<Found>,
     ) -> Vec<Command> {
         let (mut steps, mut members, mut scratch) = (Vec::new(), Vec::new(), Default::default());
         let mut index = 0;
-        for servers in self.servers.chunk_by(|a, b| a.backend() == b.backend()) {
+        for (backend, servers) in self.servers.chunk_by(is_same_backend).enumerate() {
+            if !includes(backend) {
+                index += servers.len();
+                continue;
+            }
             let rule = rule_of(servers[0].backend());
             let states = &mut self.states[index..][..servers.len()];
             members.clear();

@@ -36,6 +36,15 @@ int main(int argc, char **argv) {
 
     uint64_t version = watchfire_version(table, now), none = watchfire_version(NULL, now);
     assert(version != 0 && none == 0);
+
+    watchfire_tracker *tracker = watchfire_tracker_new();
+    watchfire_tracker_watch(tracker, usages, servers, 3);
+    int without_table = watchfire_tracker_poll(tracker, NULL, now, NULL);
+    int first = watchfire_tracker_poll(tracker, table, now, NULL);
+    int second = watchfire_tracker_poll(tracker, table, now, NULL);
+    assert(without_table == WATCHFIRE_NO_CHANGE && first == WATCHFIRE_ALL_CHANGED);
+    assert(second == WATCHFIRE_NO_CHANGE);
+    watchfire_tracker_free(tracker);
     watchfire_close(table);
     return 0;
 }
