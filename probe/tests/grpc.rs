@@ -16,7 +16,7 @@ use watchfire_wire::Reason;
 
 struct Grpc {
     child: Child,
-    /// With a health service, without one, and with one in TLS.
+    /// With a health service, without one, with one in TLS, and with keepalive pings.
     addrs: Vec<SocketAddr>,
 }
 
@@ -122,5 +122,28 @@ fn a_server_of_pages_is_no_health_service() {
     }
     for found in ask(&check_of("grpc", nginx.addrs[1], vec![])) {
         assert_eq!(found, (Outcome::Fail(Reason::GrpcBroken), Some(200)));
+    }
+}
+
+/// The last server pings every 100 ms, and closes a connection that does not reply within 1.5 s.
+#[test]
+fn a_reused_connection_serves_many_calls_and_answers_pings() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    authority(dir, "one");
+    let Some(grpc) = Grpc::start(dir) else { return };
+    let ca = || vec![("ca_file", file(dir, "one-ca.pem"))];
+    for backend in backends() {
+        let rows = [
+            (check_of("grpc", grpc.addrs[0], vec![]), 100, 10),
+            (check_of("grpc-tls", grpc.addrs[2], ca()), 100, 10),
+            (check_of("grpc", grpc.addrs[3], vec![]), 2_500, 2),
+        ];
+        for (spec, interval_ms, calls) in rows {
+            let mut bench = Bench::new(options(backend));
+            let interval = std::time::Duration::from_millis(interval_ms);
+            let lost = bench.count_lost_connections(spec, interval, calls);
+            assert_eq!(lost, 0, "{backend}, {interval:?}");
+        }
     }
 }

@@ -264,3 +264,42 @@ fn haproxy_with_and_without_tls() {
     let found = ask(&check_of("h2-tls", addrs[2], vec![])).0;
     assert_eq!(found, Outcome::Fail(Reason::TlsAlpn));
 }
+
+#[test]
+fn a_reused_connection_survives_until_nginx_retires_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    authority(dir, "one");
+    // Thirty of these bodies exceed the connection's initial receive window.
+    std::fs::write(dir.join("page"), [b'x'; 12_000]).unwrap();
+    std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let rows = [
+        ("", 1..=1),
+        ("keepalive_requests 3;", 10..=11),
+        ("keepalive_timeout 1ms;", 2..=31),
+    ];
+    for (kind, listen) in [("h2", "http2"), ("h2-tls", "ssl http2")] {
+        for (limit, connections) in rows.clone() {
+            let log = dir.join("connections");
+            let (root, path) = (dir.display(), log.display());
+            let lines = format!(
+                "{limit} location = /page {{ root {root}; access_log {path} connection; }}"
+            );
+            let Some(nginx) = Nginx::start_as(dir, &[(listen, &lines)]) else {
+                return;
+            };
+            for backend in backends() {
+                std::fs::write(&log, "").unwrap();
+                let spec = check_of(kind, nginx.addrs[0], vec![("path", text("/page"))]);
+                let interval = std::time::Duration::from_millis(50);
+                Bench::new(options(backend)).count_lost_connections(spec, interval, 31);
+                let logged = std::fs::read_to_string(&log).unwrap();
+                let used: std::collections::BTreeSet<_> = logged.lines().take(30).collect();
+                assert!(
+                    connections.contains(&used.len()),
+                    "{kind} {backend} {limit} {used:?}"
+                );
+            }
+        }
+    }
+}

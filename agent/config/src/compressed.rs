@@ -21,6 +21,13 @@ impl Compressed {
         self.length == other.len() && self.decompress() == other
     }
 
+    /// Returns the original bytes of all `parts`, joined.
+    pub(crate) fn concatenate<'a>(parts: impl Iterator<Item = &'a Self> + Clone) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(parts.clone().map(|it| it.length).sum());
+        parts.for_each(|it| bytes.extend(it.decompress()));
+        bytes
+    }
+
     /// Returns the original bytes.
     pub fn decompress(&self) -> Vec<u8> {
         lz4_flex::block::decompress(&self.block, self.length).expect("`new` wrote it")

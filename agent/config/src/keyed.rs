@@ -23,7 +23,7 @@ pub(super) struct KeyTable {
     bits: u64,
 }
 
-fn bloom_bit(key: &str) -> u64 {
+pub(super) fn bloom_bit(key: &str) -> u64 {
     let first = key.bytes().next().map_or(0, usize::from);
     1 << ((first * 7 + key.len()) % 64)
 }
@@ -36,6 +36,11 @@ impl KeyTable {
             implied: Vec::new(),
             bits: 0,
         }
+    }
+
+    /// Returns the union of the [`bloom_bit`] of all keys.
+    pub(super) const fn bloom_bits(&self) -> u64 {
+        self.bits
     }
 
     /// Returns the value of `key`, which is either written or implied by `url`.
@@ -74,13 +79,12 @@ impl KeyTable {
     }
 }
 
-/// The keys that the parser has consumed. This is a plain list, because insertions are far more
-/// frequent than lookups.
+/// The written keys that the parser has consumed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConsumedKeys(Vec<&'static str>);
 
-/// The approximate number of keys that the parser consumes for an HTTP check.
-const EXPECTED_KEY_COUNT: usize = 60;
+/// The number of keys that most checks stay within.
+const EXPECTED_KEY_COUNT: usize = 8;
 
 impl ConsumedKeys {
     /// Records that the parser has consumed `key`.

@@ -15,34 +15,18 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use toml::{Spanned, Value as Toml};
 use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
-use watchfire_probe_core::kind::KINDS;
 use watchfire_probe_core::stream::tls::FILE_KEYS;
-use watchfire_probe_core::{Egress, ProxyHeader, TlsSpec};
 
+use super::keyed::bloom_bit;
 pub(super) use super::keyed::{ConsumedKeys, KeyTable};
+use super::known_keys::{
+    ORIGIN_LEVEL_KEYS, TARGET, USE, find_unknown_key_error, is_known_check_key,
+    kinds_accepting_key, unknown_key_error,
+};
 use super::named_files::{HEADERS_FILE, read_referenced_value};
 use super::source::{ConfigError, Source};
 use super::toml_value::{to_key_value, total_string_bytes};
 use super::url_key::{self, URL};
-
-/// The origin keys that every kind of check accepts, in addition to `name` and `address`.
-const COMMON: &[&str] = &[
-    "addresses",
-    "kind",
-    "interval",
-    "timeout",
-    "fast_interval",
-    "down_interval",
-    "rise",
-    "fall",
-    "window",
-    "threshold",
-    "initial",
-    "tenant",
-];
-
-/// The keys that specify what is probed. `[defaults]` cannot set them.
-const TARGET: [&str; 2] = ["address", URL];
 
 /// A `[defaults]` table, which provides values for the keys that an origin does not set. It cannot
 /// set an origin's name or address.
@@ -78,15 +62,6 @@ impl OriginDefaults {
         }
         Ok(())
     }
-}
-
-/// Returns the names of all check kinds in double quotes, for error messages.
-pub(super) fn quoted_kind_names() -> Vec<String> {
-    KINDS
-        .iter()
-        .flat_map(|about| about.names)
-        .map(|name| format!("\"{name}\""))
-        .collect()
 }
 
 /// An unvalidated `[[origin]]` table, with its own keys and those of each `[[origin.check]]`.
@@ -177,12 +152,6 @@ impl NamedChecks {
     }
 }
 
-/// The origin key that selects a named check.
-const USE: &str = "use";
-
-/// The keys that apply to an origin as a whole and not to its checks.
-const ORIGIN_LEVEL_KEYS: [&str; 4] = ["name", "tenant", "combine", USE];
-
 /// The level of the configuration at which a layer of keys is defined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyLevel {
@@ -215,6 +184,8 @@ pub(super) struct Layers<'a> {
     source: &'a Source,
     origin: &'a Spanned<RawOrigin>,
     tables: Vec<(KeyLevel, &'a KeyTable)>,
+    /// The Bloom filter of the keys in all `tables`.
+    bits: u64,
     /// The path of `agent.toml`, if the agent's defaults come from a file.
     agent_file: Option<&'a Path>,
     /// The byte range of the check's table in the origins file.
@@ -266,6 +237,7 @@ impl<'a> Layers<'a> {
         Ok(Self {
             source,
             origin,
+            bits: tables.iter().fold(0, |bits, it| bits | it.1.bloom_bits()),
             tables,
             agent_file: inherited.agent.by.as_deref(),
             place: check.map_or_else(|| origin.span(), Spanned::span),
@@ -358,6 +330,18 @@ impl<'a> Layers<'a> {
         })
     }
 
+    /// Returns whether the check itself, or a named check that it uses, sets `key`.
+    pub(super) fn is_set_by_check(&self, key: &str) -> bool {
+        matches!(self.find_value(key), Some((KeyLevel::Check, _)))
+    }
+
+    /// Returns whether `key` has the string `value`, and is inherited.
+    pub(super) fn inherits(&self, key: &str, value: &str) -> bool {
+        self.find_value(key).is_some_and(|(level, it)| {
+            level != KeyLevel::Check && it.get_ref().as_str() == Some(value)
+        })
+    }
+
     /// Returns whether the value of `key` comes from the origins file, including its defaults, and
     /// not from `agent.toml`.
     pub(super) fn is_set_in_file(&self, key: &str) -> bool {
@@ -413,6 +397,11 @@ impl<'a> Layers<'a> {
                 if kinds.is_empty() {
                     return Err(unknown_key_error(self.source, key.span(), name));
                 }
+                if kinds.contains(&kind) && name == "connection" {
+                    let what = format!("checks of kind \"{kind}\" do not inherit the key {name}");
+                    let hint = "set it in each [[origin.check]], or in a named check";
+                    return Err(self.source.error(key.span(), what, hint));
+                }
                 return Err(self.source.error(
                     key.span(),
                     format!("the key {name} does not apply to checks of kind \"{kind}\""),
@@ -426,7 +415,7 @@ impl<'a> Layers<'a> {
         Ok(())
     }
 
-    /// Returns whether any part of the parser has consumed `key` for this check.
+    /// Returns whether any part of the parser has consumed a written `key` for this check.
     pub(super) fn is_consumed(&self, key: &str) -> bool {
         self.taken.has(key)
     }
@@ -454,7 +443,11 @@ impl<'a> Layers<'a> {
     }
 
     /// Returns the value of `key` that has the highest precedence, and the level that sets it.
+    #[inline]
     fn find_value(&self, key: &str) -> Option<(KeyLevel, &'a Spanned<Toml>)> {
+        if self.bits & bloom_bit(key) == 0 {
+            return None;
+        }
         let mut tables = self.tables.iter();
         tables.find_map(|&(level, table)| Some((level, table.get(key)?)))
     }
@@ -501,10 +494,23 @@ pub(super) fn parse_origin_name(
 
 impl Keys for Layers<'_> {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
+        match self.find_value(key) {
+            Some((level, written)) => self.take_written(key, level, written),
+            None => (self.fallback)(key),
+        }
+    }
+}
+
+impl Layers<'_> {
+    /// Consumes `key`, which has the value `written` at `level`.
+    #[inline(never)]
+    fn take_written(
+        &mut self,
+        key: &'static str,
+        level: KeyLevel,
+        written: &Spanned<Toml>,
+    ) -> Option<KeyValue> {
         self.taken.take(key);
-        let Some((level, written)) = self.find_value(key) else {
-            return (self.fallback)(key);
-        };
         let found = match to_key_value(written.get_ref()) {
             KeyValue::Text(path) if key == HEADERS_FILE || FILE_KEYS.contains(&key) => {
                 let agents = self.agent_file.filter(|_| level == KeyLevel::Agent);
@@ -539,65 +545,4 @@ pub(super) fn reference_default_value(key: &str) -> Option<KeyValue> {
         "fall" => Some(KeyValue::Number(2)),
         _ => None,
     }
-}
-
-/// Returns the names of the check kinds that accept `key`.
-pub(super) fn kinds_accepting_key(key: &str) -> Vec<&'static str> {
-    let in_tls = TlsSpec::KEYS.contains(&key)
-        || TlsSpec::MORE_KEYS.contains(&key)
-        || key == ProxyHeader::KEY;
-    let on_bytes = key == ProxyHeader::KEY;
-    KINDS
-        .iter()
-        .flat_map(|about| {
-            let own = about.keys.iter().any(|group| group.contains(&key))
-                || on_bytes && about.carries_bytes;
-            let has_it = move |(place, name): (usize, &&'static str)| {
-                (own || in_tls && place > 0).then_some(*name)
-            };
-            about.names.iter().enumerate().filter_map(has_it)
-        })
-        .collect()
-}
-
-fn is_known_check_key(key: &str) -> bool {
-    COMMON.contains(&key) || Egress::KEYS.contains(&key) || !kinds_accepting_key(key).is_empty()
-}
-
-/// Returns every key that an `[[origin]]` can have, in sorted order.
-pub(super) fn all_keys() -> Vec<&'static str> {
-    let mut keys = vec!["address", URL, "check", ProxyHeader::KEY];
-    keys.extend(
-        [
-            COMMON,
-            &ORIGIN_LEVEL_KEYS,
-            Egress::KEYS,
-            TlsSpec::KEYS,
-            TlsSpec::MORE_KEYS,
-        ]
-        .concat(),
-    );
-    keys.extend(KINDS.iter().flat_map(|kind| kind.keys.concat()));
-    keys.sort_unstable();
-    keys.dedup();
-    keys
-}
-
-/// Returns an error for the first key in `table` that neither an origin nor a check can have.
-fn find_unknown_key_error(source: &Source, table: &KeyTable) -> Option<ConfigError> {
-    let is_one = |key: &str| {
-        is_known_check_key(key) || TARGET.contains(&key) || ORIGIN_LEVEL_KEYS.contains(&key)
-    };
-    let mut keys = table.keys();
-    let key = keys.find(|key| !is_one(key.get_ref()))?;
-    Some(unknown_key_error(source, key.span(), key.get_ref()))
-}
-
-fn unknown_key_error(source: &Source, span: Range<usize>, key: &str) -> ConfigError {
-    source.error(
-        span,
-        format!("unknown field `{key}`"),
-        "remove the setting, or correct its spelling; the valid keys are listed in \
-         /usr/share/doc/watchfire/reference/origin-keys.md",
-    )
 }

@@ -30,6 +30,7 @@ mod gossip;
 mod http_url;
 mod keyed;
 mod keys;
+mod known_keys;
 pub mod limits;
 mod metrics;
 mod named_files;

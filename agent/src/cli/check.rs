@@ -324,9 +324,9 @@ fn probe_configured_check(
         let known = crate::dns::resolve_once(&config.resolver, host)?;
         match select_addresses(spec, &known, &config.refusal_checker()) {
             Ok(selection) => {
-                *spec = spec.at_all(&selection.active).build()?;
+                *spec = spec.rebuild(spec.at_all(&selection.active))?;
                 for address in selection.alternates {
-                    let moved = spec.at_all(&[address]).build()?;
+                    let moved = spec.rebuild(spec.at_all(&[address]))?;
                     let part = moved.parts().next();
                     alternates.push(part.unwrap_or(moved));
                 }

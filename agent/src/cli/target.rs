@@ -85,6 +85,10 @@ fn parse_check_key(kind: &str, text: &str) -> Result<(&'static str, KeyValue), S
     if about.is_some_and(|about| about.names.iter().position(|name| *name == kind) == Some(1)) {
         known.extend(TlsSpec::KEYS.iter().chain(TlsSpec::MORE_KEYS));
     }
+    // For these kinds, the key is part of a `CheckSpec`, which only an origins file can set.
+    if ["h2", "grpc"].contains(&kind.trim_end_matches("-tls")) {
+        known.retain(|key| *key != "connection");
+    }
     let key = known
         .iter()
         .find(|key| **key == name.trim())

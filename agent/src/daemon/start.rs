@@ -122,9 +122,8 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     let (recorder, _recording) = Recorder::start(&config.name, &config.state_dir, &config.events)?;
     let names = Names::start(&config)?;
     sources.origin_sources().start(&config)?;
-    let (configuration, first) = Configuration::new(sources, reading, names);
-    watchfire_probe::heap::release_free_pages();
-    let gossip = Gossip::start(&config, node, first, recorder.clone(), || {
+    let load = |apply: &mut dyn FnMut(&_)| Configuration::new(sources, reading, names, apply);
+    let (gossip, configuration) = Gossip::start(&config, node, load, recorder.clone(), || {
         open_table(&config, actor)
     })?;
     let parts = control::Services {

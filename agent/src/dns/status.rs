@@ -61,7 +61,7 @@ pub(crate) fn address_entry_name_status(
     template: &CheckSpec,
     check: &CheckSpec,
 ) -> Option<NameStatus> {
-    let at_address = template.at(check.target).build().ok()?;
+    let at_address = template.rebuild(template.at(check.target)).ok()?;
     let mut status = name_status(book, &at_address, |_| None)?;
     "each".clone_into(&mut status.counts);
     Some(status)

@@ -88,15 +88,16 @@ pub(crate) struct Gossip {
 impl Gossip {
     /// Binds the sockets, starts the probe threads, creates the table and starts the gossip thread.
     ///
-    /// The initial origins in `first` are applied before the agent joins the POP. Its first profile
-    /// then already has the right configuration digest, which saves gossiping an update.
-    pub(crate) fn start(
+    /// `load` passes the initial origins to its argument before the agent joins the POP, and its
+    /// result is returned. The agent's first profile then already has the right configuration
+    /// digest, which saves gossiping an update.
+    pub(crate) fn start<T>(
         config: &AgentConfig,
         node: Node,
-        first: OriginChange,
+        load: impl FnOnce(&mut dyn FnMut(&OriginChange)) -> T,
         recorder: Recorder,
         table: impl FnOnce() -> Result<Writer, String>,
-    ) -> Result<Self, GossipError> {
+    ) -> Result<(Self, T), GossipError> {
         let (udp, listener) = sockets::bind(config.gossip.bind)?;
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
@@ -112,16 +113,7 @@ impl Gossip {
         let table = table().map_err(GossipError::Table)?;
         let (commands, receiver) = command::command_channel(waker);
         let mut host = Host::new(node, &config.name, table);
-        // Another thread allocates from another heap. In this thread's heap, the records would fill
-        // the gaps between the parsed origins and keep their pages resident after they are freed.
-        thread::scope(|scope| {
-            let configure = || host.configure_origins(crate::clock::now(), &first);
-            thread::Builder::new()
-                .spawn_scoped(scope, configure)
-                .map(drop)
-        })?;
-        // `first` lists every origin, so free it now instead of when the agent exits.
-        drop(first);
+        let loaded = load(&mut |change| host.configure_origins(crate::clock::now(), change));
         host.set_local_verdicts(crate::clock::now(), config.local_verdicts);
         let sources = local::SourceAddresses::new(config.probe.source_addrs.clone());
         let name = config.name.clone();
@@ -157,7 +149,7 @@ impl Gossip {
                 // Sending fails only if the control thread no longer waits for the exit reason.
                 let _ = ending.send(event_loop::run_event_loop(poll, shell, receiver));
             })?;
-        Ok(Self {
+        let gossip = Self {
             commands,
             epoch,
             statistics,
@@ -166,7 +158,8 @@ impl Gossip {
             name_demand,
             ended,
             thread,
-        })
+        };
+        Ok((gossip, loaded))
     }
 
     /// Waits for the gossip thread to exit, which releases the table lock and the sockets.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_config::{OriginSet, Scope, StoredOrigins, merge};
-use watchfire_host::Origins;
+use watchfire_host::{OriginChange, Origins};
 use watchfire_probe::{Crowds, Tenant};
 use watchfire_probe_core::crowd::{Demand, Limits};
 
@@ -46,17 +46,41 @@ impl ActiveOrigins {
     /// `files`.
     pub(super) fn replace(
         &mut self,
-        mut old: OriginSet,
-        mut new: OriginSet,
+        old: OriginSet,
+        new: OriginSet,
         files: Vec<Arc<StoredOrigins>>,
     ) {
+        self.replace_part(old, new);
+        self.files = files;
+    }
+
+    /// Adds `part` of the current files, which has nothing in common with the active origins.
+    /// `register` may modify it first. Returns the change for the gossip thread.
+    pub(super) fn add_deferred(
+        &mut self,
+        mut part: OriginSet,
+        register: impl FnOnce(&mut Origins),
+    ) -> OriginChange {
+        let before = Origins {
+            references: self.set.origins.references.clone(),
+            followed_pools: Arc::clone(&self.set.origins.followed_pools),
+            ..Origins::default()
+        };
+        part.origins.references.clone_from(&before.references);
+        part.origins.followed_pools = Arc::clone(&before.followed_pools);
+        register(&mut part.origins);
+        let change = OriginChange::between(Some(&before), &part.origins);
+        self.replace_part(OriginSet::default(), part);
+        change
+    }
+
+    fn replace_part(&mut self, mut old: OriginSet, mut new: OriginSet) {
         self.origin_count = self.origin_count + new.origins.names.len() - old.origins.names.len();
         self.check_count = self.check_count + new.origins.checks.len() - old.origins.checks.len();
         let added = new.take_fixed();
         self.set.replace_part(&old.origins, new);
         self.remove_fixed(&old.take_fixed());
         self.add_fixed(&added);
-        self.files = files;
     }
 
     fn add_fixed(&mut self, checks: &Origins) {

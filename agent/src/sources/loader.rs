@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
-use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, FileStamp};
+use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, FileStamp, OriginSet, Scope};
 use watchfire_core::gate::Sealing;
 use watchfire_probe::Trust;
 
@@ -46,7 +46,8 @@ pub(crate) struct Sources {
 
 impl Sources {
     /// Reads all files for the first time. `last_good` holds the contents that a previous run
-    /// persisted, and is `None` for commands that only validate the configuration.
+    /// persisted, and is `None` for commands that only validate the configuration. Other callers
+    /// receive most origins from [`load_deferred`](Self::load_deferred).
     ///
     /// # Errors
     ///
@@ -58,8 +59,13 @@ impl Sources {
         mut errors: Vec<ConfigError>,
     ) -> Result<(Self, Reading), ConfigErrors> {
         let origin_sources = all_sources(&agent);
+        let is_agent = last_good.is_some();
+        let mut files = OriginsFileReader::new(&agent, origin_sources.clone(), last_good);
+        if is_agent {
+            files.defer_unrelated_origins();
+        }
         let mut sources = Self {
-            files: OriginsFileReader::new(&agent, origin_sources.clone(), last_good),
+            files,
             origin_sources,
             key: WatchedFile::default(),
             roots: WatchedFile::default(),
@@ -90,6 +96,16 @@ impl Sources {
             held: Vec::new(),
         };
         Ok((sources, reading))
+    }
+
+    /// Passes the origins that are not in `scope`, the scope of the initial read, to `apply`.
+    pub(super) fn load_deferred(
+        &mut self,
+        scope: &Scope,
+        agent: &AgentConfig,
+        apply: impl FnMut(OriginSet),
+    ) {
+        self.files.load_deferred(scope, agent, apply);
     }
 
     pub(crate) fn origin_sources(&self) -> &OriginSources {

@@ -78,34 +78,36 @@ impl ConfigState {
 
 impl Configuration {
     /// Creates the active configuration from the initial `reading`, and passes its host names to
-    /// the resolver `names`. Also returns all origins as the first change for the gossip thread.
+    /// the resolver `names`. Passes all origins to `configure`, as steps of the first change.
     pub(crate) fn new(
-        sources: Sources,
+        mut sources: Sources,
         reading: Reading,
         mut names: Names,
-    ) -> (Self, OriginChange) {
-        let (mut origins, files, held, generated, usage) = match reading.read {
-            Some(read) => (
-                read.origins,
-                read.files,
-                read.held,
-                read.generated,
-                read.usage,
-            ),
-            None => Default::default(),
+        configure: &mut dyn FnMut(&OriginChange),
+    ) -> Self {
+        let (agent, mut active) = (reading.agent, ActiveOrigins::default());
+        let read = reading.read.expect("only a poll can find nothing to read");
+        let (mut origins, held, generated, usage) =
+            (read.origins, read.held, read.generated, read.usage);
+        let mut register = |origins: &mut Origins| {
+            names.register_origins(&Origins::default(), origins, &agent.refusal_checker());
         };
-        let agent = reading.agent;
-        names.register_origins(
-            &Origins::default(),
-            &mut origins.origins,
-            &agent.refusal_checker(),
-        );
-        origins.log_denied(None, |line| tracing::warn!("{line}"));
-        let (first, mut active) = (
-            OriginChange::between(None, &origins.origins),
-            ActiveOrigins::default(),
-        );
-        active.replace(OriginSet::default(), origins, files);
+        register(&mut origins.origins);
+        let mut denied = std::mem::take(&mut origins.denied);
+        let mut step = OriginChange::between(Some(&Origins::default()), &origins.origins);
+        active.replace(OriginSet::default(), origins, read.files);
+        sources.load_deferred(&read.scope, &agent, |mut part| {
+            step.more = true;
+            configure(&step);
+            denied.append(&mut part.denied);
+            step = active.add_deferred(part, &mut register);
+        });
+        // This removes the table's obsolete entries, so all origins must be known.
+        step.first = true;
+        configure(&step);
+        active.set.denied = denied;
+        active.set.log_denied(None, |line| tracing::warn!("{line}"));
+        active.set.denied = Vec::new();
         let state = ConfigState {
             loaded_ms: crate::clock::wall_ms(),
             error: format_file_errors(&held),
@@ -113,7 +115,7 @@ impl Configuration {
             held: held.clone(),
             generated,
         };
-        let configuration = Self {
+        Self {
             agent,
             active,
             keys: reading.keys,
@@ -128,8 +130,7 @@ impl Configuration {
             addresses_changed: false,
             usage,
             heap_trim: None,
-        };
-        (configuration, first)
+        }
     }
 
     /// Returns a read-only handle to the DNS results.

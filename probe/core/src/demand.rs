@@ -137,6 +137,16 @@ fn probes_per_second(demand: &Demand) -> f64 {
     1.0 / demand.interval.as_secs_f64().max(1e-6)
 }
 
+const BUCKET_BITS: u32 = 12;
+
+fn bucket_of(addr: IpAddr) -> usize {
+    let bits = match addr {
+        IpAddr::V4(v4) => v4.to_bits().into(),
+        IpAddr::V6(v6) => ((v6.to_bits() >> 64) as u64).rotate_left(32) ^ v6.to_bits() as u64,
+    };
+    (bits.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - BUCKET_BITS)) as usize
+}
+
 /// Returns the minimum interval for each tenant that exceeds its fair share of `limit`.
 fn compute_min_intervals(
     demands: impl Iterator<Item = Demand> + Clone,
@@ -145,6 +155,13 @@ fn compute_min_intervals(
     let Some(limit) = limit.map(f64::from) else {
         return MinIntervals::new();
     };
+    // The sums of a few buckets rule out most addresses much faster than a map.
+    let mut buckets = vec![0.0; 1 << BUCKET_BITS];
+    (demands.clone()).for_each(|it| buckets[bucket_of(it.addr)] += probes_per_second(&it));
+    if buckets.iter().all(|sum| *sum <= limit) {
+        return MinIntervals::new();
+    }
+    let demands = demands.filter(|it| buckets[bucket_of(it.addr)] > limit);
     let mut sums: HashMap<IpAddr, f64> = HashMap::new();
     for demand in demands.clone() {
         *sums.entry(demand.addr).or_default() += probes_per_second(&demand);

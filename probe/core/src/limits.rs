@@ -138,6 +138,14 @@ pub const HTTP2_FRAME_BYTES: usize = 16_384;
 /// with `http2_flood`.
 pub const HTTP2_FRAMES: u32 = 256;
 
+/// Maximum size of the acknowledgements that an idle HTTP/2 connection owes, in bytes. At the limit,
+/// the connection is closed.
+pub(crate) const HTTP2_IDLE_ACK_BYTES: usize = 128;
+
+/// Maximum age of a reused HTTP/2 or gRPC connection, so that an origin that accepts no new
+/// connections is detected. Each check shortens it by up to a quarter, depending on its id.
+pub(crate) const HTTP2_CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
+
 /// HTTP/2 flow control window of one probe, in bytes. The probe never extends the window, and an
 /// origin that exceeds it fails the probe with `http2_flow_control`.
 pub const HTTP2_WINDOW_BYTES: u32 = 128 * 1_024;

@@ -103,6 +103,24 @@ impl Bench {
             .start_check(Tenant::NOBODY, Arc::new(spec.build().unwrap()), start);
     }
 
+    /// Probes the HTTP/2 or gRPC check `spec` with connection reuse every `interval`, until `passes`
+    /// probes have passed. Asserts that none has failed, and returns the connections that were lost.
+    pub(crate) fn count_lost_connections(
+        &mut self,
+        spec: CheckDraft,
+        interval: Duration,
+        passes: u64,
+    ) -> u64 {
+        let spec = CheckDraft { interval, ..spec }
+            .build()
+            .unwrap()
+            .with_http2_reuse(true);
+        (self.prober).start_check(Tenant::NOBODY, Arc::new(spec), Start::default());
+        let (_, stats) = self.reports_until(|it| it.passed() + it.failed() >= passes);
+        assert_eq!(stats.failed(), 0, "{:?}", stats.by_reason);
+        stats.reopened
+    }
+
     /// Returns the next report, or `None` after `timeout`.
     pub(crate) fn report(&mut self, timeout: Duration) -> Option<Report> {
         let until = Instant::now() + timeout;

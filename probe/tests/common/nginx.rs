@@ -44,7 +44,7 @@ impl Nginx {
             "daemon off;\nworker_processes 1;\npid {path}/pid;\nerror_log {path}/error.log;\n\
              events {{ worker_connections 512; }}\n\
              http {{\n  log_format tls '$server_port $ssl_session_reused $ssl_protocol \
-             $ssl_client_verify';\n  access_log {path}/access.log tls;\n  \
+             $ssl_client_verify';\n  log_format connection $connection;\n  access_log {path}/access.log tls;\n  \
              client_body_temp_path {path}/a;\n  proxy_temp_path {path}/b;\n  \
              fastcgi_temp_path {path}/c;\n  uwsgi_temp_path {path}/d;\n  \
              scgi_temp_path {path}/e;\n{servers}}}\n"

@@ -11,6 +11,7 @@ use watchfire_probe_core::CheckSpec;
 use super::super::keys::{ConsumedKeys, InheritedKeys, Layers, RawOrigin};
 use super::super::source::{ConfigError, Source};
 use super::spec;
+use super::warnings::{WarningFlags, flags_of};
 use crate::limits::CHECKS_PER_ORIGIN;
 
 /// The validated checks of one origin.
@@ -18,8 +19,7 @@ pub(super) struct ParsedChecks {
     pub(super) checks: OriginChecks,
     /// The definition of each check, in the order of the IDs in `checks`.
     pub(super) specs: Box<[Arc<CheckSpec>]>,
-    /// Whether at least one check uses TLS and relies on the built-in timeout.
-    pub(super) lacks_tls_timeout: bool,
+    pub(super) warnings: WarningFlags,
 }
 
 /// Parses the checks of `origin`. `layers` holds the origin's own keys, which define the check if
@@ -41,7 +41,7 @@ pub(super) fn parse_checks(
         }
         let spec = spec::parse_check_spec(&mut layers, &mut ConsumedKeys::default(), true)?;
         return Ok(ParsedChecks {
-            lacks_tls_timeout: is_tls_without_timeout(&spec, &layers),
+            warnings: flags_of(&spec, &layers),
             checks: spec.id().into(),
             specs: Box::new([Arc::new(spec)]),
         });
@@ -54,7 +54,7 @@ pub(super) fn parse_checks(
         ));
     }
     let mut taken = ConsumedKeys::default();
-    let mut lacks_tls_timeout = false;
+    let mut warnings = 0;
     let (mut ids, mut specs, mut called) = (Vec::new(), Vec::new(), Vec::<Arc<str>>::new());
     for (place, check) in raw.checks.iter().enumerate() {
         let is_last = place + 1 == raw.checks.len();
@@ -83,7 +83,7 @@ pub(super) fn parse_checks(
             true => format!("{name} #{}", place + 1).into(),
             false => name.into(),
         });
-        lacks_tls_timeout |= is_tls_without_timeout(&spec, &layers);
+        warnings |= flags_of(&spec, &layers);
         ids.push(id);
         specs.push(Arc::new(spec));
     }
@@ -99,7 +99,7 @@ pub(super) fn parse_checks(
     Ok(ParsedChecks {
         checks,
         specs: specs.into(),
-        lacks_tls_timeout,
+        warnings,
     })
 }
 
@@ -107,10 +107,6 @@ pub(super) fn parse_checks(
 /// for the same host name.
 fn have_same_expansion(one: &CheckSpec, other: &CheckSpec) -> bool {
     is_template(one) == is_template(other) && (!is_template(one) || one.name == other.name)
-}
-
-fn is_tls_without_timeout(spec: &CheckSpec, layers: &Layers<'_>) -> bool {
-    spec.tls.is_some() && layers.first_layer_with(&["timeout"]).is_none()
 }
 
 /// Parses the `combine` key of `origin`, which sets how many checks must pass. The default is all.

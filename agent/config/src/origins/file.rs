@@ -20,6 +20,7 @@ use super::checks;
 use super::generated::Annotations;
 use super::scope::Scope;
 use super::stored::StoredOrigins;
+use super::warnings::WarningFlags;
 use crate::keys::{InheritedKeys, Layers, NamedChecks, OriginDefaults, RawOrigin};
 use crate::limits::{ERRORS_PER_FILE, EXPANDED_BYTES};
 use crate::source::{ConfigError, Source, is_terminal_control_char};
@@ -65,8 +66,7 @@ pub struct FileOrigin {
     /// The definition of each check, in the order of the IDs in `checks`.
     pub(super) specs: Box<[Arc<CheckSpec>]>,
     pub(super) is_reference: bool,
-    /// Whether the origin has a TLS check that relies on the built-in timeout.
-    pub(super) lacks_tls_timeout: bool,
+    pub(super) warnings: WarningFlags,
     /// The origin's tenant: the value of its `tenant` key, or else the path of its file.
     pub tenant: Arc<str>,
 }
@@ -337,8 +337,8 @@ impl<'a> OriginReader<'a> {
             line: source.line(at..at),
             checks: read.checks,
             specs: read.specs,
-            // A reference address has its own default timeout.
-            lacks_tls_timeout: read.lacks_tls_timeout && !is_reference,
+            // A reference address has its own default timeout, and inherits nothing.
+            warnings: if is_reference { 0 } else { read.warnings },
             is_reference,
             tenant: tenant.map_or_else(|| Arc::clone(&self.own), Arc::from),
         })

@@ -4,15 +4,18 @@
 //! groups and pools are recorded in a comment on its second line. A version that does not know
 //! the comment can therefore still load the file after a downgrade.
 
+use std::cell::RefCell;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use toml::Table;
 use watchfire_host::OriginChecks;
 use watchfire_host::per_address::SUFFIX_BYTES;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::file::{ORIGIN_NAME_BYTES, parse};
 use crate::keys::OriginDefaults;
@@ -95,12 +98,19 @@ impl InvalidOrigin {
     }
 }
 
+/// The results of [`GeneratedFile::validate`] by the hash of their input, so that the next version of
+/// a file parses only its new origins. Valid origins are stored without their text.
+#[derive(Debug, Default)]
+pub struct Validations(HashMap<u128, Result<ValidOrigin, Arc<InvalidOrigin>>>);
+
 /// An origins file that is being generated.
 pub struct GeneratedFile<'a> {
     path: &'a Path,
     defaults: &'a OriginDefaults,
     origins: BTreeMap<String, ValidOrigin>,
     annotations: Annotations,
+    earlier: Validations,
+    validations: RefCell<Validations>,
 }
 
 impl<'a> GeneratedFile<'a> {
@@ -111,7 +121,25 @@ impl<'a> GeneratedFile<'a> {
             defaults,
             origins: BTreeMap::new(),
             annotations: Annotations::default(),
+            earlier: Validations::default(),
+            validations: RefCell::default(),
         }
+    }
+
+    /// Calls `fill`, whose validations reuse `earlier`. Afterwards, `earlier` holds the validations of
+    /// this file. They are valid only for the same path and defaults.
+    pub fn reusing<T>(
+        &mut self,
+        earlier: &mut Validations,
+        fill: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        self.earlier = std::mem::take(earlier);
+        let result = fill(self);
+        *earlier = self.validations.take();
+        if earlier.0.is_empty() {
+            std::mem::swap(earlier, &mut self.earlier);
+        }
+        result
     }
 
     /// Validates `keys`, which are all keys of one origin except its name.
@@ -120,34 +148,51 @@ impl<'a> GeneratedFile<'a> {
     ///
     /// Returns the first error that loading the origin would cause.
     pub fn validate(&self, keys: &Table) -> Result<ValidOrigin, InvalidOrigin> {
-        const START: &str = "[[origin]]\nname = \"-\"\n";
-        let (mut text, mut key_of_line) = (START.to_owned(), vec![None; START.lines().count()]);
+        let mut text = String::new();
         for (key, value) in keys {
-            let is_bare = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
-            let lines = match key.bytes().all(is_bare) {
-                true => format!("{key} = {value}\n"),
-                false => format!("{key:?} = {value}\n"),
-            };
-            key_of_line.extend(lines.lines().map(|_| Some(key)));
-            text += &lines;
+            write_key(&mut text, key, value);
         }
-        let source = Source::from_text(self.path, text).expect("the text ends with a newline");
-        let file = parse(&source, self.defaults).map_err(|mut errors| {
-            let error = errors.swap_remove(0);
-            let key = error.line.and_then(|line| *key_of_line.get(line - 1)?);
-            InvalidOrigin {
-                key: key.cloned(),
+        let hash = xxh3_128(text.as_bytes());
+        let (result, is_reusable) = match self.earlier.0.get(&hash) {
+            Some(result) => (result.clone(), true),
+            None => self.parse_origin(&text, keys),
+        };
+        if is_reusable {
+            self.validations.borrow_mut().0.insert(hash, result.clone());
+        }
+        let origin = result.map_err(Arc::unwrap_or_clone)?;
+        Ok(ValidOrigin { text, ..origin })
+    }
+
+    /// Parses `text`, which holds `keys`. Also returns whether the result depends on no other file.
+    fn parse_origin(
+        &self,
+        text: &str,
+        keys: &Table,
+    ) -> (Result<ValidOrigin, Arc<InvalidOrigin>>, bool) {
+        const START: &str = "[[origin]]\nname = \"-\"\n";
+        let source = Source::from_text(self.path, format!("{START}{text}"));
+        let source = source.expect("the text ends with a newline");
+        let result = parse(&source, self.defaults).map_err(|mut errors| {
+            let (error, mut text) = (errors.swap_remove(0), START.to_owned());
+            let line = error.line.filter(|line| *line > START.lines().count());
+            let key = keys.iter().find(|(key, value)| {
+                write_key(&mut text, key, value);
+                line.is_some_and(|line| line <= text.lines().count())
+            });
+            Arc::new(InvalidOrigin {
+                key: key.map(|it| it.0.clone()),
                 what: error.what.trim_start_matches("origin \"-\": ").to_owned(),
                 hint: error.hint,
-            }
-        })?;
-        let origin = &file.origins[0];
-        Ok(ValidOrigin {
-            text: source.text()[START.len()..].to_owned(),
-            checks: origin.checks.clone(),
-            is_per_address: origin.is_per_address(),
-            kind: origin.specs[0].kind_key(),
-        })
+            })
+        });
+        let result = result.map(|file| ValidOrigin {
+            text: String::new(),
+            checks: file.origins[0].checks.clone(),
+            is_per_address: file.origins[0].is_per_address(),
+            kind: file.origins[0].specs[0].kind_key(),
+        });
+        (result, source.referenced_files().is_empty())
     }
 
     /// Adds `origin` as `name`. Adding the same checks under the same name again has no effect.
@@ -195,9 +240,18 @@ impl<'a> GeneratedFile<'a> {
     }
 }
 
+/// Appends the TOML line for `key` to `text`.
+fn write_key(text: &mut String, key: &str, value: &toml::Value) {
+    let is_bare = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
+    let _ = match key.bytes().all(is_bare) {
+        true => writeln!(text, "{key} = {value}"),
+        false => writeln!(text, "{key:?} = {value}"),
+    };
+}
+
 /// Returns the name of every origin key.
 pub fn origin_keys() -> Vec<&'static str> {
-    crate::keys::all_keys()
+    crate::known_keys::all_keys()
 }
 
 pub(super) fn validate_name(name: &str, is_per_address: bool) -> Result<(), String> {

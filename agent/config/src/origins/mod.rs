@@ -315,8 +315,7 @@ pub fn merge(
             all.push(entry);
         }
         set.files.push(file.path.clone());
-        set.warnings
-            .extend(warnings::builtin_tls_timeout_warning(file));
+        set.warnings.extend(warnings::of_file(file));
     }
     if entries > all.len()
         && let Some(conflict) = find_reserved_name_conflict(&all, &places, files)

@@ -14,8 +14,9 @@ use super::generated::Annotations;
 use crate::compressed::Compressed;
 
 const IS_REFERENCE: u8 = 1;
-const LACKS_TLS_TIMEOUT: u8 = 2;
-const HAS_SEVERAL_CHECKS: u8 = 4;
+const HAS_SEVERAL_CHECKS: u8 = 2;
+/// The position of an origin's warnings in its flags.
+const WARNINGS_SHIFT: u8 = 2;
 
 /// A compressed form of a [`FileOrigins`], which needs about a tenth of the memory.
 #[derive(Debug)]
@@ -44,8 +45,8 @@ impl PackedOrigins {
             write_number(&mut out, origin.line ^ previous_line);
             previous_line = origin.line;
             write_number(&mut out, tenants.index_of(&*origin.tenant, &origin.tenant));
-            let flags = u8::from(origin.is_reference) * IS_REFERENCE
-                + u8::from(origin.lacks_tls_timeout) * LACKS_TLS_TIMEOUT;
+            let flags =
+                u8::from(origin.is_reference) * IS_REFERENCE + (origin.warnings << WARNINGS_SHIFT);
             match &origin.checks {
                 // The ID does not compress, so it is recomputed from the check.
                 OriginChecks::One(_) => out.push(flags),
@@ -114,7 +115,7 @@ impl PackedOrigins {
             checks: several.map_or_else(|| specs[0].id().into(), OriginChecks::Several),
             specs: specs.into(),
             is_reference: flags & IS_REFERENCE != 0,
-            lacks_tls_timeout: flags & LACKS_TLS_TIMEOUT != 0,
+            warnings: flags >> WARNINGS_SHIFT,
             tenant,
         })
     }

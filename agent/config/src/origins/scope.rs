@@ -58,6 +58,10 @@ impl KeyList {
         Self(keys.into())
     }
 
+    pub(super) fn concatenate<'a>(lists: impl Iterator<Item = &'a Self>) -> Self {
+        Self(Vec::from_iter(lists.map(|it| &*it.0)).concat().into())
+    }
+
     /// Returns the keys of each origin or group.
     pub(super) fn items(&self) -> impl Iterator<Item = &[u32]> {
         self.0.chunk_by(|_, next| next & FIRST == 0)
@@ -95,6 +99,28 @@ impl Scope {
         }
     }
 
+    /// Returns the origins of `files` that cannot be merged with their segment alone: reference
+    /// addresses, groups, and origins that share a key with another segment.
+    #[must_use]
+    pub fn of_related<'a>(files: impl Iterator<Item = &'a StoredOrigins>) -> Self {
+        let (mut scope, mut keys) = (Self::default(), Vec::new());
+        let mut number = 0_u64;
+        for file in files {
+            file.special_key_lists().for_each(|it| scope.add_list(it));
+            for list in file.key_lists() {
+                keys.extend((list.0.iter()).map(|key| u64::from(key & !FIRST) << 32 | number));
+                number += 1;
+            }
+        }
+        keys.sort_unstable();
+        for pair in keys.windows(2) {
+            if pair[0] != pair[1] && pair[0] >> 32 == pair[1] >> 32 {
+                scope.add_keys(&[(pair[0] >> 32) as u32]);
+            }
+        }
+        scope
+    }
+
     /// Returns whether this scope selects all origins.
     #[must_use]
     pub const fn is_everything(&self) -> bool {
@@ -113,7 +139,7 @@ impl Scope {
 
     /// Adds all origins of `file`.
     pub fn add_file(&mut self, file: &StoredOrigins) {
-        file.key_lists().for_each(|list| self.add_list(list));
+        self.add_list(&file.keys);
     }
 
     /// Adds the origins that share a key with a selected one, until the scope is closed. `files` has
@@ -130,12 +156,7 @@ impl Scope {
                 break;
             }
             let before = self.keys.len();
-            for list in files
-                .iter()
-                .flatten()
-                .flatten()
-                .flat_map(|it| it.key_lists())
-            {
+            for list in files.iter().flatten().flatten().map(|it| &it.keys) {
                 if self.touches(list) {
                     for keys in list.items() {
                         if self.contains_any(keys) {

@@ -15,7 +15,8 @@ use watchfire_probe_core::{CheckDraft, Egress, HostName, Kind, ProxyHeader, TlsS
 use watchfire_wire::Verdict;
 
 use super::super::duration;
-use super::super::keys::{ConsumedKeys, Layers, quoted_kind_names};
+use super::super::keys::{ConsumedKeys, Layers};
+use super::super::known_keys::quoted_kind_names;
 use super::super::source::ConfigError;
 
 /// Parses the check that `layers` define. `taken` accumulates the keys that the origin's checks
@@ -32,6 +33,7 @@ pub(super) fn parse_check_spec(
     }
     let read = parse_check_draft(layers);
     let spec = read.map_err(|error| layers.error(&error))?;
+    let reuses = parse_http2_reuse(layers, &spec).map_err(|error| layers.error(&error))?;
     layers.reject_unconsumed_keys(spec.kind_key(), taken, is_last)?;
     let spec = spec.build().map_err(|error| match error {
         SpecError::Key(error) => layers.error(&error),
@@ -43,7 +45,17 @@ pub(super) fn parse_check_spec(
         }
     })?;
     reject_ineffective_keys(layers, &spec).map_err(|error| layers.error(&error))?;
-    Ok(spec)
+    Ok(spec.with_http2_reuse(reuses))
+}
+
+/// Parses the `connection` key of an HTTP/2 or gRPC check. These kinds do not inherit the key, because
+/// released configurations combine them with a default for HTTP/1, and their ids must not change.
+fn parse_http2_reuse(layers: &mut Layers<'_>, draft: &CheckDraft) -> Result<bool, KeyError> {
+    if !draft.is_http2() || !layers.is_set_by_check("connection") {
+        return Ok(false);
+    }
+    let reuses = keys::word(layers, "connection", &[("new", false), ("reuse", true)])?;
+    Ok(reuses == Some(true))
 }
 
 /// Rejects a key that has no effect because of another key, since the operator would expect it to

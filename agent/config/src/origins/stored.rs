@@ -44,6 +44,9 @@ pub struct StoredOrigins {
     context: Option<u128>,
     segments: Box<[Arc<Segment>]>,
     groups: Option<Box<Groups>>,
+    /// A copy of the keys of all segments and groups. A reload scans those of every file, and would
+    /// otherwise miss the CPU's cache several times for each.
+    pub(super) keys: KeyList,
     pools: Option<BTreeSet<String>>,
     referenced: ReferencedFiles,
     pub(super) size: Size,
@@ -125,7 +128,9 @@ impl StoredOrigins {
                     .collect(),
             })
         });
+        let lists = segments.iter().map(|it| &it.keys);
         Self {
+            keys: KeyList::concatenate(lists.chain(groups.iter().map(|it| &it.keys))),
             path: source.path().to_owned(),
             text_hash: xxh3_128(source.text().as_bytes()),
             context,
@@ -140,12 +145,8 @@ impl StoredOrigins {
     /// Returns the text of the file.
     #[must_use]
     pub fn text(&self) -> String {
-        let parts: Vec<_> = self
-            .segments
-            .iter()
-            .map(|it| it.text.decompress())
-            .collect();
-        String::from_utf8(parts.concat()).expect("the text was compressed from a valid string")
+        let bytes = Compressed::concatenate(self.segments.iter().map(|it| &it.text));
+        String::from_utf8(bytes).expect("the text was compressed from a valid string")
     }
 
     /// Returns whether `other` has the same text.
@@ -187,7 +188,7 @@ impl StoredOrigins {
     /// Returns whether merging the origins in `scope` needs this file.
     #[must_use]
     pub fn is_in(&self, scope: &Scope) -> bool {
-        self.pools.is_some() || self.key_lists().any(|it| scope.touches(it))
+        self.pools.is_some() || scope.touches(&self.keys)
     }
 
     /// Returns the file with only the origins and groups in `scope`.
@@ -195,24 +196,10 @@ impl StoredOrigins {
     pub fn select(&self, scope: &Scope) -> FileOrigins {
         let mut origins =
             Vec::with_capacity(self.size.origins * usize::from(scope.is_everything()));
-        let mut lines_before = 0;
-        for segment in &self.segments {
+        for (segment, lines_before) in self.segments_with_lines() {
             if scope.touches(&segment.keys) {
-                let all = segment
-                    .origins
-                    .unpack()
-                    .origins
-                    .into_iter()
-                    .zip(segment.keys.items());
-                origins.extend(
-                    all.filter(|it| scope.contains_any(it.1))
-                        .map(|(mut origin, _)| {
-                            origin.line += lines_before;
-                            origin
-                        }),
-                );
+                origins.extend(segment.select(lines_before, |keys| scope.contains_any(keys)));
             }
-            lines_before += segment.lines;
         }
         if self.segments.iter().any(|it| it.has_references) {
             origins.sort_by_key(|it| it.is_reference);
@@ -233,6 +220,39 @@ impl StoredOrigins {
             origins,
             annotations,
         }
+    }
+
+    /// Returns the origins that are not in `scope`, as one file for each segment. Each of these can be
+    /// merged on its own if `scope` is closed and includes [`Scope::of_related`].
+    pub fn parts_outside(&self, scope: &Scope) -> impl Iterator<Item = FileOrigins> {
+        let is_outside = |keys: &[u32]| !scope.contains_any(keys);
+        let segments = self.segments_with_lines();
+        let segments = segments.filter(move |it| it.0.keys.items().any(is_outside));
+        segments.map(move |(segment, lines_before)| FileOrigins {
+            path: self.path.clone(),
+            origins: segment.select(lines_before, is_outside).collect(),
+            annotations: Annotations::default(),
+        })
+    }
+
+    /// Returns the number of origins that are not in `scope`.
+    #[must_use]
+    pub fn count_outside(&self, scope: &Scope) -> usize {
+        let origins = self.segments.iter().flat_map(|it| it.keys.items());
+        origins.filter(|keys| !scope.contains_any(keys)).count()
+    }
+
+    /// Returns each segment with the number of lines before it.
+    fn segments_with_lines(&self) -> impl Iterator<Item = (&Segment, usize)> {
+        self.segments.iter().scan(0, |lines, it| {
+            Some((&**it, std::mem::replace(lines, *lines + it.lines)))
+        })
+    }
+
+    /// Returns the keys of the groups and of the segments with reference addresses.
+    pub(super) fn special_key_lists(&self) -> impl Iterator<Item = &KeyList> {
+        let references = self.segments.iter().filter(|it| it.has_references);
+        (references.map(|it| &it.keys)).chain(self.groups.iter().map(|it| &it.keys))
     }
 
     /// Adds the origins and groups to `scope` in which this file may differ from its version `old`.
@@ -274,6 +294,20 @@ impl Groups {
 }
 
 impl Segment {
+    /// Returns the origins whose keys `includes` accepts, with their lines in the file.
+    fn select(
+        &self,
+        lines_before: usize,
+        includes: impl Fn(&[u32]) -> bool,
+    ) -> impl Iterator<Item = FileOrigin> {
+        let all = self.origins.unpack().origins.into_iter();
+        let selected = all.zip(self.keys.items()).filter(move |it| includes(it.1));
+        selected.map(move |(origin, _)| FileOrigin {
+            line: origin.line + lines_before,
+            ..origin
+        })
+    }
+
     /// Stores `range` of `source`, which has these `origins`.
     fn new(
         source: &Source,

@@ -1,11 +1,12 @@
-//! Warnings about origins files that are valid but likely to give wrong verdicts.
+//! Warnings about origins files that are valid but likely to surprise.
 
 use std::fmt;
 
 use serde::Serialize;
-use watchfire_probe_core::check::DEFAULT_TIMEOUT;
+use watchfire_probe_core::check::{CheckSpec, DEFAULT_TIMEOUT};
 
 use super::file::FileOrigins;
+use crate::keys::Layers;
 
 /// One warning of `watchfire config check`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -28,29 +29,57 @@ impl fmt::Display for ConfigWarning {
     }
 }
 
-/// Returns one warning for all TLS checks in `file` that rely on the built-in timeout.
-pub(super) fn builtin_tls_timeout_warning(file: &FileOrigins) -> Option<ConfigWarning> {
-    let mut affected = file.origins.iter().filter(|it| it.lacks_tls_timeout);
-    let first = affected.next()?;
-    let others = affected.count();
-    let subject = match others {
-        0 => format!("origin \"{}\" has", first.name),
-        _ => format!(
-            "origin \"{}\" and {others} more in this file have",
-            first.name
-        ),
+/// The causes of warnings that apply to an origin, as a set of bits.
+pub(super) type WarningFlags = u8;
+
+/// A TLS check relies on the built-in timeout.
+pub(super) const LACKS_TLS_TIMEOUT: WarningFlags = 1;
+/// An HTTP/2 or gRPC check ignores an inherited `connection = "reuse"`.
+pub(super) const IGNORES_REUSE: WarningFlags = 2;
+
+/// Returns the causes of warnings for the check `spec`, whose keys are `layers`.
+pub(super) fn flags_of(spec: &CheckSpec, layers: &Layers<'_>) -> WarningFlags {
+    let lacks_timeout = spec.tls.is_some() && layers.first_layer_with(&["timeout"]).is_none();
+    let ignores_reuse = spec.is_http2() && layers.inherits("connection", "reuse");
+    u8::from(lacks_timeout) * LACKS_TLS_TIMEOUT + u8::from(ignores_reuse) * IGNORES_REUSE
+}
+
+/// Returns one warning for each cause that applies to an origin of `file`.
+pub(super) fn of_file(file: &FileOrigins) -> impl Iterator<Item = ConfigWarning> {
+    let warning = |flag, key, what: fmt::Arguments<'_>, help| {
+        let mut affected = file.origins.iter().filter(|it| it.warnings & flag != 0);
+        let (first, others) = (affected.next()?, affected.count());
+        let name = &first.name;
+        Some(ConfigWarning {
+            key,
+            file: file.path.display().to_string(),
+            line: first.line,
+            origins: others + 1,
+            what: match others {
+                0 => format!("origin \"{name}\" has {what}"),
+                _ => format!("origin \"{name}\" and {others} more in this file have {what}"),
+            },
+            help,
+        })
     };
-    Some(ConfigWarning {
-        key: "builtin_tls_timeout",
-        file: file.path.display().to_string(),
-        line: first.line,
-        origins: others + 1,
-        what: format!(
-            "{subject} a TLS check that relies on the built-in timeout (at most \
-             {DEFAULT_TIMEOUT:?}); a TLS probe takes three or four round trips, so a healthy but \
-             distant origin would be marked Down"
+    let timeout = warning(
+        LACKS_TLS_TIMEOUT,
+        "builtin_tls_timeout",
+        format_args!(
+            "a TLS check that relies on the built-in timeout (at most {DEFAULT_TIMEOUT:?}); a TLS \
+             probe takes three or four round trips, so a healthy but distant origin would be marked \
+             Down"
         ),
-        help: "set timeout = \"2s\" on the origin or in [defaults]; the timeout may exceed the \
-         interval",
-    })
+        "set timeout = \"2s\" on the origin or in [defaults]; the timeout may exceed the interval",
+    );
+    let reuse = warning(
+        IGNORES_REUSE,
+        "reuse_not_inherited",
+        format_args!(
+            "an HTTP/2 or gRPC check that opens a new connection for each probe, because these \
+             kinds do not inherit connection = \"reuse\""
+        ),
+        "set connection to \"reuse\" or \"new\" on the check itself, or in a named check",
+    );
+    timeout.into_iter().chain(reuse)
 }

@@ -104,7 +104,10 @@ fn accepting_kinds(directory: &Path, entry: &Entry) -> Vec<&'static str> {
 
 #[test]
 fn every_key_of_the_parser_is_documented() {
-    assert_eq!(sorted_keys(&documented_keys()), crate::keys::all_keys());
+    assert_eq!(
+        sorted_keys(&documented_keys()),
+        crate::known_keys::all_keys()
+    );
     let error = parse_file(Path::new(""), "no_such_key = 1\n".to_owned()).unwrap_err();
     let tables = Entry::parse_struct_docs("origins/file.rs", "File");
     assert_eq!(sorted_keys(&tables), expected_fields(&error));

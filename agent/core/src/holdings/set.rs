@@ -17,6 +17,8 @@ pub(super) struct OwnSet {
     sums: [u64; SET_BUCKETS],
     /// Maps the first 8 bytes of each check ID to its last 8 bytes.
     by_prefix: BTreeMap<u64, [u8; 8]>,
+    /// The number of checks that were added since the B-tree was last rebuilt.
+    added: usize,
 }
 
 impl Default for OwnSet {
@@ -24,6 +26,7 @@ impl Default for OwnSet {
         Self {
             sums: [0; SET_BUCKETS],
             by_prefix: BTreeMap::new(),
+            added: 0,
         }
     }
 }
@@ -50,10 +53,12 @@ impl OwnSet {
         known
     }
 
-    /// Rebuilds the B-tree compactly if the `added` checks are more than a quarter of the set.
+    /// Rebuilds the B-tree compactly once the `added` checks amount to a quarter of the set.
     /// Insertions in random order leave a third of each tree node empty.
     pub(super) fn repack_after_bulk_insert(&mut self, added: usize) {
-        if added > self.by_prefix.len() / 4 {
+        self.added += added;
+        if self.added > self.by_prefix.len() / 4 {
+            self.added = 0;
             self.by_prefix = core::mem::take(&mut self.by_prefix).into_iter().collect();
         }
     }

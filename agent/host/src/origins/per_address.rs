@@ -44,7 +44,7 @@ pub fn check_for_address(
         addresses: Addresses::First,
         ..template.at(address)
     };
-    draft.build()
+    template.rebuild(draft)
 }
 
 /// Expands the `templates` of one origin into one list of checks per address. Each template is

@@ -4,11 +4,12 @@
 //! its check and an index entry.
 
 use std::collections::HashMap;
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use hashbrown::HashTable;
 use watchfire_core::compact::{self, CheckIndex};
+use watchfire_table::layout::hash_name;
 use watchfire_wire::CheckId;
 
 use super::check_record::CheckRecord;
@@ -22,8 +23,25 @@ pub(super) struct Records {
     /// An index into `rows`, keyed by the name of each record's first
     /// [origin](CheckRecord::single_check_origins).
     by_first_name: HashTable<u32>,
+    name_hasher: NameHasher,
     /// The checks of each origin that is not indexed in `by_first_name`.
     other_names: HashMap<Arc<str>, OriginChecks>,
+}
+
+/// Hashes origin names like the table, with a secret seed.
+#[derive(Debug)]
+struct NameHasher(u64);
+
+impl Default for NameHasher {
+    fn default() -> Self {
+        Self(RandomState::new().hash_one(()))
+    }
+}
+
+impl NameHasher {
+    fn hash(&self, name: &str) -> u64 {
+        hash_name(self.0, name.as_bytes())
+    }
 }
 
 impl Records {
@@ -61,7 +79,10 @@ impl Records {
 
     pub(super) fn checks_of(&self, name: &str) -> Option<&OriginChecks> {
         let is_match = |&row: &u32| **first_name(&self.rows, row) == *name;
-        match self.by_first_name.find(self.hash_name(name), is_match) {
+        match self
+            .by_first_name
+            .find(self.name_hasher.hash(name), is_match)
+        {
             Some(&row) => Some(record_at(&self.rows, row).as_checks()),
             None => self.other_names.get(name),
         }
@@ -106,8 +127,7 @@ impl Records {
                 {
                     record.push_name(Arc::clone(&name));
                     if record.single_check_origins().len() == 1 {
-                        let hasher = self.other_names.hasher();
-                        let hash = |&row: &u32| hasher.hash_one(first_name(&self.rows, row));
+                        let hash = |&row: &u32| self.name_hasher.hash(first_name(&self.rows, row));
                         self.by_first_name.insert_unique(hash(&row), row, hash);
                         return;
                     }
@@ -145,7 +165,7 @@ impl Records {
 
     /// Removes `name` from the `by_first_name` index. Returns whether the index contained it.
     fn remove_from_name_index(&mut self, name: &str) -> bool {
-        let hash = self.hash_name(name);
+        let hash = self.name_hasher.hash(name);
         let is_match = |&row: &u32| **first_name(&self.rows, row) == *name;
         let entry = self.by_first_name.find_entry(hash, is_match);
         entry.map(|entry| entry.remove().0).is_ok()
@@ -153,10 +173,6 @@ impl Records {
 
     fn row_of(&self, id: CheckId) -> Option<u32> {
         self.by_id.get(id, |row| record_at(&self.rows, row).id())
-    }
-
-    fn hash_name(&self, name: &str) -> u64 {
-        self.other_names.hasher().hash_one(name)
     }
 }
 

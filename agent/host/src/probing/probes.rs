@@ -140,7 +140,7 @@ impl Probes {
     /// whether they changed.
     pub(crate) fn set_destination_limits(&mut self, crowds: Arc<Crowds>) -> bool {
         let before = std::mem::replace(&mut self.crowds, crowds);
-        before != self.crowds
+        before != self.crowds && !(before.is_empty() && self.crowds.is_empty())
     }
 
     /// Returns the probe interval of `spec` under the rate limits per destination. Calls `tenant`

@@ -7,6 +7,7 @@
 
 mod candidate;
 mod content;
+mod deferred;
 mod quota;
 mod revise;
 mod select;
@@ -74,7 +75,8 @@ pub(crate) enum ReadMode {
 pub(crate) struct Read {
     /// The merged origins of `scope`.
     pub(crate) origins: OriginSet,
-    /// The origins that may differ from the previous read. At startup, these are all origins.
+    /// The origins that may differ from the previous read. The first read has all origins, unless
+    /// the reader [defers some](OriginsFileReader::defer_unrelated_origins).
     pub(super) scope: Scope,
     /// The usage of the tenants' quotas by all origins.
     pub(super) usage: QuotaUsage,
@@ -156,6 +158,8 @@ pub(crate) struct OriginsFileReader {
     has_missing_directory: bool,
     /// `None` if the next read must examine all origins.
     baseline: Option<Baseline>,
+    /// Whether the next read may leave origins to [`load_deferred`](Self::load_deferred).
+    defers: bool,
     watch: Option<PatternWatch>,
     packer: CheckPacker,
 }
@@ -191,6 +195,7 @@ impl OriginsFileReader {
             defaults: agent.defaults.clone(),
             has_missing_directory: false,
             baseline: None,
+            defers: false,
             watch: None,
             packer,
         }
@@ -255,6 +260,7 @@ impl OriginsFileReader {
             }
         );
         let (selection, scope) = self.select_changes(changed, agent, allow_removals);
+        self.defers = false;
         if mode == ReadMode::Start {
             require_any_valid_file(&selection, &self.sources.polled_files(agent))?;
         }
@@ -316,7 +322,8 @@ impl OriginsFileReader {
             .iter()
             .filter(|it| it.1.is_symlink || it.1.needs_reread_on_reload());
         paths.extend(unwatched.map(|it| it.0).chain(self.pending.keys()).cloned());
-        paths.extend(self.sources.generated_files(agent));
+        let generated = self.sources.generated_files(agent);
+        paths.extend(generated.iter().cloned());
         paths.sort();
         paths.dedup();
         paths.retain(|it| {
@@ -329,7 +336,7 @@ impl OriginsFileReader {
         };
         paths
             .iter()
-            .all(|it| is_listed(it) && it.is_file())
+            .all(|it| (is_listed(it) || generated.contains(it)) && it.is_file())
             .then_some(paths)
     }
 

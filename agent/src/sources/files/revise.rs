@@ -1,11 +1,11 @@
 //! Turns the changed files into the next active state, and examines only the origins that the
 //! changes can affect.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use watchfire_config::{AgentConfig, ConfigErrors, Quotas, Scope, StoredOrigins};
+use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, Quotas, Scope, StoredOrigins};
 use watchfire_probe_core::policy::Policy;
 
 use super::candidate::Candidate;
@@ -27,23 +27,25 @@ pub(super) struct Baseline {
 
 impl Baseline {
     fn new(selection: &Selection, agent: &AgentConfig) -> Self {
-        let (set, mut always) = (&selection.set, Scope::default());
-        let unable = set
-            .origins
-            .refused
-            .iter()
-            .filter(|it| it.1.accepts_peer_verdicts());
-        for id in unable.map(|it| it.0).chain(&set.origins.references) {
-            always.add_check(id);
-        }
-        set.shadowed.iter().for_each(|it| always.add_name(&it.name));
-        Self {
+        let mut baseline = Self {
             policy: agent.policy.clone(),
             quotas: agent.quotas.clone(),
             tls_roots: agent.probe.tls_roots.clone(),
             totals: selection.totals.clone(),
-            always,
+            always: Scope::default(),
+        };
+        baseline.always_examine(&selection.set);
+        baseline
+    }
+
+    /// Adds those origins of `set` to `always` that belong there.
+    pub(super) fn always_examine(&mut self, set: &OriginSet) {
+        let refused = set.origins.refused.iter();
+        let unable = refused.filter(|it| it.1.accepts_peer_verdicts());
+        for id in unable.map(|it| it.0).chain(&set.origins.references) {
+            self.always.add_check(id);
         }
+        (set.shadowed.iter()).for_each(|it| self.always.add_name(&it.name));
     }
 
     fn holds_for(&self, agent: &AgentConfig) -> bool {
@@ -117,41 +119,23 @@ impl OriginsFileReader {
         let holds = |it: &&Baseline| it.holds_for(agent) && self.defaults == agent.defaults;
         let baseline = self.baseline.as_ref().filter(holds);
         let mut scope = baseline.map_or_else(Scope::everything, |it| it.always.clone());
+        let defers = self.defers && baseline.is_none();
+        if defers {
+            scope = Scope::of_related(self.next_contents(&changed));
+            // Without any last valid content, no limit on removals needs the new files.
+            (changed.values_mut()).for_each(|it| it.is_whole &= !self.known.is_empty());
+        }
         // Each repetition makes at least one more file whole.
         loop {
-            for candidate in changed.values() {
-                match candidate.versions() {
-                    both if candidate.is_whole || candidate.gone || both[0].is_none() => {
-                        both.into_iter().flatten().for_each(|it| scope.add_file(it));
-                    }
-                    [Some(old), Some(new)] => new.add_changes_since(old, &mut scope),
-                    _ => {}
-                }
-            }
-            let paths: HashSet<_> = changed.keys().map(|it| it.as_os_str()).collect();
-            let others = self
-                .known
-                .iter()
-                .filter(|it| !paths.contains(it.0.as_os_str()));
-            let others: Vec<_> = others
-                .filter_map(|(path, it)| Some((path, it.good.as_deref()?)))
-                .collect();
-            let versions = others.iter().map(|it| [Some(it.1), None]);
-            scope.close(&Vec::from_iter(
-                versions.chain(changed.values().map(Candidate::versions)),
-            ));
-
-            let related = others.iter().filter(|it| it.1.is_in(&scope));
-            let related = related.map(|it| self.unchanged_candidate(it.0).within(&scope));
-            let mut all: Vec<_> = changed
-                .values()
-                .map(|it| it.within(&scope))
-                .chain(related)
-                .collect();
-            all.sort_by(|a, b| a.path.cmp(&b.path));
-            let outside = baseline
-                .map(|it| it.totals.without(&all))
-                .unwrap_or_default();
+            let all = self.find_affected(&changed, &mut scope);
+            let outside = match baseline {
+                Some(it) => Some(it.totals.without(&all)),
+                None => Totals::outside(&scope, self.next_contents(&changed), &agent.quotas),
+            };
+            let Some(outside) = outside else {
+                scope = Scope::everything();
+                continue;
+            };
             let selection = select_contents(
                 all,
                 agent,
@@ -168,6 +152,9 @@ impl OriginsFileReader {
             if partial.peek().is_none() {
                 return (selection, scope);
             }
+            if defers {
+                scope = Scope::everything();
+            }
             for Candidate { path, .. } in partial {
                 let entry = changed.entry(path.clone());
                 entry
@@ -175,6 +162,55 @@ impl OriginsFileReader {
                     .is_whole = true;
             }
         }
+    }
+
+    /// Returns the content that each file has if all `changed` files are accepted.
+    fn next_contents<'a>(
+        &'a self,
+        changed: &'a BTreeMap<PathBuf, Candidate>,
+    ) -> impl Iterator<Item = &'a StoredOrigins> {
+        let new = changed.values().filter_map(Candidate::selected_content);
+        (self.unchanged_files(changed).map(|it| it.1)).chain(new.map(|it| &*it.stored))
+    }
+
+    fn unchanged_files<'a>(
+        &'a self,
+        changed: &'a BTreeMap<PathBuf, Candidate>,
+    ) -> impl Iterator<Item = (&'a PathBuf, &'a StoredOrigins)> {
+        // Comparing addresses is much faster than comparing paths.
+        let known = changed.keys().filter_map(|it| self.known.get(it));
+        let skipped: BTreeSet<_> = known.map(std::ptr::from_ref).collect();
+        let others = self.known.iter();
+        let others = others.filter(move |it| !skipped.contains(&std::ptr::from_ref(it.1)));
+        others.filter_map(|(path, it)| Some((path, it.good.as_deref()?)))
+    }
+
+    /// Adds the origins that the `changed` files affect to `scope`. Returns those files and the others
+    /// that have origins in the scope, sorted by path.
+    fn find_affected(
+        &self,
+        changed: &BTreeMap<PathBuf, Candidate>,
+        scope: &mut Scope,
+    ) -> Vec<Candidate> {
+        for candidate in changed.values() {
+            match candidate.versions() {
+                both if candidate.is_whole || candidate.gone => {
+                    both.into_iter().flatten().for_each(|it| scope.add_file(it));
+                }
+                [Some(old), Some(new)] => new.add_changes_since(old, scope),
+                [None, Some(new)] if !self.known.is_empty() => scope.add_file(new),
+                _ => {}
+            }
+        }
+        let others: Vec<_> = self.unchanged_files(changed).collect();
+        let versions = others.iter().map(|it| [Some(it.1), None]);
+        let versions = versions.chain(changed.values().map(Candidate::versions));
+        scope.close(&Vec::from_iter(versions));
+        let related = others.iter().filter(|it| it.1.is_in(scope));
+        let related = related.map(|it| self.unchanged_candidate(it.0).within(scope));
+        let mut all = Vec::from_iter(changed.values().map(|it| it.within(scope)).chain(related));
+        all.sort_by(|a, b| a.path.cmp(&b.path));
+        all
     }
 
     /// Returns the files that are rejected if `candidates` are applied.

@@ -6,7 +6,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use watchfire_config::delayed::size_before_delayed_removals;
-use watchfire_config::{AgentConfig, ConfigError, OriginSet, QuotaUsage, merge};
+use watchfire_config::{
+    AgentConfig, ConfigError, OriginSet, QuotaUsage, Quotas, Scope, StoredOrigins, merge,
+};
 use watchfire_host::Refusal;
 use watchfire_probe_core::CheckSpec;
 use xxhash_rust::xxh3::xxh3_128;
@@ -33,6 +35,26 @@ pub(super) struct Totals {
 }
 
 impl Totals {
+    /// Returns the totals of the origins of `files` that are not in `scope`, or `None` if they exceed
+    /// one of the `quotas`.
+    pub(super) fn outside<'a>(
+        scope: &Scope,
+        files: impl Iterator<Item = &'a StoredOrigins>,
+        quotas: &Quotas,
+    ) -> Option<Self> {
+        let mut totals = Self::default();
+        for file in files {
+            totals.names += file.count_outside(scope);
+            if !quotas.is_empty() {
+                let mut origins = file.parts_outside(scope).flat_map(|it| it.origins);
+                if origins.any(|it| quotas.add_usage(&mut totals.usage, &it).is_some()) {
+                    return None;
+                }
+            }
+        }
+        Some(totals)
+    }
+
     /// Returns these totals without the last valid origins of `candidates`.
     pub(super) fn without(&self, candidates: &[Candidate]) -> Self {
         let (old, mut usage) = (

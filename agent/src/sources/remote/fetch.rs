@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Response, header};
-use watchfire_config::generated::GeneratedFile;
+use watchfire_config::generated::{GeneratedFile, Validations};
 use watchfire_config::{HttpUrl, Remote, read_headers_file, to_sensitive_headers};
 
 use super::groups;
@@ -27,6 +27,7 @@ pub(super) struct RemoteFetcher {
     tag: Option<HeaderValue>,
     /// The hash of the response body from which the current origins file was generated.
     body_hash: Option<u128>,
+    validations: Validations,
     /// The URL whose server requested a delay with `Retry-After`, and the end of that delay.
     not_before: Option<(HttpUrl, Instant)>,
 }
@@ -55,6 +56,7 @@ impl Fetcher for RemoteFetcher {
 
     fn invalidate_cache(&mut self) {
         (self.tag, self.body_hash) = (None, None);
+        self.validations = Validations::default();
     }
 
     fn fetch(
@@ -80,8 +82,9 @@ impl Fetcher for RemoteFetcher {
             FetchError::new(what, hint_for_transport_error(&error))
         })?;
         let body_hash = Some(xxhash_rust::xxh3::xxh3_128(&body));
-        let notices =
-            (self.body_hash != body_hash).then(|| groups::convert_response(&body, remote, file));
+        let convert = |file: &mut GeneratedFile<'_>| groups::convert_response(&body, remote, file);
+        let is_new = self.body_hash != body_hash;
+        let notices = is_new.then(|| file.reusing(&mut self.validations, convert));
         let notices = notices.transpose();
         let notices = notices.map_err(|what| FetchError::new(what, CORRECT_RESPONSE))?;
         (self.tag, self.body_hash) = (tag, body_hash);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use serde_json::json;
-use watchfire_config::generated::GeneratedFile;
+use watchfire_config::generated::{GeneratedFile, Validations};
 use watchfire_config::{AgentConfig, FileOrigins, OriginSet, Source, merge, parse};
 use watchfire_wire::CheckId;
 
@@ -37,7 +37,17 @@ fn convert_and_merge(body: &[u8], settings: &str, own: &str) -> Result<Converted
     fs::write(&path, text).unwrap();
     let agent = AgentConfig::load(&path).unwrap();
     let mut file = GeneratedFile::new(&path, &agent.defaults);
-    let notices = convert_response(body, agent.remote.as_ref().unwrap(), &mut file)?;
+    let convert =
+        |file: &mut GeneratedFile<'_>| convert_response(body, agent.remote.as_ref().unwrap(), file);
+    // The second conversion reuses the validations of the first.
+    let (mut first, mut validations) = (
+        GeneratedFile::new(&path, &agent.defaults),
+        Validations::default(),
+    );
+    let first_notices = first.reusing(&mut validations, convert)?;
+    let notices = file.reusing(&mut validations, convert)?;
+    assert_eq!(first.render("test"), file.render("test"));
+    assert!(first_notices.lines().eq(notices.lines()));
     let files: [FileOrigins; 2] = [file.render("test"), own.to_owned()].map(|text| {
         let source = Source::from_text(&path, text).unwrap();
         parse(&source, &agent.defaults).unwrap()

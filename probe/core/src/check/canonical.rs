@@ -8,8 +8,28 @@ use super::addresses::Addresses;
 use super::draft::CheckDraft;
 use super::encoding::CanonicalWriter;
 use super::rule::HealthRule;
+use super::spec::CheckSpec;
 use crate::egress::Egress;
 use crate::stream::proxy::ProxyHeader;
+
+impl CheckSpec {
+    /// Returns the check id, which is the hash of the [canonical encoding](Self::canonical).
+    #[must_use]
+    pub fn id(&self) -> CheckId {
+        CheckId::of_canonical(&self.canonical())
+    }
+
+    /// Returns the [encoding of the draft](CheckDraft::canonical), with a prefix if the check
+    /// [reuses an HTTP/2 connection](Self::with_http2_reuse).
+    #[must_use]
+    pub fn canonical(&self) -> Vec<u8> {
+        let mut bytes = CheckDraft::canonical(self);
+        if self.reuses_http2 {
+            bytes.insert(0, CANONICAL_WITH_HTTP2_REUSE);
+        }
+        bytes
+    }
+}
 
 impl CheckDraft {
     /// Returns the check id, which is the hash of the [canonical encoding](Self::canonical).
@@ -89,3 +109,6 @@ const CANONICAL_VERSION: u8 = 1;
 
 /// The first byte of the canonical encoding of a check with egress settings or a PROXY header.
 const CANONICAL_WITH_EGRESS: u8 = 2;
+
+/// The byte before the canonical encoding of an HTTP/2 or gRPC check that reuses its connection.
+const CANONICAL_WITH_HTTP2_REUSE: u8 = 3;

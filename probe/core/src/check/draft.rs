@@ -88,6 +88,12 @@ impl CheckDraft {
         self.kind.key(self.tls.is_some())
     }
 
+    /// Returns whether the check's kind uses HTTP/2, as `h2` and `grpc` do.
+    #[must_use]
+    pub const fn is_http2(&self) -> bool {
+        matches!(self.kind, Kind::H2(_) | Kind::Grpc(_))
+    }
+
     /// Returns the host name or IP address, followed by the port if the check has a fixed one.
     #[must_use]
     pub fn authority(&self) -> String {

@@ -4,7 +4,7 @@
 use core::hash::BuildHasher;
 use core::net::{SocketAddr, SocketAddrV6};
 use core::time::Duration;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::{Addresses, CheckDraft, CheckSpec, HealthRule, HostName};
 use crate::egress::Egress;
@@ -42,7 +42,7 @@ impl PackedCheck {
         }
         let draft = apply_difference(&self.template, &self.difference)
             .expect("the packer writes only valid differences");
-        Arc::new(CheckSpec::from_valid(draft))
+        Arc::new(self.template.with_valid(draft))
     }
 
     /// Returns a check that equals this one, except possibly in its target, its host name, its
@@ -88,10 +88,8 @@ impl CheckSpec {
         if difference.is_empty() {
             return Some(Arc::clone(self));
         }
-        apply_difference(self, difference)?
-            .build()
-            .ok()
-            .map(Arc::new)
+        let spec = self.rebuild(apply_difference(self, difference)?);
+        spec.ok().map(Arc::new)
     }
 }
 
@@ -101,22 +99,27 @@ impl CheckSpec {
 pub struct CheckPacker {
     /// The template checks, keyed by the hash of their shared settings.
     templates: WeakCache<u64, CheckSpec>,
+    /// The template of the last check. Most checks share it, and comparing is faster than hashing.
+    last: Weak<CheckSpec>,
 }
 
 impl CheckPacker {
     /// Returns `spec` in compact form.
     pub fn pack(&mut self, spec: &Arc<CheckSpec>) -> PackedCheck {
-        let settings = Settings::from_draft(spec);
-        let hash = self.templates.hasher().hash_one(&settings);
-        match self.templates.get(&hash) {
-            Some(template) if Settings::from_draft(&template) == settings => PackedCheck {
-                difference: encode_difference(&template, spec),
-                template,
-            },
-            _ => {
+        let settings = Settings::from_spec(spec);
+        let fits = |template: &Arc<CheckSpec>| Settings::from_spec(template) == settings;
+        let template = self.last.upgrade().filter(fits).unwrap_or_else(|| {
+            let hash = self.templates.hasher().hash_one(&settings);
+            let template = self.templates.get(&hash).filter(fits).unwrap_or_else(|| {
                 self.templates.insert(hash, spec);
-                Arc::clone(spec).into()
-            }
+                Arc::clone(spec)
+            });
+            self.last = Arc::downgrade(&template);
+            template
+        });
+        PackedCheck {
+            difference: encode_difference(&template, spec),
+            template,
         }
     }
 }
@@ -125,6 +128,7 @@ impl CheckPacker {
 /// so that a new field cannot be omitted by accident.
 #[derive(PartialEq, Eq, Hash)]
 struct Settings<'a> {
+    reuses_http2: bool,
     has_name: bool,
     addresses: &'a Addresses,
     kind: KindSettings<'a>,
@@ -147,7 +151,7 @@ enum KindSettings<'a> {
 struct HttpSettings<'a>(http::Method, &'a StatusSet, bool, Option<&'a http::Extra>);
 
 impl<'a> Settings<'a> {
-    fn from_draft(draft: &'a CheckDraft) -> Self {
+    fn from_spec(spec: &'a CheckSpec) -> Self {
         let CheckDraft {
             target: _,
             name,
@@ -161,8 +165,9 @@ impl<'a> Settings<'a> {
             fast_interval,
             down_interval,
             rule,
-        } = draft;
+        } = &**spec;
         Self {
+            reuses_http2: spec.reuses_http2,
             has_name: name.is_some(),
             addresses,
             kind: match kind {

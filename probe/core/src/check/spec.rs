@@ -18,7 +18,11 @@ use super::validate::SpecError;
 /// # Ok::<(), watchfire_probe_core::check::SpecError>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct CheckSpec(CheckDraft);
+pub struct CheckSpec {
+    draft: CheckDraft,
+    /// Whether an HTTP/2 or gRPC check keeps its connection open between probes.
+    pub(super) reuses_http2: bool,
+}
 
 impl CheckDraft {
     /// Validates the draft and converts it into a check.
@@ -30,27 +34,58 @@ impl CheckDraft {
         self.validate()?;
         self.per_address_drafts()
             .try_for_each(|part| part.validate())?;
-        Ok(CheckSpec(self))
+        Ok(CheckSpec {
+            draft: self,
+            reuses_http2: false,
+        })
     }
 }
 
 impl CheckSpec {
-    /// Wraps `draft`, which must be a copy of a valid check.
-    pub(super) const fn from_valid(draft: CheckDraft) -> Self {
-        Self(draft)
+    /// Returns this check with `draft`, which must be a valid variant of its definition.
+    pub(super) const fn with_valid(&self, draft: CheckDraft) -> Self {
+        Self {
+            draft,
+            reuses_http2: self.reuses_http2,
+        }
     }
 
-    /// Returns an editable copy of the definition.
+    /// Returns an editable copy of the definition. Pass the result to [`rebuild`](Self::rebuild) to
+    /// keep the settings that a draft lacks.
     #[must_use]
     pub fn to_draft(&self) -> CheckDraft {
-        self.0.clone()
+        self.draft.clone()
+    }
+
+    /// Builds `draft`, an edited copy of this check, with this check's
+    /// [connection reuse](Self::with_http2_reuse).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`CheckDraft::build`].
+    pub fn rebuild(&self, draft: CheckDraft) -> Result<Self, SpecError> {
+        Ok(draft.build()?.with_http2_reuse(self.reuses_http2))
+    }
+
+    /// Sets whether an HTTP/2 or gRPC check keeps its connection open between probes, which is part
+    /// of its [id](Self::id). Other kinds are returned unchanged.
+    #[must_use]
+    pub fn with_http2_reuse(mut self, reuses: bool) -> Self {
+        self.reuses_http2 = reuses && self.is_http2();
+        self
+    }
+
+    /// Returns whether this is an HTTP/2 or gRPC check that keeps its connection open.
+    #[must_use]
+    pub const fn has_http2_reuse(&self) -> bool {
+        self.reuses_http2
     }
 
     /// Splits a check that probes several addresses (`Addresses::All` or `Addresses::Any`) into one
     /// check per address. These checks are probed in place of the original, and each has its own
     /// id.
     pub fn parts(&self) -> impl Iterator<Item = Self> + '_ {
-        self.0.per_address_drafts().map(Self)
+        (self.draft.per_address_drafts()).map(|it| self.with_valid(it))
     }
 }
 
@@ -58,12 +93,17 @@ impl Deref for CheckSpec {
     type Target = CheckDraft;
 
     fn deref(&self) -> &CheckDraft {
-        &self.0
+        &self.draft
     }
 }
 
 impl fmt::Display for CheckSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.draft.fmt(f)?;
+        f.write_str(if self.reuses_http2 {
+            ", keep-alive"
+        } else {
+            ""
+        })
     }
 }

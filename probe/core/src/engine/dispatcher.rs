@@ -239,10 +239,14 @@ impl Dispatcher {
         let parked = self.slots.unpark_connection(entry);
         let slot = parked.unwrap_or_else(|| self.slots.allocate_slot(index, entry, now));
         entry.flight = slot;
+        if parked.is_some() {
+            self.slots.wake_connection(slot);
+        }
         let flight = &mut self.slots[slot];
         let params = ProbeParams::new(flight.socket_mode, &entry.spec, &mut self.nonces);
-        let exchange =
-            (!flight.socket_mode.is_half_open()).then(|| entry.spec.kind.new_exchange(params));
+        let (kind, is_half_open) = (&entry.spec.kind, flight.socket_mode.is_half_open());
+        let restarted = (flight.exchange).take_if(|it| it.restart(kind, &entry.prepared));
+        let exchange = restarted.or_else(|| (!is_half_open).then(|| kind.new_exchange(params)));
         flight.begin_probe(now, exchange);
         if parked.is_none() {
             self.slots.push_action(SocketAction::Open(slot));
@@ -391,15 +395,15 @@ impl Dispatcher {
     }
 
     /// Handles an event on an idle keep-alive connection by closing it, because unsolicited data is
-    /// not a response (RFC 9112, section 9.2). TLS session tickets and key updates are accepted and
-    /// leave the connection open.
+    /// not a response (RFC 9112, section 9.2). Control messages of TLS and HTTP/2 leave the
+    /// connection open.
     fn on_idle_connection_event(&mut self, slot: Slot, event: Completion<'_>) {
         let flight = &mut self.slots[slot];
         let index = flight.check;
-        if let (Some(session), Completion::Received(bytes)) = (&mut flight.tls, event)
-            && session.consume_control_messages(bytes)
+        if let Completion::Received(bytes) = event
+            && flight.receive_while_idle(bytes)
         {
-            return self.slots.push_action(SocketAction::Watch(slot));
+            return self.slots.watch_connection(slot, &self.entries[index]);
         }
         self.slots.unpark_connection(&mut self.entries[index]);
         self.stats.reopened += 1;
@@ -450,10 +454,8 @@ impl Dispatcher {
         let slot = self.slots.allocate_slot(index, entry, started);
         entry.flight = slot;
         let flight = &mut self.slots[slot];
-        flight.begin_probe(
-            started,
-            Some(entry.spec.kind.new_exchange(ProbeParams::default())),
-        );
+        let params = ProbeParams::new(flight.socket_mode, &entry.spec, &mut self.nonces);
+        flight.begin_probe(started, Some(entry.spec.kind.new_exchange(params)));
         flight.credit = credit;
         self.slots.set_deadline(slot, started + entry.spec.timeout);
         self.slots.push_action(SocketAction::Open(slot));

@@ -46,6 +46,8 @@ pub(super) struct Flight {
     pub(super) retransmitted: bool,
     /// The number of datagrams that the probe has received.
     pub(super) datagrams: u8,
+    /// The start of the probe that opened the connection.
+    pub(super) opened: Time,
     pub(super) started: Time,
     /// The time from the probe's start until it connected, in microseconds, or `NONE`.
     pub(super) connect_us: u32,
@@ -71,6 +73,7 @@ impl Flight {
             reused: false,
             retransmitted: false,
             datagrams: 0,
+            opened: Time::ZERO,
             started: Time::ZERO,
             connect_us: NONE,
             tls_us: NONE,

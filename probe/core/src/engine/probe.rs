@@ -11,13 +11,14 @@ use super::boundary::{During, NONE};
 use super::entry::{CheckFlags, RunningCheck};
 use super::flight::{Flight, Stage};
 use super::report_queue::ReportQueue;
+use super::response_tap::ResponseTap;
 use super::sessions::Sessions;
 use crate::errno::{Blame, ProbeStep};
-use crate::kind::{AnyExchange, Kind, Next, Transport};
-use crate::limits::{CHRONIC_GRACE_FACTOR, DATAGRAMS, GRACE_FACTOR, TRACED_RESPONSE_BYTES};
+use crate::kind::{Next, Transport};
+use crate::limits::{CHRONIC_GRACE_FACTOR, DATAGRAMS, GRACE_FACTOR};
 use crate::outcome::{Outcome, Phases};
 use crate::stream::tls::{Session, StreamState, TlsLibrary};
-use crate::tape::{self, Recorder};
+use crate::tape;
 
 /// The borrowed state that is needed to handle one event of a probe.
 pub(super) struct Probe<'a> {
@@ -178,8 +179,8 @@ impl Probe<'_> {
         let was_handshaking = session.is_handshaking();
         let mut next = Next::More;
         let state_after = session.receive(bytes, |plain| {
-            next = merge_next(next, tap.feed_exchange(exchange, kind, plain));
-            matches!(next, Next::More | Next::Send)
+            next = tap.continue_exchange(next, exchange, kind, plain);
+            matches!(next, Next::More | Next::Send | Next::Pass { keep: true })
         });
         let established = was_handshaking && !session.is_handshaking();
         if let Some(recorder) = &self.reports.recorder
@@ -191,6 +192,13 @@ impl Probe<'_> {
         let has_handshake_fallback = was_handshaking && has_handshake_fallback(session)
             || session.is_renegotiation_requested();
         match state_after {
+            // The connection has ended directly behind a complete response.
+            Err(_) | Ok(StreamState::Closed) if matches!(next, Next::Pass { .. }) => {
+                next = Next::Pass { keep: false };
+            }
+            Err(Outcome::Fail(_)) if self.flight.reused && self.flight.first_byte_us == NONE => {
+                return ProbeAction::Reopen;
+            }
             Err(Outcome::Fail(_)) if has_handshake_fallback => return self.retry_handshake(),
             Err(outcome) => {
                 return ProbeAction::End {
@@ -258,6 +266,7 @@ impl Probe<'_> {
                     Transport::Stream { keep, fin, .. } => (keep, fin),
                     Transport::HalfOpen | Transport::Udp | Transport::Echo => (false, false),
                 };
+                let wanted = wanted || self.flight.may_reuse_http2(self.entry, self.now);
                 if keep && wanted && self.sessions.may_keep_alive(self.entry, self.now) {
                     ProbeAction::Keep { reset: !fin }
                 } else {
@@ -516,49 +525,6 @@ impl ProbeResult {
             phases: Phases::default(),
             down_at_once: false,
         }
-    }
-}
-
-/// Feeds plaintext from the origin to the exchange, and captures it for the recorder and the
-/// history.
-struct ResponseTap<'a> {
-    recorder: Option<&'a Recorder>,
-    /// The time since the probe started, in microseconds.
-    elapsed_us: u32,
-    first_byte_us: &'a mut u32,
-    /// The buffer for the first bytes of the response, or `None` if the history is disabled.
-    response_head: Option<&'a mut Vec<u8>>,
-    /// Whether this probe can change the check's verdict.
-    may_transition: bool,
-}
-
-impl ResponseTap<'_> {
-    /// Passes `bytes` to `exchange`, records the time of the first byte, and returns the exchange's
-    /// result.
-    fn feed_exchange(&mut self, exchange: &mut AnyExchange, kind: &Kind, bytes: &[u8]) -> Next {
-        if let Some(recorder) = self.recorder {
-            tape::record_received(recorder, bytes);
-        }
-        let next = exchange.receive(kind, bytes);
-        if *self.first_byte_us == NONE && exchange.has_answered() {
-            *self.first_byte_us = self.elapsed_us;
-        }
-        if let Some(response_head) = &mut self.response_head
-            && (self.may_transition || exchange.is_down_at_once())
-        {
-            let room = TRACED_RESPONSE_BYTES.saturating_sub(response_head.len());
-            response_head.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        }
-        next
-    }
-}
-
-/// Combines two consecutive results of a protocol exchange. Returns `after`, unless it is `More`
-/// and would discard a pending `Send`.
-const fn merge_next(before: Next, after: Next) -> Next {
-    match (before, after) {
-        (Next::Send, Next::More) => Next::Send,
-        (_, after) => after,
     }
 }
 

@@ -104,7 +104,7 @@ impl Slots {
         flight.stage = Stage::Opening;
         flight.socket_mode = entry.spec.socket_mode();
         flight.reused = false;
-        flight.started = now;
+        (flight.opened, flight.started) = (now, now);
         slot
     }
 
@@ -136,7 +136,28 @@ impl Slots {
         entry.parked = slot;
         self.parked += 1;
         self.shares.update_parked_count(entry.destination, true);
+        self.watch_connection(slot, entry);
+    }
+
+    /// Watches the idle connection on `slot` for events, and sends the replies that it owes.
+    pub(super) fn watch_connection(&mut self, slot: Slot, entry: &RunningCheck) {
         self.actions.push(SocketAction::Watch(slot));
+        if self[slot].prepare_idle_reply(&entry.prepared) {
+            self.actions.push(SocketAction::Exchange(slot));
+        }
+    }
+
+    /// Prepares the idle connection on `slot` for a request. A reply that the driver has not seen
+    /// yet is sent with that request.
+    pub(super) fn wake_connection(&mut self, slot: Slot) {
+        if !self[slot].sending {
+            return;
+        }
+        let send = SocketAction::Exchange(slot);
+        match self.actions.iter().rposition(|it| *it == send) {
+            Some(index) => _ = self.actions.remove(index),
+            None => self[slot].finish_idle_reply(),
+        }
     }
 
     /// Removes and returns the idle connection of `entry`, if any. The caller must reuse or close

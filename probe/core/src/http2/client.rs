@@ -1,17 +1,13 @@
-//! The HTTP/2 client state machine for one request on a dedicated connection.
-//!
-//! The client handles only complete frames, so chunk boundaries do not affect the result. A
-//! violation of RFC 9113 fails the probe with the corresponding reason. Frames that are valid but
-//! make no progress, such as SETTINGS, PING and empty DATA, are limited in number.
+//! The HTTP/2 client of one connection, which carries one request at a time.
 
 use watchfire_wire::Reason;
 
-use super::connection::{STREAM, TABLE_BYTES};
-use super::frame::{self, FrameHandler, FrameHeader, Frames};
-use super::hpack::{Decoder, FIELD_OVERHEAD};
-use crate::limits::{
-    HEAD_BYTES, HEADERS, HTTP2_FRAME_BYTES, HTTP2_FRAMES, HTTP2_WINDOW_BYTES, INTERIM_HEADS,
-};
+use super::connection::FIRST_STREAM;
+use super::frame::{self, Frames};
+use super::request::append_repeated_request;
+use super::stream::{ResponseHandler, Stream, StreamDriver};
+use crate::kind::Next;
+use crate::limits::{BODY_SENT_KEPT_BYTES, HTTP2_IDLE_ACK_BYTES};
 
 /// The progress of parsing an HTTP/2 response, after a chunk of received bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,35 +20,14 @@ pub(crate) enum StreamProgress {
     Failed(Reason),
 }
 
-/// The callbacks through which a check kind receives the parts of a response, in order.
-pub(crate) trait ResponseHandler {
-    /// Handles one response header.
-    fn on_header(&mut self, name: &[u8], value: &[u8]);
-
-    /// Discards the headers received so far, because they belong to an interim (1xx) response.
-    fn discard_headers(&mut self);
-
-    /// Handles the final `status`, after all of its headers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the status or the headers do not meet the check's expectations.
-    fn on_status(&mut self, status: u16) -> Result<(), Reason>;
-
-    /// Handles a part of the body. Returns `true` if no more of the body is needed.
-    fn on_body(&mut self, content: &[u8]) -> bool;
-
-    /// Handles one trailer field.
-    fn on_trailer(&mut self, _name: &[u8], _value: &[u8]) {}
-}
-
-/// The client side of one HTTP/2 connection, which carries a single request.
+/// The client side of one HTTP/2 connection.
 #[derive(Debug)]
 pub(crate) struct Http2Client {
     frames: Frames,
     stream: Stream,
-    /// The data that is currently being sent.
     sending: Sending,
+    /// The frames that are sent on an idle connection. The buffer is allocated only once.
+    queued: Vec<u8>,
 }
 
 /// The data that the client sends next.
@@ -62,84 +37,35 @@ enum Sending {
     Nothing,
     /// The prepared request is being sent.
     Request,
+    /// A later request, or the acknowledgements of an idle connection, are being sent.
+    Queued,
     /// The request has been sent, and only acknowledgements follow.
     Acks,
 }
 
-/// The part of the response that the stream's next frame belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    Head,
-    Body,
-}
-
-/// The state of the request's stream and of its connection.
-#[derive(Debug)]
-struct Stream {
-    decoder: Decoder,
-    stage: Stage,
-    /// Whether the request was HEAD, so that the response has no body regardless of its headers.
-    head_only: bool,
-    /// Whether the origin's initial SETTINGS frame has been received.
-    has_settings: bool,
-    /// Whether a HEADERS frame has been received.
-    answered: bool,
-    /// The fragments of a header block that continues in a CONTINUATION frame.
-    block: Vec<u8>,
-    /// The END_STREAM flag of the incomplete header block, or `None` if there is no such block.
-    unfinished: Option<bool>,
-    interim: u8,
-    status: u16,
-    /// The value of the `content-length` header, if any.
-    length: Option<u64>,
-    /// The number of content bytes received so far.
-    body: u64,
-    /// The number of DATA bytes that count against the receive window, including padding.
-    flow: u32,
-    /// The send windows of the connection and of the stream, in that order.
-    windows: [i64; 2],
-    /// The origin's `SETTINGS_INITIAL_WINDOW_SIZE`.
-    initial_window: i64,
-    /// The number of frames without content, which is limited to detect floods.
-    contentless_frames: u32,
-    /// The encoded acknowledgements that have not been sent yet.
-    acks: Vec<u8>,
-}
-
 impl Http2Client {
-    /// Creates a client whose request has `body_sent` bytes of body. `head_only` is set for a HEAD
-    /// request.
-    pub(crate) const fn new(head_only: bool, body_sent: usize) -> Self {
-        let left = FIRST_WINDOW - body_sent as i64;
+    /// Creates a client whose requests have `body_sent` bytes of body. `head_only` is set for HEAD
+    /// requests, and `reuses` if the connection should carry further requests.
+    pub(crate) const fn new(head_only: bool, body_sent: usize, reuses: bool) -> Self {
         Self {
             frames: Frames {
                 partial: Vec::new(),
             },
-            stream: Stream {
-                decoder: Decoder::new(TABLE_BYTES as usize),
-                stage: Stage::Head,
+            stream: Stream::new(
                 head_only,
-                has_settings: false,
-                answered: false,
-                block: Vec::new(),
-                unfinished: None,
-                interim: 0,
-                status: 0,
-                length: None,
-                body: 0,
-                flow: 0,
-                windows: [left, left],
-                initial_window: FIRST_WINDOW,
-                contentless_frames: 0,
-                acks: Vec::new(),
-            },
+                body_sent,
+                reuses && body_sent <= BODY_SENT_KEPT_BYTES,
+            ),
             sending: Sending::Nothing,
+            queued: Vec::new(),
         }
     }
 
-    /// Makes the request the outgoing data, once the connection is established.
-    pub(crate) const fn on_connected(&mut self) {
-        self.sending = Sending::Request;
+    /// Makes the first request the outgoing data, once the connection is established.
+    pub(crate) fn on_connected(&mut self) {
+        if self.sending == Sending::Nothing {
+            self.sending = Sending::Request;
+        }
     }
 
     /// Records that the outgoing bytes have been sent.
@@ -147,21 +73,18 @@ impl Http2Client {
         if self.sending == Sending::Acks {
             self.stream.acks.clear();
         }
+        self.queued.clear();
         self.sending = Sending::Acks;
     }
 
-    /// Returns the bytes to send now: the request `prepared`, or pending acknowledgements.
+    /// Returns the bytes to send now. `prepared` is the connection's first request.
     pub(crate) fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         match self.sending {
             Sending::Nothing => &[],
             Sending::Request => prepared,
+            Sending::Queued => &self.queued,
             Sending::Acks => &self.stream.acks,
         }
-    }
-
-    /// Returns `true` if acknowledgements are waiting to be sent.
-    pub(crate) fn has_pending_acks(&self) -> bool {
-        self.sending == Sending::Acks && !self.stream.acks.is_empty()
     }
 
     /// Parses the next `bytes` and passes the response to `handler`. Any result other than `More`
@@ -176,10 +99,79 @@ impl Http2Client {
             handler,
         };
         match self.frames.feed_bytes(bytes, &mut driver) {
+            // An error after the complete response affects only the connection.
+            end if self.stream.is_closed() => {
+                self.stream.is_kept &= end.is_none();
+                StreamProgress::Done
+            }
             None => StreamProgress::More,
             Some(Ok(())) => StreamProgress::Done,
             Some(Err(reason)) => StreamProgress::Failed(reason),
         }
+    }
+
+    /// Returns the probe's next step after `progress`. `evaluate` verifies a finished response.
+    pub(crate) fn next_step(
+        &self,
+        progress: StreamProgress,
+        evaluate: impl FnOnce() -> Result<(), Reason>,
+    ) -> Next {
+        let has_acks = self.sending == Sending::Acks && !self.stream.acks.is_empty();
+        match progress {
+            StreamProgress::More if has_acks => Next::Send,
+            StreamProgress::More => Next::More,
+            StreamProgress::Done => evaluate().map_or_else(Next::Fail, |()| Next::Pass {
+                keep: self.is_reusable(),
+            }),
+            // The origin may be retiring the connection, so a new one decides.
+            StreamProgress::Failed(reason)
+                if self.stream.id > FIRST_STREAM
+                    && (!self.stream.answered || reason == Reason::Http2Goaway) =>
+            {
+                Next::Stale(reason)
+            }
+            StreamProgress::Failed(reason) => Next::Fail(reason),
+        }
+    }
+
+    /// Parses `bytes` that follow a complete response. Returns `true` if the connection can still
+    /// carry another request.
+    pub(crate) fn feed_while_idle(&mut self, bytes: &[u8]) -> bool {
+        self.feed_bytes(bytes, &mut NoResponse);
+        self.is_reusable()
+    }
+
+    fn is_reusable(&self) -> bool {
+        self.stream.can_open_next() && self.stream.acks.len() <= HTTP2_IDLE_ACK_BYTES
+    }
+
+    /// Makes the pending acknowledgements the outgoing data. Returns `false` if there are none.
+    pub(crate) fn prepare_idle_acks(&mut self, prepared: &[u8]) -> bool {
+        let has_acks = !self.stream.acks.is_empty();
+        if has_acks {
+            self.queue_acks(prepared);
+        }
+        has_acks
+    }
+
+    /// Repeats the request `prepared` on a new stream, and makes it the outgoing data.
+    pub(crate) fn open_next_stream(&mut self, prepared: &[u8]) {
+        self.queue_acks(prepared);
+        let received = self.stream.open_next();
+        if received > 0 {
+            let increment = received.to_be_bytes();
+            frame::write_frame(frame::WINDOW_UPDATE, 0, 0, &increment, &mut self.queued);
+        }
+        append_repeated_request(prepared, self.stream.id, &mut self.queued);
+    }
+
+    fn queue_acks(&mut self, prepared: &[u8]) {
+        if self.queued.capacity() == 0 {
+            // A later request is shorter than the first, which includes the preface.
+            (self.queued).reserve_exact(prepared.len() + HTTP2_IDLE_ACK_BYTES);
+        }
+        self.queued.append(&mut self.stream.acks);
+        self.sending = Sending::Queued;
     }
 
     /// Returns `true` once a response head has begun, even an interim one. The SETTINGS exchange
@@ -194,354 +186,19 @@ impl Http2Client {
     }
 }
 
-/// The initial size of a flow control window (RFC 9113, section 6.9.2).
-const FIRST_WINDOW: i64 = 65_535;
+/// The handler of a closed stream, which receives no part of a response.
+struct NoResponse;
 
-/// The maximum size of a flow control window.
-const LARGEST_WINDOW: i64 = (1 << 31) - 1;
+impl ResponseHandler for NoResponse {
+    fn on_header(&mut self, _name: &[u8], _value: &[u8]) {}
 
-/// The final result of the stream, or `None` while the response is incomplete.
-type End = Option<Result<(), Reason>>;
+    fn discard_headers(&mut self) {}
 
-/// Applies incoming frames to the stream state, and forwards the response to a handler.
-struct StreamDriver<'a, H> {
-    stream: &'a mut Stream,
-    handler: &'a mut H,
-}
-
-impl<H: ResponseHandler> FrameHandler<Result<(), Reason>> for StreamDriver<'_, H> {
-    fn on_frame_header(&mut self, head: &FrameHeader) -> End {
-        self.stream.validate_frame_header(head).err().map(Err)
-    }
-
-    fn on_frame(&mut self, head: &FrameHeader, payload: &[u8]) -> End {
-        match self.handle_frame(head, payload) {
-            Ok(false) => None,
-            Ok(true) => Some(Ok(())),
-            Err(reason) => Some(Err(reason)),
-        }
-    }
-}
-
-impl Stream {
-    /// Verifies that a frame with the header `head` is allowed now and is within the size and flood
-    /// limits.
-    fn validate_frame_header(&mut self, head: &FrameHeader) -> Result<(), Reason> {
-        if !self.has_settings {
-            match head.kind {
-                frame::SETTINGS if head.stream == 0 && !head.has_flag(frame::ACK) => {}
-                // A server may reject the connection before it sends its settings.
-                frame::GOAWAY if head.stream == 0 => {}
-                frame::DATA..=frame::CONTINUATION if head.length <= HTTP2_FRAME_BYTES => {
-                    return Err(Reason::Http2Protocol);
-                }
-                _ => return Err(Reason::NotHttp2),
-            }
-        }
-        if head.length > HTTP2_FRAME_BYTES {
-            return Err(Reason::Http2FrameSize);
-        }
-        let is_continuation = head.kind == frame::CONTINUATION && head.stream == STREAM;
-        if self.unfinished.is_some() != is_continuation {
-            return Err(Reason::Http2Protocol);
-        }
-        if head.kind != frame::DATA || head.length == 0 {
-            self.contentless_frames += 1;
-            if self.contentless_frames > HTTP2_FRAMES {
-                return Err(Reason::Http2Flood);
-            }
-        }
-        Ok(())
-    }
-
-    fn on_settings(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
-        const ENABLE_PUSH: u16 = 2;
-        const INITIAL_WINDOW_SIZE: u16 = 4;
-        const MAX_FRAME_SIZE: u16 = 5;
-        if head.stream != 0 {
-            return Err(Reason::Http2Protocol);
-        }
-        if head.has_flag(frame::ACK) {
-            return require_frame_size(payload.is_empty());
-        }
-        let (settings, rest) = payload.as_chunks::<6>();
-        require_frame_size(rest.is_empty())?;
-        for &[a, b, c, d, e, f] in settings {
-            let value = u32::from_be_bytes([c, d, e, f]);
-            match u16::from_be_bytes([a, b]) {
-                // A server must not enable push.
-                ENABLE_PUSH => require_protocol_rule(value == 0)?,
-                INITIAL_WINDOW_SIZE => {
-                    let value = i64::from(value);
-                    let window = self.windows[1] + value - self.initial_window;
-                    if value > LARGEST_WINDOW || window > LARGEST_WINDOW {
-                        return Err(Reason::Http2FlowControl);
-                    }
-                    self.windows[1] = window;
-                    self.initial_window = value;
-                }
-                MAX_FRAME_SIZE => require_protocol_rule((1 << 14..1 << 24).contains(&value))?,
-                _ => {}
-            }
-        }
-        self.has_settings = true;
-        frame::write_frame(frame::SETTINGS, frame::ACK, 0, &[], &mut self.acks);
-        Ok(())
-    }
-
-    fn on_ping(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
-        require_protocol_rule(head.stream == 0)?;
-        require_frame_size(payload.len() == 8)?;
-        if !head.has_flag(frame::ACK) {
-            frame::write_frame(frame::PING, frame::ACK, 0, payload, &mut self.acks);
-        }
-        Ok(())
-    }
-
-    /// Handles a GOAWAY frame. It fails the probe unless it reports no error and lets this request
-    /// complete.
-    fn on_goaway(head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
-        require_protocol_rule(head.stream == 0)?;
-        let (numbers, _) = payload.as_chunks::<4>();
-        let [last, error, ..] = numbers else {
-            return Err(Reason::Http2FrameSize);
-        };
-        let last = u32::from_be_bytes(*last) & 0x7fff_ffff;
-        if last < STREAM || *error != [0; 4] {
-            return Err(Reason::Http2Goaway);
-        }
-        Ok(())
-    }
-
-    fn on_window_update(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
-        let bytes = payload.try_into().map_err(|_| Reason::Http2FrameSize)?;
-        let more = i64::from(u32::from_be_bytes(bytes) & 0x7fff_ffff);
-        require_protocol_rule(more > 0 && head.stream <= STREAM)?;
-        let window = &mut self.windows[usize::from(head.stream == STREAM)];
-        *window += more;
-        if *window > LARGEST_WINDOW {
-            return Err(Reason::Http2FlowControl);
-        }
-        Ok(())
-    }
-
-    /// Returns `true` if the request method and the status code allow a response body.
-    const fn has_content(&self) -> bool {
-        !self.head_only && !matches!(self.status, 204 | 304)
-    }
-
-    /// Handles the end of the stream. Returns `Ok(true)` unless the body contradicts
-    /// `content-length`.
-    fn on_end_stream(&self) -> Result<bool, Reason> {
-        match self.length {
-            Some(length) if self.has_content() && length != self.body => Err(Reason::BadBody),
-            _ => Ok(true),
-        }
-    }
-}
-
-impl<H: ResponseHandler> StreamDriver<'_, H> {
-    /// Handles one complete frame. Returns `true` if no more of the response is needed.
-    fn handle_frame(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
-        let stream = &mut *self.stream;
-        match head.kind {
-            frame::DATA => return self.on_data(head, payload),
-            frame::HEADERS => return self.on_headers(head, payload),
-            frame::CONTINUATION => {
-                let ends = stream.unfinished.ok_or(Reason::Http2Protocol)?;
-                return self.on_header_fragment(head, payload, ends);
-            }
-            frame::SETTINGS => stream.on_settings(head, payload)?,
-            frame::PING => stream.on_ping(head, payload)?,
-            frame::GOAWAY => Stream::on_goaway(head, payload)?,
-            frame::WINDOW_UPDATE => stream.on_window_update(head, payload)?,
-            frame::PRIORITY => {
-                require_protocol_rule(head.stream != 0)?;
-                require_frame_size(payload.len() == 5)?;
-            }
-            frame::RST_STREAM => {
-                require_frame_size(payload.len() == 4)?;
-                require_protocol_rule(head.stream == STREAM)?;
-                return Err(Reason::Http2Reset);
-            }
-            frame::PUSH_PROMISE => return Err(Reason::Http2Protocol),
-            // Unknown frame types must be ignored.
-            _ => {}
-        }
-        Ok(false)
-    }
-
-    fn on_data(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
-        let stream = &mut *self.stream;
-        require_protocol_rule(head.stream == STREAM && stream.stage == Stage::Body)?;
-        stream.flow += head.length as u32;
-        if stream.flow > HTTP2_WINDOW_BYTES {
-            return Err(Reason::Http2FlowControl);
-        }
-        let content = head.strip_padding(payload)?;
-        stream.body += content.len() as u64;
-        let too_long = stream.length.is_some_and(|length| stream.body > length);
-        if !content.is_empty() && (too_long || !stream.has_content()) {
-            return Err(Reason::BadBody);
-        }
-        let enough = self.handler.on_body(content);
-        if head.has_flag(frame::END_STREAM) {
-            return self.stream.on_end_stream();
-        }
-        Ok(enough)
-    }
-
-    fn on_headers(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
-        require_protocol_rule(head.stream == STREAM)?;
-        self.stream.answered = true;
-        let mut block = head.strip_padding(payload)?;
-        if head.has_flag(frame::WITH_PRIORITY) {
-            block = block.get(5..).ok_or(Reason::Http2FrameSize)?;
-        }
-        self.on_header_fragment(head, block, head.has_flag(frame::END_STREAM))
-    }
-
-    /// Handles one fragment of a header block, and decodes the block once it is complete. `ends` is
-    /// the END_STREAM flag.
-    fn on_header_fragment(
-        &mut self,
-        head: &FrameHeader,
-        piece: &[u8],
-        ends: bool,
-    ) -> Result<bool, Reason> {
-        let stream = &mut *self.stream;
-        if stream.block.len() + piece.len() > HEAD_BYTES {
-            return Err(Reason::HeadersTooLarge);
-        }
-        if !head.has_flag(frame::END_HEADERS) {
-            stream.block.extend_from_slice(piece);
-            stream.unfinished = Some(ends);
-            return Ok(false);
-        }
-        stream.unfinished = None;
-        if stream.block.is_empty() {
-            return self.on_header_block(piece, ends);
-        }
-        stream.block.extend_from_slice(piece);
-        let block = core::mem::take(&mut stream.block);
-        self.on_header_block(&block, ends)
-    }
-
-    /// Decodes and validates a complete header block, which holds response headers or trailers.
-    fn on_header_block(&mut self, block: &[u8], ends: bool) -> Result<bool, Reason> {
-        let stream = &mut *self.stream;
-        let in_head = stream.stage == Stage::Head;
-        let (mut size, mut count) = (0, 0);
-        let mut status = None;
-        let mut length = None;
-        let handler = &mut *self.handler;
-        stream.decoder.decode(block, |name, value| {
-            size += name.len() + value.len() + FIELD_OVERHEAD;
-            count += 1;
-            if size > HEAD_BYTES || count > HEADERS {
-                return Err(Reason::HeadersTooLarge);
-            }
-            if name.first() == Some(&b':') {
-                // The only pseudo-header allowed is a single `:status` before all other fields.
-                require_protocol_rule(in_head && count == 1 && name == b":status")?;
-                status = Some(parse_status(value).ok_or(Reason::Http2Protocol)?);
-                return Ok(());
-            }
-            require_protocol_rule(is_valid_field(name, value))?;
-            if in_head {
-                if name == b"content-length" {
-                    let number = parse_content_length(value).ok_or(Reason::BadBody)?;
-                    if length.is_some_and(|length| length != number) {
-                        return Err(Reason::BadBody);
-                    }
-                    length = Some(number);
-                }
-                handler.on_header(name, value);
-            } else {
-                handler.on_trailer(name, value);
-            }
-            Ok(())
-        })?;
-        if !in_head {
-            require_protocol_rule(ends)?;
-            return stream.on_end_stream();
-        }
-        let status = status.ok_or(Reason::Http2Protocol)?;
-        if status < 200 {
-            // HTTP/2 has no status 101, and an interim response must not end the stream.
-            require_protocol_rule(status != 101 && !ends)?;
-            stream.interim += 1;
-            if stream.interim > INTERIM_HEADS {
-                return Err(Reason::Http2Flood);
-            }
-            handler.discard_headers();
-            return Ok(false);
-        }
-        stream.status = status;
-        stream.length = length;
-        handler.on_status(status)?;
-        stream.stage = Stage::Body;
-        if ends {
-            stream.on_end_stream()
-        } else {
-            Ok(false)
-        }
-    }
-}
-
-/// The connection-specific header names that HTTP/2 forbids (RFC 9113, section 8.2.2).
-pub(super) const CONNECTION_HEADERS: [&str; 5] = [
-    "connection",
-    "keep-alive",
-    "proxy-connection",
-    "transfer-encoding",
-    "upgrade",
-];
-
-/// Returns `true` if a field has a valid lower-case name that is not connection-specific, and a
-/// value without NUL, CR or LF (RFC 9113, section 8.2.1).
-fn is_valid_field(name: &[u8], value: &[u8]) -> bool {
-    let small = |&byte: &u8| crate::kind::http::is_token_char(byte) && !byte.is_ascii_uppercase();
-    !name.is_empty()
-        && name.iter().all(small)
-        && !value
-            .iter()
-            .any(|byte| matches!(byte, b'\0' | b'\r' | b'\n'))
-        && !CONNECTION_HEADERS
-            .iter()
-            .any(|known| known.as_bytes() == name)
-}
-
-fn parse_status(value: &[u8]) -> Option<u16> {
-    let digits: &[u8; 3] = value.try_into().ok()?;
-    let is_status = digits.iter().all(u8::is_ascii_digit) && digits[0] != b'0';
-    is_status.then(|| {
-        digits
-            .iter()
-            .fold(0, |status, digit| status * 10 + u16::from(digit - b'0'))
-    })
-}
-
-fn parse_content_length(value: &[u8]) -> Option<u64> {
-    let all_digits = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
-    let text = core::str::from_utf8(value).ok().filter(|_| all_digits)?;
-    text.parse().ok()
-}
-
-/// Fails with a protocol error unless `holds` is true.
-const fn require_protocol_rule(holds: bool) -> Result<(), Reason> {
-    if holds {
-        Ok(())
-    } else {
+    fn on_status(&mut self, _status: u16) -> Result<(), Reason> {
         Err(Reason::Http2Protocol)
     }
-}
 
-/// Fails with a frame size error unless `holds` is true.
-const fn require_frame_size(holds: bool) -> Result<(), Reason> {
-    if holds {
-        Ok(())
-    } else {
-        Err(Reason::Http2FrameSize)
+    fn on_body(&mut self, _content: &[u8]) -> bool {
+        true
     }
 }

@@ -5,11 +5,11 @@ use crate::limits::{HEAD_BYTES, HTTP2_WINDOW_BYTES};
 /// The client connection preface.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The size of the HPACK dynamic table. It is zero, because each connection carries one request.
+/// The size of the HPACK dynamic table. It is zero, so that an idle connection needs little memory.
 pub(super) const TABLE_BYTES: u32 = 0;
 
-/// The id of the only stream on a connection.
-pub(super) const STREAM: u32 = 1;
+/// The id of the first stream on a connection.
+pub(super) const FIRST_STREAM: u32 = 1;
 
 /// Returns the payload of the client's SETTINGS frame. It disables the dynamic table and push, and
 /// sets the initial window and the maximum header list size.

@@ -1,4 +1,4 @@
-//! A minimal HTTP/2 client (RFC 9113) with one request per connection, for `h2` and `grpc` checks.
+//! A minimal HTTP/2 client (RFC 9113) with one request at a time, for `h2` and `grpc` checks.
 //!
 //! The client sends its whole request at once, and afterwards only acknowledgements. It disables
 //! push and the HPACK dynamic table, and accepts only the minimum frame size. It buffers at most
@@ -6,18 +6,25 @@
 
 mod client;
 mod connection;
+mod fields;
 mod frame;
 mod hpack;
 mod huffman;
 mod readable;
 mod request;
 mod static_table;
+mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use client::{Http2Client, ResponseHandler, StreamProgress};
+pub(crate) use client::Http2Client;
 pub(crate) use readable::to_readable;
 pub(crate) use request::{FORBIDDEN, Http2Request};
+pub(crate) use stream::ResponseHandler;
 
 /// The ALPN identifier of HTTP/2.
 pub(crate) const ALPN: &str = "h2";
+
+/// The key that sets [`CheckSpec::with_http2_reuse`](crate::CheckSpec::with_http2_reuse). The caller
+/// of [`Kind::read`](crate::Kind::read) consumes it.
+pub(crate) const CONNECTION_KEYS: &[&str] = &["connection"];

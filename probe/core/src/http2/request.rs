@@ -1,8 +1,8 @@
 //! Builds the client's first flight: the preface, the settings and the complete request.
 
-use super::client::CONNECTION_HEADERS;
-use super::connection::{PREFACE, STREAM, settings_payload};
-use super::frame::{self, END_HEADERS, END_STREAM};
+use super::connection::{FIRST_STREAM, PREFACE, settings_payload};
+use super::fields::CONNECTION_HEADERS;
+use super::frame::{self, END_HEADERS, END_STREAM, FrameHeader};
 use super::hpack;
 use crate::limits::{
     BODY_SENT_BYTES, HEADERS_SENT, HEADERS_SENT_BYTES, HOST_BYTES, HTTP2_FRAME_BYTES,
@@ -38,9 +38,9 @@ impl Http2Request<'_> {
         let block = self.encode_header_block();
         let (flags, body) = (END_HEADERS, self.body);
         let ends = if body.is_empty() { END_STREAM } else { 0 };
-        frame::write_frame(frame::HEADERS, flags | ends, STREAM, &block, &mut out);
+        frame::write_frame(frame::HEADERS, flags | ends, FIRST_STREAM, &block, &mut out);
         if !body.is_empty() {
-            frame::write_frame(frame::DATA, END_STREAM, STREAM, body, &mut out);
+            frame::write_frame(frame::DATA, END_STREAM, FIRST_STREAM, body, &mut out);
         }
         out.into_boxed_slice()
     }
@@ -75,6 +75,18 @@ impl Http2Request<'_> {
             hpack::encode_field(&name.to_ascii_lowercase(), value, true, &mut block);
         }
         block
+    }
+}
+
+/// Appends the request of the first flight `prepared` to `out`, for the stream `id`.
+pub(super) fn append_repeated_request(prepared: &[u8], id: u32, out: &mut Vec<u8>) {
+    let mut rest = &prepared[PREFACE.len()..];
+    while let Some(head) = FrameHeader::parse(rest) {
+        let payload;
+        (payload, rest) = rest[frame::HEAD_BYTES..].split_at(head.length);
+        if head.stream == FIRST_STREAM {
+            frame::write_frame(head.kind, head.flags, id, payload, out);
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests that each HTTP/2 response yields the right result, regardless of chunk boundaries.
 
 mod chunking;
+mod reuse;
 
 use watchfire_wire::Reason;
 

@@ -109,10 +109,29 @@ pub(crate) trait Exchange {
     /// Returns the bytes to send now: a part of the check's prebuilt request `prepared`, or bytes
     /// that the exchange owns.
     ///
-    /// Owned bytes must be on the heap, because they must not move until they are sent. An exchange
-    /// that supports keep-alive must not return owned bytes. If `prepared` is not empty, the first
-    /// message must be a prefix of it.
+    /// Owned bytes must be on the heap, because they must not move until they are sent. The first
+    /// send on an idle connection can outlast its probe, so its buffer must stay allocated until the
+    /// connection is closed. If `prepared` is not empty, the first message on a new connection must
+    /// be a prefix of it.
     fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8];
+
+    /// Consumes `bytes` that follow a response on a keep-alive connection. Returns `true` if the
+    /// connection remains usable.
+    fn receive_while_idle(&mut self, _bytes: &[u8]) -> bool {
+        false
+    }
+
+    /// Makes the replies that an idle connection owes the outgoing bytes. Returns `false` if there
+    /// are none.
+    fn prepare_idle_reply(&mut self, _prepared: &[u8]) -> bool {
+        false
+    }
+
+    /// Resets the exchange for the next probe on its connection. Returns `false` if the connection
+    /// has no state, so that a new exchange takes its place.
+    fn restart(&mut self, _spec: &Self::Spec, _prepared: &[u8]) -> bool {
+        false
+    }
 
     /// Returns `true` if the received bytes include the beginning of the response.
     fn has_answered(&self) -> bool {
@@ -149,6 +168,8 @@ pub(crate) struct ProbeParams {
     pub(crate) nonce: u128,
     /// Whether the origin has an IPv6 address.
     pub(crate) v6: bool,
+    /// Whether an HTTP/2 connection should be kept for the next probe.
+    pub(crate) reuses_http2: bool,
 }
 
 /// The next action or the final result of an exchange.

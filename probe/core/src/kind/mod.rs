@@ -218,6 +218,25 @@ macro_rules! kinds {
                 }
             }
 
+            pub(crate) fn receive_while_idle(&mut self, bytes: &[u8]) -> bool {
+                match self {
+                    $(Self::$name(exchange) => exchange.receive_while_idle(bytes),)*
+                }
+            }
+
+            pub(crate) fn prepare_idle_reply(&mut self, prepared: &[u8]) -> bool {
+                match self {
+                    $(Self::$name(exchange) => exchange.prepare_idle_reply(prepared),)*
+                }
+            }
+
+            pub(crate) fn restart(&mut self, kind: &Kind, prepared: &[u8]) -> bool {
+                match (self, kind) {
+                    $((Self::$name(exchange), Kind::$name(spec)) => exchange.restart(spec, prepared),)*
+                    $((Self::$name(_), _) => false,)*
+                }
+            }
+
             pub(crate) fn has_answered(&self) -> bool {
                 match self {
                     $(Self::$name(exchange) => exchange.has_answered(),)*

@@ -56,6 +56,29 @@ fn the_same_definition_under_two_names_is_one_check() {
 }
 
 #[test]
+fn http2_checks_reuse_connections_only_if_they_set_the_key() {
+    for kind in ["h2", "h2-tls", "grpc", "grpc-tls"] {
+        let origin = format!("{GOOD}kind = '{kind}'\ntimeout = '2s'\n");
+        let load = |before: &str, after: &str| {
+            let set = load_text(&format!("{before}{origin}{after}")).unwrap();
+            let (id, spec) = set.origins.checks.first_key_value().unwrap();
+            (*id, spec.has_http2_reuse(), set.warnings.len())
+        };
+        let (plain, reused) = (load("", ""), load("", "connection = 'reuse'\n"));
+        assert_eq!((plain.1, plain.2, reused.1, reused.2), (false, 0, true, 0));
+        assert_ne!(plain.0, reused.0);
+        assert_eq!(load("", "connection = 'new'\n"), plain);
+        assert_eq!(
+            load("[check.c]\nconnection = 'reuse'\n", "use = 'c'\n"),
+            reused
+        );
+        let inherited = load("[defaults]\nconnection = 'reuse'\n", "");
+        assert_eq!(inherited, (plain.0, false, 1));
+        assert_rejected(&format!("{origin}connection = 'keep'\n"), 6, "reuse");
+    }
+}
+
+#[test]
 fn a_name_may_stand_twice_only_with_one_definition() {
     assert_eq!(
         load_text(&format!("{GOOD}{GOOD}"))
@@ -216,7 +239,7 @@ fn a_key_of_another_kind_is_an_error_at_that_key() {
         ("http", "server_name = \"a.example\""),
         ("http", "verify = false"),
         ("https", "half_open = false"),
-        ("h2", "connection = \"reuse\""),
+        ("tls", "connection = \"reuse\""),
         ("h2-tls", "version = \"1.0\""),
         ("h2", "service = \"shop.v1.Cart\""),
         ("grpc", "path = \"/health\""),

@@ -399,7 +399,7 @@ impl CheckAddresses {
         } else {
             origins.alternates.insert(id, selection.alternates.into());
         }
-        let moved = spec.at_all(&addresses).build();
+        let moved = spec.rebuild(spec.at_all(&addresses));
         let moved = moved.expect("each address was validated, and a named check needs no address");
         if moved.has_moved(spec) {
             *spec = Arc::new(moved);
@@ -483,7 +483,7 @@ pub fn select_addresses(
     let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
     let mut first_refusal = None;
     let mut is_permitted = |address: &SocketAddr| {
-        let refused = match spec.at(*address).build() {
+        let refused = match spec.rebuild(spec.at(*address)) {
             // A check with a host name accepts 0.0.0.0, which stands for "no address".
             Ok(candidate) if candidate.has_address() => policy(&candidate),
             Ok(_) => Some(new_refusal(

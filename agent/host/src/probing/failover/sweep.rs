@@ -82,7 +82,7 @@ pub(super) const fn is_transient(reason: Unmeasured) -> bool {
 
 /// Returns a copy of the check `spec` that targets `addresses`.
 pub(super) fn spec_at_addresses(spec: &CheckSpec, addresses: &[SocketAddr]) -> Arc<CheckSpec> {
-    let moved = spec.at_all(addresses).build();
+    let moved = spec.rebuild(spec.at_all(addresses));
     Arc::new(moved.expect("each address was validated when the name was resolved"))
 }
 

@@ -80,6 +80,37 @@ fn apply_read(active: &mut ActiveOrigins, read: Read) -> OriginChange {
     change
 }
 
+/// Starts a reader with the state directory `state`, and describes the origins that it loads.
+fn start(
+    agent: &AgentConfig,
+    state: &str,
+    defers: bool,
+    limits: &Limits,
+) -> impl PartialEq + std::fmt::Debug + use<> {
+    let state = agent.file.with_file_name(format!("{state}-{defers}"));
+    let last_good = Some(LastGood::new(&state, "a"));
+    let mut files = OriginsFileReader::new(agent, all_sources(agent), last_good);
+    if defers {
+        files.defer_unrelated_origins();
+    }
+    let read = poll(&mut files, agent);
+    let errors = Vec::from_iter(read.held.iter().map(|it| it.errors.clone()));
+    let (mut all, mut active) = (read.origins.origins.clone(), ActiveOrigins::default());
+    let shadowed = read.origins.shadowed.clone();
+    active.replace(OriginSet::default(), read.origins, read.files);
+    files.load_deferred(&read.scope, agent, |part| {
+        let change = active.add_deferred(part, |_| ());
+        assert!(change.references == all.references && change.followed_pools.is_none());
+        all.names.extend(change.names_set);
+        all.checks.extend(change.checks_added);
+        all.tenants.extend(change.tenants);
+        all.refused.extend(change.refused);
+    });
+    let counts = (active.origin_count, active.check_count);
+    let crowds = active.rate_limited_destinations(limits);
+    (errors, shadowed, all, counts, crowds)
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -101,7 +132,7 @@ proptest! {
         let (mut scoped, mut full) = (new_reader(), new_reader());
         let (mut active, mut before) = (ActiveOrigins::default(), Origins::default());
         let limits = Limits { per_address: Some(2), ..Limits::default() };
-        for edits in std::iter::once(Vec::new()).chain(steps) {
+        for (step, edits) in std::iter::once(Vec::new()).chain(steps).enumerate() {
             for edit in edits {
                 apply_edit(&mut texts[edit.1], edit);
                 fixture.replace_file(names[edit.1], &texts[edit.1].concat());
@@ -115,6 +146,11 @@ proptest! {
                 prop_assert_eq!(&poll(&mut new_reader(), agent).origins, &expected.origins);
             }
             let after = expected.origins.origins;
+            // A start in parts gives the same result, with and without last valid contents.
+            for state in [format!("new-{step}"), "kept".to_owned()] {
+                let [in_parts, at_once] = [true, false].map(|it| start(agent, &state, it, &limits));
+                prop_assert_eq!(in_parts, at_once);
+            }
             prop_assert_eq!(apply_read(&mut active, read), OriginChange::between(Some(&before), &after));
             prop_assert_eq!((active.origin_count, active.check_count), (after.names.len(), after.checks.len()));
             prop_assert_eq!(&active.set.origins.refused, &after.refused);
@@ -144,6 +180,26 @@ fn an_edit_of_a_large_file_examines_few_origins_and_keeps_the_lines_of_errors() 
     fixture.replace_file("b.toml", &origins_toml(&["f0-2000"], 80));
     let error = &poll(&mut fixture.files, &fixture.agent).held[0].errors[0];
     assert!(error.what.ends_with("a.toml:8005"), "{error}");
+}
+
+#[test]
+fn a_start_examines_only_related_origins_at_once() {
+    let text = unrelated_blocks(0, 3_000).concat();
+    let other = origins_toml(&["b"], 80) + &unrelated_blocks(0, 1)[0];
+    let mut fixture = Fixture::new(&[("a.toml", text), ("b.toml", other)]);
+    for _ in 0..2 {
+        fixture.files.defer_unrelated_origins();
+        let read = poll(&mut fixture.files, &fixture.agent);
+        let mut sizes = vec![read.origins.origins.names.len()];
+        let add = |it: OriginSet| sizes.push(it.origins.names.len());
+        fixture
+            .files
+            .load_deferred(&read.scope, &fixture.agent, add);
+        assert!(read.origins.origins.names.contains_key("f0-0"));
+        assert!(sizes.iter().all(|it| *it < 600), "{sizes:?}");
+        assert_eq!(sizes.iter().sum::<usize>(), 3_001);
+        fixture.restart();
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn make_spec(record_type: &str, answers: &[&str]) -> Spec {
 fn start_exchange(spec: &Spec) -> DnsExchange {
     spec.new_exchange(ProbeParams {
         nonce: 0x5678_1234,
-        v6: false,
+        ..ProbeParams::default()
     })
 }
 

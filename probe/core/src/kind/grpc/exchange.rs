@@ -3,7 +3,7 @@
 use watchfire_wire::Reason;
 
 use super::spec::Spec;
-use crate::http2::{Http2Client, ResponseHandler, StreamProgress};
+use crate::http2::{Http2Client, ResponseHandler};
 use crate::kind::contract::{Exchange, Next};
 use crate::kind::http::exceeds_first_byte_limit;
 use crate::limits::GRPC_MESSAGE_BYTES;
@@ -33,9 +33,9 @@ struct GrpcResponse {
 }
 
 impl GrpcExchange {
-    pub(super) fn new(body_sent: usize) -> Self {
+    pub(super) fn new(body_sent: usize, reuses: bool) -> Self {
         Self(Box::new(State {
-            client: Http2Client::new(false, body_sent),
+            client: Http2Client::new(false, body_sent, reuses),
             response: GrpcResponse::default(),
         }))
     }
@@ -51,15 +51,8 @@ impl Exchange for GrpcExchange {
 
     fn receive(&mut self, _spec: &Spec, bytes: &[u8]) -> Next {
         let State { client, response } = &mut *self.0;
-        match client.feed_bytes(bytes, response) {
-            StreamProgress::More if client.has_pending_acks() => Next::Send,
-            StreamProgress::More => Next::More,
-            StreamProgress::Done => match response.evaluate_health() {
-                Ok(()) => Next::Pass { keep: false },
-                Err(reason) => Next::Fail(reason),
-            },
-            StreamProgress::Failed(reason) => Next::Fail(reason),
-        }
+        let progress = client.feed_bytes(bytes, response);
+        client.next_step(progress, || response.evaluate_health())
     }
 
     fn on_eof(&mut self, _spec: &Spec) -> Next {
@@ -72,6 +65,20 @@ impl Exchange for GrpcExchange {
 
     fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         self.0.client.outgoing_bytes(prepared)
+    }
+
+    fn receive_while_idle(&mut self, bytes: &[u8]) -> bool {
+        self.0.client.feed_while_idle(bytes)
+    }
+
+    fn prepare_idle_reply(&mut self, prepared: &[u8]) -> bool {
+        self.0.client.prepare_idle_acks(prepared)
+    }
+
+    fn restart(&mut self, _spec: &Spec, prepared: &[u8]) -> bool {
+        self.0.client.open_next_stream(prepared);
+        self.0.response = GrpcResponse::default();
+        true
     }
 
     fn has_answered(&self) -> bool {

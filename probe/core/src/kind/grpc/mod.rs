@@ -27,14 +27,17 @@ use crate::trace::redact_head;
 impl CheckKind for Spec {
     const NAMES: &'static [&'static str] = &["grpc", "grpc-tls"];
     const TAG: u8 = 4;
-    const KEYS: &'static [&'static [&'static str]] = &[&[
-        "service",
-        "host",
-        "headers",
-        "headers_file",
-        "degraded_after",
-        "close",
-    ]];
+    const KEYS: &'static [&'static [&'static str]] = &[
+        http2::CONNECTION_KEYS,
+        &[
+            "service",
+            "host",
+            "headers",
+            "headers_file",
+            "degraded_after",
+            "close",
+        ],
+    ];
     const ALPN: Option<&'static str> = Some(http2::ALPN);
     const HAS_HEADS: bool = true;
     type Exchange = GrpcExchange;
@@ -112,8 +115,8 @@ impl CheckKind for Spec {
         request.build()
     }
 
-    fn new_exchange(&self, _params: ProbeParams) -> GrpcExchange {
-        GrpcExchange::new(self.encode_request().len())
+    fn new_exchange(&self, params: ProbeParams) -> GrpcExchange {
+        GrpcExchange::new(self.encode_request().len(), params.reuses_http2)
     }
 
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {

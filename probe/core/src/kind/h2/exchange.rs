@@ -3,7 +3,7 @@
 use watchfire_wire::Reason;
 
 use super::spec::Spec;
-use crate::http2::{Http2Client, ResponseHandler, StreamProgress};
+use crate::http2::{Http2Client, ResponseHandler};
 use crate::kind::contract::{Exchange, Next};
 use crate::kind::http::{
     self, BodyPrefix, HeadMatcher, HeadMatches, Method, RuleMatcher, StatusMatcher,
@@ -32,18 +32,24 @@ struct Body {
     enough: u64,
 }
 
-impl H2Exchange {
-    pub(super) fn new(spec: &http::Spec) -> Self {
+impl Body {
+    fn new(spec: &http::Spec) -> Self {
         let (keep, enough) = spec.body_read_limits();
+        Self {
+            kept: BodyPrefix::new(keep),
+            length: 0,
+            enough,
+        }
+    }
+}
+
+impl H2Exchange {
+    pub(super) fn new(spec: &http::Spec, reuses: bool) -> Self {
         let body_sent = spec.extra.as_ref().map_or(0, |extra| extra.body.len());
         Self(Box::new(State {
-            client: Http2Client::new(spec.method == Method::Head, body_sent),
+            client: Http2Client::new(spec.method == Method::Head, body_sent, reuses),
             seen: HeadMatches::for_spec(spec),
-            body: Body {
-                kept: BodyPrefix::new(keep),
-                length: 0,
-                enough,
-            },
+            body: Body::new(spec),
         }))
     }
 }
@@ -69,15 +75,7 @@ impl Exchange for H2Exchange {
                 client.feed_bytes(bytes, &mut H2Handler { matcher, body })
             }
         };
-        match progress {
-            StreamProgress::More if client.has_pending_acks() => Next::Send,
-            StreamProgress::More => Next::More,
-            StreamProgress::Done => match spec.verify_body(&self.0.body.kept) {
-                Ok(()) => Next::Pass { keep: false },
-                Err(reason) => Next::Fail(reason),
-            },
-            StreamProgress::Failed(reason) => Next::Fail(reason),
-        }
+        client.next_step(progress, || spec.verify_body(&body.kept))
     }
 
     fn on_eof(&mut self, _spec: &Spec) -> Next {
@@ -90,6 +88,21 @@ impl Exchange for H2Exchange {
 
     fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
         self.0.client.outgoing_bytes(prepared)
+    }
+
+    fn receive_while_idle(&mut self, bytes: &[u8]) -> bool {
+        self.0.client.feed_while_idle(bytes)
+    }
+
+    fn prepare_idle_reply(&mut self, prepared: &[u8]) -> bool {
+        self.0.client.prepare_idle_acks(prepared)
+    }
+
+    fn restart(&mut self, spec: &Spec, prepared: &[u8]) -> bool {
+        self.0.client.open_next_stream(prepared);
+        self.0.seen = HeadMatches::for_spec(&spec.http);
+        self.0.body = Body::new(&spec.http);
+        true
     }
 
     fn has_answered(&self) -> bool {

@@ -18,7 +18,7 @@ use crate::keys::{KeyError, KeyValue, Keys};
 use crate::stream::TlsSpec;
 use crate::trace::redact_head;
 
-/// A view of the configuration keys that hides those specific to HTTP/1.
+/// A view of the configuration keys that hides those that only HTTP/1 stores in its settings.
 struct SharedKeys<'a>(&'a mut dyn Keys);
 
 impl Keys for SharedKeys<'_> {
@@ -30,7 +30,8 @@ impl Keys for SharedKeys<'_> {
 impl CheckKind for Spec {
     const NAMES: &'static [&'static str] = &["h2", "h2-tls"];
     const TAG: u8 = 3;
-    const KEYS: &'static [&'static [&'static str]] = &[REQUEST_KEYS, EXTRA_KEYS];
+    const KEYS: &'static [&'static [&'static str]] =
+        &[REQUEST_KEYS, EXTRA_KEYS, http2::CONNECTION_KEYS];
     const ALPN: Option<&'static str> = Some(http2::ALPN);
     const HAS_HEADS: bool = true;
     type Exchange = H2Exchange;
@@ -69,8 +70,8 @@ impl CheckKind for Spec {
         request.build()
     }
 
-    fn new_exchange(&self, _params: ProbeParams) -> H2Exchange {
-        H2Exchange::new(&self.http)
+    fn new_exchange(&self, params: ProbeParams) -> H2Exchange {
+        H2Exchange::new(&self.http, params.reuses_http2)
     }
 
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {

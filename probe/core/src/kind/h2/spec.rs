@@ -5,7 +5,7 @@ use crate::kind::http;
 /// The request of an HTTP/2 check and the expected response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
-    /// The request and expectations, shared with the `http` kind. Keep-alive is always disabled.
+    /// The request and expectations, shared with the `http` kind. Its `reuse` is always unset.
     pub(crate) http: http::Spec,
 }
 

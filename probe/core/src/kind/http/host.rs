@@ -28,7 +28,9 @@ pub(crate) fn strip_port(host: &str) -> &str {
 
 /// Validates `host` as a `Host` header or `:authority`: a name or address with an optional port.
 pub(crate) fn validate_host(host: &str) -> Result<(), KeyError> {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
+    let allowed = |byte: u8| {
+        byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b':' | b'[' | b']')
+    };
     let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
     let well_formed = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, after)) => {

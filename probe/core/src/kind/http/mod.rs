@@ -29,6 +29,7 @@ pub(crate) use matcher::{
 pub use rules::{BodyRule, HeaderRule};
 pub use spec::{Method, Spec};
 
+use self::status::StatusSet;
 use super::contract::{CheckKind, ProbeParams, Transport};
 use crate::check::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
@@ -41,9 +42,6 @@ pub(crate) const REQUEST_KEYS: &[&str] = &["method", "path", "host", "expect"];
 
 /// The keys that apply only to HTTP/1.
 pub(crate) const HTTP1_KEYS: &[&str] = &["connection", "version"];
-
-/// The default value of the key `expect`.
-const EXPECT: &str = "200-399";
 
 impl CheckKind for Spec {
     const NAMES: &'static [&'static str] = &["http", "https"];
@@ -59,7 +57,10 @@ impl CheckKind for Spec {
             method: keys::word(keys, "method", &methods)?.unwrap_or_default(),
             path: keys::text(keys, "path")?.unwrap_or_else(|| "/".to_owned()),
             host: keys::text(keys, "host")?.unwrap_or_else(|| host_header_for(target)),
-            expect: extra::parse_statuses("expect", expect.as_deref().unwrap_or(EXPECT))?,
+            expect: match expect {
+                Some(text) => extra::parse_statuses("expect", &text)?,
+                None => StatusSet::not_an_error(),
+            },
             reuse: keys::word(keys, "connection", &[("new", false), ("reuse", true)])?
                 .unwrap_or(false),
             extra: Extra::from_keys(keys)?,

@@ -9,8 +9,8 @@ use crate::limits::STATUS_RANGES;
 /// A set of HTTP status codes. It is stored as sorted, merged ranges, so equal sets compare equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StatusSet {
-    /// The inclusive ranges of status codes. The common set [`SUCCESS`] is borrowed, which saves
-    /// most checks an allocation.
+    /// The inclusive ranges of status codes. The common sets are borrowed, which saves most checks
+    /// an allocation.
     ranges: Cow<'static, [(u16, u16)]>,
 }
 
@@ -54,6 +54,13 @@ impl StatusSet {
     pub fn success() -> Self {
         Self {
             ranges: SUCCESS.into(),
+        }
+    }
+
+    /// Returns the set of the status codes 200 to 399, which a check expects by default.
+    pub(super) const fn not_an_error() -> Self {
+        Self {
+            ranges: Cow::Borrowed(&[(200, 399)]),
         }
     }
 

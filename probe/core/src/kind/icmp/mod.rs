@@ -113,7 +113,11 @@ mod tests {
     #[test]
     fn only_a_reply_with_the_nonce_passes() {
         for (v6, reply_type) in [(false, 0), (true, 129)] {
-            let mut probe = Spec.new_exchange(ProbeParams { nonce: 7, v6 });
+            let mut probe = Spec.new_exchange(ProbeParams {
+                nonce: 7,
+                v6,
+                ..ProbeParams::default()
+            });
             let mut reply = probe.outgoing_bytes(&[]).to_vec();
             let request = reply.clone();
             reply[0] = reply_type;

@@ -178,7 +178,7 @@ mod tests {
     fn only_a_negotiation_with_matching_ids_passes() {
         let mut probe = Spec.new_exchange(ProbeParams {
             nonce: 0x0102_0304_0506_0708_1112_1314_1516_1718,
-            v6: false,
+            ..ProbeParams::default()
         });
         let request = probe.outgoing_bytes(&[]).to_vec();
         assert_eq!(request.len(), 1_200);

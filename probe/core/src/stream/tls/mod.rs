@@ -260,18 +260,6 @@ impl Session {
         Ok(state_after)
     }
 
-    /// Processes `bytes` that arrived on an idle connection. Returns `true` if they held only TLS
-    /// control messages, such as tickets, so that the connection remains usable.
-    pub(crate) fn consume_control_messages(&mut self, bytes: &[u8]) -> bool {
-        let mut has_data = false;
-        let state_after = self.receive(bytes, |_| {
-            has_data = true;
-            false
-        });
-        // Any reply to a control message is sent with the next request.
-        state_after == Ok(StreamState::Open) && !has_data
-    }
-
     fn drive_handshake(&mut self, bytes: &[u8]) -> Result<(), Outcome> {
         let state_after = match &mut self.library {
             Connection::Rustls(connection) => {
