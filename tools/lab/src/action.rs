@@ -65,6 +65,8 @@ pub(crate) enum Action {
     },
     /// Makes origins fail, and waits until all tables show them as Down.
     Flip(Flip),
+    /// Changes verdicts and origins files constantly, and crashes agents meanwhile.
+    Churn(Churn),
     /// Sets the rate of client requests, in requests per second and origin.
     Traffic { per_origin: f64 },
     /// Makes origins fail one after another while clients send requests, and measures how quickly
@@ -221,6 +223,21 @@ pub(crate) enum Until {
     Calm,
     /// The table of every running agent shows the correct verdict for every origin.
     Tables,
+}
+
+/// The keys of the `churn` step.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Churn {
+    /// The duration of the measurement, which starts when the rate of changes is steady.
+    #[serde(rename = "for")]
+    pub(crate) length: Length,
+    /// The verdict changes per second, half of which are to Down.
+    pub(crate) changes_per_s: u32,
+    /// The time between two edits of an origins file.
+    pub(crate) edit_every: Length,
+    /// The number of agents that crash, at equal distances. They are not restarted.
+    pub(crate) crashes: usize,
 }
 
 /// How an origin fails.

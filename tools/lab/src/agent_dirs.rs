@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -14,7 +15,8 @@ use watchfire_wire::keys::KeyRing;
 use crate::analysis::lines::CHANGED_PATH;
 use crate::names::certificate::OriginCertificate;
 use crate::names::resolver::NAMESERVER;
-use crate::net::{self, GOSSIP_PORT, ORIGIN_PORT};
+use crate::names::zone::DOMAIN;
+use crate::net::{self, GOSSIP_PORT, ORIGIN_PORT, ORIGIN_TLS_PORT};
 use crate::scenario::PopSpec;
 use crate::{packaged, shell};
 
@@ -59,11 +61,17 @@ impl AgentDirs {
             dirs: Vec::new(),
         };
         dirs.write_key_file(&[1])?;
-        dirs.write_origins("all", 0, pop.configured.unwrap_or(pop.checks), false)?;
+        match pop.files {
+            Some(files) => (0..files).try_for_each(|file| dirs.write_shared_file(file, false))?,
+            None => dirs.write_origins("all", 0, pop.configured.unwrap_or(pop.checks), false)?,
+        }
         for index in 0..pop.agents + spare {
             let name = format!("n{index}");
             let dir = dir.join("agents").join(&name);
             fs::create_dir_all(&dir)?;
+            if pop.files.is_some() {
+                dirs.share_last_valid_copies(&dir, &name)?;
+            }
             dirs.dirs.push(AgentDir {
                 name,
                 dir,
@@ -74,6 +82,15 @@ impl AgentDirs {
             dirs.link_key_file(index, &[1])?;
         }
         Ok(dirs)
+    }
+
+    /// Makes the agent `name` keep its copies of the origins files in a directory that all agents
+    /// share. Each small file takes a page of the tmpfs, which would add up to gigabytes.
+    fn share_last_valid_copies(&self, agent_dir: &Path, name: &str) -> Result<()> {
+        let (shared, state) = (self.dir.join("copies"), agent_dir.join("state"));
+        fs::create_dir_all(&shared)?;
+        fs::create_dir_all(&state)?;
+        replace_link(&shared, &state.join(format!("{name}.origins")))
     }
 
     fn write_config(&self, index: usize) -> Result<()> {
@@ -88,7 +105,11 @@ impl AgentDirs {
              [probe]\nsource_addresses = [\"{address}\"]\n{allow}\n\
              [table]\npath = \"{table}\"\n\n\
              [admin]\nsocket = \"admin.sock\"\n\n\
-             [origins]\nfiles = [\"origins.toml\"]\n",
+             [origins]\nfiles = [{origins:?}]\n",
+            origins = match self.pop.files {
+                Some(_) => self.dir.join("origins/*.toml"),
+                None => "origins.toml".into(),
+            },
             name = home.name,
             join = join.join(", "),
             allow = self.probe_allow_line(),
@@ -164,10 +185,13 @@ impl AgentDirs {
     }
 
     /// Returns the resolver and probe settings, as TOML, that the agent at `address` needs to probe
-    /// origins by DNS name. Returns an empty string if the origins have no DNS names.
+    /// origins by DNS name or over HTTPS.
     fn dns_config_toml(&self, address: Ipv4Addr) -> String {
-        if self.pop.names.is_none() {
-            return String::new();
+        let root = OriginCertificate::in_dir(&self.dir).root;
+        match (&self.pop.names, self.pop.needs_certificate()) {
+            (None, false) => return String::new(),
+            (None, true) => return format!("probe.tls_roots = {root:?}\n"),
+            (Some(_), _) => {}
         }
         format!(
             "[resolver]\nnameservers = [\"{NAMESERVER}\"]\n\
@@ -176,7 +200,7 @@ impl AgentDirs {
             net::to_lab_ipv6(address),
             net::ORIGIN_NET,
             net::ORIGIN_NET_V6,
-            OriginCertificate::in_dir(&self.dir).root.display()
+            root.display()
         )
     }
 
@@ -214,16 +238,30 @@ impl AgentDirs {
         checks: usize,
         changed: bool,
     ) -> Result<()> {
+        let origins = first..(first + checks).min(self.pop.checks);
+        self.write_origins_file(file, origins, |_| changed)
+    }
+
+    /// Writes the file with the index `file` of `pop.files`. If `is_edited` is set, its first origin
+    /// uses another request path.
+    pub(crate) fn write_shared_file(&self, file: usize, is_edited: bool) -> Result<()> {
+        let origins = self.pop.origins_of_file(file);
+        let first = origins.start;
+        self.write_origins_file(&file.to_string(), origins, |it| is_edited && it == first)
+    }
+
+    fn write_origins_file(
+        &self,
+        file: &str,
+        origins: Range<usize>,
+        is_changed: impl Fn(usize) -> bool,
+    ) -> Result<()> {
         let dir = self.dir.join("origins");
         fs::create_dir_all(&dir)?;
         let path = dir.join(format!("{file}.toml"));
         let pop = &self.pop;
-        let mut text = Vec::with_capacity(checks * 64);
-        let request_path = if changed { CHANGED_PATH } else { "/" };
-        writeln!(
-            text,
-            "[defaults]\nkind = \"http\"\npath = \"{request_path}\""
-        )?;
+        let mut text = Vec::with_capacity(origins.len() * 64);
+        writeln!(text, "[defaults]\nkind = \"http\"")?;
         if !pop.packaged {
             writeln!(
                 text,
@@ -231,9 +269,12 @@ impl AgentDirs {
                 pop.interval, pop.timeout, pop.fast_interval, pop.rise, pop.fall,
             )?;
         }
-        for origin in first..(first + checks).min(pop.checks) {
+        for origin in origins {
             let address = match &pop.names {
                 Some(names) => names.configured_address(origin),
+                None if pop.uses_https(origin) => {
+                    format!("{}:{ORIGIN_TLS_PORT}", net::origin_address(origin))
+                }
                 None => format!("{}:{ORIGIN_PORT}", net::origin_address(origin)),
             };
             let name = origin_name(origin);
@@ -241,8 +282,14 @@ impl AgentDirs {
                 text,
                 "\n[[origin]]\nname = \"{name}\"\naddress = \"{address}\""
             )?;
-            if pop.names.as_ref().is_some_and(|it| it.uses_https(origin)) {
+            if is_changed(origin) {
+                writeln!(text, "path = \"{CHANGED_PATH}\"")?;
+            }
+            if pop.uses_https(origin) {
                 writeln!(text, "kind = \"https\"\nverify = true")?;
+                if pop.names.is_none() {
+                    writeln!(text, "host = \"{name}.{DOMAIN}\"")?;
+                }
             }
         }
         for reference in 0..pop.references {

@@ -28,8 +28,8 @@ use crate::proxies::Proxies;
 use crate::run_paths::RUNS_DIR;
 use crate::sampler::{Pids, Sampler};
 use crate::scenario::{PopSpec, Scenario};
-use crate::shell;
 use crate::values::Selection;
+use crate::{memory, procs, shell};
 
 /// The interval at which a waiting step evaluates its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -110,6 +110,7 @@ impl Lab {
         seed: u64,
     ) -> Result<Self> {
         let pop = &scenario.pop;
+        memory::require_room(pop, procs::available_memory_bytes()?)?;
         let dir = Path::new(RUNS_DIR).join(id);
         fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let all = pop.agents + SPARE_AGENTS;

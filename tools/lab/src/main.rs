@@ -29,6 +29,7 @@ mod distance;
 mod faults;
 mod journal;
 mod lab;
+mod memory;
 mod names;
 mod net;
 mod observe;

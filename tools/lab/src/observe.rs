@@ -75,6 +75,8 @@ pub(crate) struct Observations {
     /// previous poll. Such a table may already show a verdict that a step has just started to wait
     /// for.
     read_unmodified: bool,
+    /// Whether changes are added one by one, so that their number says nothing about the next poll.
+    is_continuous: bool,
 }
 
 /// The actual state of an origin, which determines the verdict that tables should show.
@@ -180,7 +182,15 @@ impl Observations {
                 missing: tables.clone(),
             })
             .collect();
-        self.read_unmodified = true;
+        (self.read_unmodified, self.is_continuous) = (true, false);
+    }
+
+    /// Tracks one more change, in addition to the changes that are already tracked.
+    pub(crate) fn track_another_change(&mut self, origin: usize, to: TableVerdict) {
+        let mut earlier = std::mem::take(&mut self.awaited);
+        self.track_change(&[origin], to);
+        earlier.append(&mut self.awaited);
+        (self.awaited, self.is_continuous) = (earlier, true);
     }
 
     /// Returns whether every table has shown every awaited verdict.
@@ -238,7 +248,7 @@ impl Observations {
     }
 
     fn exceeds_lookup_limit(&self) -> bool {
-        self.awaited.len() * self.skip.len() > LOOKUPS_MAX
+        self.is_continuous || self.awaited.len() * self.skip.len() > LOOKUPS_MAX
     }
 
     /// Looks up the awaited origins in `tables`, and records when the first and the last table show
@@ -251,7 +261,8 @@ impl Observations {
             let shows = |table: usize| {
                 let open = tables[table].as_ref();
                 let open = open.filter(|open| open.written || read_unmodified || many);
-                open.is_some_and(|open| names.lookup_verdict(&open.reader, origin, now_ns) == to)
+                self.skip[table]
+                    || open.is_some_and(|it| names.lookup_verdict(&it.reader, origin, now_ns) == to)
             };
             let before = awaited.missing.len();
             if many {

@@ -33,7 +33,7 @@ impl OriginServer {
     /// # Errors
     /// Fails if nginx is not installed or does not start.
     pub(crate) fn start(net: &Namespaces, dir: &Path, pop: &PopSpec) -> Result<Self> {
-        let certificate = pop.names.as_ref().map(|_| OriginCertificate::in_dir(dir));
+        let certificate = (pop.needs_certificate()).then(|| OriginCertificate::in_dir(dir));
         certificate
             .iter()
             .try_for_each(OriginCertificate::issue_certificates)?;
@@ -92,6 +92,29 @@ impl OriginServer {
         self.apply_failures()
     }
 
+    /// Makes one `origin` respond with 503 or recover, at a cost that does not depend on the other
+    /// failures. Returns the time of the change.
+    pub(crate) fn set_status_failure(&mut self, origin: usize, fails: bool) -> Result<Micros> {
+        self.failing[origin] = fails.then_some(OriginFailure::Status);
+        let marker = self
+            .dir
+            .join("bad")
+            .join(self.address_of(origin).to_string());
+        let at = clock::now();
+        match fails {
+            true => fs::write(marker, "")?,
+            false => fs::remove_file(marker)?,
+        }
+        Ok(at)
+    }
+
+    fn address_of(&self, origin: usize) -> IpAddr {
+        match &self.names {
+            Some(names) => names.ip_address(origin),
+            None => net::origin_address(origin).into(),
+        }
+    }
+
     /// Returns the indices of the origins that are currently failing.
     pub(crate) fn failing_origins(&self) -> Vec<usize> {
         (0..self.failing.len())
@@ -142,10 +165,7 @@ impl OriginServer {
         let failing = self.failing.iter().enumerate();
         failing
             .filter(move |(_, failure)| **failure == Some(how))
-            .map(|(origin, _)| match &self.names {
-                Some(names) => names.ip_address(origin),
-                None => net::origin_address(origin).into(),
-            })
+            .map(|(origin, _)| self.address_of(origin))
     }
 }
 

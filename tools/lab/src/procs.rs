@@ -113,6 +113,14 @@ fn parse_status_field(status: &str, key: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
+/// Returns the memory that new processes can use without swapping, in bytes.
+pub(crate) fn available_memory_bytes() -> anyhow::Result<usize> {
+    let text = fs::read_to_string("/proc/meminfo")?;
+    let value = text.lines().find_map(|it| it.strip_prefix("MemAvailable:"));
+    let kilobytes = value.unwrap_or_default().trim_end_matches("kB").trim();
+    Ok(kilobytes.parse::<usize>()? * 1_024)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

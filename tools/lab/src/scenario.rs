@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
-use crate::action::{Action, FloodSource, OriginFailure};
+use crate::action::{Action, Churn, FloodSource, OriginFailure};
 use crate::distance::DistanceSpec;
-use crate::names::zone::NamedOrigins;
+use crate::names::zone::{NamedOrigins, is_in_percentage};
 use crate::net::{CHECKS_MAX, Layout};
 use crate::packaged;
 use crate::values::{Bound, Length, Selection};
@@ -72,6 +72,11 @@ pub(crate) struct PopSpec {
     pub(crate) packaged: bool,
     /// The origins' DNS records, if the origins are given by name.
     pub(crate) names: Option<NamedOrigins>,
+    /// The percentage of origins that are checked over HTTPS, if they are given by address.
+    #[serde(default)]
+    pub(crate) https_percent: usize,
+    /// The number of origins files, if there are several. All agents read the same files.
+    pub(crate) files: Option<usize>,
     /// The delay and the loss between the agents and the origins.
     pub(crate) distance: Option<DistanceSpec>,
     /// The proxy that runs on each server.
@@ -130,6 +135,53 @@ pub(crate) enum ProxyKind {
 }
 
 impl PopSpec {
+    /// Returns whether any origin may use TLS.
+    pub(crate) const fn needs_certificate(&self) -> bool {
+        self.names.is_some() || self.https_percent > 0
+    }
+
+    /// Returns whether `origin` is checked over HTTPS.
+    pub(crate) fn uses_https(&self, origin: usize) -> bool {
+        match &self.names {
+            Some(names) => names.uses_https(origin),
+            None => is_in_percentage(origin, self.https_percent),
+        }
+    }
+
+    /// Returns the origins in the file with the index `file`, if `files` is set.
+    pub(crate) fn origins_of_file(&self, file: usize) -> std::ops::Range<usize> {
+        let files = self.files.unwrap_or(1);
+        self.checks * file / files..self.checks * (file + 1) / files
+    }
+
+    /// Validates the keys that apply only to origins that are given by address or in several files.
+    fn validate_files(&self) -> Result<()> {
+        if self.https_percent > 100 || self.https_percent > 0 && self.names.is_some() {
+            bail!("pop.https_percent is invalid: use 0 to 100, or pop.names.https_percent");
+        }
+        if self.files.is_some_and(|it| it == 0 || it * 2 > self.checks) {
+            bail!("pop.files is invalid: use at least 1, and at most half of pop.checks");
+        }
+        if self.files.is_some() && (self.configured.is_some() || self.references > 0) {
+            bail!("pop.files conflicts with pop.configured and pop.references: remove one of them");
+        }
+        Ok(())
+    }
+
+    fn validate_churn(&self, churn: &Churn) -> Result<()> {
+        if self.files.is_none() || !self.watch {
+            bail!("the step `churn` edits files: set pop.files and pop.watch");
+        }
+        if churn.changes_per_s == 0 || churn.edit_every.0.is_zero() || churn.crashes >= self.agents
+        {
+            bail!(
+                "the step `churn` is invalid: changes_per_s and edit_every must not be zero, and \
+                 one agent must survive the crashes"
+            );
+        }
+        Ok(())
+    }
+
     /// Copies the timing from `[defaults]` of the agent configuration `example`.
     fn adopt_timing(&mut self, mut example: toml::Table) -> Result<()> {
         #[derive(Deserialize)]
@@ -320,7 +372,15 @@ impl Scenario {
             );
         }
         pop.validate_origins()?;
+        pop.validate_files()?;
         for step in &self.steps {
+            match &step.act {
+                Action::Churn(churn) => pop.validate_churn(churn)?,
+                Action::Configure { .. } if pop.files.is_some() => {
+                    bail!("the step `configure` conflicts with pop.files: remove one of them");
+                }
+                _ => {}
+            }
             pop.validate_traffic(&step.act)?;
             if matches!(step.act, Action::Queries { .. }) && pop.names.is_none() {
                 bail!("the step `queries` needs a resolver: add [pop.names]");

@@ -65,6 +65,18 @@ impl AccessLog {
         }
     }
 
+    /// Removes the probes of `origins`.
+    pub(crate) fn forget(&mut self, origins: impl Iterator<Item = usize>) {
+        origins.for_each(|origin| self.by_origin[origin].clear());
+    }
+
+    /// Removes the probes in `spans`.
+    pub(crate) fn forget_spans(&mut self, spans: &[TimeSpan]) {
+        for list in &mut self.by_origin {
+            list.retain(|probe| !spans.iter().any(|span| span.contains(probe.at)));
+        }
+    }
+
     /// Returns the number of probes in `span`.
     pub(crate) fn count_probes(&self, span: TimeSpan) -> u64 {
         let lists = self.by_origin.iter();

@@ -40,6 +40,11 @@ enum NameForm {
     Srv,
 }
 
+/// Returns whether `index` is among the `percent` percent of all indices that are evenly spaced.
+pub(crate) const fn is_in_percentage(index: usize, percent: usize) -> bool {
+    (index + 1) * percent / 100 > index * percent / 100
+}
+
 impl NamedOrigins {
     /// Rejects an empty `forms` list, an invalid `ttl` and an `https_percent` above 100.
     pub(crate) fn validate(&self) -> Result<()> {
@@ -68,8 +73,7 @@ impl NamedOrigins {
     /// Returns whether `origin` is checked over HTTPS. HTTPS origins are spread evenly, so that a
     /// range of origin indices contains every combination of DNS record type and protocol.
     pub(crate) fn uses_https(&self, origin: usize) -> bool {
-        let round = origin / self.forms.len();
-        (round + 1) * self.https_percent / 100 > round * self.https_percent / 100
+        is_in_percentage(origin / self.forms.len(), self.https_percent)
     }
 
     /// Returns the only IP address that the name of `origin` resolves to.

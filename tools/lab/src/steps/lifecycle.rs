@@ -135,28 +135,30 @@ pub(super) fn measure_repeated_crashes(
     Ok(())
 }
 
+/// Kills `victims`, and returns the time of the first kill. If `silent` is set, packets to the
+/// victims are dropped.
+pub(super) fn crash_agents(lab: &mut Lab, victims: &[usize], silent: bool) -> Result<Micros> {
+    for &victim in victims.iter().filter(|_| silent) {
+        lab.packets.blackhole_agent(victim)?;
+        lab.silenced.insert(victim);
+    }
+    let mut at = None;
+    for &victim in victims {
+        at.get_or_insert(lab.agents.kill(victim)?);
+    }
+    lab.sync_running_agents();
+    Ok(at.unwrap_or_else(clock::now))
+}
+
 /// Kills `victims` simultaneously, and waits until all surviving agents have declared them dead and
-/// have had time to take over their checks. If `silent` is set, packets to the victims are dropped.
+/// have had time to take over their checks.
 fn kill_and_await_detection(
     lab: &mut Lab,
     victims: Vec<usize>,
     within: Length,
     silent: bool,
 ) -> Result<KillResult> {
-    if silent {
-        for &victim in &victims {
-            lab.packets.blackhole_agent(victim)?;
-            lab.silenced.insert(victim);
-        }
-    }
-    let mut at = clock::now();
-    for (index, &victim) in victims.iter().enumerate() {
-        let killed = lab.agents.kill(victim)?;
-        if index == 0 {
-            at = killed;
-        }
-    }
-    lab.sync_running_agents();
+    let at = crash_agents(lab, &victims, silent)?;
     let living = lab.agents.running_indices();
     let last = lab.wait_until(within.0, |lab| {
         let record = lab.journal.lock_parsed_logs();

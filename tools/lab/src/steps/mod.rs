@@ -1,6 +1,7 @@
 //! Runs the steps of a scenario. This module dispatches each action to the submodule that
 //! implements it.
 
+mod churn;
 mod counters;
 mod environment;
 mod flood;
@@ -87,6 +88,7 @@ fn perform_action(lab: &mut Lab, name: &str, act: &Action) -> Result<()> {
         Action::Freeze { agents, length } => lifecycle::pause_agents(lab, agents, *length),
         Action::Twin { of } => lifecycle::start_duplicate_name_agent(lab, name, *of),
         Action::Flip(flip) => origin_failures::measure_origin_failures(lab, name, flip),
+        Action::Churn(spec) => churn::run_churn(lab, name, spec),
         Action::Traffic { per_origin } => traffic::set_request_rate(lab, *per_origin),
         Action::Trials(spec) => trials::run_trials(lab, name, spec),
         Action::Provoke { origin, length } => {
@@ -158,6 +160,7 @@ const fn action_name(act: &Action) -> &'static str {
         Action::Rolling { .. } => "rolling",
         Action::Freeze { .. } => "freeze",
         Action::Flip(_) => "flip",
+        Action::Churn(_) => "churn",
         Action::Traffic { .. } => "traffic",
         Action::Trials(_) => "trials",
         Action::Provoke { .. } => "provoke",

@@ -1,0 +1,281 @@
+//! The `churn` step, in which verdicts and origins files change constantly while agents crash.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Result;
+use watchfire_table::TableVerdict;
+
+use super::lifecycle::crash_agents;
+use super::measure::{Snapshot, record_resource_usage};
+use crate::action::Churn;
+use crate::analysis::lines::MemberEvent;
+use crate::analysis::span::TimeSpan;
+use crate::clock::{self, Micros, SECOND};
+use crate::lab::{Lab, Wait};
+use crate::observe::OriginState;
+use crate::procs;
+
+/// The time after a crash in which the victim's last probes can still arrive.
+const CRASH_MARGIN: Micros = SECOND;
+
+/// The time before and after a logged suspicion or death in which other members may probe the
+/// member's checks, in order to take them over.
+const TAKEOVER_MARGINS: (Micros, Micros) = (SECOND, 3 * SECOND);
+
+/// The number of random origins that the step tries in order to find a healthy one.
+const PICK_TRIES: usize = 100;
+
+/// The maximum number of origins with several probers that are logged for each period between crashes.
+const LOGGED_MAX: usize = 5;
+
+/// A failure or a recovery of an origin that has reached every table.
+struct Change {
+    origin: u32,
+    is_failure: bool,
+    at: Micros,
+    shown_at: Micros,
+}
+
+#[derive(Default)]
+struct Record {
+    /// The time of each change that some table does not show yet, by origin.
+    pending: BTreeMap<usize, Micros>,
+    done: Vec<Change>,
+    failures: u64,
+    /// The files whose first origin was edited. These origins never fail.
+    edited: BTreeSet<usize>,
+    edits: u64,
+    crashes: Vec<(usize, Micros)>,
+}
+
+pub(super) fn run_churn(lab: &mut Lab, name: &str, spec: &Churn) -> Result<()> {
+    // The first recoveries become visible after two intervals.
+    let (mut record, begun) = (Record::default(), clock::now());
+    let warm_up = Duration::from_micros(2 * lab.check_interval());
+    lab.log(format!("{name}: warming up for {warm_up:?}"));
+    lab.wait_until(warm_up, |lab| record.advance(lab, spec, begun))?;
+    lab.log(format!("{name}: measuring for {}", spec.length));
+    let from = Snapshot::capture(lab)?;
+    for part in 0..=spec.crashes {
+        if part > 0 {
+            let running = lab.agents.running_indices();
+            let victim = running[lab.random_below(running.len())];
+            record
+                .crashes
+                .push((victim, crash_agents(lab, &[victim], true)?));
+            lab.log(format!("killed n{victim}"));
+        }
+        let length = spec.length.0 / (spec.crashes as u32 + 1);
+        lab.wait_until(length, |lab| record.advance(lab, spec, begun))?;
+    }
+    let to = Snapshot::capture(lab)?;
+    lab.record_metric(
+        name,
+        "available_mb",
+        procs::available_memory_bytes()? as f64 / 1e6,
+    );
+    lab.wait_until(2 * warm_up, |lab| {
+        record.collect_visible_changes(lab)?;
+        Ok(match record.pending.is_empty() {
+            true => Wait::Done(()),
+            false => Wait::Pending,
+        })
+    })?;
+    (lab.observer.lock_observations()).track_change(&[], TableVerdict::Up);
+    lab.wait_for_access_log()?;
+    lab.last_action_at = clock::now();
+    record_resource_usage(lab, name, &from, &to);
+    let span = TimeSpan {
+        from: from.at,
+        to: to.at,
+    };
+    record.record_changes(lab, name, span);
+    record.record_probers(lab, name, span);
+    record.record_deaths(lab, name, begun);
+    Ok(())
+}
+
+/// Returns the periods in which a member was suspected or declared dead.
+fn find_takeovers(lab: &Lab) -> Vec<TimeSpan> {
+    let logs = lab.journal.lock_parsed_logs();
+    let events = logs.member_events.iter();
+    let events = events.filter(|it| matches!(it.what, MemberEvent::Suspected | MemberEvent::Died));
+    let spans = events.map(|it| TimeSpan {
+        from: it.at - TAKEOVER_MARGINS.0,
+        to: it.at + TAKEOVER_MARGINS.1,
+    });
+    TimeSpan::merge_overlapping(&Vec::from_iter(spans))
+}
+
+impl Record {
+    /// Makes the changes that are due.
+    fn advance(&mut self, lab: &mut Lab, spec: &Churn, begun: Micros) -> Result<Wait<()>> {
+        self.collect_visible_changes(lab)?;
+        let (elapsed, files) = (clock::now() - begun, lab.scenario.pop.files.unwrap_or(1));
+        while self.failures < elapsed * u64::from(spec.changes_per_s) / (2 * SECOND) {
+            self.failures += 1;
+            let pick = |_| {
+                let file = lab.random_below(files);
+                let origins = lab.scenario.pop.origins_of_file(file);
+                origins.start + 1 + lab.random_below(origins.len() - 1)
+            };
+            let healthy = (0..PICK_TRIES)
+                .map(pick)
+                .find(|it| !self.pending.contains_key(it));
+            if let Some(origin) = healthy {
+                self.change_origin(lab, origin, true)?;
+            }
+        }
+        if self.edits < elapsed / clock::to_micros(spec.edit_every.0) {
+            self.edits += 1;
+            let file = lab.random_below(files);
+            if self.edited.insert(file) {
+                lab.agents.dirs.write_shared_file(file, true)?;
+            }
+        }
+        Ok(Wait::Pending)
+    }
+
+    fn change_origin(&mut self, lab: &mut Lab, origin: usize, fails: bool) -> Result<()> {
+        let mut board = lab.observer.lock_observations();
+        board.truth[origin] = OriginState {
+            configured: true,
+            good: !fails,
+            settled: false,
+        };
+        let to = if fails {
+            TableVerdict::Down
+        } else {
+            TableVerdict::Up
+        };
+        board.track_another_change(origin, to);
+        drop(board);
+        self.pending
+            .insert(origin, lab.origins.set_status_failure(origin, fails)?);
+        Ok(())
+    }
+
+    /// Records the changes that every table shows, and lets the failed origins among them recover.
+    fn collect_visible_changes(&mut self, lab: &mut Lab) -> Result<()> {
+        let mut board = lab.observer.lock_observations();
+        let visible: Vec<_> = board
+            .awaited
+            .extract_if(.., |it| it.last.is_some())
+            .collect();
+        (visible.iter()).for_each(|it| board.truth[it.origin as usize].settled = true);
+        drop(board);
+        for awaited in visible {
+            let (origin, is_failure) = (awaited.origin as usize, awaited.to == TableVerdict::Down);
+            let times = self.pending.remove(&origin).zip(awaited.last);
+            self.done.extend(times.map(|(at, shown_at)| Change {
+                origin: awaited.origin,
+                is_failure,
+                at,
+                shown_at,
+            }));
+            if is_failure {
+                self.change_origin(lab, origin, false)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn record_changes(&self, lab: &mut Lab, name: &str, span: TimeSpan) {
+        let (log, pop) = (lab.access_log(), lab.scenario.pop.clone());
+        let changes: Vec<_> = self
+            .done
+            .iter()
+            .filter(|it| span.contains(it.shown_at))
+            .collect();
+        let delays_ms = |includes: fn(&Change) -> bool| -> Vec<f64> {
+            let delay_ms = |it: &&Change| {
+                let count = if it.is_failure { pop.fall } else { pop.rise };
+                // The access log truncates its times to whole milliseconds.
+                let decided =
+                    log.deciding_probe_time(it.origin, it.at - 1_000, count, it.is_failure);
+                // If the owner crashed, no agent may have made all of the probes.
+                let decided = decided.filter(|at| *at <= it.shown_at).unwrap_or(it.at);
+                (it.shown_at - decided) as f64 / 1_000.0
+            };
+            changes
+                .iter()
+                .filter(|it| includes(it))
+                .map(delay_ms)
+                .collect()
+        };
+        lab.record_sample(name, "from_decision_ms", &delays_ms(|_| true));
+        lab.record_sample(
+            name,
+            "down.from_decision_ms",
+            &delays_ms(|it| it.is_failure),
+        );
+        lab.record_sample(name, "up.from_decision_ms", &delays_ms(|it| !it.is_failure));
+        let per_s = changes.len() as f64 / clock::seconds(span.length());
+        lab.record_metric(name, "changes_per_s", per_s);
+        lab.record_metric(name, "missed", self.pending.len() as f64);
+        let logs = lab.journal.lock_parsed_logs();
+        let first_origins = self.edited.iter().map(|it| pop.origins_of_file(*it).start);
+        let applied = first_origins
+            .filter(|it| logs.last[*it].is_some_and(|it| it.changed))
+            .count();
+        drop(logs);
+        lab.record_metric(name, "edits", self.edited.len() as f64);
+        lab.record_metric(
+            name,
+            "edits_unapplied",
+            (self.edited.len() - applied) as f64,
+        );
+    }
+
+    /// Records the gaps between probes, and the checks with several probers between two crashes.
+    /// Edited origins have a new check and are omitted. So are failed ones from the second figure,
+    /// because they get second opinions.
+    fn record_probers(&self, lab: &mut Lab, name: &str, span: TimeSpan) {
+        let (mut log, pop) = (lab.access_log(), &lab.scenario.pop);
+        let edited = || self.edited.iter().map(|it| pop.origins_of_file(*it).start);
+        let new_checks: BTreeSet<_> = edited().collect();
+        let gaps = log.longest_gaps(span).into_iter();
+        let gaps = gaps.filter(|it| !new_checks.contains(&(it.origin as usize)));
+        let beyond_s = |gap: Micros| clock::seconds(gap) - clock::seconds(lab.check_interval());
+        let gaps: Vec<_> = gaps.map(|it| beyond_s(it.span.length())).collect();
+        log.forget(edited().chain(self.done.iter().map(|it| it.origin as usize)));
+        let crashes = self.crashes.iter().map(|&(_, from)| TimeSpan {
+            from,
+            to: from + CRASH_MARGIN,
+        });
+        let parts = span.subtract(&Vec::from_iter(crashes));
+        let all = parts.iter().map(|part| log.count_multiply_probed(*part));
+        lab.record_metric(name, "by_two_with_takeovers", all.sum::<u64>() as f64);
+        let takeovers = find_takeovers(lab);
+        let settled: Micros = span.subtract(&takeovers).iter().map(|it| it.length()).sum();
+        lab.record_metric(name, "takeovers_s", clock::seconds(span.length() - settled));
+        log.forget_spans(&takeovers);
+        let mut by_two = 0;
+        for part in parts {
+            by_two += log.count_multiply_probed(part);
+            for line in log.describe_multiply_probed(part, LOGGED_MAX) {
+                lab.log(format!("{name}: {line}"));
+            }
+        }
+        lab.record_metric(name, "by_two", by_two as f64);
+        lab.record_sample(name, "gap_s", &gaps);
+    }
+
+    fn record_deaths(&self, lab: &mut Lab, name: &str, begun: Micros) {
+        let logs = lab.journal.lock_parsed_logs();
+        let deaths = logs.member_events.iter();
+        let deaths = deaths.filter(|it| it.what == MemberEvent::Died && it.at >= begun);
+        let (mut detected_s, mut wrong) = (Vec::new(), BTreeSet::new());
+        for death in deaths {
+            match (self.crashes.iter()).find(|it| it.0 == death.of && it.1 <= death.at) {
+                Some((_, at)) => detected_s.push(clock::seconds(death.at - at)),
+                None => _ = wrong.insert(death.of),
+            }
+        }
+        drop(logs);
+        lab.record_metric(name, "crashes", self.crashes.len() as f64);
+        lab.record_sample(name, "each_knows_s", &detected_s);
+        lab.record_metric(name, "false_deaths", wrong.len() as f64);
+    }
+}
