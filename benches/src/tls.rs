@@ -435,7 +435,7 @@ impl Origins {
 }
 
 /// Writes `root.pem`, and for each site a key and a chain that includes the intermediate CA.
-fn write_certificates(folder: &Path, count: u32) -> Result<()> {
+pub(crate) fn write_certificates(folder: &Path, count: u32) -> Result<()> {
     let authority = |name: &str| {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);

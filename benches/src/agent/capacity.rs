@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::kind::Kind;
 use super::origins::{Latency, Origins};
 use super::process::{Agent, AgentConfig, CHECKS_MAX, Observation};
 use super::report::{Report, Target};
 use super::testbed::{Testbed, run_to_end};
 use super::window::Timeline;
 use super::{Part, Result};
-use crate::probe::contender::BenchKind;
 use crate::probe::pairs::{median, ratio};
 use crate::progress;
 
@@ -29,7 +29,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The agent's measured capacity for each check kind: the highest rate that it sustains on
 /// schedule, in probes per second.
 #[derive(Default)]
-pub(super) struct Capacities(Vec<(BenchKind, u32)>);
+pub(super) struct Capacities(Vec<(Kind, u32)>);
 
 impl Capacities {
     /// Runs the `capacity` and `overload` benchmarks for `kind`. Each round derives its overload
@@ -37,7 +37,7 @@ impl Capacities {
     pub(super) fn measure(
         &mut self,
         testbed: &Testbed,
-        kind: BenchKind,
+        kind: Kind,
         report: &mut Report,
     ) -> Result<()> {
         let options = &testbed.options;
@@ -73,7 +73,7 @@ impl Capacities {
 
     /// Returns the value of `--capacity`, or else the capacity already measured for `kind`. If
     /// neither exists, measures the capacity once.
-    pub(super) fn get_or_search(&mut self, testbed: &Testbed, kind: BenchKind) -> Result<u32> {
+    pub(super) fn get_or_search(&mut self, testbed: &Testbed, kind: Kind) -> Result<u32> {
         let measured = self.0.iter().find(|it| it.0 == kind).map(|it| it.1);
         if let Some(capacity) = testbed.options.capacity.or(measured) {
             return Ok(capacity);
@@ -136,7 +136,7 @@ fn search(testbed: &Testbed, origins: &mut Origins, start: (u32, u32)) -> Result
 /// Returns the highest value up to twice [`STEPS`] for which `passes` returns `true`, or 0 if there
 /// is none. The search moves away from `start` in doubling increments until the result changes, and
 /// then bisects.
-fn find_highest(
+pub(super) fn find_highest(
     (start, mut increment): (u32, u32),
     mut passes: impl FnMut(u32) -> Result<bool>,
 ) -> Result<u32> {
@@ -166,8 +166,8 @@ fn measure_engine(testbed: &Testbed, origins: &Origins) -> Result<f64> {
     for origin in 0..ENGINE_TARGETS {
         let address = origins.address(origin);
         match origins.kind {
-            BenchKind::Tcp => writeln!(targets, "{address}")?,
-            BenchKind::Http => writeln!(targets, "http://{address}/health")?,
+            Kind::Tcp => writeln!(targets, "{address}")?,
+            _ => writeln!(targets, "http://{address}/health")?,
         }
     }
     let file = tempfile::NamedTempFile::new()?;
@@ -232,7 +232,7 @@ fn column<T>(runs: &[T], value: impl Fn(&T) -> f64) -> Vec<f64> {
     runs.iter().map(value).collect()
 }
 
-fn report_searches(kind: BenchKind, searches: &[Search], report: &mut Report) {
+fn report_searches(kind: Kind, searches: &[Search], report: &mut Report) {
     let capacities = column(searches, |it| it.capacity.into());
     let engine_rates = column(searches, |it| it.engine_rate);
     let cpu = column(searches, |it| it.observation.window.cpu_us_per_probe());
@@ -251,7 +251,7 @@ fn report_searches(kind: BenchKind, searches: &[Search], report: &mut Report) {
     section.add("other_utilization", median(others));
 }
 
-fn report_overloads(kind: BenchKind, runs: &[Overload], report: &mut Report) {
+fn report_overloads(kind: Kind, runs: &[Overload], report: &mut Report) {
     let rates = column(runs, |it| it.observation.window.rate);
     let capacities = column(runs, |it| it.capacity.into());
     let worst = |value: fn(&Overload) -> f64| runs.iter().map(value).reduce(f64::max);

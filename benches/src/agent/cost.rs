@@ -3,30 +3,31 @@
 use std::time::Duration;
 
 use super::Result;
+use super::kind::Kind;
 use super::origins::{Latency, Origins};
 use super::process::{Agent, AgentConfig};
 use super::report::{Report, Section, Target};
 use super::sweep::measure_haproxy;
 use super::testbed::Testbed;
 use super::window::Window;
-use crate::probe::contender::BenchKind;
 use crate::probe::pairs::{median, ratio};
 use crate::progress;
 
-/// The offered load of the `cost` and `threads` benchmarks, in probes per second.
+/// The offered load of TCP checks in the `cost` and `threads` benchmarks, in probes per second.
 const HIGH_RATE: u32 = 15_000;
-/// Probes per second of one agent in a typical POP.
-const POP_RATE: u32 = 120;
+/// The offered load of HTTP checks in the `cost` benchmark, which HAProxy must sustain.
+const HTTP_RATE: u32 = 6_000;
 
 /// Runs the `cost` benchmark, which compares the CPU time per probe of each I/O backend with
 /// HAProxy's.
 pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Result<()> {
-    for &kind in &testbed.options.kinds {
+    for kind in testbed.options.basic_kinds() {
         let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
-        let mut backends = match kind {
-            BenchKind::Tcp => [("io_uring", 0.45, Vec::new()), ("epoll", 0.8, Vec::new())],
-            BenchKind::Http => [("io_uring", 0.55, Vec::new()), ("epoll", 0.8, Vec::new())],
+        let (rate, target) = match kind {
+            Kind::Tcp => (HIGH_RATE, 0.45),
+            _ => (HTTP_RATE, 0.55),
         };
+        let mut backends = [("io_uring", target, Vec::new()), ("epoll", 0.8, Vec::new())];
         let mut haproxy = Vec::new();
         for _ in 0..testbed.options.rounds {
             // HAProxy runs between the backends, so that it is adjacent to both.
@@ -35,7 +36,7 @@ pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Re
                     backend,
                     ..AgentConfig::new(testbed)
                 };
-                let load = (HIGH_RATE, testbed.window());
+                let load = (rate, testbed.window());
                 windows.push(measure_agent(
                     testbed,
                     &config,
@@ -44,7 +45,8 @@ pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Re
                     backend,
                 )?);
                 if index == 0 {
-                    haproxy.push(measure_haproxy(testbed, &mut origins, HIGH_RATE)?);
+                    let window = measure_haproxy(testbed, &mut origins, rate)?;
+                    haproxy.push(window.require_schedule(rate, "HAProxy")?);
                 }
             }
         }
@@ -63,7 +65,7 @@ pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Re
 /// one. The second thread uses the origins' core, which is otherwise idle because half-open probes
 /// never reach the server process.
 pub(super) fn compare_threads(testbed: &Testbed, report: &mut Report) -> Result<()> {
-    let mut origins = Origins::start(testbed, BenchKind::Tcp, Latency::Immediate)?;
+    let mut origins = Origins::start(testbed, Kind::Tcp, Latency::Immediate)?;
     let one_thread = AgentConfig::new(testbed);
     let two_threads = AgentConfig {
         cores: vec![testbed.prober_core(), testbed.origin_core()],
@@ -103,7 +105,7 @@ pub(super) fn measure_pop_rate(testbed: &Testbed, report: &mut Report) -> Result
         ..config.clone()
     });
     // A measurement at this rate contains few probes, so it runs twice as long.
-    let load = (POP_RATE, testbed.window() * 2);
+    let load = (testbed.options.rate, testbed.window() * 2);
     for &kind in &testbed.options.kinds {
         let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
         let (mut windows, mut baseline) = (Vec::new(), Vec::new());
@@ -141,7 +143,7 @@ pub(super) fn measure_pop_rate(testbed: &Testbed, report: &mut Report) -> Result
 }
 
 /// Starts an agent with `checks` checks and measures it for `duration`.
-fn measure_agent(
+pub(super) fn measure_agent(
     testbed: &Testbed,
     config: &AgentConfig<'_>,
     origins: &mut Origins,
@@ -152,14 +154,7 @@ fn measure_agent(
     agent.settle()?;
     let window = Window::measure_for(origins, agent.pid(), duration)?;
     let kind = origins.kind.word();
-    let remark = if window.is_on_schedule(checks) {
-        ""
-    } else {
-        " (behind schedule)"
-    };
-    progress::log(format_args!(
-        "{kind} {label}, offered {checks}/s: {window}{remark}"
-    ));
+    progress::log(format_args!("{kind} {label}, offered {checks}/s: {window}"));
     let verdicts = agent.read_verdicts()?;
     if !verdicts.are_all_up() {
         return Err(format!(
@@ -169,20 +164,19 @@ fn measure_agent(
         )
         .into());
     }
-    Ok(window)
+    window.require_schedule(checks, "the agent")
 }
 
 fn cpu_per_probe(windows: &[Window]) -> Vec<f64> {
     windows.iter().map(Window::cpu_us_per_probe).collect()
 }
 
-fn cpu_ratio(of: &[Window], to: &[Window]) -> Option<f64> {
+pub(super) fn cpu_ratio(of: &[Window], to: &[Window]) -> Option<f64> {
     ratio(&cpu_per_probe(of), &cpu_per_probe(to))
 }
 
-/// Adds the median CPU time per probe and the median probe rate of `windows` to `section`. The rate
-/// shows whether the prober kept its schedule.
-fn add_medians(section: &mut Section<'_>, name: &str, windows: &[Window]) {
+/// Adds the median CPU time per probe and the median probe rate of `windows` to `section`.
+pub(super) fn add_medians(section: &mut Section<'_>, name: &str, windows: &[Window]) {
     section.add(&format!("{name}_cpu_us"), median(cpu_per_probe(windows)));
     let rates = windows.iter().map(|window| window.rate).collect();
     section.add(&format!("{name}_rate_per_s"), median(rates));

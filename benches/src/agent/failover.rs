@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use super::Result;
+use super::kind::Kind;
 use super::origins::{Latency, Origins};
 use super::process::{Agent, AgentConfig, Verdicts};
 use super::report::{Report, Target};
 use super::testbed::Testbed;
 use super::window::Timeline;
-use crate::probe::contender::BenchKind;
 use crate::progress;
 
 const MEMBERS: u8 = 4;
@@ -23,7 +23,7 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// three of them are killed.
 pub(super) fn measure(testbed: &Testbed, capacity: u32, report: &mut Report) -> Result<()> {
     let checks = capacity * 4 / 5;
-    let mut origins = Origins::start(testbed, BenchKind::Tcp, Latency::Immediate)?;
+    let mut origins = Origins::start(testbed, Kind::Tcp, Latency::Immediate)?;
     progress::log(format_args!(
         "failover: starting {MEMBERS} agents with {checks} checks"
     ));

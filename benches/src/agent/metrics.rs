@@ -7,21 +7,23 @@ use super::Result;
 
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Returns the body of the response to a request for `url`.
+pub(super) fn fetch_text(url: &str) -> Result<String> {
+    let client = ureq::Agent::config_builder()
+        .timeout_global(Some(SCRAPE_TIMEOUT))
+        .proxy(None)
+        .build()
+        .new_agent();
+    let text = (client.get(url).call()).and_then(|mut it| it.body_mut().read_to_string());
+    Ok(text.map_err(|error| format!("failed to fetch {url}: {error}"))?)
+}
+
 /// One response of `/metrics`. An agent whose gossip thread is busy omits most metrics.
 pub(super) struct Scrape(String);
 
 impl Scrape {
     pub(super) fn fetch(address: SocketAddrV4) -> Result<Self> {
-        let client = ureq::Agent::config_builder()
-            .timeout_global(Some(SCRAPE_TIMEOUT))
-            .proxy(None)
-            .build()
-            .new_agent();
-        let url = format!("http://{address}/metrics");
-        let text = (client.get(&url).call())
-            .and_then(|mut response| response.body_mut().read_to_string())
-            .map_err(|error| format!("failed to fetch {url}: {error}"))?;
-        Ok(Self(text))
+        fetch_text(&format!("http://{address}/metrics")).map(Self)
     }
 
     /// Returns the factor by which the agent lengthens its check intervals under overload, or

@@ -4,12 +4,16 @@
 mod capacity;
 mod cost;
 mod delay;
+mod envoy;
 mod failover;
+mod kind;
 mod metrics;
+mod nginx;
 mod origins;
 mod plot;
 mod process;
 mod report;
+mod reuse;
 mod sweep;
 mod testbed;
 mod window;
@@ -19,9 +23,9 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-use crate::probe::contender::BenchKind;
 use crate::progress;
 use capacity::Capacities;
+use kind::Kind;
 use origins::Latency;
 use report::Report;
 use testbed::Testbed;
@@ -44,9 +48,17 @@ struct Options {
     /// Second agent binary, which pop-rate compares with the first
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
-    /// Check kinds; threads and failover always use tcp
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "tcp,http")]
-    kinds: Vec<BenchKind>,
+    /// Check kinds; only envoy and pop-rate run other kinds than tcp and http
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "tcp,http,https,https-reuse,grpc-reuse"
+    )]
+    kinds: Vec<Kind>,
+    /// Probes per second in pop-rate; the default is one agent's share in a typical POP
+    #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    rate: u32,
     /// Number of paired runs; the report shows their medians
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
@@ -102,17 +114,26 @@ enum Part {
     Overload,
     /// Probe rate over offered load, beside HAProxy
     Sweep,
-    /// CPU time per probe relative to HAProxy at 15,000 probes per second
+    /// CPU time per probe relative to HAProxy
     Cost,
+    /// CPU time per probe relative to Envoy
+    Envoy,
+    /// Capacity for HTTPS on reused connections, relative to HTTP on new ones
+    Reuse,
     /// CPU time per probe with two probe threads relative to one, at the same rate
     Threads,
     /// Four agents share 80 % of the capacity, and three are killed
     Failover,
-    /// CPU time per probe at 120 probes per second
+    /// CPU time per probe at a low rate
     PopRate,
 }
 
 impl Options {
+    /// Returns the selected kinds that HAProxy and `watchfire bench probe` also run.
+    fn basic_kinds(&self) -> impl Iterator<Item = Kind> {
+        self.kinds.iter().copied().filter(|it| it.basic().is_some())
+    }
+
     fn includes(&self, part: Part) -> bool {
         self.parts.is_empty() || self.parts.contains(&part)
     }
@@ -165,10 +186,10 @@ fn run_part(
         // The `capacity` benchmark has already run the overload in each of its rounds.
         Part::Overload if options.includes(Part::Capacity) => Ok(()),
         Part::Capacity | Part::Overload => {
-            (options.kinds.iter()).try_for_each(|&kind| capacities.measure(testbed, kind, report))
+            (options.basic_kinds()).try_for_each(|kind| capacities.measure(testbed, kind, report))
         }
         Part::Sweep => {
-            for &kind in &options.kinds {
+            for kind in options.basic_kinds() {
                 let capacity = capacities.get_or_search(testbed, kind)?;
                 sweep::measure(testbed, kind, capacity, &mut report.sweeps)?;
             }
@@ -179,9 +200,11 @@ fn run_part(
             Ok(())
         }
         Part::Cost => cost::compare_with_haproxy(testbed, report),
+        Part::Envoy => envoy::compare(testbed, report),
+        Part::Reuse => reuse::compare(testbed, report),
         Part::Threads => cost::compare_threads(testbed, report),
         Part::Failover => {
-            let capacity = capacities.get_or_search(testbed, BenchKind::Tcp)?;
+            let capacity = capacities.get_or_search(testbed, Kind::Tcp)?;
             failover::measure(testbed, capacity, report)
         }
         Part::PopRate => cost::measure_pop_rate(testbed, report),

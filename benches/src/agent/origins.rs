@@ -1,14 +1,16 @@
 //! The origins, which answer on all of 127.16.0.0/12 and count the probes that arrive.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
 
 use clap::ValueEnum;
 use watchfire_origin::KernelCounts;
 
 use super::Result;
 use super::delay::DelayedListener;
+use super::kind::Kind;
+use super::nginx::{self, Nginx};
 use super::testbed::Testbed;
-use crate::probe::contender::BenchKind;
 use crate::probe::farm::{Delays, FarmProcess};
 
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 16, 0, 0);
@@ -43,10 +45,12 @@ impl Latency {
 
 /// A running server that simulates the origins for one check kind.
 pub(super) struct Origins {
-    pub(super) kind: BenchKind,
+    pub(super) kind: Kind,
     pub(super) latency: Latency,
     /// The CPU core on which the origins run. The prober runs on core `core - 1`.
     pub(super) core: usize,
+    /// The interval at which an agent checks each origin.
+    pub(super) interval_ms: u32,
     port: u16,
     server: Server,
 }
@@ -54,15 +58,18 @@ pub(super) struct Origins {
 enum Server {
     Farm(FarmProcess),
     DelayedTcp(DelayedListener),
+    Nginx(Nginx),
 }
 
 impl Origins {
-    pub(super) fn start(testbed: &Testbed, kind: BenchKind, latency: Latency) -> Result<Self> {
+    pub(super) fn start(testbed: &Testbed, kind: Kind, latency: Latency) -> Result<Self> {
         let core = testbed.origin_core();
-        let (port, server) = if (kind, latency) == (BenchKind::Tcp, Latency::Delayed) {
+        let (port, server) = if (kind, latency) == (Kind::Tcp, Latency::Delayed) {
             let listener = DelayedListener::start(|address| DELAYS.of(offset_of(address)))
                 .map_err(|error| format!("failed to start the delayed TCP origins: {error}"))?;
             (listener.port(), Server::DelayedTcp(listener))
+        } else if kind.basic().is_none() {
+            (nginx::PORT, Server::Nginx(Nginx::start(kind)?))
         } else {
             let mut farm = FarmProcess::start_at(FIRST_ADDRESS, ADDRESSES, core)?;
             if latency == Latency::Delayed {
@@ -74,6 +81,7 @@ impl Origins {
             kind,
             latency,
             core,
+            interval_ms: 1_000,
             port,
             server,
         })
@@ -88,7 +96,16 @@ impl Origins {
     pub(super) fn server_pid(&self) -> Option<u32> {
         match &self.server {
             Server::Farm(farm) => Some(farm.pid()),
+            Server::Nginx(nginx) => Some(nginx.pid()),
             Server::DelayedTcp(_) => None,
+        }
+    }
+
+    /// Returns the file with the root of the origins' certificate, if they use TLS.
+    pub(super) fn root_certificate(&self) -> Option<PathBuf> {
+        match &self.server {
+            Server::Nginx(nginx) if self.kind.uses_tls() => Some(nginx.root_certificate()),
+            _ => None,
         }
     }
 
@@ -104,7 +121,8 @@ impl Origins {
     /// server process, so TCP probes are taken from the kernel's counters for the namespace.
     pub(super) fn count_probes(&mut self) -> Result<u64> {
         match &mut self.server {
-            Server::Farm(farm) if self.kind == BenchKind::Http => return Ok(farm.requests()?),
+            Server::Farm(farm) if self.kind == Kind::Http => return Ok(farm.requests()?),
+            Server::Nginx(nginx) => return nginx.count_requests(),
             Server::Farm(_) => {}
             Server::DelayedTcp(listener) => listener.ensure_running()?,
         }

@@ -11,7 +11,9 @@ use tempfile::TempDir;
 use watchfire_table::{Cursor, Reader, TableVerdict, monotonic_ns};
 
 use super::Result;
+use super::kind::Kind;
 use super::metrics::Scrape;
+use super::nginx::SERVER_NAME;
 use super::origins::{Latency, Origins};
 use super::testbed::{Testbed, run_to_end};
 use super::window::{SAMPLE_INTERVAL, Window};
@@ -19,9 +21,9 @@ use crate::progress;
 
 /// The maximum number of origins that an agent can load.
 pub(super) const CHECKS_MAX: u32 = 500_000;
-/// The value of `probe.in_flight_max` for runs with delayed origins. It is the largest valid value,
-/// and permits 172,000 probes per second at the mean response time of 110 ms.
-const DELAYED_IN_FLIGHT_MAX: u32 = 19_000;
+/// The value of `probe.in_flight_max` for delayed origins and reused connections. It is the largest
+/// valid value, and permits 172,000 probes per second at the mean response time of 110 ms.
+const LARGE_IN_FLIGHT_MAX: u32 = 19_000;
 /// The agent's gossip port. Like `METRICS_PORT`, it is below the ephemeral range, so no probe or
 /// origin uses it.
 const GOSSIP_PORT: u16 = 946;
@@ -54,7 +56,7 @@ impl<'a> AgentConfig<'a> {
         }
     }
 
-    fn to_toml(&self, latency: Latency) -> String {
+    fn to_toml(&self, origins: &Origins) -> String {
         let Self {
             backend, member, ..
         } = self;
@@ -63,16 +65,19 @@ impl<'a> AgentConfig<'a> {
         } else {
             format!("\"{}:{GOSSIP_PORT}\"", member_ip(1))
         };
-        let in_flight_max = match latency {
-            Latency::Immediate => String::new(),
-            Latency::Delayed => format!("in_flight_max = {DELAYED_IN_FLIGHT_MAX}\n"),
-        };
+        let mut probe_keys = String::new();
+        if origins.latency == Latency::Delayed || origins.kind.reuses_connections() {
+            probe_keys += &format!("in_flight_max = {LARGE_IN_FLIGHT_MAX}\n");
+        }
+        if let Some(root) = origins.root_certificate() {
+            probe_keys += &format!("tls_roots = {root:?}\n");
+        }
         format!(
             "[node]\nname = \"bench-{member}\"\nstate_dir = \".\"\n\
              [gossip]\nbind = \"{ip}:{GOSSIP_PORT}\"\njoin = [{join}]\n\
              [origins]\nfiles = [\"origins.toml\"]\nwatch = false\n\
              [probe]\nbackend = \"{backend}\"\nthreads = {threads}\npin_cores = {cores:?}\n\
-             allow = [\"127.16.0.0/12\"]\njoin_patience = \"100ms\"\n{in_flight_max}\
+             allow = [\"127.16.0.0/12\"]\njoin_patience = \"100ms\"\n{probe_keys}\
              [table]\npath = \"table\"\n\
              [admin]\nsocket = \"admin.sock\"\n\
              [metrics]\nlisten = \"{ip}:{METRICS_PORT}\"\n",
@@ -156,7 +161,7 @@ impl Agent {
         let directory =
             (tempfile::Builder::new().prefix("watchfire-bench-")).tempdir_in("/dev/shm")?;
         let config_path = directory.path().join("agent.toml");
-        fs::write(&config_path, config.to_toml(origins.latency))?;
+        fs::write(&config_path, config.to_toml(origins))?;
         write_origins(directory.path(), origins, checks)?;
         let log = (testbed.options.logs.as_deref().unwrap_or(directory.path()))
             .join(
@@ -336,14 +341,20 @@ fn write_origins(directory: &Path, origins: &Origins, checks: u32) -> Result<()>
         )
         .into());
     }
-    let kind = origins.kind.word();
+    // All checks open their connections at once, and the origins' core needs seconds for that.
+    let is_slow = origins.kind == Kind::HttpsReuse;
+    let timeout = if is_slow { "10s" } else { "500ms" };
+    let (keys, interval_ms) = (origins.kind.keys(), origins.interval_ms);
     let mut text =
-        format!("[defaults]\nkind = \"{kind}\"\ninterval = \"1s\"\npath = \"/health\"\n");
+        format!("[check.c]\n{keys}\ninterval = '{interval_ms}ms'\ntimeout = '{timeout}'\n");
+    if origins.kind.uses_tls() {
+        writeln!(text, "host = '{SERVER_NAME}'")?;
+    }
     for origin in 0..checks {
         let address = origins.address(origin);
         writeln!(
             text,
-            "[[origin]]\nname = \"o{origin}\"\naddress = \"{address}\""
+            "[[origin]]\nname = \"o{origin}\"\naddress = \"{address}\"\nuse = \"c\""
         )?;
     }
     Ok(fs::write(directory.join("origins.toml"), text)?)

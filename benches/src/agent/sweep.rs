@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use super::Result;
+use super::kind::Kind;
 use super::origins::{Latency, Origins};
 use super::process::{Agent, AgentConfig, Observation};
 use super::testbed::Testbed;
 use super::window::Window;
-use crate::probe::contender::BenchKind;
 use crate::probe::haproxy::HaProxy;
 use crate::progress;
 
@@ -18,7 +18,7 @@ const HAPROXY_WARM_UP: Duration = Duration::from_millis(1_500);
 
 /// The measurements over a range of loads, for one check kind and one origin response time.
 pub(super) struct Sweep {
-    pub(super) kind: BenchKind,
+    pub(super) kind: Kind,
     pub(super) latency: Latency,
     pub(super) points: Vec<Point>,
 }
@@ -36,7 +36,7 @@ pub(super) struct Point {
 /// immediately.
 pub(super) fn measure(
     testbed: &Testbed,
-    kind: BenchKind,
+    kind: Kind,
     capacity: u32,
     sweeps: &mut Vec<Sweep>,
 ) -> Result<()> {
@@ -98,7 +98,11 @@ pub(super) fn measure_haproxy(
             INTERVAL_MS - origins.delay_ms(origin),
         )
     });
-    let mut haproxy = testbed.on_prober_core(|| HaProxy::with_checks(origins.kind, checks))??;
+    let kind = origins
+        .kind
+        .basic()
+        .ok_or("HAProxy runs only tcp and http")?;
+    let mut haproxy = testbed.on_prober_core(|| HaProxy::with_checks(kind, checks))??;
     let started = Instant::now();
     let poll = Duration::from_millis(100);
     // Delayed probes of the previous process must not count as the first checks.

@@ -79,6 +79,19 @@ impl Window {
     pub(super) fn is_on_schedule(&self, offered: u32) -> bool {
         self.rate >= f64::from(offered) * ON_SCHEDULE_SHARE
     }
+
+    /// Fails if `prober` was behind schedule, because its cost then belongs to another load.
+    pub(super) fn require_schedule(self, offered: u32, prober: &str) -> Result<Self> {
+        if self.is_on_schedule(offered) {
+            return Ok(self);
+        }
+        Err(format!(
+            "the measurement is invalid because {prober} sent only {:.0} of {offered} probes per \
+             second; use a release build on an idle machine",
+            self.rate
+        )
+        .into())
+    }
 }
 
 impl fmt::Display for Window {

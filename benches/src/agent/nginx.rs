@@ -1,0 +1,73 @@
+//! Runs nginx as the origin of HTTPS and gRPC checks.
+
+use std::fs;
+use std::path::PathBuf;
+
+use tempfile::TempDir;
+use watchfire_testkit::{ProxyProcess, nginx_user};
+
+use super::Result;
+use super::kind::Kind;
+use super::metrics::fetch_text;
+use crate::tls::write_certificates;
+
+pub(super) const PORT: u16 = 443;
+const STATUS_PORT: u16 = 949;
+/// A name that the origin's certificate covers.
+pub(super) const SERVER_NAME: &str = "origin.site0.test";
+/// A gRPC message with the status `SERVING`.
+const SERVING: &[u8] = b"\0\0\0\0\x02\x08\x01";
+
+/// One nginx process on the calling thread's core, with TLS 1.3 and a P-256 certificate.
+pub(super) struct Nginx {
+    process: ProxyProcess,
+    status_requests: u64,
+    folder: TempDir,
+}
+
+impl Nginx {
+    pub(super) fn start(kind: Kind) -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        write_certificates(folder.path(), 1)?;
+        fs::write(folder.path().join("serving"), SERVING)?;
+        let protocol = if kind.uses_tls() { "ssl" } else { "http2" };
+        let config = format!(
+            "{}daemon off; master_process off; pid nginx.pid; error_log error.log;\n\
+             events {{ worker_connections 16000; }}\n\
+             http {{ access_log off; keepalive_requests 1000000000; open_file_cache max=9;\n\
+             client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp;\n\
+             uwsgi_temp_path tmp; scgi_temp_path tmp;\n\
+             ssl_protocols TLSv1.3; ssl_certificate 0.pem; ssl_certificate_key 0.key;\n\
+             server {{ listen {PORT} {protocol} backlog=4096; root .;\n\
+             location = /health {{ return 200 ok; }}\n\
+             location /grpc.health {{ error_page 418 =200 /serving; return 418; }}\n\
+             location = /serving {{ default_type application/grpc; add_trailer grpc-status 0; }} }}\n\
+             server {{ listen {STATUS_PORT}; location / {{ stub_status; }} }} }}\n",
+            nginx_user()
+        );
+        let mut process = ProxyProcess::nginx(folder.path(), &config)?;
+        process.await_port(STATUS_PORT)?;
+        Ok(Self {
+            process,
+            status_requests: 0,
+            folder,
+        })
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
+    pub(super) fn root_certificate(&self) -> PathBuf {
+        self.folder.path().join("root.pem")
+    }
+
+    /// Returns the number of probes that nginx has received.
+    pub(super) fn count_requests(&mut self) -> Result<u64> {
+        let status = fetch_text(&format!("http://127.0.0.1:{STATUS_PORT}/"))?;
+        self.status_requests += 1;
+        let counters = status.lines().nth(2).unwrap_or_default();
+        let requests = counters.split_ascii_whitespace().nth(2).unwrap_or_default();
+        Ok(requests.parse::<u64>()? - self.status_requests)
+    }
+}
