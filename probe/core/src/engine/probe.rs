@@ -209,10 +209,7 @@ impl Probe<'_> {
             Ok(_) => {}
         }
         if established {
-            if let (Some(alpn), Some(tls)) = (kind.required_alpn(), &self.entry.spec.tls)
-                && tls.offers_alpn(alpn)
-                && !session.has_negotiated(alpn)
-            {
+            if offered_alpn(&self.entry.spec).is_some_and(|it| !session.has_negotiated(it)) {
                 return ProbeAction::fail(Reason::TlsAlpn);
             }
             self.flight.tls_us = elapsed_us;
@@ -531,6 +528,12 @@ impl ProbeResult {
 /// Returns `true` if a failed handshake can be retried without resumption or with OpenSSL.
 fn has_handshake_fallback(session: &Session) -> bool {
     session.has_offered_session() || session.library_in_use() == TlsLibrary::Rustls
+}
+
+/// Returns the ALPN protocol that the kind of `spec` requires, if the check offers it.
+fn offered_alpn(spec: &crate::CheckSpec) -> Option<&'static str> {
+    let tls = spec.tls.as_ref()?;
+    spec.kind.required_alpn().filter(|it| tls.offers_alpn(it))
 }
 
 /// Turns a failure into "not measured" if the thread was delayed by more than half of `timeout`,

@@ -91,9 +91,7 @@ fn perform_action(lab: &mut Lab, name: &str, act: &Action) -> Result<()> {
         Action::Churn(spec) => churn::run_churn(lab, name, spec),
         Action::Traffic { per_origin } => traffic::set_request_rate(lab, *per_origin),
         Action::Trials(spec) => trials::run_trials(lab, name, spec),
-        Action::Provoke { origin, length } => {
-            traffic::provoke_origin_errors(lab, name, *origin, *length)
-        }
+        Action::Provoke { origin, length } => traffic::provoke_errors(lab, name, *origin, *length),
         Action::Capture { length } => traffic::measure_traffic(lab, name, *length),
         Action::Counters => counters::record_counter_increases(lab, name),
         Action::Override {

@@ -37,7 +37,7 @@ pub(super) fn measure_traffic(lab: &mut Lab, name: &str, length: Length) -> Resu
 
 /// Makes clients send, through every proxy and for `length`, requests that the healthy `origin`
 /// answers with 503. Records how many probes the origin receives meanwhile.
-pub(super) fn provoke_origin_errors(
+pub(super) fn provoke_errors(
     lab: &mut Lab,
     name: &str,
     origin: usize,
