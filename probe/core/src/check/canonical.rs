@@ -24,7 +24,7 @@ impl CheckSpec {
     #[must_use]
     pub fn canonical(&self) -> Vec<u8> {
         let mut bytes = CheckDraft::canonical(self);
-        if self.reuses_http2 {
+        if self.has_http2_reuse() {
             bytes.insert(0, CANONICAL_WITH_HTTP2_REUSE);
         }
         bytes

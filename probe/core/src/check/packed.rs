@@ -167,7 +167,7 @@ impl<'a> Settings<'a> {
             rule,
         } = &**spec;
         Self {
-            reuses_http2: spec.reuses_http2,
+            reuses_http2: spec.has_http2_reuse(),
             has_name: name.is_some(),
             addresses,
             kind: match kind {
