@@ -197,6 +197,7 @@ static void evaluate(struct vmod_watchfire_pool *pool, const watchfire_table *ta
         publish(pool, false);
     }
     pool->evaluated_ns = now_ns;
+    pool->has_table = table != NULL;
 
     if (table) {
         log_unmatched(pool);

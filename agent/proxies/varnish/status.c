@@ -6,7 +6,7 @@ static const char *boolean(bool value) {
 }
 
 static const char *verdict_name(const struct wf_member *member) {
-    if (member->pool->version == 0) {
+    if (!member->pool->has_table) {
         return "no-table";
     }
     if (member->origin_bytes == 0) {
@@ -100,7 +100,7 @@ static void append_details(struct vsb *out, const struct wf_member *member) {
         VSB_printf(out, " is %s because %s", verdict_name(member),
                    watchfire_reason(member->answer.reason));
     } else {
-        VSB_cat(out, member->pool->version ? "no origin matches" : "the table cannot be opened");
+        VSB_cat(out, member->pool->has_table ? "no origin matches" : "the table cannot be opened");
     }
     VSB_cat(out, member->pool->panic ? "; the pool is in panic mode\n" : "\n");
 }

@@ -85,6 +85,7 @@ struct vmod_watchfire_pool {
     watchfire_tracker *tracker;
     uint64_t evaluated_ns;
     int report_error; /* The last error that was logged. */
+    bool has_table; /* Whether the table was open at the last evaluation. */
     bool handing_over;
     bool panic;
 };

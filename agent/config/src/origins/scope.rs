@@ -100,7 +100,7 @@ impl Scope {
     }
 
     /// Returns the origins of `files` that cannot be merged with their segment alone: reference
-    /// addresses, groups, and origins that share a key with another segment.
+    /// addresses, host names, groups, and origins that share a key with another segment.
     #[must_use]
     pub fn of_related<'a>(files: impl Iterator<Item = &'a StoredOrigins>) -> Self {
         let (mut scope, mut keys) = (Self::default(), Vec::new());

@@ -249,10 +249,11 @@ impl StoredOrigins {
         })
     }
 
-    /// Returns the keys of the groups and of the segments with reference addresses.
+    /// Returns the keys of the groups and of the segments with reference addresses or host names. The
+    /// resolver restores its persisted addresses once, so it needs all host names together.
     pub(super) fn special_key_lists(&self) -> impl Iterator<Item = &KeyList> {
-        let references = self.segments.iter().filter(|it| it.has_references);
-        (references.map(|it| &it.keys)).chain(self.groups.iter().map(|it| &it.keys))
+        let special = (self.segments.iter()).filter(|it| it.has_references || it.size.hosts > 0);
+        (special.map(|it| &it.keys)).chain(self.groups.iter().map(|it| &it.keys))
     }
 
     /// Adds the origins and groups to `scope` in which this file may differ from its version `old`.

@@ -1,8 +1,8 @@
 //! Loads most origins in small parts at startup, so that they are never all in memory in unpacked
 //! form.
 //!
-//! The first read examines only the origins that can cause the rejection of a file. If it rejects
-//! one, it examines all origins instead.
+//! The first read examines only the origins that have a host name or can cause the rejection of a
+//! file. If it rejects one, it examines all origins instead.
 
 use watchfire_config::{AgentConfig, FileOrigins, OriginSet, Scope, merge};
 
