@@ -2,6 +2,7 @@
 
 use core::fmt;
 
+#[cfg(feature = "gossip")]
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::verdict::{Reason, Unmeasured};
@@ -18,7 +19,8 @@ use crate::verdict::{Reason, Unmeasured};
 /// assert_eq!(Unmeasured::Late.cause().reason(), None);
 /// assert_eq!(Cause::from_code(255).key(), "unknown_reason");
 /// ```
-#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "gossip", derive(Archive, Serialize, Deserialize))]
 #[repr(transparent)]
 pub struct Cause(u8);
 

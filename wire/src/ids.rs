@@ -3,14 +3,16 @@
 use core::cmp::Ordering;
 use core::fmt;
 
+#[cfg(feature = "gossip")]
 use rkyv::{Archive, Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The ID of a server that runs an agent, which is a hash of the server's configured node name.
 ///
 /// Node names come from the operator and are trusted, so a non-cryptographic hash is sufficient.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
-#[rkyv(derive(Clone, Copy, PartialEq, Eq))]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "gossip", derive(Archive, Serialize, Deserialize))]
+#[cfg_attr(feature = "gossip", rkyv(derive(Clone, Copy, PartialEq, Eq)))]
 pub struct NodeId(pub u64);
 
 impl NodeId {
@@ -34,6 +36,7 @@ impl fmt::Display for NodeId {
     }
 }
 
+#[cfg(feature = "gossip")]
 impl From<&ArchivedNodeId> for NodeId {
     fn from(archived: &ArchivedNodeId) -> Self {
         Self(archived.0.to_native())
@@ -45,10 +48,9 @@ impl From<&ArchivedNodeId> for NodeId {
 /// IDs are ordered by node, then epoch, then boot ID. Two instances on one node never compare
 /// equal, even if a lost state directory made them use the same epoch.
 #[doc(alias = "InstanceId")]
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
-)]
-#[rkyv(derive(Clone, Copy, PartialEq, Eq))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "gossip", derive(Archive, Serialize, Deserialize))]
+#[cfg_attr(feature = "gossip", rkyv(derive(Clone, Copy, PartialEq, Eq)))]
 pub struct Actor {
     /// The node on which the instance runs.
     pub node: NodeId,
@@ -58,6 +60,7 @@ pub struct Actor {
     pub boot: u64,
 }
 
+#[cfg(feature = "gossip")]
 impl From<&ArchivedActor> for Actor {
     fn from(archived: &ArchivedActor) -> Self {
         Self {
@@ -72,12 +75,14 @@ impl From<&ArchivedActor> for Actor {
 ///
 /// The hash is BLAKE3 of the canonical encoding, truncated to 128 bits. It must be cryptographic,
 /// because tenants define checks and could otherwise cause collisions on purpose.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
-#[rkyv(derive(Clone, Copy, PartialEq, Eq))]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "gossip", derive(Archive, Serialize, Deserialize))]
+#[cfg_attr(feature = "gossip", rkyv(derive(Clone, Copy, PartialEq, Eq)))]
 pub struct CheckId(pub [u8; 16]);
 
 impl CheckId {
     /// Returns the ID of the check whose canonical encoding is `bytes`.
+    #[cfg(feature = "gossip")]
     #[doc(alias = "from_canonical_bytes")]
     #[must_use]
     pub fn of_canonical(bytes: &[u8]) -> Self {
@@ -123,6 +128,7 @@ impl fmt::Display for CheckId {
     }
 }
 
+#[cfg(feature = "gossip")]
 impl From<&ArchivedCheckId> for CheckId {
     fn from(archived: &ArchivedCheckId) -> Self {
         Self(archived.0)

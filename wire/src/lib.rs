@@ -6,6 +6,8 @@
 //! [`FrameBuf`](frame::FrameBuf) provides the aligned buffer that this requires, and a
 //! [`KeyRing`](keys::KeyRing) holds the keys that encrypt and authenticate frames.
 //!
+//! The messages, frames and keys need the default feature `gossip`.
+//!
 //! This example encrypts and decodes a negative acknowledgement of an indirect ping:
 //!
 //! ```
@@ -41,12 +43,16 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "gossip")]
 mod addr;
 mod cause;
+#[cfg(feature = "gossip")]
 pub mod frame;
 pub mod ids;
+#[cfg(feature = "gossip")]
 pub mod keys;
 pub mod limits;
+#[cfg(feature = "gossip")]
 pub mod message;
 pub mod time;
 pub mod verdict;

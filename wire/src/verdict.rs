@@ -5,25 +5,14 @@
 
 use core::fmt;
 
+#[cfg(feature = "gossip")]
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The health state of a check, which changes after a configured number of passed (`rise`) or
 /// failed (`fall`) probes.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Archive,
-    Serialize,
-    Deserialize,
-)]
-#[rkyv(derive(Clone, Copy, Debug, PartialEq, Eq))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "gossip", derive(Archive, Serialize, Deserialize))]
+#[cfg_attr(feature = "gossip", rkyv(derive(Clone, Copy, Debug, PartialEq, Eq)))]
 #[repr(u8)]
 pub enum Verdict {
     /// No member has determined the check's health yet, or no member can measure it.
@@ -64,6 +53,7 @@ impl Verdict {
     }
 }
 
+#[cfg(feature = "gossip")]
 impl From<&ArchivedVerdict> for Verdict {
     fn from(archived: &ArchivedVerdict) -> Self {
         match archived {
@@ -81,8 +71,9 @@ impl fmt::Display for Verdict {
 }
 
 /// The result of the single probe that a member runs when it is asked for a second opinion.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[rkyv(derive(Clone, Copy, PartialEq, Eq))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "gossip", derive(Archive, Serialize, Deserialize))]
+#[cfg_attr(feature = "gossip", rkyv(derive(Clone, Copy, PartialEq, Eq)))]
 pub enum Vote {
     /// The probe passed: the origin answered as expected.
     Pass,

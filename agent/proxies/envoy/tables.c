@@ -6,19 +6,23 @@
 
 #include "log.h"
 
-#define OPEN_RETRY_NS 1000000000u
-
 struct table {
     LIST_ENTRY(table) link;
     size_t references;
-    watchfire_table *handle;
-    /* The result of the last watchfire_open, so that a repeated error is logged once. */
-    int error;
-    uint64_t retry_at_ns;
+    watchfire_lazy *handle;
     char path[];
 };
 
 static LIST_HEAD(table_list, table) tables = LIST_HEAD_INITIALIZER(tables);
+
+static void log_attempt(void *path, const char *error) {
+    if (error) {
+        log_line(ENVOY_WARNING, NULL, "every host is healthy until the table can be opened: %s",
+                 error);
+    } else {
+        log_line(ENVOY_INFO, NULL, "opened the table %s", (const char *)path);
+    }
+}
 
 struct table *table_acquire(const char *path) {
     struct table *table = LIST_FIRST(&tables);
@@ -32,6 +36,7 @@ struct table *table_acquire(const char *path) {
             return NULL;
         }
         memcpy(table->path, path, path_bytes);
+        table->handle = watchfire_lazy_new(path, log_attempt, table->path);
         LIST_INSERT_HEAD(&tables, table, link);
     }
     table->references++;
@@ -41,24 +46,11 @@ struct table *table_acquire(const char *path) {
 void table_release(struct table *table) {
     if (--table->references == 0) {
         LIST_REMOVE(table, link);
-        watchfire_close(table->handle);
+        watchfire_lazy_free(table->handle);
         free(table);
     }
 }
 
 const watchfire_table *table_open(struct table *table, uint64_t now_ns) {
-    if (table->handle || now_ns < table->retry_at_ns) {
-        return table->handle;
-    }
-    char cause[1024];
-    int error = watchfire_open(table->path, &table->handle, cause, sizeof cause);
-    if (error == 0) {
-        log_line(ENVOY_INFO, NULL, "opened the table %s", table->path);
-    } else if (error != table->error) {
-        log_line(ENVOY_WARNING, NULL, "every host is healthy until the table can be opened: %s",
-                 cause);
-    }
-    table->error = error;
-    table->retry_at_ns = now_ns + OPEN_RETRY_NS;
-    return table->handle;
+    return watchfire_lazy_table(table->handle, now_ns);
 }

@@ -11,7 +11,7 @@ struct table *table_acquire(const char *path);
 
 void table_release(struct table *table);
 
-/* Returns the handle, or NULL while the table cannot be opened. Retries once a second. */
+/* Returns the handle, or NULL while the table cannot be opened. */
 const watchfire_table *table_open(struct table *table, uint64_t now_ns);
 
 #endif

@@ -213,7 +213,7 @@ static void evaluate(struct vmod_watchfire_pool *pool, const watchfire_table *ta
 static void poll_pool(VRT_CTX, struct vmod_watchfire_pool *pool) {
     uint64_t now_ns = watchfire_now_ns();
     uint64_t polled_ns = atomic_load(&pool->polled_ns);
-    const watchfire_table *table = wf_table_open(pool->table, now_ns);
+    const watchfire_table *table = watchfire_lazy_table(pool->table->handle, now_ns);
     if (polled_ns == 0) {
         for (size_t i = 0; i < pool->count; i++) {
             pool->servers[i] = describe_member(pool->members[i]);

@@ -54,8 +54,8 @@ static void append_member(struct vsb *out, const struct wf_member *member) {
 static void append_table(struct vsb *out, struct wf_table *table) {
     VSB_cat(out, "{\"path\":");
     wf_quote(out, table->path);
+    const watchfire_table *handle = watchfire_lazy_table(table->handle, watchfire_now_ns());
     AZ(pthread_mutex_lock(&table->lock));
-    const watchfire_table *handle = atomic_load(&table->handle);
     VSB_cat(out, ",\"error\":");
     wf_quote(out, table->error);
     AZ(pthread_mutex_unlock(&table->lock));

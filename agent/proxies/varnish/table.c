@@ -1,7 +1,17 @@
-/* Opens tables on first use, and retries while they are missing. */
+/* The tables of a VCL, and the last error of each. */
 #include "vmod_watchfire.h"
 
-#define RETRY_NS NS_PER_S
+static void log_attempt(void *context, const char *error) {
+    struct wf_table *table = context;
+    AZ(pthread_mutex_lock(&table->lock));
+    if (error) {
+        wf_log("using every backend until the table can be opened: %s", error);
+    } else if (table->error[0]) {
+        wf_log("opened the table %s", table->path);
+    }
+    snprintf(table->error, sizeof table->error, "%s", error ? error : "");
+    AZ(pthread_mutex_unlock(&table->lock));
+}
 
 struct wf_table *wf_table_find_or_add(struct wf_table **list, const char *path) {
     for (; *list; list = &(*list)->next) {
@@ -14,44 +24,18 @@ struct wf_table *wf_table_find_or_add(struct wf_table **list, const char *path) 
     table->path = strdup(path);
     AN(table->path);
     AZ(pthread_mutex_init(&table->lock, NULL));
+    table->handle = watchfire_lazy_new(path, log_attempt, table);
     *list = table;
     return table;
 }
 
-static void try_open(struct wf_table *table) {
-    watchfire_table *handle;
-    char error[TABLE_ERROR_BYTES] = "";
-    if (watchfire_open(table->path, &handle, error, sizeof error) == 0) {
-        if (table->error[0]) {
-            wf_log("opened the table %s", table->path);
-        }
-        table->error[0] = '\0';
-        atomic_store(&table->handle, handle);
-    } else if (strcmp(error, table->error) != 0) {
-        wf_log("using every backend until the table can be opened: %s", error);
-        memcpy(table->error, error, sizeof error);
-    }
-}
-
-const watchfire_table *wf_table_open(struct wf_table *table, uint64_t now_ns) {
-    if (!atomic_load(&table->handle)) {
-        AZ(pthread_mutex_lock(&table->lock));
-        if (!atomic_load(&table->handle) && now_ns >= table->retry_ns) {
-            table->retry_ns = now_ns + RETRY_NS;
-            try_open(table);
-        }
-        AZ(pthread_mutex_unlock(&table->lock));
-    }
-    return atomic_load(&table->handle);
-}
-
 void wf_table_close(struct wf_table *table) {
-    watchfire_close(atomic_exchange(&table->handle, NULL));
-    table->retry_ns = 0;
+    watchfire_lazy_free(table->handle);
+    table->handle = watchfire_lazy_new(table->path, log_attempt, table);
 }
 
 void wf_table_free(struct wf_table *table) {
-    wf_table_close(table);
+    watchfire_lazy_free(table->handle);
     AZ(pthread_mutex_destroy(&table->lock));
     free(table->path);
     free(table);

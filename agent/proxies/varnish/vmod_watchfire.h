@@ -23,10 +23,9 @@
 struct wf_table {
     struct wf_table *next;
     char *path;
-    _Atomic(watchfire_table *) handle;
-    /* Protects the fields below. */
+    watchfire_lazy *handle;
+    /* Protects `error`. */
     pthread_mutex_t lock;
-    uint64_t retry_ns;
     char error[TABLE_ERROR_BYTES];
 };
 
@@ -114,8 +113,6 @@ void wf_quote(struct vsb *out, const char *text);
 
 /* Returns the entry for path in the list, and adds it if it is missing. */
 struct wf_table *wf_table_find_or_add(struct wf_table **list, const char *path);
-/* Returns the open table, or NULL if it cannot be opened yet. */
-const watchfire_table *wf_table_open(struct wf_table *table, uint64_t now_ns);
 /* Unmaps the table. No request may be using the VCL. */
 void wf_table_close(struct wf_table *table);
 void wf_table_free(struct wf_table *table);

@@ -12,8 +12,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let path = args.next().ok_or("usage: reader TABLE NAME...")?;
     let names: Vec<_> = args.collect();
     // Open one handle for the whole process, and share it between threads by reference. A proxy
-    // that can start before its agent should use every origin until the table opens, and retry once
-    // per second.
+    // that can start before its agent should use a `LazyReader`.
     let table = Reader::open(Path::new(&path))?;
     // A proxy reads the clock once per request or once per iteration of its event loop.
     let now_ns = monotonic_ns();

@@ -111,6 +111,27 @@ int watchfire_open(const char *path, watchfire_table **table, char *error,
 /* Closes a handle. Does nothing if table is NULL. */
 void watchfire_close(watchfire_table *table);
 
+/* A handle for a proxy that can start before its agent. It opens the table at
+ * the first use, and retries at most twice a second. Threads may share it. */
+typedef struct watchfire_lazy watchfire_lazy;
+
+/* Creates a handle for the table at path, without accessing the file.
+ *
+ * Unless observe is NULL, watchfire_lazy_table calls it with context and each
+ * error message that differs from the previous one, and with a NULL error when
+ * the table opens. These calls never overlap, and must not use the handle. */
+watchfire_lazy *watchfire_lazy_new(const char *path,
+                                   void (*observe)(void *context, const char *error),
+                                   void *context);
+
+/* Returns the table, or NULL while it cannot be opened. The routing functions
+ * accept NULL, and then use every origin. The table remains valid until
+ * watchfire_lazy_free. Do not pass it to watchfire_close. */
+const watchfire_table *watchfire_lazy_table(const watchfire_lazy *lazy, uint64_t now_ns);
+
+/* Frees a handle and closes its table. Does nothing if lazy is NULL. */
+void watchfire_lazy_free(watchfire_lazy *lazy);
+
 /* Looks up an origin by name and returns its verdict. Also fills *answer,
  * unless answer is NULL. */
 int watchfire_lookup(const watchfire_table *table, const void *name,
@@ -140,9 +161,6 @@ uint64_t watchfire_hash(const void *name, size_t name_bytes);
  *   stale table, WATCHFIRE_OPEN         USE
  *   stale table, WATCHFIRE_LAST_RESORT  as above, but Down is TRY_LAST
  *   table is NULL                       USE
- *
- * If watchfire_open fails, pass NULL as the table and retry the open
- * periodically, for example once per second.
  *
  * Also fills *answer, unless answer is NULL. */
 int watchfire_use(const watchfire_table *table, const void *name,

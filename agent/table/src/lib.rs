@@ -1,11 +1,28 @@
-//! The shared-memory table in which proxies look up the verdict of an origin.
+//! Reads the verdicts of the Watchfire origin health checker from shared memory.
+//!
+//! ```
+//! use watchfire_table::{LazyReader, Usage, monotonic_ns};
+//!
+//! // Create one reader, and share it between threads. The table need not exist yet.
+//! let table = LazyReader::new("/run/watchfire/table");
+//!
+//! let origins = ["shop/192.0.2.10:80", "shop/192.0.2.11:80"];
+//! let now_ns = monotonic_ns();
+//! let first_with = |usage| origins.iter().find(|it| table.usage(it.as_bytes(), now_ns) == usage);
+//! let origin = first_with(Usage::Use).or_else(|| first_with(Usage::TryLast));
+//! println!("send the request to {origin:?}");
+//! ```
 //!
 //! The table maps origin names to verdicts. One agent writes it, and any process on the server with
 //! read permission can read it. A lookup normally takes no lock, makes no system call and reads no
 //! clock. It never returns a partially written entry, even if the writer crashes.
+//! [`LazyReader::table`] returns the [`Reader`], which also evaluates pools and returns the reason
+//! for a verdict.
 //!
-//! A proxy opens one [`Reader`] and shares it between its threads. [`Reader::usage`] returns a
-//! [`Usage`], which says whether to send requests to an origin. The agent uses a [`Writer`].
+//! A reader needs no default feature. With `default-features = false`, the crate does not depend on
+//! rkyv or on any cryptography.
+//!
+//! The agent, and the tests of a proxy, use a [`Writer`]:
 //!
 //! ```
 //! use watchfire_table::{
@@ -34,7 +51,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | [`reader`] | the handle that a proxy uses |
+//! | [`reader`], `lazy` | the handles that a proxy uses |
 //! | [`rule`] | decides whether to use an origin or a pool |
 //! | [`report`] | reports failed requests to the agent |
 //! | [`entry`] | the data stored for one origin |
@@ -83,6 +100,8 @@ pub mod home;
 #[cfg(not(loom))]
 pub mod layout;
 #[cfg(not(loom))]
+mod lazy;
+#[cfg(not(loom))]
 pub mod limits;
 #[cfg(not(loom))]
 mod mapping;
@@ -115,6 +134,7 @@ pub use self::{
     extension::ExtensionState,
     file::FileHome,
     home::{HeapHome, HeapReader, Home},
+    lazy::LazyReader,
     notice::Notice,
     pop_state::{Condition, PopState},
     reader::{Cursor, Moved, Reader},

@@ -80,3 +80,7 @@ pub(crate) const RATE_WINDOW_NS: u64 = 1_000_000_000;
 const _: () = assert!(INLINE_NAME_BYTES.is_multiple_of(8) && INLINE_NAME_BYTES < NAME_BYTES);
 const _: () = assert!(NAME_BYTES < 1 << 16 && OWNERS < 1 << 16);
 const _: () = assert!(PROBE_LIMIT <= 2 * CAPACITY_MIN);
+
+/// Minimum time between two attempts of a proxy to open a missing or unreadable table, in
+/// nanoseconds. The proxy uses every origin until an attempt succeeds.
+pub const OPEN_RETRY_NS: u64 = 500_000_000;

@@ -7,7 +7,7 @@ use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use serde_json::{Value, json};
-use watchfire_table::{Lookup, Reader, TableError, Usage, monotonic_ns, rule};
+use watchfire_table::{LazyReader, Lookup, Usage, monotonic_ns, rule};
 
 use crate::limits::{SERVE_SERVERS, SERVE_UNMATCHED_LISTED, SERVE_UNMATCHED_LOGGED};
 use crate::pools::Pools;
@@ -17,7 +17,7 @@ use crate::{Options, Settings};
 pub(crate) struct Responder {
     settings: Settings,
     tries_stale_down_last: bool,
-    table: Result<Reader, TableError>,
+    table: LazyReader,
     pools: Pools,
     hasher: RandomState,
     /// A hash of the last logged list of servers that match no origin, or `None` if that list was
@@ -29,7 +29,7 @@ pub(crate) struct Responder {
 impl Responder {
     pub(crate) fn new(options: Options) -> Self {
         Self {
-            table: open_table(&options.settings, None),
+            table: open_table(&options.settings),
             settings: options.settings,
             tries_stale_down_last: options.tries_stale_down_last,
             pools: Pools::default(),
@@ -64,7 +64,7 @@ impl Responder {
 
     fn respond_to_health_request(&mut self, request: &HealthRequest) -> Response<String> {
         let (server, pool_rule, now_ns) = (&request.server, &self.settings.rule, monotonic_ns());
-        let table = self.table.as_ref().ok();
+        let table = self.table.opened();
         let found = table.and_then(|table| table.find_server_origin(&server.as_server(), now_ns));
         let apply_policy = |found: Lookup| match self.tries_stale_down_last {
             true => found.with_stale_down_as_last_resort(),
@@ -118,10 +118,10 @@ impl Responder {
     }
 
     fn table_state(&self, now_ns: u64) -> &'static str {
-        match &self.table {
-            Ok(table) if table.freshness(now_ns).fresh => "fresh",
-            Ok(_) => "stale",
-            Err(_) => "unavailable",
+        match self.table.opened() {
+            Some(table) if table.freshness(now_ns).fresh => "fresh",
+            Some(_) => "stale",
+            None => "unavailable",
         }
     }
 
@@ -130,7 +130,7 @@ impl Responder {
         json!({
             "table": self.table_state(monotonic_ns()),
             "table_path": self.settings.table.to_string_lossy(),
-            "table_error": self.table.as_ref().err().map(ToString::to_string),
+            "table_error": self.table.error().map(|it| it.to_string()),
             "servers": self.pools.server_count(),
             "untracked_requests": self.pools.untracked_requests,
             "unmatched_count": unmatched.len(),
@@ -140,9 +140,7 @@ impl Responder {
 
     /// Retries a table that could not be opened, expires servers, and logs what has changed.
     pub(crate) fn run_maintenance(&mut self, now: Instant) {
-        if let Err(previous) = &self.table {
-            self.table = open_table(&self.settings, Some(previous));
-        }
+        let _ = self.table.table(monotonic_ns());
         self.pools.expire(self.settings.forget_after, now);
         let unmatched = self.pools.unmatched();
         let hash = (!unmatched.is_empty()).then(|| self.hasher.hash_one(&unmatched));
@@ -167,17 +165,17 @@ impl Responder {
     }
 }
 
-/// Opens the table and logs the result. An error that equals `previous` is not logged again.
-fn open_table(settings: &Settings, previous: Option<&TableError>) -> Result<Reader, TableError> {
-    let table = Reader::open(&settings.table);
-    match &table {
-        Ok(_) => tracing::info!(path = %settings.table.display(), "opened the table"),
-        Err(error) if previous != Some(error) => tracing::warn!(
+/// Makes the first attempt to open the table. The result logs its attempts.
+fn open_table(settings: &Settings) -> LazyReader {
+    let path = settings.table.clone();
+    let table = LazyReader::new(&path).with_observer(move |error| match error {
+        None => tracing::info!(path = %path.display(), "opened the table"),
+        Some(error) => tracing::warn!(
             error = error.to_string(),
             "failed to open the table; reporting every server as healthy, and retrying every second"
         ),
-        Err(_) => {}
-    }
+    });
+    let _ = table.table(monotonic_ns());
     table
 }
 

@@ -7,6 +7,7 @@
 // caller's guarantees it relies on.
 #![allow(unsafe_code)]
 
+pub mod lazy;
 pub mod report;
 pub mod tracker;
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 use watchfire_table::{
-    AddressMatch, Changes, ExtensionState, Lookup, Reader, ReportError, Reporter, TableVerdict,
-    Tracker, WhenStale, monotonic_ns,
+    AddressMatch, Changes, ExtensionState, LazyReader, Lookup, Reader, ReportError, Reporter,
+    TableVerdict, Tracker, WhenStale, monotonic_ns,
 };
 
 use super::error::{Error, SocketError, excerpt};
@@ -65,6 +65,9 @@ pub fn run_supervised(
 /// # Errors
 /// Fails if the state file is unusable, or if the changes cannot be undone.
 pub fn restore(options: &Options) -> Result<(), Error> {
+    if (options.state_file.as_deref()).is_some_and(state_file::take_handover_marker) {
+        return Ok(());
+    }
     let mut driver = Driver::new(options, None)?;
     driver.claims_all = options.state_file.is_none();
     (driver.restore_servers()).map_err(|it| options.socket_error(it))
@@ -109,7 +112,7 @@ struct Driver<'a> {
     /// Reports progress to the service manager. It is `None` if the process only restores servers.
     feed_watchdog: Option<&'a dyn Fn()>,
     planner: Planner,
-    table: Option<Reader>,
+    table: LazyReader,
     /// Finds the backends that the table's writes affect, by their index in the planner.
     tracker: Tracker,
     /// Whether HAProxy has rejected a command since commands were last planned.
@@ -153,7 +156,7 @@ impl<'a> Driver<'a> {
             options,
             feed_watchdog,
             planner,
-            table: None,
+            table: LazyReader::new(&options.table),
             tracker: Tracker::default(),
             has_rejection: false,
             process: None,
@@ -182,16 +185,12 @@ impl<'a> Driver<'a> {
             return;
         }
         let path = &self.options.table;
-        if self.table.is_none() {
-            self.table = Reader::open(path)
-                .inspect_err(|error| {
-                    let message = format!("all servers are left to HAProxy: {error}");
-                    self.table_problem.report(message);
-                })
-                .ok();
+        let table = self.table.table(monotonic_ns());
+        self.claims_all = table.is_none();
+        if let Some(error) = self.table.error() {
+            (self.table_problem).report(format_args!("all servers are left to HAProxy: {error}"));
         }
-        self.claims_all = self.table.is_none();
-        let Some(table) = &self.table else { return };
+        let Some(table) = table else { return };
         match table.extension_state() {
             ExtensionState::Damaged => self.extension_problem.report(format_args!(
                 "the extension of the table {} is damaged, so servers match origins by name \
@@ -232,7 +231,7 @@ impl<'a> Driver<'a> {
         let table_problem = self
             .table_problem
             .message()
-            .filter(|_| self.table.is_none());
+            .filter(|_| self.table.opened().is_none());
         let heartbeat = Heartbeat {
             socket: self.options.socket.display().to_string(),
             has_stopped,
@@ -286,7 +285,7 @@ impl<'a> Driver<'a> {
             self.tracker
                 .poll(table, now_ns, |it| _ = affected.insert(it))
         };
-        let plans_all = self.table.as_ref().map(poll) == Some(Changes::All)
+        let plans_all = self.table.opened().map(poll) == Some(Changes::All)
             || reconciles
             || has_new_failures
             || self.has_rejection;
@@ -311,7 +310,7 @@ impl<'a> Driver<'a> {
 
     /// Reports the servers whose counters show new failures to the agent.
     fn send_reports(&mut self) -> Result<(), SocketError> {
-        let (Some(path), Some(table)) = (&self.options.reports, &self.table) else {
+        let (Some(path), Some(table)) = (&self.options.reports, self.table.opened()) else {
             return Ok(());
         };
         if !(self.timers.send_reports).restart_if_due(self.counters.poll_interval()) {
@@ -366,7 +365,7 @@ impl<'a> Driver<'a> {
     ) -> Result<(), SocketError> {
         self.is_reported = false;
         let (options, table, yields) =
-            (self.options, self.table.as_ref(), self.stale_down_yields());
+            (self.options, self.table.opened(), self.stale_down_yields());
         let rule_of = |backend: &str| {
             let (mut pool, is_failing) = (
                 options.rule_of(backend),
@@ -395,7 +394,7 @@ impl<'a> Driver<'a> {
     /// keeps one of their servers out. Returns `true` if there is a new one.
     fn poll_failures(&mut self) -> Result<bool, SocketError> {
         let is_fresh = |table: &Reader| table.freshness(monotonic_ns()).fresh;
-        if !self.stale_down_yields() || self.table.as_ref().is_none_or(is_fresh) {
+        if !self.stale_down_yields() || self.table.opened().is_none_or(is_fresh) {
             self.failures_before.clear();
             self.failing_backends.clear();
             return Ok(false);
@@ -555,7 +554,7 @@ impl<'a> Driver<'a> {
         let unused: Vec<_> = backends.filter(|it| !planner.has_backend(it)).collect();
         (reported.unused_thresholds)
             .report("backends in --panic that HAProxy does not have", &unused);
-        if self.table.is_none() {
+        if self.table.opened().is_none() {
             return;
         }
         for (exception, names) in Exception::ALL.into_iter().zip(&mut reported.exceptions) {

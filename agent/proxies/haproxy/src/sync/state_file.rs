@@ -37,6 +37,14 @@ pub(super) fn write(path: &Path, ids: &[&str]) -> Result<(), Error> {
         .map_err(|cause| state_file_error(path, cause))
 }
 
+/// Removes the file `PATH.handover`, and returns whether it existed. A package upgrade creates it, so
+/// that dead servers receive no requests between the old process and the new one.
+pub(super) fn take_handover_marker(path: &Path) -> bool {
+    let mut marker = path.as_os_str().to_owned();
+    marker.push(".handover");
+    fs::remove_file(marker).is_ok()
+}
+
 fn state_file_error(path: &Path, cause: io::Error) -> Error {
     let path = path.to_owned();
     Error::StateFile { path, cause }
