@@ -172,6 +172,28 @@ class Balancing(PopTest):
         self.set_health(False, 2)
         expect(origins[:2])
 
+    def test_one_directive_enables_every_upstream_that_does_not_opt_out(self):
+        good, dead = self.start_pop(2)
+        both = servers([good, dead])
+        (self.pop.home / "elsewhere").write_text(f"upstream linked {{ {both} }}")
+        (self.pop.home / "site.conf").symlink_to("elsewhere")
+        spellings = {
+            "plain": f"upstream plain {{\n{both}\n}}",
+            "comment": f"upstream comment {{ # The origins.\n{both}\n}}",
+            "brace": f"upstream brace\n{{\n{both}\n}}",
+            "line": f"upstream line {{ {both} }}",
+            "linked": "include site.conf;",
+        }
+        others = f"upstream off {{ watchfire off; {both} }} upstream own {{ watchfire at_least=2; {both} }}"
+        stream = f"watchfire; upstream tcp {{ {both} }} server {{ listen 127.0.0.1:9000; proxy_pass tcp; }}"
+        self.start_nginx("\n".join([*spellings.values(), others, "watchfire;"]), stream)
+        self.set_health(False, 1)
+        for name in spellings:
+            self.assertEqual(reached(name), {good.address}, name)
+        self.assertEqual(len(answered(9000)), 1)
+        for name in ("off", "own"):
+            self.assertEqual(reached(name), {good.address, dead.address}, name)
+
     def test_backup_servers_are_used_before_panic_mode(self):
         origins = self.start_pop(4)
         body = "watchfire;" + servers(origins[:2]) + servers(origins[2:], "backup")
@@ -520,6 +542,7 @@ class Matching(PopTest):
         origin = "watchfire_origin 127.0.0.1:1"
         cases = {
             "watchfire; watchfire;": '"watchfire" directive is duplicate',
+            "watchfire off at_least=1;": 'invalid parameter "off"',
             "watchfire at_least=-1;": 'invalid parameter "at_least=-1"',
             "watchfire at_least=4294967296;": "invalid parameter",
             "watchfire share_percent=101;": "share_percent=0..100",
@@ -604,7 +627,7 @@ class Manual(unittest.TestCase):
         return root
 
     def library_package(self):
-        """Packages the library under test in place of libwatchfire-table, which needs cargo-deb."""
+        """Packages the library under test in place of libwatchfire-table."""
         home = Path(self.enterContext(tempfile.TemporaryDirectory(dir="/dev/shm")))
         for name in ("DEBIAN", "usr/lib"):
             (home / "root" / name).mkdir(parents=True)

@@ -153,6 +153,8 @@ enable_status(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
 static ngx_command_t commands[] = {
     {ngx_string("watchfire_table"), NGX_HTTP_MAIN_CONF | NGX_CONF_TAKE1,
      ngx_watchfire_set_table, NGX_HTTP_MAIN_CONF_OFFSET, 0, NULL},
+    {ngx_string("watchfire"), NGX_HTTP_MAIN_CONF | NGX_CONF_ANY,
+     ngx_watchfire_enable_all, NGX_HTTP_MAIN_CONF_OFFSET, 0, NULL},
     {ngx_string("watchfire"), NGX_HTTP_UPS_CONF | NGX_CONF_ANY,
      ngx_watchfire_enable, NGX_HTTP_SRV_CONF_OFFSET, 0, NULL},
     {ngx_string("watchfire_origin"), NGX_HTTP_UPS_CONF | NGX_CONF_TAKE2,

@@ -35,6 +35,8 @@ has_server_error(const session_upstream_t *session)
 static ngx_command_t commands[] = {
     {ngx_string("watchfire_table"), NGX_STREAM_MAIN_CONF | NGX_CONF_TAKE1,
      ngx_watchfire_set_table, NGX_STREAM_MAIN_CONF_OFFSET, 0, NULL},
+    {ngx_string("watchfire"), NGX_STREAM_MAIN_CONF | NGX_CONF_ANY,
+     ngx_watchfire_enable_all, NGX_STREAM_MAIN_CONF_OFFSET, 0, NULL},
     {ngx_string("watchfire"), NGX_STREAM_UPS_CONF | NGX_CONF_ANY,
      ngx_watchfire_enable, NGX_STREAM_SRV_CONF_OFFSET, 0, NULL},
     {ngx_string("watchfire_origin"), NGX_STREAM_UPS_CONF | NGX_CONF_TAKE2,

@@ -110,6 +110,7 @@ struct ngx_watchfire_upstream_s {
     ngx_array_t *origins; /* sorted by server; NULL if there are none */
     const ngx_watchfire_statuses_t *report_statuses;
     unsigned reports_off:1; /* the upstream has `watchfire_reports off` */
+    unsigned is_set:1;      /* the upstream has a `watchfire` directive */
     unsigned enabled:1;
     unsigned is_watched:1; /* the tracker has the servers of marked_peers_version */
     unsigned is_scanned:1; /* unmatched_hash is current */
@@ -126,9 +127,11 @@ struct ngx_watchfire_s {
     ngx_msec_t polled_ms;
     watchfire_tracker *tracker;
     ngx_str_t path;
-    watchfire_table *table;                /* NULL until it can be opened */
+    watchfire_lazy *lazy;
+    const watchfire_table *table;          /* NULL until it can be opened */
     char error[NGX_WATCHFIRE_ERROR_BYTES]; /* why the table is NULL */
     const ngx_watchfire_protocol_t *protocol;
+    ngx_watchfire_upstream_t defaults; /* the `watchfire` directive of the block */
     ngx_array_t upstreams; /* pointers to the enabled upstreams */
     ngx_event_t timer;
     ngx_watchfire_reports_t reports;
@@ -159,6 +162,9 @@ ngx_watchfire_t *ngx_watchfire_create(ngx_conf_t *cf,
 char *ngx_watchfire_set_table(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
 char *ngx_watchfire_enable(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
 char *ngx_watchfire_set_origin(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
+
+/* The handler of `watchfire` in the `http` or `stream` block. */
+char *ngx_watchfire_enable_all(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);
 
 /* The handlers of `watchfire_reports` in the block and in an upstream. */
 char *ngx_watchfire_set_reports(ngx_conf_t *cf, ngx_command_t *cmd, void *conf);

@@ -71,8 +71,12 @@ ngx_watchfire_enable(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
     const ngx_str_t *args = cf->args->elts;
 
     (void) cmd;
-    if (upstream->enabled) {
+    if (upstream->is_set) {
         return "is duplicate";
+    }
+    upstream->is_set = 1;
+    if (cf->args->nelts == 2 && ngx_strcmp(args[1].data, "off") == 0) {
+        return NGX_CONF_OK;
     }
     upstream->enabled = 1;
     upstream->rule.at_least = DEFAULT_AT_LEAST;
@@ -93,12 +97,18 @@ ngx_watchfire_enable(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
         } else {
             ngx_conf_log_error(NGX_LOG_EMERG, cf, 0,
                                "invalid parameter \"%V\"; \"watchfire\" accepts at_least=NUMBER, "
-                               "share_percent=0..100 and when_stale=static|open",
+                               "share_percent=0..100 and when_stale=static|open, or only \"off\"",
                                &args[i]);
             return NGX_CONF_ERROR;
         }
     }
     return NGX_CONF_OK;
+}
+
+char *
+ngx_watchfire_enable_all(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
+{
+    return ngx_watchfire_enable(cf, cmd, &((ngx_watchfire_t *) conf)->defaults);
 }
 
 char *

@@ -256,9 +256,14 @@ install_hooks(ngx_conf_t *cf)
         /* `proxy_pass ADDRESS` creates an upstream that has no configuration. */
         hooks_t *hooks = conf->srv_conf ? get_hooks(conf) : NULL;
 
-        if (hooks == NULL
-            || (!hooks->upstream.enabled && ngx_watchfire_find_dependent(&hooks->upstream) == NULL))
-        {
+        if (hooks == NULL) {
+            continue;
+        }
+        if (!hooks->upstream.is_set) {
+            hooks->upstream.enabled = module->defaults.enabled;
+            hooks->upstream.rule = module->defaults.rule;
+        }
+        if (!hooks->upstream.enabled && ngx_watchfire_find_dependent(&hooks->upstream) == NULL) {
             continue;
         }
         hooks->upstream.conf = conf;
@@ -266,11 +271,17 @@ install_hooks(ngx_conf_t *cf)
         /* Only nginx's own peer list has this pointer at this offset. */
         const peers_t *peers = conf->peer.data;
         if (peers == NULL || peers->name != &conf->host) {
-            ngx_log_error(NGX_LOG_EMERG, cf->log, 0,
+            ngx_uint_t level = hooks->upstream.is_set ? NGX_LOG_EMERG : NGX_LOG_ERR;
+
+            ngx_log_error(level, cf->log, 0,
                           "\"watchfire\" does not support the third-party balancing method of "
-                          "upstream \"%V\" in %s:%ui; use one of nginx's own methods",
+                          "upstream \"%V\" in %s:%ui; use one of nginx's own methods, or set "
+                          "\"watchfire off;\" in the upstream",
                           &conf->host, conf->file_name, conf->line);
-            return NGX_ERROR;
+            if (hooks->upstream.is_set) {
+                return NGX_ERROR;
+            }
+            continue;
         }
         if (ngx_watchfire_add_upstream(cf, module, &hooks->upstream, conf->servers) != NGX_OK) {
             return NGX_ERROR;
@@ -316,7 +327,8 @@ exit_process(ngx_cycle_t *cycle)
 {
     (void) cycle;
     if (worker != NULL) {
-        watchfire_close(worker->table);
+        watchfire_lazy_free(worker->lazy);
+        worker->lazy = NULL;
         worker->table = NULL;
         watchfire_tracker_free(worker->tracker);
         worker->tracker = NULL;

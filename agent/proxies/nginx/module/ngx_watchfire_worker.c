@@ -33,22 +33,18 @@ escape(u_char buffer[ESCAPED_NAME_BYTES], watchfire_name name)
 }
 
 static void
-open_table(ngx_watchfire_t *module)
+log_attempt(void *context, const char *error)
 {
-    char error[NGX_WATCHFIRE_ERROR_BYTES] = "";
-    const char *path = (const char *) module->path.data;
-    ngx_flag_t failed = watchfire_open(path, &module->table, error, sizeof(error)) < 0;
+    ngx_watchfire_t *module = context;
 
-    if (is_logging_worker() && ngx_strcmp(error, module->error) != 0) {
-        if (failed) {
-            log_message(NGX_LOG_ERR, module,
-                        "failed to open the table: %s; using every server and retrying once a second",
-                        error);
-        } else {
-            log_message(NGX_LOG_NOTICE, module, "opened the table %V", &module->path);
-        }
+    if (is_logging_worker() && error != NULL) {
+        log_message(NGX_LOG_ERR, module,
+                    "failed to open the table: %s; using every server and retrying once a second",
+                    error);
+    } else if (is_logging_worker() && module->error[0] != '\0') {
+        log_message(NGX_LOG_NOTICE, module, "opened the table %V", &module->path);
     }
-    ngx_memcpy(module->error, error, sizeof(error));
+    ngx_cpystrn((u_char *) module->error, (u_char *) (error ? error : ""), sizeof(module->error));
     /* The next request must poll the table. */
     module->polled_ms = ngx_current_msec - NGX_WATCHFIRE_POLL_MS;
 }
@@ -185,9 +181,7 @@ on_timer(ngx_event_t *timer)
     ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
 
     ngx_add_timer(timer, TIMER_PERIOD_MS);
-    if (module->table == NULL) {
-        open_table(module);
-    }
+    module->table = watchfire_lazy_table(module->lazy, watchfire_now_ns());
     if (module->table == NULL) {
         return;
     }
@@ -209,6 +203,7 @@ on_timer(ngx_event_t *timer)
 void
 ngx_watchfire_start(ngx_watchfire_t *module, ngx_cycle_t *cycle)
 {
+    module->lazy = watchfire_lazy_new((const char *) module->path.data, log_attempt, module);
     module->tracker = watchfire_tracker_new();
     module->timer.handler = on_timer;
     module->timer.data = module;
