@@ -17,6 +17,7 @@ mod gossip;
 mod gossip_port;
 mod history;
 mod http_client;
+mod labels;
 mod limits;
 mod metrics;
 mod reports;

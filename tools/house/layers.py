@@ -44,7 +44,7 @@ MODULES = {
     ],
     "agent/src/": [
         "clock gossip_port limits unix_socket version",
-        "credentials http_client state sync_monitor",
+        "credentials http_client labels state sync_monitor",
         "demo dns history",
         "gossip",
         "reports sources",

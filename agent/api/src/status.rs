@@ -14,6 +14,9 @@ pub struct Status {
     pub version: String,
     /// This agent's member name (`node.name`).
     pub node: String,
+    /// The name of the POP (`node.pop`). The field is absent if the POP has no name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pop: Option<String>,
     /// This agent's member ID, which is a hash of its name, as 16 hexadecimal digits.
     pub node_id: String,
     /// This agent's epoch, which is a number that increases each time the agent starts.

@@ -41,6 +41,8 @@ pub struct AgentConfig {
     pub file: PathBuf,
     /// The node's name, unique in the POP.
     pub name: String,
+    /// The name of the POP, which is only a label.
+    pub pop: Option<String>,
     /// Whether `name` is the host name, because the file does not set `node.name`.
     pub is_host_name: bool,
     /// The errors from detecting this host's node name and gossip address. They prevent the agent
@@ -325,6 +327,7 @@ impl AgentConfig {
         let mut errors = Errors::default();
         errors.record(raw.defaults.reject_unknown_keys(&source));
         errors.record(raw.node.validate_name(&source));
+        let pop = errors.record(raw.node.parse_pop(&source)).flatten();
         let (running, mut host_errors) = (running.map(|it| &it.gossip), Vec::new());
         let gossip = parse_gossip_config(&source, base, &raw.gossip, running, &mut host_errors);
         let gossip = errors.record(gossip);
@@ -340,9 +343,8 @@ impl AgentConfig {
         let admin = raw.admin.unwrap_or_default();
         let admin_tcp = errors.record(admin.parse_tcp(&source, base)).flatten();
         let events = errors.record(parse_events_config(&source, base, &raw.events));
-        let metrics = raw.metrics.as_ref();
-        let metrics_origins =
-            metrics.and_then(|raw| errors.record(parse_origin_patterns(&source, &raw.origins)));
+        let patterns = raw.metrics.as_ref().map_or(&[][..], |raw| &raw.origins);
+        let metrics_origins = errors.record(parse_origin_patterns(&source, patterns));
         let removals_max_percent = errors.record(origins.validate_removal_limit(&source));
         let remote = origins.remote.as_ref().and_then(|raw| {
             let roots = probe.as_ref().and_then(|(it, _)| it.tls_roots.clone());
@@ -362,8 +364,6 @@ impl AgentConfig {
             host_errors.extend(check_host_name(&source, &name, gossip.joins_others()).err());
         }
         let path_or = |path: Option<PathBuf>, usual: &str| base.join(path.unwrap_or(usual.into()));
-        // By default, the group that may read the table may also query the admin API.
-        let admin_group = admin.group.or_else(|| table.group.clone());
         Ok(Self {
             file: path.to_owned(),
             capacity: raw.node.capacity.unwrap_or(100),
@@ -376,9 +376,10 @@ impl AgentConfig {
             join_patience,
             local_verdicts: raw.probe.local_verdicts.unwrap_or(true),
             reports: raw.reports.map(|it| it.resolve(base, &table)),
+            // By default, the group that may read the table may also query the admin API.
+            admin_group: admin.group.or_else(|| table.group.clone()),
             table,
             admin_socket: path_or(admin.socket, "/run/watchfire/admin.sock"),
-            admin_group,
             admin_tcp,
             metrics_listen,
             metrics_origins: metrics_origins.unwrap_or_default(),
@@ -394,6 +395,7 @@ impl AgentConfig {
             is_host_name: raw.node.name.is_none(),
             host_errors,
             name,
+            pop,
         })
     }
 

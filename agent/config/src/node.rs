@@ -22,6 +22,15 @@ pub(super) struct RawNode {
     /// - Default: the host name
     /// - Example: `"cache-2"`
     pub(super) name: Option<Spanned<String>>,
+    /// The name of the POP, as a label for events and `watchfire status`. The agents do not exchange
+    /// it, so only a separate `gossip.key_file` keeps POPs apart. If the name or `gossip.join` has
+    /// changed, the agent discards the member addresses that it has persisted.
+    ///
+    /// - Type: string
+    /// - Range: 1 to 64 bytes, without control characters
+    /// - Default: none
+    /// - Example: `"ams1"`
+    pub(super) pop: Option<Spanned<String>>,
     /// The relative weight of this agent when checks are distributed between members. An agent with
     /// twice the capacity owns about twice as many checks. An agent with capacity 0 owns no checks,
     /// but it still receives verdicts and writes its table.
@@ -41,6 +50,22 @@ pub(super) struct RawNode {
 }
 
 impl RawNode {
+    /// Returns the validated `node.pop`.
+    pub(super) fn parse_pop(&self, source: &Source) -> Result<Option<String>, ConfigError> {
+        let Some(pop) = &self.pop else {
+            return Ok(None);
+        };
+        let name = pop.get_ref();
+        if !(1..=NODE_NAME_BYTES).contains(&name.len()) || name.contains(char::is_control) {
+            return Err(source.error(
+                pop.span(),
+                format!("node.pop = {name:?} is not a valid POP name"),
+                format!("use 1 to {NODE_NAME_BYTES} bytes, without control characters"),
+            ));
+        }
+        Ok(Some(name.clone()))
+    }
+
     /// Validates `node.name`, if it is set.
     pub(super) fn validate_name(&self, source: &Source) -> Result<(), ConfigError> {
         match &self.name {

@@ -281,6 +281,9 @@ fn parse_backend(source: &Source, raw: &RawProbe) -> Result<probe::Backend, Conf
         })
 }
 
+/// The version of the `watchfire` program, which differs from that of this library.
+const PROGRAM_VERSION: &str = "0.2.0";
+
 /// The default User-Agent template. It omits the node name, because origins may belong to third
 /// parties.
 pub const USER_AGENT: &str = "watchfire/{version}";
@@ -288,7 +291,7 @@ pub const USER_AGENT: &str = "watchfire/{version}";
 /// Returns the User-Agent for `template`, with `{version}` and `{node}` substituted.
 pub fn user_agent(template: &str, node: &str) -> String {
     template
-        .replace("{version}", env!("CARGO_PKG_VERSION"))
+        .replace("{version}", PROGRAM_VERSION)
         .replace("{node}", node)
 }
 

@@ -43,6 +43,10 @@ pub struct Converted {
     pub remarks: Vec<Remark>,
     /// The servers for which the proxy must keep running its own check.
     pub own_checks: Vec<OwnCheck>,
+    /// The servers that get no origin.
+    pub uncovered: Vec<Uncovered>,
+    /// The nginx upstreams whose configuration does not enable the module yet.
+    pub pools_without_module: Vec<String>,
     /// Lines that are written as comments at the top of the origins file. They are not remarks.
     pub(super) comments: Vec<String>,
     /// The `FILE:LINE` of each origin that an included file defines, by its index in `origins`.
@@ -50,6 +54,26 @@ pub struct Converted {
     /// The total size of all origin names and key values, in bytes. An inherited value counts once
     /// for each origin.
     pub(super) expanded_bytes: usize,
+}
+
+/// A server, or a group of servers, to which no verdict applies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Uncovered {
+    /// The name or the address that identifies the server in the proxy's configuration.
+    pub server: String,
+    /// The reason, worded to follow "because".
+    pub cause: String,
+}
+
+impl Uncovered {
+    /// Records that `server` is not covered because of `cause`.
+    pub fn new(server: impl Into<String>, cause: impl Into<String>) -> Self {
+        Self {
+            server: server.into(),
+            cause: cause.into(),
+        }
+    }
 }
 
 /// A server that has an origin, but still depends on the proxy's own check.
@@ -109,6 +133,10 @@ impl ConvertedOrigin {
 impl Converted {
     pub(super) fn remark(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {
         self.remarks.push(Remark::new(line, what, help));
+    }
+
+    pub(super) fn skip(&mut self, server: impl Into<String>, cause: &str) {
+        self.uncovered.push(Uncovered::new(server, cause));
     }
 
     pub(super) fn keep_own_check(&mut self, origin: &str, cause: OwnCheckCause) {

@@ -36,7 +36,7 @@ const SYSTEM_CA_PATHS: [&str; 8] = [
 const REMARKS_LISTED: usize = 20;
 
 /// Post-processes the origins that were converted from the file at `path`: makes names unique,
-/// makes paths absolute and comments out invalid origins. Fails if there is no origin.
+/// makes paths absolute and comments out invalid origins. Fails if there is no server.
 pub(super) fn finish(
     mut converted: Converted,
     program: Program,
@@ -47,6 +47,16 @@ pub(super) fn finish(
     use_system_roots(&mut converted);
     comment_out_undecodable(&mut converted);
     validate(&mut converted, program, path)?;
+    if converted.origins.is_empty() && converted.remarks.is_empty() {
+        let unexplained = converted.uncovered.first().map(|it| {
+            let what = format!(
+                "no origin was created for {}, because {}",
+                it.server, it.cause
+            );
+            Remark::new(1, what, "define the origins by hand")
+        });
+        converted.remarks.extend(unexplained);
+    }
     let mut seen = HashSet::new();
     converted.remarks.retain(|it| seen.insert(it.clone()));
     converted.remarks.sort_by_key(|remark| remark.line);
@@ -54,7 +64,7 @@ pub(super) fn finish(
         remark.what = printable(&remark.what);
         remark.help = printable(&remark.help);
     }
-    if converted.origins.is_empty() {
+    if converted.origins.is_empty() && converted.uncovered.is_empty() {
         return Err(nothing_converted(&converted.remarks, program, path));
     }
     Ok(converted)

@@ -1,30 +1,141 @@
 //! Reads and decodes another program's configuration.
 
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use watchfire_config::ConfigError;
 use watchfire_config::limits::FILE_BYTES;
 
+use crate::converted::Converted;
+
+/// The text of a proxy's configuration. Several files are concatenated, as HAProxy does.
+#[derive(Debug)]
+pub struct Input {
+    pub(super) text: String,
+    /// Each file, with the number of lines before it in `text`.
+    files: Vec<(PathBuf, usize)>,
+}
+
+impl Input {
+    /// Reads `paths` in order. The path `-` is standard input. A directory stands for its files
+    /// whose names end with `.cfg`, in lexical order and without hidden files.
+    ///
+    /// # Errors
+    ///
+    /// A file is unreadable, there is no file, or the text exceeds [`FILE_BYTES`].
+    pub fn read(paths: &[PathBuf]) -> Result<Self, ConfigError> {
+        let (mut text, mut files, mut lines) = (String::new(), Vec::new(), 0);
+        for path in paths {
+            for file in list_files(path)? {
+                let budget = FILE_BYTES.saturating_sub(text.len() as u64);
+                let part = normalize(&read(&file, budget)?);
+                files.push((file, lines));
+                lines += part.matches('\n').count();
+                text.push_str(&part);
+            }
+        }
+        if files.is_empty() {
+            return Err(ConfigError::for_file(
+                paths.first().map_or(Path::new(""), |it| it),
+                "the directory has no HAProxy configuration, whose name must end with .cfg",
+                "specify the proxy's main configuration file",
+            ));
+        }
+        Ok(Self { text, files })
+    }
+
+    /// Returns the path of the first file.
+    pub fn path(&self) -> &Path {
+        &self.files[0].0
+    }
+
+    pub(super) fn has_several_files(&self) -> bool {
+        self.files.len() > 1
+    }
+
+    /// Maps a `line` of the concatenated text to a file and a line in it.
+    fn locate(&self, line: usize) -> (&Path, usize) {
+        let index = self.files.partition_point(|it| it.1 < line);
+        let (path, before) = &self.files[index.saturating_sub(1)];
+        (path, line - before)
+    }
+
+    /// Replaces each "line N" in `message` with the position in its file.
+    fn locate_in_text(&self, message: &str) -> String {
+        let mut parts = message.split("line ");
+        let mut located = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let rest = part.trim_start_matches(|it: char| it.is_ascii_digit());
+            located += &match part[..part.len() - rest.len()]
+                .parse()
+                .map(|it| self.locate(it))
+            {
+                Ok((path, line)) => format!("{}:{line}{rest}", path.display()),
+                Err(_) => format!("line {part}"),
+            };
+        }
+        located
+    }
+
+    pub(super) fn locate_error(&self, mut error: ConfigError) -> ConfigError {
+        if let Some(line) = error.line.filter(|_| self.has_several_files()) {
+            let (path, line) = self.locate(line);
+            (error.file, error.line) = (path.to_owned(), Some(line));
+            error.hint = self.locate_in_text(&error.hint);
+        }
+        error
+    }
+
+    /// Makes the line numbers in `converted` refer to the individual files.
+    pub(super) fn locate_results(&self, converted: &mut Converted) {
+        if !self.has_several_files() {
+            return;
+        }
+        for remark in &mut converted.remarks {
+            let (path, line) = self.locate(remark.line);
+            (remark.file, remark.line) = (Some(path.to_owned()), line);
+            remark.what = self.locate_in_text(&remark.what);
+        }
+        for (index, origin) in converted.origins.iter_mut().enumerate() {
+            let (path, line) = self.locate(origin.line);
+            origin.line = line;
+            origin.off = origin.off.as_deref().map(|it| self.locate_in_text(it));
+            (converted.locations).insert(index, format!("{}:{line}", path.display()));
+        }
+    }
+}
+
+fn list_files(path: &Path) -> Result<Vec<PathBuf>, ConfigError> {
+    if path == Path::new("-") || !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let entries = path.read_dir().map_err(|it| read_error(path, &it))?;
+    let entries: Result<Vec<_>, _> = entries.map(|it| Ok(it?.path())).collect();
+    let mut files = entries.map_err(|it| read_error(path, &it))?;
+    files.retain(|file| {
+        let name = file.file_name().unwrap_or_default().as_encoded_bytes();
+        name.ends_with(b".cfg") && !name.starts_with(b".") && file.is_file()
+    });
+    files.sort();
+    Ok(files)
+}
+
+fn read_error(path: &Path, error: &std::io::Error) -> ConfigError {
+    let what = format!("failed to read the configuration: {error}");
+    ConfigError::for_file(path, what, "check the path and the file's permissions")
+}
+
 /// Returns the decoded text of the file or pipe at `path`, or of standard input if `path` is `-`.
-pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
+/// Fails if it has more than `budget_bytes`.
+fn read(path: &Path, budget_bytes: u64) -> Result<String, ConfigError> {
     let mut bytes = Vec::new();
-    let mut fill = |from: &mut dyn Read| from.take(FILE_BYTES + 1).read_to_end(&mut bytes);
+    let mut fill = |from: &mut dyn Read| from.take(budget_bytes + 1).read_to_end(&mut bytes);
     let filled = match path.to_str() {
         Some("-") => fill(&mut std::io::stdin().lock()),
         _ => std::fs::File::open(path).and_then(|mut file| fill(&mut file)),
     };
-    if let Err(error) = filled {
-        let hint = match error.kind() {
-            std::io::ErrorKind::IsADirectory => {
-                "specify a file, or concatenate the files and pass them on standard input with -"
-            }
-            _ => "check the path and the file's permissions",
-        };
-        let what = format!("failed to read the configuration: {error}");
-        return Err(ConfigError::for_file(path, what, hint));
-    }
-    if bytes.len() as u64 > FILE_BYTES {
+    filled.map_err(|error| read_error(path, &error))?;
+    if bytes.len() as u64 > budget_bytes {
         return Err(ConfigError::for_file(
             path,
             format!(

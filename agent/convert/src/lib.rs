@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod converted;
+mod detect;
 mod envoy;
 mod findings;
 mod finish;
@@ -25,7 +26,10 @@ use std::path::Path;
 
 use watchfire_config::{ConfigError, Source};
 
-pub use self::converted::{Converted, ConvertedOrigin, OwnCheck, OwnCheckCause, Program};
+pub use self::converted::{
+    Converted, ConvertedOrigin, OwnCheck, OwnCheckCause, Program, Uncovered,
+};
+pub use self::input::Input;
 pub use self::keys::KeyValues;
 pub use self::remark::Remark;
 pub use self::write::file;
@@ -38,25 +42,53 @@ pub use self::write::file;
 /// The input is unreadable or larger than [`watchfire_config::limits::FILE_BYTES`], or
 /// [`convert`] fails.
 pub fn convert_path(program: Program, path: &Path) -> Result<Converted, ConfigError> {
-    convert_text(program, path, &input::read(path)?)
+    Input::read(&[path.to_owned()])?.convert(program)
 }
 
-/// Converts the configuration of `program` in `source`. The result has at least one origin, which
-/// may be commented out, and all paths in it are absolute.
+/// Converts the configuration of `program` in `source`. All paths in the result are absolute.
 ///
 /// # Errors
 ///
-/// The configuration is invalid, defines no origin, or exceeds the limits of one origins file.
+/// The configuration is invalid, defines no server, or exceeds the limits of one origins file.
 pub fn convert(program: Program, source: &Source) -> Result<Converted, ConfigError> {
-    convert_text(program, source.path(), source.text())
+    convert_text(program, source.path(), &input::normalize(source.text()))
 }
 
+impl Input {
+    /// Returns the proxy whose syntax the input has, or `None` if the content does not decide.
+    pub fn detect_program(&self) -> Option<Program> {
+        detect::detect_program(&self.text)
+    }
+
+    /// Converts the input as a configuration of `program`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`convert`], and if several files are given for another proxy than HAProxy.
+    pub fn convert(&self, program: Program) -> Result<Converted, ConfigError> {
+        if self.has_several_files() && program != Program::Haproxy {
+            return Err(ConfigError::for_file(
+                self.path(),
+                format!(
+                    "failed to convert several {} files together",
+                    program.name()
+                ),
+                "specify only the main configuration file",
+            ));
+        }
+        let mut converted = convert_text(program, self.path(), &self.text)
+            .map_err(|error| self.locate_error(error))?;
+        self.locate_results(&mut converted);
+        Ok(converted)
+    }
+}
+
+/// Converts `text`, which must be [normalized](input::normalize).
 fn convert_text(program: Program, path: &Path, text: &str) -> Result<Converted, ConfigError> {
-    let text = input::normalize(text);
     let read = match program {
-        Program::Haproxy => haproxy::read(&text, &|name| std::env::var(name).ok()),
-        Program::Envoy => envoy::read(&text),
-        Program::Varnish => varnish::read(&text).map(|mut converted| {
+        Program::Haproxy => haproxy::read(text, &|name| std::env::var(name).ok()),
+        Program::Envoy => envoy::read(text),
+        Program::Varnish => varnish::read(text).map(|mut converted| {
             let named = converted
                 .origins
                 .iter()
@@ -66,7 +98,7 @@ fn convert_text(program: Program, path: &Path, text: &str) -> Result<Converted, 
             }
             converted
         }),
-        Program::Nginx => nginx::read(&text, path),
+        Program::Nginx => nginx::read(text, path),
     };
     let converted = read.map_err(|error| ConfigError {
         file: path.to_owned(),

@@ -1,5 +1,7 @@
 //! Remarks and errors about lines of another program's configuration.
 
+use std::path::PathBuf;
+
 use serde::Serialize;
 
 /// Maximum length of a message, in characters. The middle of a longer message is left out, because
@@ -33,6 +35,9 @@ fn shortened(text: String) -> String {
 /// A message about a setting in a proxy's configuration that was skipped or converted inexactly.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Remark {
+    /// The file of the setting, if the input has several files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<PathBuf>,
     /// The line of the setting in the proxy's configuration, counted from 1.
     pub line: usize,
     /// The description of the setting that was not converted exactly.
@@ -44,6 +49,7 @@ pub struct Remark {
 impl Remark {
     pub(super) fn new(line: usize, what: impl Into<String>, help: impl Into<String>) -> Self {
         Self {
+            file: None,
             line,
             what: shortened(what.into()),
             help: help.into(),

@@ -90,7 +90,7 @@ fn bytes_of_any_kind_stay_on_one_line() {
 }
 
 /// Returns the sample configurations that the integration tests run with the real proxies.
-fn configurations() -> Vec<(Program, String)> {
+pub(crate) fn configurations() -> Vec<(Program, String)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/agent/convert");
     let programs = [
         (Program::Haproxy, "haproxy"),

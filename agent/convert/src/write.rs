@@ -27,6 +27,10 @@ pub fn file(converted: &Converted, program: Program, from: &Path) -> String {
     for comment in &converted.comments {
         let _ = writeln!(text, "# {}", printable(comment));
     }
+    for it in &converted.uncovered {
+        let line = format!("{} is not covered, because {}.", it.server, it.cause);
+        let _ = writeln!(text, "# {}", printable(&line));
+    }
     let common = common(&converted.origins);
     if common.iter().next().is_some() {
         text.push_str("\n[defaults]\n");

@@ -178,12 +178,12 @@ pub(super) async fn explain_verdict(
 /// Lists recent transitions, including the transitions that other members decided.
 #[utoipa::path(
     get, path = "/v1/events", params(EventsQuery), operation_id = "events",
-    responses((status = 200, body = EventsAnswer, description = "The matching transitions and the sequence number for the next request."))
+    responses((status = 200, body = EventsAnswer, description = "The matching transitions and the sequence number for the next request. Like an exported event, each transition also has `pop` and `tenant`."))
 )]
 pub(super) async fn list_events(
     State(handles): State<Handles>,
     query: QueryResult<EventsQuery>,
-) -> JsonResult<EventsAnswer> {
+) -> JsonResult<serde_json::Value> {
     let params = extract_query(query)?;
     let name = params.name.as_deref().map(glob::Pattern::new).transpose();
     let name = name.map_err(|error| {
@@ -205,7 +205,9 @@ pub(super) async fn list_events(
                 .unwrap_or(EVENTS_PER_RESPONSE)
                 .min(EVENTS_PER_RESPONSE),
         });
-    Ok(Json(EventsAnswer { events, last }))
+    let labels = handles.inspector.recorder.labels();
+    let events = Vec::from_iter(events.iter().map(|it| labels.label(it)));
+    Ok(Json(serde_json::json!({ "events": events, "last": last })))
 }
 
 /// Lists the origins whose verdict changed more than once since a given time.

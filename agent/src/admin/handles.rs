@@ -68,6 +68,7 @@ impl Handles {
         let (counters, latencies) = probe_counters_and_latencies(&self.inspector.statistics.sum());
         status.counters.extend(counters);
         status.latencies = latencies;
+        status.pop = self.inspector.recorder.labels().pop().map(str::to_owned);
         status.sync_processes = self.inspector.sync_monitor.statuses();
         self.config.borrow().add_to_status(status);
         Some(snapshot)

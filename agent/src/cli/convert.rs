@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use watchfire_convert::{ConvertedOrigin, Program, Remark};
+use watchfire_convert::{ConvertedOrigin, Input, Program, Remark, Uncovered};
 
 use super::output::{Failure, Format, print_json};
 
@@ -15,12 +15,14 @@ use super::output::{Failure, Format, print_json};
                         Exit status:\n  \
                         0  all health checks were converted without warnings\n  \
                         1  the origins file was written, but there are warnings to review\n  \
-                        2  the input is unreadable or invalid or has no checks, and nothing was written")]
+                        2  the input is unreadable or invalid or has no servers, and nothing was written")]
 pub(super) struct Options {
     /// Program that the configuration file belongs to
     program: Program,
-    /// Path of the configuration file to convert, or - to read standard input
-    file: PathBuf,
+    /// Path of the configuration file to convert, or - to read standard input; for HAProxy, also
+    /// several files or a directory, as in `haproxy -f`
+    #[arg(required = true)]
+    file: Vec<PathBuf>,
     #[command(flatten)]
     format: Format,
 }
@@ -30,20 +32,23 @@ pub(super) struct Options {
 struct Output<'a> {
     origins: &'a [ConvertedOrigin],
     remarks: &'a [Remark],
+    uncovered: &'a [Uncovered],
     toml: &'a str,
 }
 
 pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
-    let converted = watchfire_convert::convert_path(options.program, &options.file)?;
-    let toml = watchfire_convert::file(&converted, options.program, &options.file);
+    let input = Input::read(&options.file)?;
+    let converted = input.convert(options.program)?;
+    let toml = watchfire_convert::file(&converted, options.program, input.path());
     if options.format.json {
         print_json(&Output {
             origins: &converted.origins,
             remarks: &converted.remarks,
+            uncovered: &converted.uncovered,
             toml: &toml,
         })?;
     } else {
-        print_remarks(&options.file, &converted.remarks);
+        print_remarks(input.path(), &converted.remarks);
         outln!("{}", toml.trim_end());
     }
     if converted.remarks.is_empty() {
@@ -59,7 +64,7 @@ pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
     let mut indices = HashMap::new();
     for remark in remarks {
         let index = *indices
-            .entry((&remark.what, &remark.help))
+            .entry((&remark.file, &remark.what, &remark.help))
             .or_insert(distinct.len());
         if index == distinct.len() {
             distinct.push((remark, Vec::new()));
@@ -74,7 +79,8 @@ pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
         } else {
             String::new()
         };
-        let (file, lines) = (file.display(), lines.join(","));
+        let file = remark.file.as_deref().unwrap_or(file).display();
+        let lines = lines.join(",");
         errln!(
             "{file}:{lines}{more}: {}\n  help: {}",
             remark.what,

@@ -68,7 +68,7 @@ pub(super) fn run_events_command(options: &EventsOptions) -> Result<(), Failure>
             }
             answer => answer?,
         };
-        let EventsAnswer { events, last } = serde_json::from_value(answer)?;
+        let EventsAnswer { events, last } = serde_json::from_value(answer.clone())?;
         if !std::mem::replace(&mut is_reachable, true) || last < after {
             // The agent may have restarted, which resets its sequence numbers. Resume by timestamp.
             (after, since_ms) = (0, newest_ms + 1);
@@ -77,9 +77,10 @@ pub(super) fn run_events_command(options: &EventsOptions) -> Result<(), Failure>
         if let Some(event) = events.last() {
             newest_ms = event.at_ms;
         }
-        for event in &events {
+        for (index, event) in events.iter().enumerate() {
             if options.client.format.json {
-                print_json(event)?;
+                // The response also has the labels, which `Record` lacks.
+                print_json(&answer["events"][index])?;
             } else {
                 outln!("{}", format_transition(event, true));
             }

@@ -37,9 +37,10 @@ pub(super) fn run_status_command(client: &ClientOptions) -> Result<(), Failure> 
 /// overloaded.
 fn print_agent_summary(status: &Status) {
     outln!(
-        "{} (ID {}), epoch {}, uptime {}, watchfire {}{}",
+        "{} (ID {}){}, epoch {}, uptime {}, watchfire {}{}",
         status.node,
         status.node_id,
+        (status.pop.as_ref()).map_or(String::new(), |pop| format!(" in POP {pop:?}")),
         status.epoch,
         humantime::format_duration(std::time::Duration::from_secs(status.uptime_s)),
         status.version,

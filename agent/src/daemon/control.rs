@@ -275,7 +275,7 @@ fn build_handles(
 
 /// Starts the tasks that persist the addresses of members and resolve the names in `gossip.join`.
 fn spawn_membership_tasks(config: &AgentConfig, gossip: &CommandSender) {
-    let (peers, persisted) = Peers::load(&config.state_dir, &config.name);
+    let (peers, persisted) = Peers::load(config);
     tokio::spawn(persist_peers(peers, gossip.clone()));
     tokio::spawn(seeds::keep_seeds_updated(
         Arc::new(config.clone()),

@@ -119,10 +119,12 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     // The table comes last: a start that fails leaves nothing behind.
     let listeners = Listeners::bind(&config)?;
     let actor = node.actor();
-    let (recorder, _recording) = Recorder::start(&config.name, &config.state_dir, &config.events)?;
+    let (recorder, _recording) = Recorder::start(&config)?;
     let names = Names::start(&config)?;
     sources.origin_sources().start(&config)?;
-    let load = |apply: &mut dyn FnMut(&_)| Configuration::new(sources, reading, names, apply);
+    let labels = recorder.labels().clone();
+    let load =
+        |apply: &mut dyn FnMut(&_)| Configuration::new(sources, reading, names, labels, apply);
     let (gossip, configuration) = Gossip::start(&config, node, load, recorder.clone(), || {
         open_table(&config, actor)
     })?;
@@ -143,7 +145,7 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
 
 /// Creates the protocol core from `config` and the state that earlier runs persisted.
 fn build_node(config: &AgentConfig, keys: Sealing) -> Result<Node, Box<dyn Error>> {
-    let (_, known) = Peers::load(&config.state_dir, &config.name);
+    let (_, known) = Peers::load(config);
     let persisted_epoch = epoch::load(&config.state_dir, &config.name);
     epoch::log_if_clock_is_behind(persisted_epoch, clock::wall_ms());
     let mut random = [0; 40];

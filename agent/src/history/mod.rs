@@ -28,7 +28,7 @@ use crossbeam::select;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use watchfire_api::{Record, Said};
-use watchfire_config::EventsConfig;
+use watchfire_config::AgentConfig;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
 use self::deliveries::Deliveries;
@@ -39,6 +39,7 @@ pub(crate) use self::overrides::{DecisionHistory, DecisionRecord};
 pub(crate) use self::probes::trace_to_api_records;
 use self::rotating_file::RotatingFile;
 use crate::clock;
+use crate::labels::Labels;
 use crate::limits::{HISTORY_BYTES, RECORDER_QUEUE_MESSAGES, RESEND_WINDOW_MS, TRANSITIONS};
 
 /// The interval at which buffered lines are written or retried, and the log summary is emitted.
@@ -104,6 +105,7 @@ struct Shared {
     unwritten: AtomicU64,
     /// The queues of the network destinations, such as a webhook or NATS.
     posts: Vec<DeliveryQueue>,
+    labels: Labels,
 }
 
 /// The guard of the recorder thread. Dropping it writes all submitted records and stops the thread.
@@ -126,12 +128,9 @@ impl Drop for Recording {
 
 impl Recorder {
     /// Starts the recorder and delivery threads, and loads the history that the previous run of
-    /// `node` left in `state_dir`.
-    pub(crate) fn start(
-        node: &str,
-        state_dir: &Path,
-        events: &EventsConfig,
-    ) -> std::io::Result<(Self, Recording)> {
+    /// this agent left in its state directory.
+    pub(crate) fn start(config: &AgentConfig) -> std::io::Result<(Self, Recording)> {
+        let (node, state_dir, events) = (&config.name, &config.state_dir, &config.events);
         let history = state_dir.join(format!("{node}.history"));
         // `submit` enforces the bound, because a bounded channel would allocate its 4 MB up front.
         let (sender, receiver) = unbounded();
@@ -144,6 +143,7 @@ impl Recorder {
             delivery::start_delivery_threads(node, state_dir, events, &on_delivered)?;
         let shared = Arc::new(Shared {
             posts,
+            labels: Labels::new(config),
             ..Shared::default()
         });
         let (quit, quits) = bounded(1);
@@ -192,6 +192,10 @@ impl Recorder {
     /// Locks and returns the history of overrides.
     pub(crate) fn lock_override_history(&self) -> MutexGuard<'_, DecisionHistory> {
         self.shared.decisions()
+    }
+
+    pub(crate) fn labels(&self) -> &Labels {
+        &self.shared.labels
     }
 
     /// Returns the queues of the network destinations, such as a webhook or NATS.
@@ -363,19 +367,18 @@ impl RecorderWorker {
                 reported_by: transition.reported_by.clone(),
             };
             self.log_transition(&record, transition);
-            let line = record.to_json_line() + "\n";
             if let Some((events, all)) = &mut self.events
                 && (transition.mine || *all)
             {
-                events.push(line.clone());
+                events.push(self.shared.labels.label(&record).to_json_line() + "\n");
             }
             if transition.mine {
                 self.resend_unsent_events(origin, resend_window_start_ms());
                 for queue in &self.shared.posts {
-                    queue.push(line.trim_end().to_owned());
+                    queue.push(self.shared.labels.label(&record).to_json_line());
                 }
             }
-            self.history.push(line);
+            self.history.push(record.to_json_line() + "\n");
             self.shared.journal().push(&record, transition.mine);
             // The verdict was decided before it arrived here, even if the owner's clock is ahead.
             let decided_ms = transition.since_ms.min(transition.at_ms);
@@ -394,7 +397,7 @@ impl RecorderWorker {
         }
         let missing = self.shared.journal().take_unsent(origin, since_ms);
         for record in missing {
-            let mut event = record.to_json_line();
+            let mut event = self.shared.labels.label(&record).to_json_line();
             delivery::mark_as_possible_duplicate(&mut event);
             for queue in &self.shared.posts {
                 queue.push(event.clone());

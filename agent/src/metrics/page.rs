@@ -22,6 +22,7 @@ use crate::admin::inspector::Inspector;
 use crate::clock;
 use crate::gossip::Timings;
 use crate::gossip::status::Snapshot;
+use crate::labels::Labels;
 
 /// The values of the `state` label.
 const MEMBER_STATES: [&str; 4] = ["alive", "suspect", "dead", "left"];
@@ -35,6 +36,7 @@ pub(super) struct Page {
     cpu_us: u64,
     timings: Timings,
     origins: ExportedOrigins,
+    labels: Labels,
     heartbeat_age_ns: u64,
     lines_lost: u64,
     recorder_bytes: usize,
@@ -59,6 +61,7 @@ impl Page {
                 &ExportSelector::new(inspector.node_id, &status),
                 &inspector.metrics_origins,
             ),
+            labels: inspector.recorder.labels().clone(),
             heartbeat_age_ns: inspector.table.freshness(clock::now_ns()).age_ns,
             lines_lost: inspector.dropped_log_lines(),
             recorder_bytes: inspector.history_memory_bytes(),

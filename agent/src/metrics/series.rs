@@ -31,6 +31,8 @@ pub(super) struct OriginSeries {
 pub(super) struct ExportedOrigins {
     pub(super) shown: Vec<OriginSeries>,
     pub(super) left_out: usize,
+    /// The number of omitted origins that are not Up.
+    pub(super) not_up_left_out: usize,
     /// The reference addresses, which are exported whatever their verdict is.
     pub(super) references: Vec<OriginSeries>,
 }
@@ -79,6 +81,8 @@ impl ExportedOrigins {
         // Down origins sort first, and the name keeps the selection stable between scrapes.
         wanted.sort_unstable_by(|a, b| (a.verdict, &a.name).cmp(&(b.verdict, &b.name)));
         origins.left_out = wanted.len().saturating_sub(ORIGIN_SERIES);
+        let omitted = wanted.iter().skip(ORIGIN_SERIES);
+        origins.not_up_left_out = omitted.filter(|it| it.verdict != "up").count();
         wanted.truncate(ORIGIN_SERIES);
         origins.shown = wanted;
         origins
@@ -245,5 +249,6 @@ mod tests {
             &MetricsOrigins::default(),
         );
         assert_eq!((origins.shown.len(), origins.left_out), (ORIGIN_SERIES, 7));
+        assert_eq!(origins.not_up_left_out, 7);
     }
 }

@@ -23,6 +23,7 @@ use super::source::{Generated, OriginSources};
 use super::{rate_caps, restart};
 use crate::dns::{Names, NamesView};
 use crate::gossip::command::{Command, CommandSender};
+use crate::labels::Labels;
 use crate::limits::HEAP_TRIM_DELAYS;
 
 /// The number of origins that a reload must examine before its memory is worth releasing.
@@ -41,6 +42,7 @@ pub(crate) struct Configuration {
     /// The origins files whose current content is rejected.
     held_origins: Vec<HeldFile>,
     names: Names,
+    labels: Labels,
     origin_sources: OriginSources,
     /// The destinations whose checks exceed the POP's probe rate limit.
     crowds: Arc<Crowds>,
@@ -83,6 +85,7 @@ impl Configuration {
         mut sources: Sources,
         reading: Reading,
         mut names: Names,
+        labels: Labels,
         configure: &mut dyn FnMut(&OriginChange),
     ) -> Self {
         let (agent, mut active) = (reading.agent, ActiveOrigins::default());
@@ -95,6 +98,7 @@ impl Configuration {
         register(&mut origins.origins);
         let mut denied = std::mem::take(&mut origins.denied);
         let mut step = OriginChange::between(Some(&Origins::default()), &origins.origins);
+        labels.set_files(&read.files);
         active.replace(OriginSet::default(), origins, read.files);
         sources.load_deferred(&read.scope, &agent, |mut part| {
             step.more = true;
@@ -126,6 +130,7 @@ impl Configuration {
             refused: None,
             held_origins: held,
             names,
+            labels,
             crowds: Arc::default(),
             addresses_changed: false,
             usage,
@@ -393,6 +398,7 @@ impl Configuration {
         files: Vec<Arc<StoredOrigins>>,
         gossip: &CommandSender,
     ) -> String {
+        self.labels.set_files(&files);
         let previous = self.active.select(&scope);
         self.names.register_origins(
             &previous.origins,

@@ -23,6 +23,7 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
     // here, or `apply_reloadable_settings` applies it.
     let AgentConfig {
         name,
+        pop,
         state_dir,
         gossip,
         probe,
@@ -56,6 +57,7 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
     probe.tls_roots.clone_from(&old.probe.tls_roots);
     let changed = [
         ("node.name", old.name != *name),
+        ("node.pop", old.pop != *pop),
         ("node.state_dir", old.state_dir != *state_dir),
         ("probe", old.probe != probe),
         ("probe.join_patience", old.join_patience != *join_patience),
@@ -78,7 +80,7 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
             old.agent_check_listen != *agent_check_listen,
         ),
     ];
-    let (node, rest) = changed.split_at(2);
+    let (node, rest) = changed.split_at(3);
     let changed = [node, &compare_gossip_settings(&old.gossip, gossip), rest].concat();
     let changed = changed.into_iter().filter(|(_, changed)| *changed);
     changed.map(|(key, _)| key).collect()

@@ -2,9 +2,15 @@
 //! no address in `gossip.join` responds.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+
+use watchfire_config::AgentConfig;
 
 use super::write_atomically;
+
+/// The start of the line that records the configuration under which the addresses were persisted.
+/// Releases before 0.2.0 do not write this line, and skip it.
+const HEADER: &str = "# pop ";
 
 /// The maximum number of member addresses that are persisted for rejoining the POP. One responding
 /// member is enough to discover all others.
@@ -14,18 +20,41 @@ const PEERS_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Peers {
     file: PathBuf,
+    header: String,
     written: Vec<SocketAddr>,
 }
 
 impl Peers {
     /// Loads the member addresses that the previous run persisted. Invalid lines are skipped.
-    pub(crate) fn load(state_dir: &Path, node: &str) -> (Self, Vec<SocketAddr>) {
-        let file = state_dir.join(format!("{node}.peers"));
+    ///
+    /// If `node.pop` or `gossip.join` has changed, the server may have moved to another POP. The
+    /// addresses are then discarded, because contacting them would merge the two POPs.
+    pub(crate) fn load(config: &AgentConfig) -> (Self, Vec<SocketAddr>) {
+        let file = config.state_dir.join(format!("{}.peers", config.name));
+        let addresses = config.gossip.join.iter().map(ToString::to_string);
+        let names = config.gossip.join_names.iter().map(ToString::to_string);
+        let mut join: Vec<_> = addresses.chain(names).collect();
+        join.sort_unstable();
+        let header = format!("{HEADER}{}", serde_json::json!([config.pop, join]));
+
         let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let has_moved = text.starts_with(HEADER) && text.lines().next() != Some(&header);
         let known = text.lines().filter_map(|line| line.parse().ok());
-        let known: Vec<SocketAddr> = known.take(PEERS_MAX).collect();
-        let written = known.clone();
-        (Self { file, written }, known)
+        let known: Vec<_> = known.take(PEERS_MAX).filter(|_| !has_moved).collect();
+        let mut peers = Self {
+            file,
+            header,
+            written: known.clone(),
+        };
+        if has_moved {
+            tracing::info!(
+                "discarded the persisted peers, because node.pop or gossip.join changed"
+            );
+        }
+        if !text.is_empty() && (has_moved || !text.starts_with(HEADER)) {
+            peers.write(known.clone());
+        }
+        (peers, known)
     }
 
     /// Persists the addresses in `alive`. An empty list is ignored, so that a temporarily isolated
@@ -33,29 +62,56 @@ impl Peers {
     pub(crate) fn store(&mut self, mut alive: Vec<SocketAddr>) {
         alive.sort_unstable();
         alive.truncate(PEERS_MAX);
-        if alive.is_empty() || alive == self.written {
-            return;
+        if !alive.is_empty() && alive != self.written {
+            self.write(alive);
         }
-        let text = alive.iter().map(|addr| format!("{addr}\n"));
+    }
+
+    fn write(&mut self, addresses: Vec<SocketAddr>) {
+        let lines: String = addresses.iter().map(|addr| format!("{addr}\n")).collect();
         // If this fails, the next start relies on `gossip.join` alone, as the first start did.
-        let _ = write_atomically(&self.file, text.collect::<String>());
-        self.written = alive;
+        let _ = write_atomically(&self.file, format!("{}\n{lines}", self.header));
+        self.written = addresses;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+
+    const OTHER: &str = "192.0.2.2:7946";
+
+    fn load(dir: &Path, node_keys: &str, join: &str) -> (Peers, Vec<String>) {
+        let text = format!(
+            "[node]\nname = 'a'\nstate_dir = '.'\n{node_keys}\n\
+             [gossip]\nbind = '127.0.0.1:7946'\njoin = [{join}]\n"
+        );
+        std::fs::write(dir.join("agent.toml"), text).unwrap();
+        let (peers, known) = Peers::load(&AgentConfig::load(&dir.join("agent.toml")).unwrap());
+        (peers, known.iter().map(ToString::to_string).collect())
+    }
 
     #[test]
     fn stored_peers_are_loaded_and_an_empty_list_does_not_replace_them() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut peers, known) = Peers::load(dir.path(), "a");
+        let (mut peers, known) = load(dir.path(), "", "'a.test', 'b.test'");
         assert!(known.is_empty());
-        let other: SocketAddr = "192.0.2.2:7946".parse().unwrap();
-        peers.store(vec![other]);
+        peers.store(vec![OTHER.parse().unwrap()]);
         peers.store(Vec::new());
-        let (_, known) = Peers::load(dir.path(), "a");
-        assert_eq!(known, [other]);
+        assert_eq!(load(dir.path(), "", "'b.test', 'a.test'").1, [OTHER]);
+    }
+
+    #[test]
+    fn the_peers_of_an_older_release_are_kept_until_the_pop_changes() {
+        for (node_keys, join) in [("pop = 'b'", "'a.test'"), ("pop = 'a'", "'127.0.0.2'")] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join("a.peers"), format!("{OTHER}\n")).unwrap();
+            for _ in 0..2 {
+                assert_eq!(load(dir.path(), "pop = 'a'", "'a.test'").1, [OTHER]);
+            }
+            assert!(load(dir.path(), node_keys, join).1.is_empty());
+        }
     }
 }

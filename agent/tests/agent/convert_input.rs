@@ -101,8 +101,8 @@ fn input_that_yields_nothing_is_an_error() {
         }
     }
     let unchecked = pipe("haproxy", b"backend b\n server s a:80\n server t a:80\n");
-    assert_refused(&unchecked, "-:2: found no HAProxy health check to convert");
-    assert_refused(&unchecked, "line 3: b/t has no check");
+    assert_eq!(unchecked.status.code(), Some(1));
+    assert_eq!(json(&unchecked)["uncovered"][1]["server"], "b/t");
 }
 
 #[test]

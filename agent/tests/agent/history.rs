@@ -54,7 +54,8 @@ fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
     let mut pop = Pop::new(3);
     for agent in &mut pop.agents {
         agent.edit("[origins]", "[events]\nfile = \"events.jsonl\"\n[origins]");
-        agent.write_origins(&origins);
+        agent.edit("[node]\n", "[node]\npop = 'ams \"1\"'\n");
+        agent.write_origins(&origins.replace("\"o-1\"", "\"o-1\"\ntenant = \"acme\""));
         agent.start();
     }
     pop.wait_for(Up, 4, TIMEOUT);
@@ -73,6 +74,8 @@ fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
     for agent in &pop.agents {
         let events = wait_for_events(agent, "o-1", &["up", "down", "up"]);
         assert_eq!(events[1]["reason"], "bad_status");
+        assert_eq!(events[1]["tenant"], "acme");
+        assert_eq!(agent.status()["pop"], "ams \"1\"");
         // An event has the same id on every agent.
         told.push(events.iter().map(|it| it["id"].clone()).collect::<Vec<_>>());
         let flaps = &lines(agent, &["flapping", "--json"])[0];
@@ -147,6 +150,9 @@ fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
             .map(|file| fs::read_to_string(file).unwrap_or_default())
             .collect();
         if all.lines().count() == 6 {
+            let count = |text: &str| all.matches(text).count();
+            assert_eq!(count(r#""pop":"ams \"1\"","tenant":"acme""#), 3, "{all}");
+            assert_eq!(count("origins.toml\"}"), 3, "{all}");
             break;
         }
         assert!(

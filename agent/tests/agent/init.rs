@@ -74,7 +74,11 @@ fn existing_files_are_never_overwritten() {
 fn invalid_input_creates_no_file() {
     let home = tempfile::tempdir().unwrap();
     fs::write(home.path().join("empty.cfg"), "global\n").unwrap();
-    fs::write(home.path().join("proxy.txt"), HAPROXY).unwrap();
+    fs::write(
+        home.path().join("proxy.txt"),
+        "# No line identifies the proxy.\n",
+    )
+    .unwrap();
     for (options, expected) in [
         ("--from missing.cfg", "missing.cfg"),
         ("--from empty.cfg", "empty.cfg"),
@@ -152,4 +156,147 @@ fn the_servers_that_keep_their_own_check_are_listed() {
         assert!(text.contains(expected), "{text}");
     }
     assert!(!text.contains("b/covered"), "{text}");
+}
+
+/// Runs `init --json` on `from`. Returns the exit status and the report.
+fn init_from(dir: &Path, from: &str) -> (i32, serde_json::Value) {
+    let _ = fs::remove_dir_all(dir.join("etc"));
+    fs::create_dir(dir.join("etc")).unwrap();
+    let agent = "[node]\nname = 'a'\nstate_dir = '.'\n[gossip]\nbind = '127.0.0.2:17946'\n\
+                 [table]\npath = '/dev/shm/unused'\n[admin]\nsocket = 'a'\n[origins]\n";
+    fs::write(dir.join("etc/agent.toml"), agent).unwrap();
+    let (status, output) = run(dir, &format!("init --dir etc --json --from {from}"));
+    (status, serde_json::from_str(&output).expect(&output))
+}
+
+/// Returns the number of covered servers, and the names of the others.
+fn coverage(report: &serde_json::Value) -> (u64, Vec<&str>) {
+    let uncovered = report["coverage"]["uncovered"].as_array().unwrap().iter();
+    let names = uncovered.map(|it| it["server"].as_str().unwrap()).collect();
+    (report["coverage"]["covered"].as_u64().unwrap(), names)
+}
+
+#[test]
+fn the_summary_accounts_for_every_server_of_nginx() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    let nginx = "upstream shop { server 192.0.2.1; server unix:/a; server LocalHost:81; }\n\
+                 upstream old { watchfire off; server 192.0.2.2; }\n\
+                 server { location /a { proxy_pass http://SHOP$request_uri; }\n\
+                 location /b { proxy_pass http://192.0.2.9:9200; } }\n";
+    fs::write(dir.join("varnish.cfg"), nginx).unwrap();
+    let (status, report) = init_from(dir, "varnish.cfg");
+    let uncovered = [
+        "shop/unix:/a",
+        "old/192.0.2.2",
+        "http://192.0.2.9:9200",
+        "shop/LocalHost:81",
+    ];
+    assert_eq!((status, coverage(&report)), (1, (1, uncovered.to_vec())));
+    assert_eq!(report["coverage"]["pools_without_module"][0], "shop");
+    let warnings = report["warnings"].to_string();
+    assert!(
+        warnings.contains("(loopback)") && warnings.contains("single agent"),
+        "{warnings}"
+    );
+
+    fs::write(dir.join("varnish.cfg"), format!("watchfire;\n{nginx}")).unwrap();
+    let (_, text) = run(dir, "init --dir etc --from varnish.cfg");
+    assert!(
+        text.contains("Summary: Watchfire covers 1 of 5 servers.\n"),
+        "{text}"
+    );
+    assert!(!text.contains("ignore verdicts"), "{text}");
+}
+
+#[test]
+fn several_haproxy_files_are_converted_together() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    fs::create_dir(dir.join("conf.d")).unwrap();
+    for (name, text) in [
+        (
+            "main.conf",
+            "defaults\n option httpchk\n http-check send uri /up ver HTTP/1.1\\r\\nHost:\\ a.test",
+        ),
+        (
+            "conf.d/b.cfg",
+            "backend b\n server one 192.0.2.1:80 check\n server two 192.0.2.2:80\n",
+        ),
+        (
+            "conf.d/a.cfg",
+            "backend a\n server one 192.0.2.3:80 track b/one\n",
+        ),
+        ("conf.d/.hidden.cfg", HAPROXY),
+        ("conf.d/a.cfg.old", HAPROXY),
+    ] {
+        fs::write(dir.join(name), text).unwrap();
+    }
+    let (_, report) = init_from(dir, "main.conf --from conf.d");
+    assert_eq!(coverage(&report), (2, vec!["b/two"]));
+    let remarks = report["remarks"].as_array().unwrap().iter();
+    let positions: Vec<_> = remarks
+        .map(|it| format!("{}:{}", it["file"], it["line"]))
+        .collect();
+    assert_eq!(positions, ["\"conf.d/b.cfg\":3"]);
+    let origins = fs::read_to_string(dir.join("etc/origins.d/haproxy.toml")).unwrap();
+    assert!(
+        origins.contains("host = \"a.test\"") && origins.contains("# conf.d/a.cfg:2"),
+        "{origins}"
+    );
+}
+
+#[test]
+fn a_valid_configuration_without_an_active_origin_is_not_an_error() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    for (program, text) in [
+        ("haproxy", "backend a\n server one 192.0.2.1:80\n"),
+        (
+            "haproxy",
+            "backend a\n default-server check disabled\n server s a:80\n server t b:80\n",
+        ),
+        (
+            "nginx",
+            "server { location / { proxy_pass http://192.0.2.1; } }\n",
+        ),
+        (
+            "varnish",
+            "vcl 4.1;\nbackend a { .host = \"192.0.2.1\"; }\n",
+        ),
+        ("envoy", "static_resources:\n  clusters:\n  - name: a\n"),
+    ] {
+        fs::write(dir.join("input"), text).unwrap();
+        let (status, report) = init_from(dir, "input");
+        let (covered, uncovered) = coverage(&report);
+        assert!(
+            status == 1 && covered == 0 && !uncovered.is_empty(),
+            "{report}"
+        );
+        let (_, output) = run(dir, &format!("config convert --json {program} input"));
+        let output: serde_json::Value = serde_json::from_str(&output).expect(&output);
+        fs::write(dir.join("out.toml"), output["toml"].as_str().unwrap()).unwrap();
+        let (status, output) = run(dir, "config check out.toml");
+        assert_eq!(status, 0, "{output}");
+    }
+}
+
+#[test]
+fn checks_in_lua_are_reported_wherever_the_code_is() {
+    let home = tempfile::tempdir().unwrap();
+    let code = "require(\"resty.upstream.healthcheck\").spawn_checker{}";
+    fs::write(home.path().join("checks.lua"), code).unwrap();
+    for directive in [
+        format!("init_worker_by_lua '{code}';"),
+        "init_worker_by_lua_file checks.lua;".to_owned(),
+        "init_worker_by_lua_file missing.lua;".to_owned(),
+    ] {
+        let nginx = format!("http {{ {directive} upstream a {{ server 192.0.2.1; }} }}");
+        fs::write(home.path().join("input"), nginx).unwrap();
+        let (status, output) = run(home.path(), "config convert nginx input");
+        assert!(
+            status == 1 && output.contains("Lua"),
+            "{directive}: {output}"
+        );
+    }
 }

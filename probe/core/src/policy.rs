@@ -182,7 +182,13 @@ impl fmt::Display for Denial {
             Self::Default { what, network } => write!(
                 f,
                 "{network} ({what}) is denied by default; to probe it, set [probe] allow \
-                 = [\"{network}\"]"
+                 = [\"{network}\"]{}",
+                match *what {
+                    "loopback" | "link-local" | "this host" =>
+                        ", but only for a single agent, because one server's result would decide \
+                         for the whole POP",
+                    _ => "",
+                }
             ),
         }
     }

@@ -7,9 +7,9 @@ use watchfire_probe_core::policy::{Network, NetworkError};
 
 use super::interfaces::LocalAddress;
 
-/// Name prefixes of the interfaces that container runtimes and hypervisors create. Their addresses
-/// are usually the same on every host, or reachable only from this host.
-const CONTAINER_INTERFACES: [&str; 14] = [
+/// Name prefixes of the interfaces that container runtimes, hypervisors and keepalived create. Their
+/// addresses are usually the same on every host, or reachable only from this host.
+const CONTAINER_INTERFACES: [&str; 15] = [
     "cali",
     "cilium_",
     "cni",
@@ -22,6 +22,7 @@ const CONTAINER_INTERFACES: [&str; 14] = [
     "podman",
     "vboxnet",
     "virbr",
+    "vrrp",
     "vxlan.calico",
     "weave",
 ];
@@ -95,10 +96,12 @@ impl Detection {
         retain_preferred(&mut candidates, |it| {
             self.peers.iter().any(|peer| it.network().contains(*peer))
         });
-        let known = self.advertised.as_ref().or(self.peers.first());
-        let wants_ipv4 = known.is_none_or(IpAddr::is_ipv4);
-        retain_preferred(&mut candidates, |it| it.ip.is_ipv4() == wants_ipv4);
-        match without_virtual_ips(&candidates)[..] {
+        if let Some(known) = self.advertised.as_ref().or(self.peers.first()) {
+            retain_preferred(&mut candidates, |it| it.ip.is_ipv4() == known.is_ipv4());
+        }
+        candidates = without_virtual_ips(&candidates);
+        retain_preferred(&mut candidates, |it| it.ip.is_ipv4());
+        match candidates[..] {
             [only] => Ok(only.ip),
             [] => Err(self.describe_absence(addresses)),
             ref several => Err(describe_ambiguity(several)),
@@ -306,6 +309,12 @@ mod tests {
         let ipv6 = "eth0 2001:db8::9/64 temporary, eth0 2001:db8::7/64, eth0 fe80::7/64, \
                     docker0 172.17.0.1/16";
         assert_eq!(select(ipv6, "", "").as_deref(), Ok("2001:db8::7"));
+        for device in ["eth0", "eth0:1", "vrrp.51"] {
+            let with_virtual = format!("{device} 192.0.2.80/32, {ipv6}");
+            assert_eq!(select(&with_virtual, "", "").as_deref(), Ok("2001:db8::7"));
+        }
+        let routed = format!("eth0 10.0.0.7/32, {ipv6}");
+        assert_eq!(select(&routed, "", "10.0.0.2").as_deref(), Ok("10.0.0.7"));
     }
 
     #[test]

@@ -143,14 +143,16 @@ struct Chunk {
     reference: Vec<Spanned<RawOrigin>>,
 }
 
-/// Returns whether `source` is an origins file rather than an `agent.toml`. An origins file has at
-/// least one `origin`, `reference` or `check` table, and no other top-level key except `defaults`.
+/// Returns whether `source` is an origins file rather than an `agent.toml`. An origins file has no
+/// top-level key other than `origin`, `reference`, `check` and `defaults`. If it has none of the
+/// first three, it must not be called `agent.toml`.
 pub fn is_origins_file(source: &Source) -> bool {
     let Ok(tables) = source.parse::<HashMap<String, IgnoredAny>>() else {
         return false;
     };
     let mut keys = tables.keys().filter(|key| *key != "defaults").peekable();
-    keys.peek().is_some() && keys.all(|key| ["origin", "reference", "check"].contains(&&**key))
+    (keys.peek().is_some() || !source.path().ends_with("agent.toml"))
+        && keys.all(|key| ["origin", "reference", "check"].contains(&&**key))
 }
 
 /// Parses one origins file, independently of all other origins files.

@@ -61,6 +61,8 @@ struct Segment {
     origins: PackedOrigins,
     keys: KeyList,
     names: Box<[u64]>,
+    /// The tenant of each of `names`, or a single element if all have the same tenant.
+    tenants: Box<[Arc<str>]>,
     has_references: bool,
     size: Size,
 }
@@ -183,6 +185,16 @@ impl StoredOrigins {
         );
         let mut names = self.segments.iter().map(|it| &it.names).chain(groups);
         names.any(|it| it.contains(&hash))
+    }
+
+    /// Returns the XXH3 hash of each name that the file defines, with its tenant. A group has the
+    /// tenant of the file's first origin.
+    pub fn tenants_by_name_hash(&self) -> impl Iterator<Item = (u64, &Arc<str>)> {
+        let origins = (self.segments.iter())
+            .flat_map(|it| it.names.iter().copied().zip(it.tenants.iter().cycle()));
+        let first = self.segments.iter().find_map(|it| it.tenants.first());
+        let groups = self.groups.iter().flat_map(|it| &it.names);
+        origins.chain(groups.filter_map(move |it| Some((*it, first?))))
     }
 
     /// Returns whether merging the origins in `scope` needs this file.
@@ -321,6 +333,9 @@ impl Segment {
         origins.iter_mut().for_each(|it| it.line -= lines_before);
         let templates = origins.iter().filter(|it| it.is_per_address()).count();
         let specs = origins.iter().flat_map(FileOrigin::specs);
+        let is_mixed = origins.windows(2).any(|it| it[0].tenant != it[1].tenant);
+        let tenants = origins.iter().map(|it| &it.tenant);
+        let tenants = tenants.take(if is_mixed { origins.len() } else { 1 });
         Arc::new(Self {
             hash: xxh3_128(text),
             text: Compressed::new(text),
@@ -330,6 +345,7 @@ impl Segment {
                 .iter()
                 .map(|it| xxh3_64(it.name.as_bytes()))
                 .collect(),
+            tenants: tenants.cloned().collect(),
             has_references: origins.iter().any(|it| it.is_reference),
             size: Size {
                 origins: origins.len(),

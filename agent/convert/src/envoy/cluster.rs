@@ -104,12 +104,7 @@ pub(super) fn convert(
     };
     let checks = field.list("health_checks");
     if checks.is_empty() {
-        out.remark(
-            field.line,
-            format!("cluster {name} has no health check, so no origin was created"),
-            "no action is needed if its endpoints should always count as healthy",
-        );
-        return Ok(());
+        return skip_unchecked(name, cluster, resources, budget, out);
     }
     field.ignore(UNRELATED);
     report_unsupported(field);
@@ -127,6 +122,7 @@ pub(super) fn convert(
     // The v2 API lists addresses in `hosts`.
     members.extend(field.list("hosts").into_iter().map(|it| (it, None)));
     if members.is_empty() {
+        out.skip(format!("{name}/*"), "the endpoints are not in the file");
         out.remark(
             field.line,
             format!("the endpoints of cluster {name} are not in this file"),
@@ -153,6 +149,37 @@ pub(super) fn convert(
         shared.add_endpoint(member, locality.as_deref().map(Vec::as_slice), out)?;
         budget.check(member.line)?;
     }
+    Ok(())
+}
+
+/// Lists the endpoints of the cluster `name`, which has no health check, as not covered.
+fn skip_unchecked(
+    name: &str,
+    cluster: Field<'_>,
+    resources: &Resources<'_>,
+    budget: &Budget,
+    out: &mut Converted,
+) -> Result<(), ConvertError> {
+    const CAUSE: &str = "the cluster has no health check";
+    let assignment = cluster.get("load_assignment");
+    let members = assignment.or(resources.assignments.get(name).copied());
+    let members = members.map(read_members).unwrap_or_default();
+    for (member, _) in &members {
+        let address = member.at(&["endpoint", "address"]).and_then(read_address);
+        let address = address.map_or("?".to_owned(), |(host, port)| join(host, port));
+        budget.spend(name.len());
+        budget.check(member.line)?;
+        out.skip(format!("{name}/{address}"), CAUSE);
+    }
+    if members.is_empty() {
+        out.skip(format!("{name}/*"), CAUSE);
+    }
+    out.remark(
+        cluster.line,
+        format!("cluster {name} has no health check, so no origin was created"),
+        "add a health check and convert again, or follow the running proxy with [[origins.proxy]]; \
+         no action is needed if its endpoints should always count as healthy",
+    );
     Ok(())
 }
 
@@ -249,6 +276,8 @@ impl Cluster<'_> {
         let origin = self.read_endpoint(member.within(&scope), locality);
         let off = scope.finish(Unknown::Disables, out);
         let Some(mut origin) = origin else {
+            let cause = "the endpoint has no TCP address, or its health checks are disabled";
+            out.skip(format!("{} (line {})", self.name, member.line), cause);
             return Ok(());
         };
         origin.off = self.off.clone().or(origin.off).or(off);

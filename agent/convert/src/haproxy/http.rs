@@ -137,7 +137,19 @@ impl Request {
         }
         keys.set("method", method);
         self.set_target(&mut keys, findings);
-        let version = self.version.as_deref().unwrap_or("HTTP/1.0");
+        // In `http-check send`, HAProxy sends the version as it is written, with any further lines.
+        let mut lines = self.version.as_deref().unwrap_or("HTTP/1.0").lines();
+        let version = lines.next().unwrap_or_default();
+        let mut appended = Vec::new();
+        for line in lines {
+            match line.split_once(':') {
+                Some((name, value)) => appended.push((name.to_owned(), value.trim().to_owned())),
+                None => findings.block(remark(
+                    format!("the line \"{line}\" after the HTTP version is not a header"),
+                    "use http-check send with hdr and body",
+                )),
+            }
+        }
         match version {
             "HTTP/1.0" => keys.set("version", "1.0"),
             // The connection, not this version, selects HTTP/2.
@@ -149,7 +161,11 @@ impl Request {
         }
         let mut headers = Table::new();
         // HAProxy omits a header whose value is empty.
-        for (name, value) in self.headers.iter().filter(|it| !it.1.is_empty()) {
+        for (name, value) in appended
+            .iter()
+            .chain(&self.headers)
+            .filter(|it| !it.1.is_empty())
+        {
             let dropped =
                 |help| remark(format!("the header {name}: {value} is not converted"), help);
             match name.to_ascii_lowercase().as_str() {

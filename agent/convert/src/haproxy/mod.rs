@@ -90,10 +90,18 @@ struct Converter<'a> {
 }
 
 impl Converter<'_> {
+    fn skip(&mut self, proxy: &Proxy, server: &Server, cause: &str) {
+        let suffix = if server.slots.is_some() { "*" } else { "" };
+        self.out
+            .skip(full_name(proxy, &server.name) + suffix, cause);
+    }
+
     fn skip_unchecked(&mut self, proxy: &Proxy, server: &Server) {
         let name = full_name(proxy, &server.name);
         let what = format!("{name} has no check, so no origin was created");
-        let help = "no action is needed if the server should always count as up";
+        let help = "add `check` to the server and convert again, or follow the running proxy with \
+                    [[origins.proxy]]; no action is needed if the server should always count as up";
+        self.skip(proxy, server, "the server has no `check`");
         // The part that was not understood may have been meant to enable the check.
         let blocker = server.settings.findings.blocker();
         self.out.remarks.extend(blocker.cloned());
@@ -127,6 +135,11 @@ impl Converter<'_> {
                     .remarks
                     .extend(settings.findings.blocker().cloned());
                 self.out.remarks.push(remark);
+                self.skip(
+                    proxy,
+                    server,
+                    "the agents cannot probe the server's address",
+                );
                 return Ok(());
             }
         };
@@ -217,6 +230,7 @@ impl Converter<'_> {
             next += 1;
         }
         for (proxy, server, target) in waiting.into_values().flatten().map(|it| &trackers[it]) {
+            self.skip(proxy, server, "the tracked server has no origin");
             let name = full_name(proxy, &server.name);
             self.out.remark(
                 server.line,

@@ -36,6 +36,10 @@ const STOCK_FILES: [&str; 8] = [
     "win-utf",
 ];
 
+/// Words that occur in the names of Lua libraries and functions for active health checks.
+const LUA_CHECK_MARKERS: [&str; 4] = ["healthcheck", "health_check", "spawn_checker", "checkups"];
+const LUA_HELP: &str = "set the request and the thresholds of those checks on the origins";
+
 /// Blocks that contain data instead of directives.
 const DATA_BLOCKS: [&str; 5] = ["map", "geo", "types", "split_clients", "charset_map"];
 
@@ -186,6 +190,11 @@ impl Files {
                     {
                         continue;
                     }
+                    if directive.name.ends_with("_by_lua") {
+                        report_lua_checks(directive.arg(0), directive.line, report);
+                    } else if directive.name.ends_with("_by_lua_file") {
+                        self.inspect_lua_file(&directive, report);
+                    }
                     // A state file of NGINX Plus contains `server` directives.
                     if directive.name == "state" && nesting.is_upstream {
                         self.include(&directive, nesting, into, report)?;
@@ -194,13 +203,7 @@ impl Files {
                 }
                 (Statement::Open(directive), _) if is_script_block(&directive.name) => {
                     let code = String::from_utf8_lossy(lexer.read_lua_block(directive.line)?);
-                    if code.contains("resty.") && code.contains("healthcheck") {
-                        report.warn(
-                            directive.line,
-                            "health checks that are written in Lua are not converted",
-                            "set the request and the thresholds of those checks on the origins",
-                        );
-                    }
+                    report_lua_checks(&code, directive.line, report);
                     directive
                 }
                 (Statement::Open(mut directive), _) => {
@@ -216,6 +219,27 @@ impl Files {
             if !nesting.is_data {
                 into.push(directive);
             }
+        }
+    }
+
+    /// Reports the health checks in the script that `directive` runs at the start of nginx.
+    fn inspect_lua_file(&mut self, directive: &Directive, report: &mut Report) {
+        if !directive.name.starts_with("init_") {
+            return;
+        }
+        let path = self.prefix.join(directive.arg(0));
+        match self.load(&path, directive.line) {
+            Ok(index) => {
+                self.files[index].is_parsed = true;
+                report_lua_checks(&self.files[index].text, directive.line, report);
+            }
+            Err(error) => report.warn(
+                directive.line,
+                format!(
+                    "failed to read the Lua script {path:?}, which may start health checks: {error}"
+                ),
+                LUA_HELP,
+            ),
         }
     }
 
@@ -391,6 +415,14 @@ fn is_irrelevant(name: &str) -> bool {
     let mut parts = name.rsplit('/');
     STOCK_FILES.contains(&parts.next().unwrap_or(name))
         || matches!(parts.next(), Some("modules" | "modules-enabled"))
+}
+
+fn report_lua_checks(code: &str, line: usize, report: &mut Report) {
+    let code = code.to_ascii_lowercase();
+    if code.contains("require") && LUA_CHECK_MARKERS.iter().any(|it| code.contains(it)) {
+        let what = "health checks that are written in Lua are not converted";
+        report.warn(line, what, LUA_HELP);
+    }
 }
 
 /// Returns whether a block contains code, as `content_by_lua_block` does.

@@ -17,13 +17,14 @@ mod tests;
 mod tracking;
 mod upstream;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
 
 use self::files::Files;
 use self::report::Report;
 use self::section::Section;
 use self::syntax::Directive;
+use self::upstream::enables_module;
 use crate::converted::Converted;
 use crate::remark::ConvertError;
 
@@ -74,11 +75,19 @@ fn convert(
         }
     }
     let mut converted = Converted::default();
-    let (mut has_upstream, mut uses_fallback, mut has_loopback) = (false, false, false);
+    let (mut uses_fallback, mut has_loopback) = (false, false);
+    let mut upstreams = HashSet::new();
     let mut index_by_name = HashMap::new();
     for (directives, is_stream) in sections {
+        let is_enabled = enables_module(directives) == Some(true);
         for mut upstream in Section::read(directives, is_stream, prefix, report)? {
-            has_upstream = true;
+            upstreams.insert(upstream.name.to_ascii_lowercase());
+            for server in &upstream.skipped {
+                converted.skip(server, "the agents cannot probe the server's address");
+            }
+            if upstream.enables_module.is_none() && !is_enabled {
+                converted.pools_without_module.push(upstream.name.into());
+            }
             if upstream.checks.is_empty() && !upstream.servers.is_empty() {
                 let check = upstream.fallback_check(report);
                 uses_fallback |= check.defect.is_none();
@@ -87,6 +96,10 @@ fn convert(
             for server in &upstream.servers {
                 has_loopback |= server.is_loopback();
                 let origin = upstream.origin(server, report);
+                if upstream.enables_module == Some(false) {
+                    converted.skip(origin.name, "the upstream has `watchfire off;`");
+                    continue;
+                }
                 // `http` and `stream` can each have an upstream of this name.
                 let next = converted.origins.len();
                 let index = *index_by_name.entry(origin.name.clone()).or_insert(next);
@@ -108,30 +121,48 @@ fn convert(
             .comments
             .extend(comment.lines().map(str::to_owned));
     }
-    if !has_upstream {
-        report_passes(directives, report);
+    let mut direct = Vec::new();
+    find_direct_passes(directives, &upstreams, &mut direct);
+    for target in BTreeSet::from_iter(direct.iter().map(|it| it.arg(0))) {
+        let cause = match pass_host(target).contains('$') {
+            true => "a variable selects the target; it is covered only if it names an upstream",
+            false => "the target is not an upstream block",
+        };
+        converted.skip(target, cause);
+    }
+    // Without an upstream, the remarks explain why there are no origins.
+    for directive in direct.iter().filter(|_| upstreams.is_empty()) {
+        let (name, target) = (&directive.name, directive.arg(0));
+        report.warn(
+            directive.line,
+            format!("{name} {target:?} does not refer to an upstream block"),
+            "move the address into an upstream block, because Watchfire's nginx module applies \
+             only to those",
+        );
     }
     Ok(converted)
 }
 
-/// Adds a remark for each directive such as `proxy_pass`, to explain why a configuration without
-/// `upstream` blocks yields no origins.
-fn report_passes(directives: &[Directive], report: &mut Report) {
+/// Appends each directive such as `proxy_pass` whose target is not one of `upstreams` to `found`.
+fn find_direct_passes<'a>(
+    directives: &'a [Directive],
+    upstreams: &HashSet<String>,
+    found: &mut Vec<&'a Directive>,
+) {
     for directive in directives {
-        if directive.name.ends_with("_pass") {
-            report.warn(
-                directive.line,
-                format!(
-                    "{} {:?} does not refer to an upstream block",
-                    directive.name,
-                    directive.arg(0)
-                ),
-                "move the address into an upstream block, because Watchfire's nginx module applies \
-                 only to those",
-            );
+        let host = || pass_host(directive.arg(0)).to_ascii_lowercase();
+        if directive.name.ends_with("_pass") && !upstreams.contains(&host()) {
+            found.push(directive);
         }
-        report_passes(directive.children(), report);
+        find_direct_passes(directive.children(), upstreams, found);
     }
+}
+
+/// Returns the upstream or the address in the `target` of a directive such as `proxy_pass`.
+fn pass_host(target: &str) -> &str {
+    let rest = target.split_once("://").map_or(target, |it| it.1);
+    let ends = ["/", "?", "$request_uri", "$uri"].map(|it| rest.find(it));
+    &rest[..ends.into_iter().flatten().min().unwrap_or(rest.len())]
 }
 
 /// Returns whether `directives` are the content of a `stream` block, where `proxy_pass` is

@@ -144,8 +144,8 @@ fn other_sources_of_addresses_are_reported() {
          # configuration file .//s:\nserver a;",
     );
     assert!(names(&state) == ["u/a"] && state.says(2, "state file"));
-    let direct = try_convert("server {\nlocation / { proxy_pass http://a:81; } }").unwrap_err();
-    assert!(direct.line == Some(2) && direct.hint.contains("upstream block"));
+    let direct = convert("server {\nlocation / { proxy_pass http://a:81; } }");
+    assert!(direct.says(2, "upstream block") && direct.uncovered[0].server == "http://a:81");
 }
 
 #[test]

@@ -14,7 +14,8 @@ use crate::keys::{KeyValues, join};
 /// Directives that only control how requests are distributed, or how connections are cached.
 const BALANCING_DIRECTIVES: &str = "consistent_hash dynamic_resolve fair hash ip_hash keepalive \
     keepalive_requests keepalive_time keepalive_timeout least_conn least_time ntlm queue random \
-    resolver_timeout session_sticky sticky vnswrr watchfire zone";
+    resolver_timeout session_sticky sticky vnswrr watchfire watchfire_report_statuses watchfire_reports \
+    zone";
 
 /// Parameters of `server` that only control balancing and passive failure detection.
 const BALANCING_PARAMETERS: &str =
@@ -23,6 +24,10 @@ const BALANCING_PARAMETERS: &str =
 pub(super) struct Upstream<'a> {
     pub(super) name: &'a str,
     pub(super) servers: Vec<Server<'a>>,
+    /// The `server` directives that cannot be converted, as `UPSTREAM/SERVER`.
+    pub(super) skipped: Vec<String>,
+    /// Whether the upstream's own `watchfire` directive enables the module, if it has one.
+    pub(super) enables_module: Option<bool>,
     pub(super) checks: Vec<Check>,
     /// The reason to comment out all origins of this upstream, if their verdicts could be wrong.
     pub(super) defect: Option<String>,
@@ -55,14 +60,17 @@ impl<'a> Upstream<'a> {
         let renamed: HashMap<&str, &str> = (scope.own("watchfire_origin").iter())
             .map(|directive| (directive.arg(0), directive.arg(1)))
             .collect();
-        let mut servers = Vec::new();
+        let (mut servers, mut skipped) = (Vec::new(), Vec::new());
         for directive in scope.own("server") {
             // This is the name that the nginx module looks up.
             let origin_name = match renamed.get(directive.arg(0)) {
                 Some(origin_name) => (*origin_name).to_owned(),
                 None => format!("{name:.256}/{}", directive.arg(0)),
             };
-            servers.extend(Server::read(directive, origin_name, is_stream, report));
+            match Server::read(directive, origin_name.clone(), is_stream, report) {
+                Some(server) => servers.push(server),
+                None => skipped.push(origin_name),
+            }
         }
         // Listing a server twice only raises its weight.
         let mut seen = HashSet::new();
@@ -108,6 +116,8 @@ impl<'a> Upstream<'a> {
         Self {
             name,
             servers,
+            skipped,
+            enables_module: enables_module(block.children()),
             checks,
             defect: report.defect.take(),
             needs_outer_resolver: resolves && resolvers.is_empty(),
@@ -269,6 +279,12 @@ impl<'a> Server<'a> {
         }
         keys
     }
+}
+
+/// Returns whether the `watchfire` directive among `directives` enables the module, if there is one.
+pub(super) fn enables_module(directives: &[Directive]) -> Option<bool> {
+    let directive = directives.iter().find(|it| it.name == "watchfire")?;
+    Some(directive.arg(0) != "off")
 }
 
 pub(super) fn report_resolver(directive: &Directive, report: &mut Report) {

@@ -58,6 +58,7 @@ pub(super) fn convert(
     out: &mut Converted,
 ) -> Result<(), ConvertError> {
     let Some(written) = backend.text("host")? else {
+        out.skip(name, "the backend has no TCP address");
         out.remark(
             backend.line,
             format!("backend {name} has no .host for a TCP socket, so no origin was created"),

@@ -58,6 +58,9 @@ pub(super) fn read(text: &str) -> Result<Converted, ConvertError> {
             continue;
         }
         let probe_name = backend.text("probe")?.unwrap_or("default");
+        if !probes.contains_key(probe_name) {
+            out.skip(*name, "the backend has no probe in this file");
+        }
         match (probes.get_mut(probe_name), attribute) {
             (Some((block, cached)), _) => {
                 let probe = match cached {
@@ -79,7 +82,8 @@ pub(super) fn read(text: &str) -> Result<Converted, ConvertError> {
             (None, None) => out.remark(
                 backend.line,
                 format!("backend {name} has no probe, so no origin was created"),
-                "no action is needed if the backend should always count as healthy",
+                "add a probe and convert again; no action is needed if the backend should always \
+                 count as healthy",
             ),
         }
     }

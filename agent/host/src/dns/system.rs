@@ -166,7 +166,8 @@ impl Hosts {
     }
 
     /// Returns the addresses of `name`, which must be in lower case.
-    pub(super) fn get(&self, name: &str) -> Option<&[IpAddr]> {
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&[IpAddr]> {
         self.0.get(name).map(Vec::as_slice)
     }
 }

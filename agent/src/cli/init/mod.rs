@@ -1,5 +1,6 @@
 //! `watchfire init`: creates the configuration directory that all servers of a POP share.
 
+mod coverage;
 mod files;
 mod proxy;
 
@@ -9,13 +10,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 use watchfire_config::AgentConfig;
-use watchfire_convert::{Converted, OwnCheck, Program, Remark};
+use watchfire_convert::{Converted, Input, OwnCheck, Program, Remark};
 
+use self::coverage::Coverage;
 use self::files::{Entry, Outcome};
 use super::convert::print_remarks;
 use super::output::{Failure, Format, print_json};
 use super::text::{MANUAL_DIR, count_with_noun};
-use crate::daemon::check_config;
 
 /// The directory from which the packaged service reads its configuration.
 const PACKAGED_DIR: &str = "/etc/watchfire";
@@ -37,15 +38,18 @@ pub(super) struct Options {
     /// repeated
     #[arg(long, value_name = "HOST")]
     join: Vec<String>,
+    /// Name of the POP, as a label for events and `watchfire status`
+    #[arg(long, value_name = "NAME")]
+    pop: Option<String>,
     /// Gossip on this network interface, or on this server's address in this CIDR network, instead
     /// of on the detected address
     #[arg(long, value_name = "NAME_OR_CIDR")]
     interface: Option<String>,
     /// Convert the health checks in this configuration file of HAProxy, nginx, Envoy or Varnish, or
-    /// in standard input if FILE is -
-    #[arg(long, value_name = "FILE")]
-    from: Option<PathBuf>,
-    /// Program that the file given with --from belongs to; by default, the file's name decides
+    /// in standard input if FILE is -; for HAProxy, also several files or a directory
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    from: Vec<PathBuf>,
+    /// Program that the file given with --from belongs to; by default, the file's content decides
     #[arg(long, requires = "from")]
     proxy: Option<Program>,
     #[command(flatten)]
@@ -64,21 +68,21 @@ struct Report<'a> {
     proxy_lines: Option<String>,
     /// The servers for which the proxy keeps running its own check.
     own_checks: &'a [OwnCheck],
+    /// The proxy's servers to which verdicts apply and do not apply.
+    coverage: Option<Coverage>,
 }
 
 /// The proxy configuration given with `--from`, and the origins that were converted from it.
-struct Import<'a> {
+struct Import {
     program: Program,
-    from: &'a Path,
+    /// The first file.
+    from: PathBuf,
     converted: Converted,
 }
 
 pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     // Convert the input first, so that an invalid input leaves no files behind.
-    let import = options
-        .from
-        .as_deref()
-        .map(|from| import_proxy_config(from, options));
+    let import = (!options.from.is_empty()).then(|| import_proxy_config(options));
     let import = import.transpose()?;
     let (config, origins_dir) = (
         options.dir.join("agent.toml"),
@@ -96,10 +100,12 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
             ))
         })
     })?;
-    if agent.outcome == Outcome::Kept && (!options.join.is_empty() || options.interface.is_some()) {
+    let has_settings =
+        !options.join.is_empty() || options.interface.is_some() || options.pop.is_some();
+    if agent.outcome == Outcome::Kept && has_settings {
         report.warnings.push(format!(
-            "{} already exists, so --join and --interface were not applied\n  \
-             help: set join and interface in the [gossip] section of that file",
+            "{} already exists, so --join, --interface and --pop were not applied\n  \
+             help: set gossip.join, gossip.interface and node.pop in that file",
             config.display()
         ));
     }
@@ -109,13 +115,16 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     if let Some(import) = &import {
         write_converted_origins(import, &origins_dir, &mut report)?;
     }
-    report.warnings.extend(collect_config_problems(&config));
+    let denied = coverage::check_written_config(&config, &mut report.warnings);
+    let reached = |it: &Import| Coverage::new(&it.converted, &denied);
+    report.coverage = import.as_ref().map(reached);
 
     if options.format.json {
         print_json(&report)?;
     } else {
         print_report(&report, import.as_ref());
         print_next_steps(options, &report, import.as_ref(), is_key_new);
+        report.coverage.iter().for_each(Coverage::print);
     }
     if report.remarks.is_empty() && report.warnings.is_empty() {
         Ok(())
@@ -124,19 +133,29 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     }
 }
 
-fn import_proxy_config<'a>(from: &'a Path, options: &Options) -> Result<Import<'a>, Failure> {
-    let program = options.proxy.or_else(|| proxy::detect_program(from));
+fn import_proxy_config(options: &Options) -> Result<Import, Failure> {
+    const HELP: &str = "add --proxy haproxy, --proxy nginx, --proxy envoy or --proxy varnish";
+    let input = Input::read(&options.from)?;
+    let from = input.path().to_owned();
+    let program = options.proxy.or_else(|| input.detect_program());
+    let program = program.or_else(|| proxy::guess_from_name(&from));
     let program = program.ok_or_else(|| {
-        format!(
-            "failed to determine which program {} belongs to\n  \
-             help: add --proxy haproxy, --proxy nginx, --proxy envoy or --proxy varnish",
-            from.display()
-        )
+        let from = from.display();
+        format!("failed to determine which program {from} belongs to\n  help: {HELP}")
+    })?;
+    let converted = input.convert(program).map_err(|mut error| {
+        if options.proxy.is_none() {
+            error.hint += &format!(
+                "\n  help: if the file is not for {}, {HELP}",
+                program.name()
+            );
+        }
+        error
     })?;
     Ok(Import {
         program,
         from,
-        converted: watchfire_convert::convert_path(program, from)?,
+        converted,
     })
 }
 
@@ -146,6 +165,9 @@ fn render_agent_toml(options: &Options) -> String {
     if let Some(interface) = options.interface.as_deref().map(toml::Value::from) {
         writeln!(text, "interface = {interface}").expect("writing to a string does not fail");
     }
+    if let Some(pop) = options.pop.as_deref().map(toml::Value::from) {
+        writeln!(text, "\n[node]\npop = {pop}").expect("writing to a string does not fail");
+    }
     text + &format!(
         "\n[reports]\nsocket = \"{}\"\n",
         watchfire_config::REPORTS_SOCKET
@@ -153,13 +175,20 @@ fn render_agent_toml(options: &Options) -> String {
 }
 
 fn write_converted_origins<'a>(
-    import: &'a Import<'_>,
+    import: &'a Import,
     dir: &Path,
     report: &mut Report<'a>,
 ) -> Result<(), Failure> {
     let (program, converted) = (import.program, &import.converted);
+    report.remarks = &converted.remarks;
+    report.own_checks = &converted.own_checks;
+    report.proxy_lines = Some(proxy::proxy_config_snippet(program, converted));
+    // An empty file would prevent a second run from writing the origins.
+    if converted.origins.is_empty() {
+        return Ok(());
+    }
     let name = program.name().to_lowercase();
-    let text = watchfire_convert::file(converted, program, import.from);
+    let text = watchfire_convert::file(converted, program, &import.from);
     let file = files::create_validated_file(&dir.join(format!("{name}.toml")), &text, |_| Ok(()))?;
     if file.outcome == Outcome::Kept {
         report.warnings.push(format!(
@@ -172,28 +201,10 @@ fn write_converted_origins<'a>(
         report.origins = active.count();
     }
     report.files.push(file);
-    report.remarks = &converted.remarks;
-    report.own_checks = &converted.own_checks;
-    report.proxy_lines = Some(proxy::proxy_config_snippet(program, converted));
     Ok(())
 }
 
-/// Returns the problems that `watchfire config check` would report on this server.
-fn collect_config_problems(config: &Path) -> Vec<String> {
-    let read = match check_config(config) {
-        Ok(reading) => reading.read,
-        Err(errors) => return errors.0.iter().map(ToString::to_string).collect(),
-    };
-    let mut problems = Vec::new();
-    if let Some(read) = read {
-        let errors = read.held.iter().flat_map(|held| &held.errors);
-        problems.extend(errors.map(ToString::to_string));
-        read.origins.log_denied(None, |line| problems.push(line));
-    }
-    problems
-}
-
-fn print_report(report: &Report<'_>, import: Option<&Import<'_>>) {
+fn print_report(report: &Report<'_>, import: Option<&Import>) {
     for Entry { path, outcome } in &report.files {
         let action = match outcome {
             Outcome::Created => "created",
@@ -206,7 +217,7 @@ fn print_report(report: &Report<'_>, import: Option<&Import<'_>>) {
             let origins = count_with_noun(report.origins, "origin");
             outln!("converted {origins} from {}", import.from.display());
         }
-        print_remarks(import.from, report.remarks);
+        print_remarks(&import.from, report.remarks);
         for line in proxy::describe_own_checks(import.program, report.own_checks) {
             outln!("{line}");
         }
@@ -219,12 +230,12 @@ fn print_report(report: &Report<'_>, import: Option<&Import<'_>>) {
 fn print_next_steps(
     options: &Options,
     report: &Report<'_>,
-    import: Option<&Import<'_>>,
+    import: Option<&Import>,
     is_key_new: bool,
 ) {
     let dir = options.dir.display();
     let mut steps = Vec::new();
-    if import.is_none() {
+    if import.is_none_or(|it| it.converted.origins.is_empty()) {
         steps.push(format!(
             "Define origins in a .toml file in {dir}/origins.d (see {MANUAL_DIR}/origins.md)."
         ));

@@ -9,7 +9,7 @@ use crate::cli::text::MANUAL_DIR;
 use crate::cli::transcript::escape_for_terminal;
 
 /// Guesses from the name and path of `file` which proxy it configures.
-pub(super) fn detect_program(file: &Path) -> Option<Program> {
+pub(super) fn guess_from_name(file: &Path) -> Option<Program> {
     let name = file.file_name()?.to_string_lossy().to_lowercase();
     let path = file.to_string_lossy().to_lowercase();
     let named_in = |text: &str| {
@@ -75,8 +75,8 @@ pub(super) fn setup_instructions(program: Program) -> (String, String) {
             "Then reload HAProxy, and run `systemctl enable --now watchfire-sync-haproxy`.",
         ),
         Program::Nginx => (
-            "Install the nginx module, and add these directives to the `http` block and each upstream:",
-            "Then run `systemctl restart nginx`.",
+            "Install the nginx module, and add these directives to the `http` block, unless they are there:",
+            "A `stream` block needs the first two. Then run `systemctl restart nginx`.",
         ),
         Program::Envoy => (
             "Install the Envoy module, and replace the health checks of each cluster like this:",
@@ -106,7 +106,7 @@ pub(super) fn proxy_config_snippet(program: Program, converted: &Converted) -> S
     let pool = pools.find(is_plain).unwrap_or("NAME");
     match program {
         Program::Haproxy => HAPROXY.to_owned(),
-        Program::Nginx => NGINX.replace("{pool}", pool),
+        Program::Nginx => NGINX.to_owned(),
         Program::Envoy => ENVOY.replace("{pool}", pool),
         Program::Varnish => VARNISH.replace("{pool}", pool),
     }
@@ -118,12 +118,9 @@ global
 ";
 
 const NGINX: &str = "\
+watchfire;
 watchfire_reports /run/watchfire/reports.sock;
 watchfire_report_statuses 403 502-504;
-upstream {pool} {
-    watchfire;
-    # The existing directives stay here.
-}
 ";
 
 const ENVOY: &str = r#"ignore_health_on_host_removal: true
@@ -179,7 +176,7 @@ mod tests {
             ("proxy.txt", None),
             ("-", None),
         ] {
-            assert_eq!(detect_program(Path::new(file)), program, "{file}");
+            assert_eq!(guess_from_name(Path::new(file)), program, "{file}");
         }
     }
 

@@ -60,6 +60,11 @@ impl Page {
                  has reached its limit on exported origins.",
                 self.origins.left_out,
             ),
+            (
+                "origin_series_left_out_not_up",
+                "Number of origins in `watchfire_origin_series_left_out` that are not Up.",
+                self.origins.not_up_left_out,
+            ),
         ])?;
         let verdicts = [
             ("up", status.up),
@@ -89,6 +94,18 @@ impl Page {
              constant value of 1. The labels are the origin's name, its verdict and the reason \
              key. Normally only the member that decided the verdict exports the series.",
             &verdict_series("origin", shown),
+        )?;
+        let tenants = shown
+            .iter()
+            .filter_map(|it| Some((it, self.labels.tenant(&it.name)?)));
+        let tenants = Vec::from_iter(tenants);
+        let info = tenants
+            .iter()
+            .map(|(it, tenant)| ([("origin", it.name.as_str()), ("tenant", tenant)], 1_i64));
+        writer.write_labelled_gauge(
+            "origin_tenant",
+            "The `tenant` of each `origin` in `watchfire_origin_verdict`, with a constant value of 1.",
+            &Vec::from_iter(info),
         )?;
         writer.write_labelled_gauge(
             "reference_verdict",

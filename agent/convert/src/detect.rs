@@ -1,0 +1,78 @@
+//! Recognises a proxy by the syntax of its configuration.
+
+use crate::converted::Program;
+
+const HAPROXY_KEYWORDS: &str = "acl backend balance bind default-server default_backend defaults \
+    frontend global http-check listen mode option resolvers server server-template timeout \
+    use_backend";
+const NGINX_KEYWORDS: &str = "events fastcgi_pass grpc_pass http include listen load_module \
+    location pid proxy_pass server server_name stream upstream user worker_processes";
+const ENVOY_FIELDS: &str = "@type clusters configs health_checks healthChecks load_assignment \
+    loadAssignment resources static_resources staticResources";
+
+/// Returns the proxy that most lines of `text` are typical of, or `None` if there is a tie.
+pub(super) fn detect_program(text: &str) -> Option<Program> {
+    let mut scores = [
+        (0, Program::Haproxy),
+        (0, Program::Nginx),
+        (0, Program::Envoy),
+        (0, Program::Varnish),
+    ];
+    for program in text.lines().filter_map(classify_line) {
+        for score in &mut scores {
+            score.0 += usize::from(score.1 == program);
+        }
+    }
+    scores.sort_by_key(|it| it.0);
+    let [.., second, first] = scores;
+    (first.0 > second.0).then_some(first.1)
+}
+
+fn classify_line(line: &str) -> Option<Program> {
+    let line = line.split('#').next().unwrap_or_default().trim();
+    let is_in = |list: &str, word: &str| list.split(' ').any(|it| it == word);
+    let first = line.split([' ', '\t', '{']).next()?;
+    let field = line.trim_start_matches(['{', '[', '-', ' ', '"', '\'']);
+    let field = field
+        .split_once(':')
+        .map(|it| it.0.trim_end_matches([' ', '"', '\'']));
+    // HAProxy's lines have braces only in variables and in anonymous ACLs.
+    let has_block = line.ends_with([';', '{', '}']) && !line.contains("${");
+    let is_attribute = first.starts_with('.') && line.contains('=');
+    if field.is_some_and(|it| is_in(ENVOY_FIELDS, it)) {
+        Some(Program::Envoy)
+    } else if is_attribute || has_block && is_in("backend import probe sub vcl", first) {
+        Some(Program::Varnish)
+    } else if first == "upstream" || has_block && is_in(NGINX_KEYWORDS, first) {
+        Some(Program::Nginx)
+    } else {
+        (!has_block && is_in(HAPROXY_KEYWORDS, first)).then_some(Program::Haproxy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_sample_is_recognised() {
+        let samples = crate::tests::configurations();
+        let short = [
+            (Program::Nginx, "http { upstream a { server a:80; } }"),
+            (
+                Program::Nginx,
+                "upstream varnish\n{\nserver a:80; # backend\n}",
+            ),
+            (Program::Haproxy, "# nginx\nlisten a\nserver b \"${HOST}\""),
+            (
+                Program::Varnish,
+                "backend a\n{\n.host = \"a\";\n.port = 1;\n}",
+            ),
+            (Program::Envoy, "{\"staticResources\": {\"clusters\": []}}"),
+        ];
+        for (program, text) in samples.iter().map(|it| (it.0, &*it.1)).chain(short) {
+            assert_eq!(detect_program(text), Some(program), "{text}");
+        }
+        assert_eq!(detect_program("# haproxy\n"), None);
+    }
+}

@@ -1,0 +1,104 @@
+//! The POP and the tenant with which events and metrics label an origin.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde::Serialize;
+use watchfire_api::Record;
+use watchfire_config::{AgentConfig, StoredOrigins};
+use watchfire_host::per_address::split_entry_name;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A transition with its labels, as the agent exports it.
+#[derive(Serialize)]
+pub(crate) struct Event<'a> {
+    #[serde(flatten)]
+    record: &'a Record,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pop: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<String>,
+}
+
+impl Event<'_> {
+    /// Serializes the event as one line of JSON, without a trailing newline.
+    pub(crate) fn to_json_line(&self) -> String {
+        serde_json::to_string(self).expect("an event is serializable")
+    }
+}
+
+/// A handle for looking up labels. Clones share the active origins files.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Labels {
+    pop: Option<String>,
+    /// The start of the paths of generated origins files, which differs between agents.
+    state_prefix: String,
+    tenants: Arc<Mutex<Tenants>>,
+}
+
+#[derive(Debug, Default)]
+struct Tenants {
+    files: Vec<Arc<StoredOrigins>>,
+    /// The tenants, sorted by the hash of the origin's name. The first lookup after a reload builds
+    /// the index, so an agent without event destinations or exported origins never does.
+    index: Option<Vec<(u64, Arc<str>)>>,
+}
+
+impl Labels {
+    pub(crate) fn new(config: &AgentConfig) -> Self {
+        let prefix = config.state_dir.join(format!("{}.", config.name));
+        Self {
+            pop: config.pop.clone(),
+            state_prefix: prefix.display().to_string(),
+            tenants: Arc::default(),
+        }
+    }
+
+    pub(crate) fn pop(&self) -> Option<&str> {
+        self.pop.as_deref()
+    }
+
+    /// Replaces the active origins files.
+    pub(crate) fn set_files(&self, files: &[Arc<StoredOrigins>]) {
+        *self.lock() = Tenants {
+            files: files.to_vec(),
+            index: None,
+        };
+    }
+
+    /// Returns the tenant of `origin`, or `None` if no active file defines the origin.
+    pub(crate) fn tenant(&self, origin: &str) -> Option<String> {
+        let Tenants { files, index } = &mut *self.lock();
+        let index = index.get_or_insert_with(|| {
+            let all = files.iter().flat_map(|it| it.tenants_by_name_hash());
+            let mut index = Vec::from_iter(all.map(|(hash, it)| (hash, Arc::clone(it))));
+            // The sort is stable, so the first file that defines a name decides.
+            index.sort_by_key(|it| it.0);
+            index.shrink_to_fit();
+            index
+        });
+        let find = |name: &str| {
+            let hash = xxh3_64(name.as_bytes());
+            let first = index.get(index.partition_point(|it| it.0 < hash));
+            first.filter(|it| it.0 == hash).map(|it| &*it.1)
+        };
+        let tenant = find(origin).or_else(|| find(split_entry_name(origin)?.0))?;
+        Some(
+            tenant
+                .strip_prefix(&self.state_prefix)
+                .unwrap_or(tenant)
+                .to_owned(),
+        )
+    }
+
+    pub(crate) fn label<'a>(&'a self, record: &'a Record) -> Event<'a> {
+        Event {
+            record,
+            pop: self.pop(),
+            tenant: self.tenant(&record.origin),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Tenants> {
+        self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
