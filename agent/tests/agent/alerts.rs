@@ -2,6 +2,7 @@
 //! alert. Only the durations in the rules are shortened.
 
 mod dashboard;
+mod fleet;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -77,6 +78,7 @@ impl Prometheus {
         let process = Command::new("prometheus")
             .arg("--config.file=prometheus.yml")
             .arg("--storage.tsdb.path=data")
+            .arg("--web.enable-remote-write-receiver")
             .args(native_histograms.then_some("--enable-feature=native-histograms"))
             .arg(format!("--web.listen-address={address}"))
             .current_dir(folder)

@@ -145,6 +145,8 @@ fn each_alert_fires_in_its_test_and_not_in_a_calm_pop() {
     assert!(good, "{said}");
     let (good, said) = promtool(&["test", "rules", "alerts_test.yml"], "");
     assert!(good, "{said}");
+    let (good, said) = promtool(&["test", "rules", "fleet/central-rules_test.yml"], "");
+    assert!(good, "{said}");
     let tests = fs::read_to_string(docs().join("monitoring/alerts_test.yml")).unwrap();
     for alert in alerts() {
         // Each alert has one test in which it fires and one in which it does not.
@@ -173,12 +175,17 @@ fn each_reason_and_each_alert_has_its_page() {
         .chain(ours)
         .map(str::to_owned)
         .chain(alerts())
+        .chain(alerts_in("monitoring/fleet/central-rules.yml"))
         .collect();
     assert_eq!(told, all);
 }
 
 fn alerts() -> Vec<String> {
-    let rules = fs::read_to_string(docs().join("monitoring/alerts.yml")).unwrap();
+    alerts_in("monitoring/alerts.yml")
+}
+
+fn alerts_in(file: &str) -> Vec<String> {
+    let rules = fs::read_to_string(docs().join(file)).unwrap();
     let names = rules
         .lines()
         .filter_map(|line| line.trim().strip_prefix("- alert: "));

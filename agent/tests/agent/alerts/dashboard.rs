@@ -27,7 +27,7 @@ fn queries() -> Vec<String> {
 }
 
 /// Returns whether `query` yields a series whose value is not NaN.
-fn has_data(prometheus: &Prometheus, query: &str) -> bool {
+pub(super) fn has_data(prometheus: &Prometheus, query: &str) -> bool {
     let query: String = form_urlencoded::byte_serialize(query.as_bytes()).collect();
     let answer = prometheus.ask(&format!("query?query={query}"));
     let mut series = answer["result"].as_array().into_iter().flatten();
