@@ -28,7 +28,7 @@ def missing(text, names):
 def main():
     listed = subprocess.run(["git", "ls-files"], capture_output=True, text=True, check=True)
     files = listed.stdout.split()
-    names = known(files) | {"target/"}
+    names = known(files) | {"target/", "dist/"}
     failed = False
     for document in files:
         if not document.endswith(".md") or document == "CHANGELOG.md":

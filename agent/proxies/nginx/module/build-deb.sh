@@ -15,7 +15,7 @@ output=$(realpath -m "$1")
 "$module/build.sh" "$output" >/dev/null
 
 abi=$(sed -n 's/^nginx:abi=//p' /usr/share/nginx/src/debian/libnginx-mod.abisubstvars)
-release=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' "$repository/Cargo.toml")
+release=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' "$repository/agent/Cargo.toml")
 # A rebuild for a newer nginx has a higher version, so apt upgrades both together.
 version=$release-1+nginx$(tr - . <<<"${abi#nginx-abi-}")
 architecture=$(dpkg --print-architecture)

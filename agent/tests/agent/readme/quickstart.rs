@@ -1,7 +1,7 @@
 //! Runs the commands of `docs/quickstart.md` against real proxies.
 //!
 //! The sandbox has no systemd and no package manager. `systemctl` is a shim that runs the
-//! `ExecStart` line of the packaged unit, and `dpkg` does nothing. `tools/package/trial` can run
+//! `ExecStart` line of the packaged unit, and `apt-get` does nothing. `tools/package/trial` can run
 //! the same commands with the real programs.
 
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ for n in 1 2 3; do
   origins[n]=$!
 done
 
-dpkg() { :; }
+apt-get() { :; }
 systemctl() {
   if [ "$*" = "restart nginx" ]; then
     nginx -s stop

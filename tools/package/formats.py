@@ -1,0 +1,130 @@
+"""Builds the Debian packages, the RPMs and the archives. Each function writes to `output`."""
+
+import re
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+import contents
+from compile import GLIBC, Build
+from shell import REPOSITORY, VERSION, WORK, BuildError, run
+
+DEBIAN_VERSION = f"{VERSION}-1"
+LIBC = f"libc6 (>= {GLIBC[0]}.{GLIBC[1]})"
+LIBRARY = f"libwatchfire-table (>= {VERSION})"
+
+
+def generate_man_pages(native: Build) -> Path:
+    directory = WORK / "generated"
+    shutil.rmtree(directory, ignore_errors=True)
+    run(native.directory / "watchfire", "generate", directory)
+    return directory
+
+
+def pack_deb(root: Path, output: Path, section: str, depends: Sequence[str], text: str) -> None:
+    """Packs `root`, whose name is that of the package. `text` is the summary and the description."""
+    size_kib = run("du", "-sk", root).split()[0]
+    (root / "DEBIAN").mkdir(exist_ok=True)
+    (root / "DEBIAN/control").write_text(
+        f"Package: {root.name}\nVersion: {DEBIAN_VERSION}\nArchitecture: amd64\n"
+        "Maintainer: The Watchfire authors <watchfire@example.invalid>\n"
+        f"Installed-Size: {size_kib}\nDepends: {', '.join(depends)}\n"
+        f"Section: {section}\nPriority: optional\nDescription: {text}\n"
+    )
+    files = sorted(it.relative_to(root) for it in (root / "usr").rglob("*") if it.is_file())
+    (root / "DEBIAN/md5sums").write_text(run("md5sum", *files, cwd=root))
+    run("dpkg-deb", "--root-owner-group", "--build", root, output)
+
+
+def agent_deb(build: Build, output: Path) -> None:
+    root = contents.create_root("watchfire")
+    contents.add_agent(root, build, generate_man_pages(build), "vendor-completions")
+    contents.copy(root, "DEBIAN/", REPOSITORY, "agent/debian/*")
+    text = (
+        "origin health checks for a POP\n One agent runs on each server. Each origin is probed by "
+        "one agent, and every\n proxy reads the verdict from shared memory."
+    )
+    pack_deb(root, output, "net", [LIBC, "libgcc-s1", "libssl3", "systemd", "passwd"], text)
+
+
+def library_debs(build: Build, output: Path) -> None:
+    root = contents.create_root("libwatchfire-table")
+    contents.add_library(root, build, "usr/lib")
+    (root / "DEBIAN").mkdir()
+    (root / "DEBIAN/shlibs").write_text(f"libwatchfire_table 0 {LIBRARY}\n")
+    (root / "DEBIAN/triggers").write_text("activate-noawait ldconfig\n")
+    text = "reader for Watchfire's table\n The proxy modules read verdicts with this library."
+    pack_deb(root, output, "libs", [LIBC, "libgcc-s1"], text)
+    root = contents.create_root("libwatchfire-table-dev")
+    contents.add_development_files(root, build, "usr/lib")
+    text = "development files for libwatchfire-table\n The header and the static library."
+    pack_deb(root, output, "libdevel", [f"libwatchfire-table (= {DEBIAN_VERSION})"], text)
+
+
+def nginx_debs(build: Build, output: Path) -> None:
+    script = REPOSITORY / "agent/proxies/nginx/module/build-deb.sh"
+    packages = run(script, WORK / "nginx", env={"WATCHFIRE_LIBRARY_DIR": str(build.directory)})
+    for package in packages.splitlines():
+        shutil.copy(package, output)
+
+
+def make_module(build: Build, proxy: str, output_variable: str) -> Path:
+    directory = WORK / proxy
+    flags = {
+        "WATCHFIRE_CFLAGS": "-I../../table/include",
+        "WATCHFIRE_LIBS": f"-L'{build.directory}' -lwatchfire_table",
+        "CFLAGS": "-O2 -fstack-protector-strong",
+        "LDFLAGS": "-Wl,-z,relro -Wl,-z,now",
+    }
+    source = REPOSITORY / "agent/proxies" / proxy
+    run("make", "--always-make", "-C", source, f"{output_variable}={directory}", env=flags)
+    return directory
+
+
+def envoy_deb(build: Build, output: Path) -> None:
+    root = contents.create_root("envoy-mod-watchfire")
+    module = make_module(build, "envoy", "OUT") / "libwatchfire.so"
+    contents.copy_stripped(build, module, root / "usr/lib/envoy" / module.name)
+    text = "Watchfire health verdicts for Envoy\n A health checker, as a dynamic module."
+    pack_deb(root, output, "httpd", [LIBC, LIBRARY, "libjansson4"], text)
+
+
+def varnish_deb(build: Build, output: Path) -> None:
+    root = contents.create_root("varnish-vmod-watchfire")
+    module = make_module(build, "varnish", "BUILD_DIR") / "libvmod_watchfire.so"
+    directory = run("pkg-config", "--variable=vmoddir", "varnishapi").strip().lstrip("/")
+    contents.copy_stripped(build, module, root / directory / module.name)
+    contents.copy(root, "DEBIAN/", REPOSITORY, "agent/proxies/varnish/postinst")
+    abi = re.search(r"varnishabi-strict-\w+", run("dpkg-query", "-Wf", "${Provides}", "varnish"))
+    if not abi:
+        raise BuildError("the package varnish declares no ABI; install Debian's own package")
+    text = "Watchfire health verdicts for Varnish\n A VMOD that marks backends sick."
+    pack_deb(root, output, "httpd", [LIBC, LIBRARY, abi[0], "watchfire"], text)
+
+
+def rpms(build: Build, output: Path) -> None:
+    root = contents.create_root("watchfire")
+    contents.add_agent(root, build, generate_man_pages(build), "site-functions")
+    contents.add_library(root, build, "usr/lib64")
+    contents.add_development_files(root, build, "usr/lib64")
+    contents.copy(root, "usr/share/licenses/libwatchfire-table/", REPOSITORY, "LICENSE-*")
+    macros = {
+        "_topdir": WORK / "rpm",
+        "_rpmdir": output,
+        "_build_name_fmt": "%%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm",
+        "watchfire_root": root,
+        "watchfire_version": VERSION,
+    }
+    definitions = [f"--define={name} {value}" for name, value in macros.items()]
+    run("rpmbuild", "--quiet", "-bb", *definitions, REPOSITORY / "agent/rpm/watchfire.spec")
+
+
+def archive(build: Build, native: Build, output: Path) -> None:
+    """Writes an archive whose only directory has the layout of /usr."""
+    root, name = contents.create_root("watchfire"), f"watchfire-{VERSION}-{build.target}"
+    contents.add_agent(root, build, generate_man_pages(native), "site-functions")
+    contents.add_library(root, build, "usr/lib")
+    contents.add_development_files(root, build, "usr/lib")
+    (root / "usr").rename(root / name)
+    options = ("--owner=0", "--group=0", "--numeric-owner", "--sort=name")
+    run("tar", *options, "-czf", output / f"{name}.tar.gz", "-C", root, name)
