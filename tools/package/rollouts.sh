@@ -143,6 +143,7 @@ SCRIPT
 play() {
   ANSIBLE_SSH_EXECUTABLE=$work/enter ANSIBLE_SSH_TRANSFER_METHOD=piped ANSIBLE_PIPELINING=true \
     ANSIBLE_HOME=$work/ansible ansible-playbook --inventory "$work/inventory" \
-    -e "packages=$work/packages config=$work/config ansible_python_interpreter=/usr/bin/python3" \
+    -e "packages=$work/packages config=$work/config ansible_become=false" \
+    -e "ansible_python_interpreter=/usr/bin/python3" \
     agent/examples/rollout.yml < /dev/null | tee "$work/recap"
 }

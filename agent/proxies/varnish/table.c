@@ -1,6 +1,8 @@
 /* The tables of a VCL, and the last error of each. */
 #include "vmod_watchfire.h"
 
+#include <stdio.h>
+
 static void log_attempt(void *context, const char *error) {
     struct wf_table *table = context;
     AZ(pthread_mutex_lock(&table->lock));

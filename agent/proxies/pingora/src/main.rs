@@ -20,10 +20,11 @@ impl Proxy {
     fn select(&self) -> Option<Backend> {
         let now_ns = monotonic_ns();
         let select = |usage| {
-            self.balancer.select_with(b"", CANDIDATES_MAX, |backend, is_healthy| {
-                let name = backend.addr.to_string();
-                is_healthy && self.table.usage(name.as_bytes(), now_ns) == usage
-            })
+            self.balancer
+                .select_with(b"", CANDIDATES_MAX, |backend, is_healthy| {
+                    let name = backend.addr.to_string();
+                    is_healthy && self.table.usage(name.as_bytes(), now_ns) == usage
+                })
         };
         // If every origin is Down, trying one is better than failing. This also uses origins that
         // an operator has drained; `Reader::pool` has the complete rule.
