@@ -1,6 +1,6 @@
 # Prometheus alert rules for Watchfire.
 # Scrape every agent with the job name "watchfire", and add a "pop" label to each target.
-# docs/runbook.md has a section for each alert.
+# docs/operations/runbook.md has a section for each alert.
 groups:
   - name: watchfire
     rules:

@@ -20,7 +20,7 @@ Json = dict[str, Any]
 CONFIG = "/etc/watchfire/agent.toml"
 TABLE = "/run/watchfire/table"
 DROP_IN = Path("/run/systemd/system/watchfire.service.d/mark.conf")
-# docs/requirements.md prescribes this change to the unit for firewall marks.
+# docs/start/requirements.md prescribes this change to the unit for firewall marks.
 NET_ADMIN = "[Service]\nCapabilityBoundingSet=CAP_NET_ADMIN\nAmbientCapabilities=CAP_NET_ADMIN\n"
 IN_ORIGINS = ("ip", "netns", "exec", "origins")
 LINK_TIMEOUT_S = 10

@@ -93,6 +93,6 @@ def running(
 
 
 def code_blocks(page: str, language: str) -> list[str]:
-    """Returns the fenced blocks of `language` in a page of the manual, such as "nginx.md"."""
+    """Returns the fenced blocks of `language` in a page of the manual, such as "proxies/nginx.md"."""
     text = (REPOSITORY / "docs" / page).read_text()
     return re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)

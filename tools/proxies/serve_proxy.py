@@ -51,7 +51,7 @@ class GuideProxy(scenarios.Proxy):
     @contextlib.contextmanager
     def run_alone(self, pop: Pop, origins: Sequence[Origin]) -> Iterator[None]:
         """Runs only the proxy. The origins replace the guide's hosts."""
-        [self.configuration] = code_blocks("serve.md", self.language)
+        [self.configuration] = code_blocks("proxies/serve.md", self.language)
         for host, origin in zip(GUIDE_HOSTS, origins, strict=True):
             self.configuration = self.configuration.replace(host, origin.host)
         file = pop.home / f"proxy.{self.language}"

@@ -107,7 +107,7 @@ class Scenarios(unittest.TestCase):
         subprocess.run(["mkdir", "/run/watchfire"], check=True)
         subprocess.run(["touch", "/run/watchfire/table"], check=True)
         subprocess.run(["mount", "--bind", pop.table_path, "/run/watchfire/table"], check=True)
-        (pop.home / "envoy.yaml").write_text(code_blocks("envoy.md", "yaml")[0])
+        (pop.home / "envoy.yaml").write_text(code_blocks("proxies/envoy.md", "yaml")[0])
         envoy = Envoy()
         with envoy.start(pop.home / "envoy.yaml"):
             envoy.wait_until_live()
@@ -115,7 +115,7 @@ class Scenarios(unittest.TestCase):
                 expect_only(load, origins, "at first")
                 set_health(pop, name, probed, False)
                 expect_only(load, origins[1:], "after a failure")
-            wait_for_log(envoy, code_blocks("envoy.md", "text")[0])
+            wait_for_log(envoy, code_blocks("proxies/envoy.md", "text")[0])
         self.assertEqual(load.failures, [])
 
 

@@ -597,7 +597,7 @@ class Guide(Case):
         # Watchfire probes a closed port, so HAProxy's own check of web1 keeps passing.
         self.pop = self.enterContext(Pop.run(origins_file({origins[0].address: "127.0.0.1:1"}), 1))
         self.pop.table.wait_for(origins[0].address, DOWN)
-        [configuration] = code_blocks("haproxy.md", "haproxy")
+        [configuration] = code_blocks("proxies/haproxy.md", "haproxy")
         (self.pop.home / "haproxy.cfg").write_text(configuration)
         path = Path("/run/haproxy/admin.sock")
         with Instance.run(self.pop.home, path), clients(8080) as load:

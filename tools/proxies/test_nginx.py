@@ -603,7 +603,7 @@ class Manual(unittest.TestCase):
         self.assertRegex(run("dpkg-deb", "--field", http_package, "Depends"), r"^nginx-abi-\d")
         run("dpkg", "--install", self.library_package(), http_package)
         config = root / "etc/nginx/nginx.conf"
-        printed = code_blocks("nginx.md", "nginx")[0]
+        printed = code_blocks("proxies/nginx.md", "nginx")[0]
         config.write_text(printed.partition("stream {")[0])
         run("nginx", "-t")
 

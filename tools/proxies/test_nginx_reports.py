@@ -376,7 +376,7 @@ class Reports(unittest.TestCase):
 class Directives(unittest.TestCase):
     def test_the_example_in_the_manual_is_valid(self) -> None:
         home = Path(self.enterContext(tempfile.TemporaryDirectory(dir="/dev/shm")))
-        [printed] = [it for it in code_blocks("nginx.md", "nginx") if "watchfire_reports" in it]
+        [printed] = [it for it in code_blocks("proxies/nginx.md", "nginx") if "watchfire_reports" in it]
         http = printed.removeprefix("http {").removesuffix("}\n")
         result = Server(home, home / "table", http).check()
         self.assertEqual(result.returncode, 0, result.stderr)

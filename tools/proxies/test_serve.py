@@ -101,8 +101,8 @@ class Proxies(unittest.TestCase):
         scenarios.starts_without_a_table(Caddy())
 
     def test_caddy_with_https_origins_as_printed(self) -> None:
-        [commands] = (it for it in code_blocks("serve.md", "sh") if it.startswith("openssl"))
-        [transport] = code_blocks("serve.md", "text")
+        [commands] = (it for it in code_blocks("proxies/serve.md", "sh") if it.startswith("openssl"))
+        [transport] = code_blocks("proxies/serve.md", "text")
         with scenarios.shop(Caddy(), 2) as (pop, named):
             subprocess.run(["sh", "-c", commands], cwd=pop.home, capture_output=True, check=True)
             certificate, key = pop.home / "serve.crt", pop.home / "serve.key"
@@ -114,7 +114,7 @@ class Proxies(unittest.TestCase):
                 origins_file({f"shop/{it.host}:8443": it.address for it in named.values()})
             )
             pop.table.wait_for(f"shop/{dead.host}:8443", DOWN)
-            [site] = code_blocks("serve.md", "caddyfile")
+            [site] = code_blocks("proxies/serve.md", "caddyfile")
             site = re.sub(r"(reverse_proxy) .* \{", rf"\1 {hosts} {{\nTRANSPORT", site)
             origin = f"https://:8443 {{\ntls {certificate} {key}\nrespond {{http.request.local.host}}\n}}\n"
             trusting = transport.replace("/etc/watchfire", str(pop.home))
@@ -141,7 +141,7 @@ class Proxies(unittest.TestCase):
             serve(pop.table_path) as process,
             proxy.run_alone(pop, origins),
         ):
-            self.assertIn(proxy.configuration, code_blocks("serve.md", proxy.language))
+            self.assertIn(proxy.configuration, code_blocks("proxies/serve.md", proxy.language))
             with clients(PORT) as load:
                 expect_only(load, origins, "at first")
                 degrade(names[0], origins[0])
@@ -173,7 +173,7 @@ class Proxies(unittest.TestCase):
             return {answer.stdout.decode().strip() for answer in answers} == set(hosts)
 
         with guide_shop() as (pop, names, origins), serve(pop.table_path) as process:
-            [settings], [record] = code_blocks("serve.md", "ini"), code_blocks("serve.md", "zone")
+            [settings], [record] = code_blocks("proxies/serve.md", "ini"), code_blocks("proxies/serve.md", "zone")
             (pop.home / "zone").write_text(f"@ 5 IN SOA ns admin 1 60 60 60 60\n{record}")
             zone = f'zone "shop.test" {{ type master; file "{pop.home}/zone"; }};\n'
             (pop.home / "named.conf").write_text(zone)

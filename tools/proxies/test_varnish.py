@@ -129,7 +129,7 @@ class Scenarios(unittest.TestCase):
         scenarios.uses_degraded_origins(Varnish(settings=", at_least = 0"))
 
     def test_the_guide_runs_as_printed(self):
-        (vcl,) = code_blocks("varnish.md", "vcl")
+        (vcl,) = code_blocks("proxies/varnish.md", "vcl")
         varnish = Varnish()
         subprocess.run(["ip", "address", "replace", "192.0.2.10/32", "dev", "lo"], check=True)
         origins = [Origin("192.0.2.10", port) for port in (7001, 7002, 7003)]

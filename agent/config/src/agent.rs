@@ -159,7 +159,7 @@ struct Raw {
     /// - Default: none
     agent_check: Option<RawListen>,
     /// The `[reports]` section enables the socket on which the local proxy
-    /// [reports failed requests](../reports.md). A report brings the origin's next probe forward.
+    /// [reports failed requests](../proxies/reports.md). A report brings the origin's next probe forward.
     ///
     /// - Default: none
     reports: Option<RawReports>,

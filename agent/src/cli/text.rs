@@ -98,7 +98,7 @@ pub(super) fn count_with_noun(count: impl std::fmt::Display, noun: &str) -> Stri
 
 /// Returns a reference to `section` of the installed runbook.
 pub(super) fn runbook_reference(section: &str) -> String {
-    format!("{MANUAL_DIR}/runbook.md, section \"{section}\"")
+    format!("{MANUAL_DIR}/operations/runbook.md, section \"{section}\"")
 }
 
 /// Formats the time since the Unix time `since_ms`, such as `3m 20s`. Returns "never" if `since_ms`

@@ -1,5 +1,5 @@
 //! The HTTP client for requests that the agent sends on its own behalf: to the webhook and
-//! to `[origins.remote]`. Probes do not use it. `docs/clients.md` specifies its behaviour.
+//! to `[origins.remote]`. Probes do not use it. `docs/operations/clients.md` specifies its behaviour.
 //!
 //! Redirects are followed here and not by ureq, which would send custom headers to any
 //! host and drop `Authorization` even within one host.

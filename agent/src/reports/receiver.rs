@@ -161,7 +161,7 @@ impl Receiver {
             tracing::warn!(
                 datagram = %excerpt.escape_ascii(),
                 "dropped a failure report: {cause}; compare the sender's configuration with \
-                 reports.md (logged at most once in {REPORT_LOG_INTERVAL:?})"
+                 proxies/reports.md (logged at most once in {REPORT_LOG_INTERVAL:?})"
             );
         }
     }

@@ -163,7 +163,7 @@ fn each_alert_fires_in_its_test_and_not_in_a_calm_pop() {
 
 #[test]
 fn each_reason_and_each_alert_has_its_page() {
-    let runbook = fs::read_to_string(docs().join("runbook.md")).unwrap();
+    let runbook = fs::read_to_string(docs().join("operations/runbook.md")).unwrap();
     let told: BTreeSet<String> = runbook
         .lines()
         .filter_map(|line| line.strip_prefix("### "))

@@ -22,7 +22,7 @@ fn the_packages_ship_the_manual_and_every_page_that_a_message_names() {
     grep.args(["-rhoE", &pattern, "src", "config/src", "examples"]);
     let named = String::from_utf8(grep.current_dir(agent).output().unwrap().stdout).unwrap();
     let named: BTreeSet<_> = named.lines().map(|path| &path[DOC_DIR.len()..]).collect();
-    assert!(named.contains("runbook.md"), "{named:?}");
+    assert!(named.contains("operations/runbook.md"), "{named:?}");
     let contents = fs::read_to_string(agent.join("../docs/SUMMARY.md")).unwrap();
     let links = contents.lines().filter_map(|line| line.split_once("]("));
     let manual = links.map(|(_, link)| link.trim_end_matches(')'));

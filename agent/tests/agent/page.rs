@@ -156,7 +156,8 @@ fn five_origins_a_hostile_name_among_them_are_shown_and_followed() {
     let record = browser.run("return document.getElementById('record').innerText");
     let record = record.as_str().unwrap();
     assert!(
-        record.contains(HOSTILE[0]) && record.contains("/usr/share/doc/watchfire/runbook.md"),
+        record.contains(HOSTILE[0])
+            && record.contains("/usr/share/doc/watchfire/operations/runbook.md"),
         "{record}"
     );
     browser.type_keys("\u{E00C}");

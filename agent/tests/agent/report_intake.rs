@@ -1,4 +1,4 @@
-//! The reports socket: names, the syslog configurations of `docs/reports.md`, and bad input.
+//! The reports socket: names, the syslog configurations of `docs/proxies/reports.md`, and bad input.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -99,7 +99,7 @@ impl Fixture {
 
     /// Returns the guide's example in `language`, with this test's socket and `servers`.
     fn example(&self, language: &str, servers: [SocketAddr; 2]) -> String {
-        let guide = include_str!("../../../docs/reports.md");
+        let guide = include_str!("../../../docs/proxies/reports.md");
         let (_, block) = guide.split_once(&format!("```{language}\n")).unwrap();
         let (block, _) = block.split_once("```").unwrap();
         self.localize(block, servers)

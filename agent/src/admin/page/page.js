@@ -449,7 +449,7 @@ function story(why) {
   if (why.certificate_ends_ms) fact("certificate", "expires " + new Date(why.certificate_ends_ms).toISOString());
   if (why.timeout_advice) fact("timeouts", why.timeout_advice.explanation);
   if (why.shared_with.length) fact("check shared with", why.shared_with.join(", "));
-  fact("runbook", "/usr/share/doc/watchfire/runbook.md, section \"" + why.reason + "\"");
+  fact("runbook", "/usr/share/doc/watchfire/operations/runbook.md, section \"" + why.reason + "\"");
   parts.push(facts);
   if (why.checks.length) {
     const list = why.checks.map((it) => row(it.called, badge(it.verdict), it.because, it.owner || "none", it.definition));

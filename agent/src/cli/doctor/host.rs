@@ -234,7 +234,7 @@ fn check_clock_sync() -> Finding {
 fn check_conntrack_usage() -> Finding {
     let remedy = format!(
         "raise net.netfilter.nf_conntrack_max, or exempt probes with a notrack rule (see \
-         {MANUAL_DIR}/probes.md)"
+         {MANUAL_DIR}/origins/probes.md)"
     );
     let table = match Conntrack::read() {
         Ok(Some(table)) => table,

@@ -237,7 +237,7 @@ fn print_next_steps(
     let mut steps = Vec::new();
     if import.is_none_or(|it| it.converted.origins.is_empty()) {
         steps.push(format!(
-            "Define origins in a .toml file in {dir}/origins.d (see {MANUAL_DIR}/origins.md)."
+            "Define origins in a .toml file in {dir}/origins.d (see {MANUAL_DIR}/origins/origins.md)."
         ));
     }
     steps.push(if options.dir == Path::new(PACKAGED_DIR) {

@@ -89,7 +89,7 @@ pub(super) fn setup_instructions(program: Program) -> (String, String) {
         ),
     };
     let page = program.name().to_lowercase();
-    let after = format!("{after}\n   For details, see {MANUAL_DIR}/{page}.md.");
+    let after = format!("{after}\n   For details, see {MANUAL_DIR}/proxies/{page}.md.");
     (before.to_owned(), after)
 }
 
@@ -184,10 +184,10 @@ mod tests {
     #[test]
     fn snippets_match_the_guides() {
         for (lines, guide) in [
-            (HAPROXY, include_str!("../../../../docs/haproxy.md")),
-            (NGINX, include_str!("../../../../docs/nginx.md")),
-            (ENVOY, include_str!("../../../../docs/envoy.md")),
-            (VARNISH, include_str!("../../../../docs/varnish.md")),
+            (HAPROXY, include_str!("../../../../docs/proxies/haproxy.md")),
+            (NGINX, include_str!("../../../../docs/proxies/nginx.md")),
+            (ENVOY, include_str!("../../../../docs/proxies/envoy.md")),
+            (VARNISH, include_str!("../../../../docs/proxies/varnish.md")),
         ] {
             let lines = lines
                 .replace("\"{pool}\"", "shop")

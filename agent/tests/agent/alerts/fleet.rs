@@ -89,7 +89,7 @@ fn queries() -> Vec<String> {
     let variables = dashboard["templating"]["list"].as_array().unwrap().iter();
     let variables = variables.filter_map(|it| it["query"].as_str()?.strip_prefix("label_values("));
     let variables = variables.map(|it| it.rsplit_once(',').unwrap().0);
-    let runbook = fs::read_to_string(repository().join("docs/runbook.md")).unwrap();
+    let runbook = fs::read_to_string(repository().join("docs/operations/runbook.md")).unwrap();
     let runbook = runbook.split_once("```promql\n").unwrap().1;
     let runbook = runbook.split_once("```").unwrap().0;
     let fill = |query: &str| {

@@ -108,13 +108,14 @@ fn the_commands_for_origins_and_operating_are_accepted() {
         let home = tempfile::tempdir().unwrap();
         let mut shell = Shell::start("bash", home.path());
         shell.succeed(SET_UP);
-        let origins = &blocks_in("docs/origins.md", "toml")[0].text;
+        let origins = &blocks_in("docs/origins/origins.md", "toml")[0].text;
         fs::write(home.path().join("origins.d/shop.toml"), origins).unwrap();
         shell.succeed("watchfire config check agent.toml");
         shell.succeed("watchfire run --config agent.toml 2> agent.log &");
         shell.wait_for("watchfire why shop-1", "shop-1 is ");
 
-        let blocks = ["docs/origins.md", "docs/operating.md"].map(|page| blocks_in(page, "sh"));
+        let blocks = ["docs/origins/origins.md", "docs/operations/operating.md"]
+            .map(|page| blocks_in(page, "sh"));
         let mut commands = 0;
         for block in blocks.iter().flatten() {
             for line in block.text.lines() {

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/quickstart.md` against real proxies.
+//! Runs the commands of `docs/start/quickstart.md` against real proxies.
 //!
 //! The sandbox has no systemd and no package manager. `systemctl` is a shim that runs the
 //! `ExecStart` line of the packaged unit, and `apt-get` does nothing. `tools/package/trial` can run
@@ -105,7 +105,7 @@ fn start_origins(home: &Path) -> Shell {
 
 /// Runs the guide's commands for the proxy whose configuration is in `file`.
 fn follow_guide(shell: &mut Shell, file: &str) {
-    let blocks = blocks_in("docs/quickstart.md", "sh");
+    let blocks = blocks_in("docs/start/quickstart.md", "sh");
     let commands = &blocks
         .iter()
         .find(|it| it.text.contains(file))

@@ -1,4 +1,4 @@
-//! Runs every command of `docs/tutorial.md` as printed, and compares the sample output.
+//! Runs every command of `docs/start/tutorial.md` as printed, and compares the sample output.
 //!
 //! The four hosts are the network and mount namespaces that the tutorial's last section creates.
 //! The first line of each shell block is a comment that names its hosts. The test performs the one
@@ -69,7 +69,7 @@ impl Step {
 /// Returns all steps of the tutorial. Panics on a block that is neither commands nor their output.
 fn steps() -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
-    for block in blocks("docs/tutorial.md") {
+    for block in blocks("docs/start/tutorial.md") {
         match (block.language.as_str(), steps.last_mut()) {
             ("sh", _) => steps.push(Step {
                 commands: block,

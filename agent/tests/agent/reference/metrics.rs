@@ -16,7 +16,7 @@ const INTRODUCTION: &str = "
 
 Each agent serves its metrics at the path `/metrics` on the address in `metrics.listen`. The
 scraper's `Accept` header selects the Prometheus text format, OpenMetrics or Prometheus protobuf.
-[Monitoring](../monitoring.md) explains how to set up scraping, alerts and the dashboard.
+[Monitoring](../operations/monitoring.md) explains how to set up scraping, alerts and the dashboard.
 
 - Counters and histograms cover one agent, and they restart from zero when that agent restarts.
 - Some metrics appear only when they apply. For example, `watchfire_events_delivered_total` appears

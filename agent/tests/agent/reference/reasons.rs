@@ -19,7 +19,7 @@ const PASSING: [Reason; 3] = [Reason::Passed, Reason::Degraded, Reason::Silent];
 
 #[test]
 fn reference_is_current() {
-    let runbook = read("docs/runbook.md");
+    let runbook = read("docs/operations/runbook.md");
     let mut page = Markdown::new("wire/src/verdict.rs", INTRODUCTION);
     let mut section = |text: &str, causes: Vec<Cause>| {
         let row = |cause: &Cause| {
@@ -29,7 +29,7 @@ fn reference_is_current() {
                 "no runbook section for {key}"
             );
             [
-                format!("[{}](../runbook.md#{key})", code(key)),
+                format!("[{}](../operations/runbook.md#{key})", code(key)),
                 cause.code().to_string(),
                 prose(&sentence(cause.words())),
             ]
