@@ -33,14 +33,14 @@ openssl rand -hex 32 > api.token
 echo 'Authorization: Bearer example' > webhook.secret
 ";
 
-/// Returns the pages of the guide, which are the Markdown files directly in `docs/`.
+/// Returns the pages of the guide.
 fn pages() -> Vec<String> {
-    let files = fs::read_dir(in_repository("docs")).unwrap();
-    files
-        .map(|file| file.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|it| it == "md"))
-        .map(|path| format!("docs/{}", path.file_name().unwrap().display()))
-        .collect()
+    let list = |part| {
+        let files = fs::read_dir(in_repository(&format!("docs/{part}"))).unwrap();
+        files.map(move |file| format!("docs/{part}/{}", file.unwrap().file_name().display()))
+    };
+    let parts = ["start", "origins", "proxies", "operations"];
+    parts.into_iter().flat_map(list).collect()
 }
 
 /// Adds the keys of `fragment` to `base`, recursively.
