@@ -202,22 +202,15 @@ def cases():
 
 
 def table(program):
-    """The tables, and what is wrong in them."""
+    """Returns one row per origin for the page, and the unexplained results."""
     subprocess.run(["sysctl", "-qw", "net.ipv4.ping_group_range=0 0"], check=True)
-    lines, wrong, group = [], [], None
+    rows, wrong = [], []
     for kind, name, target, more, up, rfc, judge in list(cases()):
-        if kind != group:
-            group = kind
-            other = {"dns": " dig |", "icmp": " ping |"}.get(kind, "")
-            title = "ICMP echo" if kind == "icmp" else kind.upper()
-            lines += [f"\n## {title}\n", f"| origin behaviour | Watchfire |{other} should pass |"]
-            lines.append("| --- | --- |" + (" --- |" if other else "") + " --- |")
         ours, epoll = (ask(program, backend, target, more) for backend in ("io_uring", "epoll"))
         if ours != epoll:
             wrong.append(f"{kind}, {name}: {ours} on io_uring, {epoll} on epoll")
         if ours[0] != up:
             wrong.append(f"{kind}, {name}: {ours}, and {rfc} says otherwise")
-        other = f" {judge[0](judge[1])} |" if judge else ""
-        said = f"{'up' if ours[0] else 'down'} `{ours[1]}`"
-        lines.append(f"| {name} | {said} |{other} {'yes' if up else 'no'}: {rfc} |")
-    return "\n".join(lines) + "\n", wrong, sum(line.startswith("| ") for line in lines) - 8
+        peers = {"dig" if kind == "dns" else "ping": judge[0](judge[1]) in ("`NOERROR`", "answer")} if judge else {}
+        rows.append(("ICMP echo" if kind == "icmp" else kind.upper(), name, ours, peers, rfc))
+    return rows, wrong

@@ -381,11 +381,9 @@ def ask_all(case, folder):
 
 
 def table(cases):
-    lines, wrong = [], []
+    rows, wrong = [], []
     for group in dict.fromkeys(case.group for case in cases):
         client = "gRPC client" if group == "gRPC" else "curl"
-        lines += [f"\n## {group}\n", f"| origin behaviour | Watchfire | HAProxy health check | request through HAProxy | {client} | explanation |"]
-        lines.append("| --- | --- | --- | --- | --- | --- |")
         for case in (case for case in cases if case.group == group):
             ours, epoll = case.says["watchfire io_uring"], case.says["watchfire epoll"]
             judges = [case.says[judge] for judge in JUDGES[2:]]
@@ -397,14 +395,31 @@ def table(cases):
                 wrong.append(f"{case.name}: {ours} on io_uring, {epoll} on epoll")
             if differs and not reason:
                 wrong.append(f"{case.name}: {ours}, judges {judges}, and no reason")
-            ours_text = mark(ours) if ours == epoll else f"{mark(ours)}, epoll {mark(epoll)}"
-            lines.append(f"| {case.name} | {ours_text} | {' | '.join(mark(judge) for judge in judges)} | {reason} |")
-    return "\n".join(lines) + "\n", wrong
+            peers = zip(("HAProxy's check", "HAProxy", client), (good for good, _ in judges))
+            rows.append((group, case.name, ours, dict(peers), reason))
+    return rows, wrong
 
 
-def mark(said):
-    good, word = said
-    return f"{'up' if good else 'down'} `{word}`"
+def page(rows):
+    """Returns the summary of each protocol and the disagreements, grouped by explanation."""
+    counts, disagreements = {}, {}
+    for group, name, (up, reason), peers, explanation in rows:
+        differs = any(good != up for good in peers.values())
+        counts.setdefault(group, []).append((up, differs))
+        if differs:
+            others = ", ".join(peer for peer, good in peers.items() if good != up)
+            title = f"{group}, {'up' if up else 'down'} unlike {others}"
+            cases = disagreements.setdefault(explanation, {}).setdefault(title, [])
+            cases.append(name if up else f"{name} (`{reason}`)")
+    lines = ["\n## Summary\n", "| protocol | origins | up | disagreements |", "| --- | --- | --- | --- |"]
+    for group, results in counts.items():
+        ups, differences = map(sum, zip(*results))
+        lines.append(f"| {group} | {len(results)} | {ups} | {differences} |")
+    lines.append("\n## Disagreements")
+    for explanation, titles in disagreements.items():
+        lines.append(f"\n{explanation.rstrip('.')}:\n")
+        lines += [f"- **{title}:** {'; '.join(cases)}" for title, cases in titles.items()]
+    return "\n".join(lines) + "\n"
 
 
 # What judges, and makes the network that they judge in, by Debian's package.
@@ -449,16 +464,16 @@ def main():
             server.terminate()
             server.wait()
         shutil.rmtree(folder)
-    text, wrong = table(cases)
-    more_text, more_wrong, datagrams = datagrams_table(WATCHFIRE)
-    text, wrong = text + more_text, wrong + more_wrong
+    rows, wrong = table(cases)
+    more_rows, more_wrong = datagrams_table(WATCHFIRE)
+    rows, wrong = rows + more_rows, wrong + more_wrong
     if "--write" in sys.argv:
         path = sys.argv[sys.argv.index("--write") + 1]
         head = open(path).read().split("\n## ")[0] if os.path.exists(path) else "# Verdicts\n"
-        open(path, "w").write(head.rstrip("\n") + "\n" + text)
+        open(path, "w").write(head.rstrip("\n") + "\n" + page(rows))
     else:
-        print(text)
-    print(f"{len(cases) + datagrams} origins, {len(wrong)} unexplained", *wrong, sep="\n", file=sys.stderr)
+        print(*rows, sep="\n")
+    print(f"{len(rows)} origins, {len(wrong)} unexplained", *wrong, sep="\n", file=sys.stderr)
     return 1 if wrong else 0
 
 

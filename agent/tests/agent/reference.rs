@@ -38,17 +38,12 @@ impl Markdown {
         self.0.push_str(&format!("\n{}\n", markdown.trim_end()));
     }
 
-    /// Appends a table, unless `rows` is empty. The cells are Markdown.
-    fn table<const N: usize>(&mut self, header: [&str; N], rows: &[[String; N]]) {
-        if rows.is_empty() {
-            return;
+    /// Appends a list, unless `items` is empty.
+    fn list(&mut self, items: impl IntoIterator<Item = String>) {
+        let lines: Vec<_> = items.into_iter().map(|it| format!("- {it}")).collect();
+        if !lines.is_empty() {
+            self.block(&lines.join("\n"));
         }
-        let line = |cells: [String; N]| format!("| {} |\n", cells.join(" | "));
-        let mut table = line(header.map(str::to_owned)) + &line(header.map(|_| "---".to_owned()));
-        for row in rows {
-            table += &line(row.each_ref().map(|cell| cell.replace('|', "\\|")));
-        }
-        self.block(&table);
     }
 
     /// Compares the page with `docs/reference/{name}`, or overwrites it if `SNAPSHOTS=overwrite`.

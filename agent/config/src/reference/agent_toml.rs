@@ -213,16 +213,16 @@ fn reference_page_is_current() {
     let heading = |section: &str| {
         let entry = section_entry(section);
         let need = if entry.is_required() {
-            "required"
+            "\nThe section is required."
         } else {
-            "optional"
+            ""
         };
         let description = entry.description;
         let section = match section {
             "origins.proxy" => "[origins.proxy]",
             table => table,
         };
-        format!("## `[{section}]`\n\n{description}\nThe section is {need}.\n\n")
+        format!("## `[{section}]`\n\n{description}{need}\n\n")
     };
     let mut page = format!("{}\n", include_str!("agent-toml.md.in"));
     for (section, entries) in documented_sections() {
@@ -232,10 +232,11 @@ fn reference_page_is_current() {
         };
         let rows: Vec<_> = entries.iter().map(|entry| (entry, needs(entry))).collect();
         page += &heading(section);
-        page += &render_keys(&format!("{section}."), ["applied by", "Applied by"], &rows);
+        let labels = ["Needs", "A change needs a"];
+        page += &render_keys(&format!("{section}."), labels, &rows);
     }
     let needs = required_action_for_change(directory.path(), "defaults.rise", &5.into());
     page += &heading("defaults");
-    page += &format!("A change to `[defaults]` needs a {needs}.");
+    page += &format!("A change needs a {needs}.");
     assert_page("agent-toml.md", &page);
 }

@@ -115,45 +115,43 @@ impl Entry {
         }
     }
 
-    /// Renders the entry as Markdown under the heading `title`. `extra` is an additional `- Label:
-    /// text` line, which precedes the example.
-    fn render(&self, title: &str, extra: (&str, &str)) -> String {
+    /// Renders the entry as Markdown under the heading `title`. `extra` holds additional
+    /// `- Label: text` lines, which precede the example.
+    fn render(&self, title: &str, extra: &str) -> String {
         let mut text = format!("### `{title}`\n\n{}\n\n", self.description);
         for (label, fact) in &self.facts {
-            if label != RESOLVES_TO && label != "Example" {
+            let is_implied = label == "Type" && self.find("Values").is_some();
+            if !is_implied && label != RESOLVES_TO && label != "Example" {
                 text += &format!("- {label}: {fact}\n");
             }
         }
-        let (key, example) = (&self.key, self.required_fact("Example").trim_matches('`'));
-        text + &format!(
-            "- {}: {}\n- Example: `{key} = {example}`\n\n",
-            extra.0, extra.1
-        )
+        text + &format!("{extra}- Example: {}\n\n", self.required_fact("Example"))
     }
 }
 
-/// Renders a Markdown summary table of the keys in `rows`, followed by a section for each key.
-/// `prefix` precedes the key in each heading. The string in each row appears in the table under
-/// `column`, and in the key's section after `label`.
+/// Renders a Markdown section for each key in `rows`, with `prefix` before the key in its heading.
+/// The string in each row, unless it is empty, follows `label` in the key's section. If all rows
+/// have the same string, it appears only once, at the end of a sentence that starts with `shared`.
 pub(super) fn render_keys(
     prefix: &str,
-    [column, label]: [&str; 2],
+    [label, shared]: [&str; 2],
     rows: &[(&Entry, String)],
 ) -> String {
-    let mut table = format!("| key | type | default | {column} |\n| --- | --- | --- | --- |\n");
-    let mut details = String::new();
-    for (entry, extra) in rows {
-        let (key, kind, default) = (
-            &entry.key,
-            entry.required_fact("Type"),
-            entry.required_fact("Default"),
-        );
-        let title = format!("{prefix}{key}");
-        let anchor = title.replace('.', "").to_lowercase();
-        table += &format!("| [`{key}`](#{anchor}) | {kind} | {default} | {extra} |\n");
-        details += &entry.render(&title, (label, extra));
+    let (_, first) = &rows[0];
+    let is_shared = !first.is_empty() && rows.iter().all(|(_, extra)| extra == first);
+    let mut text = String::new();
+    if is_shared {
+        text += &format!("{shared} {first}.\n\n");
     }
-    format!("{table}\n{details}")
+    for (entry, extra) in rows {
+        let extra = if is_shared || extra.is_empty() {
+            String::new()
+        } else {
+            format!("- {label}: {extra}\n")
+        };
+        text += &entry.render(&format!("{prefix}{}", entry.key), &extra);
+    }
+    text
 }
 
 /// Returns the keys of `entries` in sorted order.

@@ -179,13 +179,13 @@ fn reference_page_is_current() {
     let mut parts = Vec::new();
     for (introduction, entries) in parse_template_groups() {
         let kinds = |entry: &Entry| match accepting_kinds(directory.path(), entry) {
-            kinds if kinds == KIND_KEYS => "all".to_owned(),
+            kinds if kinds == KIND_KEYS => String::new(),
             kinds => format!("`{}`", kinds.join("`, `")),
         };
         let rows: Vec<_> = entries.iter().map(|entry| (entry, kinds(entry))).collect();
         let mut part = format!("{introduction}\n");
         if !rows.is_empty() {
-            part += &render_keys("", ["check kinds", "Check kinds"], &rows);
+            part += &render_keys("", ["Check kinds", "Check kinds:"], &rows);
         }
         parts.push(part);
     }

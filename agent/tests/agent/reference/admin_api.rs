@@ -3,9 +3,10 @@
 use std::process::Command;
 use std::time::Duration;
 
+use regex::Regex;
 use serde_json::Value;
 
-use super::{Markdown, code, prose};
+use super::{Markdown, prose};
 use crate::support::Pop;
 
 const INTRODUCTION: &str = r#"
@@ -24,7 +25,8 @@ curl --unix-socket /run/watchfire/admin.sock http://localhost/v1/overrides \
 ```
 
 New versions may add routes and response fields, so a client should ignore fields that it does not
-know. Timestamps are in Unix milliseconds, counted from 1970-01-01 00:00 UTC.
+know. A *timestamp* is an integer in Unix milliseconds. For a duration, the suffix `_s`, `_ms` or
+`_us` gives the unit. `T[]` is an array of `T`, and `T?` is `T` or null.
 
 ## Access
 
@@ -97,7 +99,7 @@ fn type_name(schema: &Value) -> String {
         return format!("[{name}](#{})", name.to_lowercase());
     }
     let name = |kind: &Value| match kind.as_str().unwrap() {
-        "array" => format!("array of {}", type_name(&schema["items"])),
+        "array" => format!("{}[]", type_name(&schema["items"])),
         "object" => format!("map of {}", type_name(&schema["additionalProperties"])),
         other => other.to_owned(),
     };
@@ -108,7 +110,24 @@ fn type_name(schema: &Value) -> String {
     };
     assert!(!names.is_empty(), "no type in {schema}");
     names.sort_by_key(|name| name == "null");
-    names.join(" or ")
+    names.join(" or ").replace(" or null", "?")
+}
+
+/// Returns the list item of a field or parameter, without the unit that its name or `kind` shows.
+fn field(name: &str, kind: &str, text: &str) -> String {
+    let kind = if text.contains(", in Unix milliseconds") {
+        kind.replace("integer", "timestamp")
+    } else {
+        kind.to_owned()
+    };
+    let unit = Regex::new(r", in (Unix milli|milli|micro)?seconds").unwrap();
+    let has_unit = ["_s", "_ms", "_us"].iter().any(|it| name.ends_with(it));
+    let text = if has_unit {
+        unit.replace(text, "")
+    } else {
+        text.into()
+    };
+    format!("`{name}` ({kind}): {text}")
 }
 
 fn route(title: &str, operation: &Value, page: &mut Markdown) {
@@ -118,37 +137,21 @@ fn route(title: &str, operation: &Value, page: &mut Markdown) {
     if operation["description"].is_string() {
         page.block(&description(operation));
     }
-    let parameter = |it: &Value| {
-        let required = if it["required"] == true { "yes" } else { "no" };
-        [
-            code(it["name"].as_str().unwrap()),
-            type_name(&it["schema"]).replace(" or null", ""),
-            required.to_owned(),
-            description(it),
-        ]
-    };
-    let parameters: Vec<_> = elements(&operation["parameters"])
-        .iter()
-        .map(parameter)
-        .collect();
-    page.table(
-        ["query parameter", "type", "required", "description"],
-        &parameters,
-    );
-    if let Some(body) = body(&operation["requestBody"]) {
-        page.block(&format!(
-            "The request body is a JSON object of type {body}."
-        ));
-    }
+    let parameters = elements(&operation["parameters"]).iter().map(|it| {
+        let mut kind = type_name(&it["schema"]).replace('?', "");
+        if it["required"] == true {
+            kind += ", required";
+        }
+        let name = it["name"].as_str().unwrap();
+        format!("Query {}", field(name, &kind, &description(it)))
+    });
+    let request = body(&operation["requestBody"]).map(|it| format!("Request body: {it}"));
     let responses = members(&operation["responses"]).into_iter();
     let responses = responses.map(|(status, response)| {
         let body = body(response).unwrap_or_else(|| "[error](#errors)".to_owned());
-        [status.clone(), body, description(response)]
+        format!("Response {status} ({body}): {}", description(response))
     });
-    page.table(
-        ["status", "response body", "description"],
-        &responses.collect::<Vec<_>>(),
-    );
+    page.list(parameters.chain(request).chain(responses));
 }
 
 fn schema(name: &str, schema: &Value, page: &mut Markdown) {
@@ -156,8 +159,7 @@ fn schema(name: &str, schema: &Value, page: &mut Markdown) {
     page.block(&description(schema));
     let parts = [schema].into_iter().chain(elements(&schema["allOf"]));
     let fields = parts.flat_map(|part| members(&part["properties"]));
-    let rows = fields.map(|(name, field)| [code(name), type_name(field), description(field)]);
-    page.table(["field", "type", "description"], &rows.collect::<Vec<_>>());
+    page.list(fields.map(|(name, it)| field(name, &type_name(it), &description(it))));
 }
 
 #[test]
@@ -165,21 +167,12 @@ fn reference_is_current() {
     let document = fetch_document();
     let source = "the doc comments in agent/api/ and agent/src/admin/handlers.rs";
     let mut page = Markdown::new(source, INTRODUCTION);
-    let mut routes = Vec::new();
+    page.block("## Routes");
     for (path, methods) in members(&document["paths"]) {
         for (method, operation) in members(methods) {
-            routes.push((format!("{} {path}", method.to_uppercase()), operation));
+            let title = format!("{} {path}", method.to_uppercase());
+            route(&title, operation, &mut page);
         }
-    }
-    page.block("## Routes");
-    let index = routes.iter().map(|(title, operation)| {
-        let anchor = title.to_lowercase().replace('/', "").replace(' ', "-");
-        let summary = prose(operation["summary"].as_str().unwrap());
-        [format!("[{}](#{anchor})", code(title)), summary]
-    });
-    page.table(["route", "description"], &index.collect::<Vec<_>>());
-    for (title, operation) in &routes {
-        route(title, operation, &mut page);
     }
     page.block("## Schemas");
     for (name, definition) in members(&document["components"]["schemas"]) {

@@ -1,5 +1,6 @@
 //! `cli.md`, from the `--help` output of every visible subcommand.
 
+use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
 use regex::{Captures, Regex};
@@ -15,6 +16,11 @@ text. Every subcommand also accepts `-h` to print a summary and `--help` to prin
 
 A subcommand exits with status 0 on success, and with status 2 after an error such as an invalid
 argument. Some subcommands exit with status 1 to report a negative result, such as a failed probe.
+
+## Shared options
+
+Each option is described once. A subcommand that shares an option links to its description, either
+here or under the first subcommand that has it.
 ";
 
 /// A paragraph of help text, or a heading with the indented lines below it.
@@ -87,10 +93,11 @@ fn markdown(text: &str) -> String {
     sentence(&prose(&text))
 }
 
-/// Returns the table row of an argument or option.
-fn argument(name: &str, description: &str) -> [String; 3] {
+/// Returns the list item of an argument or option.
+fn argument(name: &str, description: &str) -> String {
     let default = Regex::new(r"\[default:\s+([^\]]*)\]").unwrap();
-    let value = default.captures(description).map(|it| code(&it[1]));
+    let value = default.captures(description);
+    let value = value.map_or(String::new(), |it| format!(" (default `{}`)", &it[1]));
     let description = default.replace(description, "");
     let inline = Regex::new(r"\[possible values:\s+([^\]]*)\]").unwrap();
     let description = inline.replace(&description, "\n\nPossible values: $1");
@@ -110,11 +117,32 @@ fn argument(name: &str, description: &str) -> [String; 3] {
         .map(paragraph)
         .collect();
     assert!(!paragraphs.is_empty(), "{name} has no help");
-    [code(name), value.unwrap_or_default(), paragraphs.join(" ")]
+    format!("`{name}`{value}: {}", paragraphs.join(" "))
+}
+
+/// The anchor of the section that describes each argument or option, by its list item.
+type Described = BTreeMap<String, String>;
+
+/// Appends the arguments or options in `lines` to the section `anchor`. An item that the page has
+/// already described becomes a link.
+fn list_arguments(lines: &[&str], anchor: &str, described: &mut Described, page: &mut Markdown) {
+    let (mut own, mut links) = (Vec::new(), Vec::new());
+    for (name, text) in items(lines, r"^ {2,6}[-<\[]") {
+        let item = argument(name, &text);
+        if let Some(section) = described.get(&item) {
+            let flag = name.split(' ').rfind(|it| it.starts_with("--"));
+            links.push(format!("[`{}`](#{section})", flag.unwrap_or(name)));
+        } else if name != "-h, --help" {
+            described.insert(item.clone(), anchor.to_owned());
+            own.push(item);
+        }
+    }
+    own.extend((!links.is_empty()).then(|| format!("Shared: {}", links.join(", "))));
+    page.list(own);
 }
 
 /// Appends the sections of `command` and of its subcommands to `page`.
-fn describe(command: &str, page: &mut Markdown) {
+fn describe(command: &str, described: &mut Described, page: &mut Markdown) {
     let level = if command.matches(' ').count() < 2 {
         "##"
     } else {
@@ -130,28 +158,28 @@ fn describe(command: &str, page: &mut Markdown) {
                 page.block(&format!("```text\n{}\n```", lines.join("\n")));
             }
             Block::Section("Commands", lines) => {
-                let mut rows = Vec::new();
+                let mut links = Vec::new();
                 for (name, summary) in items(&lines, r"^  \S") {
                     if name != "help" {
                         let path = format!("{command} {name}");
                         let link = format!("[{}](#{})", code(name), path.replace(' ', "-"));
-                        rows.push([link, markdown(&summary)]);
+                        links.push((link, markdown(&summary)));
                         subcommands.push(path);
                     }
                 }
-                page.table(["subcommand", "description"], &rows);
+                // The sections of nested subcommands follow directly, so they need no summary.
+                page.list(links.into_iter().map(|(link, summary)| match command {
+                    "watchfire" => format!("{link}: {summary}"),
+                    _ => link,
+                }));
             }
             Block::Section("Exit status", lines) => {
                 let items = items(&lines, r"^  \d").into_iter();
-                let rows = items.map(|(status, text)| [status.to_owned(), markdown(&text)]);
-                page.table(["exit status", "meaning"], &rows.collect::<Vec<_>>());
+                page.block("Exit status:");
+                page.list(items.map(|(status, text)| format!("{status}: {}", markdown(&text))));
             }
-            Block::Section(heading, lines) if lines[0].trim().starts_with(['-', '<', '[']) => {
-                let items = items(&lines, r"^ {2,6}[-<\[]").into_iter();
-                let items = items.filter(|(name, _)| *name != "-h, --help");
-                let rows: Vec<_> = items.map(|(name, text)| argument(name, &text)).collect();
-                let kind = heading.trim_end_matches('s').to_lowercase();
-                page.table([&kind, "default", "description"], &rows);
+            Block::Section(_, lines) if lines[0].trim().starts_with(['-', '<', '[']) => {
+                list_arguments(&lines, &command.replace(' ', "-"), described, page);
             }
             Block::Section(heading, lines) => {
                 let lines = lines.iter().map(|it| it.strip_prefix("  ").unwrap_or(it));
@@ -165,13 +193,20 @@ fn describe(command: &str, page: &mut Markdown) {
         }
     }
     for subcommand in subcommands {
-        describe(&subcommand, page);
+        describe(&subcommand, described, page);
     }
 }
 
 #[test]
 fn reference_is_current() {
     let mut page = Markdown::new("the help texts in agent/src/cli/", INTRODUCTION);
-    describe("watchfire", &mut page);
+    let mut described = Described::new();
+    // `watchfire status` has exactly the options that all clients of the admin API share.
+    for block in parse(&help("watchfire status")) {
+        if let Block::Section("Options", lines) = block {
+            list_arguments(&lines, "shared-options", &mut described, &mut page);
+        }
+    }
+    describe("watchfire", &mut described, &mut page);
     page.assert_committed("cli.md");
 }

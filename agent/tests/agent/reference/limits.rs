@@ -15,13 +15,10 @@ use super::{Markdown, code, prose, read};
 const INTRODUCTION: &str = "
 # Limits
 
-This page lists the fixed limits and timeouts that an operator may encounter, and what happens at
-each limit. Unless its description calls it a default, a value on this page cannot be configured.
-For the configurable limits, see the references for [`agent.toml`](agent-toml.md) and
-[origin keys](origin-keys.md).
-
-The last column names the constant and the directory of the `limits.rs` file that defines it. The
-`limits.rs` files also contain internal tuning values, which this page omits.
+This page lists the fixed limits that an operator can meet, and what happens at each. Unless its
+description calls it a default, a value cannot be configured. Each name is a constant in a
+`limits.rs` file. The references for [`agent.toml`](agent-toml.md) and
+[origin keys](origin-keys.md) give the configurable limits and the range of each key.
 ";
 
 /// Each module name that [`areas`] uses, with its source file.
@@ -136,7 +133,7 @@ fn doc_comments() -> BTreeMap<(&'static str, String), String> {
     comments
 }
 
-/// Rewrites a doc comment for the page, where the value column shows the unit.
+/// Rewrites a doc comment for the page, where the value shows the unit.
 fn description(comment: &str, module: &str, all: &[&Limit]) -> String {
     let unit = r", in (?:bytes per second|bytes|milliseconds|microseconds|nanoseconds)\b";
     let comment = Regex::new(unit).unwrap().replace(comment, "");
@@ -157,7 +154,7 @@ fn reference_is_current() {
     let mut comments = doc_comments();
     let mut page = Markdown::new("the constants in the limits.rs files", INTRODUCTION);
     for (title, limits) in &areas {
-        let row = |limit: &Limit| {
+        let item = |limit: &Limit| {
             let Limit {
                 module,
                 name,
@@ -166,19 +163,13 @@ fn reference_is_current() {
             let comment = comments.remove(&(*module, (*name).to_owned()));
             let comment = comment.unwrap_or_else(|| panic!("{module}::{name} is listed twice"));
             assert!(!comment.is_empty(), "{module}::{name} has no doc comment");
-            let (_, path) = FILES.iter().find(|(it, _)| it == module).unwrap();
-            let constant = format!(
-                "{} in {}",
-                code(name),
-                code(path.trim_end_matches("limits.rs"))
-            );
-            [description(&comment, module, &all), value.clone(), constant]
+            format!(
+                "`{name}` ({value}): {}",
+                description(&comment, module, &all)
+            )
         };
         page.block(&format!("## {title}"));
-        page.table(
-            ["limit", "value", "constant"],
-            &limits.iter().map(row).collect::<Vec<_>>(),
-        );
+        page.list(limits.iter().map(item));
     }
 
     let list = include_str!("limits/internal.txt").lines();

@@ -25,7 +25,7 @@ scraper's `Accept` header selects the Prometheus text format, OpenMetrics or Pro
   `watchfire_probe_duration_seconds` and `watchfire_probe_lateness_seconds` are also native
   histograms.
 
-The [glossary](glossary.md) defines the terms that the descriptions use.
+The type and the labels of each metric follow its name. The [glossary](glossary.md) defines the terms.
 ";
 
 /// The sections of the page, each with prefixes of metric names. The longest prefix wins.
@@ -207,23 +207,19 @@ fn reference_is_current() {
         INTRODUCTION,
     );
     for title in AREAS.iter().map(|(title, _)| *title).chain([OTHER]) {
-        let row = |(name, family): (&String, &Family)| {
-            let labels: Vec<_> = family.labels.iter().map(|it| code(it)).collect();
-            [
-                code(name),
-                family.kind.clone(),
-                labels.join(", "),
-                prose(&family.help),
-            ]
+        let item = |(name, family): (&String, &Family)| {
+            let labels = family.labels.iter().map(|it| format!(", {}", code(it)));
+            let (kind, labels) = (&family.kind, labels.collect::<String>());
+            format!("`{name}` ({kind}{labels}): {}", prose(&family.help))
         };
-        let rows: Vec<_> = families
+        let items: Vec<_> = families
             .iter()
             .filter(|(name, _)| area(name) == title)
-            .map(row)
+            .map(item)
             .collect();
-        if !rows.is_empty() {
+        if !items.is_empty() {
             page.block(&format!("## {title}"));
-            page.table(["metric", "type", "labels", "description"], &rows);
+            page.list(items);
         }
     }
     page.assert_committed("metrics.md");

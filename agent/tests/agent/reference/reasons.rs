@@ -2,7 +2,7 @@
 
 use watchfire_wire::{Cause, Reason, Unmeasured};
 
-use super::{Markdown, code, prose, read, sentence};
+use super::{Markdown, prose, read, sentence};
 
 const INTRODUCTION: &str = "
 # Reasons
@@ -11,7 +11,7 @@ Every probe result and every verdict has a reason. The reason's *key* appears in
 and metric labels. The reason's numeric *code* appears in the shared-memory table and in the C
 library. Keys and codes never change between versions, but a new version may add reasons.
 
-Each key on this page links to the runbook section that explains the likely causes and the remedy.
+Each key links to the runbook's causes and remedies, and its code follows in parentheses.
 ";
 
 /// The reasons of an origin that is healthy.
@@ -22,23 +22,20 @@ fn reference_is_current() {
     let runbook = read("docs/operations/runbook.md");
     let mut page = Markdown::new("wire/src/verdict.rs", INTRODUCTION);
     let mut section = |text: &str, causes: Vec<Cause>| {
-        let row = |cause: &Cause| {
+        let item = |cause: &Cause| {
             let key = cause.key();
             assert!(
                 runbook.contains(&format!("\n### {key}\n")),
                 "no runbook section for {key}"
             );
-            [
-                format!("[{}](../operations/runbook.md#{key})", code(key)),
-                cause.code().to_string(),
+            format!(
+                "[`{key}`](../operations/runbook.md#{key}) ({}): {}",
+                cause.code(),
                 prose(&sentence(cause.words())),
-            ]
+            )
         };
         page.block(text);
-        page.table(
-            ["key", "code", "description"],
-            &causes.iter().map(row).collect::<Vec<_>>(),
-        );
+        page.list(causes.iter().map(item));
     };
     section(
         "## Passed\n\nA probe with the outcome `pass` counts toward an Up verdict.",
