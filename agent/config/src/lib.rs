@@ -79,3 +79,4 @@ pub use source::{ConfigError, ConfigErrors, Source};
 pub use stamp::{FileStamp, ReferencedFiles};
 pub use table::{TABLE, TableConfig};
 pub use toml_value::to_key_value as key_value;
+pub use url_key::CheckUrl;

@@ -11,24 +11,57 @@ use crate::known_keys::{kinds_accepting_key, quoted_kind_names};
 
 pub(crate) const URL: &str = "url";
 
-/// The origin keys that the path of a URL can set. Each kind of check accepts at most one of them.
-const PATH_KEYS: [&str; 3] = ["path", "service", "query"];
+/// The parts of a check's URL, `KIND://HOST:PORT/PATH`, in an origins file or on the command line.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct CheckUrl<'a> {
+    /// The name of the check kind.
+    pub kind: &'static str,
+    /// The text between the scheme and the path, which has not been validated.
+    pub authority: &'a str,
+    /// Whether `authority` has a colon that introduces a port.
+    pub has_port: bool,
+    /// The path and the query, without the fragment. Empty if the URL has neither.
+    pub path: &'a str,
+}
+
+impl<'a> CheckUrl<'a> {
+    /// Splits `url`. Returns `None` if it does not start with a check kind and `://`.
+    pub fn split(url: &'a str) -> Option<Self> {
+        let (scheme, rest) = url.split_once("://")?;
+        let kind = KIND_KEYS
+            .iter()
+            .find(|it| it.eq_ignore_ascii_case(scheme))?;
+        let rest = rest.split('#').next()?;
+        let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        Some(Self {
+            kind,
+            authority,
+            has_port: authority.rsplit(']').next()?.contains(':'),
+            path,
+        })
+    }
+
+    /// Returns the origin key that the path of a URL sets for the check kind `kind`, if any.
+    pub fn path_key(kind: &str) -> Option<&'static str> {
+        let mut keys = ["path", "service", "query"].into_iter();
+        keys.find(|key| kinds_accepting_key(key).contains(&kind))
+    }
+}
 
 /// Splits `url` into the origin keys that it implies, such as `kind` and `address`. Errors never
 /// quote the URL, which may contain a password.
 pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyError> {
     let error = |what: &str, hint: &str| KeyError::new(URL, what, hint);
     let form = "use the form \"https://app.example/health\" or \"tcp://192.0.2.10:5432\"";
-    let Some((scheme, rest)) = url.as_str().and_then(|url| url.trim().split_once("://")) else {
+    let Some(text) = url.as_str().filter(|url| url.contains("://")) else {
         return Err(error("url is not a string of the form KIND://HOST", form));
     };
-    let Some(&kind) = KIND_KEYS.iter().find(|it| it.eq_ignore_ascii_case(scheme)) else {
+    let Some(url) = CheckUrl::split(text.trim()) else {
         let hint = format!("use one of {}", quoted_kind_names().join(", "));
         return Err(error("the scheme of url is not a check kind", &hint));
     };
-    // A client never sends the fragment.
-    let rest = rest.split('#').next().unwrap_or_default();
-    let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (kind, authority, path) = (url.kind, url.authority, url.path);
     if authority.contains('@') {
         return Err(error(
             "url contains a user name or a password",
@@ -38,12 +71,8 @@ pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyErro
     if authority.is_empty() {
         return Err(error("url has no host", form));
     }
-    let has_port = authority
-        .rsplit(']')
-        .next()
-        .is_some_and(|it| it.contains(':'));
     let address = match usual_port(kind) {
-        _ if has_port => authority.to_owned(),
+        _ if url.has_port => authority.to_owned(),
         Some(0) => authority.trim_matches(['[', ']']).to_owned(),
         Some(port) => format!("{authority}:{port}"),
         None => {
@@ -53,10 +82,7 @@ pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyErro
     };
     let mut keys = vec![("kind", kind.to_owned()), ("address", address)];
     let relative = path.strip_prefix('/').unwrap_or(path);
-    match PATH_KEYS
-        .into_iter()
-        .find(|it| kinds_accepting_key(it).contains(&kind))
-    {
+    match CheckUrl::path_key(kind) {
         Some("path") if !path.is_empty() => keys.push(("path", format!("/{relative}"))),
         _ if relative.is_empty() => {}
         Some(key) => keys.push((key, relative.to_owned())),

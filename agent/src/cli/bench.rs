@@ -18,7 +18,7 @@ use watchfire_probe_core::{CheckDraft, KIND_KEYS};
 
 use super::check::BackendName;
 use super::output::{Failure, Format, print_json};
-use super::target::{KindKeys, Target, parse_check_kind};
+use super::target::{KindKeys, Target, parse_check_kind, path_key};
 use super::text::count_with_noun;
 
 /// The duration of the warm-up phase that precedes the measurement.
@@ -180,13 +180,8 @@ fn build_check_draft(
     let path = target.map_or("/", |target| &target.path);
     let connection = if options.reuse { "reuse" } else { "new" };
     let mut keys = options.keys.parse_for_kind(&options.kind)?;
-    keys.extend([
-        ("host", text(&host)),
-        ("path", text(path)),
-        ("service", text(path.trim_start_matches('/'))),
-        ("query", text(path.trim_start_matches('/'))),
-        ("connection", text(connection)),
-    ]);
+    keys.extend([("host", text(&host)), ("connection", text(connection))]);
+    keys.extend(path_key(&options.kind, path).map(|(key, value)| (key, text(value))));
     let server_name = target.map(|target| target.host.as_str());
     let (kind, mut tls) = parse_check_kind(&options.kind, keys, &addr, server_name)?;
     if let Some(tls) = &mut tls {

@@ -21,7 +21,7 @@ use watchfire_wire::{CheckId, Reason};
 
 use super::client::DEFAULT_CONFIG_PATH;
 use super::output::{Failure, Format, print_json};
-use super::target::{KindKeys, Target, parse_check_kind};
+use super::target::{KindKeys, Target, parse_check_kind, path_key};
 use super::text::count_with_noun;
 use super::{everywhere, transcript};
 use crate::sources::all_sources;
@@ -451,13 +451,8 @@ fn build_check_draft(
     };
     // The first occurrence of a key wins, so `--key` takes precedence over the keys added below.
     let mut keys = options.keys.parse_for_kind(target.kind)?;
-    keys.extend([
-        ("method", text(method)),
-        ("path", text(&target.path)),
-        ("expect", text(&options.expect)),
-        ("service", text(target.path.trim_start_matches('/'))),
-        ("query", text(target.path.trim_start_matches('/'))),
-    ]);
+    keys.extend([("method", text(method)), ("expect", text(&options.expect))]);
+    keys.extend(path_key(target.kind, &target.path).map(|(key, value)| (key, text(value))));
     // For an IP address, use the same default Host header as the agent, which includes the port.
     match &options.host {
         Some(host) => keys.push(("host", text(host))),

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 
 use clap::Args;
-use watchfire_config::{AgentConfig, ResolverConfig, key_value};
+use watchfire_config::{AgentConfig, CheckUrl, ResolverConfig, key_value};
 use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::{KINDS, usual_port};
 use watchfire_probe_core::stream::tls::FILE_KEYS;
@@ -51,6 +51,14 @@ pub(super) fn parse_check_kind(
     let (kind, in_tls) = read.map_err(help)?;
     let tls = in_tls.then(|| TlsSpec::read(&mut keys, server, target.ip()));
     Ok((kind, tls.transpose().map_err(help)?))
+}
+
+/// Returns the key that the `path` of a [`Target`] sets for the check kind `kind`, and its value.
+pub(super) fn path_key<'a>(kind: &str, path: &'a str) -> Option<(&'static str, &'a str)> {
+    match CheckUrl::path_key(kind)? {
+        "path" => Some(("path", path)),
+        key => Some((key, path.trim_start_matches('/'))),
+    }
 }
 
 /// The `--key` options, which set the keys of a check kind on the command line.
@@ -127,17 +135,15 @@ impl Target {
         let uri: http::Uri = full
             .parse()
             .map_err(|error| format!("invalid target \"{text}\": {error}\n  help: {hint}"))?;
-        let named = uri.scheme_str().unwrap_or_default();
-        let Some(&kind) = KIND_KEYS.iter().find(|it| it.eq_ignore_ascii_case(named)) else {
+        let Some(url) = CheckUrl::split(&full) else {
+            let named = uri.scheme_str().unwrap_or_default();
             return Err(format!(
                 "unknown check kind \"{named}\"; the valid kinds are {}\n  help: {hint}",
                 KIND_KEYS.join(", ")
             ));
         };
-        let authority = uri.authority().map_or("", |authority| authority.as_str());
-        let after_host = authority.rsplit(']').next().unwrap_or_default();
-        let names_port = after_host.contains(':');
-        if authority.contains('@') || names_port && uri.port_u16().is_none_or(|port| port == 0) {
+        let (kind, authority) = (url.kind, url.authority);
+        if authority.contains('@') || url.has_port && uri.port_u16().is_none_or(|port| port == 0) {
             return Err(format!(
                 "invalid host or port in \"{authority}\"\n  help: {hint}"
             ));
@@ -153,9 +159,7 @@ impl Target {
                 let name = "to probe an origin by name, pass --config FILE";
                 format!("the target \"{text}\" has no port\n  help: {hint}; {name}")
             })?,
-            path: uri
-                .path_and_query()
-                .map_or_else(|| "/".to_owned(), ToString::to_string),
+            path: format!("/{}", url.path.strip_prefix('/').unwrap_or(url.path)),
         })
     }
 

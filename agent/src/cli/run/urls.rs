@@ -13,7 +13,7 @@ use watchfire_wire::limits::ORIGIN_NAME_BYTES;
 
 use crate::cli::client::runtime_dir::{CONFIG_FILE, SOCKET_FILE, TABLE_FILE};
 use crate::cli::output::Failure;
-use crate::cli::target::Target;
+use crate::cli::target::{Target, path_key};
 use crate::credentials::gossip_key;
 use crate::gossip_port::find_free_address;
 use crate::limits::URLS_MAX;
@@ -219,17 +219,11 @@ impl UrlOrigin {
             ("kind", (*kind).to_owned()),
             ("address", address),
         ];
-        let argument = path.trim_start_matches('/').to_owned();
-        match *kind {
-            "http" | "https" | "h2" | "h2-tls" => {
-                keys.push(("path", path.clone()));
-                if self.address.is_none() {
-                    keys.push(("host", self.target.host_header()));
-                }
+        if let Some((key, value)) = path_key(kind, path) {
+            keys.push((key, value.to_owned()));
+            if key == "path" && self.address.is_none() {
+                keys.push(("host", self.target.host_header()));
             }
-            "grpc" | "grpc-tls" => keys.push(("service", argument)),
-            "dns" => keys.push(("query", argument)),
-            _ => {}
         }
         let entries = keys
             .into_iter()
