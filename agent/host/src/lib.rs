@@ -45,6 +45,7 @@
 //! ```
 
 #![forbid(unsafe_code)]
+#![cfg_attr(test, allow(clippy::too_many_lines))]
 
 mod cpu_budget;
 pub mod dns;

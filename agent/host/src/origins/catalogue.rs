@@ -11,10 +11,10 @@ use watchfire_probe_core::check::{CheckPacker, CheckSpec, PackedCheck};
 use watchfire_table::ProbedAddress;
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
+use super::addresses::expansion::Expansion;
 use super::change::{OriginChange, Refusal};
 use super::check_record::CheckRecord;
 use super::combine::{CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts};
-use super::expansion::Expansion;
 use super::group;
 use super::per_address::split_entry_name;
 use super::records::Records;
@@ -234,10 +234,7 @@ impl Catalogue {
     /// one check per address, or `None` if there is nothing to expand. The caller must apply the
     /// result before any other change.
     pub(crate) fn expand_templates(&mut self, change: &OriginChange) -> Option<OriginChange> {
-        let mut expansion = std::mem::take(&mut self.expansion);
-        let expanded = expansion.expand_change(change, self);
-        self.expansion = expansion;
-        expanded
+        self.expansion.expand_change(change, &self.records)
     }
 
     /// Returns the IDs and definitions of all checks, in arbitrary order.

@@ -1,12 +1,12 @@
 //! The configured origins, their checks, and changes to them.
 
+pub(crate) mod addresses;
 pub(crate) mod catalogue;
 pub(crate) mod change;
 pub(crate) mod check_record;
 pub(crate) mod combine;
 pub(crate) mod deprecated;
 pub(crate) mod destination_load;
-pub(crate) mod expansion;
 pub mod group;
 pub mod per_address;
 mod records;

@@ -2,8 +2,6 @@
 
 mod certificates;
 mod deprecated;
-pub(crate) mod failover;
-mod multi_address;
 pub(crate) mod overload;
 pub(crate) mod probes;
 pub(crate) mod trigger_quota;

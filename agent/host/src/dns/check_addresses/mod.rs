@@ -15,6 +15,7 @@ use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use super::demand::NameDemand;
 use super::resolve::{NameChange, NameTenants, PersistedAddresses, Resolution};
+pub use crate::origins::addresses::PROBED_ADDRESSES;
 use crate::origins::change::{OriginChange, Origins, Refusal};
 use crate::origins::per_address::{ENTRIES, is_template};
 
@@ -24,11 +25,6 @@ pub const NAMES: usize = 128_000;
 
 /// The maximum number of host names that a status report lists. Further names are only counted.
 pub const NAMES_SHOWN: usize = 10;
-
-/// The maximum number of addresses at which a multi-address check is probed regularly. If DNS
-/// returns more, the numerically lowest permitted addresses are used. The limit keeps one tenant's
-/// large DNS answer from loading the whole POP.
-pub const PROBED_ADDRESSES: usize = 16;
 
 /// The minimum interval between log lines about address changes of one host name. The addresses of
 /// a large pool can change with every answer.

@@ -1,4 +1,4 @@
-//! Expands [templates](super::per_address) into address entries and fixed-address checks.
+//! Expands [templates](crate::per_address) into address entries and fixed-address checks.
 //!
 //! The expansion rewrites each [`OriginChange`] before the host applies it, so the table and the
 //! POP core handle an address entry like any other origin.
@@ -13,11 +13,11 @@ use std::sync::Arc;
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::CheckId;
 
-use super::catalogue::Catalogue;
-use super::change::OriginChange;
-use super::combine::{Combine, CombinedChecks, OriginChecks};
-use super::group;
-use super::per_address::{entry_name, expand_templates, is_template, split_entry_name};
+use crate::origins::change::OriginChange;
+use crate::origins::combine::{Combine, CombinedChecks, OriginChecks};
+use crate::origins::group;
+use crate::origins::per_address::{entry_name, expand_templates, is_template, split_entry_name};
+use crate::origins::records::Records;
 
 /// The origins with `addresses = "each"`, and the table entries that they currently have for their
 /// individual addresses.
@@ -55,12 +55,12 @@ struct Derived {
 
 impl Expansion {
     /// Returns a copy of `change` in which each check with `addresses = "each"` is expanded into
-    /// one check per address, or `None` if there is nothing to expand. `catalogue` is the state
+    /// one check per address, or `None` if there is nothing to expand. `records` is the state
     /// before the change.
-    pub(crate) fn expand_change(
+    pub(in crate::origins) fn expand_change(
         &mut self,
         change: &OriginChange,
-        catalogue: &Catalogue,
+        records: &Records,
     ) -> Option<OriginChange> {
         for (id, spec) in change.checks_added.iter().filter(|it| is_template(&it.1)) {
             self.templates.entry(*id).or_insert_with(|| Template {
@@ -85,19 +85,17 @@ impl Expansion {
                 derived.is_configured = added.contains(id);
             }
         }
-        let is_configured = |id| {
-            added.contains(&id)
-                || (catalogue.check_settings(id).is_some() && !removed.contains(&id))
-        };
+        let is_configured =
+            |id| added.contains(&id) || (records.get(id).is_some() && !removed.contains(&id));
         for origin in &stale {
-            old_entries.extend(self.expand_origin(origin, &mut out, catalogue, &is_configured));
+            old_entries.extend(self.expand_origin(origin, &mut out, records, &is_configured));
         }
         self.expand_groups(&mut out);
         for (name, checks) in old_entries {
             self.release_checks(&checks, &mut out);
             out.names_removed.push(name);
         }
-        self.cancel_removals_in_use(&mut out, catalogue);
+        self.cancel_removals_in_use(&mut out, records);
         Some(out)
     }
 
@@ -180,7 +178,7 @@ impl Expansion {
         &mut self,
         origin: &Arc<str>,
         out: &mut OriginChange,
-        catalogue: &Catalogue,
+        records: &Records,
         is_configured: &dyn Fn(CheckId) -> bool,
     ) -> Vec<(Arc<str>, OriginChecks)> {
         let Some(expanded) = self.origins.get_mut(origin) else {
@@ -198,7 +196,7 @@ impl Expansion {
                 ids.push(id);
                 let derived = self.derived.entry(id).or_insert_with(|| {
                     let is_configured = is_configured(id);
-                    if !is_configured && catalogue.check_settings(id).is_none() {
+                    if !is_configured && records.get(id).is_none() {
                         out.checks_added.push((id, Arc::new(spec)));
                     }
                     Derived {
@@ -255,7 +253,7 @@ impl Expansion {
     }
 
     /// Cancels the removal of the names and checks in `out` that are still in use.
-    fn cancel_removals_in_use(&self, out: &mut OriginChange, catalogue: &Catalogue) {
+    fn cancel_removals_in_use(&self, out: &mut OriginChange, records: &Records) {
         let set: HashSet<_> = out.names_set.iter().map(|(name, _)| name).collect();
         out.names_removed.retain(|name| !set.contains(name));
         out.checks_removed.sort_unstable();
@@ -263,7 +261,7 @@ impl Expansion {
         out.checks_removed.retain(|id| {
             let is_used = self.derived.contains_key(id);
             // An address entry exists only for an address that this agent may probe.
-            if is_used && catalogue.refusal(*id).is_some() {
+            if is_used && records.get(*id).is_some_and(|it| it.refusal().is_some()) {
                 out.accepted.push(*id);
             }
             !is_used

@@ -20,7 +20,7 @@ use watchfire_probe_core::{CheckSpec, Outcome, Tenant};
 use watchfire_wire::{CheckId, First, Reason, Time, Verdict, Vote};
 
 use self::sweep::{Purpose, SweepResult, Sweeps, is_transient, spec_at_addresses};
-use crate::dns::check_addresses::PROBED_ADDRESSES;
+use super::PROBED_ADDRESSES;
 use crate::effect::ProbeEffect;
 
 /// The limit on concurrent sweeps, each of which probes one check's alternate addresses once. At
