@@ -20,9 +20,6 @@ TESTS = re.compile(r"#\[cfg\([^\]]*\btest\b[^\]]*\)\]\s*(?:pub )?mod \w+ \{")
 
 # Cycles that are tolerated. They may shrink, and must not grow.
 KNOWN = {
-    "agent/core/src/": "io overrides replica",
-    "probe/core/src/": "check egress http2 kind socket_mode",
-    "tools/lab/src/": "report runner",
     "tools/sim/src/": "action cpu load options oracle workload world",
 }
 
@@ -34,7 +31,7 @@ def crates(names):
         yield root, {
             module(name[len(root) :]): name
             for name in names
-            if name.startswith(root) and "tests" not in name.split("/")[-1]
+            if name.startswith(root) and "tests" not in name[len(root) :]
         }
 
 

@@ -34,10 +34,11 @@ MODULES = {
     "agent/host/src/": ["limits", "local", "effect", "cpu_budget origins", "dns publish", "probing", "host"],
     "agent/core/src/": [
         "compact counters hasher limits mutations node_map prefetch rate rng rtt",
-        "budget query replay reports",
+        "budget decision pop_clock query replay reports",
         "gate holdings swim",
-        # The node's outputs name decisions, and these travel as replication's news does.
-        "io+overrides+replica",
+        "io",
+        "replica",
+        "overrides",
         "ownership",
         "node",
         "deprecated",
@@ -57,19 +58,14 @@ MODULES = {
 
 
 def upward(layers, uses):
-    """What is wrong with these pairs of who uses whom. Names joined by + are one."""
-    place = {
-        name: (height, group)
-        for height, line in enumerate(layers)
-        for group in line.split()
-        for name in group.split("+")
-    }
+    """What is wrong with these pairs of who uses whom."""
+    place = {name: height for height, line in enumerate(layers) for name in line.split()}
     for user, used in sorted(set(uses)):
         if unplaced := [name for name in (user, used) if name not in place]:
             yield f"{unplaced[0]} has no layer: give it one in tools/house/layers.py"
         elif (user, used) in FORBIDDEN:
             yield f"{user} must not use {used}"
-        elif place[user] != place[used] and place[user][0] <= place[used][0]:
+        elif place[user] <= place[used]:
             yield f"{user} uses {used}, which does not lie below it"
 
 
@@ -108,7 +104,7 @@ def main():
     names = subprocess.check_output(["git", "ls-files", "*.rs"], text=True).split()
     for crate, modules in crates(names):
         if crate in MODULES:
-            texts = {path: read(name) for path, name in modules.items() if "tests" not in path}
+            texts = {path: read(name) for path, name in modules.items()}
             wrong += [f"{crate}: {it}" for it in of_modules(MODULES[crate], texts)]
     for line in wrong:
         print(line, file=sys.stderr)

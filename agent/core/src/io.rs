@@ -8,9 +8,9 @@ use std::sync::Arc;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, Verdict, Vote};
 
+use crate::decision::{Decision, KeptOverrides};
 use crate::gate::Sealing;
-use crate::overrides::clock::Wall;
-use crate::overrides::decision::{Decision, KeptOverrides};
+use crate::pop_clock::Wall;
 use crate::query::QueryResults;
 
 /// An event or command that the driver (the agent or the simulator) passes to a node.

@@ -67,10 +67,12 @@
 //! `docs/design/ownership.md` and `docs/design/brake.md`.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(test, allow(clippy::too_many_lines))]
 
 pub mod budget;
 pub mod compact;
 pub mod counters;
+mod decision;
 mod deprecated;
 pub mod gate;
 mod hasher;
@@ -82,6 +84,7 @@ pub mod node;
 mod node_map;
 pub mod overrides;
 pub mod ownership;
+mod pop_clock;
 pub mod prefetch;
 pub mod query;
 #[doc(hidden)]

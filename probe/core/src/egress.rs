@@ -7,7 +7,7 @@
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
 
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::INTERFACE_BYTES;
 

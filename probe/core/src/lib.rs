@@ -59,12 +59,14 @@
 //! `docs/development/extending.md`.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(test, allow(clippy::too_many_lines))]
 
 pub mod check;
 #[doc(alias = "demand")]
 #[path = "demand.rs"]
 pub mod crowd;
 mod egress;
+mod encoding;
 pub mod engine;
 mod errno;
 pub mod health;

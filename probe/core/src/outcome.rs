@@ -79,3 +79,24 @@ pub struct Phases {
     /// Whether the probe passed without a response, because the check accepts silence.
     pub silent: bool,
 }
+
+/// The next action or the final result of an exchange.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    /// The exchange needs more input.
+    More,
+    /// The exchange has bytes to send.
+    Send,
+    /// The probe passed.
+    Pass {
+        /// Whether the connection can be reused for another probe.
+        keep: bool,
+    },
+    /// The response indicates that the origin was closing an idle connection. On a reused
+    /// connection, the probe restarts on a new one. Otherwise, it fails with this reason.
+    Stale(Reason),
+    /// The probe failed.
+    Fail(Reason),
+    /// The probe could not determine the origin's health.
+    Unmeasured(Unmeasured),
+}

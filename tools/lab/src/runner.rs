@@ -1,5 +1,7 @@
 //! Runs scenarios, and compares their metrics with the bounds.
 
+pub(crate) mod series;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
@@ -7,13 +9,13 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde::Serialize;
 
+use self::series::Timelines;
 use crate::analysis::lines::MemberEvent;
 use crate::analysis::span::TimeSpan;
 use crate::analysis::stats::{self, format_metric};
 use crate::cleanup::{self, Reaper};
 use crate::clock::{self, Micros};
 use crate::lab::Lab;
-use crate::report::series::Timelines;
 use crate::run_paths::run_id;
 use crate::sampler;
 use crate::scenario::Scenario;

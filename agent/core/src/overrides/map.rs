@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::decision::{Decision, DecisionId};
+use crate::decision::{Decision, DecisionId};
 use crate::limits::{OVERRIDE_BUCKETS, OVERRIDES};
 use crate::mutations::{Mutation, Mutations};
 

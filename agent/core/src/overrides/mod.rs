@@ -8,8 +8,6 @@
 //! is mixed into the digest on every ping, which detects lost pushes. Overrides cause no traffic
 //! while all members agree.
 
-pub(crate) mod clock;
-pub(crate) mod decision;
 mod deprecated;
 mod map;
 mod push;
@@ -27,22 +25,22 @@ use watchfire_wire::message::overrides::{
 };
 use watchfire_wire::{Actor, NodeId, Time};
 
-pub use self::clock::{MIN_CLOCKS, PopClock, Wall};
-pub use self::decision::{
-    Decided, Decision, DecisionError, DecisionId, DecisionRequest, KeptOverrides, Op, POP,
-    member_key, member_name_from_key,
-};
 #[allow(deprecated)]
 pub use self::deprecated::{CLOCKS, Joined, Send, member_of};
 pub use self::map::{Map, MergeResult};
 pub use self::push::OutgoingMessage;
 use self::repair::Repair;
 use crate::budget::Class;
+pub use crate::decision::{
+    Decided, Decision, DecisionError, DecisionId, DecisionRequest, KeptOverrides, Op, POP,
+    member_key, member_name_from_key,
+};
 use crate::io::{Event, Output};
 use crate::limits::{
     COUNTER_AHEAD_MS, EARLY_DECISIONS, HOPS, NAMES_PER_DECISION, OVERRIDE_BUCKETS, OVERRIDE_LONGEST,
 };
 use crate::mutations::Mutations;
+pub use crate::pop_clock::{MIN_CLOCKS, PopClock, Wall};
 use crate::replica::output::Peer;
 use crate::rng::Rng;
 

@@ -11,8 +11,8 @@ use watchfire_wire::message::overrides::{
 use watchfire_wire::message::{self};
 use watchfire_wire::{NodeId, Time};
 
-use super::decision::Decision;
 use crate::budget::Class;
+use crate::decision::Decision;
 use crate::limits::{HOPS, OVERRIDES_GOSSIPED};
 use crate::replica::{Peer, broadcast_tree_children};
 use crate::rng::Rng;
@@ -181,8 +181,8 @@ mod tests {
     use watchfire_wire::message::{Body as AnyBody, Packet};
     use watchfire_wire::{Actor, NodeId};
 
-    use super::super::decision::DecisionId;
     use super::*;
+    use crate::decision::DecisionId;
     use crate::gate::{Gate, Sealing};
     use crate::rng::Rng;
 

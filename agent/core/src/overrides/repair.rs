@@ -7,10 +7,10 @@ use std::sync::Arc;
 use watchfire_wire::Time;
 use watchfire_wire::message::overrides::OverridesBody as Body;
 
-use super::decision::Decision;
 use super::map::Map;
 use super::{Overrides, push};
 use crate::budget::Class;
+use crate::decision::Decision;
 use crate::limits::{HOPS, OVERRIDE_BUCKETS, OVERRIDE_DATAGRAMS};
 use crate::replica::output::Peer;
 use crate::rng::Rng;

@@ -6,10 +6,10 @@ use watchfire_wire::CheckId;
 
 use super::addresses::Addresses;
 use super::draft::CheckDraft;
-use super::encoding::CanonicalWriter;
 use super::rule::HealthRule;
 use super::spec::CheckSpec;
 use crate::egress::Egress;
+use crate::encoding::CanonicalWriter;
 use crate::stream::proxy::ProxyHeader;
 
 impl CheckSpec {

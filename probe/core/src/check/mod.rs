@@ -7,7 +7,6 @@
 mod addresses;
 mod canonical;
 mod draft;
-pub(crate) mod encoding;
 mod name;
 mod packed;
 mod round_trips;

@@ -6,8 +6,8 @@ use super::connection::FIRST_STREAM;
 use super::frame::{self, Frames};
 use super::request::append_repeated_request;
 use super::stream::{ResponseHandler, Stream, StreamDriver};
-use crate::kind::Next;
 use crate::limits::{BODY_SENT_KEPT_BYTES, HTTP2_IDLE_ACK_BYTES};
+use crate::outcome::Next;
 
 /// The progress of parsing an HTTP/2 response, after a chunk of received bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

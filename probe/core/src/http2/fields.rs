@@ -12,7 +12,7 @@ pub(super) const CONNECTION_HEADERS: [&str; 5] = [
 /// Returns `true` if a field has a valid lower-case name that is not connection-specific, and a
 /// value without NUL, CR or LF (RFC 9113, section 8.2.1).
 pub(super) fn is_valid_field(name: &[u8], value: &[u8]) -> bool {
-    let small = |&byte: &u8| crate::kind::http::is_token_char(byte) && !byte.is_ascii_uppercase();
+    let small = |&byte: &u8| is_token_char(byte) && !byte.is_ascii_uppercase();
     !name.is_empty()
         && name.iter().all(small)
         && !value
@@ -37,4 +37,11 @@ pub(super) fn parse_content_length(value: &[u8]) -> Option<u64> {
     let all_digits = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
     let text = core::str::from_utf8(value).ok().filter(|_| all_digits)?;
     text.parse().ok()
+}
+
+/// Returns `true` if `byte` is a token character, which may appear in a header name in every
+/// version of HTTP (RFC 9110, section 5.6.2).
+pub(crate) const fn is_token_char(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric()
+        || matches!(byte, b'!' | b'#'..=b'\'' | b'*' | b'+' | b'-' | b'.' | b'^'..=b'`' | b'|' | b'~')
 }

@@ -18,6 +18,7 @@ mod stream;
 pub(crate) mod tests;
 
 pub(crate) use client::Http2Client;
+pub(crate) use fields::is_token_char;
 pub(crate) use readable::to_readable;
 pub(crate) use request::{FORBIDDEN, Http2Request};
 pub(crate) use stream::ResponseHandler;

@@ -4,10 +4,11 @@
 use core::fmt;
 use core::net::SocketAddr;
 
-use watchfire_wire::{Reason, Unmeasured};
+use watchfire_wire::Reason;
 
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{KeyError, Keys};
+pub(crate) use crate::outcome::Next;
 use crate::stream::TlsSpec;
 
 /// The settings of one kind of check, with their parser, encoding and request builder.
@@ -170,27 +171,6 @@ pub(crate) struct ProbeParams {
     pub(crate) v6: bool,
     /// Whether an HTTP/2 connection should be kept for the next probe.
     pub(crate) reuses_http2: bool,
-}
-
-/// The next action or the final result of an exchange.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
-    /// The exchange needs more input.
-    More,
-    /// The exchange has bytes to send.
-    Send,
-    /// The probe passed.
-    Pass {
-        /// Whether the connection can be reused for another probe.
-        keep: bool,
-    },
-    /// The response indicates that the origin was closing an idle connection. On a reused
-    /// connection, the probe restarts on a new one. Otherwise, it fails with this reason.
-    Stale(Reason),
-    /// The probe failed.
-    Fail(Reason),
-    /// The probe could not determine the origin's health.
-    Unmeasured(Unmeasured),
 }
 
 /// The network transport that a kind needs.

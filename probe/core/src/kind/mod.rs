@@ -20,7 +20,7 @@ use std::borrow::Cow;
 
 pub(crate) use contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
 
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 

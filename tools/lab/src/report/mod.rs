@@ -1,7 +1,6 @@
 //! Writes the results of a scenario as JSON, and as a Markdown page with plots.
 
 mod plots;
-pub(crate) mod series;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Result, anyhow};
 use plotters::prelude::*;
 
-use super::series::{Points, Timelines};
+use crate::runner::series::{Points, Timelines};
 
 /// The width and height of a plot, in pixels.
 const SIZE: (u32, u32) = (760, 260);

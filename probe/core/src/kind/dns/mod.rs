@@ -13,7 +13,7 @@ use watchfire_wire::{Reason, Unmeasured};
 
 use self::message::{DnsName, Message, RCODES, TYPES};
 use super::contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::stream::TlsSpec;

@@ -17,7 +17,7 @@ use super::h2;
 use super::http::{
     host_header_for, read_close_fin, read_headers, strip_port, validate_headers, validate_host,
 };
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::http2::{self, Http2Request};
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::GRPC_SERVICE_BYTES;

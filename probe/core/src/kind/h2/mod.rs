@@ -12,7 +12,7 @@ pub use spec::Spec;
 
 use super::contract::{CheckKind, ProbeParams, Transport};
 use super::http::{self, EXTRA_KEYS, HTTP1_KEYS, REQUEST_KEYS};
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::http2::{self, Http2Request};
 use crate::keys::{KeyError, KeyValue, Keys};
 use crate::stream::TlsSpec;

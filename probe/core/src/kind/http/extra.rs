@@ -6,7 +6,7 @@ use core::time::Duration;
 use super::header::{FORBIDDEN, is_valid_header_name, is_valid_header_value};
 use super::rules::{BodyRule, HeaderRule};
 use super::status::{StatusSet, StatusSetError};
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::{BODY_SENT_BYTES, HEADERS_SENT, HEADERS_SENT_BYTES};
 

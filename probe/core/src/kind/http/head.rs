@@ -8,8 +8,8 @@ use core::mem::MaybeUninit;
 
 use watchfire_wire::Reason;
 
-use super::header::is_token_char;
 use super::matcher::HeadMatcher;
+use crate::http2::is_token_char;
 use crate::limits::{HEADER_NAME_BYTES, HEADERS};
 
 /// The prefix of every HTTP/1 response.

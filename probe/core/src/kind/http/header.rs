@@ -1,5 +1,7 @@
 //! The syntax of HTTP header names and values.
 
+use crate::http2::is_token_char;
+
 /// The headers that a check cannot set directly, because they are generated from other keys.
 pub(super) const FORBIDDEN: &[&str] =
     &["host", "connection", "content-length", "transfer-encoding"];
@@ -14,26 +16,4 @@ pub(super) fn is_valid_header_value(value: &str) -> bool {
     value
         .bytes()
         .all(|byte| byte == b' ' || byte == b'\t' || byte.is_ascii_graphic())
-}
-
-/// Returns `true` if `byte` is a token character, which may appear in a header name.
-pub(crate) const fn is_token_char(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric()
-        || matches!(
-            byte,
-            b'!' | b'#'
-                | b'$'
-                | b'%'
-                | b'&'
-                | b'\''
-                | b'*'
-                | b'+'
-                | b'-'
-                | b'.'
-                | b'^'
-                | b'_'
-                | b'`'
-                | b'|'
-                | b'~'
-        )
 }

@@ -21,7 +21,6 @@ pub(crate) use content::BodyPrefix;
 pub(crate) use exchange::HttpExchange;
 pub use extra::{Extra, Signs};
 pub(crate) use extra::{KEYS as EXTRA_KEYS, read_close_fin, read_headers, validate_headers};
-pub(crate) use header::is_token_char;
 pub(crate) use host::{host_header_for, strip_port, validate_host};
 pub(crate) use matcher::{
     HeadMatcher, HeadMatches, RuleMatcher, StatusMatcher, exceeds_first_byte_limit, is_degraded,
@@ -31,7 +30,7 @@ pub use spec::{Method, Spec};
 
 use self::status::StatusSet;
 use super::contract::{CheckKind, ProbeParams, Transport};
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::{BODY_SENT_KEPT_BYTES, PATH_BYTES};
 use crate::stream::TlsSpec;

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::pattern::Pattern;

@@ -7,7 +7,7 @@ use core::net::SocketAddr;
 use watchfire_wire::Reason;
 
 use super::contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
 

@@ -6,7 +6,7 @@ use watchfire_wire::Reason;
 use super::action::LoginAction;
 use super::mysql::{MysqlLogin, MysqlOptions};
 use super::postgresql::{self, PostgresLogin};
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::kind::contract::{Exchange, Next};
 use crate::stream::tls::OpportunisticTls;
 

@@ -22,7 +22,7 @@ pub use spec::Spec;
 pub(crate) use steps::Step;
 
 use super::contract::{CheckKind, ProbeParams, Transport};
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::RULES;
 use crate::stream::TlsSpec;

@@ -1,6 +1,6 @@
 //! The steps of a send/expect script, with their parser and matcher.
 
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{KeyError, KeyValue};
 use crate::pattern::Pattern;
 

@@ -4,7 +4,7 @@ use core::fmt;
 use core::net::SocketAddr;
 
 use super::contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
 use crate::stream::TlsSpec;
 

@@ -7,7 +7,7 @@ use watchfire_wire::Reason;
 
 use super::contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
 use super::send_expect::Step;
-use crate::check::encoding::CanonicalWriter;
+use crate::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::{DATAGRAM_BYTES, RULES};
 use crate::stream::TlsSpec;

@@ -5,7 +5,7 @@ use core::time::Duration;
 use crate::stream::TlsSpec;
 
 /// Builds the canonical encoding of a check. Every variable-length field has a length prefix.
-pub(crate) struct CanonicalWriter(pub(super) Vec<u8>);
+pub(crate) struct CanonicalWriter(pub(crate) Vec<u8>);
 
 impl CanonicalWriter {
     pub(crate) fn write_byte(&mut self, byte: u8) {
