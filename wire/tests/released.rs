@@ -7,6 +7,8 @@
 //!
 //! `WATCHFIRE_RECORD=1 cargo test -p watchfire-wire --test released`
 
+#![allow(clippy::too_many_lines, reason = "one function lists every message")]
+
 use core::net::SocketAddr;
 
 use watchfire_wire::frame::{FrameBuf, Seal};
