@@ -1,11 +1,14 @@
 //! The actions that make up a run. The [workload](crate::workload) module schedules them, and the
 //! [driver](crate::driver) executes them. Traces contain their `Debug` output.
 
-use watchfire_core::overrides::Op;
+use watchfire_core::overrides::{Op, POP};
 
 use crate::faults::Fault;
 use crate::uplink::Uplink;
-use crate::world::origin::OriginHealth;
+
+/// The targets of overrides: two origins, a name that is not configured, and the POP itself, which
+/// is the target of a freeze.
+pub(crate) const OVERRIDE_TARGETS: [&str; 4] = ["origin-0", "origin-1", "not-configured", POP];
 
 /// A list of actions with their virtual times in microseconds, sorted by time.
 pub(crate) type Plan = Vec<(u64, Action)>;
@@ -152,4 +155,25 @@ pub(crate) enum Phase {
     Rest,
     /// The run ends with the final oracle checks.
     End,
+}
+
+/// The way in which an origin responds to probes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OriginHealth {
+    /// The origin responds correctly.
+    Good,
+    /// The origin refuses connections immediately.
+    Refusing,
+    /// The origin never responds, so probes time out.
+    Hanging,
+    /// The origin accepts connections, and responds to HTTP requests with the status 503.
+    Unavailable,
+}
+
+impl OriginHealth {
+    /// Returns whether an origin in this state is healthy.
+    #[must_use]
+    pub(crate) fn is_healthy(self) -> bool {
+        self == Self::Good
+    }
 }

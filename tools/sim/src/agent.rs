@@ -98,6 +98,15 @@ impl Agent {
     /// Starts an agent instance with the configuration and the persisted state in `boot`.
     #[must_use]
     pub fn start(boot: &AgentConfig, now: Time) -> Self {
+        Self::start_with(boot, now, |_| {})
+    }
+
+    /// Like [`start`](Self::start), but passes the node's configuration through `edit`.
+    pub(crate) fn start_with(
+        boot: &AgentConfig,
+        now: Time,
+        edit: impl Fn(&mut NodeConfig),
+    ) -> Self {
         let mut config = NodeConfig::new(boot.name.clone(), boot.addr);
         config.boot = boot.boot;
         config.persisted_epoch = boot.persisted_epoch;
@@ -112,6 +121,7 @@ impl Agent {
         if let Some(least) = boot.foreign_least {
             config.replica.foreign_least = least;
         }
+        edit(&mut config);
         let node = Node::new(config, now);
         let table = boot.table.clone();
         let options = WriterOptions {

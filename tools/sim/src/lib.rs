@@ -31,6 +31,7 @@ pub mod compare;
 pub mod cpu;
 mod deprecated;
 mod driver;
+mod endpoint;
 pub mod endure;
 pub mod faults;
 pub mod limits;
@@ -40,6 +41,8 @@ pub mod mutate;
 pub mod options;
 pub mod oracle;
 pub mod plot;
+#[doc(hidden)]
+pub mod pop;
 pub mod report;
 pub mod reports;
 pub mod retention;

@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use watchfire_testkit::SeededRng;
 
-use crate::action::{Action, Phase, Plan};
+use crate::action::{Action, OriginHealth, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::cpu::Cores;
 use crate::driver;
@@ -26,7 +26,6 @@ use crate::load::{BrokenBound, MESSAGE_KINDS, Row};
 use crate::options::{CpuOptions, Options};
 use crate::oracle::{self, Violation};
 use crate::trace::History;
-use crate::world::origin::OriginHealth;
 
 use crate::world::World;
 

@@ -18,14 +18,13 @@ use chitchat::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::action::{Action, Phase, Plan};
+use crate::action::{Action, OriginHealth, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::driver;
 use crate::options::Options;
 use crate::stats::Sample;
 use crate::trace::History;
 use crate::world::World;
-use crate::world::origin::OriginHealth;
 
 /// The propagation time and the traffic of replicated changes.
 #[derive(Clone, Debug, Default)]

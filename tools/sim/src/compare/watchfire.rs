@@ -12,7 +12,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use super::net::{ContestMember, PeerEffect};
 use crate::agent::{Agent, AgentConfig};
-use crate::world::addresses::{Endpoint, host_addr};
+use crate::endpoint::{Endpoint, host_addr};
 
 /// The number of members that serve as join seeds.
 const JOIN_SEEDS: usize = 3;

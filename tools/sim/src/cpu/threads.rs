@@ -11,8 +11,8 @@ use watchfire_host::CpuBudget;
 use watchfire_probe_core::engine::Report;
 use watchfire_wire::Time;
 
+use crate::endpoint::Endpoint;
 use crate::options::CpuOptions;
-use crate::world::addresses::Endpoint;
 
 /// The state and the input queues of one agent's gossip thread.
 #[derive(Debug)]

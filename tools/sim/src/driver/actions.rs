@@ -2,18 +2,17 @@
 
 use watchfire_core::io::Input;
 
-use crate::action::Action;
+use crate::action::{Action, OriginHealth};
 use crate::agent::shared_keys;
 use crate::cpu::{ProcessCommand, gossip_task, probe_task};
 use crate::driver::probing::is_unmeasurable;
 use crate::driver::{command, forgery, inputs, operators, phases, process, proxies};
+use crate::endpoint::Endpoint;
 use crate::faults::Fault;
 use crate::oracle::{forged_state, uplink};
 use crate::world::World;
-use crate::world::addresses::Endpoint;
 use crate::world::event::WorldEvent;
 use crate::world::liar::Liar;
-use crate::world::origin::OriginHealth;
 
 /// The wall clock offset of an agent that restarts without its state. An hour is a multiple of
 /// every common check interval.

@@ -3,8 +3,8 @@
 
 use watchfire_core::io::ConnId;
 
+use crate::endpoint::Endpoint;
 use crate::world::World;
-use crate::world::addresses::Endpoint;
 use crate::world::net::STREAM_TIMEOUT_US;
 use crate::world::streams::StreamEnd;
 

@@ -12,11 +12,11 @@ use watchfire_wire::Time;
 use crate::agent::{Agent, AgentConfig};
 use crate::cpu::{GossipThread, ProbeThread, ProcessCommand, gossip_task, probe_task};
 use crate::driver::{inputs, resolver};
+use crate::endpoint::host_addr;
 use crate::faults::Fault;
 use crate::limits;
 use crate::uplink::Uplink;
 use crate::world::World;
-use crate::world::addresses::host_addr;
 use crate::world::host::CAPACITY;
 
 /// The number of hosts that serve as join seeds for every node.
@@ -67,7 +67,10 @@ pub(crate) fn start_agent(world: &mut World, host: usize) {
         mutation: world.options.mutation,
     };
     let now = it.clock.monotonic_time(world.now_us);
-    it.agent = Some(Agent::start(&boot, now));
+    it.agent = Some(match &world.script.configure {
+        Some(edit) => Agent::start_with(&boot, now, edit),
+        None => Agent::start(&boot, now),
+    });
     it.probes = Some(Box::new(ProbeThread::new(schedule, now)));
     world.load.refill_buckets(host);
     if let Some(cpu) = &world.options.cpu {

@@ -9,17 +9,20 @@ use watchfire_wire::{CheckId, First, Verdict};
 
 use crate::cpu::ProbeCommand;
 use crate::driver::{bulk, forgery, probing, process};
+use crate::endpoint::Endpoint;
 use crate::faults::Fault;
 use crate::oracle::{events, local, reports, truth, writes};
-use crate::world::World;
-use crate::world::addresses::Endpoint;
 use crate::world::event::WorldEvent;
+use crate::world::{World, script};
 
 /// The size of the IP and UDP headers of a datagram.
 const UDP_HEADER_BYTES: u64 = 28;
 
 /// Executes one effect of the agent on `host`.
-pub(crate) fn execute_effect(world: &mut World, host: usize, effect: Effect) {
+pub(crate) fn execute_effect(world: &mut World, host: usize, mut effect: Effect) {
+    if world.script.is_recording && !script::intercept_effect(world, host, &mut effect) {
+        return;
+    }
     match effect {
         Effect::Datagram { to, bytes } => send_datagram(world, host, to, bytes),
         Effect::BulkConnect { conn, to, hello } => {

@@ -3,9 +3,9 @@
 
 use watchfire_wire::message::Body;
 
+use crate::endpoint::Endpoint;
 use crate::faults::Fault;
 use crate::world::World;
-use crate::world::addresses::Endpoint;
 use crate::world::event::WorldEvent;
 use crate::world::host::SimHost;
 use crate::world::liar::Liar;

@@ -12,10 +12,10 @@ use watchfire_wire::{Reason, Time, Verdict};
 use crate::agent::Agent;
 use crate::cpu::threads::Charged;
 use crate::driver::{bulk, effects, forgery};
+use crate::endpoint::Endpoint;
 use crate::limits;
 use crate::oracle::writes;
 use crate::world::World;
-use crate::world::addresses::Endpoint;
 use crate::world::event::{ProcessEvent, WorldEvent};
 
 /// Passes `input` to the agent on `host`, and executes the resulting effects.

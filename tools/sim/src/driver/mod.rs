@@ -4,20 +4,20 @@
 //! Both actions and events deliver inputs to the agents (`inputs`) and execute the resulting
 //! effects (`effects`).
 
-mod actions;
+pub(crate) mod actions;
 mod bulk;
-mod command;
+pub(crate) mod command;
 mod cores;
 mod dispatch;
 mod effects;
 mod forgery;
 mod gossip_thread;
-mod inputs;
+pub(crate) mod inputs;
 mod operators;
 mod phases;
 mod probe_thread;
 pub(crate) mod probing;
-mod process;
+pub(crate) mod process;
 mod proxies;
 mod resolver;
 
@@ -58,4 +58,13 @@ pub(crate) fn run_plan_with_observer(world: &mut World, plan: Plan, watch: &mut 
             return;
         }
     }
+}
+
+/// Dispatches the events that are due by `end_us`, without the periodic invariant checks.
+pub(crate) fn run_events_until(world: &mut World, end_us: u64) {
+    while let Some((at_us, event)) = world.queue.pop_due(end_us) {
+        world.now_us = at_us;
+        dispatch::dispatch_event(world, event);
+    }
+    world.now_us = end_us;
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use watchfire_core::overrides::{DecisionRequest, Op, member_key};
 
+use crate::action::OVERRIDE_TARGETS;
 use crate::driver::inputs;
-use crate::workload::overrides::OVERRIDE_TARGETS;
 use crate::world::World;
 
 /// Submits an override to the first running agent at or after `host`, and records it for the

@@ -170,6 +170,14 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
         None => false,
     };
     let (outcome, took_us) = probing::simulate_probe(world, host, check);
+    if world.script.is_recording && !asked {
+        let is_measured = !matches!(outcome, SimOutcome::NotMeasured(_));
+        let (now, id) = (
+            Time::from_micros(world.now_us),
+            world.catalog.check_id(check),
+        );
+        world.script.probes.push((now, id, is_measured));
+    }
     let during = During::Connect;
     let result = match outcome {
         SimOutcome::NotMeasured(Unmeasured::OutOfFiles) => {

@@ -3,7 +3,7 @@
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::{Reason, Unmeasured};
 
-use crate::action::Phase;
+use crate::action::{OriginHealth, Phase};
 use crate::clock::SECOND_US;
 use crate::cpu::{ProbeCommand, probe_task};
 use crate::faults::Fault;
@@ -11,7 +11,6 @@ use crate::oracle::reports;
 use crate::uplink::Uplink;
 use crate::world::World;
 use crate::world::addresses::{has_ipv6, is_inside_pop};
-use crate::world::origin::OriginHealth;
 
 /// The minimum and the maximum latency of a probe of a healthy origin, in microseconds.
 const LATENCY_US: (u64, u64) = (500, 5_000);
@@ -61,7 +60,9 @@ pub(crate) fn simulate_probe(world: &mut World, host: usize, check: u32) -> (Sim
     if it.prober_unhealthy {
         return (SimOutcome::NotMeasured(Unmeasured::OutOfFiles), 10);
     }
-    if it.unmeasurable && is_unmeasurable(check) {
+    if it.unmeasurable && is_unmeasurable(check)
+        || world.script.unmeasurable.contains(&(host, check))
+    {
         world.fired.record(Fault::Unmeasurable);
         return (SimOutcome::NotMeasured(Unmeasured::OutOfPorts), 10);
     }

@@ -7,10 +7,9 @@ use watchfire_core::overrides::{Decision, Op, POP};
 use watchfire_table::{Condition, Flags, TableVerdict};
 use watchfire_wire::Time;
 
-use crate::action::Phase;
+use crate::action::{OVERRIDE_TARGETS, Phase};
 use crate::agent::Agent;
 use crate::clock::{SECOND_US, WALL_START_MS};
-use crate::workload::overrides::OVERRIDE_TARGETS;
 use crate::world::World;
 
 /// The maximum time for an override to reach all running agents, in microseconds. The bound allows

@@ -3,11 +3,10 @@
 use watchfire_testkit::SeededRng;
 
 use super::liar;
-use crate::action::{Action, Plan};
+use crate::action::{Action, OriginHealth, Plan};
 use crate::clock::SECOND_US;
 use crate::faults::Fault;
 use crate::options::Options;
-use crate::world::origin::OriginHealth;
 
 /// Schedules faults between `from_us` and `end_us`.
 pub(super) struct FaultPlanner<'a> {

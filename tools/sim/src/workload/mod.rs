@@ -12,12 +12,11 @@ mod uplink;
 
 use watchfire_testkit::SeededRng;
 
-use crate::action::{Action, Phase, Plan};
+use crate::action::{Action, OriginHealth, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::faults::Fault;
 use crate::options::Options;
 use crate::uplink::Uplink;
-use crate::world::origin::OriginHealth;
 
 use fault_phase::{FaultPlanner, sample_checks};
 

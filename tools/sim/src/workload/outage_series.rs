@@ -4,14 +4,13 @@
 use watchfire_core::overrides::{Op, POP};
 use watchfire_testkit::SeededRng;
 
-use super::overrides::{self, OVERRIDE_TARGETS};
+use super::overrides;
 use super::uplink::max_time_to_down_us;
-use crate::action::{Action, Phase, Plan};
+use crate::action::{Action, OVERRIDE_TARGETS, OriginHealth, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
 use crate::world::addresses::network_index;
-use crate::world::origin::OriginHealth;
 
 /// A type of outage. Every type occurs once before any type repeats.
 #[derive(Clone, Copy, Debug)]

@@ -3,14 +3,10 @@
 use watchfire_core::overrides::{Op, POP};
 use watchfire_testkit::SeededRng;
 
-use crate::action::{Action, Plan};
+use crate::action::{Action, OVERRIDE_TARGETS, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
-
-/// The targets of overrides: two origins, a name that is not configured, and the POP itself, which
-/// is the target of a freeze.
-pub(crate) const OVERRIDE_TARGETS: [&str; 4] = ["origin-0", "origin-1", "not-configured", POP];
 
 /// The length of the period in which random overrides are submitted.
 const OVERRIDE_PERIOD_US: u64 = 100 * SECOND_US;

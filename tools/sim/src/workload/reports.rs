@@ -6,12 +6,11 @@ use std::ops::Range;
 use watchfire_testkit::SeededRng;
 
 use super::uplink::max_time_to_down_us;
-use crate::action::{Action, Phase, Plan};
+use crate::action::{Action, OriginHealth, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::reports::{ReportOptions, ReportScenario};
 use crate::uplink::Uplink;
-use crate::world::origin::OriginHealth;
 
 /// The number of batches per second in which a simulated proxy sends failure reports. Each failing
 /// origin is in one of these batches, so it is reported once per second.

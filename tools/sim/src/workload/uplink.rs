@@ -1,11 +1,10 @@
 //! Plans a run with a single uplink outage or mass failure of origins.
 
-use crate::action::{Action, Phase, Plan};
+use crate::action::{Action, OriginHealth, Phase, Plan};
 use crate::clock::SECOND_US;
 use crate::options::Options;
 use crate::uplink::Uplink;
 use crate::world::addresses::network_index;
-use crate::world::origin::OriginHealth;
 
 /// The minimum duration of the outage.
 const OUTAGE_MIN_US: u64 = 40 * SECOND_US;

@@ -31,9 +31,7 @@ pub(crate) struct Catalog {
 impl Catalog {
     pub(crate) fn new(options: &Options) -> Self {
         let origin = |i| format!("origin-{i}");
-        let ids: Vec<CheckId> = (0..options.checks)
-            .map(|i| CheckId::of_canonical(origin(i).as_bytes()))
-            .collect();
+        let ids: Vec<CheckId> = (0..options.checks as u32).map(check_id).collect();
         Self {
             numbers: ids.iter().copied().zip(0..).collect(),
             ids,
@@ -62,6 +60,11 @@ impl Catalog {
     pub(crate) fn origin_name(&self, check: u32) -> &Arc<str> {
         &self.names[check as usize % self.names.len()]
     }
+}
+
+/// Returns the ID of the check with the index `check`.
+pub fn check_id(check: u32) -> CheckId {
+    CheckId::of_canonical(format!("origin-{check}").as_bytes())
 }
 
 /// Builds the definition of every check from `options`.

@@ -5,7 +5,7 @@ use watchfire_host::dns::DnsQuestion;
 use watchfire_probe_core::engine::Slot;
 
 use crate::cpu::{SocketEvent, Task};
-use crate::world::addresses::Endpoint;
+use crate::endpoint::Endpoint;
 
 /// An event that is scheduled for a point in virtual time.
 #[derive(Debug)]

@@ -8,11 +8,13 @@ pub(crate) mod addresses;
 pub(crate) mod catalog;
 pub(crate) mod dns;
 pub(crate) mod event;
+pub(crate) mod garbler;
 pub(crate) mod hasher;
 pub(crate) mod host;
 pub(crate) mod liar;
 pub(crate) mod net;
 pub(crate) mod origin;
+pub(crate) mod script;
 pub(crate) mod streams;
 
 use std::collections::HashMap;
@@ -26,6 +28,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 use crate::action::Phase;
 use crate::agent::Agent;
 use crate::cpu::{Processors, Task, probe_task};
+use crate::endpoint::host_addr;
 use crate::faults::{Fault, FaultCounts};
 use crate::load::LoadMonitor;
 use crate::measure::Measures;
@@ -33,7 +36,6 @@ use crate::options::Options;
 use crate::oracle::state::Oracles;
 use crate::trace::History;
 use crate::uplink::Uplink;
-use crate::world::addresses::host_addr;
 use crate::world::catalog::Catalog;
 use crate::world::dns::Dns;
 use crate::world::event::{ProcessEvent, WorldEvent};
@@ -42,10 +44,10 @@ use crate::world::host::SimHost;
 use crate::world::liar::Liar;
 use crate::world::net::Net;
 use crate::world::origin::SimOrigins;
+use crate::world::script::Script;
 use crate::world::streams::Streams;
 
 /// The complete state of one simulation run.
-#[derive(Debug)]
 pub(crate) struct World {
     pub(crate) options: Options,
     pub(crate) now_us: u64,
@@ -75,6 +77,7 @@ pub(crate) struct World {
     pub(crate) liar: Option<Liar>,
     /// The simulated DNS, if origins are addressed by name.
     pub(crate) dns: Option<Dns>,
+    pub(crate) script: Script,
     /// A scratch buffer for effects, which is kept to reuse its allocation.
     pub(crate) effects: Vec<Effect>,
     pub(crate) buffer: AlignedVec<16>,
@@ -114,6 +117,7 @@ impl World {
             without_uplink: (0..options.nodes).map(|host| host % 2 == 0).collect(),
             liar: None,
             dns: options.by_name.then(|| Dns::new(&options)),
+            script: Script::default(),
             effects: Vec::new(),
             buffer: AlignedVec::new(),
             hosts,

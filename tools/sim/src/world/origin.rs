@@ -2,26 +2,7 @@
 
 use watchfire_wire::Verdict;
 
-/// The way in which an origin responds to probes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OriginHealth {
-    /// The origin responds correctly.
-    Good,
-    /// The origin refuses connections immediately.
-    Refusing,
-    /// The origin never responds, so probes time out.
-    Hanging,
-    /// The origin accepts connections, and responds to HTTP requests with the status 503.
-    Unavailable,
-}
-
-impl OriginHealth {
-    /// Returns whether an origin in this state is healthy.
-    #[must_use]
-    pub(crate) fn is_healthy(self) -> bool {
-        self == Self::Good
-    }
-}
+use crate::action::OriginHealth;
 
 /// The state of all origins, indexed by check.
 #[derive(Clone, Debug)]

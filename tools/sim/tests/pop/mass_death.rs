@@ -1,10 +1,8 @@
 //! Tests that the survivors quickly detect a crash of most of the POP.
 
-mod pop;
-
 use std::time::Duration;
 
-use pop::{Pop, check_ids};
+use watchfire_sim::pop::{Pop, check_ids};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -21,8 +19,8 @@ fn sole_survivor_of_168_detects_the_crashes_within_five_seconds() {
     let took = pop.run_until(20 * SECOND, |pop| pop.node(0).live_member_count() == 1);
     println!("the last of 168: {took:?}");
     assert!(took.is_some_and(|took| took <= 5 * SECOND), "{took:?}");
-    pop.run_for(5 * SECOND);
-    let probed = pop.count_probes_between(pop.now - 2 * SECOND, pop.now);
+    pop.run_for(3 * SECOND);
+    let probed = pop.count_probes_for(2 * SECOND);
     assert_eq!(probed, 2 * all.len());
 }
 
@@ -31,12 +29,12 @@ fn sole_survivor_of_168_detects_the_crashes_within_five_seconds() {
 #[test]
 fn isolated_blind_node_delays_declaring_its_peers_dead() {
     let mut pop = Pop::new_converged(8, 80, 2);
-    pop.links.partition(&[0], &[1, 2, 3, 4, 5, 6, 7]);
-    pop.blind.insert(0);
+    pop.partition(&[0], false);
+    pop.set_blind(&[0]);
     pop.run_for(9 * SECOND);
     assert_eq!(pop.node(0).live_member_count(), 8);
-    pop.links.heal();
-    pop.blind.clear();
+    pop.heal_partition();
+    pop.set_blind(&[]);
     pop.run_for(15 * SECOND);
     pop.assert_steady_state();
 }

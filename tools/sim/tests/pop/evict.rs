@@ -1,24 +1,23 @@
 //! Tests the eviction of members. The POP ignores an evicted member and deletes its data until the
 //! eviction ends, even across restarts.
 
-mod pop;
-
 use std::time::Duration;
 
-use pop::{Pop, check_ids};
 use watchfire_core::io::Event;
-use watchfire_core::overrides::{DecisionError, DecisionRequest, Op, member_key};
+use watchfire_core::overrides::{DecisionError, Op, POP, member_key};
+use watchfire_sim::pop::{Pop, check_ids};
+use watchfire_wire::Verdict;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn evict_host(pop: &mut Pop, at: usize, host: usize, duration_ms: Option<u64>) {
-    let key = member_key(&Pop::host_name(host));
+    let key = member_key(pop.host_name(host));
     pop.apply_override(at, Op::Evict, &[&key], duration_ms);
 }
 
 /// Returns whether no other running host has `host` as a member or stores any of its logs.
 fn is_removed_everywhere(pop: &Pop, host: usize) -> bool {
-    let gone = Pop::node_id(host);
+    let gone = pop.node_id(host);
     let others = pop
         .running_hosts()
         .into_iter()
@@ -32,23 +31,13 @@ fn is_removed_everywhere(pop: &Pop, host: usize) -> bool {
     })
 }
 
-fn counter_value(pop: &Pop, host: usize, name: &str) -> u64 {
-    let all = pop.node(host).counters();
-    all.iter().find(|it| it.0 == name).map_or(0, |it| it.1)
-}
-
 /// Returns whether all `hosts` have the same digest and show every check as Up.
 fn hosts_agree_all_checks_are_up(pop: &Pop, hosts: &[usize]) -> bool {
     let digest = pop.node(hosts[0]).digest();
-    hosts.iter().all(|&host| {
-        let table = &pop.hosts[host].table;
-        let node = pop.node(host);
-        node.digest() == digest
-            && table.len() == pop.hosts[host].checks.len()
-            && table
-                .values()
-                .all(|it| it.verdict == watchfire_wire::Verdict::Up)
-    })
+    let is_up = |host| pop.shows(host, &check_ids(40), Verdict::Up);
+    hosts
+        .iter()
+        .all(|&host| pop.node(host).digest() == digest && is_up(host))
 }
 
 #[test]
@@ -68,48 +57,36 @@ fn evicted_member_is_removed_everywhere_and_notified() {
         assert_eq!(others, 1, "{check}: {probers:?}");
     }
     // The evicted host rejects overrides, which would take effect when the eviction ends.
-    let request = DecisionRequest {
-        op: Op::Freeze,
-        names: vec![watchfire_core::overrides::POP.into()],
-        for_ms: None,
-        who: "someone".into(),
-        why: String::new(),
-    };
-    let now = pop.now;
-    let node = pop.hosts[4].node.as_mut().expect("the host is running");
-    assert_eq!(
-        node.apply_override(now, request).map(drop),
-        Err(DecisionError::Evicted)
-    );
+    let frozen = pop.try_override(4, Op::Freeze, &[POP], None);
+    assert_eq!(frozen, Err(DecisionError::Evicted));
     let told = pop
         .node(4)
         .evictions()
         .own_eviction()
         .expect("the host knows of its eviction");
     assert_eq!((&*told.who, &*told.why), ("someone@2", "a test"));
-    let said = pop.hosts[4].events.iter();
-    let said = said.filter(|(_, event)| event.evicts(&Pop::host_name(4)));
+    let said = pop
+        .events()
+        .filter(|(host, event)| *host == 4 && event.evicts(pop.host_name(4)));
     assert_eq!(said.count(), 1);
     pop.run_for(5 * SECOND);
     let dropped: u64 = [0, 1, 2, 3, 5]
-        .map(|host| counter_value(&pop, host, "datagrams_of_evicted"))
+        .map(|host| pop.counter(host, "datagrams_of_evicted"))
         .iter()
         .sum();
     assert!(dropped > 0, "the evicted host keeps sending");
 
     // The eviction survives a restart of the evicted host, first with its persisted state and then
     // without. It also survives a restart of all other hosts.
-    pop.kill_host(4);
     pop.start_host(4, &check_ids(40));
     pop.run_for(5 * SECOND);
     assert!(is_removed_everywhere(&pop, 4) && pop.node(4).evictions().own_eviction().is_some());
     pop.kill_host(4);
-    pop.hosts[4].kept = Default::default();
+    pop.erase_overrides(4);
     pop.start_host(4, &check_ids(40));
     pop.run_for(10 * SECOND);
     assert!(is_removed_everywhere(&pop, 4));
     for host in [0, 1, 2, 3, 5] {
-        pop.kill_host(host);
         pop.start_host(host, &check_ids(40));
     }
     pop.run_for(10 * SECOND);
@@ -118,7 +95,7 @@ fn evicted_member_is_removed_everywhere_and_notified() {
     );
 
     // After `forget`, the host rejoins as a normal member.
-    let key = member_key(&Pop::host_name(4));
+    let key = member_key(pop.host_name(4));
     pop.apply_override(0, Op::Forget, &[&key], None);
     pop.run_for(40 * SECOND);
     assert!(pop.node(4).evictions().own_eviction().is_none());
@@ -135,8 +112,10 @@ fn timed_eviction_expires() {
     pop.run_for(40 * SECOND);
     assert_eq!(pop.node(0).live_member_count(), 5);
     assert!(pop.node(3).evictions().own_eviction().is_none());
-    let ended = |(_, event): &(_, Event)| matches!(event, Event::DecisionEnded { .. });
-    assert!(pop.hosts[1].events.iter().any(ended));
+    assert!(
+        pop.events()
+            .any(|it| matches!(it, (1, Event::DecisionEnded { .. })))
+    );
     pop.assert_steady_state();
 }
 
@@ -147,30 +126,27 @@ fn forgotten_member_can_rejoin_with_a_lower_epoch() {
     pop.run_for(10 * SECOND);
     let before = pop
         .node(0)
-        .member(Pop::node_id(2))
+        .member(pop.node_id(2))
         .expect("the dead member is still known")
         .actor;
-    let key = member_key(&Pop::host_name(2));
+    let key = member_key(pop.host_name(2));
     pop.apply_override(1, Op::Forget, &[&key], None);
     pop.run_for(SECOND);
     assert!(is_removed_everywhere(&pop, 2));
     pop.run_for(15 * SECOND);
     // The host restarts with an empty disk and a clock that is one hour behind.
-    pop.hosts[2].epoch = 0;
-    pop.hosts[2].kept = Default::default();
-    pop.hosts[2].wall_off_ms = -3_600_000;
-    pop.start_host(2, &check_ids(20));
+    pop.restart_without_state(2);
     pop.run_for(20 * SECOND);
     let now = pop
         .node(0)
-        .member(Pop::node_id(2))
+        .member(pop.node_id(2))
         .expect("the member has rejoined")
         .actor;
     assert!(now.epoch < before.epoch, "{now:?} {before:?}");
     pop.assert_steady_state();
     // A host that receives the `forget` late must not block the name again.
     pop.kill_host(4);
-    pop.hosts[4].kept = Default::default();
+    pop.erase_overrides(4);
     pop.start_host(4, &check_ids(20));
     pop.run_for(10 * SECOND);
     assert_eq!(pop.node(4).live_member_count(), 5);
@@ -180,34 +156,16 @@ fn forgotten_member_can_rejoin_with_a_lower_epoch() {
 #[test]
 fn forgetting_a_live_member_and_self_eviction_are_rejected() {
     let mut pop = Pop::new_converged(3, 5, 4);
-    let now = pop.now;
-    let ask = |pop: &mut Pop, op, host: usize| {
-        let request = DecisionRequest {
-            op,
-            names: vec![member_key(&Pop::host_name(host))],
-            for_ms: None,
-            who: "someone".into(),
-            why: String::new(),
-        };
-        let node = pop.hosts[0].node.as_mut().expect("the host is running");
-        node.apply_override(now, request)
+    let ask = |pop: &mut Pop, op, host| {
+        let key = member_key(pop.host_name(host));
+        pop.try_override(0, op, &[&key], None)
     };
     let lives = ask(&mut pop, Op::Forget, 1);
     assert_eq!(lives, Err(DecisionError::Lives("edge-1".into())));
     let itself = ask(&mut pop, Op::Evict, 0);
     assert_eq!(itself, Err(DecisionError::Itself("edge-0".into())));
-    let mut down = |host: usize, for_ms| {
-        let request = DecisionRequest {
-            op: Op::Down,
-            names: vec!["shop".into()],
-            for_ms,
-            who: "someone".into(),
-            why: String::new(),
-        };
-        let node = pop.hosts[host].node.as_mut().expect("the host is running");
-        node.apply_override(now, request).map(drop)
-    };
-    assert_eq!(down(0, Some(u64::MAX)), Err(DecisionError::Long));
+    let endless = pop.try_override(0, Op::Down, &["shop"], Some(u64::MAX));
+    assert_eq!(endless, Err(DecisionError::Long));
     assert!(
         ask(&mut pop, Op::Down, 1).is_err(),
         "a member cannot be marked down"

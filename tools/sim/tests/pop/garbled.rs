@@ -1,13 +1,10 @@
 //! Tests a faulty member that has the gossip key and sends corrupt values in its packets. The other
 //! members must survive, and must recover fully once it is dead.
 
-mod pop;
-
 use std::time::Duration;
 
-use pop::garbler::Garbler;
-use pop::{Pop, check_id, check_ids};
 use watchfire_core::swim::Member;
+use watchfire_sim::pop::{Pop, check_ids};
 use watchfire_wire::Verdict;
 
 const HOSTS: usize = 4;
@@ -26,7 +23,7 @@ fn run_and_restart_exited_agents(pop: &mut Pop, for_s: u64) {
     for _ in 0..for_s {
         pop.run_for(seconds(1));
         for host in 0..HOSTS - 1 {
-            if pop.hosts[host].node.is_none() {
+            if !pop.running_hosts().contains(&host) {
                 pop.start_host(host, &check_ids(CHECKS));
             }
         }
@@ -50,29 +47,31 @@ fn format_membership_view(pop: &Pop, host: usize) -> Vec<String> {
 
 #[test]
 fn pop_recovers_from_a_member_that_sends_corrupt_packets() {
-    // To run more seeds: WATCHFIRE_GARBLED_SEEDS=200 cargo test -p watchfire-core --test garbled
+    // To run more seeds:
+    // WATCHFIRE_GARBLED_SEEDS=200 cargo test -p watchfire-sim --test pop garbled
     let seeds = std::env::var("WATCHFIRE_GARBLED_SEEDS");
     let seeds: u8 = seeds.map_or(40, |seeds| seeds.parse().expect("up to 255"));
     for seed in 1..=seeds {
         let mut pop = Pop::new_converged(HOSTS, CHECKS, seed);
         let liar = HOSTS - 1;
-        pop.garbler = Garbler::new(Some(liar), seed);
+        pop.garble(liar, seed);
         run_and_restart_exited_agents(&mut pop, 5);
-        pop.down.extend((0..CHECKS / 4).map(check_id));
+        let down = check_ids(CHECKS / 4);
+        pop.set_down(&down);
         run_and_restart_exited_agents(&mut pop, 15);
         pop.kill_host(liar);
-        let corrupted = pop.garbler.corrupted;
+        let corrupted = pop.corrupted_packets();
         assert!(corrupted > 100, "seed {seed}: {corrupted} packets");
         run_and_restart_exited_agents(&mut pop, FORGOTTEN.as_secs());
         for host in 0..liar {
-            for n in 0..CHECKS {
-                let says = pop.hosts[host].table.get(&check_id(n)).map(|it| it.verdict);
-                let truth = if pop.down.contains(&check_id(n)) {
+            for check in check_ids(CHECKS) {
+                let says = pop.published(host, check).map(|it| it.verdict);
+                let truth = if down.contains(&check) {
                     Verdict::Down
                 } else {
                     Verdict::Up
                 };
-                assert_eq!(says, Some(truth), "seed {seed}, host {host}, check {n}");
+                assert_eq!(says, Some(truth), "seed {seed}, host {host}, {check}");
             }
             let living = pop.node(host).members().filter(|it| it.state.is_living());
             let views = || {

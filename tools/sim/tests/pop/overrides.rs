@@ -1,19 +1,17 @@
 //! Tests overrides in a whole POP: they reach all members, survive restarts and partitions, and
 //! expire everywhere at the same time.
 
-mod pop;
-
 use std::time::Duration;
 
-use pop::{Pop, check_ids};
 use watchfire_core::overrides::Op;
+use watchfire_sim::pop::{Pop, check_ids};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR_MS: i64 = 3_600_000;
 
 /// Returns the operation of each running host's active override for `name`.
 fn active_override_per_host(pop: &Pop, name: &str) -> Vec<Option<Op>> {
-    let of = |host: usize| pop.hosts[host].forced.get(name).map(|what| what.op);
+    let of = |host: usize| pop.agent(host).active_override(name).map(|it| it.op);
     pop.running_hosts().into_iter().map(of).collect()
 }
 
@@ -37,7 +35,7 @@ fn override_reaches_all_hosts_within_20_ms() {
         active_override_per_host(&pop, "shop")
     );
     assert!(pop.run_until(5 * SECOND, Pop::has_converged).is_some());
-    let event = |host: usize| format!("{:?}", pop.hosts[host].events.last());
+    let event = |host| format!("{:?}", pop.events().rfind(|it| it.0 == host));
     assert!(event(9).contains("someone@3"), "{}", event(9));
 }
 
@@ -48,7 +46,7 @@ fn override_usually_spreads_within_a_second_at_20_percent_loss() {
     let mut in_a_second = 0;
     for seed in 1..=30 {
         let mut pop = Pop::new_converged(24, 10, seed);
-        pop.loss_percent = 20;
+        pop.set_loss_percent(20);
         pop.apply_override(3, Op::Drain, &["shop"], None);
         let took = pop.run_until(6 * SECOND, |pop| {
             all_hosts_have_override(pop, "shop", Some(Op::Drain))
@@ -66,13 +64,9 @@ fn override_of_a_thousand_origins_reaches_all_hosts() {
     let names: Vec<String> = (0..1_000).map(|n| format!("origin-{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     pop.apply_override(0, Op::Down, &names, None);
-    let all = |pop: &Pop| pop.hosts.iter().all(|host| host.forced.len() == 1_000);
-    let took = pop.run_until(5 * SECOND, all);
-    let missing: Vec<usize> = pop.hosts.iter().map(|host| host.forced.len()).collect();
-    assert!(
-        took.is_some_and(|took| took < 2 * SECOND),
-        "{took:?} {missing:?}"
-    );
+    let is_active = |pop: &Pop, name| all_hosts_have_override(pop, name, Some(Op::Down));
+    let took = pop.run_until(5 * SECOND, |pop| names.iter().all(|it| is_active(pop, it)));
+    assert!(took.is_some_and(|took| took < 2 * SECOND), "{took:?}");
 }
 
 #[test]
@@ -107,16 +101,15 @@ fn override_survives_a_pop_restart_and_reaches_an_offline_host() {
 fn override_expires_everywhere_at_once_despite_a_wrong_clock() {
     for (giver, off) in [(1, HOUR_MS), (0, HOUR_MS), (0, -HOUR_MS)] {
         let mut pop = Pop::new(7, 4);
-        pop.hosts[0].wall_off_ms = off;
+        pop.set_wall_offset_ms(0, off);
         pop.start_all_hosts(&check_ids(10));
         pop.run_for(8 * SECOND);
         let decided = pop.apply_override(giver, Op::Down, &["shop"], Some(20_000));
         assert_eq!(decided.clocks, 7);
-        let given = pop.now;
+        let given = pop.now();
         pop.run_for(SECOND);
         // Hosts that restart during the override must expire it at the same time.
         for host in [0, 5] {
-            pop.kill_host(host);
             pop.start_host(host, &check_ids(10));
         }
         pop.run_for(5 * SECOND);
@@ -128,7 +121,7 @@ fn override_expires_everywhere_at_once_despite_a_wrong_clock() {
             !all_hosts_have_override(pop, "shop", Some(Op::Down))
         });
         assert!(first.is_some());
-        let lasted = pop.now.since(given);
+        let lasted = pop.now().since(given);
         assert!(lasted.abs_diff(20 * SECOND) < SECOND, "{lasted:?} {off}");
         let rest = pop.run_until(SECOND, |pop| all_hosts_have_override(pop, "shop", None));
         assert!(
@@ -143,20 +136,19 @@ fn override_expires_everywhere_at_once_despite_a_wrong_clock() {
 #[test]
 fn concurrent_overrides_converge_and_the_later_one_wins() {
     let mut pop = Pop::new_converged(8, 10, 5);
-    let (left, right): (Vec<usize>, Vec<usize>) = (0..8).partition(|host| host % 2 == 0);
     pop.apply_override(0, Op::Down, &["shop"], None);
     pop.apply_override(1, Op::Up, &["shop"], None);
     pop.run_for(SECOND);
     let first = active_override_per_host(&pop, "shop")[0];
     assert!(first.is_some() && all_hosts_have_override(&pop, "shop", first));
-    pop.links.partition(&left, &right);
+    pop.partition(&[0, 2, 4, 6], false);
     pop.run_for(10 * SECOND);
     pop.apply_override(0, Op::Drain, &["shop"], None);
     pop.apply_override(1, Op::Down, &["shop"], None);
     // This side's second override has a higher counter than the other side's only one.
     pop.apply_override(1, Op::Auto, &["shop"], None);
     pop.run_for(5 * SECOND);
-    pop.links.heal();
+    pop.heal_partition();
     let healed = pop.run_until(30 * SECOND, |pop| {
         pop.has_converged() && all_hosts_have_override(pop, "shop", None)
     });
@@ -208,7 +200,7 @@ fn offline_host_does_not_resurrect_a_cancelled_override() {
     pop.run_for(Duration::from_secs(3_600));
     pop.start_host(4, &check_ids(10));
     assert!(
-        pop.hosts[4].forced.contains_key("shop"),
+        pop.agent(4).active_override("shop").is_some(),
         "restored from disk"
     );
     let took = pop.run_until(5 * SECOND, |pop| all_hosts_have_override(pop, "shop", None));
@@ -229,9 +221,9 @@ fn overrides_cause_no_traffic_in_steady_state() {
             pop.apply_override(0, Op::Down, &["shop"], Some(86_400_000));
         }
         pop.run_for(5 * SECOND);
-        let before = pop.bytes;
+        let before = pop.sent_bytes();
         pop.run_for(60 * SECOND);
-        pop.bytes - before
+        pop.sent_bytes() - before
     };
     let (without, with) = (bytes(false), bytes(true));
     assert!(
@@ -244,7 +236,7 @@ fn overrides_cause_no_traffic_in_steady_state() {
 fn freeze_reaches_a_host_that_joins_later() {
     let mut pop = Pop::new_converged(4, 10, 8);
     pop.kill_host(3);
-    pop.hosts[3].kept = Default::default();
+    pop.erase_overrides(3);
     pop.apply_override(1, Op::Freeze, &[""], None);
     pop.run_for(SECOND);
     pop.start_host(3, &check_ids(10));

@@ -2,19 +2,35 @@
 //! the total probe rate stays close to the configured rate, and every check that can be probed is
 //! probed.
 
-mod pop;
-
 use std::time::Duration;
 
-use pop::{Pop, check_id, check_ids};
 use watchfire_core::io::Input;
 use watchfire_core::mutations::Mutations;
+use watchfire_sim::pop::{Pop, check_id, check_ids};
 use watchfire_wire::{CheckId, Time, Verdict};
 
 const HOSTS: usize = 12;
 
 const fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
+}
+
+/// Counts the probes started between `from` and `to`, including those that measured nothing.
+fn count_attempts(pop: &Pop, from: Time, to: Time) -> usize {
+    pop.attempt_times()
+        .filter(|at| (from..to).contains(at))
+        .count()
+}
+
+/// Runs the POP for `time`, and returns the peak number of concurrent probers of any of `checks`.
+fn measure_peak_probers(pop: &mut Pop, time: Duration, checks: &[CheckId]) -> usize {
+    let (end, mut most) = (pop.now() + time, 0);
+    while pop.now() < end {
+        pop.run_for(Duration::from_millis(20));
+        let probers = checks.iter().map(|&check| pop.probing_hosts(check).len());
+        most = probers.fold(most, usize::max);
+    }
+    most
 }
 
 fn pop_with_mutations(seed: u8, bug: Mutations) -> Pop {
@@ -26,18 +42,15 @@ fn pop_with_mutations(seed: u8, bug: Mutations) -> Pop {
 fn measure_probing_without_replication(bug: Mutations) -> (usize, f64) {
     let mut pop = pop_with_mutations(40, bug);
     let all = check_ids(48);
-    pop.slots_lost = true;
+    pop.drop_replication();
     pop.start_all_hosts(&all);
     // A node that cannot synchronize its store begins to probe after 15 s.
     pop.run_for(secs(15));
-    let most = pop.measure_peak_probers(secs(20), &all);
-    let from = pop.now;
+    let most = measure_peak_probers(&mut pop, secs(20), &all);
+    let from = pop.now();
     pop.run_for(secs(20));
     let wanted = (all.len() * 20) as f64;
-    (
-        most,
-        pop.count_probe_attempts_between(from, pop.now) as f64 / wanted,
-    )
+    (most, count_attempts(&pop, from, pop.now()) as f64 / wanted)
 }
 
 #[test]
@@ -55,14 +68,14 @@ fn lost_replication_causes_at_most_three_rate_limited_probers() {
 fn peak_probers_with_unresolved_sets(bug: Mutations) -> usize {
     let mut pop = pop_with_mutations(41, bug);
     let all = check_ids(24);
-    pop.slots_lost = true;
+    pop.drop_replication();
     for host in 0..HOSTS {
         let mut own = all.clone();
         own.push(check_id(1_000 + host as u32));
         pop.start_host(host, &own);
     }
     pop.run_for(secs(15));
-    pop.measure_peak_probers(secs(20), &all)
+    measure_peak_probers(&mut pop, secs(20), &all)
 }
 
 #[test]
@@ -78,15 +91,14 @@ fn peak_probers_of_unmeasurable_check(bug: Mutations, all_measured_before: bool)
     let mut pop = pop_with_mutations(42, bug);
     pop.start_all_hosts(&check_ids(24));
     if all_measured_before {
-        pop.loss_percent = 100;
+        pop.set_loss_percent(100);
         pop.run_for(secs(8));
-        pop.loss_percent = 0;
+        pop.set_loss_percent(0);
         pop.run_for(secs(30));
     }
     pop.run_for(secs(8));
-    pop.unmeasurable
-        .extend((0..HOSTS).map(|host| (host, check_id(9))));
-    pop.measure_peak_probers(secs(60), &[check_id(9)])
+    pop.set_unmeasurable(0..HOSTS, &[check_id(9)]);
+    measure_peak_probers(&mut pop, secs(60), &[check_id(9)])
 }
 
 #[test]
@@ -101,13 +113,13 @@ fn unmeasurable_check_has_at_most_three_probers() {
 fn check_configured_on_one_host_is_probed_within_five_seconds() {
     let mut pop = Pop::new_converged(HOSTS, 24, 43);
     let new: Vec<_> = (100..140).map(check_id).collect();
-    let from = pop.now;
+    let from = pop.now();
     pop.add_checks(5, &new);
     pop.run_for(secs(6));
     for &check in &new {
         assert_eq!(pop.probing_hosts(check), [5]);
-        let first = pop.probes.iter().find(|probed| probed.check == check);
-        let waited = first.expect("the check was probed").at.since(from);
+        let first = pop.probes().find(|probe| probe.1 == check);
+        let waited = first.expect("the check was probed").0.since(from);
         assert!(waited < secs(5), "{check} after {waited:?}");
     }
     // The other hosts have resolved this host's set of checks by querying it.
@@ -134,7 +146,7 @@ fn stall_after_a_reload_causes_at_most_three_probers() {
     let mut pop = Pop::new_converged(HOSTS, 24, 45);
     let new = roll_out_new_checks(&mut pop, Duration::ZERO);
     pop.pause_all_hosts(secs(8));
-    let most = pop.measure_peak_probers(secs(20), &new);
+    let most = measure_peak_probers(&mut pop, secs(20), &new);
     assert!((1..=3).contains(&most), "{most} hosts probe one check");
     pop.run_for(secs(20));
     pop.assert_steady_state();
@@ -171,9 +183,6 @@ fn batched_config_change_causes_no_set_queries() {
         }
         pop.run_for(Duration::from_millis(400));
     }
-    for host in 0..HOSTS {
-        pop.hosts[host].checks = new.iter().copied().collect();
-    }
     pop.run_for(secs(15));
     let probers: usize = new
         .iter()
@@ -188,7 +197,7 @@ fn batched_config_change_causes_no_set_queries() {
 fn first_checks_of_a_pop_have_at_most_three_probers() {
     let mut pop = Pop::new_converged(HOSTS, 0, 46);
     let new = roll_out_new_checks(&mut pop, Duration::from_millis(30));
-    let most = pop.measure_peak_probers(secs(20), &new);
+    let most = measure_peak_probers(&mut pop, secs(20), &new);
     assert!((1..=3).contains(&most), "{most} hosts probe one check");
     pop.run_for(secs(20));
     pop.assert_steady_state();
@@ -209,28 +218,28 @@ fn each_check_has_one_prober_when_all_check_sets_differ() {
         let probers = pop.probing_hosts(check);
         assert!(5 * probers[0] <= n, "{check} is configured at {probers:?}");
     }
-    let from = pop.now;
+    let from = pop.now();
     pop.run_for(secs(10));
-    assert_eq!(pop.count_probe_attempts_between(from, pop.now), 300);
+    assert_eq!(count_attempts(&pop, from, pop.now()), 300);
 }
 
 #[test]
 fn simultaneous_reload_causes_no_thundering_herd() {
     let mut pop = Pop::new_converged(HOSTS, 60, 45);
     let new: Vec<_> = (100..220).map(check_id).collect();
-    let from = pop.now;
+    let from = pop.now();
     for host in 0..HOSTS {
         pop.add_checks(host, &new);
     }
-    let most = pop.measure_peak_probers(secs(10), &new);
+    let most = measure_peak_probers(&mut pop, secs(10), &new);
     assert!(most <= 3, "{most} hosts probe one check");
-    let tries = pop.count_probe_attempts_between(from, pop.now);
+    let tries = count_attempts(&pop, from, pop.now());
     assert!(tries < 1_800 * 3 / 2, "{tries} for 1800");
     pop.run_for(secs(10));
     pop.assert_steady_state();
-    let from = pop.now;
+    let from = pop.now();
     pop.run_for(secs(10));
-    assert_eq!(pop.count_probe_attempts_between(from, pop.now), 1_800);
+    assert_eq!(count_attempts(&pop, from, pop.now()), 1_800);
 }
 
 #[test]
@@ -283,16 +292,15 @@ fn a_member_that_joins_moves_its_checks_once() {
 #[test]
 fn unmeasurable_check_keeps_its_verdict_and_later_becomes_unknown() {
     let mut pop = Pop::new_converged(4, 20, 48);
-    pop.unmeasurable
-        .extend((0..4).map(|host| (host, check_id(9))));
+    pop.set_unmeasurable(0..4, &[check_id(9)]);
     pop.run_for(secs(8));
     for host in 0..4 {
-        let published = pop.hosts[host].table[&check_id(9)];
+        let published = pop.published(host, check_id(9)).unwrap();
         assert_eq!(published.verdict, Verdict::Up, "host {host}");
     }
     pop.run_for(secs(20));
     for host in 0..4 {
-        let published = pop.hosts[host].table[&check_id(9)];
+        let published = pop.published(host, check_id(9)).unwrap();
         assert_eq!(published.verdict, Verdict::Unknown, "host {host}");
         assert!(published.reason.unmeasured().is_some());
     }
@@ -302,18 +310,9 @@ fn unmeasurable_check_keeps_its_verdict_and_later_becomes_unknown() {
 fn hosts_that_cannot_measure_hand_over_their_checks() {
     let mut pop = Pop::new(HOSTS, 49);
     let all = check_ids(60);
-    let starved = (0..HOSTS).filter(|host| host % 12 < 7);
-    pop.unmeasurable
-        .extend(starved.flat_map(|host| all.iter().map(move |&check| (host, check))));
+    pop.set_unmeasurable(0..7, &all);
     pop.start_all_hosts(&all);
-    let measured = |pop: &Pop| {
-        let table = &pop.hosts[11].table;
-        all.iter().all(|check| {
-            table
-                .get(check)
-                .is_some_and(|published| published.verdict == Verdict::Up)
-        })
-    };
+    let measured = |pop: &Pop| pop.shows(11, &all, Verdict::Up);
     let took = pop.run_until(secs(20), measured).expect("all are measured");
     assert!(took < secs(12), "{took:?}");
 }
@@ -321,9 +320,8 @@ fn hosts_that_cannot_measure_hand_over_their_checks() {
 #[test]
 fn host_with_stuck_probe_threads_loses_its_checks() {
     let mut pop = Pop::new(6, 50);
-    pop.stuck.insert(2);
-    let all = check_ids(60);
-    pop.start_all_hosts(&all);
+    pop.start_all_hosts(&check_ids(60));
+    pop.stop_probe_thread(2);
     pop.run_for(secs(14));
     assert_eq!(pop.node(2).probed_check_count(), 0);
     assert!(pop.sum_counter("outcomes_overdue") > 0);
@@ -333,7 +331,7 @@ fn host_with_stuck_probe_threads_loses_its_checks() {
 #[test]
 fn many_suspicions_start_few_shadows() {
     let mut pop = Pop::new_converged(HOSTS, 240, 51);
-    let from = pop.now;
+    let from = pop.now();
     // A third of the hosts crash at once. Until they are declared dead, the others shadow their
     // checks within the shadow budget.
     for host in 0..4 {
@@ -341,7 +339,7 @@ fn many_suspicions_start_few_shadows() {
     }
     let limit = |seconds: usize| 240 * seconds * 3 / 2;
     pop.run_for(secs(10));
-    let tries = pop.count_probe_attempts_between(from, pop.now);
+    let tries = count_attempts(&pop, from, pop.now());
     assert!(tries < limit(10), "{tries} in ten seconds");
     pop.run_for(secs(5));
     pop.assert_steady_state();
@@ -352,19 +350,19 @@ fn first_probes_of_a_pop_are_spread() {
     let mut pop = Pop::new(HOSTS, 52);
     pop.start_all_hosts(&check_ids(480));
     pop.run_for(secs(8));
-    let begin = pop.tries[0].at;
+    let begin = pop.attempt_times().next().unwrap();
     let most_in = |ms: u64| {
         let window = Duration::from_millis(ms);
         let counts = (0..60_u32).map(|n| {
             let from = begin + Duration::from_millis(100) * n;
-            pop.count_probe_attempts_between(from, from + window)
+            count_attempts(&pop, from, from + window)
         });
         counts.max().unwrap_or(0)
     };
     // Nodes that do not know all members yet also start checks that they will not own.
     assert!(most_in(1_000) < 480 * 2, "{}", most_in(1_000));
-    assert!(pop.count_probe_attempts_between(begin, begin + Duration::from_millis(100)) < 100);
-    assert!(pop.now > Time::ZERO);
+    assert!(count_attempts(&pop, begin, begin + Duration::from_millis(100)) < 100);
+    assert!(pop.now() > Time::ZERO);
 }
 
 #[cfg(feature = "mutations")]
@@ -438,13 +436,12 @@ fn node_that_stalls_at_startup_does_not_probe_alone() {
         pop.kill_host(5);
         pop.run_for(secs(10));
         // Drop the first join requests, because a stalled node cannot send them.
-        pop.loss_percent = 100;
+        pop.set_loss_percent(100);
         pop.start_host(5, &all);
-        pop.loss_percent = 0;
+        pop.set_loss_percent(0);
         pop.pause_all_hosts(took);
         pop.run_for(secs(30));
-        let mut counters = pop.node(5).counters().into_iter();
-        let (_, started) = counters.find(|it| it.0 == "probing_started").unwrap();
+        let started = pop.counter(5, "probing_started");
         assert!((1..40).contains(&started), "{took:?}: {started} of 120");
         pop.assert_steady_state();
     }
@@ -455,10 +452,10 @@ fn node_with_a_seed_reply_waits_longer_before_probing_alone() {
     let (mut pop, all) = (Pop::new_converged(HOSTS, 24, 49), check_ids(24));
     pop.kill_host(5);
     pop.run_for(secs(10));
-    pop.slots_lost = true;
+    pop.drop_replication();
     pop.start_host(5, &all);
     pop.run_for(Duration::from_millis(100));
-    pop.loss_percent = 100;
+    pop.set_loss_percent(100);
     let waited = pop.run_until(secs(20), |pop| pop.node(5).is_ready());
     // The node waits until it declares all peers dead, well beyond the 3 s join timeout.
     assert!(waited.is_some_and(|it| it > secs(9)), "{waited:?}");
@@ -467,12 +464,12 @@ fn node_with_a_seed_reply_waits_longer_before_probing_alone() {
 #[test]
 fn checks_are_still_probed_when_all_probers_are_unhealthy() {
     let (mut pop, all) = (Pop::new_converged(HOSTS, 48, 47), check_ids(48));
-    let from = pop.now;
+    let from = pop.now();
     for host in 0..HOSTS {
         pop.feed_input(host, Input::ProberHealthy(false));
     }
     // Run for longer than the POP remembers that the members became unhealthy.
-    let most = pop.measure_peak_probers(secs(70), &all);
+    let most = measure_peak_probers(&mut pop, secs(70), &all);
     assert!(most <= 3, "{most} hosts probe one check");
     pop.assert_probe_gaps_within(&all, from, secs(4));
 }
@@ -480,16 +477,15 @@ fn checks_are_still_probed_when_all_probers_are_unhealthy() {
 #[test]
 fn pull_rounds_stop_after_a_mass_event() {
     let mut pop = Pop::new_converged(40, 1_200, 48);
-    pop.down = check_ids(600).into_iter().collect();
-    let before = pop.bulk_bytes;
-    let has_all = |host: &pop::Host| {
-        let down = host.table.values().filter(|it| it.verdict == Verdict::Down);
-        down.count() == 600
-    };
-    let took = pop.run_until(secs(6), |pop| pop.hosts.iter().all(has_all));
-    assert!(took.is_some() && pop.bulk_bytes > before);
+    let down = check_ids(600);
+    pop.set_down(&down);
+    let before = pop.bulk_bytes();
+    let has_all = |pop: &Pop| (0..40).all(|host| pop.shows(host, &down, Verdict::Down));
+    let took = pop.run_until(secs(6), has_all);
+    assert!(took.is_some() && pop.bulk_bytes() > before);
+    assert!((0..40).all(|host| pop.shows(host, &check_ids(1_200)[600..], Verdict::Up)));
     pop.run_for(secs(5));
-    let after = pop.bulk_bytes;
+    let after = pop.bulk_bytes();
     pop.run_for(secs(5));
-    assert_eq!(pop.bulk_bytes, after);
+    assert_eq!(pop.bulk_bytes(), after);
 }

@@ -11,23 +11,17 @@ const KNOWN: usize = 256;
 /// The number of attempts to corrupt a packet. Most changes make the packet undecodable.
 const TRIES: usize = 8;
 
-/// Corrupts the packets that the faulty `host` sends, if there is one.
-pub struct Garbler {
-    pub host: Option<usize>,
+/// Corrupts the packets that the faulty `host` sends.
+pub(crate) struct Garbler {
+    host: usize,
     /// The number of packets that have been corrupted.
-    pub corrupted: u64,
+    pub(crate) corrupted: u64,
     known: Vec<u64>,
     rng: Rng,
 }
 
-impl Default for Garbler {
-    fn default() -> Self {
-        Self::new(None, 0)
-    }
-}
-
 impl Garbler {
-    pub fn new(host: Option<usize>, seed: u8) -> Self {
+    pub(crate) fn new(host: usize, seed: u8) -> Self {
         Self {
             host,
             corrupted: 0,
@@ -36,16 +30,12 @@ impl Garbler {
         }
     }
 
-    /// Returns the frame that `host` sends instead of `bytes`, which is corrupted if `host` is the
-    /// faulty one. The frame must be unencrypted.
-    pub fn corrupt_if_faulty(&mut self, host: usize, bytes: Vec<u8>) -> Vec<u8> {
-        if self.host != Some(host) {
-            if self.host.is_some() {
-                self.remember_random_word(&bytes);
-            }
-            return bytes;
+    /// Corrupts the unencrypted frame in `bytes` if its sender `host` is the faulty one.
+    pub(crate) fn corrupt_if_faulty(&mut self, host: usize, bytes: &mut Vec<u8>) {
+        if self.host != host {
+            return self.remember_random_word(bytes);
         }
-        let nonce = frame::nonce(&bytes).expect("the harness sealed this frame");
+        let nonce = frame::nonce(bytes).expect("an agent sealed this frame");
         for _ in 0..TRIES {
             let mut body = FrameBuf::copied(&bytes[HEADER_BYTES..bytes.len() - TAG_BYTES]);
             for _ in 0..=self.rng.random_below(3) {
@@ -55,10 +45,10 @@ impl Garbler {
                 self.corrupted += 1;
                 let mut frame = FrameBuf::new();
                 let corrupted = Unsealed::new(body.as_slice(), &mut frame);
-                return corrupted.seal(bytes[2], Seal::Checksum, &nonce).to_vec();
+                *bytes = corrupted.seal(bytes[2], Seal::Checksum, &nonce).to_vec();
+                return;
             }
         }
-        bytes
     }
 
     /// Overwrites one aligned integer of 1 to 8 bytes in `body`.

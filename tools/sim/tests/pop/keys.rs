@@ -1,13 +1,11 @@
 //! Tests the rotation of gossip keys. Each node in turn adds the new key, starts using it and
 //! removes the old key.
 
-mod pop;
-
 use std::time::Duration;
 
-use pop::{Pop, check_ids};
 use watchfire_core::gate::Sealing;
 use watchfire_core::io::{Event, Input};
+use watchfire_sim::pop::{Pop, check_ids};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
 
 /// Builds a key ring with the given key `ids`. The first key encrypts, and all keys decrypt.
@@ -36,11 +34,6 @@ fn set_host_keys(pop: &mut Pop, host: usize, ids: &[u32]) {
     pop.feed_input(host, Input::Keys(key_ring(ids)));
 }
 
-fn count_matching_events(pop: &Pop, what: impl Fn(&Event) -> bool) -> usize {
-    let events = pop.hosts.iter().flat_map(|host| &host.events);
-    events.filter(|(_, event)| what(event)).count()
-}
-
 #[test]
 fn key_rotation_causes_no_suspicion_or_lost_check() {
     let mut pop = start_encrypted_pop(6, 40);
@@ -60,7 +53,7 @@ fn key_rotation_causes_no_suspicion_or_lost_check() {
             Event::Suspected(_) | Event::Died(_) | Event::UnknownKey(_)
         )
     };
-    assert_eq!(count_matching_events(&pop, troubled), 0);
+    assert_eq!(pop.events().filter(|it| troubled(&it.1)).count(), 0);
 }
 
 #[test]
@@ -77,11 +70,8 @@ fn host_that_missed_a_rotation_reports_it_and_rejoins_with_the_new_key() {
     // The host restarts with its outdated key file.
     pop.start_host(5, &check_ids(30));
     pop.run_for(Duration::from_secs(8));
-    let unknown = |(_, event): &(_, Event)| *event == Event::UnknownKey(2);
-    assert!(
-        pop.hosts[5].events.iter().any(unknown),
-        "the host reports the unknown key"
-    );
+    let is_reported = pop.events().any(|it| *it == (5, Event::UnknownKey(2)));
+    assert!(is_reported, "the host reports the unknown key");
     assert_eq!(pop.node(0).live_member_count(), 5, "the host cannot rejoin");
     set_host_keys(&mut pop, 5, &[2]);
     pop.run_for(Duration::from_secs(20));

@@ -1,0 +1,68 @@
+//! The additional faults and records of a run that a test drives through [`crate::pop::Pop`].
+
+use std::collections::{BTreeSet, HashMap};
+
+use watchfire_core::io::Event;
+use watchfire_core::node::NodeConfig;
+use watchfire_host::{Effect, ProbeEffect};
+use watchfire_wire::{CheckId, Time};
+
+use crate::world::World;
+use crate::world::garbler::Garbler;
+
+/// Adjusts the configuration of a node before it starts.
+pub(crate) type Configure = Box<dyn Fn(&mut NodeConfig)>;
+
+/// The state of a scripted run. A seeded run leaves it at the default, which has no effect.
+#[derive(Default)]
+pub(crate) struct Script {
+    /// Whether the run keeps the records below, which grow without a limit.
+    pub(crate) is_recording: bool,
+    pub(crate) configure: Option<Configure>,
+    /// The hosts and checks whose probes fail with a local error.
+    pub(crate) unmeasurable: BTreeSet<(usize, u32)>,
+    pub(crate) drops_replication: bool,
+    pub(crate) garbler: Option<Garbler>,
+    /// The start time and the check of each probe, and whether the probe measured the origin.
+    pub(crate) probes: Vec<(Time, CheckId, bool)>,
+    pub(crate) events: Vec<(usize, Event)>,
+    pub(crate) published_at: HashMap<(usize, CheckId), Time>,
+    pub(crate) bulk_bytes: u64,
+}
+
+/// Records `effect` of the agent on `host`, and applies the script's faults to it. Returns `false`
+/// if the effect must be dropped.
+pub(crate) fn intercept_effect(world: &mut World, host: usize, effect: &mut Effect) -> bool {
+    let script = &mut world.script;
+    let frame = match effect {
+        Effect::Datagram { bytes, .. } if script.drops_replication => {
+            let replication = ["pull", "part", "offer", "notify", "opinion", "set"];
+            return !replication.contains(&world.load.message_kind(bytes));
+        }
+        Effect::Datagram { bytes, .. } => Some(bytes),
+        Effect::BulkConnect { hello: bytes, .. } | Effect::BulkSend { bytes, .. } => {
+            script.bulk_bytes += bytes.len() as u64;
+            Some(bytes)
+        }
+        Effect::Probe(ProbeEffect::Stop(check) | ProbeEffect::Attend(check)) => {
+            let index = world.catalog.check_index(*check);
+            let is_probed = world.hosts[host].probed.contains(&index);
+            assert!(is_probed, "host {host} has not started {check}");
+            None
+        }
+        Effect::Published { check, .. } => {
+            let now = Time::from_micros(world.now_us);
+            script.published_at.insert((host, *check), now);
+            None
+        }
+        Effect::Event(event) => {
+            script.events.push((host, event.clone()));
+            None
+        }
+        _ => None,
+    };
+    if let (Some(frame), Some(garbler)) = (frame, &mut script.garbler) {
+        garbler.corrupt_if_faulty(host, frame);
+    }
+    true
+}

@@ -1,0 +1,11 @@
+//! Scripted scenarios that each test one property of a whole POP in virtual time.
+
+mod bounds;
+mod evict;
+mod garbled;
+mod keys;
+mod lifecycle;
+mod mass_death;
+mod opinions;
+mod overrides;
+mod seeds;
