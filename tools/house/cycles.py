@@ -20,7 +20,7 @@ TESTS = re.compile(r"#\[cfg\([^\]]*\btest\b[^\]]*\)\]\s*(?:pub )?mod \w+ \{")
 
 # Cycles that are tolerated. They may shrink, and must not grow.
 KNOWN = {
-    "tools/sim/src/": "action cpu load options oracle workload world",
+    "tools/sim/src/": "cpu options oracle world",
 }
 
 
