@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use support::{Agent, Pop};
+use support::{Agent, Pop, farm_origins, origin_toml, path_origins};
 use watchfire_origin::{Farm, FarmOptions, OriginFault, now_us};
 use watchfire_table::TableVerdict::{self, Down, Up};
 use watchfire_table::layout::hash_name;
@@ -68,9 +68,7 @@ impl World {
         })
         .unwrap();
         let mut pop = Pop::new(agents);
-        let neighbours: String = (0..NEIGHBOURS)
-            .map(|n| origin(&format!("neighbour-{n}"), farm.address(n), keys))
-            .collect();
+        let neighbours = farm_origins(&farm, NEIGHBOURS, "neighbour-", keys);
         for agent in &mut pop.agents {
             agent.edit(
                 "files = [\"origins.toml\"]",
@@ -182,37 +180,21 @@ impl World {
     fn add_neighbour_origin(&self, name: &str) {
         let agent = &self.pop.agents[0];
         let mut text = fs::read_to_string(agent.origins_file()).unwrap();
-        text.push_str(&origin(name, self.farm.address(0), "path = \"/more\"\n"));
+        text.push_str(&origin_toml(
+            name,
+            self.farm.address(0),
+            "path = \"/more\"\n",
+        ));
         agent.write_origins(&text);
         agent.cli(&["reload"]);
-        let began = Instant::now();
-        let is_up = || {
-            let reader = Reader::open(&agent.table()).unwrap();
-            let entry = reader.get(name.as_bytes(), monotonic_ns()).entry();
-            entry.is_some_and(|entry| entry.verdict == Up)
-        };
-        while !is_up() {
-            assert!(began.elapsed() < TIMEOUT, "{name}\n{}", agent.log());
-            sleep(Duration::from_millis(10));
-        }
-        println!("{name} is up after {:?}", began.elapsed());
+        let is_up = || agent.entry(name).is_some_and(|entry| entry.verdict == Up);
+        println!("{name} is up after {:?}", agent.wait(name, TIMEOUT, is_up));
     }
 }
 
-fn origin(name: &str, address: SocketAddr, more: &str) -> String {
-    format!("[[origin]]\nname = \"{name}\"\naddress = \"{address}\"\n{more}\n")
-}
-
 /// Returns an origins file with `count` origins at `address`, each with its own path.
-fn origins_at(count: u32, address: SocketAddr, keys: &str) -> String {
-    let one = |n| {
-        origin(
-            &format!("other-{n}"),
-            address,
-            &format!("path = \"/{n}\"\n"),
-        )
-    };
-    let all: String = (0..count).map(one).collect();
+fn origins_at(count: usize, address: SocketAddr, keys: &str) -> String {
+    let all = path_origins(address, count, "other-", "");
     format!("[defaults]\n{keys}\n\n{all}")
 }
 
@@ -271,7 +253,13 @@ fn hanging_checks(silent: &Farm) -> String {
 fn flooding_checks(victim: SocketAddr) -> String {
     let often = "kind = \"tcp\"\ninterval = \"10ms\"\ntimeout = \"10ms\"";
     let ports: String = (9_000..9_300)
-        .map(|port| origin(&format!("other-{port}"), (victim.ip(), port).into(), ""))
+        .map(|port| {
+            origin_toml(
+                &format!("other-{port}"),
+                SocketAddr::new(victim.ip(), port),
+                "",
+            )
+        })
         .collect();
     format!("[defaults]\n{often}\n\n{ports}")
 }
@@ -299,14 +287,17 @@ fn colliding_names_and_invalid_files_do_not_block_a_neighbours_origin() {
     let mut world = World::new(1);
     let names = colliding_names(&world.pop.agents[0].table(), "late");
     let address = world.farm.address(1);
-    let colliding: String = names.iter().map(|name| origin(name, address, "")).collect();
+    let colliding: String = names
+        .iter()
+        .map(|name| origin_toml(name, address, ""))
+        .collect();
     world.write_other(&colliding);
     world.add_neighbour_origin("late");
 
     world.write_other("[[origin]]\nname = \"a\"\naddress = \"nowhere\"\n");
     world.add_neighbour_origin("later");
     // Another's name with a definition of its own.
-    world.write_other(&origin("neighbour-0", address, ""));
+    world.write_other(&origin_toml("neighbour-0", address, ""));
     world.add_neighbour_origin("latest");
     let agent = &mut world.pop.agents[0];
     let error = agent.status()["config_error"].to_string();

@@ -322,9 +322,9 @@ fn median(mut run: impl FnMut() -> Duration) -> f64 {
     middle((0..RUNS).map(|_| run()).collect())
 }
 
-fn middle(mut times: Vec<Duration>) -> f64 {
-    times.sort_unstable();
-    times[times.len() / 2].as_secs_f64()
+fn middle(times: Vec<Duration>) -> f64 {
+    let seconds = times.into_iter().map(|time| time.as_secs_f64());
+    watchfire_testkit::median(seconds.collect()).expect("RUNS is not zero")
 }
 
 const fn actor(node: u64) -> Actor {

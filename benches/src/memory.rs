@@ -5,10 +5,10 @@
 
 use std::error::Error;
 use std::fmt::Write as _;
-use std::fs::{self, File};
+use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use clap::Parser;
 use serde_json::json;
 use tempfile::TempDir;
 use watchfire_table::{Cursor, Reader, TableVerdict};
+use watchfire_testkit::AgentProcess;
 
 use crate::probe::farm::FarmProcess;
 use crate::probe::room;
@@ -176,8 +177,8 @@ fn report(options: &Options, [empty, loaded, reloaded]: [&[u64]; 3], reload_time
 /// Running agents that share one origins file. Dropping the value kills them.
 struct Pop<'a> {
     binary: &'a Path,
+    agents: Vec<AgentProcess>,
     directory: TempDir,
-    agents: Vec<Child>,
 }
 
 impl<'a> Pop<'a> {
@@ -200,19 +201,12 @@ impl<'a> Pop<'a> {
                 agent + 1
             );
             fs::write(pop.path(agent, "conf"), config)?;
-            let log = File::create(pop.path(agent, "log"))?;
+            let (config, log) = (pop.path(agent, "conf"), pop.path(agent, "log"));
             // The parent-death signal stops the agent even if the benchmark is killed.
-            let child = Command::new("setpriv")
-                .args(["--pdeathsig", "KILL"])
-                .arg(binary)
-                .args(["run", "--config"])
-                .arg(pop.path(agent, "conf"))
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()
-                .map_err(|error| format!("failed to run setpriv: {error}; install util-linux"))?;
-            pop.agents.push(child);
+            let mut command = Command::new("setpriv");
+            command.args(["--pdeathsig", "KILL"]).arg(binary);
+            pop.agents
+                .push(AgentProcess::spawn(&mut command, &config, log)?);
         }
         Ok(pop)
     }
@@ -256,32 +250,17 @@ impl<'a> Pop<'a> {
         progress::log(format_args!("  measuring in {settle_seconds} s"));
         sleep(Duration::from_secs(settle_seconds));
         self.ensure_running()?;
-        let pids = self.agents.iter().map(Child::id);
+        let pids = self.agents.iter().map(|agent| agent.id());
         pids.map(anonymous_bytes).collect()
     }
 
     fn ensure_running(&mut self) -> Result<()> {
-        for agent in 0..self.agents.len() {
-            if let Some(status) = self.agents[agent].try_wait()? {
-                let log = fs::read_to_string(self.path(agent, "log"))?;
-                return Err(format!("agent {} exited ({status}):\n{log}", agent + 1).into());
-            }
-        }
-        Ok(())
+        let mut agents = self.agents.iter_mut();
+        Ok(agents.try_for_each(AgentProcess::ensure_running)?)
     }
 
     fn path(&self, agent: usize, extension: &str) -> PathBuf {
         self.directory.path().join(format!("{agent}.{extension}"))
-    }
-}
-
-impl Drop for Pop<'_> {
-    fn drop(&mut self) {
-        for agent in &mut self.agents {
-            // Both calls fail only if the process has already exited.
-            let _ = agent.kill();
-            let _ = agent.wait();
-        }
     }
 }
 

@@ -381,9 +381,7 @@ fn thread_cpu_ns() -> f64 {
 }
 
 fn median(values: impl IntoIterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.into_iter().collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+    watchfire_testkit::median(values.into_iter().collect()).unwrap_or(f64::NAN)
 }
 
 fn round(value: f64) -> f64 {

@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use watchfire_testkit::{ProxyProcess, nginx_user};
+use watchfire_testkit::{AgentProcess, ProxyProcess, nginx_config};
 
 use crate::probe::pairs::median;
 use crate::probe::room;
@@ -253,7 +253,7 @@ enum Kind {
 
 /// A running `watchfire run`, which is stopped when this value is dropped.
 struct Agent {
-    process: ProxyProcess,
+    process: AgentProcess,
     started: Instant,
     /// The maximum time for which [`Self::wait`] continues to wait for probes.
     timeout: Duration,
@@ -282,10 +282,9 @@ impl Agent {
         // Discard the requests of the previous agent, after nginx has flushed its log.
         sleep(POLL_INTERVAL);
         origins.take_requests()?;
-        let mut command = Command::new(binary);
-        command.args(["run", "--config"]).arg(config_path);
+        let log = folder.path().join("agent.log");
         Ok(Self {
-            process: ProxyProcess::spawn(&mut command, folder.path().join("agent.log"))?,
+            process: AgentProcess::spawn(&mut Command::new(binary), &config_path, log)?,
             started: Instant::now(),
             timeout: START_TIMEOUT + 4 * origins.interval(checks),
             _folder: folder,
@@ -311,7 +310,7 @@ impl Agent {
     }
 
     fn cpu_us(&self) -> Result<f64> {
-        let clock = clock_getcpuclockid(Pid::from_raw(self.process.pid().cast_signed()))?;
+        let clock = clock_getcpuclockid(Pid::from_raw(self.process.id().cast_signed()))?;
         Ok(Duration::from(clock.now()?).as_secs_f64() * 1e6)
     }
 
@@ -325,7 +324,7 @@ impl Agent {
     }
 
     fn resident_kb(&self) -> Result<f64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.process.pid()))?;
+        let status = fs::read_to_string(format!("/proc/{}/status", self.process.id()))?;
         let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
         let resident = resident.ok_or("the agent's /proc status lacks VmRSS")?;
         Ok(resident.trim_end_matches("kB").trim().parse()?)
@@ -355,27 +354,26 @@ impl Origins {
     fn start(options: &Options) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         write_certificates(folder.path(), options.certificates)?;
-        let mut config = format!(
-            "{}daemon off; worker_processes 1; pid nginx.pid; error_log error.log;\n\
-             events {{ worker_connections 8192; }} worker_rlimit_nofile 8400;\n\
-             http {{ log_format tls '$ssl_session_reused $ssl_server_name';\n\
+        let mut http = format!(
+            "log_format tls '$ssl_session_reused $ssl_server_name';\n\
              access_log access.log tls buffer=64k flush=50ms;\n\
-             client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp;\n\
-             uwsgi_temp_path tmp; scgi_temp_path tmp;\n\
              server_names_hash_max_size 32768; server_names_hash_bucket_size 128;\n\
              ssl_protocols TLSv{}; ssl_session_timeout 1h;\n",
-            nginx_user(),
             options.tls_version
         );
         for site in 0..options.certificates {
             let backlog = if site == 0 { "backlog=4096" } else { "" };
             writeln!(
-                config,
+                http,
                 "server {{ listen {PORT} ssl {backlog}; server_name *.site{site}.test; \
                  ssl_certificate {site}.pem; ssl_certificate_key {site}.key; return 200 ok; }}"
             )?;
         }
-        config.push_str("}\n");
+        let config = nginx_config(
+            "worker_rlimit_nofile 8400;",
+            "worker_connections 8192;",
+            &http,
+        );
         let mut process = ProxyProcess::nginx(folder.path(), &config)?;
         process.await_port(PORT)?;
         Ok(Self {

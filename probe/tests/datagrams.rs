@@ -8,15 +8,17 @@ mod redirects;
 
 use std::io::Read as _;
 use std::net::{SocketAddr, UdpSocket};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use common::namespace::{FarHost, in_namespace, nft, run};
+use common::openssl::text;
 use common::{Bench, backends, check_of, options};
 use watchfire_probe::{Ability, Backend, CheckDraft, Outcome};
 use watchfire_probe_core::Egress;
 use watchfire_probe_core::keys::KeyValue;
+use watchfire_testkit::Running;
 use watchfire_wire::{Reason, Unmeasured};
 
 fn main() -> ExitCode {
@@ -79,10 +81,6 @@ fn probe(kind: &str, addr: SocketAddr, keys: Vec<(&'static str, KeyValue)>) -> C
         timeout: Duration::from_millis(800),
         ..check_of(kind, addr, keys)
     }
-}
-
-fn text(text: &str) -> KeyValue {
-    KeyValue::Text(text.to_owned())
 }
 
 /// Sends PING and expects this, unless nothing is expected.
@@ -347,7 +345,7 @@ fn echoes_want_a_right(backend: Backend) {
 }
 
 /// Echoes to 10.77.0.5 are answered by 10.77.0.2.
-fn another_answers(far: &FarHost) -> Ends {
+fn another_answers(far: &FarHost) -> Running {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/other_echo.py");
     let line = format!(
         "{} /usr/bin/python3 {script} 10.77.0.5 10.77.0.2",
@@ -358,7 +356,7 @@ fn another_answers(far: &FarHost) -> Ends {
         .args(words)
         .stdout(Stdio::piped())
         .spawn();
-    let mut other = Ends(child.expect("it is installed"));
+    let mut other = Running(child.expect("it is installed"));
     let said = other.0.stdout.as_mut().expect("it is piped");
     let ready = said.read_exact(&mut [0; 5]);
     ready.expect("it answers");
@@ -469,7 +467,7 @@ fn questions(addr: SocketAddr) -> Vec<Case> {
 
 /// Debian's unbound with a zone of its own, on loopback.
 struct Unbound {
-    _server: Ends,
+    _server: Running,
     addr: SocketAddr,
     _home: tempfile::TempDir,
 }
@@ -504,7 +502,7 @@ impl Unbound {
             .stdout(Stdio::null())
             .spawn()
             .expect("it is installed");
-        let server = Ends(server);
+        let server = Running(server);
         let addr = SocketAddr::from(([127, 0, 0, 1], 5_353));
         let until = Instant::now() + Duration::from_secs(10);
         while UdpSocket::bind(addr).is_ok() {
@@ -516,16 +514,6 @@ impl Unbound {
             addr,
             _home: home,
         }
-    }
-}
-
-/// A process that ends with this value.
-struct Ends(Child);
-
-impl Drop for Ends {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -7,10 +7,11 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use common::openssl::{Given, text};
 use common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Inherited, Kind, Outcome, ReportKind, Start};
 use watchfire_probe_core::HealthRule;
-use watchfire_probe_core::keys::{KeyValue, Keys};
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::{Reason, Verdict};
 
 /// Starts an origin that responds with `answer` after `delay`, and records the last request.
@@ -34,19 +35,6 @@ fn origin(answer: &'static str, delay: Duration) -> (SocketAddr, Arc<Mutex<Strin
         }
     });
     (addr, seen)
-}
-
-struct Given(Vec<(&'static str, KeyValue)>);
-
-impl Keys for Given {
-    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
-        let place = self.0.iter().position(|(name, _)| *name == key)?;
-        Some(self.0.swap_remove(place).1)
-    }
-}
-
-fn text(text: &str) -> KeyValue {
-    KeyValue::Text(text.to_owned())
 }
 
 fn table(name: &str, value: KeyValue) -> KeyValue {

@@ -6,7 +6,7 @@ mod common;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use common::{Bench, UNHURRIED, backends, options};
+use common::{Bench, UNHURRIED, backends, options, start_farm};
 use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_wire::Reason;
@@ -102,11 +102,7 @@ fn each_fault_has_its_own_reason_on_both_drivers() {
 
 #[test]
 fn a_half_open_check_is_not_seen_by_the_application() {
-    let farm = Farm::start(FarmOptions {
-        count: 3,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(3);
     farm.set_fault(1..2, OriginFault::Refuse).unwrap();
     farm.set_fault(2..3, OriginFault::Blackhole).unwrap();
     for backend in backends() {
@@ -135,11 +131,7 @@ fn a_half_open_check_is_not_seen_by_the_application() {
 
 #[test]
 fn phases_are_in_order_and_the_status_is_told() {
-    let farm = Farm::start(FarmOptions {
-        count: 2,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(2);
     farm.set_fault(1..2, OriginFault::SlowFirstByte(60))
         .unwrap();
     for backend in backends() {

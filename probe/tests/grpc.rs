@@ -6,16 +6,17 @@ mod common;
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use common::nginx::Nginx;
-use common::openssl::{authority, file, text};
-use common::{Bench, backends, check_of, options};
+use common::openssl::{create_authorities, file, text};
+use common::{Bench, ask, backends, check_of, options};
 use watchfire_probe::{CheckDraft, Outcome};
+use watchfire_testkit::Running;
 use watchfire_wire::Reason;
 
 struct Grpc {
-    child: Child,
+    _process: Running,
     /// With a health service, without one, with one in TLS, and with keepalive pings.
     addrs: Vec<SocketAddr>,
 }
@@ -44,34 +45,16 @@ impl Grpc {
             .expect("its ports");
         let port = |text: &str| SocketAddr::from(([127, 0, 0, 1], text.parse().expect("a port")));
         Some(Self {
-            child,
+            _process: Running(child),
             addrs: line.split_whitespace().map(port).collect(),
         })
     }
 }
 
-impl Drop for Grpc {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn ask(spec: &CheckDraft) -> Vec<(Outcome, Option<u16>)> {
-    let of = |backend| {
-        let mut bench = Bench::new(options(backend));
-        let (outcome, phases) = bench.ask(spec);
-        bench.settle();
-        (outcome, phases.status)
-    };
-    backends().into_iter().map(of).collect()
-}
-
 #[test]
 fn what_a_health_service_says_is_told_apart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one"]);
     let dir = dir.path();
-    authority(dir, "one");
     let Some(grpc) = Grpc::start(dir) else { return };
     let fail = Outcome::Fail;
     let rows = [
@@ -90,47 +73,39 @@ fn what_a_health_service_says_is_told_apart() {
             if place == 2 {
                 keys.push(("ca_file", file(dir, "one-ca.pem")));
             }
-            for found in ask(&check_of(kind, grpc.addrs[place], keys.clone())) {
-                assert_eq!(found, (outcome, Some(status)), "{kind} {service}");
-            }
+            let found = ask(&check_of(kind, grpc.addrs[place], keys.clone()));
+            assert_eq!(found, (outcome, Some(status)), "{kind} {service}");
         }
     }
-    for found in ask(&check_of("grpc", grpc.addrs[1], vec![])) {
-        assert_eq!(found, (fail(Reason::GrpcUnimplemented), Some(12)));
-    }
+    let found = ask(&check_of("grpc", grpc.addrs[1], vec![]));
+    assert_eq!(found, (fail(Reason::GrpcUnimplemented), Some(12)));
     let slow = CheckDraft {
         timeout: std::time::Duration::from_millis(400),
         ..check_of("grpc", grpc.addrs[0], vec![("service", text("hangs"))])
     };
     // That it greets us is no answer.
-    for found in ask(&slow) {
-        assert_eq!(found.0, fail(Reason::FirstByteTimeout));
-    }
+    assert_eq!(ask(&slow).0, fail(Reason::FirstByteTimeout));
 }
 
 #[test]
 fn a_server_of_pages_is_no_health_service() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one"]);
     let dir = dir.path();
-    authority(dir, "one");
     let page = "location = /grpc.health.v1.Health/Check { return 200 'ok'; }";
     let Some(nginx) = Nginx::start_as(dir, &[("http2", ""), ("http2", page)]) else {
         return;
     };
-    for found in ask(&check_of("grpc", nginx.addrs[0], vec![])) {
-        assert_eq!(found, (Outcome::Fail(Reason::BadStatus), Some(404)));
-    }
-    for found in ask(&check_of("grpc", nginx.addrs[1], vec![])) {
-        assert_eq!(found, (Outcome::Fail(Reason::GrpcBroken), Some(200)));
-    }
+    let found = ask(&check_of("grpc", nginx.addrs[0], vec![]));
+    assert_eq!(found, (Outcome::Fail(Reason::BadStatus), Some(404)));
+    let found = ask(&check_of("grpc", nginx.addrs[1], vec![]));
+    assert_eq!(found, (Outcome::Fail(Reason::GrpcBroken), Some(200)));
 }
 
 /// The last server pings every 100 ms, and closes a connection that does not reply within 1.5 s.
 #[test]
 fn a_reused_connection_serves_many_calls_and_answers_pings() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one"]);
     let dir = dir.path();
-    authority(dir, "one");
     let Some(grpc) = Grpc::start(dir) else { return };
     let ca = || vec![("ca_file", file(dir, "one-ca.pem"))];
     for backend in backends() {

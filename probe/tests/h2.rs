@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::Command;
 
 use common::nginx::Nginx;
-use common::openssl::{BROAD, Server, authority, file, text};
-use common::{Bench, backends, check_of, options};
+use common::openssl::{BROAD, Server, create_authorities, file, text};
+use common::{Bench, ask, backends, check_of, options};
 use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_probe_core::ProxyHeader;
 use watchfire_probe_core::keys::KeyValue;
@@ -20,29 +20,10 @@ fn table(name: &str, value: &str) -> KeyValue {
     KeyValue::Table(vec![(name.to_owned(), text(value))])
 }
 
-/// What a check comes to on every driver, and the status that it saw.
-fn ask(spec: &CheckDraft) -> (Outcome, Option<u16>) {
-    let found: Vec<_> = backends()
-        .into_iter()
-        .map(|backend| {
-            let mut bench = Bench::new(options(backend));
-            let (outcome, phases) = bench.ask(spec);
-            bench.settle();
-            (outcome, phases.status)
-        })
-        .collect();
-    assert!(
-        found.windows(2).all(|pair| pair[0] == pair[1]),
-        "{spec}: {found:?}"
-    );
-    found[0]
-}
-
 #[test]
 fn body_rules_match_compressed_responses_in_both_versions_of_http() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one"]);
     let dir = dir.path();
-    authority(dir, "one");
     let samples = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/core/src/kind/http/content/samples"
@@ -93,9 +74,8 @@ fn body_rules_match_compressed_responses_in_both_versions_of_http() {
 
 #[test]
 fn nginx_without_tls() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one"]);
     let dir = dir.path();
-    authority(dir, "one");
     std::fs::write(dir.join("big"), vec![b'x'; 300_000]).unwrap();
     let big = format!(
         "location = /big {{ root {}; }} location = /echo {{ return 200 \"$http_x_key $request_method $host\"; }}",
@@ -160,10 +140,8 @@ fn nginx_without_tls() {
 
 #[test]
 fn nginx_in_tls() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one", "two"]);
     let dir = dir.path();
-    authority(dir, "one");
-    authority(dir, "two");
     let broad = "ssl_protocols TLSv1.2; ssl_ciphers ECDHE-RSA-AES128-SHA;";
     let servers = [
         ("ssl http2", ""),
@@ -201,9 +179,8 @@ fn nginx_in_tls() {
 
 #[test]
 fn an_origin_that_knows_no_alpn_is_told_so() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one"]);
     let dir = dir.path();
-    authority(dir, "one");
     for arguments in ["", BROAD, "-alpn http/1.1"] {
         let server = Server::start(dir, "one", arguments);
         let found = ask(&check_of("h2-tls", server.addr, vec![])).0;
@@ -237,9 +214,8 @@ fn haproxy(dir: &Path, binds: &[&str]) -> Option<(ProxyProcess, Vec<SocketAddr>)
 
 #[test]
 fn haproxy_with_and_without_tls() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one"]);
     let dir = dir.path();
-    authority(dir, "one");
     common::openssl::shell(dir, "cat one.pem one.key > both.pem");
     let binds = [
         "proto h2",
@@ -267,9 +243,8 @@ fn haproxy_with_and_without_tls() {
 
 #[test]
 fn a_reused_connection_survives_until_nginx_retires_it() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one"]);
     let dir = dir.path();
-    authority(dir, "one");
     // Thirty of these bodies exceed the connection's initial receive window.
     std::fs::write(dir.join("page"), [b'x'; 12_000]).unwrap();
     std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();

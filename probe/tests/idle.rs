@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use common::{Bench, UNHURRIED, backends, options};
-use watchfire_probe::{CheckDraft, Kind, ReportKind, Start};
+use common::{Bench, backends, options, reusing};
+use watchfire_probe::{CheckDraft, ReportKind, Start};
 use watchfire_probe_core::HealthRule;
 use watchfire_wire::{First, Reason, Verdict};
 
@@ -66,16 +66,10 @@ fn then(extra: &'static [u8]) -> impl Fn(&mut TcpStream) -> std::io::Result<()> 
 }
 
 fn kept(addr: SocketAddr) -> CheckDraft {
-    let mut spec = CheckDraft {
-        interval: UNHURRIED,
-        timeout: UNHURRIED,
+    CheckDraft {
         rule: HealthRule::RiseFall { rise: 1, fall: 1 },
-        ..CheckDraft::http(addr, "/")
-    };
-    if let Kind::Http(http) = &mut spec.kind {
-        http.reuse = true;
+        ..reusing(addr)
     }
-    spec
 }
 
 #[test]

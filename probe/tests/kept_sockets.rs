@@ -8,8 +8,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use common::{Bench, UNHURRIED, backends, check_of, options};
-use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
+use common::{Bench, UNHURRIED, backends, check_of, options, start_farm};
+use watchfire_origin::{ExchangeStage, OriginFault};
 use watchfire_probe::{CheckDraft, Options, Outcome};
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::Reason;
@@ -19,11 +19,7 @@ fn a_socket_used_again_tells_each_origin_as_it_is() {
     let quiet = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     quiet.set_nonblocking(true).unwrap();
     let six = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).ok();
-    let farm = Farm::start(FarmOptions {
-        count: 5,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(5);
     farm.set_fault(1..2, OriginFault::Refuse).unwrap();
     farm.set_fault(2..3, OriginFault::Blackhole).unwrap();
     farm.set_fault(3..4, OriginFault::Reset(ExchangeStage::Head))

@@ -6,8 +6,8 @@ mod common;
 
 use std::time::Duration;
 
-use common::{Bench, backends, open_files, options};
-use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
+use common::{Bench, backends, open_files, options, start_farm};
+use watchfire_origin::{ExchangeStage, OriginFault};
 use watchfire_probe::{CheckDraft, Kind, Start};
 
 const CHECKS: u32 = 400;
@@ -31,11 +31,7 @@ fn nothing_is_left_behind() {
     let soak_s = std::env::var("WATCHFIRE_SOAK_S")
         .ok()
         .map_or(3, |text| text.parse().expect("whole seconds"));
-    let farm = Farm::start(FarmOptions {
-        count: CHECKS,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(CHECKS);
     // Three in ten origins are faulty.
     for origin in (0..CHECKS).filter(|origin| origin % 10 < 3) {
         let fault = FAULTS[(origin / 10 * 3 + origin % 10) as usize % FAULTS.len()];

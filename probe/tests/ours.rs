@@ -11,11 +11,11 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{Bench, backends, options};
+use common::{Bench, backends, options, start_farm};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use watchfire_origin::{Farm, FarmOptions, OriginFault};
+use watchfire_origin::OriginFault;
 use watchfire_probe::{
     Backend, CheckDraft, Inherited, Options, Outcome, Prober, Report, ReportKind, Start, Stats,
 };
@@ -90,15 +90,6 @@ fn play(scene: &str, backend: Backend) {
     }
 }
 
-/// Starts `count` healthy HTTP origins.
-fn farm(count: u32) -> Farm {
-    Farm::start(FarmOptions {
-        count,
-        ..FarmOptions::default()
-    })
-    .expect("a farm starts")
-}
-
 /// Starts `specs` as Up checks that one failed probe would make Down.
 fn watch(bench: &mut Bench, specs: impl Iterator<Item = CheckDraft>) -> Vec<CheckId> {
     let mut ids = Vec::new();
@@ -144,7 +135,7 @@ fn none_is_down(reports: &[Report], stats: &Stats) {
 /// The descriptor limit is far too low and the origins are slow. Most probes must still be
 /// measured.
 fn few_files(backend: Backend) {
-    let farm = farm(100);
+    let farm = start_farm(100);
     farm.set_fault(0..100, OriginFault::SlowFirstByte(30))
         .expect("a fault");
     let held = common::open_files() as u64;
@@ -168,7 +159,7 @@ fn few_files(backend: Backend) {
 /// The process runs out of descriptors while the prober is running.
 fn files_run_out(backend: Backend) {
     // Half-open checks need no descriptors in the farm, which shares the limit.
-    let farm = farm(50);
+    let farm = start_farm(50);
     let mut bench = Bench::new(options(backend));
     let ids = watch(
         &mut bench,
@@ -209,7 +200,7 @@ fn files_run_out(backend: Backend) {
 
 /// Forty checks of one slow origin share two local ports.
 fn no_ports(backend: Backend) {
-    let farm = farm(1);
+    let farm = start_farm(1);
     farm.set_fault(0..1, OriginFault::SlowFirstByte(150))
         .expect("a fault");
     let mut bench = Bench::new(Options {
@@ -235,7 +226,7 @@ fn no_ports(backend: Backend) {
 
 /// The parent stops this process, including its farm, for three seconds.
 fn stopped(backend: Backend) {
-    let farm = farm(300);
+    let farm = start_farm(300);
     let mut bench = Bench::new(options(backend));
     watch(
         &mut bench,
@@ -258,7 +249,7 @@ fn stopped(backend: Backend) {
 /// fails with a remedy.
 fn no_io_uring() {
     forbid_io_uring();
-    let farm = farm(1);
+    let farm = start_farm(1);
     let mut bench = Bench::new(options(Backend::Auto));
     assert_eq!(bench.prober.backend(), Backend::Epoll);
     let line = bench.prober.fallback().expect("a cause").to_owned();

@@ -8,11 +8,12 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
+use common::openssl::Given;
 use common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Outcome};
-use watchfire_probe_core::keys::{KeyValue, Keys};
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::{Egress, Kind, ProxyHeader, TlsSpec};
-use watchfire_testkit::{ProxyProcess, free_addrs, has_haproxy, has_nginx};
+use watchfire_testkit::{ProxyProcess, free_addrs, has_haproxy, has_nginx, nginx_config};
 use watchfire_wire::Reason;
 
 fn spec(addr: SocketAddr, tls: bool, reuse: bool, proxy: Option<ProxyHeader>) -> CheckDraft {
@@ -81,13 +82,9 @@ fn nginx_takes_it() {
     }
     let dir = tempfile::tempdir().unwrap();
     let plain = free_addrs(1)[0];
-    let at = dir.path().display();
-    let config = format!(
-        "daemon off; master_process off; pid {at}/pid; error_log error.log; events {{}}\n\
-         http {{ access_log off; client_body_temp_path {at}; proxy_temp_path {at};\n\
-         fastcgi_temp_path {at}; uwsgi_temp_path {at}; scgi_temp_path {at};\n\
-         server {{ listen {plain} proxy_protocol; location / {{ return 200 ok; }} }} }}\n"
-    );
+    let http =
+        format!("access_log off; server {{ listen {plain} proxy_protocol; return 200 ok; }}");
+    let config = nginx_config("master_process off;", "", &http);
     let mut nginx = ProxyProcess::nginx(dir.path(), &config).unwrap();
     nginx.await_addr(plain).unwrap();
     judge("nginx", plain, false);
@@ -141,14 +138,6 @@ fn version_1_names_the_addresses_of_each_connection() {
     }
 }
 
-struct Steps(Option<KeyValue>);
-
-impl Keys for Steps {
-    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
-        (key == "steps").then(|| self.0.take()).flatten()
-    }
-}
-
 /// One that greets who has said who he is, and answers him.
 #[test]
 fn an_origin_that_speaks_first_hears_the_header_first() {
@@ -174,7 +163,7 @@ fn an_origin_that_speaks_first_hears_the_header_first() {
         step("send", "QUIT\r\n"),
         step("expect", "221"),
     ]);
-    let read = Kind::read("send-expect", &mut Steps(Some(steps)), &addr);
+    let read = Kind::read("send-expect", &mut Given(vec![("steps", steps)]), &addr);
     let (kind, _) = read.expect("a kind").expect("steps");
     for backend in backends() {
         let mut bench = Bench::new(options(backend));

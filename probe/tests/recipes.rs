@@ -9,10 +9,10 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use common::openssl::{Given, text};
 use common::servers::{self, Server};
 use common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Kind, Outcome};
-use watchfire_probe_core::keys::{KeyValue, Keys};
 
 /// Probes of one server in a row: more than the vanished clients after which
 /// MySQL would block a host as it is started here.
@@ -22,17 +22,9 @@ const PROBES: usize = 30;
 /// connections within a second.
 const SMTP_PROBES: usize = 6;
 
-struct Recipe(Option<&'static str>);
-
-impl Keys for Recipe {
-    fn take(&mut self, key: &'static str) -> Option<KeyValue> {
-        let name = (key == "recipe").then(|| self.0.take()).flatten()?;
-        Some(KeyValue::Text(name.to_owned()))
-    }
-}
-
 fn check(name: &'static str, addr: SocketAddr) -> CheckDraft {
-    let read = Kind::read("send-expect", &mut Recipe(Some(name)), &addr);
+    let mut keys = Given(vec![("recipe", text(name))]);
+    let read = Kind::read("send-expect", &mut keys, &addr);
     let (kind, _) = read.expect("a kind").expect("a recipe");
 
     CheckDraft {

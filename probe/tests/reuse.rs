@@ -4,29 +4,17 @@ mod common;
 
 use std::time::Duration;
 
-use common::{Bench, UNHURRIED, backends, options};
+use common::{Bench, backends, options, reusing, start_farm};
 use watchfire_origin::{Farm, FarmOptions, OriginFault};
-use watchfire_probe::{CheckDraft, Kind, ReportKind, Start};
+use watchfire_probe::{ReportKind, Start};
 use watchfire_wire::Verdict;
-
-fn keeping(addr: std::net::SocketAddr, path: &str) -> CheckDraft {
-    let mut spec = CheckDraft {
-        interval: UNHURRIED,
-        timeout: UNHURRIED,
-        ..CheckDraft::http(addr, path)
-    };
-    if let Kind::Http(http) = &mut spec.kind {
-        http.reuse = true;
-    }
-    spec
-}
 
 #[test]
 fn one_connection_serves_many_probes() {
     for backend in backends() {
         let farm = Farm::start(FarmOptions::default()).unwrap();
         let mut bench = Bench::new(options(backend));
-        let spec = keeping(farm.address(0), "/");
+        let spec = reusing(farm.address(0));
         bench.start(spec.clone(), Start::default());
         bench.reports_until(|stats| stats.passed() >= 8);
         bench.prober.stop_check(spec.id());
@@ -41,15 +29,11 @@ fn one_connection_serves_many_probes() {
 #[test]
 fn an_origin_may_close_what_was_kept() {
     for backend in backends() {
-        let farm = Farm::start(FarmOptions {
-            count: 20,
-            ..FarmOptions::default()
-        })
-        .unwrap();
+        let farm = start_farm(20);
         farm.set_fault(0..20, OriginFault::CloseAfter(2)).unwrap();
         let mut bench = Bench::new(options(backend));
         for origin in 0..20 {
-            let spec = keeping(farm.address(origin), "/");
+            let spec = reusing(farm.address(origin));
             bench.start(spec, Start::default());
         }
         let (reports, stats) = bench.reports_until(|stats| stats.passed() + stats.failed() > 200);

@@ -7,11 +7,11 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{Bench, UNHURRIED, backends, options};
+use common::{Bench, UNHURRIED, backends, options, trusting};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
-use watchfire_probe::{CheckDraft, Kind, Options, Outcome, Start, Trust};
+use watchfire_probe::{CheckDraft, Kind, Outcome, Start, Trust};
 use watchfire_probe_core::{KIND_KEYS, TlsSpec};
 use watchfire_wire::Reason;
 
@@ -112,10 +112,7 @@ fn trust_changes_while_probes_run() {
     let spec = https(server(Manner::Answers, &other), "origin.test", true);
     for backend in backends() {
         std::fs::write(roots.path(), ours.cert.pem()).unwrap();
-        let options = Options {
-            tls_roots: Some(roots.path().to_owned()),
-            ..options(backend)
-        };
+        let options = trusting(backend, roots.path());
         let before = Trust::read(&options).unwrap();
         let mut bench = Bench::new(options.clone());
         let unknown = Outcome::Fail(Reason::TlsUnknownIssuer);
@@ -169,10 +166,7 @@ fn certificates_are_judged_by_name_and_trust() {
         ),
     ];
     for backend in backends() {
-        let mut bench = Bench::new(Options {
-            tls_roots: Some(roots.path().to_owned()),
-            ..options(backend)
-        });
+        let mut bench = Bench::new(trusting(backend, roots.path()));
         let specs: Vec<CheckDraft> = cases.iter().map(|(spec, _)| spec.clone()).collect();
         for ((outcome, phases), (spec, wanted)) in bench.ask_all(&specs).into_iter().zip(&cases) {
             assert_eq!(outcome, *wanted, "{backend}: {spec} ({phases:?})");
@@ -237,13 +231,8 @@ fn without_trusted_certificates_nothing_is_measured() {
     // A name that no certificate can bear is our own mistake, and makes no check.
     assert!(https(addr, "-", false).build().is_err());
     for backend in backends() {
-        let refused = watchfire_probe::Prober::start(
-            Options {
-                tls_roots: Some(empty.path().to_owned()),
-                ..options(backend)
-            },
-            Arc::new(|| {}),
-        );
+        let refused =
+            watchfire_probe::Prober::start(trusting(backend, empty.path()), Arc::new(|| {}));
         let words = refused
             .expect_err("a named file must be usable")
             .to_string();
@@ -271,10 +260,7 @@ fn what_the_library_said_of_a_certificate_is_remembered() {
         ..CheckDraft::http(target, "/")
     };
     for backend in backends() {
-        let mut bench = Bench::new(Options {
-            tls_roots: Some(roots.path().to_owned()),
-            ..options(backend)
-        });
+        let mut bench = Bench::new(trusting(backend, roots.path()));
         bench.start(spec.clone(), Start::default());
         bench.prober.flush();
         let deadline = std::time::Instant::now() + Duration::from_secs(20);

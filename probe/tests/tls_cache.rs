@@ -6,10 +6,10 @@ mod common;
 use std::time::{Duration, Instant};
 
 use common::nginx::Nginx;
-use common::openssl::{authority, file, https};
-use common::{Bench, options};
+use common::openssl::{create_authorities, file, https};
+use common::{Bench, trusting};
 use tempfile::TempDir;
-use watchfire_probe::{Backend, Options, Outcome, Trust};
+use watchfire_probe::{Backend, Outcome, Trust};
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::Reason;
 
@@ -29,12 +29,10 @@ struct Warm {
 
 impl Warm {
     fn start() -> Option<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        authority(dir.path(), "one");
-        authority(dir.path(), "two");
+        let dir = create_authorities(&["one", "two"]);
         let mut warm = Self {
             nginx: Nginx::start(dir.path(), &SERVERS)?,
-            bench: Bench::new(trusting(&dir, "one")),
+            bench: Bench::new(trusting(Backend::Epoll, &dir.path().join("one-ca.pem"))),
             dir,
         };
         for _ in 0..2 {
@@ -68,13 +66,6 @@ impl Warm {
     }
 }
 
-fn trusting(dir: &TempDir, authority: &str) -> Options {
-    Options {
-        tls_roots: Some(dir.path().join(format!("{authority}-ca.pem"))),
-        ..options(Backend::Epoll)
-    }
-}
-
 #[test]
 fn a_cached_chain_fails_for_another_name_or_trust_store() {
     let Some(mut warm) = Warm::start() else {
@@ -90,7 +81,8 @@ fn a_cached_chain_fails_for_another_name_or_trust_store() {
     assert_eq!(warm.probe("origin.test", &other_ca), unknown_issuer);
     assert_eq!(warm.probe("origin.test", &[]), [Outcome::Pass; 3]);
 
-    let other_roots = Trust::read(&trusting(&warm.dir, "two")).unwrap();
+    let file = warm.dir.path().join("two-ca.pem");
+    let other_roots = Trust::read(&trusting(Backend::Epoll, &file)).unwrap();
     warm.bench.prober.trust(&other_roots);
     assert_eq!(warm.probe("origin.test", &[]), unknown_issuer);
 }

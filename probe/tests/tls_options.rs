@@ -5,7 +5,7 @@
 mod common;
 
 use common::nginx::Nginx;
-use common::openssl::{BROAD, Given, Server, authority, file, https, text};
+use common::openssl::{BROAD, Given, Server, create_authorities, file, https, text};
 use common::{Bench, backends, options};
 use watchfire_probe::Outcome;
 use watchfire_probe_core::keys::KeyValue;
@@ -14,10 +14,8 @@ use watchfire_wire::Reason;
 
 #[test]
 fn each_check_trusts_whom_it_says() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one", "two"]);
     let dir = dir.path();
-    authority(dir, "one");
-    authority(dir, "two");
     for (library, arguments) in [("rustls", ""), ("OpenSSL", BROAD)] {
         let servers = ["one", "two"].map(|name| (name, Server::start(dir, name, arguments)));
         for backend in backends() {
@@ -45,10 +43,8 @@ fn each_check_trusts_whom_it_says() {
 /// Who issued the certificate may matter where its name does not.
 #[test]
 fn a_certificate_may_bear_any_name_where_that_is_said() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one", "two"]);
     let dir = dir.path();
-    authority(dir, "one");
-    authority(dir, "two");
     for (library, arguments) in [("rustls", ""), ("OpenSSL", BROAD)] {
         let server = Server::start(dir, "one", arguments);
         for backend in backends() {
@@ -74,10 +70,8 @@ fn a_certificate_may_bear_any_name_where_that_is_said() {
 
 #[test]
 fn an_origin_that_wants_to_know_who_asks_is_told() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one", "two"]);
     let dir = dir.path();
-    authority(dir, "one");
-    authority(dir, "two");
     let wants = "-Verify 1 -verify_return_error -CAfile two-ca.pem";
     for (library, more) in [("rustls", ""), ("OpenSSL", BROAD)] {
         let server = Server::start(dir, "one", &format!("{wants} {more}"));
@@ -107,10 +101,8 @@ fn an_origin_that_wants_to_know_who_asks_is_told() {
 
 #[test]
 fn nginx_that_wants_to_know_who_asks_is_told() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one", "two"]);
     let dir = dir.path();
-    authority(dir, "one");
-    authority(dir, "two");
     let wants = format!(
         "ssl_verify_client on; ssl_client_certificate {}/two-ca.pem;",
         dir.display()
@@ -147,9 +139,8 @@ fn nginx_that_wants_to_know_who_asks_is_told() {
 
 #[test]
 fn versions_below_the_least_are_refused_and_protocols_are_offered() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one"]);
     let dir = dir.path();
-    authority(dir, "one");
     let old = Server::start(dir, "one", "-tls1_2");
     let new = Server::start(dir, "one", "-tls1_3");
     let odd = Server::start(dir, "one", "-alpn odd");
@@ -178,10 +169,8 @@ fn versions_below_the_least_are_refused_and_protocols_are_offered() {
 /// The finding of many a rotation: a key that is not the certificate's.
 #[test]
 fn a_key_of_another_certificate_is_refused_when_it_is_read() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = create_authorities(&["one", "two"]);
     let dir = dir.path();
-    authority(dir, "one");
-    authority(dir, "two");
     let mut keys = Given(vec![
         ("client_certificate", file(dir, "one.pem")),
         ("client_key", file(dir, "two.key")),

@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use common::nginx::Nginx;
 use common::openssl::{authority, file, https};
-use common::{Bench, UNHURRIED, backends, options};
-use watchfire_probe::{CheckDraft, Options, ReportKind, Start, Trust};
+use common::{Bench, UNHURRIED, backends, trusting};
+use watchfire_probe::{CheckDraft, ReportKind, Start, Trust};
 use watchfire_probe_core::Kind;
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::{First, Time};
@@ -36,14 +36,6 @@ const LOOK: usize = 3;
 fn start_servers(dir: &Path) -> Option<Nginx> {
     authority(dir, "one");
     Nginx::start(dir, &SERVERS.map(|(_, lines)| lines))
-}
-
-/// These options, with that authority as the only root.
-fn trusting(dir: &Path, options: Options) -> Options {
-    Options {
-        tls_roots: Some(dir.join("one-ca.pem")),
-        ..options
-    }
 }
 
 fn check(nginx: &Nginx, place: usize, keys: Vec<(&'static str, KeyValue)>) -> CheckDraft {
@@ -81,7 +73,7 @@ fn a_session_is_resumed_by_the_next_probe_unless_the_check_says_no() {
         return;
     };
     for backend in backends() {
-        let mut bench = Bench::new(trusting(dir, options(backend)));
+        let mut bench = Bench::new(trusting(backend, &dir.join("one-ca.pem")));
         let own = || ("ca_file", file(dir, "one-ca.pem"));
         // A server's last request may be logged late: between two looks at it come
         // the others.
@@ -127,7 +119,7 @@ fn after_a_fail_or_another_trust_the_certificate_is_looked_at_again() {
         return;
     };
     for backend in backends() {
-        let roots = trusting(dir, options(backend));
+        let roots = trusting(backend, &dir.join("one-ca.pem"));
         let mut bench = Bench::new(roots.clone());
         for (place, (name, _)) in SERVERS.iter().enumerate() {
             // A fail while this machine was busy for half of the timeout is none.
@@ -175,7 +167,7 @@ fn an_origin_that_forgot_its_sessions_is_up_all_the_same() {
         return;
     };
     for backend in backends() {
-        let mut bench = Bench::new(trusting(dir, options(backend)));
+        let mut bench = Bench::new(trusting(backend, &dir.join("one-ca.pem")));
         let before: Vec<_> = (0..SERVERS.len()).map(|it| nginx.log(it).len()).collect();
         for place in 0..SERVERS.len() {
             let spec = CheckDraft {
@@ -210,7 +202,7 @@ fn the_end_of_a_certificate_is_reported_once() {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let days_9 = now_s.as_secs() + 9 * 86_400;
     for backend in backends() {
-        let mut bench = Bench::new(trusting(dir, options(backend)));
+        let mut bench = Bench::new(trusting(backend, &dir.join("one-ca.pem")));
         for (place, (name, _)) in SERVERS.iter().enumerate() {
             let never = vec![("tls_resumption", KeyValue::Flag(false))];
             let spec = check(&nginx, place, never);

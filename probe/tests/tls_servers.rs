@@ -8,23 +8,15 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use common::openssl::{BROAD, RSA, Server, certificate, shell};
-use common::{Bench, backends, options};
+use common::{Bench, backends, options, trusting};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
-use watchfire_probe::{CheckDraft, Options, Outcome};
-use watchfire_probe_core::TlsSpec;
+use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_wire::Reason;
 
 fn https(addr: SocketAddr, verify: bool) -> CheckDraft {
-    CheckDraft {
-        interval: Duration::from_secs(5),
-        timeout: Duration::from_secs(5),
-        tls: Some(TlsSpec {
-            server_name: "origin.test".to_owned(),
-            verify,
-            options: None,
-        }),
-        ..CheckDraft::http(addr, "/")
-    }
+    let mut spec = common::openssl::https(addr, Vec::new());
+    spec.tls.as_mut().unwrap().verify = verify;
+    spec
 }
 
 #[test]
@@ -149,10 +141,7 @@ fn a_pinned_certificate_is_trusted_whatever_it_says_of_itself() {
     let server = Server::start(dir.path(), "pinned", "");
     assert!(server.curl(Some(&cert)));
     for backend in backends() {
-        let mut bench = Bench::new(Options {
-            tls_roots: Some(cert.clone()),
-            ..options(backend)
-        });
+        let mut bench = Bench::new(trusting(backend, &cert));
         let (outcome, _) = bench.ask(&https(server.addr, true));
         assert_eq!(outcome, Outcome::Pass, "{backend}");
     }
@@ -166,10 +155,7 @@ fn certificates_are_judged_by_the_time_and_not_by_this_servers_clock() {
     certificate(dir.path(), "fresh", RSA);
     let server = Server::start(dir.path(), "fresh", "");
     for backend in backends() {
-        let mut bench = Bench::new(Options {
-            tls_roots: Some(dir.path().join("fresh.pem")),
-            ..options(backend)
-        });
+        let mut bench = Bench::new(trusting(backend, &dir.path().join("fresh.pem")));
         let mut previous = Outcome::Pass;
         for (ahead_s, wanted) in [
             (MONTH_S, Outcome::Fail(Reason::TlsNotYetValid)),
@@ -236,10 +222,7 @@ fn every_fault_of_a_certificate_has_its_name() {
         .map(|(name, _)| Server::start(dir, name, ""))
         .collect();
     for backend in backends() {
-        let mut bench = Bench::new(Options {
-            tls_roots: Some(trusted.clone()),
-            ..options(backend)
-        });
+        let mut bench = Bench::new(trusting(backend, &trusted));
         for ((_, reason), server) in cases.iter().zip(&servers) {
             let (outcome, _) = bench.ask(&https(server.addr, true));
             let wanted = reason.map_or(Outcome::Pass, Outcome::Fail);

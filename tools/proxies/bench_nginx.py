@@ -107,15 +107,11 @@ def measure(rounds: int, zone: bool, reports: bool) -> dict[str, float]:
     definitions = pops.origins_file(named, 'interval = "10s"')
     with contextlib.ExitStack() as stack:
         pop = stack.enter_context(pops.Pop.run("", agents=1))
-        (pop.home / "origin.conf").write_text(
-            "user root root; daemon off; master_process off; pid origin.pid;"
-            "events { worker_connections 15000; } http { access_log off; keepalive_timeout 1h;"
-            + "".join(f"{name}_temp_path temp;" for name in nginx.TEMP_PATHS)
-            + f"server {{ listen {ORIGIN_PORT} backlog=4096; return 204; }} }}"
-        )
-        command = [nginx.binary(), "-p", pop.home, "-c", "origin.conf", "-e", "stderr"]
-        stack.enter_context(sandbox.running(command, pop.home / "origin.log"))
-        sandbox.wait_until("the origins", lambda: sandbox.is_listening(ORIGIN_PORT))
+        home, main = pop.home / "origin", "master_process off;"
+        home.mkdir()
+        http = f"keepalive_timeout 1h; server {{ listen {ORIGIN_PORT} backlog=4096; return 204; }}"
+        origin = nginx.Server(home, None, http, main=main, status_port=ORIGIN_PORT + 1, connections=15000)
+        stack.enter_context(origin.run())
         print("Waiting until 10,000 origins are Up", file=sys.stderr)
         pop.write_origins(definitions)
         for name in named:
@@ -131,7 +127,6 @@ def measure(rounds: int, zone: bool, reports: bool) -> dict[str, float]:
             pop.command("origin", *(["auto", name] if drained else ["drain", name, "--yes"]))
             pop.table.wait_for(name, pops.UP if drained else pops.DRAINING)
 
-        main = "master_process off;"
         print("Without the module", file=sys.stderr)
         server = nginx.Server(pop.home, None, http_block("", zone), main=main)
         [baseline] = count_instructions(server, rounds, [lambda: None])

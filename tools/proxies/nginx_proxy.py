@@ -90,6 +90,7 @@ class Server:
         stream: str = "",
         main: str = "worker_processes 2;",
         status_port: int = STATUS_PORT,
+        connections: int = 12000,
     ) -> None:
         """If `table` is None, the Watchfire modules are not loaded."""
         self.config, self.log_path = home / "nginx.conf", home / "nginx.log"
@@ -108,7 +109,7 @@ class Server:
             "".join(f"load_module {module};\n" for module in modules)
             # A user namespace has no other user than root.
             + f"user root root; daemon off; pid nginx.pid; error_log stderr notice; {main}\n"
-            + "events { worker_connections 12000; }\n"
+            + f"events {{ worker_connections {connections}; }}\n"
             + f"http {{ access_log off; {named_table}\n"
             + "".join(f"{name}_temp_path temp;" for name in TEMP_PATHS)
             + f"\n{http}\nserver {{ listen 127.0.0.1:{status_port};"

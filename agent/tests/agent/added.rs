@@ -13,8 +13,7 @@ fn what_is_added_is_probed_and_kept_until_it_is_removed() {
     let mut pop = Pop::new(1);
     let in_a_file =
         format!("[[origin]]\nname = \"filed\"\naddress = \"{address}\"\ninterval = \"500ms\"\n");
-    pop.agents[0].write_origins(&in_a_file);
-    pop.agents[0].start();
+    pop.start_with(&in_a_file);
     let patience = Duration::from_secs(30);
     pop.wait_for(TableVerdict::Up, 1, patience);
 
@@ -43,7 +42,7 @@ fn what_is_added_is_probed_and_kept_until_it_is_removed() {
     assert_eq!(listed, format!("one {address}\ntwo {address}\n"));
     let status = pop.agents[0].status();
     assert_eq!(status["origins_added"], 2);
-    let why = String::from_utf8(pop.agents[0].cli(&["why", "two"]).stdout).unwrap();
+    let why = pop.agents[0].text(&["why", "two"]);
     assert!(why.contains("added to this agent at run time"), "{why}");
     assert_eq!(pop.agents[0].status()["files_held"], serde_json::json!([]));
 

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::origin::{Origin, Reply};
 use crate::support::program::Running;
-use crate::support::{Agent, Pop, WATCHFIRE, free_addresses, watchfire};
+use crate::support::{Agent, Pop, WATCHFIRE, free_addresses, watchfire, write_secret};
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use watchfire_table::TableVerdict::Up;
 use watchfire_testkit::{has_program, has_root};
@@ -130,9 +129,7 @@ impl Trouble {
     }
 
     fn start(mut self) -> Self {
-        for agent in &mut self.pop.agents {
-            agent.start();
-        }
+        self.pop.start();
         self
     }
 }
@@ -161,11 +158,7 @@ fn misconfigured(at: SocketAddr) -> Trouble {
     let trouble = trouble.start();
     let agent = &trouble.pop.agents[0];
     let hidden = || agent.cli(&["origin", "up", "worse"]).status.success();
-    let deadline = Instant::now() + TIMEOUT;
-    while !hidden() {
-        assert!(Instant::now() < deadline, "{}", agent.log());
-        sleep(Duration::from_millis(100));
-    }
+    agent.wait("the override", TIMEOUT, hidden);
     trouble
 }
 
@@ -184,8 +177,7 @@ fn keys() -> Trouble {
     for (agent, id) in trouble.pop.agents.iter().zip(["1", "2", "1"]) {
         agent.edit("../pop.key", "own.key");
         let file = agent.home.join("own.key");
-        fs::write(&file, watchfire(&["key", "new", "--id", id]).stdout).unwrap();
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+        write_secret(&file, watchfire(&["key", "new", "--id", id]).stdout);
     }
     trouble.start()
 }

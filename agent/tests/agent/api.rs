@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::{Agent, Pop};
+use crate::support::{Agent, Pop, write_secret};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -130,19 +130,14 @@ fn a_group_may_read_and_change_nothing_and_nobody_else_may_connect() {
 fn over_tcp_a_token_opens_and_nothing_else() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
-    let port = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .port();
+    let port = watchfire_testkit::free_port();
     let token = agent.home.join("token");
-    fs::write(&token, "0123456789abcdef0123456789abcdef\n").unwrap();
+    write_secret(&token, "0123456789abcdef0123456789abcdef\n");
     let listen = format!("[admin]\nlisten = \"127.0.0.1:{port}\"\ntoken_file = \"token\"");
     agent.edit("[admin]", &listen);
     agent.write_origins("");
     fs::set_permissions(&token, fs::Permissions::from_mode(0o644)).unwrap();
-    let check = agent.cli(&["doctor", "--json"]);
-    let said = String::from_utf8(check.stdout).unwrap();
+    let said = agent.text(&["doctor", "--json"]);
     assert!(said.contains("chmod 600"), "{said}");
     fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
     agent.start();

@@ -2,13 +2,11 @@
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop, WATCHFIRE, origins_toml};
-use watchfire_origin::{Farm, FarmOptions};
+use crate::support::program::{assert_fails, json};
+use crate::support::{Agent, Pop, farm_origins, origins_toml, start_farm, watchfire, write_secret};
 use watchfire_table::TableVerdict::Up;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,13 +17,7 @@ const LAYOUT_VERSION_AT: usize = 8;
 /// Starts the agent, which must refuse, and returns what it says.
 fn refused(agent: &Agent) -> String {
     let started = Instant::now();
-    let output = Command::new(WATCHFIRE)
-        .arg("run")
-        .arg("--config")
-        .arg(agent.config())
-        .env("RUST_LOG", "off")
-        .output()
-        .unwrap();
+    let output = agent.run_to_exit();
     assert!(started.elapsed() < TIMEOUT);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let error = String::from_utf8(output.stderr).unwrap();
@@ -147,8 +139,7 @@ fn keys_ports_and_tables_that_cannot_be_had_are_refused() {
     agent.edit("../pop.key", "../no.key");
     assert!(refused(agent).contains("no.key"));
     let bad_key = pop.path().join("bad.key");
-    fs::write(&bad_key, "1 short\n").unwrap();
-    fs::set_permissions(&bad_key, PermissionsExt::from_mode(0o600)).unwrap();
+    write_secret(&bad_key, "1 short\n");
     agent.edit("../no.key", "../bad.key");
     assert!(refused(agent).contains("bad.key"));
     agent.edit("../bad.key", "../pop.key");
@@ -181,42 +172,24 @@ fn a_table_of_another_layout_version_is_refused_by_both_sides() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     agent.start();
-    let deadline = Instant::now() + TIMEOUT;
-    while watchfire_table::Reader::open(&agent.table()).is_err() {
-        assert!(Instant::now() < deadline, "{}", agent.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    agent.wait("the table", TIMEOUT, || {
+        watchfire_table::Reader::open(&agent.table()).is_ok()
+    });
     agent.stop();
     let mut bytes = fs::read(agent.table()).unwrap();
     bytes[LAYOUT_VERSION_AT] += 1;
     fs::write(agent.table(), bytes).unwrap();
     assert!(refused(agent).contains("version"));
     let output = agent.cli(&["table", "dump"]);
-    assert_eq!(output.status.code(), Some(2));
-    let error = String::from_utf8(output.stderr).unwrap();
-    assert!(error.contains("version"), "{error}");
+    assert_fails(&output, "version");
 }
 
 #[test]
 fn a_running_agent_keeps_the_old_configuration_when_the_new_one_is_refused() {
-    let farm = Farm::start(FarmOptions {
-        count: 3,
-        ..FarmOptions::default()
-    })
-    .unwrap();
-    let origins = |count: u32| -> String {
-        (0..count)
-            .map(|i| {
-                format!(
-                    "[[origin]]\nname = \"o{i}\"\naddress = \"{}\"\n",
-                    farm.address(i)
-                )
-            })
-            .collect()
-    };
+    let farm = start_farm(3);
+    let origins = |count| farm_origins(&farm, count, "o", "");
     let mut pop = Pop::new(1);
-    pop.agents[0].write_origins(&origins(2));
-    pop.agents[0].start();
+    pop.start_with(&origins(2));
     pop.wait_for(Up, 2, TIMEOUT);
 
     let agent = &pop.agents[0];
@@ -226,9 +199,7 @@ fn a_running_agent_keeps_the_old_configuration_when_the_new_one_is_refused() {
     )
     .unwrap();
     let output = agent.cli(&["reload"]);
-    assert_eq!(output.status.code(), Some(2), "{output:?}");
-    let error = String::from_utf8(output.stderr).unwrap();
-    assert!(error.contains("middle of a line"), "{error}");
+    assert_fails(&output, "middle of a line");
     let status = agent.status();
     assert_eq!(status["origins"], 2);
     assert!(
@@ -243,12 +214,7 @@ fn a_running_agent_keeps_the_old_configuration_when_the_new_one_is_refused() {
     agent.reload();
     pop.wait_for(Up, 3, TIMEOUT);
     assert!(pop.agents[0].status()["config_error"].is_null());
-    let answer = pop.agents[0].cli(&["why", "o2"]);
-    assert!(
-        String::from_utf8(answer.stdout)
-            .unwrap()
-            .contains("o2 is up")
-    );
+    assert!(pop.agents[0].text(&["why", "o2"]).contains("o2 is up"));
     farm.stop();
 }
 
@@ -303,23 +269,11 @@ fn refused_frames(agent: &Agent) -> u64 {
 }
 
 fn wait_for_members(agent: &Agent, count: usize) {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if agent.home.join("admin.sock").exists() && agent.cli(&["status"]).status.success() {
-            let status = agent.status();
-            let members = status["members"].as_array().unwrap();
-            if members
-                .iter()
-                .filter(|member| member["state"] == "alive")
-                .count()
-                == count
-            {
-                return;
-            }
-        }
-        assert!(Instant::now() < deadline, "{}", agent.log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    agent.wait("the members", TIMEOUT, || {
+        let status = agent.status();
+        let members = status["members"].as_array().unwrap().iter();
+        members.filter(|it| it["state"] == "alive").count() == count
+    });
 }
 
 #[test]
@@ -328,12 +282,13 @@ fn origins_files_written_by_tests_are_what_agents_read() {
     // nothing.
     let pop = Pop::new(1);
     pop.agents[0].write_origins(&origins_toml(0..300, 80));
-    let output = Command::new(WATCHFIRE)
-        .args(["config", "check", "--json"])
-        .arg(pop.agents[0].config())
-        .output()
-        .unwrap();
-    let answer: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let config = pop.agents[0].config();
+    let answer = json(&watchfire(&[
+        "config",
+        "check",
+        "--json",
+        config.to_str().unwrap(),
+    ]));
     assert_eq!(answer["origins"], 300);
     assert_eq!(answer["checks"], 300);
 }

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::origin::{Origin, Reply};
+use crate::support::origin::Origin;
 use crate::support::{Agent, Pop};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_table::{Flags, Reader};
 
-const ORIGINS: u64 = 40;
+const ORIGINS: usize = 40;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Forty origins in forty networks, of which those with their bit say nothing.
@@ -23,37 +23,17 @@ struct World {
 
 impl World {
     fn new(more: &str) -> Self {
-        let silent = Arc::new(AtomicU64::new(0));
-        let mask = Arc::clone(&silent);
-        let origin = Origin::new("0.0.0.0", move |path| {
-            let index: u32 = path.trim_start_matches('/').parse().unwrap_or(63);
-            if mask.load(Ordering::Relaxed) & (1 << index) == 0 {
-                Reply::Status(200)
-            } else {
-                Reply::Hang
-            }
-        });
-        let port = origin.addr.port();
-        let mut toml = more.replace("PORT", &port.to_string());
-        for index in 0..ORIGINS {
-            toml += &format!(
-                "[[origin]]\nname = \"o{index}\"\naddress = \"127.50.{index}.1:{port}\"\n\
-                 path = \"/{index}\"\ninterval = \"500ms\"\ntimeout = \"250ms\"\n\n"
-            );
-        }
+        let (origin, silent) = Origin::with_hang_mask();
+        let more = more.replace("PORT", &origin.addr.port().to_string());
+        let toml = more + &origin.origins_by_network(ORIGINS, "");
         let mut pop = Pop::new(3);
-        for agent in &mut pop.agents {
-            agent.write_origins(&toml);
-            agent.start();
-        }
+        pop.start_with(&toml);
         let world = Self {
             silent,
             origin,
             pop,
         };
-        world.wait("all are Up", TIMEOUT, |agent| {
-            agent.count(Up) >= usize::try_from(ORIGINS).unwrap()
-        });
+        world.wait("all are Up", TIMEOUT, |agent| agent.count(Up) >= ORIGINS);
         world
     }
 
@@ -100,7 +80,7 @@ fn a_dead_uplink_makes_no_origin_down_and_its_return_is_no_herd() {
     }
     world.silent.store(0, Ordering::Relaxed);
     // Two probes a second of each are the calm rate.
-    let most = 3 * usize::try_from(ORIGINS).unwrap();
+    let most = 3 * ORIGINS;
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(4) {
         let asked = world.origin.requests_within(Duration::from_secs(1));
@@ -134,26 +114,16 @@ fn a_living_reference_says_that_the_origins_do_fail() {
     world.silent.store((1 << ORIGINS) - 1, Ordering::Relaxed);
     world.none_is_down_for(Duration::from_secs(5), "until the reference has spoken");
     world.wait("all are Down", Duration::from_secs(30), |agent| {
-        agent.count(Down) == usize::try_from(ORIGINS).unwrap()
+        agent.count(Down) == ORIGINS
     });
 }
 
 #[test]
 fn whatever_answers_has_an_uplink() {
     let world = World::new("");
-    let port = world.origin.addr.port();
-    let mut toml = String::new();
-    for index in 0..ORIGINS {
-        toml += &format!(
-            "[[origin]]\nname = \"o{index}\"\naddress = \"127.50.{index}.1:{port}\"\n\
-             path = \"/{index}\"\nexpect = \"204\"\ninterval = \"500ms\"\ntimeout = \"250ms\"\n\n"
-        );
-    }
-    for agent in &world.pop.agents {
-        agent.write_origins(&toml);
-        agent.reload();
-    }
+    let toml = world.origin.origins_by_network(ORIGINS, "expect = \"204\"");
+    world.pop.reload_with(&toml);
     world.wait("all are Down", TIMEOUT, |agent| {
-        agent.count(Down) == usize::try_from(ORIGINS).unwrap()
+        agent.count(Down) == ORIGINS
     });
 }

@@ -1,12 +1,12 @@
 //! Agents that have more checks than they can probe.
 
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use watchfire_table::TableVerdict::Up;
 
 use crate::support::origin::{Origin, Reply};
-use crate::support::{Agent, Pop};
+use crate::support::{Agent, Pop, path_origins};
 
 const CHECKS: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -21,14 +21,8 @@ pub(crate) fn exceed_capacity(agents: &[Agent]) {
         sleep(Duration::from_millis(330));
         Reply::Status(200)
     });
-    let origin = |n| {
-        format!(
-            "[[origin]]\nname = \"o{n}\"\naddress = \"{}\"\npath = \"/{n}\"\n\
-             interval = \"1s\"\ntimeout = \"30s\"\n",
-            server.addr
-        )
-    };
-    let origins: String = (0..CHECKS).map(origin).collect();
+    let timing = "interval = \"1s\"\ntimeout = \"30s\"";
+    let origins = path_origins(server.addr, CHECKS, "o", timing);
     for agent in agents {
         agent.edit("[probe]", "[probe]\nin_flight_max = 2");
         agent.write_origins(&origins);
@@ -39,23 +33,16 @@ pub(crate) fn exceed_capacity(agents: &[Agent]) {
 fn agents_over_capacity_warn_once_and_keep_all_verdicts() {
     let mut pop = Pop::new(2);
     exceed_capacity(&pop.agents);
-    for agent in &mut pop.agents {
-        agent.start();
-    }
-    let deadline = Instant::now() + TIMEOUT;
-    for agent in &pop.agents {
-        while !agent.log().contains(WARNING) {
-            assert!(Instant::now() < deadline, "{}", agent.log());
-            sleep(Duration::from_millis(200));
-        }
-    }
+    pop.start();
+    pop.agents[0].wait("both warnings", TIMEOUT, || {
+        pop.agents.iter().all(|it| it.log().contains(WARNING))
+    });
     pop.wait_for(Up, CHECKS, TIMEOUT);
     for agent in &pop.agents {
         assert_eq!(agent.log().matches(WARNING).count(), 1);
-        let text = String::from_utf8(agent.cli(&["status"]).stdout).unwrap();
+        let text = agent.text(&["status"]);
         assert!(text.contains("OVER CAPACITY"), "{text}");
-        let json = agent.cli(&["status", "--json"]).stdout;
-        let status: serde_json::Value = serde_json::from_slice(&json).unwrap();
+        let status = agent.status();
         assert!(
             status["interval_stretch_percent"].as_u64() > Some(200),
             "{status}"

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
@@ -87,8 +86,7 @@ fn a_verdict_persists_across_restarts_and_configuration_changes() {
         "[table]",
         &format!("[resolver]\nnameservers = [\"{}\"]\n\n[table]", dns.addr),
     );
-    pop.agents[0].write_origins(&origins(&origin, "good", "900ms"));
-    pop.agents[0].start();
+    pop.start_with(&origins(&origin, "good", "900ms"));
     // Wait for Down first, because the origin with `initial = "up"` also counts as Up until then.
     pop.wait_for(TableVerdict::Down, 3, TIMEOUT);
     pop.wait_for(TableVerdict::Up, 1, TIMEOUT);
@@ -129,14 +127,7 @@ fn a_verdict_persists_across_restarts_and_configuration_changes() {
 /// Reverting an edit must not restore the verdict that the old definition last had.
 #[test]
 fn reverting_an_edit_does_not_restore_an_old_verdict() {
-    let lives = Arc::new(AtomicBool::new(true));
-    let is_alive = Arc::clone(&lives);
-    let origin = Origin::new("127.47.0.2", move |_| {
-        match is_alive.load(Ordering::Relaxed) {
-            true => Reply::Status(200),
-            false => Reply::Status(503),
-        }
-    });
+    let (origin, is_failing) = Origin::switchable("127.47.0.2:0", Reply::Status(503));
     let with = |timeout: &str| {
         let address = origin.addr;
         format!(
@@ -145,34 +136,21 @@ fn reverting_an_edit_does_not_restore_an_old_verdict() {
         )
     };
     let mut pop = Pop::new(2);
-    for agent in &mut pop.agents {
-        agent.write_origins(&with("900ms"));
-        agent.start();
-    }
+    pop.start_with(&with("900ms"));
     pop.wait_for(TableVerdict::Up, 1, TIMEOUT);
-    let write = |pop: &Pop, timeout| {
-        for agent in &pop.agents {
-            agent.write_origins(&with(timeout));
-            agent.reload();
-        }
-    };
-    write(&pop, "800ms");
+
+    pop.reload_with(&with("800ms"));
     for agent in &pop.agents {
         agent.wait("an Up verdict of the edited check", TIMEOUT, || {
-            let why = agent.cli(&["why", "shop", "--json"]).stdout;
-            let why: serde_json::Value = serde_json::from_slice(&why).unwrap();
+            let why = agent.why("shop");
             let is_edited = why["definition"].as_str().unwrap().contains("800ms");
-            let reader = Reader::open(&agent.table()).unwrap();
-            let entry = reader.get(b"shop", monotonic_ns()).entry().unwrap();
+            let entry = agent.entry("shop").unwrap();
             is_edited && entry.verdict == TableVerdict::Up && !entry.flags.contains(Flags::CARRIED)
         });
     }
-    lives.store(false, Ordering::Relaxed);
+    is_failing.store(true, Ordering::Relaxed);
     pop.wait_for(TableVerdict::Down, 1, TIMEOUT);
-    let entry = |agent: &Agent| {
-        let reader = Reader::open(&agent.table()).unwrap();
-        reader.get(b"shop", monotonic_ns()).entry().unwrap()
-    };
+    let entry = |agent: &Agent| agent.entry("shop").unwrap();
     let since_ms = entry(&pop.agents[0]).since_ms;
     let (mut first, others) = (pop.agents.remove(0), pop.agents);
     let shown = observe_verdicts(&mut first, ["shop"; 4], Duration::from_secs(6), |first| {

@@ -1,12 +1,13 @@
 //! When an origin's certificate ends, told where its check is probed: by
 //! `why`, by `status` and in the metrics.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::support::tls::{certificate, serve};
 use crate::support::{Pop, scrape};
 use watchfire_table::TableVerdict::Up;
+use watchfire_testkit::run_ok;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -31,11 +32,7 @@ fn the_end_of_a_certificate_is_told_by_who_probes_it() {
 
     let deadline = Instant::now() + TIMEOUT;
     let tellers = loop {
-        let whys = pop.agents.iter().map(|agent| {
-            let output = agent.cli(&["why", "shop", "--json"]);
-            serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
-        });
-        let whys: Vec<_> = whys.collect();
+        let whys: Vec<_> = pop.agents.iter().map(|it| it.why("shop")).collect();
         let agrees =
             |why: &serde_json::Value| why["probed_here"] == why["certificate_ends_ms"].is_u64();
         let tellers: Vec<_> = whys
@@ -53,8 +50,7 @@ fn the_end_of_a_certificate_is_told_by_who_probes_it() {
     assert!(near(ends_ms / 1_000), "{ends_ms}");
     let status = pop.agents[owner].status();
     assert_eq!(status["certificates"]["shop"], ends_ms);
-    let said = pop.agents[owner].cli(&["why", "shop"]).stdout;
-    let said = String::from_utf8(said).unwrap();
+    let said = pop.agents[owner].text(&["why", "shop"]);
     assert!(said.contains("certificate   expires 20"), "{said}");
     for (place, metrics) in metrics.into_iter().enumerate() {
         let page = scrape(metrics, "text/plain");
@@ -83,13 +79,7 @@ fn check_shows_the_chain_and_what_is_wrong_with_it() {
                 -out csr && printf 'subjectAltName=DNS:origin.test,IP:127.0.0.9' > ext && \
                 openssl x509 -req -in csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 9 \
                 -extfile ext -out cert";
-    let made = Command::new("sh")
-        .args(["-c", line])
-        .current_dir(dir)
-        .stderr(Stdio::null())
-        .status()
-        .unwrap();
-    assert!(made.success());
+    run_ok(Command::new("sh").args(["-c", line]).current_dir(dir));
     for (library, arguments) in [("rustls", ""), ("OpenSSL", "-tls1_2 -cipher AES128-SHA")] {
         let arguments: Vec<_> = arguments.split_whitespace().collect();
         let (_server, port) = serve(dir, &[&["-www"], &arguments[..]].concat());

@@ -3,11 +3,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Output;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::support::{Pop, watchfire};
-use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
+use crate::support::program::assert_fails;
+use crate::support::{Pop, farm_origins, origin_toml, start_farm, watchfire};
+use watchfire_origin::{ExchangeStage, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,8 +30,7 @@ fn every_verb_explains_itself() {
         assert!(output.stdout.len() > 100, "{verb} says little");
     }
     let output = watchfire(&["runn"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8(output.stderr).unwrap().contains("run"));
+    assert_fails(&output, "run");
 }
 
 #[test]
@@ -61,17 +60,13 @@ fn an_agent_that_does_not_answer_is_told_apart_from_none() {
     let none = agent.cli(&["status"]);
     assert!(String::from_utf8_lossy(&none.stderr).contains("check that the agent is running"));
     agent.start();
-    let deadline = std::time::Instant::now() + TIMEOUT;
-    while !agent.cli(&["status"]).status.success() {
-        assert!(std::time::Instant::now() < deadline, "{}", agent.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    agent.wait_for_status(TIMEOUT);
     agent.signal(nix::sys::signal::Signal::SIGSTOP);
     let silent = agent.cli(&["status"]);
     let said = String::from_utf8(silent.stderr).unwrap();
     assert!(said.contains("did not answer within 10 s"), "{said}");
     agent.signal(nix::sys::signal::Signal::SIGCONT);
-    assert!(agent.cli(&["status"]).status.success());
+    agent.cli_ok(&["status"]);
 }
 
 #[test]
@@ -82,38 +77,28 @@ fn an_admin_socket_that_somebody_removed_is_made_anew() {
     agent.status();
     let socket = agent.home.join("admin.sock");
     fs::remove_file(&socket).unwrap();
-    let began = Instant::now();
-    while !agent.cli(&["status"]).status.success() {
-        assert!(began.elapsed() < TIMEOUT, "{}", agent.log());
-        sleep(Duration::from_millis(50));
-    }
+    agent.wait_for_status(TIMEOUT);
     let mode = fs::metadata(&socket).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 }
 
 #[test]
 fn check_probes_a_configured_origin_as_its_agent_would() {
-    let farm = Farm::start(FarmOptions {
-        count: 2,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(2);
     farm.set_fault(1..2, OriginFault::Status(503)).unwrap();
     let pop = Pop::new(1);
     let agent = &pop.agents[0];
-    let origin = |name: &str, addr: &str, more: &str| {
-        format!("[[origin]]\nname = \"{name}\"\naddress = \"{addr}\"\n{more}\n")
-    };
+
     let (good, bad) = (farm.address(0).to_string(), farm.address(1).to_string());
     let by_default = "expect = \"2xx\"\n";
     agent.write_origins(
         &[
-            origin("good", &good, by_default),
-            origin("slow", &good, "degraded_status = \"200\"\n"),
-            origin("bad", &bad, by_default),
-            origin("forgiven", &bad, "expect = \"503\"\n"),
-            origin("denied", "169.254.169.254:80", ""),
-            origin("no-way", &good, "interface = \"nowhere0\"\n"),
+            origin_toml("good", &good, by_default),
+            origin_toml("slow", &good, "degraded_status = \"200\"\n"),
+            origin_toml("bad", &bad, by_default),
+            origin_toml("forgiven", &bad, "expect = \"503\"\n"),
+            origin_toml("denied", "169.254.169.254:80", ""),
+            origin_toml("no-way", &good, "interface = \"nowhere0\"\n"),
         ]
         .concat(),
     );
@@ -138,30 +123,17 @@ fn check_probes_a_configured_origin_as_its_agent_would() {
         assert!(text.starts_with("GET http://"), "{text}");
     }
     let output = watchfire(&["check", "nobody", "--config", config]);
-    assert_eq!(output.status.code(), Some(2));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(
-        said.contains("defines no origin named \"nobody\""),
-        "{said}"
-    );
+    assert_fails(&output, "defines no origin named \"nobody\"");
 }
 
 #[test]
 fn a_dump_shows_the_verdicts_and_names_that_are_asked_for() {
-    let farm = Farm::start(FarmOptions {
-        count: 3,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(3);
     farm.set_fault(1..2, OriginFault::Status(503)).unwrap();
     let mut pop = Pop::new(1);
-    let origin = |n: u32| {
-        let address = farm.address(n);
-        format!("[[origin]]\nname = \"shop-{n}\"\naddress = \"{address}\"\npath = \"/\"\n")
-    };
-    let nobody = "[[origin]]\nname = \"blog\"\naddress = \"169.254.169.254:80\"\n".to_owned();
-    pop.agents[0].write_origins(&[origin(0), origin(1), origin(2), nobody].concat());
-    pop.agents[0].start();
+    let shops = farm_origins(&farm, 3, "shop-", "path = \"/\"");
+    let nobody = "[[origin]]\nname = \"blog\"\naddress = \"169.254.169.254:80\"\n";
+    pop.start_with(&(shops + nobody));
     pop.wait_for(Up, 2, TIMEOUT);
     pop.wait_for(Down, 1, TIMEOUT);
     let table = pop.agents[0].table();
@@ -194,20 +166,9 @@ fn a_dump_shows_the_verdicts_and_names_that_are_asked_for() {
 
 #[test]
 fn a_drain_is_waited_for_and_a_lone_agent_says_why_it_cannot_end() {
-    let farm = Farm::start(FarmOptions {
-        count: 60,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(60);
     let mut pop = Pop::new(3);
-    let origin = |n: u32| {
-        let address = farm.address(n);
-        format!("[[origin]]\nname = \"shop-{n}\"\naddress = \"{address}\"\n")
-    };
-    for agent in &mut pop.agents {
-        agent.write_origins(&(0..60).map(origin).collect::<String>());
-        agent.start();
-    }
+    pop.start_with(&farm_origins(&farm, 60, "shop-", ""));
     pop.wait_for(Up, 60, TIMEOUT);
     let probed = |agent: &crate::support::Agent| agent.status()["checks_probed"].as_u64();
     assert!(probed(&pop.agents[0]) > Some(0));
@@ -232,7 +193,7 @@ fn a_drain_is_waited_for_and_a_lone_agent_says_why_it_cannot_end() {
     assert!(text.contains("this agent still probes "), "{text}");
     assert!(text.contains("no other member is available"), "{text}");
     assert!(text.contains("watchfire undrain"), "{text}");
-    assert!(pop.agents[2].cli(&["undrain"]).status.success());
+    pop.agents[2].cli_ok(&["undrain"]);
     assert_eq!(pop.agents[2].count(Up), 60);
 }
 
@@ -251,11 +212,7 @@ fn the_version_is_that_of_the_package_first() {
 
 #[test]
 fn check_tells_the_phases_and_the_reason() {
-    let farm = Farm::start(FarmOptions {
-        count: 4,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(4);
     farm.set_fault(1..2, OriginFault::Status(503)).unwrap();
     farm.set_fault(2..3, OriginFault::Reset(ExchangeStage::Request))
         .unwrap();
@@ -290,18 +247,13 @@ fn check_tells_the_phases_and_the_reason() {
     let output = watchfire(&["check", &farm.address(0).to_string(), "--json"]);
     assert_eq!(json(&output)["outcome"], "pass", "a TCP check");
     let output = watchfire(&["check", "ftp://127.0.0.1:1"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8(output.stderr).unwrap().contains("help: "));
+    assert_fails(&output, "help: ");
     farm.stop();
 }
 
 #[test]
 fn the_table_is_read_with_no_agents_help() {
-    let farm = Farm::start(FarmOptions {
-        count: 2,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(2);
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     agent.write_origins(&format!(
@@ -342,26 +294,11 @@ fn the_table_is_read_with_no_agents_help() {
 fn a_goodbye_ends_the_agent_in_good_order() {
     let mut pop = Pop::new(1);
     pop.agents[0].start();
-    let deadline = std::time::Instant::now() + TIMEOUT;
-    while !pop.agents[0].home.join("admin.sock").exists() {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "{}",
-            pop.agents[0].log()
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let socket = pop.agents[0].home.join("admin.sock");
+    pop.agents[0].wait("the admin socket", TIMEOUT, || socket.exists());
     let status = pop.agents[0].stop();
     assert!(status.success(), "{}", pop.agents[0].log());
-    assert!(
-        !pop.agents[0].home.join("admin.sock").exists(),
-        "the socket stays"
-    );
+    assert!(!socket.exists(), "the socket stays");
     let output = pop.agents[0].cli(&["status"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(
-        String::from_utf8(output.stderr)
-            .unwrap()
-            .contains("check that the agent is running")
-    );
+    assert_fails(&output, "check that the agent is running");
 }

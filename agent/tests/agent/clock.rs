@@ -3,13 +3,12 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::support::origin::{Origin, Reply};
 use crate::support::schedule::assert_probed_every;
-use crate::support::{FAKETIME_LIBRARY, Pop};
+use crate::support::{FAKETIME_LIBRARY, Pop, path_origins};
 use watchfire_table::TableVerdict::{Down, Unknown, Up};
 use watchfire_testkit::has_file;
 
@@ -27,24 +26,9 @@ fn probes_keep_their_interval_when_the_wall_clock_jumps() {
     if !has_file(FAKETIME_LIBRARY) {
         return;
     }
-    let good = Arc::new(AtomicBool::new(true));
-    let is_good = Arc::clone(&good);
-    let origin = Origin::new("127.46.0.1", move |_| {
-        Reply::Status(if is_good.load(Ordering::Relaxed) {
-            200
-        } else {
-            503
-        })
-    });
-    let origins: String = (0..ORIGINS)
-        .map(|index| {
-            format!(
-                "[[origin]]\nname = \"o{index}\"\naddress = \"{}\"\npath = \"/{index}\"\n\
-                 interval = \"500ms\"\ntimeout = \"300ms\"\n\n",
-                origin.addr
-            )
-        })
-        .collect();
+    let (origin, is_failing) = Origin::switchable("127.46.0.1:0", Reply::Status(503));
+    let timing = "interval = \"500ms\"\ntimeout = \"300ms\"";
+    let origins = path_origins(origin.addr, ORIGINS, "o", timing);
     let mut pop = Pop::new(2);
     let clock = pop.path().join("clock");
     set_clock_offset(&clock, "+0");
@@ -57,10 +41,7 @@ fn probes_keep_their_interval_when_the_wall_clock_jumps() {
     ] {
         pop.agents[0].env.push((name.to_owned(), value.to_owned()));
     }
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins);
-        agent.start();
-    }
+    pop.start_with(&origins);
     pop.wait_for(Up, ORIGINS, TIMEOUT);
     let assert_steady_state = |pop: &Pop, when: &str| {
         eprintln!("{when}");
@@ -93,12 +74,12 @@ fn probes_keep_their_interval_when_the_wall_clock_jumps() {
     pop.agents[0].kill();
     pop.agents[0].start();
     assert_steady_state(&pop, "restarted a day back");
-    good.store(false, Ordering::Relaxed);
+    is_failing.store(true, Ordering::Relaxed);
     pop.wait_for(Down, ORIGINS, TIMEOUT);
     assert_steady_state(&pop, "while the origins are bad");
     pop.agents[0].kill();
     fs::remove_file(pop.agents[0].home.join("state/node-0.epoch")).unwrap();
-    good.store(true, Ordering::Relaxed);
+    is_failing.store(false, Ordering::Relaxed);
     pop.agents[0].start();
     pop.wait_for(Up, ORIGINS, TIMEOUT);
     assert_steady_state(&pop, "restarted without its epoch");

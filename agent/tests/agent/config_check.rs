@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop, WATCHFIRE, watchfire};
+use crate::support::{Agent, Pop, WATCHFIRE, origin_toml, watchfire};
 use nix::sys::signal::Signal::SIGHUP;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -15,12 +15,6 @@ fn check(agent: &Agent) -> Output {
     let mut check = Command::new(WATCHFIRE);
     let check = check.args(["config", "check"]).arg(agent.config());
     check.env("RUST_LOG", "off").output().unwrap()
-}
-
-fn run(agent: &Agent) -> Output {
-    let mut run = Command::new(WATCHFIRE);
-    let run = run.args(["run", "--config"]).arg(agent.config());
-    run.env("RUST_LOG", "off").output().unwrap()
 }
 
 fn error(output: &Output) -> String {
@@ -129,7 +123,7 @@ fn both_refuse_the_same_by_the_same_words() {
         agent.write_origins(GOOD);
         assert!(check(agent).status.success(), "{:?}", check(agent));
         agent.edit(&from, &to);
-        let (checked, ran) = (error(&check(agent)), error(&run(agent)));
+        let (checked, ran) = (error(&check(agent)), error(&agent.run_to_exit()));
         assert_eq!(checked, ran, "{to}");
         assert!(checked.contains(word), "no {word} in {checked}");
         assert!(checked.contains("help: "), "{checked}");
@@ -169,7 +163,7 @@ fn a_gossip_address_of_another_host_and_a_bad_mode_of_a_key_are_refused() {
     let key = pop.path().join("pop.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     agent.edit("[probe]", "[probe]\npin_cores = [999]");
-    let (checked, ran) = (error(&check(agent)), error(&run(agent)));
+    let (checked, ran) = (error(&check(agent)), error(&agent.run_to_exit()));
     assert_eq!(checked, ran);
     // All of them, and not only the first.
     for word in [
@@ -204,7 +198,7 @@ fn a_port_that_is_taken_leaves_nothing_behind() {
     let agent = &pop.agents[0];
     let taken = std::net::TcpListener::bind(agent.gossip).unwrap();
     assert!(check(agent).status.success(), "a running agent has it");
-    assert!(error(&run(agent)).contains("the port is already in use"));
+    assert!(error(&agent.run_to_exit()).contains("the port is already in use"));
     for left in ["table", "admin.sock"] {
         assert!(!agent.home.join(left).exists(), "{left} stays");
     }
@@ -216,15 +210,11 @@ fn the_socket_of_an_agent_that_does_not_answer_is_left_alone() {
     let mut pop = Pop::new(2);
     pop.agents[0].start();
     let socket = pop.agents[0].home.join("admin.sock");
-    let deadline = Instant::now() + TIMEOUT;
-    while !socket.exists() {
-        assert!(Instant::now() < deadline, "{}", pop.agents[0].log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    pop.agents[0].wait("the admin socket", TIMEOUT, || socket.exists());
     pop.agents[1].edit("\"admin.sock\"", "\"../node-0/admin.sock\"");
-    assert!(error(&run(&pop.agents[1])).contains("is in use by another process"));
+    assert!(error(&pop.agents[1].run_to_exit()).contains("is in use by another process"));
     assert!(socket.exists());
-    assert!(pop.agents[0].cli(&["status"]).status.success());
+    pop.agents[0].cli_ok(&["status"]);
     assert!(!pop.agents[1].table().exists());
 }
 
@@ -248,9 +238,7 @@ fn check_says_what_the_checks_cost_and_how_soon_they_tell() {
 fn diff_says_what_a_reload_would_do_and_does_nothing() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
-    let origin = |name: &str, port: u16| {
-        format!("[[origin]]\nname = \"{name}\"\naddress = \"127.0.0.1:{port}\"\n")
-    };
+    let origin = |name, port: u16| origin_toml(name, format!("127.0.0.1:{port}"), "");
     agent.edit("[origins]", "[origins]\nwatch = false");
     agent.write_origins(&format!(
         "{}{}{}",
@@ -259,11 +247,9 @@ fn diff_says_what_a_reload_would_do_and_does_nothing() {
         origin("c", 1)
     ));
     agent.start();
-    let deadline = Instant::now() + TIMEOUT;
-    while !agent.home.join("admin.sock").exists() {
-        assert!(Instant::now() < deadline, "{}", agent.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    agent.wait("the admin socket", TIMEOUT, || {
+        agent.home.join("admin.sock").exists()
+    });
     assert_eq!(agent.cli(&["config", "diff"]).status.code(), Some(0));
     agent.write_origins(&format!(
         "{}{}{}",
@@ -282,8 +268,7 @@ fn diff_says_what_a_reload_would_do_and_does_nothing() {
     let diff = agent.cli(&["config", "diff"]);
     assert!(error(&diff).contains("--allow-removals"));
     assert_eq!(agent.cli(&["reload"]).status.code(), Some(2));
-    let reload = agent.cli(&["reload", "--allow-removals"]);
-    assert!(reload.status.success(), "{reload:?}");
+    agent.cli_ok(&["reload", "--allow-removals"]);
     assert_eq!(agent.status()["origins"], 0);
 }
 
@@ -307,16 +292,10 @@ fn a_reload_says_what_waits_for_a_restart() {
 #[test]
 fn a_hangup_at_any_moment_of_the_start_is_a_reload() {
     for _ in 0..5 {
-        let pop = Pop::new(1);
-        let agent = &pop.agents[0];
-        let log = fs::File::create(agent.home.join("log")).unwrap();
-        let mut child = Command::new(WATCHFIRE)
-            .args(["run", "--config"])
-            .arg(agent.config())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let status = format!("/proc/{}/status", child.id());
+        let mut pop = Pop::new(1);
+        let agent = &mut pop.agents[0];
+        agent.start();
+        let status = format!("/proc/{}/status", agent.pid());
         let deadline = Instant::now() + TIMEOUT;
         let hears = || {
             let text = fs::read_to_string(&status).unwrap_or_default();
@@ -327,13 +306,11 @@ fn a_hangup_at_any_moment_of_the_start_is_a_reload() {
             assert!(Instant::now() < deadline, "{}", agent.log());
         }
         while !agent.log().contains("configuration read") {
-            crate::support::signal(&child, SIGHUP);
-            assert!(child.try_wait().unwrap().is_none(), "{}", agent.log());
+            agent.signal(SIGHUP);
+            assert!(agent.is_running(), "{}", agent.log());
             assert!(Instant::now() < deadline, "{}", agent.log());
             std::thread::sleep(Duration::from_millis(3));
         }
-        child.kill().unwrap();
-        child.wait().unwrap();
     }
 }
 

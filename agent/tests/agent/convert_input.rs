@@ -5,10 +5,10 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use serde_json::Value;
 use watchfire_config::limits::FILE_BYTES;
 
 use crate::support::WATCHFIRE;
+use crate::support::program::{assert_fails, json};
 
 /// A small configuration for each program. `@` marks the text of a comment.
 const SAMPLES: [(&str, &str); 4] = [
@@ -43,16 +43,6 @@ fn run(program: &str, dir: &Path, file: &str, stdin: &[u8]) -> Output {
 
 fn pipe(program: &str, input: &[u8]) -> Output {
     run(program, Path::new("/"), "-", input)
-}
-
-fn json(output: &Output) -> Value {
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
-}
-
-fn assert_refused(output: &Output, message: &str) {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{stderr}");
-    assert!(stderr.contains(message), "{stderr}");
 }
 
 /// Replaces each `@` in `text` with the Latin-1 byte for an e with an acute accent.
@@ -97,7 +87,7 @@ fn input_that_yields_nothing_is_an_error() {
     for (program, _) in SAMPLES {
         let others = SAMPLES.iter().filter(|(other, _)| *other != program);
         for text in others.map(|(_, text)| *text).chain(["", "# a comment\n"]) {
-            assert_refused(&pipe(program, text.as_bytes()), "help: ");
+            assert_fails(&pipe(program, text.as_bytes()), "help: ");
         }
     }
     let unchecked = pipe("haproxy", b"backend b\n server s a:80\n server t a:80\n");
@@ -114,7 +104,7 @@ fn files_and_pipes_have_the_same_size_limit() {
     file.set_len(FILE_BYTES + 1).unwrap();
     for (file, stdin) in [("large", &[][..]), ("-", &input), ("/dev/stdin", &input)] {
         let output = run("haproxy", dir.path(), file, stdin);
-        assert_refused(&output, "exceeds the size limit of 64 MiB");
+        assert_fails(&output, "exceeds the size limit of 64 MiB");
     }
 }
 

@@ -9,33 +9,23 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::PermissionsExt;
-use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::support::program::Running;
-use crate::support::tls::certificate;
-use crate::support::{Pop, free_addresses};
+use crate::support::tls::{certificate, terminate};
+use crate::support::{Pop, farm_origins, free_addresses, start_farm, write_secret};
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use serde_json::Value;
-use watchfire_origin::{Farm, FarmOptions, OriginFault};
+use watchfire_origin::{Farm, OriginFault};
 use watchfire_table::TableVerdict::Up;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a POP whose agents also write every event to a file.
 fn pop(nodes: usize, farm: &Farm, origins: u32, events: &str) -> Pop {
-    let text: String = (0..origins)
-        .map(|n| {
-            let address = farm.address(n);
-            format!(
-                "[[origin]]\nname = \"o-{n}\"\naddress = \"{address}\"\npath = \"/health\"\n\
-                 interval = \"200ms\"\n"
-            )
-        })
-        .collect();
+    let keys = "path = \"/health\"\ninterval = \"200ms\"";
+    let text = farm_origins(farm, origins, "o-", keys);
     let pop = Pop::new(nodes);
     for agent in &pop.agents {
         let events = format!("[events]\nfile = \"heard\"\nall = true\n{events}\n[origins]");
@@ -43,14 +33,6 @@ fn pop(nodes: usize, farm: &Farm, origins: u32, events: &str) -> Pop {
         agent.write_origins(&text);
     }
     pop
-}
-
-fn farm(count: u32) -> Farm {
-    Farm::start(FarmOptions {
-        count,
-        ..FarmOptions::default()
-    })
-    .unwrap()
 }
 
 fn id(event: &Value) -> &str {
@@ -188,7 +170,7 @@ fn a_webhook_receives_all_events_in_order_despite_errors() {
         return;
     }
     let receiver = Receiver::start();
-    let farm = farm(ORIGINS);
+    let farm = start_farm(ORIGINS);
     let port = free_addresses(1)[0].port();
     let mut pop = pop(
         2,
@@ -199,32 +181,18 @@ fn a_webhook_receives_all_events_in_order_despite_errors() {
              headers_file = \"../headers\"\nca_file = \"../cert\"\n"
         ),
     );
-    let headers = pop.path().join("headers");
-    fs::write(&headers, "Authorization: Bearer secret\n").unwrap();
-    fs::set_permissions(&headers, PermissionsExt::from_mode(0o600)).unwrap();
+    write_secret(
+        &pop.path().join("headers"),
+        "Authorization: Bearer secret\n",
+    );
     certificate(pop.path(), "/CN=localhost", "DNS:localhost");
-    for agent in &mut pop.agents {
-        agent.start();
-    }
+    pop.start();
     // The webhook is first unreachable, and then fails intermittently.
     pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
-    let tls = Command::new("socat")
-        .arg(format!(
-            "OPENSSL-LISTEN:{port},bind=127.0.0.1,reuseaddr,fork,cert=cert,key=key,verify=0"
-        ))
-        .arg(format!("TCP:{}", receiver.address))
-        .current_dir(pop.path())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("socat is installed");
-    let _tls = Running(tls);
+    let _tls = terminate(pop.path(), port, receiver.address);
     receiver.refuses.store(true, Ordering::Relaxed);
     flip(&farm, ORIGINS, Duration::from_secs(2));
-    let until = Instant::now() + TIMEOUT;
-    while receiver.told().is_empty() {
-        assert!(Instant::now() < until, "{}", pop.agents[0].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    pop.agents[0].wait("a delivery", TIMEOUT, || !receiver.told().is_empty());
     // After a crash, the agent resumes the delivery where it stopped.
     pop.agents[0].kill();
     pop.agents[0].start();
@@ -253,13 +221,14 @@ fn deliver_late(is_stopped: bool) {
     const ORIGINS: u32 = 24;
     let receiver = Receiver::start();
     let late = free_addresses(1)[0];
-    let farm = farm(ORIGINS);
+    let farm = start_farm(ORIGINS);
     let events = "[events.webhook]\nurl = \"http://HOOK/hook?pop=ams\"\n\
                   headers_file = \"../headers\"\n";
     let mut pop = pop(2, &farm, ORIGINS, events);
-    let headers = pop.path().join("headers");
-    fs::write(&headers, "Authorization: Bearer secret\n").unwrap();
-    fs::set_permissions(&headers, PermissionsExt::from_mode(0o600)).unwrap();
+    write_secret(
+        &pop.path().join("headers"),
+        "Authorization: Bearer secret\n",
+    );
     for (agent, hook) in pop.agents.iter_mut().zip([late, receiver.address]) {
         agent.edit("HOOK", &hook.to_string());
         agent.start();
@@ -275,10 +244,7 @@ fn deliver_late(is_stopped: bool) {
     let [alone, other] = &pop.agents[..] else {
         panic!("there are two");
     };
-    let why = |n: u32| {
-        let why = alone.cli(&["why", &format!("o-{n}"), "--json"]);
-        serde_json::from_slice::<Value>(&why.stdout).unwrap()
-    };
+    let why = |n: u32| alone.why(&format!("o-{n}"));
     wait("both probe", &|| {
         [alone, other]
             .iter()
@@ -290,7 +256,7 @@ fn deliver_late(is_stopped: bool) {
     farm.set_fault(sick..sick + 1, OriginFault::Status(503))
         .unwrap();
     wait("it is Down", &|| why(sick)["verdict"] == "down");
-    assert!(alone.cli(&["drain"]).status.success());
+    alone.cli_ok(&["drain"]);
     wait("it is handed over", &|| {
         alone.status()["checks_probed"] == 0
     });
@@ -320,157 +286,4 @@ fn deliver_late(is_stopped: bool) {
     wait("and what came after it", &|| {
         of_it().next_back().as_deref() == Some("up")
     });
-}
-
-#[cfg(feature = "nats")]
-mod nats {
-    use std::path::Path;
-
-    use async_nats::jetstream;
-    use watchfire_testkit::{has_program, has_root, program};
-
-    use super::*;
-
-    /// A NATS server with a persistent stream.
-    struct Nats {
-        port: u16,
-        server: Option<Running>,
-        runtime: tokio::runtime::Runtime,
-    }
-
-    impl Nats {
-        fn start(folder: &Path) -> Self {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap();
-            let port = free_addresses(1)[0].port();
-            let mut nats = Self {
-                port,
-                server: None,
-                runtime,
-            };
-            nats.run(folder);
-            let config = jetstream::stream::Config {
-                name: "watchfire".into(),
-                subjects: vec!["pop.events".into()],
-                storage: jetstream::stream::StorageType::File,
-                ..Default::default()
-            };
-            nats.with(async |stream| drop(stream.create_stream(config).await.unwrap()));
-            nats
-        }
-
-        fn run(&mut self, folder: &Path) {
-            let server = Command::new(program("nats-server"))
-                .args([
-                    "-js",
-                    "-a",
-                    "127.0.0.1",
-                    "-p",
-                    &self.port.to_string(),
-                    "--user",
-                    "watch",
-                    "--pass",
-                    "f@re+",
-                    "-sd",
-                ])
-                .arg(folder.join("nats"))
-                .stderr(Stdio::null())
-                .spawn()
-                .expect("nats-server is installed");
-            self.server = Some(Running(server).wait_for_port(self.port));
-        }
-
-        fn with<T>(&self, ask: impl AsyncFnOnce(jetstream::Context) -> T) -> T {
-            self.runtime.block_on(async {
-                let address = format!("127.0.0.1:{}", self.port);
-                let user = ("watch".to_owned(), "f@re+".to_owned());
-                let options = async_nats::ConnectOptions::with_user_and_password(user.0, user.1);
-                let client = options.connect(address).await.unwrap();
-                ask(jetstream::new(client)).await
-            })
-        }
-
-        /// Returns all events in the stream.
-        fn told(&self) -> Vec<Value> {
-            self.with(async |context| {
-                let mut stream = context.get_stream("watchfire").await.unwrap();
-                let state = stream.info().await.unwrap().state.clone();
-                let mut told = Vec::new();
-                for number in state.first_sequence..=state.last_sequence {
-                    let message = stream.get_raw_message(number).await.unwrap();
-                    told.push(serde_json::from_slice(&message.payload).unwrap());
-                }
-                told
-            })
-        }
-    }
-
-    /// Returns the duration of the NATS outage. The full disk and the agent's downtime last half as
-    /// long.
-    fn outage() -> Duration {
-        let given = std::env::var("WATCHFIRE_OUTAGE_S").ok();
-        Duration::from_secs(given.map_or(4, |text| text.parse().unwrap()))
-    }
-
-    #[test]
-    fn nothing_is_lost_to_nats_a_full_disk_or_a_kill() {
-        const ORIGINS: u32 = 12;
-        if !has_program("nats-server") || !has_root("mount a tmpfs") {
-            return;
-        }
-        // The mount namespace ends with this thread and the agents.
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("this test runs as root");
-        let farm = farm(ORIGINS);
-        let events = "[events.nats]\nservers = [\"nats://watch:f%40re+@127.0.0.1:PORT\"]\n\
-                      subject = \"pop.events\"\n";
-        let mut pop = pop(3, &farm, ORIGINS, events);
-        let mut nats = Nats::start(pop.path());
-        for agent in &mut pop.agents {
-            agent.edit("PORT", &nats.port.to_string());
-            let state = agent.home.join("state");
-            fs::create_dir(&state).unwrap();
-            let mounted = Command::new("sh")
-                .args([
-                    "-c",
-                    "mount --make-rprivate / && mount -t tmpfs -o size=4m none \"$0\"",
-                ])
-                .arg(&state)
-                .status()
-                .unwrap();
-            assert!(mounted.success());
-            agent.start();
-        }
-        pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
-
-        nats.server = None;
-        flip(&farm, ORIGINS, outage());
-        nats.run(pop.path());
-        flip(&farm, ORIGINS, Duration::from_secs(2));
-
-        let fillers = pop
-            .agents
-            .iter()
-            .map(|agent| agent.home.join("state/filler"));
-        let fillers: Vec<_> = fillers.collect();
-        for filler in &fillers {
-            let full = fs::write(filler, vec![1; 5 << 20]);
-            assert_eq!(full.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
-        }
-        flip(&farm, ORIGINS, outage() / 2);
-        for filler in &fillers {
-            fs::remove_file(filler).unwrap();
-        }
-        flip(&farm, ORIGINS, Duration::from_secs(2));
-
-        pop.agents[1].kill();
-        flip(&farm, ORIGINS, outage() / 2);
-        pop.agents[1].start();
-        flip(&farm, ORIGINS, Duration::from_secs(2));
-        pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
-        let (events, again) = assert_delivered(&pop, || nats.told());
-        println!("{events} events, {again} that the stream holds again");
-        assert!(events > 2 * ORIGINS as usize);
-    }
 }

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use watchfire_testkit::StallMeter;
+use watchfire_testkit::{StallMeter, wait_until};
 
 #[test]
 fn the_demo_meets_its_bounds() {
@@ -110,9 +110,7 @@ fn the_demo_prints_progress_without_a_terminal_and_its_agents_exit_with_it() {
     assert!(count_agents(demo.id()) > 1);
     demo.kill().unwrap();
     demo.wait().unwrap();
-    let deadline = Instant::now() + Duration::from_secs(5);
-    while count_agents(demo.id()) > 0 {
-        assert!(Instant::now() < deadline, "the agents outlived the demo");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("the exit of the agents", Duration::from_secs(5), || {
+        count_agents(demo.id()) == 0
+    });
 }

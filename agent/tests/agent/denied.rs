@@ -81,11 +81,6 @@ impl Origins {
 const ALLOW: &str = "allow = [\"127.0.0.0/8\"]";
 const DENY: &str = "allow = [\"127.0.0.0/8\"]\ndeny = [\"127.45.0.0/16\"]";
 
-fn why(agent: &Agent) -> serde_json::Value {
-    let output = agent.cli(&["why", "o4", "--json"]);
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
-}
-
 /// Asserts that every member is eligible, and that no probe or check was unmeasurable.
 fn assert_unaffected(agent: &Agent) {
     agent.assert_healthy(|name| {
@@ -108,7 +103,7 @@ fn an_address_that_all_members_deny_is_logged_once_and_never_probed() {
     origins.wait_for_rounds(7, &pop);
     for agent in &pop.agents {
         assert_eq!((agent.count(Up), agent.count(Unknown)), (4, 1));
-        let why = why(agent);
+        let why = agent.why("o4");
         assert_eq!(why["reason"], "denied");
         let because = why["because"].as_str().unwrap();
         assert!(
@@ -143,7 +138,7 @@ fn an_address_that_all_members_deny_is_logged_once_and_never_probed() {
     origins.wait_for_rounds(4, &pop);
     assert_eq!(origins.denied_probes(), before, "o4 is still probed");
     for agent in &pop.agents {
-        assert_eq!(why(agent)["reason"], "denied");
+        assert_eq!(agent.why("o4")["reason"], "denied");
         assert_eq!(
             agent.log().matches("is not probed").count(),
             2,
@@ -159,10 +154,7 @@ fn an_address_that_one_member_denies_is_probed_by_another() {
     let origins = Origins::new();
     let mut pop = Pop::new(3);
     pop.agents[0].edit(ALLOW, DENY);
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins.toml());
-        agent.start();
-    }
+    pop.start_with(&origins.toml());
     for agent in &pop.agents[1..] {
         agent.wait("all origins Up", TIMEOUT, || agent.count(Up) == 5);
     }
@@ -170,8 +162,8 @@ fn an_address_that_one_member_denies_is_probed_by_another() {
     assert_probed_every(Duration::from_millis(300), 10, || {
         vec![origins.denied.arrivals()]
     });
-    assert_eq!(why(&pop.agents[0])["reason"], "denied");
-    assert_eq!(why(&pop.agents[1])["verdict"], "up");
+    assert_eq!(pop.agents[0].why("o4")["reason"], "denied");
+    assert_eq!(pop.agents[1].why("o4")["verdict"], "up");
     pop.agents.iter().for_each(assert_unaffected);
 }
 
@@ -196,7 +188,7 @@ fn loopback_is_denied_unless_it_is_allowed() {
     // No origin may be probed within three intervals.
     sleep(Duration::from_secs(1));
     let agent = &pop.agents[0];
-    let why = why(agent);
+    let why = agent.why("o4");
     assert_eq!(
         (&why["reason"], &why["verdict"]),
         (&"denied".into(), &"unknown".into())

@@ -16,10 +16,6 @@ use crate::support::{Agent, Pop, watchfire};
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-fn why(agent: &Agent, origin: &str) -> Value {
-    serde_json::from_slice(&agent.cli(&["why", origin, "--json"]).stdout).unwrap()
-}
-
 /// Starts an HTTPS origin with a round trip of 220 ms, and moves the agents of `pop` into its
 /// network namespace. Returns `None` if this user cannot create a tun device.
 fn start_distant_origin(pop: &mut Pop) -> Option<Running> {
@@ -58,25 +54,24 @@ fn a_distant_https_origin_is_up_and_a_short_timeout_is_explained() {
              verify = false\n{timing}\n"
         )
     };
-    pop.agents[0].write_origins(&format!(
+    pop.start_with(&format!(
         "[defaults]{defaults}{}{}{}",
         origin("example", ""),
         origin("frequent", "interval = \"200ms\"\ntimeout = \"3s\""),
         origin("short", "timeout = \"500ms\""),
     ));
-    pop.agents[0].start();
     pop.wait_for(Up, 2, TIMEOUT);
     pop.wait_for(Down, 1, TIMEOUT);
     let agent = &pop.agents[0];
-    assert_eq!(why(agent, "example")["verdict"], "up");
-    assert_eq!(why(agent, "frequent")["timeout_advice"], Value::Null);
-    let advice = &why(agent, "short")["timeout_advice"];
+    assert_eq!(agent.why("example")["verdict"], "up");
+    assert_eq!(agent.why("frequent")["timeout_advice"], Value::Null);
+    let advice = &agent.why("short")["timeout_advice"];
     let round_trip_us = advice["round_trip_us"].as_u64().unwrap();
     assert!((215_000..330_000).contains(&round_trip_us), "{advice}");
     assert_eq!(advice["round_trips"], 3);
     let suggested_ms = advice["suggested_timeout_ms"].as_u64().unwrap();
     assert!((2_000..=3_000).contains(&suggested_ms), "{advice}");
-    let text = String::from_utf8(agent.cli(&["why", "short"]).stdout).unwrap();
+    let text = agent.text(&["why", "short"]);
     let needs = "this https check needs 3 round trips (4 with TLS 1.2)";
     assert!(
         text.contains(needs) && text.contains("to allow enough time"),
@@ -95,27 +90,19 @@ fn second_opinions_wait_for_a_timeout_of_more_than_two_seconds() {
         Reply::Status(200)
     });
     let mut pop = Pop::new(3);
-    for agent in &mut pop.agents {
-        agent.write_origins(&format!(
-            "[[origin]]\nname = \"slow\"\naddress = \"{}\"\ninterval = \"200ms\"\n\
+    pop.start_with(&format!(
+        "[[origin]]\nname = \"slow\"\naddress = \"{}\"\ninterval = \"200ms\"\n\
              timeout = \"2500ms\"\nfall = 1\n",
-            origin.addr
-        ));
-        agent.start();
-    }
+        origin.addr
+    ));
     pop.wait_for(Up, 1, TIMEOUT);
-    let sum = |counter: &str| -> u64 {
-        let counts = pop
-            .agents
-            .iter()
-            .map(|agent| agent.status()["counters"][counter].as_u64());
-        counts.map(Option::unwrap).sum()
-    };
+
     hangs.store(true, Ordering::Relaxed);
     pop.wait_for(Down, 1, TIMEOUT);
-    assert!(sum("opinions_given") >= 2);
-    assert_eq!(sum("second_opinions_silent"), 0);
-    let advice = |agent| Some(why(agent, "slow")["timeout_advice"].take()).filter(Value::is_object);
+    assert!(pop.sum_counter("opinions_given") >= 2);
+    assert_eq!(pop.sum_counter("second_opinions_silent"), 0);
+    let advice =
+        |agent: &Agent| Some(agent.why("slow")["timeout_advice"].take()).filter(Value::is_object);
     let advice = pop.agents.iter().find_map(advice).unwrap();
     assert_eq!(advice["suggested_timeout_ms"], Value::Null, "{advice}");
 }

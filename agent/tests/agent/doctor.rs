@@ -3,13 +3,12 @@
 mod conntrack;
 mod unit;
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::net::{TcpListener, UdpSocket};
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop, WATCHFIRE};
+use crate::support::{Agent, Pop, WATCHFIRE, write_secret};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -78,7 +77,7 @@ fn a_host_in_order_a_taken_port_and_a_broken_file() {
     // Without an agent nothing is known of the POP.
     let (code, wrong) = doctor(agent, &["--pop"]);
     assert_eq!((code, wrong[0].0.as_str()), (Some(1), "agent"));
-    let text = String::from_utf8(agent.cli(&["doctor"]).stdout).unwrap();
+    let text = agent.text(&["doctor"]);
     for what in [
         "kernel",
         "io_uring",
@@ -116,8 +115,7 @@ fn a_taken_admin_port_is_reported() {
     let agent = &pop.agents[0];
     agent.write_origins("");
     let token = agent.home.join("token");
-    fs::write(&token, "0123456789abcdef0123456789abcdef\n").unwrap();
-    fs::set_permissions(&token, Permissions::from_mode(0o600)).unwrap();
+    write_secret(&token, "0123456789abcdef0123456789abcdef\n");
     let taken = TcpListener::bind((agent.gossip.ip(), 0)).unwrap();
     let listen = taken.local_addr().unwrap();
     let admin = format!("[admin]\nlisten = \"{listen}\"\ntoken_file = \"token\"");
@@ -133,15 +131,11 @@ fn a_taken_admin_port_is_reported() {
 #[test]
 fn who_is_missing_and_who_is_behind_in_the_pop() {
     let mut pop = Pop::new(3);
-    for agent in &mut pop.agents {
-        agent.write_origins("[[origin]]\nname = \"a\"\naddress = \"127.0.0.1:9\"\n");
-        agent.start();
-    }
+    pop.start_with("[[origin]]\nname = \"a\"\naddress = \"127.0.0.1:9\"\n");
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let (code, wrong) = doctor(&pop.agents[0], &["--pop"]);
-        let members = pop.agents[0].cli(&["doctor", "--pop"]);
-        let members = String::from_utf8(members.stdout).unwrap();
+        let members = pop.agents[0].text(&["doctor", "--pop"]);
         let all = [
             "3 live members",
             "active on all live members (3)",

@@ -1,10 +1,9 @@
 //! Members on `[::]` and members on IPv4 are one POP, by plain addresses.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::support::{Agent, Pop};
-use watchfire_origin::{Farm, FarmOptions};
+use crate::support::{Agent, Pop, farm_origins, start_farm};
 use watchfire_table::TableVerdict::Up;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,24 +27,12 @@ fn bind_to_both(pop: &mut Pop, index: usize) {
 
 #[test]
 fn members_of_both_families_are_one_pop() {
-    let farm = Farm::start(FarmOptions {
-        count: 10,
-        ..FarmOptions::default()
-    })
-    .unwrap();
-    let origins: String = (0..10)
-        .map(|i| {
-            let addr = farm.address(i);
-            format!("[[origin]]\nname = \"o{i}\"\naddress = \"{addr}\"\n")
-        })
-        .collect();
+    let farm = start_farm(10);
+    let origins = farm_origins(&farm, 10, "o", "");
     let mut pop = Pop::new(3);
     bind_to_both(&mut pop, 0);
     bind_to_both(&mut pop, 1);
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins);
-        agent.start();
-    }
+    pop.start_with(&origins);
     pop.wait_for(Up, 10, TIMEOUT);
     let alive = |agent: &Agent| {
         let status = agent.status();
@@ -57,11 +44,9 @@ fn members_of_both_families_are_one_pop() {
             .collect();
         shown
     };
-    let deadline = Instant::now() + TIMEOUT;
-    while pop.agents.iter().any(|agent| alive(agent).len() < 3) {
-        assert!(Instant::now() < deadline, "{}", pop.agents[0].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    pop.agents[0].wait("three live members", TIMEOUT, || {
+        pop.agents.iter().all(|agent| alive(agent).len() >= 3)
+    });
     std::thread::sleep(Duration::from_secs(5));
     for agent in &pop.agents {
         let mut shown = alive(agent);

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use crate::support::{Agent, Pop};
+use crate::support::{Agent, Pop, origin_toml, start_farm};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use watchfire_origin::{Farm, FarmOptions, OriginFault};
+use watchfire_origin::OriginFault;
 use watchfire_table::TableVerdict::Up;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,16 +19,9 @@ fn look(agent: &Agent, name: &str) -> (Option<i32>, Vec<Value>) {
 
 #[test]
 fn every_member_says_what_it_sees_and_who_says_nothing_is_named() {
-    let farm = Farm::start(FarmOptions {
-        count: 2,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(2);
     let mut pop = Pop::new(3);
-    let origin = |name: &str, n: u32| {
-        let address = farm.address(n);
-        format!("[[origin]]\nname = \"{name}\"\naddress = \"{address}\"\npath = \"/health\"\n")
-    };
+    let origin = |name, n| origin_toml(name, farm.address(n), "path = \"/health\"");
     for (place, agent) in pop.agents.iter_mut().enumerate() {
         let rare = if place < 2 {
             origin("rare", 1)
@@ -38,17 +31,10 @@ fn every_member_says_what_it_sees_and_who_says_nothing_is_named() {
         agent.write_origins(&(origin("shop", 0) + &rare));
         agent.start();
     }
-    let deadline = std::time::Instant::now() + TIMEOUT;
-    while pop.agents.iter().any(|agent| agent.count(Up) == 0)
-        || pop.agents[0].status()["members"].as_array().unwrap().len() < 3
-    {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "{}",
-            pop.agents[0].log()
-        );
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    pop.agents[0].wait("three members with verdicts", TIMEOUT, || {
+        pop.agents.iter().all(|agent| agent.count(Up) > 0)
+            && pop.agents[0].status()["members"].as_array().unwrap().len() >= 3
+    });
 
     let (code, seen) = look(&pop.agents[0], "shop");
     assert_eq!(code, Some(0), "{seen:?}");
@@ -97,8 +83,7 @@ fn every_member_says_what_it_sees_and_who_says_nothing_is_named() {
     assert_eq!(seen[1]["member"], "node-1");
     assert_eq!(seen[1]["outcome"], Value::Null, "{seen:?}");
     pop.agents[1].signal(Signal::SIGCONT);
-    let text = pop.agents[0].cli(&["check", "shop", "--everywhere"]).stdout;
-    let text = String::from_utf8(text).unwrap();
+    let text = pop.agents[0].text(&["check", "shop", "--everywhere"]);
     assert_eq!(text.lines().count(), 3, "{text}");
     farm.stop();
 }

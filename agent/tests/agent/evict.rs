@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::support::origin::{Origin, Reply};
-use crate::support::{Agent, Pop};
+use crate::support::{Agent, Pop, path_origins};
 use watchfire_table::TableVerdict::{Down, Up};
 
 /// So many that each agent owns some, whatever port is in their ids.
@@ -18,12 +18,6 @@ fn states(agent: &Agent) -> Vec<String> {
     members.iter().map(of).collect()
 }
 
-fn say(agent: &Agent, verb: &[&str]) -> String {
-    let output = agent.cli(verb);
-    assert!(output.status.success(), "{verb:?}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
-}
-
 #[test]
 fn a_member_is_evicted_knows_it_and_is_taken_back() {
     let dead = Arc::new(Mutex::new(Vec::new()));
@@ -35,26 +29,16 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
         }
     });
     let mut pop = Pop::new(3);
-    let toml: String = (0..ORIGINS)
-        .map(|n| {
-            format!(
-                "[[origin]]\nname = \"shop-{n}\"\naddress = \"{}\"\npath = \"/{n}\"\n\
-                 interval = \"500ms\"\ntimeout = \"300ms\"\n\n",
-                origin.addr
-            )
-        })
-        .collect();
-    for agent in &mut pop.agents {
-        agent.write_origins(&toml);
-        agent.start();
-    }
+    let timing = "interval = \"500ms\"\ntimeout = \"300ms\"";
+    let toml = path_origins(origin.addr, ORIGINS, "shop-", timing);
+    pop.start_with(&toml);
     pop.wait_for(Up, ORIGINS, TIMEOUT);
     pop.agents[0].wait("three members", TIMEOUT, || {
         states(&pop.agents[0]).len() == 3
     });
 
     let owned = |n: &usize| {
-        let why = say(&pop.agents[0], &["why", &format!("shop-{n}"), "--json"]);
+        let why = pop.agents[0].cli_ok(&["why", &format!("shop-{n}"), "--json"]);
         why.contains("\"owner\":\"node-2\"") || why.contains("\"owner\": \"node-2\"")
     };
     let mut its = Vec::new();
@@ -70,10 +54,7 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
     let lives = pop.agents[0].cli(&["member", "forget", "node-2"]);
     assert!(String::from_utf8_lossy(&lives.stderr).contains("is still alive"));
     let why = "its disk lies";
-    let said = say(
-        &pop.agents[0],
-        &["member", "evict", "node-2", "--for", "1h", "--why", why],
-    );
+    let said = pop.agents[0].cli_ok(&["member", "evict", "node-2", "--for", "1h", "--why", why]);
     assert!(said.contains("node-2: evicted until "), "{said}");
     let took = pop.agents[0].wait("evicted at both", TIMEOUT, || {
         (0..2).all(|at| states(&pop.agents[at]) == ["node-0 alive", "node-1 alive"])
@@ -85,22 +66,22 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
     });
     dead.lock().unwrap().clear();
     for at in 0..2 {
-        let list = say(&pop.agents[at], &["member", "list"]);
+        let list = pop.agents[at].cli_ok(&["member", "list"]);
         assert!(list.contains("evicted") && list.contains(why), "{list}");
-        let status = say(&pop.agents[at], &["status"]);
+        let status = pop.agents[at].cli_ok(&["status"]);
         assert!(status.contains("member node-2 was evicted by"), "{status}");
     }
     pop.agents[0].wait("it says so", TIMEOUT, || {
         pop.agents[2].log().contains("THIS AGENT WAS EVICTED")
     });
     assert!(pop.agents[2].log().contains(why));
-    let status = say(&pop.agents[2], &["status"]);
+    let status = pop.agents[2].cli_ok(&["status"]);
     assert!(status.contains("EVICTED from the POP by"), "{status}");
     let dropped = |at: usize| pop.agents[at].status()["counters"]["datagrams_of_evicted"].as_u64();
     pop.agents[0].wait("what it sends is dropped", TIMEOUT, || {
         (0..2).any(|at| dropped(at).unwrap() > 0)
     });
-    let origins = say(&pop.agents[0], &["origin", "list", "--ended"]);
+    let origins = pop.agents[0].cli_ok(&["origin", "list", "--ended"]);
     assert!(origins.contains("no overrides"), "{origins}");
 
     // Over a restart of all.
@@ -114,7 +95,7 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
             states(&pop.agents[at]) == ["node-0 alive", "node-1 alive"]
         });
     }
-    say(&pop.agents[1], &["member", "forget", "node-2"]);
+    pop.agents[1].cli_ok(&["member", "forget", "node-2"]);
     pop.agents[0].wait("taken back", TIMEOUT, || {
         (0..3).all(|at| {
             let states = states(&pop.agents[at]);

@@ -6,15 +6,14 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 use watchfire_table::TableVerdict::{Down, Unknown, Up};
-use watchfire_testkit::{StallMeter, free_port, has_file, has_haproxy};
+use watchfire_testkit::{ProxyProcess, StallMeter, free_port, has_file, has_haproxy};
 
-use crate::service_discovery::{verdicts, wait_for_table};
+use crate::service_discovery::wait_for_table;
 use crate::support::origin::{Origin, Reply};
 use crate::support::program::Running;
 use crate::support::{Agent, Pop, WATCHFIRE, scrape};
@@ -27,13 +26,13 @@ const CHECK: &str = "path = \"/health\", interval = \"200ms\", timeout = \"5s\""
 struct Haproxy {
     socket: PathBuf,
     port: u16,
-    _process: Running,
+    _process: ProxyProcess,
 }
 
 impl Haproxy {
     /// Starts HAProxy with an admin socket in `dir`, and a TCP socket of the lowest level.
     fn start(dir: &Path, backends: &str) -> Self {
-        let (socket, port, config) = (dir.join("haproxy.sock"), free_port(), dir.join("cfg"));
+        let (socket, port) = (dir.join("haproxy.sock"), free_port());
         let text = format!(
             "global\n maxconn 50\n nbthread 1\n stats socket {} level admin\n \
              stats socket 127.0.0.1:{port} level user\n\
@@ -41,13 +40,12 @@ impl Haproxy {
              timeout client 1s\n timeout server 1s\n{backends}\n",
             socket.display()
         );
-        fs::write(&config, text).unwrap();
-        let mut command = Command::new(watchfire_testkit::program("haproxy"));
-        let process = command.arg("-db").arg("-f").arg(config).spawn().unwrap();
+        let mut process = ProxyProcess::haproxy(dir, &text).unwrap();
+        process.await_port(port).unwrap();
         Self {
             socket,
             port,
-            _process: Running(process).wait_for_port(port),
+            _process: process,
         }
     }
 
@@ -95,10 +93,6 @@ fn wait_for_error(agent: &Agent, text: &str) {
     });
 }
 
-fn output(agent: &Agent, arguments: &[&str]) -> String {
-    String::from_utf8(agent.cli(arguments).stdout).unwrap()
-}
-
 #[test]
 fn servers_of_haproxy_appear_in_and_leave_every_table_within_five_seconds() {
     if !has_haproxy() {
@@ -121,7 +115,7 @@ fn servers_of_haproxy_appear_in_and_leave_every_table_within_five_seconds() {
         let start = Instant::now();
         for agent in &pop.agents {
             agent.wait("shop/b", TIMEOUT, || {
-                verdicts(agent).get("shop/b").copied() == expected
+                agent.verdicts().get("shop/b").copied() == expected
             });
         }
         let took = stalls.running_time_since(start);
@@ -141,10 +135,9 @@ fn each_kind_of_haproxy_server_is_checked_or_reported() {
     if !has_haproxy() {
         return;
     }
-    let status = Arc::new(AtomicU16::new(503));
-    let served = Arc::clone(&status);
-    let plan = move |_: &str| Reply::Status(served.load(Ordering::Relaxed));
-    let (failing, good) = (Origin::new("127.0.0.1", plan).addr, healthy_origin());
+    let (failing, is_failing) = Origin::switchable("127.0.0.1:0", Reply::Status(503));
+    is_failing.store(true, Ordering::Relaxed);
+    let (failing, good) = (failing.addr, healthy_origin());
     let port = good.port();
     let mut pop = Pop::new(1);
     let backends = format!(
@@ -178,7 +171,7 @@ fn each_kind_of_haproxy_server_is_checked_or_reported() {
     wait_for_table(agent, &table(Down));
 
     let source = format!("haproxy at {socket}");
-    let shown = output(agent, &["status"]);
+    let shown = agent.text(&["status"]);
     let origins = format!("6 origins from {source}");
     for text in [
         &origins,
@@ -190,19 +183,14 @@ fn each_kind_of_haproxy_server_is_checked_or_reported() {
     ] {
         assert!(shown.contains(text), "{text}: {shown}");
     }
-    assert!(output(agent, &["why", "shop/good"]).contains(&source));
+    assert!(agent.text(&["why", "shop/good"]).contains(&source));
     let series = format!("watchfire_source_origins{{source=\"{source}\"}} 6");
     assert!(scrape(metrics, "text/plain").contains(&series));
 
     // `watchfire sync` finds the names. A server that it marks down remains checked.
     let mut sync = Command::new(WATCHFIRE);
     sync.args(["sync", "haproxy", socket, "--table"]);
-    let _sync = Running(
-        sync.arg(agent.table())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap(),
-    );
+    let _sync = Running::spawn(sync.arg(agent.table()).stderr(Stdio::null()));
     let wait_for_state = |state| {
         let line = format!(" failing 127.0.0.1 {state} ");
         agent.wait(&line, TIMEOUT, || {
@@ -212,7 +200,7 @@ fn each_kind_of_haproxy_server_is_checked_or_reported() {
     wait_for_state(0);
     haproxy.add("shop/new", good);
     wait_for_table(agent, &[table(Down), vec![("shop/new", Up)]].concat());
-    status.store(200, Ordering::Relaxed);
+    is_failing.store(false, Ordering::Relaxed);
     wait_for_state(2);
 }
 
@@ -237,9 +225,11 @@ fn an_origins_file_takes_precedence_and_quotas_apply() {
     agent.start();
     wait_for_table(agent, &[("shop/a", Up), ("shop/b", Down)]);
     agent.wait("the notice", TIMEOUT, || {
-        output(agent, &["status"]).contains("\"shop/b\" is not available")
+        agent
+            .text(&["status"])
+            .contains("\"shop/b\" is not available")
     });
-    assert!(!output(agent, &["why", "shop/b"]).contains("haproxy at"));
+    assert!(!agent.text(&["why", "shop/b"]).contains("haproxy at"));
 
     haproxy.add("shop/c", address);
     wait_for_error(agent, "checks_max");
@@ -303,7 +293,7 @@ fn the_guard_counts_pools_and_the_last_list_survives_restarts() {
     let (before, _) = config.split_once("[[origins.proxy]]").unwrap();
     fs::write(agent.config(), format!("{before}files = []\n")).unwrap();
     assert!(!agent.cli(&["reload"]).status.success());
-    assert!(agent.cli(&["reload", "--allow-removals"]).status.success());
+    agent.cli_ok(&["reload", "--allow-removals"]);
     wait_for_table(agent, &[]);
     assert_eq!(agent.status()["origin_sources"], json!([]));
 }
@@ -323,13 +313,7 @@ fn start_envoy(program: &Path, dir: &Path, admin: &serde_json::Value) -> Running
     });
     let mut command = Command::new(program);
     command.args(["--concurrency", "1", "--disable-hot-restart", "-l", "error"]);
-    Running(
-        command
-            .arg("--config-yaml")
-            .arg(config.to_string())
-            .spawn()
-            .unwrap(),
-    )
+    Running::spawn(command.arg("--config-yaml").arg(config.to_string()))
 }
 
 fn tcp_address(address: SocketAddr) -> serde_json::Value {

@@ -62,9 +62,9 @@ fn first_probes_are_spread_after_a_start_a_reload_and_an_undrain() {
     second.write_origins(&changed);
     second.start();
     second.wait("all Up", TIMEOUT, || second.count(Up) == ORIGINS as usize);
-    assert!(first.cli(&["drain"]).status.success());
+    first.cli_ok(&["drain"]);
     first.wait("drained", TIMEOUT, || first.status()["checks_probed"] == 0);
     let start = Instant::now();
-    assert!(first.cli(&["undrain"]).status.success());
+    first.cli_ok(&["undrain"]);
     assert_spread(&nginx, first, "undrain", start, ORIGINS * 2 / 5);
 }

@@ -4,18 +4,17 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop};
-use watchfire_origin::{Farm, FarmOptions, OriginFault};
+use crate::support::{Agent, Pop, farm_origins, now_ms, start_farm};
+use watchfire_origin::OriginFault;
+use watchfire_table::Flags;
 use watchfire_table::TableVerdict::{Down, Up};
-use watchfire_table::{Flags, Reader, monotonic_ns};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn lines(agent: &Agent, args: &[&str]) -> Vec<serde_json::Value> {
-    let output = agent.cli(args);
-    assert!(output.status.success(), "{output:?}\n{}", agent.log());
-    let text = String::from_utf8(output.stdout).unwrap();
-    text.lines()
+    agent
+        .cli_ok(args)
+        .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect()
 }
@@ -37,20 +36,8 @@ fn wait_for_events(agent: &Agent, name: &str, expected: &[&str]) -> Vec<serde_js
 
 #[test]
 fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
-    let farm = Farm::start(FarmOptions {
-        count: 4,
-        ..FarmOptions::default()
-    })
-    .unwrap();
-    let origins: String = (0..4)
-        .map(|n| {
-            let address = farm.address(n);
-            format!(
-                "[[origin]]\nname = \"o-{n}\"\naddress = \"{address}\"\npath = \"/health\"\n\
-                 interval = \"500ms\"\n"
-            )
-        })
-        .collect();
+    let farm = start_farm(4);
+    let origins = farm_origins(&farm, 4, "o-", "path = \"/health\"\ninterval = \"500ms\"");
     let mut pop = Pop::new(3);
     for agent in &mut pop.agents {
         agent.edit("[origins]", "[events]\nfile = \"events.jsonl\"\n[origins]");
@@ -121,7 +108,7 @@ fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
         .find(|it| it["to"] == "down");
     let head = down.expect("it turned down here")["head"].as_str().unwrap();
     assert!(head.starts_with("HTTP/1.1 503"), "{head}");
-    let text = String::from_utf8(prober.cli(&["why", "o-1"]).stdout).unwrap();
+    let text = prober.text(&["why", "o-1"]);
     assert!(
         text.contains("  | HTTP/1.1 503") && text.contains("failed (x)"),
         "{text}"
@@ -170,23 +157,18 @@ fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
 
     // An operator sets an override and removes it again.
     let agent = &pop.agents[1];
-    let done = agent.cli(&["origin", "down", "o-2", "--why", "moved"]);
-    assert!(done.status.success(), "{done:?}");
+    agent.cli_ok(&["origin", "down", "o-2", "--why", "moved"]);
     let shown_down_ms = now_ms();
     // The override lasts a second, so that `why --at` can select a time within it.
     std::thread::sleep(Duration::from_secs(1));
-    assert!(agent.cli(&["origin", "auto", "o-2"]).status.success());
+    agent.cli_ok(&["origin", "auto", "o-2"]);
     let decided = |agent: &Agent| {
         agent
             .log()
             .matches("an operator changed an override")
             .count()
     };
-    let deadline = Instant::now() + TIMEOUT;
-    while decided(&pop.agents[0]) < 2 {
-        assert!(Instant::now() < deadline, "{}", pop.agents[0].log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    pop.agents[0].wait("both overrides", TIMEOUT, || decided(&pop.agents[0]) >= 2);
 
     // The history survives a crash.
     let agent = &mut pop.agents[0];
@@ -196,17 +178,12 @@ fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
     });
     agent.kill();
     agent.start();
-    let deadline = Instant::now() + TIMEOUT;
-    while !agent.cli(&["status"]).status.success() {
-        assert!(Instant::now() < deadline, "{}", agent.log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    agent.wait_for_status(TIMEOUT);
     let events = lines(agent, &["events", "--json", "--name", "o-1"]);
     let told: Vec<_> = events.iter().map(|it| it["to"].as_str().unwrap()).collect();
     assert!(told.starts_with(&["up", "down", "up"]), "{told:?}");
     let at = time_ago(before_ms);
-    let why = agent.cli(&["why", "o-1", "--at", &at]);
-    let text = String::from_utf8(why.stdout).unwrap();
+    let text = agent.text(&["why", "o-1", "--at", &at]);
     assert!(text.starts_with("o-1 was measured up at "), "{text}");
     let failed_ms = &events.iter().find(|it| it["to"] == "down").unwrap()["at_ms"];
     let then = time_ago(failed_ms.as_u64().unwrap());
@@ -216,8 +193,7 @@ fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
         (&"down".into(), &"bad_status".into())
     );
     assert_eq!(why["because"], "the response has an unexpected status code");
-    let why = agent.cli(&["why", "o-2", "--at", &time_ago(shown_down_ms)]);
-    let text = String::from_utf8(why.stdout).unwrap();
+    let text = agent.text(&["why", "o-2", "--at", &time_ago(shown_down_ms)]);
     assert!(
         text.starts_with("o-2 was measured up at ")
             && text.contains("\n  OVERRIDE      down, set by "),
@@ -230,12 +206,6 @@ fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
         String::from_utf8_lossy(&never.stdout).contains("\"unknown\""),
         "{never:?}"
     );
-}
-
-fn now_ms() -> u64 {
-    let now = std::time::SystemTime::now();
-    let since = now.duration_since(std::time::UNIX_EPOCH).unwrap();
-    u64::try_from(since.as_millis()).unwrap()
 }
 
 /// Converts the Unix time `ms` to the relative form that `--at` accepts.
@@ -256,26 +226,20 @@ fn an_unchanged_verdict_after_a_reload_or_restart_is_no_event() {
     agent.write_origins(&origins("200ms"));
     agent.start();
     let is_measured = |agent: &Agent| {
-        let reader = Reader::open(&agent.table()).ok();
-        let found = reader.and_then(|reader| reader.get(b"dead", monotonic_ns()).entry());
-        found.is_some_and(|it| it.verdict == Down && !it.flags.contains(Flags::CARRIED))
+        agent
+            .entry("dead")
+            .is_some_and(|it| it.verdict == Down && !it.flags.contains(Flags::CARRIED))
     };
-    let wait = |agent: &Agent, holds: &dyn Fn(&Agent) -> bool| {
-        let deadline = Instant::now() + TIMEOUT;
-        while !holds(agent) {
-            assert!(Instant::now() < deadline, "{}", agent.log());
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    };
-    wait(agent, &is_measured);
+    let wait = |agent: &Agent| agent.wait("a verdict", TIMEOUT, || is_measured(agent));
+    wait(agent);
     wait_for_events(agent, "dead", &["down"]);
     agent.write_origins(&origins("300ms"));
     agent.reload();
-    wait(agent, &is_measured);
+    wait(agent);
     agent.stop();
     agent.start();
     agent.status();
-    wait(agent, &is_measured);
+    wait(agent);
     // No further event may appear in this window.
     std::thread::sleep(Duration::from_secs(1));
     wait_for_events(agent, "dead", &["down"]);

@@ -1,6 +1,11 @@
 //! Whole agents, as operators run them. One program, so that they wait beside each
 //! other: `cargo test -p watchfire --test agent overrides::` runs one file of it.
 
+#![allow(
+    clippy::too_many_lines,
+    reason = "a scenario reads best as one function"
+)]
+
 #[path = "../../table/c/tests/library/mod.rs"]
 mod library;
 #[path = "../../../probe/tests/common/servers.rs"]

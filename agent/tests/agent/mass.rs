@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop};
-use watchfire_origin::{Farm, FarmOptions, OriginFault};
+use crate::support::{Agent, Pop, start_farm};
+use watchfire_origin::OriginFault;
 use watchfire_table::TableVerdict::{Down, Up};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,10 +20,6 @@ const LINES_PER_SECOND: usize = 51;
 /// The sustained rate and the burst size of an agent's datagrams.
 const DATAGRAMS_PER_SECOND: u64 = 50;
 const DATAGRAMS_AT_ONCE: u64 = 400;
-
-fn counter(agent: &Agent, name: &str) -> u64 {
-    agent.status()["counters"][name].as_u64().unwrap()
-}
 
 /// The transitions to Down that an agent has reported.
 #[derive(Debug, Default)]
@@ -62,11 +58,7 @@ impl Reported {
 
 #[test]
 fn a_mass_failure_is_fully_counted_within_the_rate_limits() {
-    let farm = Farm::start(FarmOptions {
-        count: CHECKS,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(CHECKS);
     let mut origins =
         String::from("[defaults]\npath = \"/health\"\ninterval = \"1s\"\nrise = 1\nfall = 1\n");
     for n in 0..ORIGINS {
@@ -91,9 +83,7 @@ fn a_mass_failure_is_fully_counted_within_the_rate_limits() {
 
     let sent = |pop: &Pop| -> Vec<u64> {
         let agents = pop.agents.iter();
-        agents
-            .map(|agent| counter(agent, "datagrams_out"))
-            .collect()
+        agents.map(|agent| agent.counter("datagrams_out")).collect()
     };
     let (before, probes_before, began) = (sent(&pop), farm.counts().requests, Instant::now());
     farm.set_fault(0..CHECKS, OriginFault::Status(503)).unwrap();

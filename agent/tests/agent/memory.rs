@@ -77,7 +77,7 @@ fn an_origin_that_is_not_probed_here_costs_under_a_kilobyte_before_and_after_rel
         agent.edit("[origins]\n", "[origins]\nwatch = false\n");
     }
     pop.agents[1].write_origins(&origins("", 0));
-    pop.agents.iter_mut().for_each(Agent::start);
+    pop.start();
     let (empty, agent) = (&pop.agents[0], &pop.agents[1]);
     let entries = || Reader::open(&agent.table()).map_or(0, |table| table.entries().len());
     wait_until(agent, "the table is incomplete", || {

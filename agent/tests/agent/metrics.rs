@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{Pop, scrape};
-use watchfire_origin::{Farm, FarmOptions, OriginFault};
+use crate::support::{Pop, farm_origins, scrape, start_farm};
+use watchfire_origin::OriginFault;
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_testkit::has_program;
 use watchfire_wire::{Reason, Unmeasured};
@@ -52,19 +52,8 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
     if !has_program("promtool") {
         return;
     }
-    let farm = Farm::start(FarmOptions {
-        count: 20,
-        ..FarmOptions::default()
-    })
-    .unwrap();
-    let origins: String = (0..20)
-        .map(|n| {
-            let address = farm.address(n);
-            format!(
-                "[[origin]]\nname = \"origin-{n}\"\naddress = \"{address}\"\npath = \"/health\"\n"
-            )
-        })
-        .collect();
+    let farm = start_farm(20);
+    let origins = farm_origins(&farm, 20, "origin-", "path = \"/health\"");
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     agent.write_origins(&origins);
@@ -108,8 +97,7 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
     // Stop probing, so that both counts are final.
     pop.agents[0]
         .write_origins("[[origin]]\nname = \"other\"\naddress = \"127.0.0.1:1\"\nkind = \"tcp\"\n");
-    let reload = pop.agents[0].cli(&["reload", "--allow-removals"]);
-    assert!(reload.status.success(), "{reload:?}");
+    pop.agents[0].cli_ok(&["reload", "--allow-removals"]);
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let page = scrape(listen, "text/plain");

@@ -7,7 +7,7 @@ mod system;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -56,8 +56,7 @@ fn origins(name: &str, port: u16) -> String {
 }
 
 fn why(agent: &Agent) -> serde_json::Value {
-    let output = agent.cli(&["why", "shop", "--json"]);
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}\n{}", agent.log()))
+    agent.why("shop")
 }
 
 /// Returns an HTTP origin that is probed every 250 ms, with the keys `more`.
@@ -216,8 +215,7 @@ fn caches_differ(addresses: &str, tolerance: usize) {
             "{}",
             agent.log()
         );
-        let text = agent.cli(&["why", "shop"]);
-        let text = String::from_utf8_lossy(&text.stdout).into_owned();
+        let text = agent.text(&["why", "shop"]);
         let is_there = |address: &Ipv4Addr| text.contains(&address.to_string());
         assert!(text.contains("shop.example"), "{text}");
         assert!([a, b].iter().any(is_there), "{text}");
@@ -231,8 +229,7 @@ fn caches_differ(addresses: &str, tolerance: usize) {
             "{status}"
         );
     }
-    let everywhere = pop.agents[0].cli(&["check", "shop", "--everywhere"]);
-    assert!(everywhere.status.success(), "{everywhere:?}");
+    pop.agents[0].cli_ok(&["check", "shop", "--everywhere"]);
     let once = pop.agents[0].cli(&["check", "shop"]);
     let text = String::from_utf8_lossy(&once.stdout).into_owned();
     assert!(
@@ -246,12 +243,7 @@ fn a_resolver_outage_changes_no_verdict() {
     let [(a, first), (b, second)] = start_twin_origins(always_ok);
     let (dns, says) = Dns::switchable(Answer::Addresses(vec![a], 2));
     let tell = |what: Answer| *says.lock().unwrap() = what;
-    let mut pop = Pop::new(2);
-    for agent in &mut pop.agents {
-        resolve_by(agent, &dns);
-        agent.write_origins(&origins("shop.example", first.addr.port()));
-        agent.start();
-    }
+    let pop = start_pop(2, &dns, &origins("shop.example", first.addr.port()));
     pop.wait_for(Up, 1, TIMEOUT);
     tell(Answer::Nothing);
     stays_up(&pop, Duration::from_secs(12));
@@ -266,8 +258,7 @@ fn a_resolver_outage_changes_no_verdict() {
         assert_eq!(why["resolved"]["address"], a.to_string());
         assert!(why["resolved"]["failing"].is_string(), "{why}");
         assert_eq!(agent.status()["names"]["failing"], 1);
-        let said = agent.cli(&["status"]).stdout;
-        let said = String::from_utf8_lossy(&said).into_owned();
+        let said = agent.text(&["status"]);
         assert!(
             said.contains("1 failing to resolve: shop.example"),
             "{said}"
@@ -303,18 +294,12 @@ fn a_missing_or_denied_name_is_not_measured_and_reports_the_cause() {
     let [(a, first), _] = start_twin_origins(always_ok);
     let (dns, says) = Dns::switchable(Answer::NxDomain);
     let tell = |what: Answer| *says.lock().unwrap() = what;
-    let mut pop = Pop::new(1);
-    let agent = &mut pop.agents[0];
-    resolve_by(agent, &dns);
-    agent.write_origins(&origins("shop.example", first.addr.port()));
-    agent.start();
+    let pop = start_pop(1, &dns, &origins("shop.example", first.addr.port()));
     let agent = &pop.agents[0];
     let reason = |agent: &Agent, reason: &str| {
         why(agent)["reason"] == reason && (agent.count(Down), agent.count(Up)) == (0, 0)
     };
-    wait("it answers", agent, |agent| {
-        agent.cli(&["status"]).status.success()
-    });
+    agent.wait_for_status(TIMEOUT);
     wait("no such name", agent, |agent| {
         reason(agent, "name_not_found")
     });
@@ -375,20 +360,15 @@ fn a_missing_or_denied_name_is_not_measured_and_reports_the_cause() {
 fn a_reload_keeps_the_dns_cache() {
     let [(a, first), _] = start_twin_origins(always_ok);
     let (dns, says) = Dns::switchable(Answer::Addresses(vec![a], 300));
-    let mut pop = Pop::new(1);
-    let agent = &mut pop.agents[0];
-    resolve_by(agent, &dns);
     let text = origins("shop.example", first.addr.port());
-    agent.write_origins(&text);
-    agent.start();
+    let pop = start_pop(1, &dns, &text);
     pop.wait_for(Up, 1, TIMEOUT);
     *says.lock().unwrap() = Answer::Nothing;
     let agent = &pop.agents[0];
     let asked = dns.requests_within(TIMEOUT);
     let more = text.replace("\"shop\"", "\"also\"");
     agent.write_origins(&format!("{text}\n{more}"));
-    let done = agent.cli(&["reload"]);
-    assert!(done.status.success(), "{done:?}");
+    agent.cli_ok(&["reload"]);
     pop.wait_for(Up, 2, TIMEOUT);
     assert_eq!(
         dns.requests_within(TIMEOUT),
@@ -399,30 +379,17 @@ fn a_reload_keeps_the_dns_cache() {
 
 #[test]
 fn each_address_is_probed_once_per_interval_and_combined_as_configured() {
-    let is_failing = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&is_failing);
     let [(a, first), (b, second)] = start_twin_origins(always_ok);
     // The third address has the same port, and fails later.
     let c = Ipv4Addr::from(u32::from(b) + 100);
-    let third = Origin::on((c, first.addr.port()), move |_| {
-        Reply::Status(if told.load(Ordering::Relaxed) {
-            503
-        } else {
-            200
-        })
-    });
+    let (third, is_failing) = Origin::switchable((c, first.addr.port()), Reply::Status(503));
     let (dns, says) = Dns::switchable(Answer::Addresses(vec![c, a, b], 1));
-    let mut pop = Pop::new(3);
     let origin = |counts: &str| {
         let one = origins("shop.example", first.addr.port());
         let one = one.replace("\"shop\"", &format!("\"{counts}\""));
         format!("{one}addresses = \"{counts}\"\n")
     };
-    for agent in &mut pop.agents {
-        resolve_by(agent, &dns);
-        agent.write_origins(&origin("all"));
-        agent.start();
-    }
+    let pop = start_pop(3, &dns, &origin("all"));
     pop.wait_for(Up, 1, TIMEOUT);
     pop.wait_until_converged(["all"]);
     assert_probed_every(Duration::from_millis(500), 12, || {
@@ -430,13 +397,11 @@ fn each_address_is_probed_once_per_interval_and_combined_as_configured() {
             .map(|it| it.arrivals("/health"))
             .into()
     });
-    let why = |agent: &Agent, name: &str| -> serde_json::Value {
-        serde_json::from_slice(&agent.cli(&["why", name, "--json"]).stdout).unwrap()
-    };
-    let is_owner = |agent: &&Agent| why(agent, "all")["probed_here"] == true;
+
+    let is_owner = |agent: &&Agent| agent.why("all")["probed_here"] == true;
     let owners: Vec<_> = pop.agents.iter().filter(is_owner).collect();
     assert_eq!(owners.len(), 1, "one check, one owner");
-    let resolved = &why(owners[0], "all")["resolved"];
+    let resolved = &owners[0].why("all")["resolved"];
     assert_eq!(resolved["counts"], "all");
     let probed = resolved["probed"].as_array().unwrap();
     assert_eq!(probed.len(), 3);
@@ -454,16 +419,15 @@ fn each_address_is_probed_once_per_interval_and_combined_as_configured() {
     is_failing.store(true, Ordering::Relaxed);
     pop.wait_for(Down, 1, TIMEOUT);
     pop.wait_for(Up, 1, TIMEOUT);
-    let all = why(&pop.agents[0], "all");
+    let all = pop.agents[0].why("all");
     assert_eq!(
         (&all["verdict"], &all["reason"]),
         (&"down".into(), &"bad_status".into())
     );
-    assert_eq!(why(&pop.agents[0], "any")["verdict"], "up");
+    assert_eq!(pop.agents[0].why("any")["verdict"], "up");
     let once = pop.agents[0].cli(&["check", "all"]);
     assert!(!once.status.success(), "{once:?}");
-    let once = pop.agents[0].cli(&["check", "any"]);
-    assert!(once.status.success(), "{once:?}");
+    pop.agents[0].cli_ok(&["check", "any"]);
     // The failed address is removed from the name.
     *says.lock().unwrap() = Answer::Addresses(vec![a, b], 1);
     pop.wait_for(Up, 2, TIMEOUT);
@@ -489,11 +453,11 @@ fn the_srv_targets_of_the_best_priority_are_probed() {
         "main.shop.example" => Answer::Addresses(vec![b], 1),
         _ => Answer::Addresses(vec![a], 1),
     });
-    let mut pop = Pop::new(1);
-    let agent = &mut pop.agents[0];
-    resolve_by(agent, &dns);
-    agent.write_origins("[[origin]]\nname = \"shop\"\naddress = \"srv:_http._tcp.shop.example\"\n");
-    agent.start();
+    let pop = start_pop(
+        1,
+        &dns,
+        "[[origin]]\nname = \"shop\"\naddress = \"srv:_http._tcp.shop.example\"\n",
+    );
     pop.wait_for(Up, 1, TIMEOUT);
     assert!(second.requests_within(TIMEOUT) > 0);
     assert_eq!(

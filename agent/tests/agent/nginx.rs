@@ -24,10 +24,7 @@ const RECONFIGURATION_GAP_MAX: Duration = Duration::from_secs(3);
 /// Starts a POP in which every agent has every origin, and waits until it has converged.
 fn start_pop(agents: usize, nginx: &Nginx) -> Pop {
     let mut pop = Pop::new(agents);
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins_toml(0..ORIGINS, nginx.port));
-        agent.start();
-    }
+    pop.start_with(&origins_toml(0..ORIGINS, nginx.port));
     pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
     wait_until_converged(&pop);
     pop
@@ -115,9 +112,7 @@ fn configuration_that_arrives_late_leaves_nothing_unprobed_and_nothing_doubled()
     let mut pop = Pop::new(2);
     pop.agents[0].write_origins(&origins_toml(0..half, nginx.port));
     pop.agents[1].write_origins(&origins_toml(half..ORIGINS, nginx.port));
-    for agent in &mut pop.agents {
-        agent.start();
-    }
+    pop.start();
     pop.wait_for(Up, half as usize, TIMEOUT);
     wait_until_converged(&pop);
 

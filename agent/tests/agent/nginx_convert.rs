@@ -43,8 +43,7 @@ fn origin_names(result: &Value) -> Vec<&str> {
 /// Runs an agent with the converted origins until it has the verdicts `up` and `down`.
 fn assert_verdicts(result: &Value, up: &[String], down: &[String]) {
     let mut pop = Pop::new(1);
-    pop.agents[0].write_origins(result["toml"].as_str().unwrap());
-    pop.agents[0].start();
+    pop.start_with(result["toml"].as_str().unwrap());
     pop.wait_for(Up, up.len(), TIMEOUT);
     pop.wait_for(Down, down.len(), TIMEOUT);
     for (names, verdict) in [(up, "up"), (down, "down")] {

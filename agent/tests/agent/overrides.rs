@@ -39,10 +39,7 @@ impl World {
         };
         let toml = world.toml(&["shop-1", "shop-2", "blog"], "/good");
         let mut world = world;
-        for agent in &mut world.pop.agents {
-            agent.write_origins(&toml);
-            agent.start();
-        }
+        world.pop.start_with(&toml);
         world.pop.wait_for(Up, 3, TIMEOUT);
         world.pop.wait_until_converged(["blog"]);
         let open = |agent: &Agent| Reader::open(&agent.table()).unwrap();
@@ -161,18 +158,13 @@ fn an_override_reaches_all_tables_and_survives_a_crash_of_all_agents() {
     for agent in &mut world.pop.agents {
         agent.kill();
     }
-    for agent in &mut world.pop.agents {
-        agent.start();
-    }
+    world.pop.start();
     world.wait_for_entry("shop-2", Down, forced);
     world.wait_for_entry("shop-1", Draining, forced);
     world.wait_for_entry("blog", Up, none);
     // Add an origin that did not exist when its override was set.
     let toml = world.toml(&["shop-1", "shop-2", "blog", "not-yet"], "/good");
-    for agent in &world.pop.agents {
-        agent.write_origins(&toml);
-        agent.reload();
-    }
+    world.pop.reload_with(&toml);
     world.wait_for_entry("not-yet", Down, forced);
 
     world.run(3, &["origin", "auto", "*", "--yes"]);
@@ -195,9 +187,7 @@ fn every_override_reaches_sixteen_agents_within_a_second() {
     for agent in &mut world.pop.agents {
         agent.kill();
     }
-    for agent in &mut world.pop.agents {
-        agent.start();
-    }
+    world.pop.start();
     world.wait_for_entry("shop-1", Draining, Flags::FORCED);
     world.pop.wait_for(Up, 2, TIMEOUT);
     world.run(7, &["origin", "auto", "shop-1"]);
@@ -294,9 +284,7 @@ fn an_override_expires_everywhere_at_once_despite_clock_skew() {
         assert!(first + (given - submitted) + tolerance > lasts, "{first:?}");
     }
     let agent = &world.pop.agents[2];
-    agent.wait("the log line", TIMEOUT, || {
-        agent.log().contains("an override expired")
-    });
+    agent.wait_for_log("an override expired", TIMEOUT);
 }
 
 #[test]
@@ -308,20 +296,12 @@ fn a_freeze_keeps_every_verdict_and_overrides_win_over_it() {
     world.assert_propagates("blog", Up, frozen);
     // Replace the check with one that fails. The table must keep the frozen verdict.
     let bad = world.toml(&["blog"], "/bad") + &world.toml(&["shop-1", "shop-2"], "/good");
-    for agent in &world.pop.agents {
-        agent.write_origins(&bad);
-        agent.reload();
-    }
+    world.pop.reload_with(&bad);
     let measured = || {
-        let why = world.pop.agents[0].cli(&["why", "blog", "--json"]);
-        let why: serde_json::Value = serde_json::from_slice(&why.stdout).unwrap();
+        let why = world.pop.agents[0].why("blog");
         (why["verdict"].clone(), why["frozen"]["who"].clone())
     };
-    let began = Instant::now();
-    while measured().0 != "down" {
-        assert!(began.elapsed() < TIMEOUT, "{:?}", measured());
-        sleep(Duration::from_millis(50));
-    }
+    world.pop.agents[0].wait("the measured verdict", TIMEOUT, || measured().0 == "down");
     assert!(
         measured()
             .1
@@ -343,16 +323,10 @@ fn a_freeze_keeps_every_verdict_and_overrides_win_over_it() {
         agent.kill();
         agent.start();
     }
-    let began = Instant::now();
-    while world.pop.agents[0]
-        .cli(&["why", "blog", "--json"])
-        .status
-        .code()
-        != Some(0)
-    {
-        assert!(began.elapsed() < TIMEOUT);
-        sleep(Duration::from_millis(50));
-    }
+    let agent = &world.pop.agents[0];
+    agent.wait("the origin", TIMEOUT, || {
+        agent.cli(&["why", "blog", "--json"]).status.success()
+    });
     // The frozen verdict must outlast several failed probes after the restart.
     sleep(Duration::from_secs(5));
     assert_eq!(world.entry(0, "blog").unwrap().verdict, Up);
@@ -373,18 +347,7 @@ fn a_corrupt_overrides_file_is_set_aside_and_restored_from_peers() {
     world.pop.agents[1].start();
     world.wait_for_entry("blog", Down, Flags::FORCED);
     // The previous instance's table already shows the override, so wait for the log.
-    let began = Instant::now();
-    while !world.pop.agents[1]
-        .log()
-        .contains("failed to load the persisted overrides")
-    {
-        assert!(began.elapsed() < TIMEOUT, "the failure is not logged");
-        sleep(Duration::from_millis(50));
-    }
+    world.pop.agents[1].wait_for_log("failed to load the persisted overrides", TIMEOUT);
     assert!(file.with_extension("overrides.bad").exists());
-    let began = Instant::now();
-    while !file.exists() {
-        assert!(began.elapsed() < TIMEOUT, "the file is not written again");
-        sleep(Duration::from_millis(50));
-    }
+    world.pop.agents[1].wait("a new file", TIMEOUT, || file.exists());
 }

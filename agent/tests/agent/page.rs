@@ -3,14 +3,13 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::browser::Browser;
-use crate::support::{Pop, scrape};
-use watchfire_origin::{Farm, FarmOptions, OriginFault};
+use crate::support::{Pop, scrape, start_farm, write_secret};
+use watchfire_origin::OriginFault;
 use watchfire_table::TableVerdict::{Down, Up};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,9 +25,8 @@ const HOSTILE: [&str; 4] = [
 
 /// Enables the admin API's TCP listener on each agent.
 fn open(pop: &Pop) {
-    let token = pop.path().join("token");
-    fs::write(&token, "0123456789abcdef0123456789abcdef\n").unwrap();
-    fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
+    let token = "0123456789abcdef0123456789abcdef\n";
+    write_secret(&pop.path().join("token"), token);
     for agent in &pop.agents {
         let free = std::net::TcpListener::bind((agent.gossip.ip(), 0)).unwrap();
         let listen = free.local_addr().unwrap();
@@ -39,10 +37,7 @@ fn open(pop: &Pop) {
 
 /// Returns the URL of the status page, including its key.
 fn url(agent: &crate::support::Agent) -> String {
-    let output = agent.cli(&["page"]);
-    let text = String::from_utf8(output.stdout.clone()).unwrap();
-    assert!(output.status.success(), "{output:?}");
-    text.trim().to_owned()
+    agent.cli_ok(&["page"]).trim().to_owned()
 }
 
 /// Saves a screenshot if the environment requests screenshots.
@@ -75,11 +70,7 @@ fn five_origins_a_hostile_name_among_them_are_shown_and_followed() {
     let Some(browser) = Browser::start(false) else {
         return;
     };
-    let farm = Farm::start(FarmOptions {
-        count: 5,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(5);
     let mut origins = String::new();
     for n in 0..5 {
         let name = HOSTILE.get(n as usize).copied().unwrap_or("shop-1");
@@ -93,10 +84,7 @@ fn five_origins_a_hostile_name_among_them_are_shown_and_followed() {
     }
     let mut pop = Pop::new(3);
     open(&pop);
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins);
-        agent.start();
-    }
+    pop.start_with(&origins);
     pop.wait_for(Up, 5, TIMEOUT);
     let agent = &pop.agents[0];
     let url = url(agent);
@@ -164,18 +152,8 @@ fn five_origins_a_hostile_name_among_them_are_shown_and_followed() {
     browser.wait("!document.getElementById('record').open", TIMEOUT);
 
     // The page also shows overrides.
-    assert!(
-        agent
-            .cli(&["freeze", "--why", "<b>works</b>"])
-            .status
-            .success()
-    );
-    assert!(
-        agent
-            .cli(&["origin", "down", "shop-1", "--why", "<i>disks</i>"])
-            .status
-            .success()
-    );
+    agent.cli_ok(&["freeze", "--why", "<b>works</b>"]);
+    agent.cli_ok(&["origin", "down", "shop-1", "--why", "<i>disks</i>"]);
     browser.wait(
         "document.getElementById('alarms').innerText.includes('<b>works</b>')",
         TIMEOUT,
@@ -184,7 +162,7 @@ fn five_origins_a_hostile_name_among_them_are_shown_and_followed() {
         "document.getElementById('given').innerText.includes('<i>disks</i>')",
         TIMEOUT,
     );
-    assert!(agent.cli(&["unfreeze"]).status.success());
+    agent.cli_ok(&["unfreeze"]);
     browser.wait(
         "document.getElementById('alarms').innerText === ''",
         TIMEOUT,
@@ -210,11 +188,7 @@ fn twenty_thousand_origins_are_shown_searched_and_served_quickly() {
     let Some(browser) = Browser::start(true) else {
         return;
     };
-    let farm = Farm::start(FarmOptions {
-        count: 100,
-        ..FarmOptions::default()
-    })
-    .unwrap();
+    let farm = start_farm(100);
     farm.set_fault(0..3, OriginFault::Status(503)).unwrap();
     // Many origins share each check, so that the cost depends on the origins and not on probing.
     let mut origins = String::from("[defaults]\npath = \"/health\"\ninterval = \"1s\"\n");
@@ -298,8 +272,7 @@ fn twenty_thousand_origins_are_shown_searched_and_served_quickly() {
     assert!(p99 < Duration::from_millis(1_000), "{p99:?}");
 
     // `top` shows the same number of origins.
-    let top = agent.cli(&["top", "--once"]);
-    let top = String::from_utf8(top.stdout).unwrap();
+    let top = agent.text(&["top", "--once"]);
     assert!(top.contains("20000 origins"), "{top}");
     let after = late(metrics);
     eprintln!(
@@ -323,19 +296,11 @@ fn late(metrics: std::net::SocketAddr) -> (u64, u64) {
 
 /// Fetches `/v1/screen`, and returns the latency and the size of the response.
 fn fetch_screen(base: &str, key: &str) -> (Duration, u64) {
-    let output = Command::new("curl")
-        .args([
-            "-s",
-            "-o",
-            "/dev/null",
-            "-w",
-            "%{http_code} %{time_total} %{size_download}",
-        ])
-        .args(["-H", &format!("Authorization: Bearer {key}")])
-        .arg(format!("{base}v1/screen"))
-        .output()
-        .unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
+    let format = "%{http_code} %{time_total} %{size_download}";
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "-o", "/dev/null", "-w", format]);
+    curl.args(["-H", &format!("Authorization: Bearer {key}")]);
+    let text = watchfire_testkit::run_ok(curl.arg(format!("{base}v1/screen")));
     let words: Vec<&str> = text.split(' ').collect();
     assert_eq!(words[0], "200", "{text}");
     let seconds: f64 = words[1].parse().unwrap();

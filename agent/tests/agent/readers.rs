@@ -6,17 +6,15 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::sleep;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use watchfire_table::TableVerdict::{Down, Up};
-use watchfire_testkit::{ProxyProcess, free_port, has_haproxy, has_nginx_with_lua};
+use watchfire_testkit::{ProxyProcess, free_port, has_haproxy, has_nginx_with_lua, wait_until};
 
 use crate::support::Pop;
 use crate::support::nginx::with_lua;
-use crate::support::origin::{Origin, Reply};
+use crate::support::origin::Origin;
 
 const ORIGINS: usize = 40;
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -47,11 +45,9 @@ impl Proxy {
 
     /// Waits until so many origins answer, each once.
     fn wait(&self, what: &str, holds: impl Fn(usize, u16) -> bool) {
-        let began = Instant::now();
-        while !(0..ORIGINS).all(|origin| holds(origin, self.ask(origin))) {
-            assert!(began.elapsed() < TIMEOUT, "not in time: {what}");
-            sleep(Duration::from_millis(50));
-        }
+        wait_until(what, TIMEOUT, || {
+            (0..ORIGINS).all(|origin| holds(origin, self.ask(origin)))
+        });
     }
 }
 
@@ -100,17 +96,15 @@ fn haproxy(folder: &Path, agent_port: u16, origin_port: u16) -> Proxy {
 fn c_reader(folder: &Path) -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("table");
     let program = folder.join("uses");
-    let compiled = Command::new("cc")
-        .args(["-std=c11", "-D_GNU_SOURCE", "-Wall", "-Werror", "-O2", "-I"])
+    let mut cc = Command::new("cc");
+    cc.args(["-std=c11", "-D_GNU_SOURCE", "-Wall", "-Werror", "-O2", "-I"])
         .arg(here.join("include"))
         .arg(here.join("c/tests/c/uses.c"))
         .arg("-o")
         .arg(&program)
         .arg(crate::library::build_library_dir().join("libwatchfire_table.a"))
-        .args(["-lpthread", "-ldl", "-lm"])
-        .output()
-        .unwrap();
-    assert!(compiled.status.success(), "{compiled:?}");
+        .args(["-lpthread", "-ldl", "-lm"]);
+    watchfire_testkit::run_ok(&mut cc);
     program
 }
 
@@ -136,32 +130,13 @@ fn while_the_checks_way_is_cut_every_request_reaches_its_origin() {
     if !has_nginx_with_lua() || !has_haproxy() {
         return;
     }
-    let silent = Arc::new(AtomicU64::new(0));
-    let mask = Arc::clone(&silent);
-    // Probes ask for /0, /1 ...; clients for anything else, which always works.
-    let origin = Origin::new("0.0.0.0", move |path| {
-        let probed = path.trim_start_matches('/').parse::<u32>();
-        match probed {
-            Ok(index) if mask.load(Ordering::Relaxed) & (1 << index) != 0 => Reply::Hang,
-            _ => Reply::Status(200),
-        }
-    });
-    let port = origin.addr.port();
-    let mut toml = String::new();
-    for n in 0..ORIGINS {
-        toml += &format!(
-            "[[origin]]\nname = \"o{n}\"\naddress = \"127.50.{n}.1:{port}\"\npath = \"/{n}\"\n\
-             interval = \"500ms\"\ntimeout = \"250ms\"\n\n"
-        );
-    }
+    let (origin, silent) = Origin::with_hang_mask();
+    let (port, toml) = (origin.addr.port(), origin.origins_by_network(ORIGINS, ""));
     let mut pop = Pop::new(3);
     let agent_port = free_port();
     let listen = format!("[agent_check]\nlisten = \"127.0.0.1:{agent_port}\"\n\n[admin]\n");
     pop.agents[0].edit("[admin]\n", &listen);
-    for agent in &mut pop.agents {
-        agent.write_origins(&toml);
-        agent.start();
-    }
+    pop.start_with(&toml);
     pop.wait_for(Up, ORIGINS, TIMEOUT);
     let table = pop.agents[0].table();
     let proxies = [
@@ -204,8 +179,7 @@ fn while_the_checks_way_is_cut_every_request_reaches_its_origin() {
     assert!(requests[0] > 100 && c_asked > 10_000);
     for agent in &pop.agents {
         assert!(!agent.status()["braked"].is_null(), "{}", agent.log());
-        let stat = agent.cli(&["table", "stat", "--json"]);
-        let stat: serde_json::Value = serde_json::from_slice(&stat.stdout).unwrap();
+        let stat = agent.json(&["table", "stat"]);
         assert_eq!(stat["pop"], "braked", "the table's header says so");
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::support::origin::{Origin, Reply};
-use crate::support::{Agent, Pop, tls};
+use crate::support::{Agent, Pop, tls, write_secret};
 use watchfire_table::TableVerdict;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,9 +75,7 @@ fn what_a_control_plane_said_last_stays_whatever_becomes_of_it() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     let headers = agent.home.join("headers");
-    std::fs::write(&headers, "X-Pop: ams1\n").unwrap();
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-    std::fs::set_permissions(&headers, mode).unwrap();
+    write_secret(&headers, "X-Pop: ams1\n");
     let remote =
         format!("[origins.remote]\nurl = \"{url}\"\nevery = \"1s\"\nheaders_file = \"headers\"\n");
     agent.edit("files = [\"origins.toml\"]\n", &remote);
@@ -113,10 +111,14 @@ fn what_a_control_plane_said_last_stays_whatever_becomes_of_it() {
     assert_eq!(up(agent), 4);
 
     // Who told of them is told, too.
-    let asked = |verb: &[&str]| String::from_utf8(agent.cli(verb).stdout).unwrap();
+
     let told = format!("2 origins from {url} (last fetched");
-    assert!(asked(&["status"]).contains(&told), "{}", asked(&["status"]));
-    let why = asked(&["why", "two"]);
+    assert!(
+        agent.text(&["status"]).contains(&told),
+        "{}",
+        agent.text(&["status"])
+    );
+    let why = agent.text(&["why", "two"]);
     assert!(why.contains(&format!("source        {url}")), "{why}");
     let config = agent.config();
     let checked = crate::support::watchfire(&["config", "check", config.to_str().unwrap()]);
@@ -144,9 +146,7 @@ fn a_control_plane_in_tls_must_be_one_that_checks_would_trust() {
     agent.edit("files = [\"origins.toml\"]\n", &remote);
     agent.start();
     let held = |agent: &Agent| agent.status()["files_held"].to_string();
-    agent.wait("its start", TIMEOUT, || {
-        agent.cli(&["status"]).status.success()
-    });
+    agent.wait_for_status(TIMEOUT);
     agent.wait("a word about its certificate", TIMEOUT, || {
         held(agent).contains("add its CA to probe.tls_roots")
     });

@@ -7,7 +7,6 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::path::PathBuf;
-use std::process::Output;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use watchfire_table::TableVerdict;
 use watchfire_testkit::{ProxyProcess, free_port, has_haproxy, has_nginx, nginx_user};
 
 use crate::support::origin::{Origin, Reply};
+use crate::support::program::assert_fails;
 use crate::support::{Agent, Pop, free_addresses, watchfire};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ impl Fixture {
     }
 
     fn start(mut self) -> Self {
-        self.pop.agents.iter_mut().for_each(Agent::start);
+        self.pop.start();
         self.pop
             .wait_for(TableVerdict::Up, self.names.len(), TIMEOUT);
         self.agent().status();
@@ -76,7 +76,7 @@ impl Fixture {
     }
 
     fn counter(&self, name: &str) -> u64 {
-        self.agent().status()["counters"][name].as_u64().unwrap()
+        self.agent().counter(name)
     }
 
     fn wait_for_counter(&self, name: &str, count: u64) {
@@ -140,12 +140,6 @@ fn request(port: u16, path: &str) -> String {
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
     response.split(' ').nth(1).unwrap_or_default().to_owned()
-}
-
-fn assert_fails(output: &Output, expected: &str) {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{stderr}");
-    assert!(stderr.contains(expected), "{stderr}");
 }
 
 #[test]
@@ -258,8 +252,8 @@ fn the_subcommand_reports_only_if_all_names_are_known() {
 #[test]
 fn only_a_stale_socket_is_replaced_and_a_deleted_one_is_recreated() {
     let fixture = Fixture::new(&["a"]);
-    let (socket, config) = (fixture.socket(), fixture.agent().config());
-    let run = || watchfire(&["run", "--config", config.to_str().unwrap()]);
+    let socket = fixture.socket();
+    let run = || fixture.agent().run_to_exit();
     fs::write(&socket, "data").unwrap();
     assert_fails(&run(), "already exists and is not a socket");
     assert_eq!(fs::read(&socket).unwrap(), b"data");

@@ -5,21 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
 use watchfire_table::TableVerdict::{Down, Up};
 
 use crate::support::origin::{Origin, Reply};
 use crate::support::{Agent, Pop};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn why(agent: &Agent) -> Value {
-    serde_json::from_slice(&agent.cli(&["why", "shop", "--json"]).stdout).unwrap()
-}
-
-fn text(agent: &Agent, args: &[&str]) -> String {
-    String::from_utf8(agent.cli(args).stdout).unwrap()
-}
 
 /// Reports the origin to `reporter`, as a proxy under traffic would, until `is_done`.
 fn report_until(reporter: &Agent, is_done: impl Fn() -> bool) {
@@ -45,41 +36,42 @@ fn only_a_triggered_probe_decides_and_the_reporter_is_shown() {
         agent.edit("[origins]", "[reports]\nsocket = \"reports\"\n\n[origins]");
         agent.start();
     }
-    let deadline = Instant::now() + TIMEOUT;
     let members = |agent: &Agent| agent.status()["members"].as_array().unwrap().len();
-    while pop.agents.iter().any(|agent| members(agent) < 2) {
-        assert!(Instant::now() < deadline);
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    pop.agents[0].wait("both members", TIMEOUT, || {
+        pop.agents.iter().all(|agent| members(agent) >= 2)
+    });
     // With this interval, only a report can cause another probe during the test.
-    for agent in &pop.agents {
-        agent.write_origins(&format!(
-            "[[origin]]\nname = 'shop'\naddress = '{}'\ninterval = '1h'\n\
+    pop.reload_with(&format!(
+        "[[origin]]\nname = 'shop'\naddress = '{}'\ninterval = '1h'\n\
              fast_interval = '100ms'\ntimeout = '10s'\nrise = 1\n",
-            origin.addr
-        ));
-        agent.reload();
-    }
+        origin.addr
+    ));
     pop.wait_for(Up, 1, TIMEOUT);
     let [owner, reporter] = &pop.agents[..] else {
         unreachable!()
     };
 
     let before = probes.load(Ordering::Relaxed);
-    report_until(reporter, || why(owner)["triggered"]["outcome"] == "pass");
+    report_until(reporter, || {
+        owner.why("shop")["triggered"]["outcome"] == "pass"
+    });
     assert!(probes.load(Ordering::Relaxed) > before);
     assert_eq!(reporter.count(Up), 1);
     let by = format!("by a report from {}; the probe", reporter.name);
-    assert!(text(owner, &["why", "shop"]).contains(&by));
-    assert!(text(reporter, &["why", "shop"]).contains("by this server's proxy, to "));
+    assert!(owner.text(&["why", "shop"]).contains(&by));
+    assert!(
+        reporter
+            .text(&["why", "shop"])
+            .contains("by this server's proxy, to ")
+    );
 
     status.store(503, Ordering::Relaxed);
     report_until(reporter, || reporter.count(Down) == 1);
     pop.wait_for(Down, 1, TIMEOUT);
-    let history = why(owner)["history"].clone();
+    let history = owner.why("shop")["history"].clone();
     let last = history.as_array().unwrap().last().unwrap();
     assert_eq!(last["reported_by"], reporter.name, "{last}");
-    let events = text(owner, &["events"]);
+    let events = owner.text(&["events"]);
     assert!(events.contains(&format!("(reported by {})", reporter.name)));
     let counters = owner.status()["counters"].clone();
     assert_eq!(counters["reports_confirmed"], 1, "{counters}");

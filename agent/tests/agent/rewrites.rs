@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop};
+use crate::support::Pop;
 use watchfire_table::Reader;
 use watchfire_testkit::StallMeter;
 
@@ -135,32 +135,20 @@ fn find_missing_origin(reader: &Reader) -> Option<String> {
     })
 }
 
-fn has(agent: &Agent, name: &str) -> bool {
-    let reader = Reader::open(&agent.table()).unwrap();
-    reader
-        .entries()
-        .iter()
-        .any(|(known, _)| known[..] == *name.as_bytes())
-}
-
 #[test]
 fn no_method_of_rewriting_a_file_removes_an_origin() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
-    let config = fs::read_to_string(agent.config()).unwrap();
-    let config = config.replace("\"origins.toml\"", "\"origins.d/*.toml\"");
-    fs::write(agent.config(), config).unwrap();
+    agent.edit("\"origins.toml\"", "\"origins.d/*.toml\"");
     let folder = agent.home.join("origins.d");
     fs::create_dir(agent.home.join("first")).unwrap();
     symlink(agent.home.join("first"), &folder).unwrap();
     let file = folder.join("o.toml");
     fs::write(&file, text(0)).unwrap();
     agent.start();
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !agent.table().exists() || !has(agent, "o50") {
-        assert!(Instant::now() < deadline, "{}", agent.log());
-        sleep(Duration::from_millis(20));
-    }
+    agent.wait("the origins", Duration::from_secs(20), || {
+        agent.verdicts().contains_key("o50")
+    });
     let agent = &*agent;
     let stalls = StallMeter::start();
     let over = AtomicBool::new(false);
@@ -182,7 +170,7 @@ fn no_method_of_rewriting_a_file_removes_an_origin() {
             rewrite(&file, &text(round));
             let written = Instant::now();
             let added = format!("o{}", NAMES + round);
-            while !has(agent, &added) {
+            while !agent.verdicts().contains_key(&added) {
                 assert!(
                     !watcher.is_finished(),
                     "{method}: {:?}\n{}",

@@ -1,26 +1,19 @@
 //! New keys and a new configuration on sixteen agents, followed to their end by `status` of
 //! one of them alone, while another is down.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop, watchfire};
+use crate::support::{Agent, Pop, watchfire, write_secret};
 
 const AGENTS: usize = 16;
 const DOWN: usize = 7;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What `status` says to people, of the agent that is asked all the time.
-fn told(pop: &Pop) -> String {
-    String::from_utf8(pop.agents[0].cli(&["status"]).stdout).unwrap()
-}
-
 /// Waits until `status` says all of this, and nothing of a key that is `gone`.
 fn wait_until_told(pop: &Pop, wanted: &[&str], gone: Option<&str>) {
     let until = Instant::now() + TIMEOUT;
     loop {
-        let told = told(pop);
+        let told = pop.agents[0].text(&["status"]);
         let is_gone = gone.is_none_or(|key| !told.contains(&format!("key {key}:")));
         if is_gone && wanted.iter().all(|it| told.contains(it)) {
             return;
@@ -32,9 +25,7 @@ fn wait_until_told(pop: &Pop, wanted: &[&str], gone: Option<&str>) {
 
 /// Gives an agent a key file of its own, and has it read if it runs.
 fn give(agent: &mut Agent, keys: &[&str]) {
-    let file = agent.home.join("pop.key");
-    fs::write(&file, keys.concat()).unwrap();
-    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+    write_secret(&agent.home.join("pop.key"), keys.concat());
     if agent.is_running() {
         agent.reload();
     }

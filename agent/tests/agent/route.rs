@@ -13,8 +13,8 @@ use watchfire_origin::{Farm, FarmOptions, Hit, OriginFault, now_us};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_testkit::{ProxyProcess, StallMeter, free_port, has_nginx_with_lua};
 
-use crate::support::Pop;
 use crate::support::nginx::with_lua;
+use crate::support::{Pop, farm_origins};
 
 const ORIGINS: u32 = 60;
 
@@ -44,19 +44,8 @@ fn nginx_on_another_server_stops_using_an_origin_that_fails() {
     })
     .unwrap();
     let mut pop = Pop::new(3);
-    let mut origins = String::new();
-    for index in 0..ORIGINS {
-        let address = farm.address(index);
-        writeln!(
-            origins,
-            "[[origin]]\nname = \"o{index}\"\naddress = \"{address}\""
-        )
-        .unwrap();
-    }
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins);
-        agent.start();
-    }
+    let origins = farm_origins(&farm, ORIGINS, "o", "");
+    pop.start_with(&origins);
     pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
     pop.wait_until_converged((0..FAILING).map(|index| format!("o{index}")));
     let nginx = Nginx::start(pop.path(), &pop.agents[0].table(), &farm);

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use watchfire_table::Reader;
 use watchfire_table::TableVerdict::{self, Down, Draining, Up};
 
 use crate::support::origin::{Origin, Reply};
@@ -16,22 +15,12 @@ use crate::support::{Agent, Pop, scrape};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the verdict of each name in the table of `agent`.
-pub(crate) fn verdicts(agent: &Agent) -> BTreeMap<String, TableVerdict> {
-    let Ok(reader) = Reader::open(&agent.table()) else {
-        return BTreeMap::new();
-    };
-    let entries = reader.entries().into_iter();
-    let entries = entries.map(|(name, it)| (String::from_utf8_lossy(&name).into(), it.verdict));
-    entries.collect()
-}
-
 /// Waits until the table of `agent` consists of exactly the entries `expected`.
 pub(crate) fn wait_for_table(agent: &Agent, expected: &[(&str, TableVerdict)]) {
     let expected = expected.iter().map(|(name, it)| ((*name).to_owned(), *it));
     let expected: BTreeMap<_, _> = expected.collect();
     agent.wait(&format!("{expected:?}"), TIMEOUT, || {
-        verdicts(agent) == expected
+        agent.verdicts() == expected
     });
 }
 
@@ -74,7 +63,7 @@ fn foreign_labels_are_ignored_and_an_invalid_target_affects_no_other() {
     agent.start();
     wait_for_table(agent, &[(&a, Up), (&b, Up), (&c, Up)]);
 
-    let status = String::from_utf8(agent.cli(&["status"]).stdout).unwrap();
+    let status = agent.text(&["status"]);
     for notice in ["skipped \"a:99999\"", "resembles the origin key \"path\""] {
         assert!(status.contains(notice), "{status}");
         assert_eq!(agent.log().matches(notice).count(), 1, "{}", agent.log());
@@ -107,11 +96,7 @@ fn a_group_follows_a_replacement_of_all_its_targets() {
 
 #[test]
 fn a_group_keeps_its_names_when_it_grows_and_shrinks() {
-    let status = Arc::new(AtomicU16::new(200));
-    let served = Arc::clone(&status);
-    let first = Origin::new("127.0.0.1", move |_| {
-        Reply::Status(served.load(Ordering::Relaxed))
-    });
+    let (first, is_failing) = Origin::switchable("127.0.0.1:0", Reply::Status(503));
     let second = Origin::new("127.0.0.1", |_| Reply::Status(200));
     let [a, b] = [first.addr, second.addr].map(|address| format!("shop/{address}"));
     let group = |targets: Value| json!([{"targets": targets, "labels": {"name": "shop"}}]);
@@ -120,7 +105,7 @@ fn a_group_keeps_its_names_when_it_grows_and_shrinks() {
     let body = control_plane(agent, group(json!([first.addr])));
     agent.start();
     wait_for_table(agent, &[("shop", Up), (&a, Up)]);
-    status.store(503, Ordering::Relaxed);
+    is_failing.store(true, Ordering::Relaxed);
     wait_for_table(agent, &[("shop", Down), (&a, Down)]);
 
     *body.lock().unwrap() = group(json!([first.addr, second.addr]));
@@ -131,7 +116,6 @@ fn a_group_keeps_its_names_when_it_grows_and_shrinks() {
     wait_for_table(agent, &[("shop", Up), (&b, Up)]);
 
     // Proxies look up the target first, so the target must show the override of its group.
-    let drained = agent.cli(&["origin", "drain", "shop", "--for", "1h"]);
-    assert!(drained.status.success(), "{drained:?}");
+    agent.cli_ok(&["origin", "drain", "shop", "--for", "1h"]);
     wait_for_table(agent, &[("shop", Draining), (&b, Draining)]);
 }

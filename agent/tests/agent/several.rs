@@ -3,21 +3,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::origin::{Origin, Reply};
 use crate::support::schedule::assert_probed_every;
-use crate::support::{Agent, Pop};
+use crate::support::{Agent, Pop, origin_toml};
 use serde_json::Value;
 use watchfire_table::TableVerdict::{Down, Up};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-fn json(agent: &Agent, args: &[&str]) -> Value {
-    let output = agent.cli(&[args, &["--json"]].concat());
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}\n{}", agent.log()))
-}
 
 fn text(agent: &Agent, args: &[&str]) -> (Option<i32>, String) {
     let output = agent.cli(args);
@@ -35,9 +29,7 @@ fn several_checks_produce_one_verdict_and_every_subcommand_lists_them() {
     });
     let addr = origin.addr;
     let two = "[[origin.check]]\nuse = \"app\"\n[[origin.check]]\npath = \"/db\"\n";
-    let one = |name: &str, more: &str| {
-        format!("[[origin]]\nname = \"{name}\"\naddress = \"{addr}\"\n{more}")
-    };
+    let one = |name: &str, more: &str| origin_toml(name, addr, more);
     let origins = [
         "[defaults]\ninterval = \"500ms\"\ntimeout = \"300ms\"\n[check.app]\npath = \"/app\"\n",
         &one("both", two),
@@ -46,10 +38,7 @@ fn several_checks_produce_one_verdict_and_every_subcommand_lists_them() {
     ]
     .concat();
     let mut pop = Pop::new(2);
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins);
-        agent.start();
-    }
+    pop.start_with(&origins);
     pop.wait_for(Up, 3, TIMEOUT);
     pop.wait_until_converged(["both"]);
     assert_probed_every(Duration::from_millis(500), 8, || {
@@ -67,7 +56,7 @@ fn several_checks_produce_one_verdict_and_every_subcommand_lists_them() {
         (&3.into(), &2.into())
     );
 
-    let why = json(agent, &["why", "both"]);
+    let why = agent.json(&["why", "both"]);
     assert_eq!(
         (&why["verdict"], &why["combine"]),
         (&"down".into(), &"all".into())
@@ -81,7 +70,7 @@ fn several_checks_produce_one_verdict_and_every_subcommand_lists_them() {
         "the one that decides"
     );
     assert_eq!(why["history"].as_array().unwrap().len(), 2, "{why}");
-    let why = json(agent, &["why", "either"]);
+    let why = agent.json(&["why", "either"]);
     assert_eq!(
         (&why["verdict"], &why["combine"]),
         (&"up".into(), &"any".into())
@@ -92,7 +81,7 @@ fn several_checks_produce_one_verdict_and_every_subcommand_lists_them() {
         said.contains("all of these must pass") && said.contains("   *"),
         "{said}"
     );
-    let why = json(agent, &["why", "app"]);
+    let why = agent.json(&["why", "app"]);
     assert!(why["combine"].is_null() && why["checks"] == Value::Array(vec![]));
 
     let (_, events) = text(agent, &["events", "--name", "both", "--json"]);
@@ -107,7 +96,7 @@ fn several_checks_produce_one_verdict_and_every_subcommand_lists_them() {
     );
     let (code, said) = text(agent, &["check", "either"]);
     assert_eq!(code, Some(0), "{said}");
-    let seen = json(agent, &["check", "both", "--everywhere"]);
+    let seen = agent.json(&["check", "both", "--everywhere"]);
     let seen = seen.as_array().unwrap();
     let failed = seen.iter().filter(|it| it["outcome"] == "fail");
     assert_eq!((seen.len(), failed.count()), (4, 2), "{seen:?}");
@@ -118,14 +107,10 @@ fn several_checks_produce_one_verdict_and_every_subcommand_lists_them() {
 
     // Changing `combine` does not change the checks.
     agent.write_origins(&origins.replace("\"any\"", "\"at least 2\""));
-    let diff = json(agent, &["config", "diff"]);
+    let diff = agent.json(&["config", "diff"]);
     assert_eq!(diff["changed"], serde_json::json!(["either"]), "{diff}");
     agent.cli(&["reload"]);
-    let until = Instant::now() + TIMEOUT;
-    while agent.count(Down) != 2 {
-        assert!(Instant::now() < until, "{}", agent.log());
-        sleep(Duration::from_millis(50));
-    }
+    agent.wait("two origins Down", TIMEOUT, || agent.count(Down) == 2);
     is_failing.store(false, Ordering::Relaxed);
     pop.wait_for(Up, 3, TIMEOUT);
 }

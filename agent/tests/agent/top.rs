@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::{Agent, Pop, WATCHFIRE};
-use watchfire_origin::{Farm, FarmOptions, OriginFault};
+use crate::support::{Agent, Pop, WATCHFIRE, farm_origins, start_farm};
+use watchfire_origin::{Farm, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,15 +38,9 @@ impl Terminal {
     }
 
     fn tmux(&self, args: &[&str]) -> String {
-        let output = Command::new("tmux")
-            .args(["-u", "-L", &self.socket])
-            .args(args)
-            .env("LC_ALL", "C.UTF-8")
-            .env("PS1", "$ ")
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{args:?}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        let mut tmux = Command::new("tmux");
+        tmux.args(["-u", "-L", &self.socket]).args(args);
+        watchfire_testkit::run_ok(tmux.env("LC_ALL", "C.UTF-8").env("PS1", "$ "))
     }
 
     fn keys(&self, keys: &[&str]) {
@@ -110,30 +104,12 @@ fn top(agent: &Agent) -> String {
 }
 
 fn pop(farm: &Farm) -> Pop {
-    let origins: String = (0..4)
-        .map(|n| {
-            let address = farm.address(n);
-            format!(
-                "[[origin]]\nname = \"shop-{n}\"\naddress = \"{address}\"\npath = \"/health\"\n\
-                 interval = \"300ms\"\n"
-            )
-        })
-        .collect();
+    let keys = "path = \"/health\"\ninterval = \"300ms\"";
+    let origins = farm_origins(farm, 4, "shop-", keys);
     let mut pop = Pop::new(2);
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins);
-        agent.start();
-    }
+    pop.start_with(&origins);
     pop.wait_for(Up, 4, TIMEOUT);
     pop
-}
-
-fn farm() -> Farm {
-    Farm::start(FarmOptions {
-        count: 4,
-        ..FarmOptions::default()
-    })
-    .unwrap()
 }
 
 #[test]
@@ -141,7 +117,7 @@ fn top_follows_the_pop_and_restores_the_terminal() {
     let Some(terminal) = Terminal::start() else {
         return;
     };
-    let farm = farm();
+    let farm = start_farm(4);
     let mut pop = pop(&farm);
     let line = format!("{}; echo status $?", top(&pop.agents[0]));
     terminal.line(&line);
@@ -168,14 +144,9 @@ fn top_follows_the_pop_and_restores_the_terminal() {
     terminal.keys(&["Enter"]);
     terminal.wait_for("> shop-1");
     terminal.keys(&["Escape"]);
-    assert!(
-        pop.agents[1]
-            .cli(&["freeze", "--why", "works"])
-            .status
-            .success()
-    );
+    pop.agents[1].cli_ok(&["freeze", "--why", "works"]);
     terminal.wait_for("FROZEN by");
-    assert!(pop.agents[1].cli(&["unfreeze"]).status.success());
+    pop.agents[1].cli_ok(&["unfreeze"]);
     terminal.wait("thawed", |screen| !screen.contains("FROZEN"));
 
     // Resize the terminal.
@@ -207,7 +178,7 @@ fn top_follows_the_pop_and_restores_the_terminal() {
 
 #[test]
 fn where_there_is_no_terminal_one_frame_is_printed() {
-    let farm = farm();
+    let farm = start_farm(4);
     let pop = pop(&farm);
     let agent = &pop.agents[0];
     let output = agent.cli(&["top"]);

@@ -2,10 +2,10 @@
 //! and then questions about moments that every table and the origins know, too.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use crate::support::Pop;
-use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
+use crate::support::{Pop, farm_origins, now_ms, start_farm};
+use watchfire_origin::{ExchangeStage, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_table::{Reader, TableVerdict};
 use watchfire_testkit::SeededRng;
@@ -42,11 +42,6 @@ struct Period {
     reason: Reason,
 }
 
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    u64::try_from(since.as_millis()).unwrap()
-}
-
 /// How long there are faults. CI has no time for more.
 fn lasts() -> Duration {
     let given = std::env::var("WATCHFIRE_TRUTH_S").ok();
@@ -73,20 +68,9 @@ fn tables(pop: &Pop) -> HashMap<String, Vec<TableVerdict>> {
 
 #[test]
 fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
-    let farm = Farm::start(FarmOptions {
-        count: ORIGINS,
-        ..FarmOptions::default()
-    })
-    .unwrap();
-    let origins: String = (0..ORIGINS)
-        .map(|n| {
-            let address = farm.address(n);
-            format!(
-                "[[origin]]\nname = \"o-{n}\"\naddress = \"{address}\"\npath = \"/health\"\n\
-                 interval = \"250ms\"\ntimeout = \"150ms\"\n"
-            )
-        })
-        .collect();
+    let farm = start_farm(ORIGINS);
+    let keys = "path = \"/health\"\ninterval = \"250ms\"\ntimeout = \"150ms\"";
+    let origins = farm_origins(&farm, ORIGINS, "o-", keys);
     let mut pop = Pop::new(3);
     for agent in &mut pop.agents {
         // Faults are many here, and none of them is the uplink's.
@@ -150,8 +134,7 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
         let at_ms = settled + rng.index(span) as u64;
         let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms));
         let agent = &pop.agents[asked % 3];
-        let told = agent.cli(&["why", &period.name, "--at", &at.to_string()]);
-        let told = String::from_utf8(told.stdout).unwrap();
+        let told = agent.text(&["why", &period.name, "--at", &at.to_string()]);
         let expected = format!(
             "{} was measured {} at {at}: {}\n",
             period.name,

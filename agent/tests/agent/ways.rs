@@ -4,7 +4,7 @@
 use std::net::TcpListener;
 use std::process::Command;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::{Agent, Pop};
 use watchfire_table::TableVerdict::{Down, Unknown, Up};
@@ -22,11 +22,6 @@ fn origins(listener: &TcpListener, interface: &str) -> String {
     origin("plain", "") + &origin("by", &format!("interface = \"{interface}\"\n"))
 }
 
-fn why(agent: &Agent) -> serde_json::Value {
-    let output = agent.cli(&["why", "by", "--json"]);
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
-}
-
 fn assert_unaffected(agent: &Agent) {
     agent.assert_healthy(|name| name.contains("no_way") || name.ends_with("unmeasurable"));
 }
@@ -35,16 +30,13 @@ fn assert_unaffected(agent: &Agent) {
 fn an_egress_that_no_member_has_is_logged_once() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut pop = Pop::new(3);
-    for agent in &mut pop.agents {
-        agent.write_origins(&origins(&listener, "nowhere0"));
-        agent.start();
-    }
+    pop.start_with(&origins(&listener, "nowhere0"));
     pop.wait_for(Up, 1, TIMEOUT);
     // In this window, the check must not move between members or be logged again.
     sleep(Duration::from_secs(3));
     for agent in &pop.agents {
         assert_eq!((agent.count(Up), agent.count(Unknown)), (1, 1));
-        let why = why(agent);
+        let why = agent.why("by");
         assert_eq!(why["reason"], "no_way");
         let because = why["because"].as_str().unwrap();
         assert!(
@@ -86,7 +78,7 @@ fn the_member_with_the_egress_probes_for_all() {
     }
     // The unprivileged agent shows the verdict of the members that may set a mark.
     pop.wait_for(Up, 2, TIMEOUT);
-    let why = why(&pop.agents[0]);
+    let why = pop.agents[0].why("by");
     assert_eq!(
         (&why["verdict"], &why["probed_here"]),
         (&"up".into(), &false.into())
@@ -100,11 +92,7 @@ fn the_member_with_the_egress_probes_for_all() {
     // It also receives their Down verdict.
     drop(listener);
     for agent in &pop.agents {
-        let until = Instant::now() + TIMEOUT;
-        while agent.count(Down) < 2 {
-            assert!(Instant::now() < until, "{}", agent.log());
-            sleep(Duration::from_millis(50));
-        }
+        agent.wait("two origins Down", TIMEOUT, || agent.count(Down) >= 2);
     }
     pop.agents.iter().for_each(assert_unaffected);
 }
@@ -123,18 +111,12 @@ fn an_interface_that_comes_and_goes_is_noticed() {
     agent.wrapper = behind.map(str::to_owned).into();
     agent.write_origins(&origins(&listener, "wfway0"));
     agent.start();
-    let until = Instant::now() + TIMEOUT;
-    while !agent.cli(&["status"]).status.success() {
-        assert!(Instant::now() < until, "{}", agent.log());
-        sleep(Duration::from_millis(50));
-    }
+    agent.wait_for_status(TIMEOUT);
     let agent = &pop.agents[0];
     let refused = |wanted: u64| {
-        let until = Instant::now() + TIMEOUT;
-        while agent.status()["checks_refused"] != wanted {
-            assert!(Instant::now() < until, "{}", agent.log());
-            sleep(Duration::from_millis(200));
-        }
+        agent.wait("the refused checks", TIMEOUT, || {
+            agent.status()["checks_refused"] == wanted
+        });
     };
     let link = |what: &str| {
         let enter = format!("nsenter -t {} -U --preserve-credentials -n", agent.pid());

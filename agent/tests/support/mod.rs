@@ -12,16 +12,20 @@ pub(crate) mod schedule;
 pub(crate) mod tls;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Output};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use watchfire_table::{Reader, TableVerdict, monotonic_ns};
+use watchfire_origin::{Farm, FarmOptions};
+use watchfire_table::{Entry, Reader, TableVerdict, monotonic_ns};
+use watchfire_testkit::{AgentProcess, run_ok};
 
 pub(crate) const WATCHFIRE: &str = env!("CARGO_BIN_EXE_watchfire");
 
@@ -44,7 +48,7 @@ pub(crate) struct Agent {
     pub(crate) env: Vec<(String, String)>,
     /// A command that runs the agent, such as `setpriv` with its arguments.
     pub(crate) wrapper: Vec<String>,
-    process: Option<Child>,
+    process: Option<AgentProcess>,
 }
 
 impl Agent {
@@ -88,25 +92,19 @@ impl Agent {
 
     pub(crate) fn start(&mut self) {
         assert!(self.process.is_none(), "{} runs already", self.name);
-        let log = fs::File::options()
-            .create(true)
-            .append(true)
-            .open(self.home.join("log"))
-            .unwrap();
         let program = WATCHFIRE.to_owned();
         let mut line = self.wrapper.iter().chain([&program]);
-        let child = Command::new(line.next().unwrap())
-            .args(line)
-            .arg("run")
-            .arg("--config")
-            .arg(self.config())
-            .envs(self.env.iter().cloned())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        self.process = Some(child);
+        let mut command = Command::new(line.next().unwrap());
+        command.args(line).envs(self.env.iter().cloned());
+        let process = AgentProcess::spawn(&mut command, &self.config(), self.home.join("log"));
+        self.process = Some(process.unwrap());
+    }
+
+    /// Runs an agent that must fail to start, and returns its output without log lines.
+    pub(crate) fn run_to_exit(&self) -> Output {
+        let mut command = Command::new(WATCHFIRE);
+        command.args(["run", "--config"]).arg(self.config());
+        command.env("RUST_LOG", "off").output().unwrap()
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -126,9 +124,7 @@ impl Agent {
 
     /// Sends SIGKILL and waits until the process has exited.
     pub(crate) fn kill(&mut self) {
-        let mut child = self.process.take().expect("the agent is running");
-        child.kill().unwrap();
-        child.wait().unwrap();
+        drop(self.process.take().expect("the agent is running"));
     }
 
     pub(crate) fn signal(&self, which: nix::sys::signal::Signal) {
@@ -204,6 +200,16 @@ impl Agent {
         began.elapsed()
     }
 
+    /// Waits until `watchfire status` succeeds.
+    pub(crate) fn wait_for_status(&self, timeout: Duration) {
+        let responds = || self.cli(&["status"]).status.success();
+        self.wait("a status", timeout, responds);
+    }
+
+    pub(crate) fn wait_for_log(&self, text: &str, timeout: Duration) {
+        self.wait(text, timeout, || self.log().contains(text));
+    }
+
     /// Adds a `[metrics]` section with the further keys `more`, and returns its address.
     pub(crate) fn serve_metrics(&self, more: &str) -> SocketAddr {
         let listen = free_addresses(1)[0];
@@ -228,9 +234,52 @@ impl Agent {
 
     /// Returns the output of `watchfire status --json`.
     pub(crate) fn status(&self) -> serde_json::Value {
-        let output = self.cli(&["status", "--json"]);
-        assert!(output.status.success(), "{output:?}\n{}", self.log());
-        serde_json::from_slice(&output.stdout).unwrap()
+        serde_json::from_str(&self.cli_ok(&["status", "--json"])).unwrap()
+    }
+
+    /// Returns the counter `name` from the status.
+    pub(crate) fn counter(&self, name: &str) -> u64 {
+        self.status()["counters"][name].as_u64().unwrap()
+    }
+
+    /// Runs a subcommand that must succeed, and returns its standard output.
+    pub(crate) fn cli_ok(&self, args: &[&str]) -> String {
+        let output = self.cli(args);
+        assert!(
+            output.status.success(),
+            "{args:?}: {output:?}\n{}",
+            self.log()
+        );
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Returns the standard output of a subcommand, whatever its exit status.
+    pub(crate) fn text(&self, args: &[&str]) -> String {
+        String::from_utf8(self.cli(args).stdout).unwrap()
+    }
+
+    /// Returns the output of a subcommand with `--json`, whatever its exit status.
+    pub(crate) fn json(&self, args: &[&str]) -> serde_json::Value {
+        program::json(&self.cli(&[args, &["--json"]].concat()))
+    }
+
+    pub(crate) fn why(&self, origin: &str) -> serde_json::Value {
+        self.json(&["why", origin])
+    }
+
+    /// Returns the table's entry for `origin`, or `None` if the entry or the table is missing.
+    pub(crate) fn entry(&self, origin: &str) -> Option<Entry> {
+        let reader = Reader::open(&self.table()).ok()?;
+        reader.get(origin.as_bytes(), monotonic_ns()).entry()
+    }
+
+    /// Returns the verdict of each table entry. The result is empty if the table is missing.
+    pub(crate) fn verdicts(&self) -> BTreeMap<String, TableVerdict> {
+        let entries = Reader::open(&self.table()).map(|reader| reader.entries());
+        let entries = entries.unwrap_or_default().into_iter();
+        entries
+            .map(|(name, it)| (String::from_utf8(name).unwrap(), it.verdict))
+            .collect()
     }
 
     /// Requests `target` from the admin API, which is much cheaper than running a subcommand.
@@ -270,14 +319,6 @@ impl Agent {
     }
 }
 
-impl Drop for Agent {
-    fn drop(&mut self) {
-        if self.process.is_some() {
-            self.kill();
-        }
-    }
-}
-
 /// A POP whose agents share one directory on a tmpfs.
 pub(crate) struct Pop {
     pub(crate) agents: Vec<Agent>,
@@ -291,12 +332,8 @@ impl Pop {
             .prefix("watchfire-test-")
             .tempdir_in("/dev/shm")
             .unwrap();
-        let made = Command::new(WATCHFIRE)
-            .args(["key", "new"])
-            .arg(dir.path().join("pop.key"))
-            .status()
-            .unwrap();
-        assert!(made.success());
+        let key = dir.path().join("pop.key");
+        run_ok(Command::new(WATCHFIRE).args(["key", "new"]).arg(key));
         let addresses = free_addresses(nodes);
         let agents = addresses
             .iter()
@@ -323,14 +360,34 @@ impl Pop {
         self.dir.path()
     }
 
+    /// Starts all agents.
+    pub(crate) fn start(&mut self) {
+        self.agents.iter_mut().for_each(Agent::start);
+    }
+
+    /// Gives all agents the origins file `text`, and starts them.
+    pub(crate) fn start_with(&mut self, text: &str) {
+        for agent in &mut self.agents {
+            agent.write_origins(text);
+            agent.start();
+        }
+    }
+
+    /// Gives all agents the origins file `text`, and reloads them in turn.
+    pub(crate) fn reload_with(&self, text: &str) {
+        for agent in &self.agents {
+            agent.write_origins(text);
+            agent.reload();
+        }
+    }
+
     fn running_agents(&self) -> impl Iterator<Item = &Agent> {
         self.agents.iter().filter(|agent| agent.process.is_some())
     }
 
     /// Returns the sum of the counter `name` over the running agents.
     pub(crate) fn sum_counter(&self, name: &str) -> u64 {
-        let value = |agent: &Agent| agent.status()["counters"][name].as_u64().unwrap();
-        self.running_agents().map(value).sum()
+        self.running_agents().map(|it| it.counter(name)).sum()
     }
 
     /// Waits until the running agents agree on the membership, and no takeover or handover is
@@ -440,6 +497,46 @@ pub(crate) fn origins_toml(range: std::ops::Range<u32>, port: u16) -> String {
     text
 }
 
+/// Returns the definition of one origin, with the further lines `keys`.
+pub(crate) fn origin_toml(name: &str, address: impl Display, keys: &str) -> String {
+    format!("[[origin]]\nname = \"{name}\"\naddress = \"{address}\"\n{keys}\n")
+}
+
+/// Returns the definitions of `count` origins at `address`. Origin N has the name `{prefix}N` and
+/// the path `/N`.
+pub(crate) fn path_origins(address: SocketAddr, count: usize, prefix: &str, keys: &str) -> String {
+    let keys = |n| format!("path = \"/{n}\"\n{keys}");
+    let origin = |n| origin_toml(&format!("{prefix}{n}"), address, &keys(n));
+    (0..count).map(origin).collect()
+}
+
+/// Returns the definitions of the first `count` origins of `farm`. Origin N has the name
+/// `{prefix}N`.
+pub(crate) fn farm_origins(farm: &Farm, count: u32, prefix: &str, keys: &str) -> String {
+    let origin = |n| origin_toml(&format!("{prefix}{n}"), farm.address(n), keys);
+    (0..count).map(origin).collect()
+}
+
+/// Starts `count` healthy origins.
+pub(crate) fn start_farm(count: u32) -> Farm {
+    let options = FarmOptions {
+        count,
+        ..FarmOptions::default()
+    };
+    Farm::start(options).unwrap()
+}
+
+/// Writes a file that only its owner can read.
+pub(crate) fn write_secret(path: &Path, content: impl AsRef<[u8]>) {
+    fs::write(path, content).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
+}
+
+/// Returns the Unix time in milliseconds.
+pub(crate) fn now_ms() -> u64 {
+    u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap()
+}
+
 pub(crate) fn origin_address(index: u32) -> std::net::Ipv4Addr {
     std::net::Ipv4Addr::from(u32::from(std::net::Ipv4Addr::new(127, 40, 0, 1)) + index)
 }
@@ -459,13 +556,11 @@ pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
 
 /// Fetches the metrics at `metrics`, with `accept` as the Accept header.
 pub(crate) fn scrape(metrics: SocketAddr, accept: &str) -> String {
-    let output = Command::new("curl")
-        .args(["-sSf", "-H", &format!("Accept: {accept}")])
-        .arg(format!("http://{metrics}/metrics"))
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
+    let (header, url) = (
+        format!("Accept: {accept}"),
+        format!("http://{metrics}/metrics"),
+    );
+    run_ok(Command::new("curl").args(["-sSf", "-H", &header, &url]))
 }
 
 pub(crate) fn signal(child: &Child, signal: nix::sys::signal::Signal) {

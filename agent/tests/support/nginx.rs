@@ -7,7 +7,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use watchfire_testkit::{ProxyProcess, StallMeter, free_port, has_nginx, nginx_lua_config};
+use watchfire_testkit::{
+    ProxyProcess, StallMeter, free_port, has_nginx, nginx_config, nginx_lua_config,
+};
 
 /// One line of the access log.
 #[derive(Clone, Debug)]
@@ -30,20 +32,12 @@ impl Nginx {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
-        // The worker may run as another user, and must be able to read the files.
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-        fs::set_permissions(dir.path(), mode).unwrap();
         let port = free_port();
-        let path = dir.path().display();
-        let config = format!(
-            "daemon off;\nworker_processes 1;\npid {path}/pid;\nerror_log {path}/error.log;\n\
-             events {{ worker_connections 4096; }}\n\
-             http {{\n  log_format who '$server_addr $msec $http_user_agent';\n  \
-             access_log {path}/access.log who;\n  client_body_temp_path {path}/a;\n  \
-             proxy_temp_path {path}/b;\n  fastcgi_temp_path {path}/c;\n  uwsgi_temp_path {path}/d;\n  \
-             scgi_temp_path {path}/e;\n  server {{ listen {port} backlog=4096; \
-             location / {{ return 200 'ok'; }} }}\n}}\n"
+        let http = format!(
+            "log_format who '$server_addr $msec $http_user_agent'; access_log access.log who;\n\
+             server {{ listen {port} backlog=4096; location / {{ return 200 'ok'; }} }}"
         );
+        let config = nginx_config("", "worker_connections 4096;", &http);
         let mut nginx = Self {
             port,
             config,

@@ -5,6 +5,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use super::origin_toml;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
 /// The origin's reaction to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
@@ -58,6 +61,41 @@ impl Origin {
             }
         });
         origin
+    }
+
+    /// Starts an origin that responds with 200, or with `failure` while the returned flag is set.
+    pub(crate) fn switchable(addr: impl ToSocketAddrs, failure: Reply) -> (Self, Arc<AtomicBool>) {
+        let is_failing = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_failing);
+        let plan = move |_: &str| match flag.load(Ordering::Relaxed) {
+            true => failure,
+            false => Reply::Status(200),
+        };
+        (Self::on(addr, plan), is_failing)
+    }
+
+    /// Starts an origin on all addresses. It hangs on the path `/N` while bit N of the returned
+    /// mask is set, and otherwise responds with 200.
+    pub(crate) fn with_hang_mask() -> (Self, Arc<AtomicU64>) {
+        let hanging = Arc::new(AtomicU64::new(0));
+        let mask = Arc::clone(&hanging);
+        let plan = move |path: &str| match path.trim_start_matches('/').parse::<u32>() {
+            Ok(index) if mask.load(Ordering::Relaxed) & (1 << index) != 0 => Reply::Hang,
+            _ => Reply::Status(200),
+        };
+        (Self::new("0.0.0.0", plan), hanging)
+    }
+
+    /// Returns an origins file for [`with_hang_mask`](Self::with_hang_mask). Each of the `count`
+    /// origins `oN` is in its own network, and has the further `keys`.
+    pub(crate) fn origins_by_network(&self, count: usize, keys: &str) -> String {
+        let timing = "interval = \"500ms\"\ntimeout = \"250ms\"";
+        let origin = |n| {
+            let address = format!("127.50.{n}.1:{}", self.addr.port());
+            let keys = format!("path = \"/{n}\"\n{timing}\n{keys}");
+            origin_toml(&format!("o{n}"), address, &keys)
+        };
+        (0..count).map(origin).collect()
     }
 
     /// Returns the number of requests within the last `span`.

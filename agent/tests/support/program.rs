@@ -1,36 +1,19 @@
-//! Helper processes, such as servers.
+//! Helper processes, such as servers, and the output of commands.
 
-use std::net::TcpStream;
-use std::process::Child;
-use std::time::{Duration, Instant};
+use std::process::Output;
 
-use nix::sys::signal::Signal;
+pub(crate) use watchfire_testkit::Running;
 
-/// The timeout for a program to start listening.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A child process that is stopped when this value is dropped.
-pub(crate) struct Running(pub(crate) Child);
-
-impl Running {
-    /// Waits until the program accepts connections on `port`.
-    pub(crate) fn wait_for_port(mut self, port: u16) -> Self {
-        let began = Instant::now();
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            let is_starting = self.0.try_wait().unwrap().is_none() && began.elapsed() < TIMEOUT;
-            assert!(is_starting, "the program does not listen on port {port}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        self
-    }
+/// Parses the standard output as JSON.
+#[track_caller]
+pub(crate) fn json(output: &Output) -> serde_json::Value {
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        // SIGKILL would orphan a server's workers.
-        if self.0.try_wait().is_ok_and(|ended| ended.is_none()) {
-            super::signal(&self.0, Signal::SIGTERM);
-        }
-        let _ = self.0.wait();
-    }
+/// Asserts that a command exited with status 2 and printed an error that contains `expected`.
+#[track_caller]
+pub(crate) fn assert_fails(output: &Output, expected: &str) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(stderr.contains(expected), "no {expected:?} in: {stderr}");
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use watchfire_testkit::{ProxyProcess, nginx_user};
+use watchfire_testkit::{ProxyProcess, nginx_config};
 
 use super::Result;
 use super::kind::Kind;
@@ -31,20 +31,16 @@ impl Nginx {
         write_certificates(folder.path(), 1)?;
         fs::write(folder.path().join("serving"), SERVING)?;
         let protocol = if kind.uses_tls() { "ssl" } else { "http2" };
-        let config = format!(
-            "{}daemon off; master_process off; pid nginx.pid; error_log error.log;\n\
-             events {{ worker_connections 16000; }}\n\
-             http {{ access_log off; keepalive_requests 1000000000; open_file_cache max=9;\n\
-             client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp;\n\
-             uwsgi_temp_path tmp; scgi_temp_path tmp;\n\
+        let http = format!(
+            "access_log off; keepalive_requests 1000000000; open_file_cache max=9;\n\
              ssl_protocols TLSv1.3; ssl_certificate 0.pem; ssl_certificate_key 0.key;\n\
              server {{ listen {PORT} {protocol} backlog=4096; root .;\n\
              location = /health {{ return 200 ok; }}\n\
              location /grpc.health {{ error_page 418 =200 /serving; return 418; }}\n\
              location = /serving {{ default_type application/grpc; add_trailer grpc-status 0; }} }}\n\
-             server {{ listen {STATUS_PORT}; location / {{ stub_status; }} }} }}\n",
-            nginx_user()
+             server {{ listen {STATUS_PORT}; location / {{ stub_status; }} }}"
         );
+        let config = nginx_config("master_process off;", "worker_connections 16000;", &http);
         let mut process = ProxyProcess::nginx(folder.path(), &config)?;
         process.await_port(STATUS_PORT)?;
         Ok(Self {

@@ -1,14 +1,15 @@
 //! Starts, reloads and observes one `watchfire run` process.
 
 use std::fmt::{self, Write as _};
-use std::fs::{self, File};
+use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use watchfire_table::{Cursor, Reader, TableVerdict, monotonic_ns};
+use watchfire_testkit::AgentProcess;
 
 use super::Result;
 use super::kind::Kind;
@@ -142,10 +143,9 @@ impl fmt::Display for Observation {
 
 /// A running agent. Dropping the value kills the process.
 pub(super) struct Agent {
-    child: Child,
+    process: AgentProcess,
     binary: PathBuf,
     directory: TempDir,
-    log: PathBuf,
     member: u8,
     checks: u32,
 }
@@ -171,32 +171,23 @@ impl Agent {
                     .expect("the directory has a name"),
             )
             .with_extension("log");
-        let log_file = File::create(&log)?;
         let cores: Vec<_> = config.cores.iter().map(usize::to_string).collect();
         // The parent-death signal stops the agent even if the benchmark is killed.
-        let child = Command::new("setpriv")
-            .args(["--pdeathsig", "KILL", "taskset", "-c", &cores.join(",")])
-            .arg(config.binary)
-            .args(["run", "--config"])
-            .arg(&config_path)
-            .stdin(Stdio::null())
-            .stdout(log_file.try_clone()?)
-            .stderr(log_file)
-            .spawn()
-            .map_err(|error| format!("failed to run setpriv: {error}; install util-linux"))?;
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", "taskset", "-c", &cores.join(",")]);
         let mut agent = Self {
-            child,
+            process: AgentProcess::spawn(command.arg(config.binary), &config_path, log)?,
             binary: config.binary.to_owned(),
             directory,
-            log,
             member: config.member,
             checks,
         };
         let started = Instant::now();
         while !agent.path("admin.sock").exists() || !agent.path("table").exists() {
-            agent.ensure_running()?;
+            agent.process.ensure_running()?;
             if started.elapsed() > START_TIMEOUT {
-                return Err(agent.failure(&format!("did not start within {START_TIMEOUT:?}")));
+                let what = format!("did not start within {START_TIMEOUT:?}");
+                return Err(agent.process.failure(&what).into());
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -205,7 +196,7 @@ impl Agent {
 
     /// Changes the number of checks, and returns when the agent has applied the reload.
     pub(super) fn reload(&mut self, origins: &Origins, checks: u32) -> Result<()> {
-        self.ensure_running()?;
+        self.process.ensure_running()?;
         write_origins(self.directory.path(), origins, checks)?;
         run_to_end(
             Command::new(&self.binary)
@@ -248,7 +239,7 @@ impl Agent {
     ) -> Result<Observation> {
         let before = self.scrape()?;
         let mut verdicts = Verdicts::default();
-        let window = Window::measure(origins, self.child.id(), || {
+        let window = Window::measure(origins, self.process.id(), || {
             let started = Instant::now();
             for second in 1..=duration.as_secs() {
                 verdicts.raise_to(self.read_verdicts()?);
@@ -268,7 +259,7 @@ impl Agent {
 
     /// Counts the verdicts in the agent's table.
     pub(super) fn read_verdicts(&mut self) -> Result<Verdicts> {
-        self.ensure_running()?;
+        self.process.ensure_running()?;
         let reader = Reader::open(&self.path("table"))?;
         let (mut cursor, mut name) = (Cursor::default(), [0; 255]);
         let (mut up, mut down) = (0, 0);
@@ -296,40 +287,16 @@ impl Agent {
     }
 
     pub(super) fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.id()
     }
 
     /// Sends SIGKILL without waiting for the process to exit.
     pub(super) fn kill(&mut self) -> Result<()> {
-        Ok(self.child.kill()?)
+        Ok(self.process.kill()?)
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
-    }
-
-    fn ensure_running(&mut self) -> Result<()> {
-        match self.child.try_wait()? {
-            Some(status) => Err(self.failure(&format!("exited ({status})"))),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns an error that ends with the last lines of the agent's log.
-    fn failure(&self, what: &str) -> Box<dyn std::error::Error> {
-        const LINES: usize = 20;
-        let log = fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<_> = log.lines().collect();
-        let tail = lines[lines.len().saturating_sub(LINES)..].join("\n");
-        format!("the agent {what}; its log ends with:\n{tail}").into()
-    }
-}
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

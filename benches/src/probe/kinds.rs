@@ -13,7 +13,7 @@ use watchfire_probe::{CheckDraft, Kind};
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::stream::tls::TlsOptions;
-use watchfire_testkit::ProxyProcess;
+use watchfire_testkit::{ProxyProcess, nginx_config};
 
 use super::datagrams::HERE;
 use super::pairs::{median, ratio};
@@ -195,12 +195,11 @@ impl Nginx {
                 "server {{ listen {addr} {flags} backlog=4096; location / {{ return 200 ok; }} }}\n"
             ));
         }
-        let config = format!(
-            "daemon off; worker_processes 1; pid nginx.pid; error_log error.log;\n\
-             events {{ worker_connections 4096; }}\n\
-             http {{ access_log off; keepalive_requests 1000000; keepalive_timeout 60;\n\
-             ssl_protocols TLSv1.3; ssl_certificate one.pem; ssl_certificate_key one.key;\n{servers}}}\n"
+        let http = format!(
+            "access_log off; keepalive_requests 1000000; keepalive_timeout 60;\n\
+             ssl_protocols TLSv1.3; ssl_certificate one.pem; ssl_certificate_key one.key;\n{servers}"
         );
+        let config = nginx_config("", "worker_connections 4096;", &http);
         let mut process = ProxyProcess::nginx(folder, &config)?;
         process.await_addr(addrs[3])?;
         Ok(Self {

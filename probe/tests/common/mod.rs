@@ -9,10 +9,12 @@ pub(crate) mod openssl;
 pub(crate) mod servers;
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use openssl::Given;
+use watchfire_origin::{Farm, FarmOptions};
 use watchfire_probe::{
     Backend, CheckDraft, Kind, Options, Outcome, Phases, Prober, Report, ReportKind, Start, Stats,
     Tenant,
@@ -249,4 +251,52 @@ impl Bench {
 /// Descriptors that this process holds.
 pub(crate) fn open_files() -> usize {
     std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count)
+}
+
+/// Probes `spec` with each backend, and returns the outcome and status on which they must agree.
+pub(crate) fn ask(spec: &CheckDraft) -> (Outcome, Option<u16>) {
+    let found: Vec<_> = backends()
+        .into_iter()
+        .map(|backend| {
+            let mut bench = Bench::new(options(backend));
+            let (outcome, phases) = bench.ask(spec);
+            bench.settle();
+            (outcome, phases.status)
+        })
+        .collect();
+    assert!(
+        found.windows(2).all(|pair| pair[0] == pair[1]),
+        "{spec}: {found:?}"
+    );
+    found[0]
+}
+
+/// Starts `count` healthy origins.
+pub(crate) fn start_farm(count: u32) -> Farm {
+    let options = FarmOptions {
+        count,
+        ..FarmOptions::default()
+    };
+    Farm::start(options).unwrap()
+}
+
+/// Returns the [`options`] of a prober that trusts only the certificates in the file `roots`.
+pub(crate) fn trusting(backend: Backend, roots: &Path) -> Options {
+    Options {
+        tls_roots: Some(roots.to_owned()),
+        ..options(backend)
+    }
+}
+
+/// Returns an HTTP check that reuses its connection.
+pub(crate) fn reusing(addr: SocketAddr) -> CheckDraft {
+    let mut spec = CheckDraft {
+        interval: UNHURRIED,
+        timeout: UNHURRIED,
+        ..CheckDraft::http(addr, "/")
+    };
+    if let Kind::Http(http) = &mut spec.kind {
+        http.reuse = true;
+    }
+    spec
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use watchfire_testkit::{ProxyProcess, free_addrs, has_nginx};
+use watchfire_testkit::{ProxyProcess, free_addrs, has_nginx, nginx_config};
 
 /// One running nginx, and where each of its servers listens.
 pub(crate) struct Nginx {
@@ -40,15 +40,11 @@ impl Nginx {
                 )
             })
             .collect();
-        let config = format!(
-            "daemon off;\nworker_processes 1;\npid {path}/pid;\nerror_log {path}/error.log;\n\
-             events {{ worker_connections 512; }}\n\
-             http {{\n  log_format tls '$server_port $ssl_session_reused $ssl_protocol \
-             $ssl_client_verify';\n  log_format connection $connection;\n  access_log {path}/access.log tls;\n  \
-             client_body_temp_path {path}/a;\n  proxy_temp_path {path}/b;\n  \
-             fastcgi_temp_path {path}/c;\n  uwsgi_temp_path {path}/d;\n  \
-             scgi_temp_path {path}/e;\n{servers}}}\n"
+        let http = format!(
+            "log_format tls '$server_port $ssl_session_reused $ssl_protocol $ssl_client_verify';\n\
+             log_format connection $connection;\naccess_log access.log tls;\n{servers}"
         );
+        let config = nginx_config("", "worker_connections 512;", &http);
         let mut process = ProxyProcess::nginx(dir, &config).expect("nginx starts");
         process.await_addr(addrs[0]).expect("nginx listens");
         Some(Self {

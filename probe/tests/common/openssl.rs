@@ -1,17 +1,17 @@
 //! OpenSSL's own server and certificates, and the keys of a check's TLS.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use watchfire_probe::CheckDraft;
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::stream::tls::TlsOptions;
-use watchfire_testkit::free_addrs;
+use watchfire_testkit::{Running, free_addrs, run_ok};
 
 /// A server that rustls cannot speak with.
 pub(crate) const BROAD: &str = "-tls1_2 -cipher ECDHE-RSA-AES128-SHA";
@@ -21,7 +21,7 @@ pub(crate) const RSA: &str = "-newkey rsa:2048 -addext subjectAltName=DNS:origin
 
 /// OpenSSL's server, which answers every request with a page.
 pub(crate) struct Server {
-    child: Child,
+    _process: Running,
     pub(crate) addr: SocketAddr,
 }
 
@@ -42,8 +42,7 @@ impl Server {
             .expect("openssl is installed");
         let (told, said) = (child.stdin.take(), child.stdout.take());
         let (mut told, said) = (told.expect("piped"), said.expect("piped"));
-        let server = Self { child, addr };
-        await_port(addr, "a server that asks anew");
+        let process = Running(child).wait_for_port(addr.port());
         std::thread::spawn(move || {
             let requests = BufReader::new(said).lines().map_while(Result::ok);
             let requests = requests.filter(|line| line.to_lowercase().starts_with("host:"));
@@ -56,7 +55,10 @@ impl Server {
                 }
             }
         });
-        server
+        Self {
+            _process: process,
+            addr,
+        }
     }
 
     /// Serves `of`.pem with `of`.key.
@@ -76,9 +78,11 @@ impl Server {
             .stderr(Stdio::null())
             .spawn()
             .expect("openssl is installed");
-        let server = Self { child, addr };
-        await_port(addr, arguments);
-        server
+        let process = Running(child).wait_for_port(addr.port());
+        Self {
+            _process: process,
+            addr,
+        }
     }
 
     /// Whether curl takes what it says, any certificate or this one.
@@ -96,30 +100,9 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn await_port(addr: SocketAddr, what: &str) {
-    let until = Instant::now() + Duration::from_secs(20);
-    while TcpStream::connect(addr).is_err() {
-        assert!(Instant::now() < until, "{what} does not answer");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// Runs a line of a shell there.
 pub(crate) fn shell(dir: &Path, line: &str) {
-    let status = Command::new("sh")
-        .args(["-c", line])
-        .current_dir(dir)
-        .stderr(Stdio::null())
-        .stdout(Stdio::null())
-        .status();
-    assert!(status.expect("a shell").success(), "{line}");
+    run_ok(Command::new("sh").args(["-c", line]).current_dir(dir));
 }
 
 /// Makes a self-signed certificate and its key, `name`.pem and `name`.key.
@@ -180,4 +163,11 @@ pub(crate) fn https(addr: SocketAddr, keys: Vec<(&'static str, KeyValue)>) -> Ch
         }),
         ..CheckDraft::http(addr, "/")
     }
+}
+
+/// Returns a temporary directory that contains an [`authority`] for each of `names`.
+pub(crate) fn create_authorities(names: &[&str]) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    names.iter().for_each(|name| authority(dir.path(), name));
+    dir
 }

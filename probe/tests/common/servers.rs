@@ -3,14 +3,14 @@
 
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use watchfire_testkit::ProxyProcess;
 
 /// A running server and its directory.
 pub(crate) struct Server {
-    child: Child,
+    process: ProxyProcess,
     pub(crate) addr: SocketAddr,
     home: tempfile::TempDir,
 }
@@ -23,23 +23,13 @@ impl Server {
 
     /// Returns what the server has written to its standard output and standard error.
     pub(crate) fn log(&self) -> String {
-        let bytes = std::fs::read(self.home.path().join("log")).expect("a log");
-        String::from_utf8_lossy(&bytes).into_owned()
+        self.process.log()
     }
 }
 
 fn expand(line: &str, home: &Path, addr: SocketAddr) -> String {
     line.replace("PORT", &addr.port().to_string())
         .replace("HOME", &home.display().to_string())
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = Command::new("kill")
-            .arg(self.child.id().to_string())
-            .status();
-        let _ = self.child.wait();
-    }
 }
 
 /// Starts a server with the shell command `line`, in which HOME and PORT stand for its directory
@@ -53,28 +43,14 @@ pub(crate) fn start(program: &str, line: &str) -> Option<Server> {
     let _ = Command::new("chmod").arg("777").arg(home.path()).status();
     let addr = watchfire_testkit::free_addrs(1)[0];
     let line = expand(line, home.path(), addr).replace("PROGRAM", program);
-    let log = std::fs::File::options()
-        .create(true)
-        .append(true)
-        .open(home.path().join("log"))
-        .expect("a log");
-    let child = Command::new("sh")
-        .args(["-c", &line])
-        .stdout(log.try_clone().expect("a descriptor"))
-        .stderr(log)
-        .spawn()
-        .expect("a shell");
-    let server = Server { child, addr, home };
-    let until = Instant::now() + Duration::from_secs(60);
-    while TcpStream::connect(addr).is_err() {
-        assert!(
-            Instant::now() < until,
-            "{program} does not listen:\n{}",
-            server.log()
-        );
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    Some(server)
+    let log = home.path().join("log");
+    let mut process = ProxyProcess::spawn(Command::new("sh").args(["-c", &line]), log).unwrap();
+    process.await_addr(addr).unwrap();
+    Some(Server {
+        process,
+        addr,
+        home,
+    })
 }
 
 /// Redis.

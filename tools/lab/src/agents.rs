@@ -1,16 +1,17 @@
 //! Starts, stops and queries the agent processes. They run the built `watchfire` program, so the
 //! lab observes them from outside.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use watchfire_testkit::AgentProcess;
 
 use crate::agent_dirs::{AgentDirs, metrics_address, origin_name};
 use crate::clock::{self, Micros};
@@ -42,7 +43,7 @@ struct Agent {
     uses_other_build: bool,
     /// The offset of the agent's wall clock, in `faketime` syntax.
     clock: Option<String>,
-    child: Option<Child>,
+    child: Option<AgentProcess>,
     /// Whether the lab has stopped or killed the agent, so that its exit is expected.
     exit_expected: bool,
 }
@@ -151,25 +152,17 @@ impl Agents {
         if agent.child.is_some() {
             bail!("{} runs already", self.dirs.node_name(index));
         }
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.dirs.log_path(index))?;
+
         let mut command = net::command_in_namespace(&namespace);
         if let Some(offset) = &agent.clock {
             command.args(faketime::faketime_command_prefix(offset)?);
         }
-        let child = command
+        command
             .arg(program)
-            .arg("run")
-            .arg("--config")
-            .arg(self.dirs.config_path(index))
             .env("RUST_LOG", "info")
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .process_group(0)
-            .spawn()
+            .process_group(0);
+        let (config, log) = (self.dirs.config_path(index), self.dirs.log_path(index));
+        let child = AgentProcess::spawn(&mut command, &config, log)
             .with_context(|| format!("cannot start {}", self.dirs.node_name(index)))?;
         if agent.clock.is_some() {
             faketime::record_skewed_process(&self.dir, child.id())?;
@@ -300,9 +293,7 @@ impl Agents {
             }
         }
         for agent in &mut self.agents {
-            if let Some(mut child) = agent.child.take() {
-                let _ = child.wait();
-            }
+            agent.child = None;
         }
     }
 }

@@ -51,10 +51,16 @@ impl OriginServer {
                      ip daddr @refuse4 meta l4proto tcp reject with tcp reset\n\
                      ip6 daddr @refuse6 meta l4proto tcp reject with tcp reset\n}\n}\n";
         net::apply_nft_rules(&namespace, rules)?;
-        let command = ["nginx", "-c", &conf.to_string_lossy()];
+        let command = [
+            "nginx",
+            "-p",
+            &dir.to_string_lossy(),
+            "-c",
+            &conf.to_string_lossy(),
+        ];
         // nginx writes its pid file once it listens.
         let daemon = LabDaemon::start(&namespace, &command, &dir.join("stderr"), || {
-            fs::metadata(dir.join("pid")).is_ok_and(|meta| meta.len() > 0)
+            fs::metadata(dir.join("nginx.pid")).is_ok_and(|meta| meta.len() > 0)
         })?;
         Ok(Self {
             dir,
@@ -183,12 +189,10 @@ fn nginx_config(dir: &Path, certificate: Option<&OriginCertificate>) -> String {
         )
     });
     let dir = dir.display();
-    format!(
-        "daemon off;\nmaster_process off;\npid {dir}/pid;\nerror_log {dir}/error.log crit;\n\
-         worker_rlimit_nofile 20000;\n\
-         events {{ worker_connections 16000; multi_accept on; }}\n\
-         http {{\n\
-         log_format lab '$msec $remote_addr $server_addr $status $request_uri $scheme';\n\
+    let main =
+        format!("master_process off; error_log {dir}/error.log crit; worker_rlimit_nofile 20000;");
+    let http = format!(
+        "log_format lab '$msec $remote_addr $server_addr $status $request_uri $scheme';\n\
          access_log {dir}/access.log lab buffer=16k flush=100ms;\n\
          open_file_cache off;\n\
          server {{\n\
@@ -202,6 +206,8 @@ fn nginx_config(dir: &Path, certificate: Option<&OriginCertificate>) -> String {
          if (-f {dir}/bad/$server_addr) {{ return 503; }}\n\
          if ($arg_fail = $server_addr) {{ return 503; }}\n\
          return 200 'ok';\n\
-         }}\n}}\n"
-    )
+         }}\n"
+    );
+    let events = "worker_connections 16000; multi_accept on;";
+    watchfire_testkit::nginx_config(&main, events, &http)
 }

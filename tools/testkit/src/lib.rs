@@ -4,8 +4,10 @@
 //! - [`SeededRng`] is a reproducible random number generator.
 //! - [`EventQueue`] orders events in virtual time, and [`CutLinks`] tracks the broken links of a
 //!   virtual network. Neither reads a clock or opens a socket.
-//! - [`ProxyProcess`] is a real nginx or HAProxy that ends with its test. [`free_addrs`] returns
-//!   addresses on which it can listen.
+//! - [`AgentProcess`] is a real agent, [`ProxyProcess`] a real nginx or HAProxy, and [`Running`]
+//!   any other program. Each ends with its test. [`nginx_config`] writes a configuration, and
+//!   [`free_addrs`] returns addresses on which a server can listen.
+//! - [`percentile`] and [`median`] summarize measurements.
 //! - [`has_program`] and [`report_skip`] skip a test that lacks a program or a privilege.
 //! - [`in_sandbox`] runs a test in its own network, where it can use fixed ports.
 //! - [`StallMeter`] excludes the machine's stalls from a measured duration.
@@ -34,11 +36,13 @@
 mod installed;
 mod links;
 mod ports;
+mod process;
 mod proxy;
 mod queue;
 mod rng;
 mod sandbox;
 mod stalls;
+mod stats;
 
 pub use installed::{
     has_file, has_haproxy, has_nginx, has_nginx_with_lua, has_program, has_root, program,
@@ -46,8 +50,10 @@ pub use installed::{
 };
 pub use links::CutLinks;
 pub use ports::{free_addrs, free_port};
-pub use proxy::{ProxyProcess, nginx_lua_config, nginx_user};
+pub use process::{AgentProcess, Running, run_ok, wait_until};
+pub use proxy::{ProxyProcess, nginx_config, nginx_lua_config, nginx_user};
 pub use queue::EventQueue;
 pub use rng::SeededRng;
 pub use sandbox::{can_sandbox, in_sandbox};
 pub use stalls::StallMeter;
+pub use stats::{median, percentile};

@@ -1,11 +1,11 @@
 //! Runs a real nginx or HAProxy for a test or a benchmark, in the caller's directory and without
 //! the system's configuration.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User, geteuid};
 
 use crate::installed::{NGINX_MODULES, program};
+use crate::process::{read_log, spawn_logged};
 
 /// The timeout for a proxy to start listening or to exit.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,7 +30,7 @@ pub struct ProxyProcess {
 
 impl ProxyProcess {
     /// Starts nginx with `config`, whose paths are relative to `folder`. The configuration must
-    /// contain `daemon off`, and should set `error_log` to `error.log`.
+    /// contain `daemon off`, as those of [`nginx_config`] do.
     pub fn nginx(folder: &Path, config: &str) -> io::Result<Self> {
         fs::write(folder.join("nginx.conf"), config)?;
         let mut command = Command::new(program("nginx"));
@@ -50,17 +51,7 @@ impl ProxyProcess {
 
     /// Runs `command`, which must stay in the foreground, and appends its output to `log`.
     pub fn spawn(command: &mut Command, log: PathBuf) -> io::Result<Self> {
-        let file = File::options().create(true).append(true).open(&log)?;
-        command
-            .stdin(Stdio::null())
-            .stdout(file.try_clone()?)
-            .stderr(file);
-        let child = command.spawn().map_err(|error| {
-            let program = command.get_program().display();
-            io::Error::other(format!(
-                "cannot start {program} ({error}); is it installed?"
-            ))
-        })?;
+        let child = spawn_logged(command, &log)?;
         Ok(Self { child, log })
     }
 
@@ -105,7 +96,7 @@ impl ProxyProcess {
     /// Returns the proxy's log.
     #[must_use]
     pub fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
+        read_log(&self.log)
     }
 
     fn failure(&self, what: &str) -> io::Error {
@@ -139,17 +130,28 @@ impl Drop for ProxyProcess {
     }
 }
 
-/// Returns an nginx configuration with Lua, one worker, and the directives `http` in its `http`
-/// block.
+/// Returns an nginx configuration with the directives `main`, `events` and `http` in those
+/// contexts. nginx stays in the foreground, and keeps its pid file `nginx.pid` and its temporary
+/// files in its prefix directory.
 #[must_use]
-pub fn nginx_lua_config(http: &str) -> String {
+pub fn nginx_config(main: &str, events: &str, http: &str) -> String {
     format!(
-        "{}load_module {NGINX_MODULES}/ndk_http_module.so;\n\
-         load_module {NGINX_MODULES}/ngx_http_lua_module.so;\n\
-         daemon off;\nworker_processes 1;\npid nginx.pid;\nerror_log error.log warn;\n\
-         events {{ worker_connections 512; }}\nhttp {{\naccess_log off;\n{http}\n}}\n",
+        "{main}\n{}daemon off;\npid nginx.pid;\nevents {{ {events} }}\n\
+         http {{\nclient_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp;\n\
+         uwsgi_temp_path tmp; scgi_temp_path tmp;\n{http}\n}}\n",
         nginx_user()
     )
+}
+
+/// Returns an [`nginx_config`] with Lua, one worker, and the directives `http`.
+#[must_use]
+pub fn nginx_lua_config(http: &str) -> String {
+    let main = format!(
+        "load_module {NGINX_MODULES}/ndk_http_module.so;\n\
+         load_module {NGINX_MODULES}/ngx_http_lua_module.so;\nerror_log error.log warn;"
+    );
+    let http = format!("access_log off;\n{http}");
+    nginx_config(&main, "worker_connections 512;", &http)
 }
 
 /// Returns a `user` directive for the current user, so that the workers can read the test's files.

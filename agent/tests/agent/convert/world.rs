@@ -17,11 +17,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::LazyLock;
 
 use regex::{Captures, Regex};
-use watchfire_testkit::{ProxyProcess, free_addrs, has_nginx};
+use watchfire_testkit::{ProxyProcess, free_addrs, has_nginx, nginx_config, run_ok};
 
 use super::recorder::{Recorder, Recording, Upstream};
 use crate::servers::Server;
@@ -191,17 +191,14 @@ fn bind() -> (socket2::Socket, u16) {
 
 /// Creates a self-signed certificate for `origin.test`.
 fn create_certificate(dir: &Path, certificate: &str, key: &str) {
-    let status = Command::new("openssl")
+    let mut command = Command::new("openssl");
+    command
         .args(["req", "-x509", "-nodes", "-days", "30"])
         .args(["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"])
         .args(["-subj", "/CN=origin.test"])
         .args(["-addext", "subjectAltName=DNS:origin.test"])
-        .args(["-keyout", key, "-out", certificate])
-        .current_dir(dir)
-        .stderr(Stdio::null())
-        .status()
-        .unwrap();
-    assert!(status.success());
+        .args(["-keyout", key, "-out", certificate]);
+    run_ok(command.current_dir(dir));
 }
 
 fn start_nginx(dir: &Path, ports: &[u16]) -> Option<ProxyProcess> {
@@ -214,11 +211,8 @@ fn start_nginx(dir: &Path, ports: &[u16]) -> Option<ProxyProcess> {
         .map(|status| format!("location = /{status} {{ return {status} 'Not so well.'; }}\n"))
         .collect();
     let (h2c, proxied, plain) = (ports[0], ports[1], ports[2]);
-    let config = format!(
-        "daemon off; worker_processes 1; pid pid; error_log error.log crit;\n\
-         events {{ worker_connections 1000; }}\n\
-         http {{ access_log off; client_body_temp_path a; proxy_temp_path b;\n\
-         fastcgi_temp_path c; uwsgi_temp_path d; scgi_temp_path e; root /usr/share/nginx/html;\n\
+    let http = format!(
+        "access_log off; root /usr/share/nginx/html;\n\
          server {{ listen 127.0.0.1:{plain}; location = / {{ return 200 ok; }}\n\
          location = /health {{ add_header X-Flags 'fast, ready'; add_header X-Build '7.1';\n\
          add_header X-Envoy-Upstream-Healthchecked-Cluster shop;\n\
@@ -226,7 +220,12 @@ fn start_nginx(dir: &Path, ports: &[u16]) -> Option<ProxyProcess> {
          location = /host {{ if ($host != shop.example) {{ return 404; }}\n\
          if ($http_x_check != 'yes # no comment') {{ return 404; }} return 200; }}\n{statuses}}}\n\
          server {{ listen 127.0.0.1:{h2c} http2; location / {{ return 200; }} }}\n\
-         server {{ listen 127.0.0.1:{proxied} proxy_protocol; location / {{ return 200; }} }} }}\n"
+         server {{ listen 127.0.0.1:{proxied} proxy_protocol; location / {{ return 200; }} }}"
+    );
+    let config = nginx_config(
+        "error_log error.log crit;",
+        "worker_connections 1000;",
+        &http,
     );
     let mut process = ProxyProcess::nginx(dir, &config).unwrap();
     process.await_port(plain).unwrap();

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::TIMEOUT;
-use super::seeded::{Seeded, event, ids, oversized_event, write_secret};
+use super::seeded::{Seeded, event, ids, oversized_event};
+use crate::support::write_secret;
 
 /// `user:s3cret/+` in a URL and in a header.
 const USERINFO: &str = "user:s3cret%2F+";

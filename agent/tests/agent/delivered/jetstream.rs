@@ -1,8 +1,9 @@
-//! De-duplication, size limits and authentication against a real nats-server.
+//! Outages, de-duplication, size limits and authentication against a real nats-server.
 
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use async_nats::ConnectOptions;
 use async_nats::jetstream::message::PublishMessage;
@@ -11,54 +12,67 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use nkeys::KeyPair;
 use serde_json::{Value, json};
-use watchfire_testkit::free_port;
+use watchfire_table::TableVerdict::Up;
+use watchfire_testkit::{free_port, has_root, run_ok};
 use watchfire_testkit::{has_program, program};
 
-use super::seeded::{Seeded, event, ids, oversized_event, write_secret};
+use super::seeded::{Seeded, event, ids, oversized_event};
+use super::{TIMEOUT, assert_delivered, flip, pop};
 use crate::support::program::Running;
-use crate::support::tls::certificate;
+use crate::support::tls::{certificate, terminate};
+use crate::support::{start_farm, write_secret};
 
-/// A server with a stream for the subject `events`, and the test's own connection to it.
+/// A server with a persistent stream for the subjects `events` and `pop.events`.
 struct Server {
-    context: Context,
+    options: ConnectOptions,
     runtime: tokio::runtime::Runtime,
-    _process: Running,
+    process: Option<Running>,
     port: u16,
 }
 
 impl Server {
-    /// Starts a server in `dir` with `config`, and connects to it with `options`.
+    /// Starts a server in `dir` with `config`, to which the test connects with `options`.
     fn start(dir: &Path, config: &str, options: ConnectOptions, max_message_size: i32) -> Self {
         let port = free_port();
         let config =
             format!("listen: 127.0.0.1:{port}\njetstream {{ store_dir: data }}\n{config}\n");
         fs::write(dir.join("nats.conf"), config).unwrap();
-        let process = Command::new(program("nats-server"))
-            .args(["-c", "nats.conf"])
-            .current_dir(dir)
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("nats-server is installed");
-        let process = Running(process).wait_for_port(port);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().unwrap();
-        let context = runtime.block_on(async {
-            let client = options.connect(format!("127.0.0.1:{port}")).await.unwrap();
-            let context = jetstream::new(client);
-            let config = stream::Config {
-                name: "events".into(),
-                max_message_size,
-                ..Default::default()
-            };
-            context.create_stream(config).await.unwrap();
-            context
-        });
-        Self {
-            context,
+        let mut server = Self {
+            options,
             runtime,
-            _process: process,
+            process: None,
             port,
-        }
+        };
+        server.run(dir);
+        let config = stream::Config {
+            name: "events".into(),
+            subjects: vec!["events".into(), "pop.events".into()],
+            storage: stream::StorageType::File,
+            max_message_size,
+            ..Default::default()
+        };
+        server.connect(async |context| drop(context.create_stream(config).await.unwrap()));
+        server
+    }
+
+    fn run(&mut self, dir: &Path) {
+        let mut command = Command::new(program("nats-server"));
+        command
+            .args(["-c", "nats.conf"])
+            .current_dir(dir)
+            .stderr(Stdio::null());
+        self.process = Some(Running::spawn(&mut command).wait_for_port(self.port));
+    }
+
+    /// Calls `query` with a new connection.
+    fn connect<T>(&self, query: impl AsyncFnOnce(Context) -> T) -> T {
+        self.runtime.block_on(async {
+            let address = format!("127.0.0.1:{}", self.port);
+            let client = self.options.clone().connect(address).await.unwrap();
+            query(jetstream::new(client)).await
+        })
     }
 
     /// Publishes `event` as another agent would.
@@ -66,15 +80,15 @@ impl Server {
         let message = PublishMessage::build()
             .payload(event.to_string().into())
             .message_id(super::id(event));
-        self.runtime.block_on(async {
-            let sent = self.context.send_publish("events", message).await;
+        self.connect(async |context| {
+            let sent = context.send_publish("events", message).await;
             sent.unwrap().await.unwrap();
         });
     }
 
     fn stored(&self) -> Vec<Value> {
-        self.runtime.block_on(async {
-            let stream = self.context.get_stream("events").await.unwrap();
+        self.connect(async |context| {
+            let stream = context.get_stream("events").await.unwrap();
             let mut stored = Vec::new();
             for number in 1..=stream.cached_info().state.last_sequence {
                 let message = stream.get_raw_message(number).await.unwrap();
@@ -203,7 +217,7 @@ fn passwords_and_nkeys_work_and_a_refusal_is_logged() {
     }
     let dir = tempfile::tempdir().unwrap();
     let (key, seed) = (KeyPair::new_user(), dir.path().join("seed"));
-    write_secret(&seed, &format!("{}\n", key.seed().unwrap()));
+    write_secret(&seed, format!("{}\n", key.seed().unwrap()));
     let config = format!(
         "authorization {{ users: [{{ user: a, password: 's3cret=&,+' }}, {{ user: guest }}, \
          {{ nkey: {} }}] }}",
@@ -253,16 +267,7 @@ fn tls_first_works_through_a_tls_terminator() {
     certificate(dir.path(), "/CN=nats", "IP:127.0.0.1");
     let server = Server::start(dir.path(), "", ConnectOptions::new(), UNLIMITED);
     let port = free_port();
-    let terminator = Command::new("socat")
-        .arg(format!(
-            "OPENSSL-LISTEN:{port},bind=127.0.0.1,reuseaddr,fork,cert=cert,key=key,verify=0"
-        ))
-        .arg(format!("TCP:127.0.0.1:{}", server.port))
-        .current_dir(dir.path())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("socat is installed");
-    let _terminator = Running(terminator).wait_for_port(port);
+    let _terminator = terminate(dir.path(), port, format!("127.0.0.1:{}", server.port));
     let cert = dir.path().join("cert");
     server.assert_accepts(&[&format!(
         "servers = ['127.0.0.1:{port}']\ntls_first = true\nca_file = {cert:?}"
@@ -314,4 +319,66 @@ fn a_credentials_file_works() {
     let options = ConnectOptions::with_credentials(&credentials).unwrap();
     Server::start(dir.path(), &config, options, UNLIMITED)
         .assert_accepts(&[&format!("{PLAIN}\ncredentials_file = {file:?}")]);
+}
+
+/// Returns the duration of the NATS outage. The full disk and the agent's downtime last half as
+/// long.
+fn outage() -> Duration {
+    let given = std::env::var("WATCHFIRE_OUTAGE_S").ok();
+    Duration::from_secs(given.map_or(4, |text| text.parse().unwrap()))
+}
+
+#[test]
+fn nothing_is_lost_to_nats_a_full_disk_or_a_kill() {
+    const ORIGINS: u32 = 12;
+    if !has_program("nats-server") || !has_root("mount a tmpfs") {
+        return;
+    }
+    // The mount namespace ends with this thread and the agents.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("this test runs as root");
+    let farm = start_farm(ORIGINS);
+    let events = "[events.nats]\nservers = [\"nats://watch:f%40re+@127.0.0.1:PORT\"]\n\
+                  subject = \"pop.events\"\n";
+    let mut pop = pop(3, &farm, ORIGINS, events);
+    let config = "authorization { user: watch, password: 'f@re+' }";
+    let options = ConnectOptions::with_user_and_password("watch".into(), "f@re+".into());
+    let mut nats = Server::start(pop.path(), config, options, UNLIMITED);
+    for agent in &mut pop.agents {
+        agent.edit("PORT", &nats.port.to_string());
+        let state = agent.home.join("state");
+        fs::create_dir(&state).unwrap();
+        let script = "mount --make-rprivate / && mount -t tmpfs -o size=4m none \"$0\"";
+        run_ok(Command::new("sh").args(["-c", script]).arg(&state));
+        agent.start();
+    }
+    pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
+
+    nats.process = None;
+    flip(&farm, ORIGINS, outage());
+    nats.run(pop.path());
+    flip(&farm, ORIGINS, Duration::from_secs(2));
+
+    let fillers = pop
+        .agents
+        .iter()
+        .map(|agent| agent.home.join("state/filler"));
+    let fillers: Vec<_> = fillers.collect();
+    for filler in &fillers {
+        let full = fs::write(filler, vec![1; 5 << 20]);
+        assert_eq!(full.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    }
+    flip(&farm, ORIGINS, outage() / 2);
+    for filler in &fillers {
+        fs::remove_file(filler).unwrap();
+    }
+    flip(&farm, ORIGINS, Duration::from_secs(2));
+
+    pop.agents[1].kill();
+    flip(&farm, ORIGINS, outage() / 2);
+    pop.agents[1].start();
+    flip(&farm, ORIGINS, Duration::from_secs(2));
+    pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
+    let (events, again) = assert_delivered(&pop, || nats.stored());
+    println!("{events} events, {again} that the stream holds again");
+    assert!(events > 2 * ORIGINS as usize);
 }

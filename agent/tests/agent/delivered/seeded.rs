@@ -3,8 +3,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
@@ -71,8 +70,7 @@ impl Seeded {
     }
 
     pub(super) fn wait_for_log(&self, text: &str) {
-        let agent = self.agent();
-        agent.wait(text, TIMEOUT, || agent.log().contains(text));
+        self.agent().wait_for_log(text, TIMEOUT);
     }
 
     pub(super) fn rejected(&self) -> Vec<Value> {
@@ -100,9 +98,4 @@ pub(super) fn oversized_event(origin: &str, since_ms: u64) -> Value {
 
 pub(super) fn ids(events: &[Value]) -> Vec<&str> {
     events.iter().map(super::id).collect()
-}
-
-pub(super) fn write_secret(path: &Path, text: &str) {
-    fs::write(path, text).unwrap();
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
 }

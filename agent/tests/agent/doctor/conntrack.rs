@@ -3,11 +3,10 @@
 
 use std::fs;
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use watchfire_table::TableVerdict::{Down, Up};
-use watchfire_testkit::in_sandbox;
+use watchfire_testkit::{in_sandbox, run_ok};
 
 use super::{TIMEOUT, doctor};
 use crate::support::Pop;
@@ -24,18 +23,10 @@ fn set_count(count: u32) {
 #[test]
 fn timeouts_are_not_measured_while_the_table_is_full() {
     in_sandbox(|| {
-        let mount = Command::new("mount")
-            .args(["-t", "tmpfs", "none", COUNTERS])
-            .status();
-        assert!(mount.unwrap().success());
+        run_ok(Command::new("mount").args(["-t", "tmpfs", "none", COUNTERS]));
         fs::write(format!("{COUNTERS}/nf_conntrack_max"), "1000\n").unwrap();
         set_count(10);
-        let hangs = Arc::new(AtomicBool::new(false));
-        let plan = Arc::clone(&hangs);
-        let origin = Origin::new("127.0.0.1", move |_| match plan.load(Ordering::Relaxed) {
-            true => Reply::Hang,
-            false => Reply::Status(200),
-        });
+        let (origin, hangs) = Origin::switchable("127.0.0.1:0", Reply::Hang);
         let mut pop = Pop::new(1);
         let agent = &mut pop.agents[0];
         agent.write_origins(&format!(
@@ -51,8 +42,7 @@ fn timeouts_are_not_measured_while_the_table_is_full() {
         hangs.store(true, Ordering::Relaxed);
         agent.wait("more timeouts than `fall`", TIMEOUT, || {
             assert_eq!(agent.count(Down), 0, "{}", agent.log());
-            let probes = agent.cli(&["why", "a", "--json"]).stdout;
-            let probes = String::from_utf8(probes).unwrap();
+            let probes = agent.text(&["why", "a", "--json"]);
             probes.matches("out_of_buffers").count() > 2
         });
         let (code, wrong) = doctor(agent, &[]);

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use watchfire_table::TableVerdict::{Down, Up};
-use watchfire_testkit::{can_sandbox, in_sandbox};
+use watchfire_testkit::{can_sandbox, in_sandbox, run_ok};
 
 use super::TIMEOUT;
 use crate::support::{Agent, Pop};
@@ -74,11 +74,7 @@ fn the_exposure_is_at_most_two() {
     if !watchfire_testkit::has_file(ANALYZE) {
         return;
     }
-    let output = Command::new(ANALYZE)
-        .args(["security", "--offline=true", "--threshold=20", UNIT])
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
+    run_ok(Command::new(ANALYZE).args(["security", "--offline=true", "--threshold=20", UNIT]));
 }
 
 #[test]

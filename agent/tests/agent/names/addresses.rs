@@ -15,24 +15,10 @@ pub(super) fn block(count: u8) -> Vec<Ipv4Addr> {
         .collect()
 }
 
-/// Starts an origin at `ip`, which returns 503 while the flag is set.
-fn switchable(ip: Ipv4Addr) -> (Origin, Arc<AtomicBool>) {
-    let is_broken = Arc::new(AtomicBool::new(false));
-    let flag = Arc::clone(&is_broken);
-    let status = move |_: &str| {
-        Reply::Status(if flag.load(Ordering::Relaxed) {
-            503
-        } else {
-            200
-        })
-    };
-    (Origin::new(&ip.to_string(), status), is_broken)
-}
-
 #[test]
 fn by_default_a_name_is_down_only_if_all_its_addresses_fail() {
     let ips = block(3);
-    let (server, is_broken) = switchable(ips[1]);
+    let (server, is_broken) = Origin::switchable((ips[1], 0), Reply::Status(503));
     let (dns, _) = Dns::switchable(Answer::Addresses(ips.clone(), 60));
     let address = format!("shop.example:{}", server.addr.port());
     let pop = start_pop(3, &dns, &origin("shop", &address, ""));
@@ -44,12 +30,10 @@ fn by_default_a_name_is_down_only_if_all_its_addresses_fail() {
     pop.agents[0].wait("the failover", TIMEOUT, || {
         pop.agents.iter().any(probes_the_working_address)
     });
-    let once = pop.agents[0].cli(&["check", "shop", "--json"]);
-    let answer: serde_json::Value = serde_json::from_slice(&once.stdout).unwrap();
+    let answer = pop.agents[0].json(&["check", "shop"]);
     assert_eq!(answer["outcome"], "pass");
     assert_eq!(answer["other_addresses"][0]["reason"], "connect_refused");
-    let everywhere = pop.agents[0].cli(&["check", "shop", "--everywhere"]);
-    assert!(everywhere.status.success(), "{everywhere:?}");
+    pop.agents[0].cli_ok(&["check", "shop", "--everywhere"]);
 
     is_broken.store(true, Ordering::Relaxed);
     pop.wait_for(Down, 1, TIMEOUT);
@@ -172,7 +156,7 @@ fn a_failing_srv_target_and_a_dropped_aaaa_query_cost_only_themselves() {
 #[test]
 fn when_names_disappear_down_stays_down_and_up_becomes_unknown_with_an_event() {
     let ips = block(1);
-    let (dead, is_broken) = switchable(ips[0]);
+    let (dead, is_broken) = Origin::switchable((ips[0], 0), Reply::Status(503));
     is_broken.store(true, Ordering::Relaxed);
     let alive = Origin::new(&ips[0].to_string(), always_ok);
     let (dns, says) = Dns::switchable(Answer::Addresses(ips.clone(), 1));

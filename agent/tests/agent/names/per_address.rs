@@ -18,14 +18,8 @@ fn serve(ips: &[Ipv4Addr]) -> (u16, Vec<Origin>) {
 }
 
 fn table(agent: &Agent) -> BTreeMap<String, &'static str> {
-    let Ok(reader) = watchfire_table::Reader::open(&agent.table()) else {
-        return BTreeMap::new();
-    };
-    let entries = reader.entries().into_iter();
-    let row = |(name, entry): (Vec<u8>, watchfire_table::Entry)| {
-        (String::from_utf8(name).unwrap(), entry.verdict.as_str())
-    };
-    entries.map(row).collect()
+    let verdicts = agent.verdicts().into_iter();
+    verdicts.map(|(name, it)| (name, it.as_str())).collect()
 }
 
 /// Waits until every table has exactly the entry `shop` and the entries of `addresses`.
@@ -36,16 +30,6 @@ fn wait_for_entries(pop: &Pop, port: u16, combined: &str, addresses: &[(Ipv4Addr
     for agent in &pop.agents {
         wait(&format!("{expected:?}"), agent, |it| table(it) == expected);
     }
-}
-
-fn json(agent: &Agent, arguments: &[&str]) -> Value {
-    let output = agent.cli(&[arguments, &["--json"]].concat());
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
-}
-
-fn run(agent: &Agent, arguments: &[&str]) {
-    let output = agent.cli(arguments);
-    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]
@@ -65,7 +49,7 @@ fn every_member_has_a_verdict_for_each_address() {
     assert_eq!(combined["resolved"]["counts"], "each");
     assert_eq!(combined["checks"][3]["called"], format!("{dead}:{port}"));
     assert_eq!(combined["checks"][3]["reason"], "connect_refused");
-    let single = json(agent, &["why", &entry]);
+    let single = agent.json(&["why", &entry]);
     assert_eq!(single["resolved"]["name"], "shop.example");
     let request = single["sent"].as_str().unwrap();
     assert!(request.contains(&format!("Host: {address}")), "{request}");
@@ -75,15 +59,12 @@ fn every_member_has_a_verdict_for_each_address() {
         (&status["origins"], &status["checks"]),
         (&5.into(), &4.into())
     );
-    let probed = json(agent, &["check", "shop"]);
+    let probed = agent.json(&["check", "shop"]);
     assert_eq!(probed["addresses"][0]["outcome"], "pass");
     assert_eq!(probed["addresses"][3]["entry"], entry);
     assert_eq!(agent.cli(&["check", &entry]).status.code(), Some(1));
-    run(
-        agent,
-        &["check", &format!("shop/{a}:{port}"), "--everywhere"],
-    );
-    run(agent, &["config", "diff"]);
+    agent.cli_ok(&["check", &format!("shop/{a}:{port}"), "--everywhere"]);
+    agent.cli_ok(&["config", "diff"]);
     assert_eq!(transitions(agent, &entry), ["down"]);
 
     *answer.lock().unwrap() = Answer::Addresses(vec![dead], 1);
@@ -112,9 +93,9 @@ fn an_override_of_the_origin_covers_current_and_later_addresses() {
     wait_for_entries(&pop, port, "up", &[(a, "up"), (b, "up")]);
     let (agent, entry) = (&pop.agents[0], format!("shop/{a}:{port}"));
 
-    run(agent, &["origin", "down", &entry, "--why", "test"]);
+    agent.cli_ok(&["origin", "down", &entry, "--why", "test"]);
     wait_for_entries(&pop, port, "up", &[(a, "down"), (b, "up")]);
-    run(agent, &["origin", "drain", "shop", "--why", "test"]);
+    agent.cli_ok(&["origin", "drain", "shop", "--why", "test"]);
     *answer.lock().unwrap() = Answer::Addresses(ips, 1);
     let drained = "draining";
     wait_for_entries(
@@ -123,15 +104,15 @@ fn an_override_of_the_origin_covers_current_and_later_addresses() {
         drained,
         &[(a, "down"), (b, drained), (c, drained)],
     );
-    run(agent, &["origin", "auto", &entry]);
+    agent.cli_ok(&["origin", "auto", &entry]);
     wait_for_entries(
         &pop,
         port,
         drained,
         &[(a, drained), (b, drained), (c, drained)],
     );
-    assert_eq!(json(agent, &["why", &entry])["override"]["name"], "shop");
-    run(agent, &["origin", "auto", "shop"]);
+    assert_eq!(agent.json(&["why", &entry])["override"]["name"], "shop");
+    agent.cli_ok(&["origin", "auto", "shop"]);
     wait_for_entries(&pop, port, "up", &[(a, "up"), (b, "up"), (c, "up")]);
 }
 

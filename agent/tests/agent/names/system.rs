@@ -122,9 +122,7 @@ fn a_tenant_gets_neither_the_hosts_file_nor_the_search_list() {
     for _ in 0..2 {
         pop.agents[0].start();
         let agent = &pop.agents[0];
-        agent.wait("the lookups", TIMEOUT, || {
-            agent.log().contains("local_names")
-        });
+        agent.wait_for_log("local_names", TIMEOUT);
         pop.wait_for(Up, 2, TIMEOUT);
         for name in ["searched", "listed"] {
             agent.wait(name, TIMEOUT, || {
@@ -164,6 +162,5 @@ fn tls_verifies_a_name_with_an_underscore_and_a_trailing_dot() {
     let (_server, port) = tls::serve(&agent.home, &["-www"]);
     let keys = "kind = \"https\"\nca_file = \"cert\"";
     agent.write_origins(&origin("shop", &format!("web_1.test.:{port}"), keys));
-    let once = agent.cli(&["check", "shop"]);
-    assert!(once.status.success(), "{once:?}");
+    agent.cli_ok(&["check", "shop"]);
 }

@@ -1,13 +1,6 @@
-//! Percentiles of small samples.
+//! Summaries of small samples.
 
-/// Returns the nearest-rank percentile of `sample` for the fraction `share` (0 to 1), without
-/// interpolation. Returns `None` for an empty sample.
-pub(crate) fn percentile(sample: &[f64], share: f64) -> Option<f64> {
-    let mut sorted = sample.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let rank = (share * sorted.len() as f64).ceil() as usize;
-    sorted.get(rank.saturating_sub(1)).copied()
-}
+pub(crate) use watchfire_testkit::percentile;
 
 /// Returns the arithmetic mean of `sample`, or `None` if it is empty.
 pub(crate) fn mean(sample: &[f64]) -> Option<f64> {
@@ -41,16 +34,6 @@ pub(crate) fn format_metric(value: Option<f64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn percentiles_are_members_of_the_sample() {
-        let sample: Vec<f64> = (1..=100).map(f64::from).collect();
-        assert_eq!(percentile(&sample, 0.5), Some(50.0));
-        assert_eq!(percentile(&sample, 0.99), Some(99.0));
-        assert_eq!(percentile(&sample, 1.0), Some(100.0));
-        assert_eq!(percentile(&[3.0, 1.0, 2.0], 0.99), Some(3.0));
-        assert_eq!(percentile(&[], 0.5), None);
-    }
 
     #[test]
     fn an_empty_sample_has_no_summary() {

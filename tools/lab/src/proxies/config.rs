@@ -43,21 +43,22 @@ pub(super) fn nginx_config(
             "location = /p{pool} {{ proxy_pass http://p{pool}; }}"
         );
     }
-    format!(
-        "load_module {module};\ndaemon off;\nmaster_process off;\npid {dir}/pid;\n\
-         error_log stderr crit;\nworker_rlimit_nofile 8192;\n\
-         events {{ worker_connections 4096; }}\n\
-         http {{\naccess_log off;\nkeepalive_requests 1000000000;\nkeepalive_timeout 1h;\n\
+    let main = format!(
+        "load_module {}; master_process off; error_log stderr crit; worker_rlimit_nofile 8192;",
+        module.display()
+    );
+    let http = format!(
+        "access_log off;\nkeepalive_requests 1000000000;\nkeepalive_timeout 1h;\n\
          watchfire_table {table};\nwatchfire_reports {reports};\n\
          proxy_bind {source};\nproxy_connect_timeout 500ms;\n\
          proxy_next_upstream error timeout http_503;\nproxy_next_upstream_tries 2;\n\
-         {upstreams}server {{\nlisten unix:{dir}/clients.sock;\n{locations}}}\n}}\n",
-        module = module.display(),
+         {upstreams}server {{\nlisten unix:{dir}/clients.sock;\n{locations}}}",
         dir = dir.display(),
         table = homes.table_path(agent).display(),
         reports = homes.report_socket_path(agent).display(),
         source = net::agent_address(agent),
-    )
+    );
+    watchfire_testkit::nginx_config(&main, "worker_connections 4096;", &http)
 }
 
 /// Returns the configuration of a HAProxy that checks every origin itself, from the address of

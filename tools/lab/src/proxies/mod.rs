@@ -50,11 +50,12 @@ impl Proxies {
         for agent in 0..pop.agents {
             let dir = homes.proxy_dir(agent);
             fs::create_dir_all(&dir)?;
-            let file = dir.join("proxy.conf").display().to_string();
+            let prefix = dir.display().to_string();
+            let file = format!("{prefix}/proxy.conf");
             let (text, command) = match kind {
                 ProxyKind::Nginx => (
                     config::nginx_config(&dir, &find_module(module)?, homes, agent, pop.checks),
-                    vec!["nginx", "-e", "stderr", "-c", &file],
+                    vec!["nginx", "-e", "stderr", "-p", &prefix, "-c", &file],
                 ),
                 ProxyKind::Haproxy => (
                     config::haproxy_config(&dir, agent, pop.checks),
