@@ -1,6 +1,6 @@
 //! Agents probe a real nginx, whose access log shows which agent probed each origin and when.
 //!
-//! `agent/core/tests/life.rs` asserts the exact bounds of the same scenarios in virtual time.
+//! `tools/sim/tests/pop/lifecycle.rs` asserts the exact bounds of these scenarios in virtual time.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
