@@ -53,7 +53,7 @@ fn known(pop: &Pop) -> BTreeMap<String, Value> {
 }
 
 /// Waits until every recorded event has been delivered. Asserts that each origin's events arrived
-/// in order, and that duplicates are marked. Returns the numbers of events and of duplicates.
+/// in order, and that every copy is marked. Returns the numbers of events and of duplicates.
 fn assert_delivered(pop: &Pop, told: impl Fn() -> Vec<Value>) -> (usize, usize) {
     let deadline = Instant::now() + TIMEOUT;
     let told = loop {
@@ -72,10 +72,18 @@ fn assert_delivered(pop: &Pop, told: impl Fn() -> Vec<Value>) -> (usize, usize) 
     };
     let mut last: HashMap<&str, &Value> = HashMap::new();
     let mut seen = BTreeSet::new();
-    let mut again = 0;
+    let (mut unmarked, mut again) = (BTreeSet::new(), 0);
     for event in &told {
+        // A new owner's marked copy can overtake the original, whose sender is waiting to retry.
+        let is_marked = event["again"] == true;
+        assert!(
+            is_marked || unmarked.insert(id(event)),
+            "{event} came before"
+        );
         if !seen.insert(id(event)) {
-            assert_eq!(event["again"], true, "{event} came before");
+            if !is_marked {
+                println!("a marked copy overtook {event}");
+            }
             again += 1;
             continue;
         }
