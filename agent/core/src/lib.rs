@@ -67,7 +67,13 @@
 //! `docs/design/ownership.md` and `docs/design/brake.md`.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(test, allow(clippy::too_many_lines))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::too_many_lines,
+        reason = "a scenario reads best as one function"
+    )
+)]
 
 pub mod budget;
 pub mod compact;

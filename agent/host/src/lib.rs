@@ -45,7 +45,13 @@
 //! ```
 
 #![forbid(unsafe_code)]
-#![cfg_attr(test, allow(clippy::too_many_lines))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::too_many_lines,
+        reason = "a scenario reads best as one function"
+    )
+)]
 
 mod cpu_budget;
 pub mod dns;

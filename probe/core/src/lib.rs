@@ -59,7 +59,13 @@
 //! `docs/development/extending.md`.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(test, allow(clippy::too_many_lines))]
+#![cfg_attr(
+    test,
+    allow(
+        clippy::too_many_lines,
+        reason = "a scenario reads best as one function"
+    )
+)]
 
 pub mod check;
 #[doc(alias = "demand")]

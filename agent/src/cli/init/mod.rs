@@ -122,7 +122,7 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     if options.format.json {
         print_json(&report)?;
     } else {
-        print_report(&report, import.as_ref());
+        print_report(options, &report, import.as_ref());
         print_next_steps(options, &report, import.as_ref(), is_key_new);
         report.coverage.iter().for_each(Coverage::print);
     }
@@ -204,7 +204,7 @@ fn write_converted_origins<'a>(
     Ok(())
 }
 
-fn print_report(report: &Report<'_>, import: Option<&Import>) {
+fn print_report(options: &Options, report: &Report<'_>, import: Option<&Import>) {
     for Entry { path, outcome } in &report.files {
         let action = match outcome {
             Outcome::Created => "created",
@@ -215,7 +215,8 @@ fn print_report(report: &Report<'_>, import: Option<&Import>) {
     if let Some(import) = import {
         if report.origins > 0 {
             let origins = count_with_noun(report.origins, "origin");
-            outln!("converted {origins} from {}", import.from.display());
+            let paths = Vec::from_iter(options.from.iter().map(|it| it.display().to_string()));
+            outln!("converted {origins} from {}", paths.join(", "));
         }
         print_remarks(&import.from, report.remarks);
         for line in proxy::describe_own_checks(import.program, report.own_checks) {
