@@ -80,6 +80,8 @@ pub mod compact;
 pub mod counters;
 mod decision;
 mod deprecated;
+#[cfg(test)]
+mod fixtures;
 pub mod gate;
 mod hasher;
 pub mod holdings;

@@ -37,13 +37,8 @@ pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Re
                     ..AgentConfig::new(testbed)
                 };
                 let load = (rate, testbed.window());
-                windows.push(measure_agent(
-                    testbed,
-                    &config,
-                    &mut origins,
-                    load,
-                    backend,
-                )?);
+                let window = measure_agent(testbed, &config, &mut origins, load, backend)?;
+                windows.push(window);
                 if index == 0 {
                     let window = measure_haproxy(testbed, &mut origins, rate)?;
                     haproxy.push(window.require_schedule(rate, "HAProxy")?);
@@ -73,21 +68,10 @@ pub(super) fn compare_threads(testbed: &Testbed, report: &mut Report) -> Result<
     };
     let load = (HIGH_RATE, testbed.window());
     let (mut one, mut two) = (Vec::new(), Vec::new());
+    let mut measure = |config, label| measure_agent(testbed, config, &mut origins, load, label);
     for _ in 0..testbed.options.rounds {
-        one.push(measure_agent(
-            testbed,
-            &one_thread,
-            &mut origins,
-            load,
-            "one thread",
-        )?);
-        two.push(measure_agent(
-            testbed,
-            &two_threads,
-            &mut origins,
-            load,
-            "two threads",
-        )?);
+        one.push(measure(&one_thread, "one thread")?);
+        two.push(measure(&two_threads, "two threads")?);
     }
     let mut section = report.section("threads_tcp".to_owned());
     section.check("two_vs_one", cpu_ratio(&two, &one), Target::AtMost(1.2));
@@ -109,22 +93,11 @@ pub(super) fn measure_pop_rate(testbed: &Testbed, report: &mut Report) -> Result
     for &kind in &testbed.options.kinds {
         let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
         let (mut windows, mut baseline) = (Vec::new(), Vec::new());
+        let mut measure = |config, label| measure_agent(testbed, config, &mut origins, load, label);
         for _ in 0..testbed.options.rounds {
-            windows.push(measure_agent(
-                testbed,
-                &config,
-                &mut origins,
-                load,
-                "agent",
-            )?);
+            windows.push(measure(&config, "agent")?);
             if let Some(config) = &baseline_config {
-                baseline.push(measure_agent(
-                    testbed,
-                    config,
-                    &mut origins,
-                    load,
-                    "baseline",
-                )?);
+                baseline.push(measure(config, "baseline")?);
             }
         }
         let mut section = report.section(format!("pop_rate_{}", kind.word()));

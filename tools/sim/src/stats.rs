@@ -37,10 +37,7 @@ impl Sample {
     /// empty.
     #[must_use]
     pub fn percentile(&self, share: f64) -> Option<f64> {
-        let mut sorted = self.0.clone();
-        sorted.sort_by(f64::total_cmp);
-        let rank = (share * sorted.len() as f64).ceil() as usize;
-        sorted.get(rank.max(1) - 1).copied()
+        watchfire_testkit::percentile(&self.0, share)
     }
 
     /// Returns the median, or `None` if the sample is empty.

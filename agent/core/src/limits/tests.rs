@@ -1,13 +1,13 @@
-use watchfire_wire::Cause;
 use watchfire_wire::Vote;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::replica::{
-    Claim, Cover, Delta, Floor, Head, Hold, Opinion, Question, Replica, Slot, Value,
+    Claim, Cover, Delta, Floor, Head, Opinion, Question, Replica,
 };
 use watchfire_wire::message::{Body, Packet};
 use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
 
 use super::*;
+use crate::fixtures::up_slot;
 use crate::gate::{Gate, Sealing};
 use crate::rng::Rng;
 
@@ -24,23 +24,7 @@ fn the_largest_messages_fit_in_their_datagrams() {
         epoch: 1,
     };
     let check = CheckId([7; 16]);
-    let slot = Slot {
-        check,
-        seq: 1,
-        term: 1,
-        priority: 1,
-        hold: Hold::Live,
-        value: Value {
-            verdict: Verdict::Up,
-            reason: Cause::PASSED,
-            contrary: 0,
-            agreed: 0,
-            dissented: 0,
-            latency_us: 0,
-            since_ms: 0,
-            confirmed_by: from.node,
-        },
-    };
+    let slot = up_slot(check, 1, from.node);
     for bytes in [508, 600, DATAGRAM_BYTES, 8_900] {
         let claim = Claim {
             actor: from,

@@ -450,14 +450,7 @@ const MAX_UNDELIVERED: u8 = 3;
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn test_actor(node: u64) -> Actor {
-        Actor {
-            node: NodeId(node),
-            epoch: 1,
-            boot: 1,
-        }
-    }
+    use crate::fixtures::test_actor;
 
     fn test_pull() -> Pull {
         let peer = Peer {

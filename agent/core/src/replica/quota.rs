@@ -90,12 +90,12 @@ pub(super) fn count_foreign_slots(arena: &Arena, node: NodeId) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use watchfire_wire::Cause;
-    use watchfire_wire::message::replica::{Hold, Slot, Value};
-    use watchfire_wire::{Actor, Verdict};
+    use watchfire_wire::Actor;
+    use watchfire_wire::message::replica::Slot;
 
     use super::super::{Applied, Store};
     use super::*;
+    use crate::fixtures::up_slot;
     use crate::mutations::Mutations;
 
     fn test_actor(node: u64, epoch: u64) -> Actor {
@@ -118,23 +118,7 @@ mod tests {
     ) -> Delta {
         let slots: Vec<Slot> = checks
             .zip(lo + 1..)
-            .map(|(n, seq)| Slot {
-                check: check_id(n),
-                seq,
-                term: 1,
-                priority: 1,
-                hold: Hold::Live,
-                value: Value {
-                    verdict: Verdict::Up,
-                    reason: Cause::PASSED,
-                    contrary: 0,
-                    agreed: 0,
-                    dissented: 0,
-                    latency_us: 0,
-                    since_ms: 0,
-                    confirmed_by: actor.node,
-                },
-            })
+            .map(|(n, seq)| up_slot(check_id(n), seq, actor.node))
             .collect();
         Delta {
             actor,

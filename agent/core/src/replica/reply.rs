@@ -199,19 +199,10 @@ const fn clone_delta_header(delta: &Delta) -> Delta {
 
 #[cfg(test)]
 mod tests {
-    use watchfire_wire::Cause;
-    use watchfire_wire::message::replica::{Hold, Value};
-    use watchfire_wire::{CheckId, NodeId, Verdict};
+    use watchfire_wire::{CheckId, NodeId};
 
     use super::*;
-
-    fn test_actor(node: u64) -> Actor {
-        Actor {
-            node: NodeId(node),
-            epoch: 1,
-            boot: 1,
-        }
-    }
+    use crate::fixtures::{test_actor, up_slot};
 
     fn test_offer(to: u64, token: u64, expires: Time) -> Offer {
         Offer {
@@ -273,23 +264,7 @@ mod tests {
 
     #[test]
     fn reply_parts_contain_every_slot_once_and_in_order() {
-        let slot = |seq: u64| Slot {
-            check: CheckId([1; 16]),
-            seq,
-            term: 1,
-            priority: 1,
-            hold: Hold::Live,
-            value: Value {
-                verdict: Verdict::Up,
-                reason: Cause::PASSED,
-                contrary: 0,
-                agreed: 0,
-                dissented: 0,
-                latency_us: 0,
-                since_ms: 0,
-                confirmed_by: NodeId(1),
-            },
-        };
+        let slot = |seq| up_slot(CheckId([1; 16]), seq, NodeId(1));
         let delta = |node: u64, slots: u64| Delta {
             actor: test_actor(node),
             lo: 0,

@@ -1,7 +1,7 @@
 //! Measures the CPU costs of gossip operations on this machine, within one process.
 
 use std::hint::black_box;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use watchfire_core::gate::{Gate, Sealing};
 use watchfire_core::mutations::Mutations;
@@ -42,31 +42,19 @@ fn measure_seal_and_open_us() -> (f64, f64) {
         body: Body::Swim(Swim::News),
         rumors: Vec::new(),
     };
-    let rounds = 5_000;
-    let seal = median_duration(|| {
-        let begun = Instant::now();
-        for _ in 0..rounds {
-            black_box(gate.seal(black_box(&packet), DATAGRAM_BYTES))
-                .expect("the packet fits in a datagram");
-        }
-        begun.elapsed()
+    let seal = measure_us(5_000, |_| {
+        black_box(gate.seal(black_box(&packet), DATAGRAM_BYTES))
+            .expect("the packet fits in a datagram");
     });
     let sealed = gate
         .seal(&packet, DATAGRAM_BYTES)
         .expect("the packet fits in a datagram");
     let mut buffer = FrameBuf::new();
-    let open = median_duration(|| {
-        let begun = Instant::now();
-        for _ in 0..rounds {
-            buffer.copy_from(&sealed);
-            black_box(gate.open(buffer.as_mut_slice())).expect("the frame is valid");
-        }
-        begun.elapsed()
+    let open = measure_us(5_000, |_| {
+        buffer.copy_from(&sealed);
+        black_box(gate.open(buffer.as_mut_slice())).expect("the frame is valid");
     });
-    (
-        micros_per_round(seal, rounds),
-        micros_per_round(open, rounds),
-    )
+    (seal, open)
 }
 
 /// Returns the time to build the reply to a replication pull, in microseconds. The pull has 20
@@ -88,15 +76,9 @@ fn measure_pull_reply_us() -> f64 {
         store.write_slot(sample_check_id(at * 100), 1, sample_slot_value());
     }
     let claims: Vec<Claim> = (0..20).map(|_| claim).collect();
-    let rounds = 2_000;
-    let answers = median_duration(|| {
-        let begun = Instant::now();
-        for _ in 0..rounds {
-            black_box(store.build_pull_reply(sample_actor(2), black_box(&claims), None));
-        }
-        begun.elapsed()
-    });
-    micros_per_round(answers, rounds)
+    measure_us(2_000, |_| {
+        black_box(store.build_pull_reply(sample_actor(2), black_box(&claims), None));
+    })
 }
 
 fn measure_slot_apply_us() -> f64 {
@@ -112,13 +94,14 @@ fn measure_slot_apply_us() -> f64 {
     let deltas = author
         .build_pull_reply(sample_actor(2), &[claim], None)
         .deltas;
-    let taken = median_duration(|| {
-        let mut reader = Store::new(sample_actor(2), Mutations::NONE);
-        let begun = Instant::now();
+    // The stores outlive the measurement, which therefore excludes their deallocation.
+    let mut readers = vec![Store::new(sample_actor(2), Mutations::NONE); RUNS];
+    let mut unused = readers.iter_mut();
+    let delta_us = measure_us(1, |_| {
+        let reader = unused.next().expect("each run has a store");
         reader.apply_delta(black_box(&deltas[0]));
-        begun.elapsed()
     });
-    micros_per_round(taken, CHECKS)
+    delta_us / f64::from(CHECKS)
 }
 
 fn measure_rank_update_ns() -> f64 {
@@ -129,26 +112,21 @@ fn measure_rank_update_ns() -> f64 {
     for node in 0..NODES {
         ranks.update_capacities(&[(NodeId(node), 100)], |_, _| {});
     }
-    let rounds = 20;
-    let changes = median_duration(|| {
-        let begun = Instant::now();
-        for round in 0..rounds {
-            ranks.update_capacities(&[(NodeId(u64::from(round) * 3), 0)], |_, _| {});
-            ranks.update_capacities(&[(NodeId(u64::from(round) * 3), 100)], |_, _| {});
-        }
-        begun.elapsed()
+    let leave_and_join_us = measure_us(20, |round| {
+        ranks.update_capacities(&[(NodeId(u64::from(round) * 3), 0)], |_, _| {});
+        ranks.update_capacities(&[(NodeId(u64::from(round) * 3), 100)], |_, _| {});
     });
-    micros_per_round(changes, 2 * rounds) * 1e3 / f64::from(CHECKS)
+    leave_and_join_us / 2.0 * 1e3 / f64::from(CHECKS)
 }
 
-fn micros_per_round(all: Duration, rounds: u32) -> f64 {
-    all.as_secs_f64() * 1e6 / f64::from(rounds)
-}
-
-fn median_duration(mut run: impl FnMut() -> Duration) -> Duration {
-    let mut runs: Vec<Duration> = (0..RUNS).map(|_| run()).collect();
-    runs.sort_unstable();
-    runs[RUNS / 2]
+/// Returns the microseconds per call of `operation`, as the median of runs of `rounds` calls.
+fn measure_us(rounds: u32, mut operation: impl FnMut(u32)) -> f64 {
+    let runs = (0..RUNS).map(|_| {
+        let begun = Instant::now();
+        (0..rounds).for_each(&mut operation);
+        begun.elapsed().as_secs_f64() * 1e6 / f64::from(rounds)
+    });
+    watchfire_testkit::median(runs.collect()).expect("RUNS is not zero")
 }
 
 fn sample_actor(node: u64) -> Actor {

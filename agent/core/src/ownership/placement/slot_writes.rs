@@ -144,37 +144,16 @@ fn changes_degraded_state(measured: &Measured, written: Cause) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use watchfire_wire::message::replica::Slot;
-    use watchfire_wire::{Actor, CheckId};
+    use watchfire_wire::CheckId;
 
     use super::*;
+    use crate::fixtures::{test_actor, up_slot};
 
     fn own_slot(verdict: Verdict) -> AuthoredSlot {
-        let me = NodeId(1);
-        AuthoredSlot {
-            actor: Actor {
-                node: me,
-                epoch: 1,
-                boot: 1,
-            },
-            slot: Slot {
-                check: CheckId([1; 16]),
-                seq: 1,
-                term: 1,
-                priority: 1,
-                hold: Hold::Live,
-                value: Value {
-                    verdict,
-                    reason: Cause::PASSED,
-                    contrary: 0,
-                    agreed: 0,
-                    dissented: 0,
-                    latency_us: 0,
-                    since_ms: 0,
-                    confirmed_by: me,
-                },
-            },
-        }
+        let actor = test_actor(1);
+        let mut slot = up_slot(CheckId([1; 16]), 1, actor.node);
+        slot.value.verdict = verdict;
+        AuthoredSlot { actor, slot }
     }
 
     #[test]

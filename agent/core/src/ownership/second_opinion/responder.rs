@@ -225,17 +225,10 @@ impl Responder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::test_actor as actor;
 
     const CHECK: CheckId = CheckId([3; 16]);
     const LINGER: Duration = Duration::from_secs(2);
-
-    fn actor(node: u64) -> Actor {
-        Actor {
-            node: NodeId(node),
-            epoch: 1,
-            boot: 1,
-        }
-    }
 
     const fn vote_request(ask: u64) -> Question {
         Question {

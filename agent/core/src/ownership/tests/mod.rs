@@ -12,6 +12,7 @@ use watchfire_wire::message::replica::{Delta, Hold, Opinion, Slot, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
 
 use super::*;
+use crate::fixtures::test_actor as actor;
 use crate::io::{Carried, CheckMeta, Output, Report, ReportKind};
 use crate::limits::CHECKS_PER_TURN;
 use crate::mutations::Mutations;
@@ -38,14 +39,6 @@ struct Bench {
     out: VecDeque<Output>,
     now: Time,
     late_since: Option<Time>,
-}
-
-fn actor(node: u64) -> Actor {
-    Actor {
-        node: NodeId(node),
-        epoch: 1,
-        boot: 1,
-    }
 }
 
 fn healthy_member(node: u64, checks: u64) -> Candidacy {

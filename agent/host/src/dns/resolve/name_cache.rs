@@ -334,6 +334,17 @@ mod tests {
         )
     }
 
+    /// Answers the due query with one A record and no AAAA record.
+    fn answer_ipv4_only(
+        names: &mut NameCache,
+        second: u64,
+        address: &str,
+        ttl_s: u64,
+    ) -> Option<Vec<String>> {
+        let (v4, v6) = (answer_with(&[address], ttl_s), answer_with(&[], ttl_s));
+        answer_due_query(names, second, v4, v6)
+    }
+
     #[test]
     fn an_answer_is_cached_for_its_clamped_ttl() {
         for (ttl_s, next) in [(0, 1), (2, 2), (86_400, 300)] {
@@ -380,12 +391,7 @@ mod tests {
     #[test]
     fn a_failed_lookup_keeps_the_addresses_and_is_retried_within_a_ttl() {
         let mut names = cache_with_one_name();
-        answer_due_query(
-            &mut names,
-            0,
-            answer_with(&["192.0.2.1"], 2),
-            answer_with(&[], 2),
-        );
+        answer_ipv4_only(&mut names, 0, "192.0.2.1", 2);
         let change = answer_due_query(&mut names, 2, failed_answer(), failed_answer());
         assert_eq!(
             change.unwrap(),
@@ -398,12 +404,7 @@ mod tests {
                 None
             );
         }
-        let change = answer_due_query(
-            &mut names,
-            3_600,
-            answer_with(&["192.0.2.2"], 2),
-            answer_with(&[], 2),
-        );
+        let change = answer_ipv4_only(&mut names, 3_600, "192.0.2.2", 2);
         assert_eq!(change.unwrap(), ["192.0.2.2"]);
     }
 
@@ -454,12 +455,7 @@ mod tests {
     #[test]
     fn a_missing_name_keeps_its_addresses_until_missing_after() {
         let mut names = cache_with_one_name();
-        answer_due_query(
-            &mut names,
-            0,
-            answer_with(&["192.0.2.1"], 2),
-            answer_with(&[], 2),
-        );
+        answer_ipv4_only(&mut names, 0, "192.0.2.1", 2);
         let change = answer_due_query(&mut names, 2, empty_answer(), empty_answer());
         assert_eq!(
             change.unwrap(),
@@ -474,12 +470,7 @@ mod tests {
         answer_due_query(&mut names, 22, failed_answer(), failed_answer());
         let change = answer_due_query(&mut names, 32, empty_answer(), empty_answer());
         assert!(change.unwrap().is_empty());
-        let change = answer_due_query(
-            &mut names,
-            42,
-            answer_with(&["192.0.2.1"], 2),
-            answer_with(&[], 2),
-        );
+        let change = answer_ipv4_only(&mut names, 42, "192.0.2.1", 2);
         assert_eq!(change.unwrap(), ["192.0.2.1"]);
         // A name that never had an address gets no grace period.
         let mut names = cache_with_one_name();
@@ -556,12 +547,7 @@ mod tests {
     #[test]
     fn a_cached_answer_survives_a_reload_that_keeps_the_name() {
         let mut names = cache_with_one_name();
-        answer_due_query(
-            &mut names,
-            0,
-            answer_with(&["192.0.2.1"], 60),
-            answer_with(&[], 60),
-        );
+        answer_ipv4_only(&mut names, 0, "192.0.2.1", 60);
         names.want(
             at_second(1),
             &names_of_one_tenant([host_name("a.example"), host_name("b.example")]),

@@ -117,34 +117,56 @@ impl Fixture {
         self.publisher.publish_verdict(id, Some(what), 4);
     }
 
-    fn verdict_and_carried_flag(&self, name: &str) -> Option<(TableVerdict, bool)> {
+    fn read_entry(&self, name: &str) -> Option<Entry> {
         let mut reader = HeapReader::open(&self.home).unwrap();
-        let entry = reader.get(name.as_bytes(), 1).entry()?;
-        Some((entry.verdict, entry.flags.contains(Flags::CARRIED)))
+        reader.get(name.as_bytes(), 1).entry()
     }
+
+    /// Asserts that the table has `verdict` for `name`, without the carried flag.
+    #[track_caller]
+    fn assert_current(&self, name: &str, verdict: TableVerdict) {
+        let entry = self.read_entry(name).unwrap();
+        assert_eq!(entry.verdict, verdict);
+        assert!(!entry.flags.contains(Flags::CARRIED));
+    }
+
+    /// Asserts that the table has `verdict` for `name`, with the carried flag.
+    #[track_caller]
+    fn assert_carried(&self, name: &str, verdict: TableVerdict) {
+        let entry = self.read_entry(name).unwrap();
+        assert_eq!(entry.verdict, verdict);
+        assert!(entry.flags.contains(Flags::CARRIED));
+    }
+}
+
+fn override_from_peer(op: Op, until_ms: Option<u64>) -> Arc<Decision> {
+    let by = Actor {
+        node: OTHER,
+        epoch: 1,
+        boot: 1,
+    };
+    Arc::new(Decision {
+        id: DecisionId { counter: 1, by },
+        op,
+        at_ms: 9,
+        until_ms,
+        who: "someone".into(),
+        why: "".into(),
+    })
 }
 
 #[test]
 fn a_verdict_reaches_every_name_of_its_check() {
     let mut fixture = Fixture::new();
     fixture.configure_tcp_origins(&[("a", 80), ("b", 80), ("c", 81)]);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Unknown, false))
-    );
+    fixture.assert_current("a", TableVerdict::Unknown);
     fixture.publish_first_check("a", Verdict::Up);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("b"),
-        Some((TableVerdict::Up, false))
-    );
-    assert_eq!(
-        fixture.verdict_and_carried_flag("c"),
-        Some((TableVerdict::Unknown, false))
-    );
+    fixture.assert_current("b", TableVerdict::Up);
+    fixture.assert_current("c", TableVerdict::Unknown);
     let counts = fixture.publisher.verdict_counts();
     assert_eq!((counts.up, counts.unknown), (2, 1));
     fixture.configure_tcp_origins(&[("a", 80)]);
-    assert_eq!(fixture.verdict_and_carried_flag("b"), None);
+    assert_eq!(fixture.read_entry("b"), None);
 }
 
 #[test]
@@ -153,15 +175,9 @@ fn a_changed_definition_carries_the_verdict_until_there_is_another() {
     fixture.configure_tcp_origins(&[("a", 80)]);
     fixture.publish_first_check("a", Verdict::Down);
     fixture.configure_tcp_origins(&[("a", 81)]);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Down, true))
-    );
+    fixture.assert_carried("a", TableVerdict::Down);
     fixture.publish_first_check("a", Verdict::Up);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, false))
-    );
+    fixture.assert_current("a", TableVerdict::Up);
 }
 
 #[test]
@@ -172,26 +188,14 @@ fn a_restart_keeps_verdicts_and_forgets_what_is_not_configured() {
     fixture.publish_first_check("b", Verdict::Down);
     fixture.restart();
     fixture.configure_tcp_origins(&[("a", 80), ("c", 82)]);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Down, true))
-    );
+    fixture.assert_carried("a", TableVerdict::Down);
+    // The check is measured but undecided.
     fixture.publish_first_check("a", Verdict::Unknown);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Down, true)),
-        "measured but not decided"
-    );
+    fixture.assert_carried("a", TableVerdict::Down);
     fixture.publish_first_check("a", Verdict::Down);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Down, false))
-    );
-    assert_eq!(fixture.verdict_and_carried_flag("b"), None);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("c"),
-        Some((TableVerdict::Unknown, false))
-    );
+    fixture.assert_current("a", TableVerdict::Down);
+    assert_eq!(fixture.read_entry("b"), None);
+    fixture.assert_current("c", TableVerdict::Unknown);
 }
 
 #[test]
@@ -201,8 +205,7 @@ fn the_degraded_flag_survives_a_restart() {
     fixture.publish_check_with_reason("a", 0, Verdict::Up, 5, Reason::Degraded);
     fixture.restart();
     fixture.configure_tcp_origins(&[("a", 80)]);
-    let mut reader = HeapReader::open(&fixture.home).unwrap();
-    let flags = reader.get(b"a", 1).entry().unwrap().flags;
+    let flags = fixture.read_entry("a").unwrap().flags;
     assert_eq!(flags, Flags::DEGRADED | Flags::CARRIED);
 }
 
@@ -214,36 +217,21 @@ fn each_change_of_a_combined_verdict_is_reported_once() {
     fixture.publish_first_check("a", Up);
     // The verdict of the single check is carried until all new checks have a verdict.
     fixture.configure_multi_check_origin("a", Combine::All, &[80, 81, 82]);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, true))
-    );
+    fixture.assert_carried("a", TableVerdict::Up);
     fixture.publish_check("a", 1, Up, 7);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, true))
-    );
+    fixture.assert_carried("a", TableVerdict::Up);
     fixture.publish_check("a", 2, Up, 6);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, false))
-    );
+    fixture.assert_current("a", TableVerdict::Up);
     assert_eq!(
         fixture.publisher.take_transitions().count(),
         0,
         "it was already Up"
     );
-    let since = |fixture: &Fixture| {
-        let mut reader = HeapReader::open(&fixture.home).unwrap();
-        reader.get(b"a", 1).entry().unwrap().since_ms
-    };
+    let since = |fixture: &Fixture| fixture.read_entry("a").unwrap().since_ms;
     assert_eq!(since(&fixture), 7, "the time when the last check became Up");
     fixture.publish_check("a", 0, Down, 9);
     fixture.publish_check("a", 1, Down, 8);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Down, false))
-    );
+    fixture.assert_current("a", TableVerdict::Down);
     let transitions: Vec<_> = fixture.publisher.take_transitions().collect();
     assert_eq!((transitions.len(), transitions[0].from), (1, Up));
     assert_eq!(
@@ -253,20 +241,14 @@ fn each_change_of_a_combined_verdict_is_reported_once() {
     assert_eq!(fixture.publisher.verdict_counts().down, 1);
     // A new combine rule changes the origin's definition, but none of its checks.
     fixture.configure_multi_check_origin("a", Combine::Any, &[80, 81, 82]);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, false))
-    );
+    fixture.assert_current("a", TableVerdict::Up);
     assert_eq!(fixture.publisher.take_transitions().count(), 1);
     assert_eq!(fixture.publisher.verdict_counts().up, 1);
     fixture.restart();
     fixture.configure_multi_check_origin("a", Combine::Any, &[80, 81, 82]);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, true))
-    );
+    fixture.assert_carried("a", TableVerdict::Up);
     fixture.configure_tcp_origins(&[]);
-    assert_eq!(fixture.verdict_and_carried_flag("a"), None);
+    assert_eq!(fixture.read_entry("a"), None);
     assert_eq!(fixture.publisher.verdict_counts(), VerdictCounts::default());
 }
 
@@ -284,22 +266,13 @@ fn a_refused_check_among_several_is_neutral() {
         .refused
         .insert(allowed.names["a"].ids()[1], refusal.clone());
     fixture.apply_origins(refused.clone());
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Unknown, false))
-    );
+    fixture.assert_current("a", TableVerdict::Unknown);
     fixture.publish_check("a", 0, Verdict::Up, 5);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, false))
-    );
+    fixture.assert_current("a", TableVerdict::Up);
     // With both checks refused, the verdict is Unknown.
     refused.refused.insert(allowed.names["a"].ids()[0], refusal);
     fixture.apply_origins(refused);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Unknown, false))
-    );
+    fixture.assert_current("a", TableVerdict::Unknown);
 }
 
 #[test]
@@ -315,8 +288,7 @@ fn a_denied_check_shows_the_refusal_and_ignores_verdicts() {
     };
     refused.refused.insert(id, refusal);
     let reason = |fixture: &Fixture| {
-        let mut reader = HeapReader::open(&fixture.home).unwrap();
-        let entry = reader.get(b"a", 1).entry().unwrap();
+        let entry = fixture.read_entry("a").unwrap();
         (entry.verdict, entry.reason)
     };
     let allowed = fixture.origins.clone();
@@ -332,10 +304,7 @@ fn a_denied_check_shows_the_refusal_and_ignores_verdicts() {
     let not_yet = (TableVerdict::Unknown, Unmeasured::NotYet.cause());
     assert_eq!(reason(&fixture), not_yet);
     fixture.publish_first_check("a", Verdict::Up);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, false))
-    );
+    fixture.assert_current("a", TableVerdict::Up);
 }
 
 #[test]
@@ -356,10 +325,7 @@ fn the_table_shows_the_initial_verdict_until_probes_decide() {
     fixture.apply_origins(origins);
     let initially = [("a", TableVerdict::Down), ("b", TableVerdict::Up)];
     for (name, verdict) in initially {
-        assert_eq!(
-            fixture.verdict_and_carried_flag(name),
-            Some((verdict, false))
-        );
+        fixture.assert_current(name, verdict);
         let id = fixture.publisher.catalogue().checks_of(name).unwrap().ids()[0];
         assert!(
             fixture.publisher.oldest_carried_verdict(id).is_none(),
@@ -367,23 +333,14 @@ fn the_table_shows_the_initial_verdict_until_probes_decide() {
         );
         // The check is measured but undecided.
         fixture.publish_first_check(name, Verdict::Unknown);
-        assert_eq!(
-            fixture.verdict_and_carried_flag(name),
-            Some((verdict, false))
-        );
+        fixture.assert_current(name, verdict);
     }
     let counts = fixture.publisher.verdict_counts();
     assert_eq!((counts.up, counts.down, counts.unknown), (1, 1, 0));
     fixture.publish_first_check("a", Verdict::Up);
     fixture.publish_first_check("b", Verdict::Down);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, false))
-    );
-    assert_eq!(
-        fixture.verdict_and_carried_flag("b"),
-        Some((TableVerdict::Down, false))
-    );
+    fixture.assert_current("a", TableVerdict::Up);
+    fixture.assert_current("b", TableVerdict::Down);
 }
 
 #[test]
@@ -394,24 +351,9 @@ fn overrides_win_over_probes_and_a_freeze_keeps_verdicts() {
     for name in ["a", "b"] {
         fixture.publish_first_check(name, Verdict::Up);
     }
-    let by = Actor {
-        node: OTHER,
-        epoch: 1,
-        boot: 1,
-    };
-    let decision = |op| {
-        Some(Arc::new(Decision {
-            id: DecisionId { counter: 1, by },
-            op,
-            at_ms: 9,
-            until_ms: None,
-            who: "someone".into(),
-            why: "".into(),
-        }))
-    };
+    let decision = |op| Some(override_from_peer(op, None));
     let entry = |fixture: &Fixture, name: &str| {
-        let mut reader = HeapReader::open(&fixture.home).unwrap();
-        let entry = reader.get(name.as_bytes(), 1).entry().unwrap();
+        let entry = fixture.read_entry(name).unwrap();
         (entry.verdict, entry.flags)
     };
     let (none, forced, frozen) = (Flags::NONE, Flags::FORCED, Flags::FROZEN);
@@ -454,32 +396,14 @@ fn an_override_from_before_a_restart_stays_until_overrides_are_loaded() {
     fixture.configure_tcp_origins(&[("a", 80)]);
     fixture.publisher.mark_overrides_loaded(3);
     fixture.publish_first_check("a", Verdict::Up);
-    let by = Actor {
-        node: OTHER,
-        epoch: 1,
-        boot: 1,
-    };
-    let down = Arc::new(Decision {
-        id: DecisionId { counter: 1, by },
-        op: Op::Down,
-        at_ms: 9,
-        until_ms: Some(20),
-        who: "someone".into(),
-        why: "".into(),
-    });
+    let down = override_from_peer(Op::Down, Some(20));
     fixture.publisher.apply_override(&"a".into(), Some(down), 9);
     fixture.restart();
     fixture.configure_tcp_origins(&[("a", 80)]);
     fixture.publish_first_check("a", Verdict::Up);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Down, false))
-    );
+    fixture.assert_current("a", TableVerdict::Down);
     fixture.publisher.mark_overrides_loaded(30);
-    assert_eq!(
-        fixture.verdict_and_carried_flag("a"),
-        Some((TableVerdict::Up, false))
-    );
+    fixture.assert_current("a", TableVerdict::Up);
 }
 
 #[test]
