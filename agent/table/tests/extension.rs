@@ -7,7 +7,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use common::{numbered_entry, open_fresh_writer, tmpfs_dir};
+use common::{numbered_entry, open_fresh_writer, temp_table, tmpfs_dir};
 use watchfire_table::limits::PATH_LOOK_NS;
 use watchfire_table::{
     AddressMatch, Entry, ExtensionState, Flags, Notice, ProbedAddress, Reader, Server, Writer,
@@ -97,8 +97,7 @@ fn a_verdict_applies_only_to_the_probed_address() {
 
 #[test]
 fn an_address_changes_the_version_and_survives_moves_and_restarts_but_not_a_removal() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let (mut writer, reader) = open_with_address(&path);
     let version = reader.version(monotonic_ns());
     writer.set_address(b"p/s", fixed("192.0.2.3", None));
@@ -119,8 +118,7 @@ fn an_address_changes_the_version_and_survives_moves_and_restarts_but_not_a_remo
 
 #[test]
 fn the_addresses_are_void_once_an_older_agent_has_adopted_the_table() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let (writer, reader) = open_with_address(&path);
     drop(writer);
     overwrite(&path, ADOPTED_OFFSET, &7_u64.to_le_bytes());
@@ -135,8 +133,7 @@ fn the_addresses_are_void_once_an_older_agent_has_adopted_the_table() {
 
 #[test]
 fn a_damaged_extension_is_ignored_and_reported() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let (mut writer, reader) = open_with_address(&path);
     let stat = reader.stat(0).unwrap();
     let bytes = 8 * (16 + stat.slots) + CHANGE_LOG_BYTES;

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use common::{numbered_entry, tmpfs_dir, writer_options};
+use common::{numbered_entry, temp_table, tmpfs_dir, writer_options};
 use watchfire_table::limits::PATH_LOOK_NS;
 use watchfire_table::{Notice, Reader, TableError, Writer, WriterOptions, monotonic_ns};
 
@@ -32,8 +32,7 @@ fn open_errors(path: &Path) -> [TableError; 2] {
 
 #[test]
 fn the_file_has_its_mode_and_is_backed_by_memory_throughout() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     write_table(&path);
     let found = fs::metadata(&path).expect("it was made");
     assert_eq!(found.mode() & 0o7777, 0o640);
@@ -52,8 +51,7 @@ fn the_file_has_its_mode_and_is_backed_by_memory_throughout() {
 
 #[test]
 fn a_second_writer_is_rejected_with_the_pid_of_the_first() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let first = Writer::open(&path, &writer_options(64), 1).expect("the folder is writable");
     let refused = Writer::open(&path, &writer_options(64), 1).expect_err("one writer at a time");
     let expected = TableError::SecondWriter {
@@ -67,8 +65,7 @@ fn a_second_writer_is_rejected_with_the_pid_of_the_first() {
 
 #[test]
 fn temporary_files_of_a_crashed_writer_are_removed() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     write_table(&path);
     let left = ["table.new", "table.new-0123456789abcdef"].map(|left| folder.path().join(left));
     for left in &left {
@@ -84,8 +81,7 @@ fn temporary_files_of_a_crashed_writer_are_removed() {
 
 #[test]
 fn a_reader_follows_a_replaced_file_once_it_is_stale() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     write_table(&path);
     let reader = Reader::open(&path).expect("a table");
     // The directory was emptied and the agent restarted. The old file is never marked as moved, but
@@ -101,8 +97,7 @@ fn a_reader_follows_a_replaced_file_once_it_is_stale() {
 
 #[test]
 fn a_running_writer_restores_a_removed_or_replaced_file() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
     writer.set(b"a", &numbered_entry(1)).expect("it fits");
     let reader = Reader::open(&path).expect("a table");
@@ -172,8 +167,7 @@ fn a_missing_directory_is_reported_once_and_recovered_from() {
 
 #[test]
 fn a_writer_that_lost_its_lock_leaves_the_new_table_alone() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let mut first = Writer::open(&path, &writer_options(64), 1).expect("writable");
     fs::remove_file(&path).expect("writable");
     fs::remove_file(folder.path().join("table.lock")).expect("writable");
@@ -200,8 +194,7 @@ fn a_writer_that_lost_its_lock_leaves_the_new_table_alone() {
 
 #[test]
 fn many_threads_follow_many_moves_through_one_handle() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
     let name = |n: u64| format!("{n}-{}", "z".repeat((n % 90) as usize));
     for n in 0..40 {
@@ -259,8 +252,7 @@ fn errors_name_a_missing_table_or_directory() {
 
 #[test]
 fn other_files_are_refused_and_left_alone() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     for foreign in [&b"short"[..], &[b'x'; 200_000]] {
         fs::write(&path, foreign).expect("writable");
         for open_error in open_errors(&path) {
@@ -285,8 +277,7 @@ fn other_files_are_refused_and_left_alone() {
 
 #[test]
 fn an_empty_file_is_replaced() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     for bytes in [0, 100, 1 << 20] {
         let cut = fs::File::create(&path).expect("writable");
         cut.set_len(bytes).expect("writable");
@@ -354,8 +345,7 @@ fn assert_writer_replaces(path: &Path) -> String {
 
 #[test]
 fn damaged_tables_are_set_aside_by_the_next_writer() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     write_table(&path);
     let good = fs::read(&path).expect("readable");
     // Test truncated files, an extended file and a corrupted header.
@@ -395,8 +385,7 @@ fn damaged_tables_are_set_aside_by_the_next_writer() {
 
 #[test]
 fn tables_of_another_layout_are_refused_and_left_alone() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     write_table(&path);
     let mut version = fs::read(&path).expect("readable");
     version[8] = 3;
@@ -414,8 +403,7 @@ fn tables_of_another_layout_are_refused_and_left_alone() {
 
 #[test]
 fn a_damaged_table_stays_where_it_is_until_there_is_room_for_another() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     write_table(&path);
     let good = fs::read(&path).expect("readable");
     fs::write(&path, &good[..4_096]).expect("writable");
@@ -573,8 +561,7 @@ fn child_process_reads_table() {
 fn the_group_may_read_and_others_get_a_permission_error() {
     const NOBODY: u32 = 65_534;
     const GROUP: u32 = 54_321;
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).expect("own");
     if !nix::unistd::geteuid().is_root() {
         eprintln!("skipped: only the superuser can try this as other users");

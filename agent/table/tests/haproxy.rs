@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use common::{open_fresh_writer, tmpfs_dir};
+use common::{open_fresh_writer, temp_table, tmpfs_dir};
 use watchfire_table::{Entry, Reader, TableVerdict, WhenStale};
 use watchfire_testkit::{ProxyProcess, has_haproxy, program};
 use watchfire_wire::Cause;
@@ -116,8 +116,7 @@ fn haproxy_follows_the_table_through_its_agent_check() {
     if !has_haproxy() {
         return;
     }
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let mut writer = open_fresh_writer(&path);
     let mut set = |name: &str, verdict| {
         let entry = Entry {

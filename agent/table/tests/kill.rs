@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use common::{env_count, is_untorn, numbered_entry, tmpfs_dir, writer_options};
+use common::{env_count, is_untorn, numbered_entry, temp_table, writer_options};
 use watchfire_table::{Entry, Lookup, Reader, Writer, monotonic_ns};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::NodeId;
@@ -92,8 +92,7 @@ fn spawn_writer_process(path: &Path) -> Child {
 #[test]
 fn a_writer_killed_at_any_point_leaves_a_valid_table() {
     let kills = env_count("WATCHFIRE_KILLS", 150);
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let mut random = SeededRng::new(env_count("WATCHFIRE_SEED", 0xdead));
     // Insert all permanent names before the first kill.
     let mut writer = Writer::open(&path, &writer_options(64), monotonic_ns()).expect("writable");

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::process::Command;
 
-use common::{numbered_entry, tmpfs_dir, writer_options};
+use common::{numbered_entry, temp_table, tmpfs_dir, writer_options};
 use watchfire_table::{
     Condition, Notice, PopState, Reader, TableError, Verification, Writer, layout,
 };
@@ -40,8 +40,7 @@ fn a_table_or_a_lock_of_another_owner_is_refused_and_left_alone() {
     if !is_root() {
         return;
     }
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     write_table(&path);
     chown(&path, Some(NOBODY), None).expect("the superuser may");
     let before = fs::metadata(&path).expect("it is there");
@@ -75,8 +74,7 @@ fn a_reader_does_not_follow_to_another_owners_file() {
     if !is_root() {
         return;
     }
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     write_table(&path);
     let reader = Reader::open(&path).expect("a table");
     fs::remove_file(&path).expect("writable");
@@ -89,8 +87,7 @@ fn a_reader_does_not_follow_to_another_owners_file() {
 
 #[test]
 fn readers_reject_a_table_that_others_can_write() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     write_table(&path);
     for mode in [0o660, 0o602] {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("own");
@@ -170,8 +167,7 @@ fn rewrite_as_layout_1(path: &Path) {
 
 #[test]
 fn a_layout_1_table_is_migrated_with_all_entries() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
     for n in 0..60_u64 {
         writer
@@ -234,8 +230,7 @@ fn slot_positions_differ_between_tables() {
 
 #[test]
 fn the_state_of_the_pop_is_read_and_survives_a_move() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
     let reader = Reader::open(&path).expect("a table");
     assert_eq!(reader.pop_state(), PopState::default());

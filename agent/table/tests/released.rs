@@ -7,7 +7,7 @@ mod common;
 
 use std::fs;
 
-use common::{numbered_entry, tmpfs_dir, writer_options};
+use common::{numbered_entry, temp_table, writer_options};
 use watchfire_table::{Entry, Reader, Writer};
 use watchfire_wire::NodeId;
 
@@ -43,8 +43,7 @@ fn recorded_table_bytes() -> Vec<u8> {
 }
 
 fn record_table() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(16), 1).expect("the folder is writable");
     for (name, entry) in expected_entries() {
         writer.set(name.as_bytes(), &entry).expect("it fits");
@@ -68,8 +67,7 @@ fn a_table_of_the_last_release_is_read_and_adopted() {
     if std::env::var_os("WATCHFIRE_RECORD").is_some() {
         return record_table();
     }
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     fs::write(&path, recorded_table_bytes()).expect("the folder is writable");
     fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o640))
         .expect("it is ours");

@@ -2,7 +2,7 @@
 
 mod common;
 
-use common::{rule_cases, tmpfs_dir, write_rule_table};
+use common::{rule_cases, temp_table, write_rule_table};
 use watchfire_table::rule;
 use watchfire_table::{PoolRule, Reader, Usage, WhenStale};
 
@@ -25,8 +25,7 @@ fn parse_usage(word: &str) -> Usage {
 
 #[test]
 fn only_a_measured_down_in_a_stale_table_is_a_last_resort() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     write_rule_table(&path);
     let reader = Reader::open(&path).expect("a table");
     for (name, now_ns, expected) in [
@@ -47,8 +46,7 @@ fn only_a_measured_down_in_a_stale_table_is_a_last_resort() {
 
 #[test]
 fn the_routing_rule_passes_every_shared_case() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     write_rule_table(&path);
     let reader = Reader::open(&path).expect("a table");
     for case in rule_cases() {

@@ -4,7 +4,7 @@ mod common;
 
 use std::collections::HashSet;
 
-use common::{numbered_entry, open_fresh_writer, tmpfs_dir, writer_options};
+use common::{numbered_entry, open_fresh_writer, temp_table, writer_options};
 use watchfire_table::{PoolRule, Reader, Server, Usage, Writer, monotonic_ns};
 
 const UP: u64 = 1;
@@ -37,8 +37,7 @@ fn candidates_run_from_the_most_specific_name_to_the_address() {
 
 #[test]
 fn a_pool_uses_unmatched_servers_and_prefers_the_verdict_of_an_address() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let mut writer = open_fresh_writer(&path);
     for (name, verdict) in [("p/s", UP), ("p/s/a:1", DOWN), ("c:1", DOWN)] {
         writer
@@ -77,8 +76,7 @@ fn a_pool_uses_unmatched_servers_and_prefers_the_verdict_of_an_address() {
 #[test]
 fn the_version_changes_exactly_when_a_lookup_may() {
     const SECOND: u64 = 1_000_000_000;
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (_folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), SECOND).unwrap();
     let reader = Reader::open(&path).unwrap();
     let mut seen = HashSet::from([0]);

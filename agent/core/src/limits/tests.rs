@@ -4,7 +4,7 @@ use watchfire_wire::message::replica::{
     Claim, Cover, Delta, Floor, Head, Opinion, Question, Replica,
 };
 use watchfire_wire::message::{Body, Packet};
-use watchfire_wire::{Actor, CheckId, NodeId, Verdict};
+use watchfire_wire::{Actor, CheckId, NodeId};
 
 use super::*;
 use crate::fixtures::up_slot;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use common::{env_count, numbered_entry, tmpfs_dir, writer_options};
+use common::{env_count, numbered_entry, temp_table, tmpfs_dir, writer_options};
 use watchfire_table::answer::{Answer, BUSY, NOT_IN_TABLE};
 use watchfire_table::limits::NAME_BYTES;
 use watchfire_table::{
@@ -120,8 +120,7 @@ fn header_constants_match_the_library() {
 
 #[test]
 fn c_matches_servers_to_origins() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let mut writer = common::open_fresh_writer(&path);
     writer.set(b"p/s", &numbered_entry(2)).expect("it fits");
     let program = compile_c_program(folder.path(), "servers", Link::Shared, &[]);
@@ -138,8 +137,7 @@ fn c_reports_without_blocking_across_restarts_forks_and_threads() {
 
 #[test]
 fn c_reads_what_rust_wrote() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), 1_000).expect("writable");
     let owner = NodeId::of_name("edge-7");
     writer.name_node(owner, "edge-7").expect("it fits");
@@ -184,8 +182,7 @@ absent 4 0 0 0 0 1 1000  the origin answered as expected
 
 #[test]
 fn a_hashed_lookup_ignores_its_hash() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), 1_000).expect("writable");
     let down = Entry {
         verdict: TableVerdict::Down,
@@ -214,8 +211,7 @@ fn a_linked_program_needs_the_library_by_its_soname() {
 /// Runs every test case of the routing rule through the C API.
 #[test]
 fn c_follows_the_routing_rule() {
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     common::write_rule_table(&path);
     let cases = folder.path().join("cases");
     let lines: Vec<_> = common::rule_cases().collect();
@@ -235,8 +231,7 @@ fn c_follows_the_routing_rule() {
 fn c_threads_never_see_a_torn_entry() {
     const NAMES: u64 = 8;
     let reads = env_count("WATCHFIRE_C_READS", 4_000_000);
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let program = compile_c_program(folder.path(), "hunt", Link::Static, &[]);
     let mut writer = Writer::open(&path, &writer_options(64), monotonic_ns()).expect("writable");
     let name = |n: u64| format!("origin-{}", n % NAMES);

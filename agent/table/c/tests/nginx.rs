@@ -11,7 +11,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use common::{open_fresh_writer, tmpfs_dir, writer_options};
+use common::{open_fresh_writer, temp_table, writer_options};
 use watchfire_table::{Entry, TableVerdict, Writer, WriterOptions, monotonic_ns};
 use watchfire_testkit::{
     ProxyProcess, free_port, has_nginx_with_lua, nginx_lua_config, nginx_user,
@@ -132,8 +132,7 @@ fn nginx_obeys_the_table_within_one_request() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let mut writer = open_fresh_writer(&path);
     let mut set = |name: &str, verdict, since_ms| {
         let entry = Entry {
@@ -202,8 +201,7 @@ fn a_stale_table_fails_static_or_open_per_pool() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let options = WriterOptions {
         stale_after_ms: 1,
         ..writer_options(64)
@@ -249,8 +247,7 @@ fn lua_follows_the_routing_rule() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     common::write_rule_table(&path);
     let cases = folder.path().join("cases");
     let lines: Vec<_> = common::rule_cases().collect();
@@ -278,8 +275,7 @@ fn nginx_may_start_before_the_agent() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let ports = ORIGINS.map(spawn_origin);
     let nginx = Nginx::start(folder.path(), &path, &ports);
     for pool in ["/", "/open/"] {
@@ -308,8 +304,7 @@ fn lua_functions_survive_garbage_collection() {
     if !has_nginx_with_lua() {
         return;
     }
-    let folder = tmpfs_dir();
-    let path = folder.path().join("table");
+    let (folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), monotonic_ns()).expect("writable");
     mark_only_a_down(&mut writer);
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proxies/nginx");

@@ -14,6 +14,13 @@ pub(crate) fn tmpfs_dir() -> TempDir {
         .expect("/dev/shm is a writable tmpfs")
 }
 
+/// Returns a temporary directory on a tmpfs, and the path for a table in it.
+pub(crate) fn temp_table() -> (TempDir, std::path::PathBuf) {
+    let folder = tmpfs_dir();
+    let path = folder.path().join("table");
+    (folder, path)
+}
+
 /// Returns writer options for a table of `capacity` names.
 pub(crate) fn writer_options(capacity: usize) -> WriterOptions {
     let actor = Actor {

@@ -9,7 +9,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::replica::{Delta, Hold, Opinion, Slot, Value};
-use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
+use watchfire_wire::{Cause, CheckId, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
 
 use super::*;
 use crate::fixtures::test_actor as actor;

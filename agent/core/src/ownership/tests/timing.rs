@@ -3,30 +3,16 @@
 use watchfire_wire::First;
 
 use super::*;
+use crate::fixtures::up_slot;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 impl Bench {
     /// Applies a snapshot in which member 2 has one slot for each of `checks`.
     fn apply_peer_slots(&mut self, checks: &[CheckId], hold: Hold, successor: u64) {
-        let value = Value {
-            verdict: Verdict::Up,
-            reason: Cause::PASSED,
-            contrary: 0,
-            agreed: 0,
-            dissented: 0,
-            latency_us: 1,
-            since_ms: 0,
-            confirmed_by: NodeId(successor),
-        };
-        let (term, priority) = (1, 1);
         let slots = checks.iter().zip(1..).map(|(&check, seq)| Slot {
-            check,
-            seq,
-            term,
-            priority,
             hold,
-            value,
+            ..up_slot(check, seq, NodeId(successor))
         });
         let _ = self.store.apply_delta(&Delta {
             actor: actor(2),
