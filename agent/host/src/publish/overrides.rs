@@ -224,13 +224,13 @@ fn with_frozen_flag(entry: Entry) -> Entry {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use watchfire_core::overrides::DecisionId;
     use watchfire_wire::{Actor, NodeId};
 
     use super::*;
 
-    fn override_with_op(op: Op) -> Arc<Decision> {
+    pub(crate) fn override_with_op(op: Op) -> Arc<Decision> {
         let by = Actor {
             node: NodeId(7),
             epoch: 1,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use watchfire_core::overrides::{DecisionId, Op};
+use watchfire_core::overrides::Op;
 use watchfire_probe_core::CheckDraft;
 use watchfire_probe_core::check::{CheckSpec, HealthRule};
 use watchfire_table::{HeapHome, HeapReader, WriterOptions};
@@ -12,6 +12,7 @@ use super::*;
 use crate::effect::TableProblem;
 use crate::origins::change::Origins;
 use crate::origins::combine::{Combine, CombinedChecks};
+use crate::publish::overrides::tests::override_with_op;
 
 const OTHER: NodeId = NodeId(2);
 
@@ -137,22 +138,6 @@ impl Fixture {
         assert_eq!(entry.verdict, verdict);
         assert!(entry.flags.contains(Flags::CARRIED));
     }
-}
-
-fn override_from_peer(op: Op, until_ms: Option<u64>) -> Arc<Decision> {
-    let by = Actor {
-        node: OTHER,
-        epoch: 1,
-        boot: 1,
-    };
-    Arc::new(Decision {
-        id: DecisionId { counter: 1, by },
-        op,
-        at_ms: 9,
-        until_ms,
-        who: "someone".into(),
-        why: "".into(),
-    })
 }
 
 #[test]
@@ -351,7 +336,7 @@ fn overrides_win_over_probes_and_a_freeze_keeps_verdicts() {
     for name in ["a", "b"] {
         fixture.publish_first_check(name, Verdict::Up);
     }
-    let decision = |op| Some(override_from_peer(op, None));
+    let decision = |op| Some(override_with_op(op));
     let entry = |fixture: &Fixture, name: &str| {
         let entry = fixture.read_entry(name).unwrap();
         (entry.verdict, entry.flags)
@@ -396,7 +381,8 @@ fn an_override_from_before_a_restart_stays_until_overrides_are_loaded() {
     fixture.configure_tcp_origins(&[("a", 80)]);
     fixture.publisher.mark_overrides_loaded(3);
     fixture.publish_first_check("a", Verdict::Up);
-    let down = override_from_peer(Op::Down, Some(20));
+    let mut down = override_with_op(Op::Down);
+    Arc::make_mut(&mut down).until_ms = Some(20);
     fixture.publisher.apply_override(&"a".into(), Some(down), 9);
     fixture.restart();
     fixture.configure_tcp_origins(&[("a", 80)]);
