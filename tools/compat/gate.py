@@ -15,6 +15,7 @@ from pathlib import Path
 import c_library
 import command_line
 import configuration
+import exit_statuses
 import integrations
 import running_agent
 import sandbox
@@ -24,7 +25,15 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 
 # The parts of the surface. Each has a file with its name in the snapshot directory.
-PARTS = ["command-line", "configuration", "agent", "reports", "c-library", "integrations"]
+PARTS = [
+    "command-line",
+    "exit-statuses",
+    "configuration",
+    "agent",
+    "reports",
+    "c-library",
+    "integrations",
+]
 
 HEADER = "# Written by tools/compat/gate.py --record. Never remove or edit a line.\n"
 
@@ -56,6 +65,7 @@ def collect(options: argparse.Namespace, released: dict[str, Surface]) -> dict[s
     program = sandbox.Program(options.watchfire)
     collectors: dict[str, Callable[[], Surface]] = {
         "command-line": lambda: command_line.collect(program, released["command-line"]),
+        "exit-statuses": lambda: exit_statuses.collect(program),
         "configuration": lambda: configuration.collect(program),
         "agent": lambda: running_agent.collect(program),
         "reports": lambda: running_agent.collect_reports(program),

@@ -22,7 +22,7 @@ RECORDED_AT = datetime(2025, 1, 1, tzinfo=UTC)
 
 # Nothing listens at the webhook's port, so every event stays in the spool.
 AGENT = """\
-node = { name = "edge-1", state_dir = "state" }
+node = { name = "edge-1", pop = "ams1", state_dir = "state" }
 gossip = { bind = "127.0.0.1:7946", join = ["127.0.0.1:7948"], insecure = true }
 probe = { allow = ["127.0.0.0/8"], join_patience = "100ms" }
 resolver = { nameservers = ["127.0.0.1:5353"] }

@@ -2,6 +2,7 @@
 
 import json
 import struct
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -11,13 +12,14 @@ from sandbox import HOME, Handler, Program, wait_until, write
 from surface import Surface, add_fields
 
 AGENT = """
-node = { name = "edge-1", state_dir = "state" }
+node = { name = "edge-1", pop = "ams1", state_dir = "state" }
 gossip = { bind = "127.0.0.1:7946", key_file = "pop.key" }
 probe = { allow = ["127.0.0.0/8"], join_patience = "100ms" }
 resolver = { nameservers = ["127.0.0.1:5353"] }
 table = { path = "table", capacity = 256 }
 admin = { socket = "admin.sock", listen = "127.0.0.1:9947", token_file = "api.token" }
 metrics = { listen = "127.0.0.1:9946" }
+reports = { socket = "reports.sock" }
 events = { file = "events.jsonl", webhook = { url = "http://127.0.0.1:8080/events" } }
 defaults = { interval = "2s", timeout = "2s", rise = 1, fall = 1 }
 [origins]
@@ -90,6 +92,9 @@ WITH_AGENT = [
     "why up",
     "why down",
     "why absent",
+    "why up --at 2020-01-01T00:00:00Z",
+    "origin report up",
+    "origin report absent",
     "top",
     "page",
     "events --name down",
@@ -182,6 +187,12 @@ def add_scrape(surface: Surface, program: Program) -> None:
     scrape = urllib.request.Request("http://127.0.0.1:9946/metrics", headers=accept)
     with urllib.request.urlopen(scrape) as response:
         surface.update(metrics.parse(response.read().decode()))
+    for path in ("/ready", "/reachable"):
+        try:
+            code = urllib.request.urlopen(f"http://127.0.0.1:9946{path}").status
+        except urllib.error.HTTPError as error:
+            code = error.code
+        surface[f"status GET {path}"] = str(code)
     status = program.query("status --config agent.toml")
     add_fields(surface, "json status $.counters", status.get("counters"))
 

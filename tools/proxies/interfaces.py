@@ -24,11 +24,12 @@ from traffic import Origin
 # The accepted settings, and JSON documents, of one integration.
 Interface = tuple[list[str], dict[str, Any]]
 
-NGINX_BLOCK = ["watchfire_reports reports.sock", "watchfire_report_statuses 429 500-599"]
+NGINX_BLOCK = ["watchfire", "watchfire_reports reports.sock", "watchfire_report_statuses 429 500-599"]
 NGINX_UPSTREAM = [
     "watchfire",
     "watchfire at_least=2 share_percent=50 when_stale=static",
     "watchfire when_stale=open",
+    "watchfire off",
     "watchfire; watchfire_origin 127.0.0.1:1 up",
     "watchfire; watchfire_reports off",
     "watchfire; watchfire_report_statuses none",

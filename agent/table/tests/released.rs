@@ -1,19 +1,28 @@
-//! Tests that this build's readers and writers accept a table that the last release wrote.
+//! Tests that this build's readers and writers accept the tables that the releases wrote.
 //!
-//! `released.txt` holds the table's non-zero words with their offsets. To record a release, run
-//! `WATCHFIRE_RECORD=1 cargo test -p watchfire-table --test released`.
+//! Each record holds a table's non-zero words with their offsets. `released.txt` has layout 2, and
+//! `released_extension.txt` also has its extension. To record a new format, run
+//! `WATCHFIRE_RECORD=FILE cargo test -p watchfire-table --test table released::` in the release.
 
 mod common;
 
 use std::fs;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 
 use common::{numbered_entry, temp_table, writer_options};
-use watchfire_table::{Entry, Reader, Writer};
+use watchfire_table::{
+    AddressMatch, Entry, ExtensionState, ProbedAddress, Reader, Server, Writer, monotonic_ns,
+};
 use watchfire_wire::NodeId;
 
-const RECORD: &str = include_str!("released.txt");
+const PROBED: ProbedAddress = ProbedAddress::Fixed {
+    ip: std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
+    port: Some(80),
+};
 
-/// Returns the short and long names in the recorded table, with their entries.
+/// Returns the short and long names in the recorded tables, with their entries.
 fn expected_entries() -> impl Iterator<Item = (String, Entry)> {
     (1..8).map(|n| {
         let name = format!("origin-{n}{}", "-long".repeat((n % 3 * 9) as usize));
@@ -28,9 +37,9 @@ fn expected_entries() -> impl Iterator<Item = (String, Entry)> {
     })
 }
 
-/// Returns the bytes of the recorded table. The first line of the record is its length in words.
-fn recorded_table_bytes() -> Vec<u8> {
-    let mut lines = RECORD.lines();
+/// Writes the table of `record` to `path`. The first line of a record is the length in words.
+fn restore_table(record: &str, path: &Path) {
+    let mut lines = record.lines();
     let words: usize = lines.next().and_then(|it| it.parse().ok()).expect("a size");
     let mut bytes = vec![0; words * 8];
     for line in lines {
@@ -39,14 +48,16 @@ fn recorded_table_bytes() -> Vec<u8> {
         let word = u64::from_str_radix(word, 16).expect("a word");
         bytes[offset * 8..][..8].copy_from_slice(&word.to_le_bytes());
     }
-    bytes
+    fs::write(path, bytes).expect("the folder is writable");
+    fs::set_permissions(path, fs::Permissions::from_mode(0o640)).expect("it is ours");
 }
 
-fn record_table() {
+fn record_table(file: &Path) {
     let (_folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(16), 1).expect("the folder is writable");
     for (name, entry) in expected_entries() {
-        writer.set(name.as_bytes(), &entry).expect("it fits");
+        let written = writer.set_with_address(name.as_bytes(), &entry, PROBED);
+        written.expect("it fits");
     }
     drop(writer);
     let bytes = fs::read(path).expect("it was written");
@@ -58,19 +69,14 @@ fn record_table() {
             text.push_str(&format!("{offset} {word:x}\n"));
         }
     }
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released.txt");
-    fs::write(file, text).expect("the repository is writable");
+    fs::write(file, text).expect("the record is writable");
 }
 
-#[test]
-fn a_table_of_the_last_release_is_read_and_adopted() {
-    if std::env::var_os("WATCHFIRE_RECORD").is_some() {
-        return record_table();
-    }
+/// Asserts that the table of `record` has every entry before and after this build's writer adopts
+/// it, and that a server on another host matches as `address`.
+fn assert_read_and_adopted(record: &str, address: AddressMatch) {
     let (_folder, path) = temp_table();
-    fs::write(&path, recorded_table_bytes()).expect("the folder is writable");
-    fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o640))
-        .expect("it is ours");
+    restore_table(record, &path);
     let holds_all = |reader: &Reader| {
         let found = reader.entries();
         for (name, entry) in expected_entries() {
@@ -78,10 +84,27 @@ fn a_table_of_the_last_release_is_read_and_adopted() {
             assert_eq!(found.map(|(_, it)| *it), Some(entry), "{name}");
         }
     };
-    holds_all(&Reader::open(&path).expect("this build reads it"));
+    let reader = Reader::open(&path).expect("this build reads it");
+    holds_all(&reader);
+    let server = Server::new(b"", b"origin-6", b"192.0.2.2:80");
+    let matched = reader.match_server(&server, monotonic_ns());
+    assert_eq!(matched.map(|it| it.address), Some(address));
     let mut writer = Writer::open(&path, &writer_options(16), 1).expect("this build takes it over");
     holds_all(&Reader::open(&path).expect("it is a table still"));
     writer.set(b"new", &numbered_entry(1)).expect("it fits");
     let state = Reader::open(&path).expect("a table").verify_extension();
-    assert_eq!(state, watchfire_table::ExtensionState::Valid);
+    assert_eq!(state, ExtensionState::Valid);
+}
+
+#[test]
+fn a_table_of_the_last_release_is_read_and_adopted() {
+    if let Some(file) = std::env::var_os("WATCHFIRE_RECORD") {
+        return record_table(Path::new(&file));
+    }
+    assert_read_and_adopted(include_str!("released_extension.txt"), AddressMatch::Other);
+}
+
+#[test]
+fn a_table_without_the_extension_is_read_and_adopted() {
+    assert_read_and_adopted(include_str!("released.txt"), AddressMatch::Same);
 }

@@ -175,21 +175,27 @@ fn the_state_of_2b82168_is_found() {
     watchfire_testkit::in_sandbox(|| assert_state_is_found("2b82168", || {}));
 }
 
+/// Asserts that the agent finds the files that release 0.1.1 added.
+fn assert_files_since_0_1_1() {
+    // Neither HAProxy nor a name server is running.
+    for name in ["followed/one", "each/127.0.0.2:8080"] {
+        wait_for_verdict(name, "up");
+    }
+    // HAProxy was told that this origin is down, so its removal must be reported as `up`.
+    let shop = "origin = [{ name = 'shop', address = '127.0.0.1:8080' }]\n";
+    fs::write("origins.toml", shop).unwrap();
+    query("reload --allow-removals");
+    wait_for_verdict("forced", "not_in_table");
+    let reply = agent_check_reply("forced");
+    assert!(reply.starts_with("up"), "{reply}");
+}
+
 #[test]
 fn the_state_of_c03d2fea_is_found() {
-    watchfire_testkit::in_sandbox(|| {
-        assert_state_is_found("c03d2fea", || {
-            // Neither HAProxy nor a name server is running.
-            for name in ["followed/one", "each/127.0.0.2:8080"] {
-                wait_for_verdict(name, "up");
-            }
-            // HAProxy was told that this origin is down, so its removal must be reported as `up`.
-            let shop = "origin = [{ name = 'shop', address = '127.0.0.1:8080' }]\n";
-            fs::write("origins.toml", shop).unwrap();
-            query("reload --allow-removals");
-            wait_for_verdict("forced", "not_in_table");
-            let reply = agent_check_reply("forced");
-            assert!(reply.starts_with("up"), "{reply}");
-        });
-    });
+    watchfire_testkit::in_sandbox(|| assert_state_is_found("c03d2fea", assert_files_since_0_1_1));
+}
+
+#[test]
+fn the_state_of_84f3b957_is_found() {
+    watchfire_testkit::in_sandbox(|| assert_state_is_found("84f3b957", assert_files_since_0_1_1));
 }
