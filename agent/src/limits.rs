@@ -312,6 +312,10 @@ pub(crate) const JOIN_RESOLVE_MAX: Duration = Duration::from_secs(10);
 /// doubles. It starts short, because the DNS records of new servers often appear one by one.
 pub(crate) const JOIN_RESOLVE_MIN: Duration = Duration::from_millis(500);
 
+/// Maximum number of concurrent DNS lookups of names in `gossip.join`. Each lookup occupies a
+/// thread, and further lookups wait.
+pub(crate) const JOIN_LOOKUPS: usize = 8;
+
 /// Interval at which an agent with a detected gossip address repeats the detection. Two consecutive
 /// results must agree, so that the agent ignores the intermediate states of a network
 /// reconfiguration.

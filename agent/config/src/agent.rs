@@ -14,7 +14,7 @@ use watchfire_probe_core::policy::Policy;
 use super::admin::{AdminTcp, RawAdmin};
 use super::brake::{RawBrake, parse_brake_config};
 use super::events::{EventsConfig, RawEvents, parse_events_config};
-use super::gossip::{GossipConfig, RawGossip, parse_gossip_config};
+use super::gossip::{GossipConfig, IpVersion, RawGossip, parse_gossip_config};
 use super::node::{RawNode, check_host_name, host_name};
 use super::origins::{OriginDefaults, refusal_reason};
 use super::probe::{RawProbe, parse_address_policy, parse_probe_options};
@@ -300,7 +300,17 @@ impl AgentConfig {
     /// Fails if the file cannot be read or parsed, or has invalid values. The errors of all
     /// sections are returned together.
     pub fn load(path: &Path) -> Result<Self, ConfigErrors> {
-        Self::read(path, None)
+        Self::read(path, None, None)
+    }
+
+    /// Loads `agent.toml` like [`load`](Self::load), but detects a gossip address of `version` if
+    /// the host has one and the file specifies no other version.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`load`](Self::load).
+    pub fn load_preferring(path: &Path, version: IpVersion) -> Result<Self, ConfigErrors> {
+        Self::read(path, None, Some(version))
     }
 
     /// Reads the file again for a running agent. Unless the file changes them, the result has the
@@ -310,7 +320,7 @@ impl AgentConfig {
     ///
     /// Returns the errors of [`load`](Self::load), and the result's `host_errors`.
     pub fn reload(&self) -> Result<Self, ConfigErrors> {
-        let config = Self::read(&self.file, Some(self))?;
+        let config = Self::read(&self.file, Some(self), self.gossip.preferred_version())?;
         if config.host_errors.is_empty() {
             Ok(config)
         } else {
@@ -318,7 +328,7 @@ impl AgentConfig {
         }
     }
 
-    fn read(path: &Path, running: Option<&Self>) -> Result<Self, ConfigErrors> {
+    fn read(path: &Path, running: Option<&Self>, version: Option<IpVersion>) -> Result<Self, ConfigErrors> {
         let source = Source::read(path)?;
         let raw: Raw = source.parse()?;
         let (name, is_explicit) = (raw.node_name(running), raw.is_explicit());
@@ -329,7 +339,7 @@ impl AgentConfig {
         errors.record(raw.node.validate_name(&source));
         let pop = errors.record(raw.node.parse_pop(&source)).flatten();
         let (running, mut host_errors) = (running.map(|it| &it.gossip), Vec::new());
-        let gossip = parse_gossip_config(&source, base, &raw.gossip, running, &mut host_errors);
+        let gossip = parse_gossip_config(&source, base, &raw.gossip, running, version, &mut host_errors);
         let gossip = errors.record(gossip);
         let probe = errors.record(parse_probe_options(&source, base, &raw.probe, &name));
         let policy = errors.record(parse_address_policy(&source, &raw.probe, gossip.as_ref()));

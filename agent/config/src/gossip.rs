@@ -12,7 +12,7 @@ use serde::Deserialize;
 use toml::Spanned;
 use watchfire_wire::limits::{DATAGRAM_BYTES, DATAGRAM_READ_BYTES};
 
-pub use self::detect::{Detection, Selector};
+pub use self::detect::{Detection, IpVersion, Selector};
 pub use self::interfaces::LocalAddress;
 use self::join::Join;
 pub use self::join::JoinName;
@@ -58,6 +58,11 @@ impl GossipConfig {
         reaches(self.bind, addr)
     }
 
+    /// Returns the IP version to which the detection gave priority.
+    pub(super) fn preferred_version(&self) -> Option<IpVersion> {
+        self.detection.as_ref()?.version
+    }
+
     /// Returns the value of `gossip.interface`.
     pub fn interface(&self) -> Option<&Selector> {
         self.detection.as_ref()?.selector.as_ref()
@@ -83,8 +88,10 @@ pub(super) struct RawGossip {
     /// CIDR network that contains the address. Set this key if the server has addresses in several
     /// networks. Without it, the agent uses the server's only address, ignoring loopback
     /// interfaces, container bridges, virtual IP addresses, and link-local and temporary addresses.
-    /// IPv4 has priority over IPv6, and an IP address in `gossip.join` gives priority to its
-    /// network. If several addresses remain, the agent lists them and does not start.
+    /// An IP address in `gossip.join` gives priority to its network. Otherwise, the agent selects
+    /// the IP version of the members that it knew before its restart, or the only version that the
+    /// names in `gossip.join` have, or IPv4. If several addresses remain, the agent lists them and
+    /// does not start.
     ///
     /// - Type: interface name or CIDR network
     /// - Default: none
@@ -166,6 +173,7 @@ pub(super) struct RawGossip {
 
 /// Validates the `[gossip]` section, and detects the gossip address if the section does not specify
 /// it. On a reload, `running` is the active configuration, whose detected address is kept.
+/// `version` is the IP version of the POP, if it is known.
 ///
 /// If the detection fails, the error is appended to `host_errors` and the address is a wildcard.
 pub(super) fn parse_gossip_config(
@@ -173,6 +181,7 @@ pub(super) fn parse_gossip_config(
     base: &Path,
     raw: &RawGossip,
     running: Option<&GossipConfig>,
+    version: Option<IpVersion>,
     host_errors: &mut Vec<ConfigError>,
 ) -> Result<GossipConfig, ConfigError> {
     let bind = raw.parse_bind(source)?;
@@ -182,7 +191,7 @@ pub(super) fn parse_gossip_config(
         None => bind.map_or(DEFAULT_PORT, |bind| bind.port()),
     };
     let join = Join::parse(source, &raw.join, port)?;
-    let detection = raw.parse_detection(source, bind, advertise, &join)?;
+    let detection = raw.parse_detection(source, bind, advertise, &join, version)?;
     let detected = detection.as_ref().and_then(|detection| {
         let running = running.filter(|running| running.detection.as_ref() == Some(detection));
         let kept = running.and_then(GossipConfig::detected_ip);
@@ -286,6 +295,7 @@ impl RawGossip {
         bind: Option<SocketAddr>,
         advertise: Option<SocketAddr>,
         join: &Join,
+        version: Option<IpVersion>,
     ) -> Result<Option<Detection>, ConfigError> {
         let is_specified =
             bind.is_some_and(|bind| !bind.ip().is_unspecified() || advertise.is_some());
@@ -308,6 +318,10 @@ impl RawGossip {
             selector,
             peers: join.addresses.iter().map(|it| it.get_ref().ip()).collect(),
             advertised: advertise.map(|addr| addr.ip()),
+            // A socket on the IPv4 wildcard address cannot use IPv6.
+            version: bind
+                .filter(SocketAddr::is_ipv4)
+                .map_or(version, |_| Some(IpVersion::V4)),
         }))
     }
 

@@ -137,7 +137,7 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     let supervisor = Supervisor::from_environment();
     let commands = gossip.commands.clone();
     let supervision = notify_supervisor(supervisor.as_ref(), &commands, config);
-    let renumbered = address::wait_for_address_change(&config.gossip, &commands);
+    let renumbered = address::wait_for_address_change(config, &commands);
     tokio::pin!(supervision, renumbered);
     let mut socket_timer = new_interval(SOCKET_CHECK_INTERVAL);
     let mut egress_timer = new_interval(EGRESS_CHECK_INTERVAL);

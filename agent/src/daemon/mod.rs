@@ -11,6 +11,7 @@ mod signals;
 mod start;
 mod supervisor;
 
+pub(crate) use self::address::load_agent_config;
 pub(crate) use self::log::{JOURNAL_SOCKET, LogFormat, start as start_logging};
 pub(crate) use self::preflight::nearest_existing_ancestor;
 pub(crate) use self::start::{RunOptions, block_signals, check_config, run};

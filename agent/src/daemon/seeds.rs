@@ -9,11 +9,7 @@ use watchfire_config::{AgentConfig, GossipConfig, JoinName};
 
 use crate::dns::resolve_join_name;
 use crate::gossip::command::{Command, CommandSender};
-use crate::limits::{JOIN_RESOLVE_MAX, JOIN_RESOLVE_MIN};
-
-/// The maximum number of concurrent DNS lookups of names in `gossip.join`. Each lookup occupies a
-/// thread, and further lookups wait.
-const JOIN_LOOKUPS: usize = 8;
+use crate::limits::{JOIN_LOOKUPS, JOIN_RESOLVE_MAX, JOIN_RESOLVE_MIN};
 
 /// The index of a name in `gossip.join`, and its addresses unless the lookup failed.
 type Lookup = (usize, Option<Vec<SocketAddr>>);

@@ -17,7 +17,7 @@ use super::control::Exit;
 use super::listeners::Listeners;
 use super::log::{self, LogFormat};
 use super::signals::{block_thread_signals, unblock_thread_signals};
-use super::{control, preflight, seeds};
+use super::{control, load_agent_config, preflight, seeds};
 use crate::clock;
 use crate::dns::Names;
 use crate::gossip::{ExitReason, Gossip};
@@ -39,7 +39,7 @@ fn load_and_validate_config(
     file: &Path,
     kept: impl FnOnce(&AgentConfig) -> Option<LastGood>,
 ) -> Result<(Sources, Reading), ConfigErrors> {
-    let agent = AgentConfig::load(file)?;
+    let agent = load_agent_config(file)?;
     let (kept, errors) = (kept(&agent), preflight::collect_errors(&agent));
     Sources::load_initial(agent, kept, errors)
 }

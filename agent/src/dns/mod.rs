@@ -17,7 +17,7 @@ use watchfire_host::{NameDemand, OriginChange, Origins};
 use watchfire_probe::Families;
 use watchfire_wire::CheckId;
 
-pub(crate) use self::join::resolve_join_name;
+pub(crate) use self::join::{resolve_join_name, resolve_join_version};
 use self::lock::lock_ignoring_poison;
 pub(crate) use self::resolver::resolve_once;
 use self::resolver::{Resolver, SharedCache};

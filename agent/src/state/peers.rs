@@ -30,17 +30,11 @@ impl Peers {
     /// If `node.pop` or `gossip.join` has changed, the server may have moved to another POP. The
     /// addresses are then discarded, because contacting them would merge the two POPs.
     pub(crate) fn load(config: &AgentConfig) -> (Self, Vec<SocketAddr>) {
-        let file = config.state_dir.join(format!("{}.peers", config.name));
-        let addresses = config.gossip.join.iter().map(ToString::to_string);
-        let names = config.gossip.join_names.iter().map(ToString::to_string);
-        let mut join: Vec<_> = addresses.chain(names).collect();
-        join.sort_unstable();
-        let header = format!("{HEADER}{}", serde_json::json!([config.pop, join]));
-
+        let (file, header) = (file_path(config), header_line(config));
         let text = std::fs::read_to_string(&file).unwrap_or_default();
-        let has_moved = text.starts_with(HEADER) && text.lines().next() != Some(&header);
-        let known = text.lines().filter_map(|line| line.parse().ok());
-        let known: Vec<_> = known.take(PEERS_MAX).filter(|_| !has_moved).collect();
+        let addresses = parse_addresses(&text, &header);
+        let has_moved = addresses.is_none();
+        let known = addresses.unwrap_or_default();
         let mut peers = Self {
             file,
             header,
@@ -55,6 +49,17 @@ impl Peers {
             peers.write(known.clone());
         }
         (peers, known)
+    }
+
+    /// Returns the addresses that [`load`](Self::load) would return, without changing the file.
+    pub(crate) fn read(config: &AgentConfig) -> Vec<SocketAddr> {
+        let text = std::fs::read_to_string(file_path(config)).unwrap_or_default();
+        parse_addresses(&text, &header_line(config)).unwrap_or_default()
+    }
+
+    /// Deletes the persisted addresses. Returns `false` if they still exist.
+    pub(crate) fn discard(config: &AgentConfig) -> bool {
+        std::fs::remove_file(file_path(config)).is_ok() || Self::read(config).is_empty()
     }
 
     /// Persists the addresses in `alive`. An empty list is ignored, so that a temporarily isolated
@@ -73,6 +78,25 @@ impl Peers {
         let _ = write_atomically(&self.file, format!("{}\n{lines}", self.header));
         self.written = addresses;
     }
+}
+
+fn file_path(config: &AgentConfig) -> PathBuf {
+    config.state_dir.join(format!("{}.peers", config.name))
+}
+
+fn header_line(config: &AgentConfig) -> String {
+    let addresses = config.gossip.join.iter().map(ToString::to_string);
+    let names = config.gossip.join_names.iter().map(ToString::to_string);
+    let mut join: Vec<_> = addresses.chain(names).collect();
+    join.sort_unstable();
+    format!("{HEADER}{}", serde_json::json!([config.pop, join]))
+}
+
+/// Returns the addresses in `text`, or `None` if it was written with another header than `header`.
+fn parse_addresses(text: &str, header: &str) -> Option<Vec<SocketAddr>> {
+    let has_moved = text.starts_with(HEADER) && text.lines().next() != Some(header);
+    let addresses = text.lines().filter_map(|line| line.parse().ok());
+    (!has_moved).then(|| addresses.take(PEERS_MAX).collect())
 }
 
 #[cfg(test)]

@@ -247,6 +247,50 @@ fn a_missing_name_is_a_warning_and_separately_formed_halves_merge() {
 }
 
 #[test]
+fn servers_with_a_routed_ipv4_address_select_the_ip_version_of_the_pop() {
+    in_sandbox(|| {
+        let (dns, answer) = Dns::switchable(Answer::NxDomain);
+        set_up(AGENT_TOML, &dns);
+        let mut servers: Vec<_> = (1..=3).map(Server::new).collect();
+        for server in &servers {
+            let n = server.last_byte;
+            server.run(&format!(
+                "ip -4 address flush dev eth0; ip address add 192.0.2.{n}/32 dev eth0
+                 ip route add default dev eth0; ip address add 2001:db8::{n}/64 dev eth0 nodad"
+            ));
+        }
+        let assert_selects = |server: &Server, address: &str| {
+            let (summary, _) = server.watchfire("config check /etc/watchfire/agent.toml");
+            assert!(summary.contains(&format!("gossip on {address}")), "{summary}");
+        };
+        // Without other information, the /32 could be a virtual address.
+        assert_selects(&servers[0], "[2001:db8::1]");
+        servers[0].start("");
+        wait_until(|| match servers[0].live_members() {
+            members if members == ["edge-1.pop1 [2001:db8::1]:7946"] => Ok(()),
+            members => Err(format!("{members:?}")),
+        });
+
+        // The running agent changes its version, and the others start with the right one.
+        *answer.lock().unwrap() = addresses(1..=3);
+        assert_selects(&servers[1], "192.0.2.2");
+        servers[1..].iter_mut().for_each(|server| server.start(""));
+        wait_for_pop(&servers);
+        let (reply, is_accepted) = servers[1].watchfire("reload");
+        assert!(is_accepted && !reply.contains("restart"), "{reply}");
+
+        // If the name has both versions, the persisted peers decide.
+        wait_until(|| match sh(servers[1].shell(), "grep 192.0.2 /var/lib/watchfire/*.peers") {
+            output if output.status.success() => Ok(()),
+            output => Err(format!("{output:?}")),
+        });
+        let name = "watchfire.pop1.example.net";
+        fs::write("/etc/hosts", format!("192.0.2.1 {name}\n2001:db8::1 {name}\n")).unwrap();
+        assert_selects(&servers[1], "192.0.2.2");
+    });
+}
+
+#[test]
 fn an_ambiguous_host_gets_a_list_of_candidates_and_a_running_agent_keeps_its_address() {
     in_sandbox(|| {
         let without_interface = AGENT_TOML.replace("interface = \"eth0\"\n", "");

@@ -69,6 +69,30 @@ impl Selector {
     }
 }
 
+/// A version of the Internet Protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IpVersion {
+    /// IPv4.
+    V4,
+    /// IPv6.
+    V6,
+}
+
+impl IpVersion {
+    /// Returns the version of `ip`.
+    pub const fn of(ip: IpAddr) -> Self {
+        if ip.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+
+    /// Returns the version that all `addresses` have, or `None` if they are empty or mixed.
+    pub fn shared_by(addresses: impl IntoIterator<Item = IpAddr>) -> Option<Self> {
+        let mut versions = addresses.into_iter().map(Self::of);
+        let first = versions.next()?;
+        versions.all(|version| version == first).then_some(first)
+    }
+}
+
 /// The settings from which the gossip address is detected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detection {
@@ -77,6 +101,8 @@ pub struct Detection {
     pub(super) peers: Vec<IpAddr>,
     /// The IP address in `gossip.advertise`.
     pub(super) advertised: Option<IpAddr>,
+    /// The IP version that the POP is known to use, although no address above specifies it.
+    pub(super) version: Option<IpVersion>,
 }
 
 impl Detection {
@@ -86,7 +112,25 @@ impl Detection {
         self.select(addresses).ok()
     }
 
+    /// Returns whether the selection among `addresses` depends on the POP's IP version.
+    pub fn depends_on_version(&self, addresses: &[LocalAddress]) -> bool {
+        let [ipv4, ipv6] = [IpVersion::V4, IpVersion::V6].map(Some);
+        self.select_preferring(ipv4, addresses).ok() != self.select_preferring(ipv6, addresses).ok()
+    }
+
     pub(super) fn select(&self, addresses: &[LocalAddress]) -> Result<IpAddr, Problem> {
+        let usual = self.select_preferring(None, addresses);
+        match usual {
+            Ok(ip) if self.version.is_none_or(|version| version == IpVersion::of(ip)) => usual,
+            _ => self.select_preferring(self.version, addresses).or(usual),
+        }
+    }
+
+    fn select_preferring(
+        &self,
+        version: Option<IpVersion>,
+        addresses: &[LocalAddress],
+    ) -> Result<IpAddr, Problem> {
         let eligible = addresses
             .iter()
             .filter(|address| self.is_candidate(address));
@@ -96,8 +140,9 @@ impl Detection {
         retain_preferred(&mut candidates, |it| {
             self.peers.iter().any(|peer| it.network().contains(*peer))
         });
-        if let Some(known) = self.advertised.as_ref().or(self.peers.first()) {
-            retain_preferred(&mut candidates, |it| it.ip.is_ipv4() == known.is_ipv4());
+        let configured = self.advertised.or(self.peers.first().copied());
+        if let Some(version) = configured.map(IpVersion::of).or(version) {
+            retain_preferred(&mut candidates, |it| IpVersion::of(it.ip) == version);
         }
         candidates = without_virtual_ips(&candidates);
         retain_preferred(&mut candidates, |it| it.ip.is_ipv4());
@@ -283,6 +328,7 @@ mod tests {
             selector: (!interface.is_empty()).then(|| Selector::parse(interface).unwrap()),
             peers: peer.parse().into_iter().collect(),
             advertised: None,
+            version: None,
         };
         let selected = detection.select(&parse_host_addresses(entries));
         selected
@@ -315,6 +361,33 @@ mod tests {
         }
         let routed = format!("eth0 10.0.0.7/32, {ipv6}");
         assert_eq!(select(&routed, "", "10.0.0.2").as_deref(), Ok("10.0.0.7"));
+    }
+
+    #[test]
+    fn the_pops_ip_version_decides_between_the_versions_of_the_host() {
+        use IpVersion::{V4, V6};
+        let routed = "eth0 10.0.0.7/32, eth0 2001:db8::7/64";
+        for (entries, version, expected) in [
+            (routed, Some(V4), "10.0.0.7"),
+            (routed, Some(V6), "2001:db8::7"),
+            (routed, None, "2001:db8::7"),
+            ("eth0 10.0.0.7/24, eth0 fd00::7/64", Some(V6), "fd00::7"),
+            ("eth0 10.0.0.7/24", Some(V6), "10.0.0.7"),
+            (&format!("{routed}, eth0 fd00::7/64"), Some(V4), "10.0.0.7"),
+            (&format!("{routed}, eth1 10.1.0.7/24"), Some(V4), "10.1.0.7"),
+        ] {
+            let detection = Detection {
+                selector: None,
+                peers: Vec::new(),
+                advertised: None,
+                version,
+            };
+            let addresses = parse_host_addresses(entries);
+            let selected = detection.select(&addresses).unwrap();
+            assert_eq!(selected.to_string(), expected, "{entries} {version:?}");
+            let is_dual_stack = entries.contains("::");
+            assert_eq!(detection.depends_on_version(&addresses), is_dual_stack);
+        }
     }
 
     #[test]

@@ -86,7 +86,7 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
             );
         }
     }
-    let agent = AgentConfig::load(file);
+    let agent = crate::daemon::load_agent_config(file);
     let default = ProbeOptions::default();
     let probe = agent.as_ref().map_or(&default, |agent| &agent.probe);
     findings.push(check_io_uring(probe));
