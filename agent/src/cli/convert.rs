@@ -15,7 +15,7 @@ use super::output::{Failure, Format, print_json};
                         Exit status:\n  \
                         0  all health checks were converted without warnings\n  \
                         1  the origins file was written, but there are warnings to review\n  \
-                        2  the input is unreadable or invalid or has no servers, and nothing was written")]
+                        2  the input is unreadable or invalid or has no checks, and nothing was written")]
 pub(super) struct Options {
     /// Program that the configuration file belongs to
     program: Program,
@@ -39,6 +39,14 @@ struct Output<'a> {
 pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
     let input = Input::read(&options.file)?;
     let converted = input.convert(options.program)?;
+    if converted.origins.is_empty() {
+        print_remarks(input.path(), &converted.remarks);
+        return Err(Failure::Error(format!(
+            "{}: found no {} health check to convert, so nothing was written",
+            input.path().display(),
+            options.program.name()
+        )));
+    }
     let toml = watchfire_convert::file(&converted, options.program, input.path());
     if options.format.json {
         print_json(&Output {

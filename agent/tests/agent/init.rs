@@ -273,7 +273,13 @@ fn a_valid_configuration_without_an_active_origin_is_not_an_error() {
             status == 1 && covered == 0 && !uncovered.is_empty(),
             "{report}"
         );
-        let (_, output) = run(dir, &format!("config convert --json {program} input"));
+        let (status, output) = run(dir, &format!("config convert --json {program} input"));
+        if !text.contains("disabled") {
+            // A script must not install a file without origins.
+            assert!(status == 2 && output.contains("help: "), "{output}");
+            assert!(!output.contains("\"toml\""), "{output}");
+            continue;
+        }
         let output: serde_json::Value = serde_json::from_str(&output).expect(&output);
         fs::write(dir.join("out.toml"), output["toml"].as_str().unwrap()).unwrap();
         let (status, output) = run(dir, "config check out.toml");
