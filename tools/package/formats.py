@@ -99,7 +99,7 @@ def varnish_deb(build: Build, output: Path) -> None:
     if not abi:
         raise BuildError("the package varnish declares no ABI; install Debian's own package")
     text = "Watchfire health verdicts for Varnish\n A VMOD that marks backends sick."
-    pack_deb(root, output, "httpd", [LIBC, LIBRARY, abi[0], "watchfire"], text)
+    pack_deb(root, output, "httpd", [LIBC, "libgcc-s1", abi[0], "watchfire"], text)
 
 
 def rpms(build: Build, output: Path) -> None:

@@ -6,10 +6,12 @@ integration, and never remove one.
 
 import contextlib
 import json
+import re
 import subprocess
 import urllib.error
 import urllib.request
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import envoy_proxy
@@ -18,7 +20,7 @@ import nginx_proxy
 import serve_proxy
 import varnish_proxy
 from pop import DOWN, UP, Pop, origins_file
-from sandbox import TIMEOUT_S, wait_until
+from sandbox import REPOSITORY, TIMEOUT_S, wait_until
 from traffic import Origin
 
 # The accepted settings, and JSON documents, of one integration.
@@ -83,6 +85,17 @@ def envoy(pop: Pop, origins: Sequence[Origin]) -> Interface:
     return [*ENVOY_SETTINGS, "table"], {}
 
 
+def build_old_library(directory: Path) -> Path:
+    """Builds a library with the released SONAME and symbols, each of which aborts the process."""
+    record = (REPOSITORY / "tools/compat/released/c-library.txt").read_text()
+    symbols = re.findall(r"^c-symbol (\w+)", record, re.MULTILINE)
+    source = "".join(f"void {symbol}(void) {{ __builtin_trap(); }}\n" for symbol in symbols)
+    library = directory / "libwatchfire_table.so.0"
+    command = ["cc", "-shared", "-fPIC", f"-Wl,-soname,{library.name}", "-xc", "-", f"-o{library}"]
+    subprocess.run(command, input=source, text=True, check=True)
+    return library
+
+
 def varnish(pop: Pop, origins: Sequence[Origin]) -> Interface:
     backends = "".join(varnish_proxy.backend(name, origins[0]) for name in ("up", "other", "typo"))
     init = "".join(f"new pool{n} = {pool};\n" for n, pool in enumerate(VARNISH_POOLS))
@@ -92,6 +105,9 @@ def varnish(pop: Pop, origins: Sequence[Origin]) -> Interface:
     vcl = varnish_proxy.program(backends, init, routes=route)
     vcl += "sub vcl_synth { set resp.body = pool0.status(); return (deliver); }\n"
     proxy = varnish_proxy.Varnish()
+    # Varnish loads a new module into a process that has the library of an earlier release. nginx
+    # and Envoy keep their old module instead.
+    proxy.env["LD_PRELOAD"] = str(build_old_library(pop.home))
     with proxy.run_vcl(vcl):
         documents = {
             "watchfire.status()": json.loads(proxy.get("/status")),
@@ -100,7 +116,7 @@ def varnish(pop: Pop, origins: Sequence[Origin]) -> Interface:
                 "boot.pool0:other"
             ]["probe_message"],
         }
-    return [*VARNISH_POOLS, *VARNISH_CALLS], documents
+    return [*VARNISH_POOLS, *VARNISH_CALLS, "beside an old library"], documents
 
 
 def serve(pop: Pop, origins: Sequence[Origin]) -> Interface:

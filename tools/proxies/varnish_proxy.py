@@ -49,15 +49,14 @@ def build(cflags: str = "-O2 -g") -> Path:
     need("/usr/include/varnish/vrt.h", "Debian: libvarnishapi-dev")
     home = Path(tempfile.mkdtemp(dir="/dev/shm"))
     atexit.register(shutil.rmtree, home)
-    # The jail's users may be unable to enter the directory of the original library.
+    # The jail's users must be able to enter the directory.
     home.chmod(0o755)
-    shutil.copy(LIBRARY_DIR / "libwatchfire_table.so", home / "libwatchfire_table.so.0")
     variables = [
         f"BUILD_DIR={home}/build",
         f"VMOD_DIR={home}",
         f"CFLAGS={cflags}",
         f"WATCHFIRE_CFLAGS=-I{INCLUDE_DIR}",
-        f"WATCHFIRE_LIBS=-L{LIBRARY_DIR} -lwatchfire_table -Wl,-rpath,{home}",
+        f"WATCHFIRE_LIBS=-L{LIBRARY_DIR} -lwatchfire_table",
     ]
     for target in ("all", "install"):
         subprocess.run(["make", "-s", "-C", MODULE_DIR, *variables, target], check=True)

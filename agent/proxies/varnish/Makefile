@@ -20,6 +20,17 @@ VMODTOOL := $(shell pkg-config --variable=vmodtool varnishapi)
 SOURCES := fetch.c log.c pool.c status.c table.c vmod.c
 VMOD := $(BUILD_DIR)/libvmod_watchfire.so
 
+# A running Varnish loads an upgraded VMOD with the next VCL, but keeps the shared library that it
+# has already loaded. The VMOD therefore contains a private copy of the library.
+STATIC_LIBS := -Wl,--push-state,-Bstatic $(WATCHFIRE_LIBS) -Wl,--pop-state
+HAS_STATIC := $(shell $(CC) -shared $(LDFLAGS) $(STATIC_LIBS) -o /dev/null 2>/dev/null && echo yes)
+ifeq ($(HAS_STATIC),yes)
+LIBS := $(STATIC_LIBS) -Wl,--exclude-libs,ALL -Wl,--gc-sections -ldl -lm
+else
+$(warning libwatchfire_table.a was not found; restart Varnish after each upgrade of this VMOD)
+LIBS := $(WATCHFIRE_LIBS)
+endif
+
 # The targets are phony because make cannot detect an upgrade of Varnish, which needs a new build.
 .PHONY: all install
 
@@ -29,7 +40,7 @@ all:
 	cd "$(BUILD_DIR)" && python3 -B "$(VMODTOOL)" --strict "$(CURDIR)/vmod_watchfire.vcc"
 	$(CC) -std=gnu11 -D_GNU_SOURCE -Wall -Wextra -Werror -fPIC -shared -pthread $(CPPFLAGS) $(CFLAGS) \
 		-I"$(BUILD_DIR)" $(VARNISH_CFLAGS) $(WATCHFIRE_CFLAGS) \
-		$(SOURCES) "$(BUILD_DIR)/vcc_if.c" -o "$(VMOD)" $(LDFLAGS) $(WATCHFIRE_LIBS)
+		$(SOURCES) "$(BUILD_DIR)/vcc_if.c" -o "$(VMOD)" $(LDFLAGS) $(LIBS)
 
 install:
 	install -D -m 0644 "$(VMOD)" "$(DESTDIR)$(VMOD_DIR)/libvmod_watchfire.so"
