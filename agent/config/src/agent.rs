@@ -328,7 +328,11 @@ impl AgentConfig {
         }
     }
 
-    fn read(path: &Path, running: Option<&Self>, version: Option<IpVersion>) -> Result<Self, ConfigErrors> {
+    fn read(
+        path: &Path,
+        running: Option<&Self>,
+        version: Option<IpVersion>,
+    ) -> Result<Self, ConfigErrors> {
         let source = Source::read(path)?;
         let raw: Raw = source.parse()?;
         let (name, is_explicit) = (raw.node_name(running), raw.is_explicit());
@@ -339,7 +343,14 @@ impl AgentConfig {
         errors.record(raw.node.validate_name(&source));
         let pop = errors.record(raw.node.parse_pop(&source)).flatten();
         let (running, mut host_errors) = (running.map(|it| &it.gossip), Vec::new());
-        let gossip = parse_gossip_config(&source, base, &raw.gossip, running, version, &mut host_errors);
+        let gossip = parse_gossip_config(
+            &source,
+            base,
+            &raw.gossip,
+            running,
+            version,
+            &mut host_errors,
+        );
         let gossip = errors.record(gossip);
         let probe = errors.record(parse_probe_options(&source, base, &raw.probe, &name));
         let policy = errors.record(parse_address_policy(&source, &raw.probe, gossip.as_ref()));

@@ -59,7 +59,9 @@ async fn wait_for_version_change(config: &AgentConfig, commands: &CommandSender)
         let select = move || {
             let version = resolve_join_version(&config.resolver, &config.gossip.join_names)
                 .filter(|version| Some(*version) != current)?;
-            let ip = (AgentConfig::load_preferring(&config.file, version).ok()?.gossip)
+            let ip = (AgentConfig::load_preferring(&config.file, version)
+                .ok()?
+                .gossip)
                 .detected_ip()
                 .filter(|ip| IpVersion::of(*ip) == version)?;
             // The persisted peers would select the old version again.

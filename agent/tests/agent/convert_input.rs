@@ -93,7 +93,10 @@ fn input_that_yields_nothing_is_an_error() {
     let unchecked = pipe("haproxy", b"backend b\n server s a:80\n server t a:80\n");
     assert_fails(&unchecked, "b/t has no check");
     assert!(unchecked.stdout.is_empty());
-    let partly = pipe("haproxy", b"backend b\n server s a:80 check\n server t a:80\n");
+    let partly = pipe(
+        "haproxy",
+        b"backend b\n server s a:80 check\n server t a:80\n",
+    );
     assert_eq!(partly.status.code(), Some(1));
     assert_eq!(json(&partly)["uncovered"][0]["server"], "b/t");
 }

@@ -1,4 +1,4 @@
-//! Checks the figures that the demo reports. `tools/sim/tests/timing.rs` asserts the exact bounds
+//! Checks the figures that the demo reports. `tools/sim/tests/sim/timing.rs` asserts the exact bounds
 //! in virtual time.
 
 use std::io::{BufRead as _, BufReader};

@@ -1,7 +1,7 @@
 //! The text output of every subcommand, compared with the transcripts in `golden/`.
 //!
 //! After an intended change of output, regenerate the transcripts and review the diff:
-//! `SNAPSHOTS=overwrite cargo test -p watchfire --test agent golden::text`.
+//! `SNAPSHOTS=overwrite tools/test golden::text`.
 //!
 //! Each scenario also runs with its output connected to a closed pipe. Every subcommand must then
 //! complete its work and exit with the status that the transcript shows.

@@ -261,7 +261,10 @@ fn servers_with_a_routed_ipv4_address_select_the_ip_version_of_the_pop() {
         }
         let assert_selects = |server: &Server, address: &str| {
             let (summary, _) = server.watchfire("config check /etc/watchfire/agent.toml");
-            assert!(summary.contains(&format!("gossip on {address}")), "{summary}");
+            assert!(
+                summary.contains(&format!("gossip on {address}")),
+                "{summary}"
+            );
         };
         // Without other information, the /32 could be a virtual address.
         assert_selects(&servers[0], "[2001:db8::1]");
@@ -280,12 +283,21 @@ fn servers_with_a_routed_ipv4_address_select_the_ip_version_of_the_pop() {
         assert!(is_accepted && !reply.contains("restart"), "{reply}");
 
         // If the name has both versions, the persisted peers decide.
-        wait_until(|| match sh(servers[1].shell(), "grep 192.0.2 /var/lib/watchfire/*.peers") {
-            output if output.status.success() => Ok(()),
-            output => Err(format!("{output:?}")),
+        wait_until(|| {
+            match sh(
+                servers[1].shell(),
+                "grep 192.0.2 /var/lib/watchfire/*.peers",
+            ) {
+                output if output.status.success() => Ok(()),
+                output => Err(format!("{output:?}")),
+            }
         });
         let name = "watchfire.pop1.example.net";
-        fs::write("/etc/hosts", format!("192.0.2.1 {name}\n2001:db8::1 {name}\n")).unwrap();
+        fs::write(
+            "/etc/hosts",
+            format!("192.0.2.1 {name}\n2001:db8::1 {name}\n"),
+        )
+        .unwrap();
         assert_selects(&servers[1], "192.0.2.2");
     });
 }

@@ -8,9 +8,8 @@
 
 #[path = "../../table/c/tests/library/mod.rs"]
 mod library;
-#[path = "../../../probe/tests/common/servers.rs"]
+#[path = "../../../probe/tests/probe/common/servers.rs"]
 mod servers;
-#[path = "../support/mod.rs"]
 mod support;
 
 mod added;
@@ -67,6 +66,7 @@ mod run_urls;
 mod service_discovery;
 mod several;
 mod supervised;
+mod tenants;
 mod top;
 mod truth;
 mod ways;

@@ -7,7 +7,7 @@ mod system;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -24,10 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 fn start_twin_origins(
     plan: impl FnMut(&str) -> Reply + Send + Clone + 'static,
 ) -> [(Ipv4Addr, Origin); 2] {
-    static NEXT: AtomicUsize = AtomicUsize::new(1);
-    let host = |n: usize| Ipv4Addr::new(127, 60, (std::process::id() % 250) as u8, n as u8);
-    let a = host(NEXT.fetch_add(2, Ordering::Relaxed));
-    let b = Ipv4Addr::from(u32::from(a) + 1);
+    let [a, b] = addresses::block(2).try_into().unwrap();
     let first = Origin::new(&a.to_string(), plan.clone());
     let second = Origin::on((b, first.addr.port()), plan);
     [(a, first), (b, second)]
@@ -344,12 +341,13 @@ fn a_missing_or_denied_name_is_not_measured_and_reports_the_cause() {
     wait("the lowest one", agent, |agent| {
         why(agent)["resolved"]["addresses"][0] == "127.0.0.0"
     });
-    agent.edit("allow = [\"127.0.0.0/8\"]", "allow = [\"127.60.0.0/16\"]");
+    let only_the_origin = format!("allow = [\"{a}/32\"]");
+    agent.edit("allow = [\"127.0.0.0/8\"]", &only_the_origin);
     agent.cli(&["reload"]);
     wait("the other one", agent, |agent| {
         why(agent)["resolved"]["address"] == a.to_string()
     });
-    agent.edit("allow = [\"127.60.0.0/16\"]", "allow = []");
+    agent.edit(&only_the_origin, "allow = []");
     agent.cli(&["reload"]);
     wait("a reload applies the new policy", agent, |agent| {
         why(agent)["reason"] == "denied"

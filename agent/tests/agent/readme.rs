@@ -2,8 +2,8 @@
 //!
 //! The README's commands start with `cargo`, and a release build is too slow for a test. They
 //! therefore run as printed through a `cargo` shim, which accepts only the expected arguments. For
-//! `cargo run`, the shim starts the binary that was built for this test. For the test command, the
-//! shim only records the call, because `.ci/run` reads that command from the README and runs it.
+//! `cargo run`, the shim starts the binary that was built for this test. The test command is replaced
+//! by a script that only records the call, because `.ci/run` reads that command from the README and runs it.
 
 mod guide;
 mod markdown;
@@ -24,7 +24,6 @@ const CARGO_SHIM: &str = r#"#!/bin/sh
 echo "$*" >> "$HOME/cargo.log"
 case "$*" in
   "run --release -- "*) shift 3; exec watchfire "$@" ;;
-  "nextest run --workspace" | "test --workspace --doc") ;;
   *) echo "unexpected arguments for cargo: $*" >&2; exit 2 ;;
 esac
 "#;
@@ -51,8 +50,8 @@ fn every_command_of_the_readme_runs_as_printed() {
         let home = tempfile::tempdir().unwrap();
         fs::write(home.path().join("cargo"), CARGO_SHIM).unwrap();
         let mut shell = Shell::start("bash", home.path());
-        shell.succeed("mkdir .ci; echo 'echo .ci/skipped >> cargo.log' > .ci/skipped");
-        shell.succeed("chmod +x cargo .ci/skipped; PATH=$HOME:$PATH; mount -t tmpfs none /run");
+        shell.succeed("mkdir tools; echo 'echo tools/test >> cargo.log' > tools/test");
+        shell.succeed("chmod +x cargo tools/test; PATH=$HOME:$PATH; mount -t tmpfs none /run");
 
         let mut output = String::new();
         for block in blocks("README.md") {
@@ -73,9 +72,7 @@ fn every_command_of_the_readme_runs_as_printed() {
              run --release -- status\n\
              run --release -- why http://127.0.0.1:8000/\n\
              run --release -- top\n\
-             nextest run --workspace\n\
-             test --workspace --doc\n\
-             .ci/skipped\n"
+             tools/test\n"
         );
         let report = Regex::new(r"Origins with a wrong verdict: 0\n").unwrap();
         assert!(report.is_match(&output), "{output}");

@@ -1,6 +1,6 @@
 //! Generates the pages in `docs/reference/` from the code, and fails if a committed page is stale.
 //!
-//! To regenerate the pages, run `SNAPSHOTS=overwrite cargo nextest run --workspace reference`.
+//! To regenerate the pages, run `SNAPSHOTS=overwrite tools/test reference`.
 
 mod admin_api;
 mod cli;
@@ -28,7 +28,7 @@ impl Markdown {
     fn new(source: &str, introduction: &str) -> Self {
         Self(format!(
             "<!-- This page is generated from {source}. Do not edit it.\n     To regenerate it, \
-             run: SNAPSHOTS=overwrite cargo nextest run --workspace reference -->\n\n{}\n",
+             run: SNAPSHOTS=overwrite tools/test reference -->\n\n{}\n",
             introduction.trim()
         ))
     }

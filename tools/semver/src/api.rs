@@ -116,7 +116,7 @@ impl fmt::Display for Break {
 }
 
 /// Substrings that exclude an item's signature from the compatibility check. The items that rkyv
-/// derives are covered by `wire/tests/released.rs` instead.
+/// derives are covered by `wire/tests/wire/released.rs` instead.
 const UNPROMISED: [&str; 8] = [
     "impl !",
     "::Freeze for",

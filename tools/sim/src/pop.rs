@@ -1,4 +1,4 @@
-//! Lets the tests in `tests/pop/` drive a simulated POP step by step. This is not a stable API.
+//! Lets the tests in `tests/sim/pop/` drive a simulated POP step by step. This is not a stable API.
 
 use std::net::SocketAddr;
 use std::ops::Range;

@@ -1,6 +1,7 @@
 //! Runs a test in its own namespaces, where it can use fixed ports and paths.
 
 use std::env;
+use std::ffi::OsString;
 use std::process::Command;
 
 use crate::report_skip;
@@ -24,11 +25,8 @@ pub fn in_sandbox(test: impl FnOnce()) {
     if !can_sandbox() {
         return;
     }
-    let thread = std::thread::current();
-    let name = thread.name().expect("the harness names a test's thread");
     let output = unshare()
-        .arg(env::current_exe().expect("the test binary has a path"))
-        .args(["--exact", name, "--nocapture"])
+        .args(current_test_command())
         .env(INSIDE, "1")
         .output()
         .expect("unshare has just run");
@@ -39,6 +37,23 @@ pub fn in_sandbox(test: impl FnOnce()) {
     assert!(passed, "{stdout}{stderr}");
     // The output may contain skip notices.
     eprint!("{stderr}");
+}
+
+/// Returns the program and the arguments that run only the calling test in a new process.
+///
+/// # Panics
+/// Panics unless it is called on a test's own thread.
+#[must_use]
+pub fn current_test_command() -> [OsString; 4] {
+    let thread = std::thread::current();
+    let name = thread.name().expect("the harness names a test's thread");
+    let program = env::current_exe().expect("the test binary has a path");
+    [
+        program.into(),
+        "--exact".into(),
+        name.into(),
+        "--nocapture".into(),
+    ]
 }
 
 /// Returns whether this host allows the namespaces of [`in_sandbox`]. If it does not, reports that

@@ -121,7 +121,13 @@ impl Detection {
     pub(super) fn select(&self, addresses: &[LocalAddress]) -> Result<IpAddr, Problem> {
         let usual = self.select_preferring(None, addresses);
         match usual {
-            Ok(ip) if self.version.is_none_or(|version| version == IpVersion::of(ip)) => usual,
+            Ok(ip)
+                if self
+                    .version
+                    .is_none_or(|version| version == IpVersion::of(ip)) =>
+            {
+                usual
+            }
             _ => self.select_preferring(self.version, addresses).or(usual),
         }
     }

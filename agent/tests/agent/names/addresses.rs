@@ -8,10 +8,10 @@ use super::*;
 
 /// Returns `count` consecutive addresses that no other test uses.
 pub(super) fn block(count: u8) -> Vec<Ipv4Addr> {
-    static NEXT: AtomicUsize = AtomicUsize::new(1);
-    let third = NEXT.fetch_add(1, Ordering::Relaxed) as u8;
+    // A port number is reserved across processes, so it makes the block unique.
+    let [second, third] = watchfire_testkit::free_port().to_be_bytes();
     (1..=count)
-        .map(|n| Ipv4Addr::new(127, 61, third, n))
+        .map(|n| Ipv4Addr::new(127, second, third, n))
         .collect()
 }
 

@@ -8,6 +8,10 @@ use std::sync::OnceLock;
 pub(crate) fn build_library_dir() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
+        // `tools/test` has built the library already.
+        if let Some(directory) = std::env::var_os("WATCHFIRE_LIBRARY_DIR") {
+            return directory.into();
+        }
         // The test executable is in TARGET/PROFILE/deps/.
         let me = std::env::current_exe().expect("this program");
         let profile = me.ancestors().nth(2).expect("Cargo's folders");

@@ -1,0 +1,8 @@
+//! The tests of the C library, from C programs and from nginx.
+
+mod c_abi;
+#[path = "../../../tests/table/common/mod.rs"]
+mod common;
+#[path = "../library/mod.rs"]
+mod library;
+mod nginx;

@@ -1,0 +1,153 @@
+//! Tests the table's extension: the probed addresses, and its behaviour beside older agents and
+//! after damage.
+
+use std::fs::OpenOptions;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use crate::common::{numbered_entry, open_fresh_writer, temp_table, tmpfs_dir};
+use watchfire_table::limits::PATH_LOOK_NS;
+use watchfire_table::{
+    AddressMatch, Entry, ExtensionState, Flags, Notice, ProbedAddress, Reader, Server, Writer,
+    monotonic_ns,
+};
+
+const ADOPTED_OFFSET: u64 = 160;
+const CHANGE_LOG_BYTES: u64 = 8 * 4_096;
+
+fn fixed(ip: &str, port: Option<u16>) -> ProbedAddress {
+    let ip = ip.parse().unwrap();
+    ProbedAddress::Fixed { ip, port }
+}
+
+fn down() -> Entry {
+    Entry {
+        flags: Flags::NONE,
+        ..numbered_entry(2)
+    }
+}
+
+/// Returns the origin that the server `p/s` at `address` matches, and how their addresses relate.
+fn match_at(reader: &Reader, address: &str) -> (String, AddressMatch) {
+    let server = Server::new(b"p", b"s", address.as_bytes());
+    let found = reader.match_server(&server, monotonic_ns()).unwrap();
+    let is_found = reader.find_server_origin(&server, monotonic_ns()).is_some();
+    assert_eq!(is_found, found.address != AddressMatch::Other);
+    let name = String::from_utf8_lossy(found.origin.as_bytes());
+    (name.into_owned(), found.address)
+}
+
+fn open_with_address(path: &Path) -> (Writer, Reader) {
+    let mut writer = open_fresh_writer(path);
+    let address = fixed("192.0.2.1", Some(80));
+    writer.set_with_address(b"p/s", &down(), address).unwrap();
+    (writer, Reader::open(path).unwrap())
+}
+
+fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
+    let file = OpenOptions::new().write(true).open(path).unwrap();
+    file.write_all_at(bytes, offset).unwrap();
+}
+
+#[test]
+fn a_verdict_applies_only_to_the_probed_address() {
+    use AddressMatch::{Other, Same, Unknown};
+    let folder = tmpfs_dir();
+    let (mut writer, reader) = open_with_address(&folder.path().join("table"));
+    writer.set(b"p/s/192.0.2.7:81", &down()).unwrap();
+    let each = ProbedAddress::PerAddress { port: Some(81) };
+    for (probed, server, origin, expected) in [
+        (fixed("192.0.2.1", Some(80)), "192.0.2.1:80", "p/s", Same),
+        (
+            fixed("192.0.2.1", Some(80)),
+            "[::ffff:192.0.2.1]:80",
+            "p/s",
+            Same,
+        ),
+        (fixed("192.0.2.1", Some(80)), "192.0.2.2:80", "p/s", Other),
+        (fixed("192.0.2.1", Some(80)), "192.0.2.1:81", "p/s", Unknown),
+        (fixed("192.0.2.1", Some(80)), "", "p/s", Unknown),
+        (fixed("192.0.2.1", None), "192.0.2.1:81", "p/s", Same),
+        (
+            fixed("2001:db8::1", Some(80)),
+            "[2001:db8::2]:80",
+            "p/s",
+            Other,
+        ),
+        (ProbedAddress::Unknown, "192.0.2.1:80", "p/s", Unknown),
+        (each, "192.0.2.7:81", "p/s/192.0.2.7:81", Same),
+        (each, "192.0.2.7:80", "p/s/192.0.2.7:81", Unknown),
+        (each, "192.0.2.8:81", "p/s", Other),
+    ] {
+        assert!(writer.set_address(b"p/s", probed));
+        let found = match_at(&reader, server);
+        assert_eq!(found, (origin.to_owned(), expected), "{probed:?} {server}");
+    }
+    writer.set(b"192.0.2.8:81", &down()).unwrap();
+    assert_eq!(match_at(&reader, "192.0.2.8:81").0, "192.0.2.8:81");
+    let forced = Entry {
+        flags: Flags::FORCED,
+        ..down()
+    };
+    writer.set(b"p/s", &forced).unwrap();
+    assert_eq!(match_at(&reader, "192.0.2.9:81"), ("p/s".to_owned(), Same));
+}
+
+#[test]
+fn an_address_changes_the_version_and_survives_moves_and_restarts_but_not_a_removal() {
+    let (_folder, path) = temp_table();
+    let (mut writer, reader) = open_with_address(&path);
+    let version = reader.version(monotonic_ns());
+    writer.set_address(b"p/s", fixed("192.0.2.3", None));
+    assert_ne!(reader.version(monotonic_ns()), version);
+    for number in 0..5_000 {
+        let name = format!("{number:0100}");
+        writer.set(name.as_bytes(), &down()).unwrap();
+    }
+    drop(writer);
+    let mut writer = open_fresh_writer(&path);
+    assert_eq!(reader.refresh(), Ok(true));
+    assert_eq!(reader.verify().unwrap().problems, [""; 0]);
+    assert_eq!(match_at(&reader, "192.0.2.1:80").1, AddressMatch::Other);
+    writer.remove(b"p/s");
+    writer.set(b"p/s", &down()).unwrap();
+    assert_eq!(match_at(&reader, "192.0.2.1:80").1, AddressMatch::Same);
+}
+
+#[test]
+fn the_addresses_are_void_once_an_older_agent_has_adopted_the_table() {
+    let (_folder, path) = temp_table();
+    let (writer, reader) = open_with_address(&path);
+    drop(writer);
+    overwrite(&path, ADOPTED_OFFSET, &7_u64.to_le_bytes());
+    assert_eq!(reader.extension_state(), ExtensionState::Absent);
+    assert_eq!(match_at(&reader, "192.0.2.2:80").1, AddressMatch::Same);
+
+    let mut writer = open_fresh_writer(&path);
+    assert_eq!(writer.take_notice(), None);
+    assert_eq!(reader.extension_state(), ExtensionState::Valid);
+    assert_eq!(match_at(&reader, "192.0.2.2:80").1, AddressMatch::Same);
+}
+
+#[test]
+fn a_damaged_extension_is_ignored_and_reported() {
+    let (_folder, path) = temp_table();
+    let (mut writer, reader) = open_with_address(&path);
+    let stat = reader.stat(0).unwrap();
+    let bytes = 8 * (16 + stat.slots) + CHANGE_LOG_BYTES;
+    overwrite(&path, stat.file_bytes - bytes, &vec![0xa5; bytes as usize]);
+    assert_eq!(reader.extension_state(), ExtensionState::Damaged);
+    assert_eq!(match_at(&reader, "192.0.2.2:80").1, AddressMatch::Same);
+
+    let notice = Some(Notice::ExtensionDamaged { path: path.clone() });
+    writer.heartbeat(monotonic_ns() + PATH_LOOK_NS);
+    assert_eq!(writer.take_notice(), notice);
+    assert_eq!(reader.verify_extension(), ExtensionState::Valid);
+
+    overwrite(&path, stat.file_bytes - CHANGE_LOG_BYTES - 8, &[0xa5; 8]);
+    assert_eq!(reader.verify_extension(), ExtensionState::Damaged);
+    drop(writer);
+    assert_eq!(open_fresh_writer(&path).take_notice(), notice);
+    assert_eq!(reader.verify_extension(), ExtensionState::Valid);
+    assert_eq!(reader.entries().len(), 1);
+}

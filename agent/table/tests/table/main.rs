@@ -1,0 +1,15 @@
+//! The integration tests of the table's writer and reader.
+
+mod common;
+mod entries;
+mod extension;
+mod files;
+mod fuzz;
+mod haproxy;
+mod kill;
+mod lazy;
+mod owners;
+mod released;
+mod rule;
+mod servers;
+mod tracker;

@@ -1,0 +1,111 @@
+//! Tests that this build's readers and writers accept the tables that the releases wrote.
+//!
+//! Each record holds a table's non-zero words with their offsets. `released.txt` has layout 2, and
+//! `released_extension.txt` also has its extension. To record a new format, run
+//! `WATCHFIRE_RECORD=FILE cargo test -p watchfire-table --test table released::` in the release.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use crate::common::{numbered_entry, temp_table, writer_options};
+use watchfire_table::{
+    AddressMatch, Entry, ExtensionState, ProbedAddress, Reader, Server, Writer, monotonic_ns,
+};
+use watchfire_wire::NodeId;
+
+const PROBED: ProbedAddress = ProbedAddress::Fixed {
+    ip: std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
+    port: Some(80),
+};
+
+/// Returns the short and long names in the recorded tables, with their entries.
+fn expected_entries() -> impl Iterator<Item = (String, Entry)> {
+    (1..8).map(|n| {
+        let name = format!("origin-{n}{}", "-long".repeat((n % 3 * 9) as usize));
+        let owner = Some(NodeId(n % 3 + 1));
+        (
+            name,
+            Entry {
+                owner,
+                ..numbered_entry(n)
+            },
+        )
+    })
+}
+
+/// Writes the table of `record` to `path`. The first line of a record is the length in words.
+fn restore_table(record: &str, path: &Path) {
+    let mut lines = record.lines();
+    let words: usize = lines.next().and_then(|it| it.parse().ok()).expect("a size");
+    let mut bytes = vec![0; words * 8];
+    for line in lines {
+        let (offset, word) = line.split_once(' ').expect("an offset and a word");
+        let offset: usize = offset.parse().expect("an offset");
+        let word = u64::from_str_radix(word, 16).expect("a word");
+        bytes[offset * 8..][..8].copy_from_slice(&word.to_le_bytes());
+    }
+    fs::write(path, bytes).expect("the folder is writable");
+    fs::set_permissions(path, fs::Permissions::from_mode(0o640)).expect("it is ours");
+}
+
+fn record_table(file: &Path) {
+    let (_folder, path) = temp_table();
+    let mut writer = Writer::open(&path, &writer_options(16), 1).expect("the folder is writable");
+    for (name, entry) in expected_entries() {
+        let written = writer.set_with_address(name.as_bytes(), &entry, PROBED);
+        written.expect("it fits");
+    }
+    drop(writer);
+    let bytes = fs::read(path).expect("it was written");
+    let words = bytes.chunks_exact(8);
+    let mut text = format!("{}\n", words.len());
+    for (offset, word) in words.enumerate() {
+        let word = u64::from_le_bytes(word.try_into().expect("eight bytes"));
+        if word != 0 {
+            text.push_str(&format!("{offset} {word:x}\n"));
+        }
+    }
+    fs::write(file, text).expect("the record is writable");
+}
+
+/// Asserts that the table of `record` has every entry before and after this build's writer adopts
+/// it, and that a server on another host matches as `address`.
+fn assert_read_and_adopted(record: &str, address: AddressMatch) {
+    let (_folder, path) = temp_table();
+    restore_table(record, &path);
+    let holds_all = |reader: &Reader| {
+        let found = reader.entries();
+        for (name, entry) in expected_entries() {
+            let found = found.iter().find(|(it, _)| **it == *name.as_bytes());
+            assert_eq!(found.map(|(_, it)| *it), Some(entry), "{name}");
+        }
+    };
+    let reader = Reader::open(&path).expect("this build reads it");
+    holds_all(&reader);
+    let server = Server::new(b"", b"origin-6", b"192.0.2.2:80");
+    let matched = reader.match_server(&server, monotonic_ns());
+    assert_eq!(matched.map(|it| it.address), Some(address));
+    let mut writer = Writer::open(&path, &writer_options(16), 1).expect("this build takes it over");
+    holds_all(&Reader::open(&path).expect("it is a table still"));
+    writer.set(b"new", &numbered_entry(1)).expect("it fits");
+    let state = Reader::open(&path).expect("a table").verify_extension();
+    assert_eq!(state, ExtensionState::Valid);
+}
+
+#[test]
+fn a_table_of_the_last_release_is_read_and_adopted() {
+    if let Some(file) = std::env::var_os("WATCHFIRE_RECORD") {
+        return record_table(Path::new(&file));
+    }
+    assert_read_and_adopted(
+        include_str!("../released_extension.txt"),
+        AddressMatch::Other,
+    );
+}
+
+#[test]
+fn a_table_without_the_extension_is_read_and_adopted() {
+    assert_read_and_adopted(include_str!("../released.txt"), AddressMatch::Same);
+}

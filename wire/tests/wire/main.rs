@@ -1,0 +1,4 @@
+//! The integration tests of the gossip messages.
+
+mod decoding;
+mod released;

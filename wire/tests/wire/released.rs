@@ -1,0 +1,353 @@
+//! Compares this build's encoding of every message, byte by byte, with the encoding of the last
+//! release, which is recorded in `released.txt`.
+//!
+//! Identical bytes prove compatibility in both directions. To change a message, add a new protocol
+//! version and keep supporting the old one (see `PROTOCOL_MIN`). Record a release with the
+//! following command, and never use it to accept a change:
+//!
+//! `WATCHFIRE_RECORD=1 cargo test -p watchfire-wire --test wire released::`
+
+#![allow(clippy::too_many_lines, reason = "one function lists every message")]
+
+use core::net::SocketAddr;
+
+use watchfire_wire::frame::{FrameBuf, Seal};
+use watchfire_wire::limits::DATAGRAM_BYTES;
+use watchfire_wire::message::overrides::{Decision, Op, OverridesBody};
+use watchfire_wire::message::replica::{
+    Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeSummary, Question, Replica,
+    Slot, Value,
+};
+use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
+use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
+use watchfire_wire::message::{Body, PROTOCOL, Packet, encode};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict, Vote};
+
+const RECORD: &str = include_str!("../released.txt");
+
+const CHECK: CheckId = CheckId([5; 16]);
+
+const fn sample_actor(n: u64) -> Actor {
+    Actor {
+        node: NodeId(n),
+        epoch: n + 1,
+        boot: n + 2,
+    }
+}
+
+fn sample_rumors() -> Vec<Rumor> {
+    let alive = |addr: [u8; 4]| {
+        News::Alive(Profile {
+            name: "a-name-longer-than-inline".to_owned(),
+            addr: SocketAddr::from((addr, 7946)),
+            capacity: 100,
+            draining: false,
+            prober_healthy: true,
+            braked: [false; 2],
+            checks: 11,
+            keys: vec![2, 1],
+            protocol_min: 2,
+            protocol_max: 2,
+        })
+    };
+    let by = NodeId(9);
+    let all = [
+        alive([127, 0, 1, 2]),
+        News::Suspect { by },
+        News::Dead { by },
+        News::Left,
+    ];
+    let rumor = |(incarnation, news)| Rumor {
+        about: sample_actor(3),
+        incarnation,
+        news,
+    };
+    (4..).zip(all).map(rumor).collect()
+}
+
+fn sample_swim_messages() -> Vec<Swim> {
+    let (seq, target, nonce, token) = (1, NodeId(2), 3, 4);
+    vec![
+        Swim::Ping {
+            seq,
+            to: target,
+            digest: 5,
+            view: 6,
+        },
+        Swim::Ack {
+            synchronised: true,
+            seq,
+            digest: 5,
+            view: 6,
+            wall_ms: 7,
+        },
+        Swim::PingReq {
+            seq,
+            target,
+            window_us: 8,
+        },
+        Swim::Relayed { seq, target },
+        Swim::Nack { seq },
+        Swim::JoinAsk { nonce },
+        Swim::JoinToken { nonce, token },
+        Swim::Join {
+            nonce,
+            token,
+            asked: true,
+        },
+        Swim::Welcome {
+            nonce,
+            epoch_floor: 9,
+        },
+        Swim::News,
+        Swim::View {
+            parts: vec![1, 2],
+            answer: true,
+        },
+        Swim::Roster,
+    ]
+}
+
+fn sample_replica_messages() -> Vec<Replica> {
+    let (pull, token, ask) = (1, 2, 3);
+    let slot = |hold| Slot {
+        check: CHECK,
+        seq: 1,
+        term: 2,
+        priority: 3,
+        hold,
+        value: Value {
+            verdict: Verdict::Down,
+            reason: Cause::from_code(4),
+            contrary: 5,
+            agreed: 6,
+            dissented: 7,
+            latency_us: 8,
+            since_ms: 9,
+            confirmed_by: NodeId(10),
+        },
+    };
+    let floors = vec![Floor {
+        node: NodeId(1),
+        epoch: 2,
+    }];
+    let question = Question {
+        ask,
+        check: CHECK,
+        wait_ms: 4,
+    };
+    vec![
+        Replica::Pull {
+            pull,
+            claims: vec![Claim {
+                actor: sample_actor(1),
+                seq: 2,
+                digest: 3,
+            }],
+            cover: Some(Cover {
+                first: sample_actor(1),
+                last: sample_actor(2),
+            }),
+            floors: floors.clone(),
+        },
+        Replica::Part {
+            pull,
+            answer: 2,
+            index: 3,
+            count: 4,
+            deltas: vec![Delta {
+                actor: sample_actor(1),
+                lo: 5,
+                hi: 6,
+                trim: 7,
+                snapshot: true,
+                slots: [Hold::Live, Hold::Released, Hold::Declined]
+                    .map(slot)
+                    .into(),
+            }],
+            floors,
+        },
+        Replica::BulkOffer { pull, token },
+        Replica::BulkHello { pull, token },
+        Replica::Notify {
+            heads: vec![Head {
+                actor: sample_actor(1),
+                seq: 2,
+            }],
+            hops: 3,
+        },
+        Replica::Ask {
+            questions: vec![question],
+        },
+        Replica::Opinion {
+            opinions: [Vote::Pass, Vote::Fail, Vote::Silent]
+                .map(|answer| Opinion {
+                    ask,
+                    check: CHECK,
+                    answer,
+                })
+                .into(),
+        },
+        Replica::Query { question },
+        Replica::QueryResponse {
+            query: 1,
+            check: CHECK,
+            summary: ProbeSummary {
+                cause: Cause::from_code(2),
+                degraded: true,
+                status: 3,
+                connect_us: Some(4),
+                tls_us: None,
+                first_byte_us: Some(5),
+                total_us: 6,
+            },
+        },
+        Replica::Failures {
+            failure_share: [1, 7].map(|first| FailureShare {
+                window_ms: first,
+                probed: first + 1,
+                failed: first + 2,
+                networks_probed: first + 3,
+                networks_failed: first + 4,
+                networks: u64::from(first) + 5,
+            }),
+        },
+        Replica::SetAsk {
+            set: 1,
+            from: 2,
+            sums: vec![3, 4],
+        },
+        Replica::SetPart {
+            set: 1,
+            from: 2,
+            last: 3,
+            differ: 4,
+            prefixes: vec![5, 6],
+        },
+    ]
+}
+
+fn sample_override_messages() -> Vec<OverridesBody> {
+    let decision = |op| Decision {
+        counter: 1,
+        by: sample_actor(2),
+        op,
+        at_ms: 3,
+        until_ms: 4,
+        who: "root@node-1".to_owned(),
+        why: "a reason longer than inline".to_owned(),
+        names: vec!["short".to_owned(), "a-name-longer-than-inline".to_owned()],
+    };
+    vec![
+        OverridesBody::Digest { digest: 1 },
+        OverridesBody::Compare {
+            sums: vec![1, 2],
+            answer: true,
+        },
+        OverridesBody::Decisions {
+            hops: 1,
+            decisions: Op::ALL.map(decision).into(),
+        },
+    ]
+}
+
+/// Returns the name under which `body` is recorded. The match is exhaustive, so a new message type
+/// fails to compile until it is named here. It must then also be added to the samples above.
+fn recorded_name(body: &Body) -> &'static str {
+    match body {
+        Body::Swim(swim) => match swim {
+            Swim::Ping { .. } => "ping",
+            Swim::Ack { .. } => "ack",
+            Swim::PingReq { .. } => "ping-req",
+            Swim::Relayed { .. } => "relayed",
+            Swim::Nack { .. } => "nack",
+            Swim::JoinAsk { .. } => "join-ask",
+            Swim::JoinToken { .. } => "join-token",
+            Swim::Join { .. } => "join",
+            Swim::Welcome { .. } => "welcome",
+            Swim::News => "news",
+            Swim::View { .. } => "view",
+            Swim::Roster => "roster",
+        },
+        Body::Replica(replica) => match replica {
+            Replica::Pull { .. } => "pull",
+            Replica::Part { .. } => "part",
+            Replica::BulkOffer { .. } => "bulk-offer",
+            Replica::BulkHello { .. } => "bulk-hello",
+            Replica::Notify { .. } => "notify",
+            Replica::Ask { .. } => "ask",
+            Replica::Opinion { .. } => "opinion",
+            Replica::Query { .. } => "look",
+            Replica::QueryResponse { .. } => "seen",
+            Replica::Failures { .. } => "weather",
+            Replica::SetAsk { .. } => "set-ask",
+            Replica::SetPart { .. } => "set-part",
+        },
+        Body::Overrides(overrides) => match overrides {
+            OverridesBody::Digest { .. } => "digest",
+            OverridesBody::Compare { .. } => "compare",
+            OverridesBody::Decisions { .. } => "decisions",
+        },
+    }
+}
+
+/// Encodes every sample message as a sealed frame. Returns one line per message, with its name and
+/// its bytes in hexadecimal.
+fn encode_all_samples() -> Vec<String> {
+    let bodies = sample_swim_messages().into_iter().map(Body::Swim);
+    let bodies = bodies.chain(sample_replica_messages().into_iter().map(Body::Replica));
+    let bodies = bodies.chain(sample_override_messages().into_iter().map(Body::Overrides));
+    let line = |body: Body| {
+        let name = recorded_name(&body);
+        let packet = Packet {
+            from: sample_actor(1),
+            rumors: if name == "news" {
+                sample_rumors()
+            } else {
+                Vec::new()
+            },
+            body,
+        };
+        let mut frame = FrameBuf::new();
+        let body = encode(&packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
+        format_line(name, body.seal(PROTOCOL, Seal::Checksum, &[1; 24]))
+    };
+    let mut frame = FrameBuf::new();
+    let report = ReportPacket::new(sample_actor(1), vec![CHECK]);
+    let report = report.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
+    let report = report.seal(PROTOCOL_REPORTS, Seal::Checksum, &[1; 24]);
+    let report = format_line("report", report);
+    bodies.map(line).chain([report]).collect()
+}
+
+fn format_line(name: &str, frame: &[u8]) -> String {
+    let digits = frame.iter().map(|byte| format!("{byte:02x}"));
+    format!("{name} {}", digits.collect::<String>())
+}
+
+#[test]
+fn this_build_encodes_messages_like_the_last_release() {
+    let encoded = encode_all_samples();
+    if std::env::var_os("WATCHFIRE_RECORD").is_some() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released.txt");
+        std::fs::write(file, encoded.join("\n") + "\n").expect("the repository is writable");
+        return;
+    }
+    let recorded: Vec<_> = RECORD.lines().collect();
+    let names = |lines: &[&str]| -> Vec<String> {
+        let names = lines.iter().filter_map(|line| line.split(' ').next());
+        names.map(str::to_owned).collect()
+    };
+    let ours: Vec<_> = encoded.iter().map(String::as_str).collect();
+    assert_eq!(names(&ours), names(&recorded));
+    let other = ours
+        .iter()
+        .zip(&recorded)
+        .filter(|(one, other)| one != other);
+    let other: Vec<_> = other.map(|(one, _)| *one).collect();
+    assert!(
+        other.is_empty(),
+        "these messages are encoded differently than in the last release: {:?}",
+        names(&other)
+    );
+}
