@@ -52,8 +52,39 @@ fn known(pop: &Pop) -> BTreeMap<String, Value> {
     known
 }
 
-/// Waits until every recorded event has been delivered. Asserts that each origin's events arrived
-/// in order, and that every copy is marked. Returns the numbers of events and of duplicates.
+fn origin(event: &Value) -> &str {
+    event["origin"].as_str().unwrap()
+}
+
+fn since_ms(event: &Value) -> u64 {
+    event["since_ms"].as_u64().unwrap()
+}
+
+/// Returns each event whose first copy arrived after a newer event of its origin, together with
+/// the newest such event.
+fn late_events(told: &[Value]) -> Vec<(&Value, &Value)> {
+    let mut newest: HashMap<&str, &Value> = HashMap::new();
+    let mut seen = BTreeSet::new();
+    let mut late = Vec::new();
+    for event in told.iter().filter(|event| seen.insert(id(event))) {
+        match newest.get(origin(event)) {
+            Some(&newer) if since_ms(newer) >= since_ms(event) => late.push((event, newer)),
+            _ => drop(newest.insert(origin(event), event)),
+        }
+    }
+    late
+}
+
+/// Returns whether the last event of the origin `name` is also its newest.
+fn ends_with_newest(told: &[Value], name: &str) -> bool {
+    let events = told.iter().filter(|event| origin(event) == name);
+    let times: Vec<_> = events.map(since_ms).collect();
+    times.last() == times.iter().max()
+}
+
+/// Waits until every recorded event has been delivered. Asserts that each agent delivered an
+/// origin's events in order, that the newest event follows one that another agent overtook, and
+/// that every copy is marked. Returns the numbers of events and of duplicates.
 fn assert_delivered(pop: &Pop, told: impl Fn() -> Vec<Value>) -> (usize, usize) {
     let deadline = Instant::now() + TIMEOUT;
     let told = loop {
@@ -64,36 +95,30 @@ fn assert_delivered(pop: &Pop, told: impl Fn() -> Vec<Value>) -> (usize, usize) 
             .iter()
             .filter(|(id, _)| !ids.contains(id.as_str()))
             .collect();
-        if missing.is_empty() {
+        let mut late = late_events(&told);
+        late.retain(|(event, _)| !ends_with_newest(&told, origin(event)));
+        if missing.is_empty() && late.is_empty() {
             break told;
         }
-        assert!(Instant::now() < deadline, "nobody was told {missing:#?}");
+        assert!(
+            Instant::now() < deadline,
+            "never delivered: {missing:#?}\nnot followed by the newest event: {late:#?}"
+        );
         std::thread::sleep(Duration::from_millis(200));
     };
-    let mut last: HashMap<&str, &Value> = HashMap::new();
-    let mut seen = BTreeSet::new();
-    let (mut unmarked, mut again) = (BTreeSet::new(), 0);
-    for event in &told {
-        // A new owner's marked copy can overtake the original, whose sender is waiting to retry.
-        let is_marked = event["again"] == true;
-        assert!(
-            is_marked || unmarked.insert(id(event)),
-            "{event} came before"
-        );
-        if !seen.insert(id(event)) {
-            if !is_marked {
-                println!("a marked copy overtook {event}");
-            }
-            again += 1;
-            continue;
-        }
-        let origin = event["origin"].as_str().unwrap();
-        if let Some(before) = last.insert(origin, event) {
-            let since = |event: &Value| event["since_ms"].as_u64().unwrap();
-            assert!(since(before) < since(event), "{before} came before {event}");
-        }
+    let is_marked = |event: &Value| event["again"] == true;
+    for (event, newer) in late_events(&told) {
+        // An unmarked event comes from its owner, whereas any member may send a marked copy.
+        let may_have_two_senders = pop.agents.len() > 1
+            && (event["owner"] != newer["owner"] || is_marked(event) || is_marked(newer));
+        assert!(may_have_two_senders, "{newer} came before {event}");
     }
-    (seen.len(), again)
+    let mut unmarked = BTreeSet::new();
+    for event in told.iter().filter(|event| !is_marked(event)) {
+        assert!(unmarked.insert(id(event)), "{event} came twice");
+    }
+    let events = told.iter().map(id).collect::<BTreeSet<_>>().len();
+    (events, told.len() - events)
 }
 
 /// Makes origins fail and recover in turn, for the duration `lasts`.
