@@ -172,6 +172,14 @@ impl HeapReader {
         self.view().get(name, now_ns)
     }
 
+    /// Returns a value that changes whenever a lookup may have changed, like
+    /// [`Reader::version`](crate::Reader::version).
+    #[must_use]
+    pub fn version(&self, now_ns: u64) -> u64 {
+        let view = self.view();
+        view.version(view.freshness(now_ns).fresh)
+    }
+
     /// Returns a read-only view of the table, for listing or verifying its entries.
     #[must_use]
     pub fn view(&self) -> View<'_> {

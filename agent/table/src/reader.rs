@@ -249,15 +249,7 @@ impl Reader {
     #[must_use]
     pub fn version(&self, now_ns: u64) -> u64 {
         let version = self.read_consistent(|view| {
-            let words = [
-                u64::from(self.check_freshness_and_follow(view, now_ns).fresh),
-                view.generation(),
-                view.load_word(layout::H_ADOPTED),
-                view.load_word(layout::H_WRITES),
-            ];
-            // The caller's lookups must not be reordered before the load of the write count.
-            std::sync::atomic::fence(Ordering::Acquire);
-            layout::hash_name(view.seed(), words.map(u64::to_le_bytes).as_flattened())
+            view.version(self.check_freshness_and_follow(view, now_ns).fresh)
         });
         version.unwrap_or(now_ns).max(1)
     }

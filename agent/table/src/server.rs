@@ -19,10 +19,11 @@ use std::net::SocketAddr;
 
 use crate::address::AddressMatch;
 use crate::entry::{Entry, Flags, TableVerdict};
+use crate::home::HeapReader;
 use crate::limits::NAME_BYTES;
 use crate::reader::Reader;
 use crate::rule::{self, PoolRule, Usage};
-use crate::view::Lookup;
+use crate::view::{Lookup, View};
 
 /// The names by which a proxy identifies one of its servers. A field is empty if the proxy has no
 /// value for it.
@@ -169,77 +170,14 @@ impl Reader {
     /// address. An origin that probes another host is returned only if no later name matches.
     #[must_use]
     pub fn match_server(&self, server: &Server<'_>, now_ns: u64) -> Option<ServerMatch> {
-        let mut of_other_host = None;
-        for (name, is_by_name) in server.candidates() {
-            let Some(mut found) = self.match_name(name, now_ns) else {
-                continue;
-            };
-            if is_by_name {
-                found = self.compare_address(found, server, now_ns);
-            }
-            if found.address != AddressMatch::Other {
-                let is_probed_up =
-                    |it: Entry| it.verdict == TableVerdict::Up && !it.flags.contains(Flags::FORCED);
-                let family = usize::from(server.address.starts_with(b"["));
-                found.is_unverified = self.unreachable_families()[family]
-                    && found.lookup.entry().is_some_and(is_probed_up);
-                return Some(found);
-            }
-            of_other_host = Some(found);
-        }
-        of_other_host
+        match_server(self, server, now_ns)
     }
 
     /// Returns whether this host reaches practically no origin, for IPv4 and for IPv6. The table's
     /// Up verdicts for that family are then not current. Both are `false` during a freeze.
     #[must_use]
     pub fn unreachable_families(&self) -> [bool; 2] {
-        let read = self.read_consistent(|view| Some(view.extension().ok()?.unreachable()));
-        read.flatten().unwrap_or_default()
-    }
-
-    fn match_name(&self, origin: OriginName, now_ns: u64) -> Option<ServerMatch> {
-        match self.get(origin.as_bytes(), now_ns) {
-            Lookup::NotInTable { .. } => None,
-            lookup => Some(ServerMatch {
-                origin,
-                lookup,
-                address: AddressMatch::Same,
-                is_unverified: false,
-            }),
-        }
-    }
-
-    /// Compares the address that the origin `found` probes with the addresses of `server`. For an
-    /// origin with `addresses = "each"`, returns the entry of the server's host if there is one.
-    fn compare_address(&self, found: ServerMatch, server: &Server<'_>, now_ns: u64) -> ServerMatch {
-        let name = found.origin.as_bytes();
-        let Some(Some(probed)) = self.read_consistent(|view| view.probed_address(name)) else {
-            return found;
-        };
-        let parse = |text| str::from_utf8(text).ok()?.parse::<SocketAddr>().ok();
-        let addresses = [server.check_address, server.address].map(parse);
-        let addresses = || addresses.into_iter().flatten();
-        let entry_at = |address: SocketAddr| {
-            let at = SocketAddr::new(address.ip(), probed.port().unwrap_or(address.port()));
-            let entry = OriginName::join([name, at.to_string().as_bytes(), &[]])?;
-            let relation = match addresses().any(|it| it == at) {
-                true => AddressMatch::Same,
-                false => AddressMatch::Unknown,
-            };
-            Some((self.match_name(entry, now_ns)?, relation))
-        };
-        let entry = probed
-            .is_per_address()
-            .then(|| addresses().find_map(entry_at));
-        let (found, address) = entry.flatten().unwrap_or_else(|| {
-            let best = addresses().map(|it| probed.compare(it)).max();
-            (found, best.unwrap_or(AddressMatch::Unknown))
-        });
-        match found.lookup.entry() {
-            Some(entry) if entry.flags.contains(Flags::FORCED) => found,
-            _ => ServerMatch { address, ..found },
-        }
+        unreachable_families(self)
     }
 
     /// Decides whether to use each of a pool's `servers`, as [`Reader::pool`] does for names. A
@@ -256,5 +194,117 @@ impl Reader {
     ) -> bool {
         let lookup = |at: usize| Some(self.find_server_origin(&servers[at], now_ns)?.1);
         rule::pool(rule, lookup, &mut usages[..servers.len()])
+    }
+}
+
+impl HeapReader {
+    /// Matches `server` like [`Reader::match_server`].
+    #[must_use]
+    pub fn match_server(&self, server: &Server<'_>, now_ns: u64) -> Option<ServerMatch> {
+        match_server(&self.view(), server, now_ns)
+    }
+}
+
+/// A table in which servers can be matched, in a file or on the heap.
+trait Table {
+    fn lookup(&self, name: &[u8], now_ns: u64) -> Lookup;
+
+    /// Returns the result of `read`, or `None` if the table kept moving to new files.
+    fn read<T>(&self, read: impl FnMut(&View<'_>) -> Option<T>) -> Option<T>;
+}
+
+impl Table for Reader {
+    fn lookup(&self, name: &[u8], now_ns: u64) -> Lookup {
+        self.get(name, now_ns)
+    }
+
+    fn read<T>(&self, read: impl FnMut(&View<'_>) -> Option<T>) -> Option<T> {
+        self.read_consistent(read)?
+    }
+}
+
+impl Table for View<'_> {
+    fn lookup(&self, name: &[u8], now_ns: u64) -> Lookup {
+        self.get(name, now_ns)
+    }
+
+    fn read<T>(&self, mut read: impl FnMut(&View<'_>) -> Option<T>) -> Option<T> {
+        read(self)
+    }
+}
+
+fn match_server(table: &impl Table, server: &Server<'_>, now_ns: u64) -> Option<ServerMatch> {
+    let mut of_other_host = None;
+    for (name, is_by_name) in server.candidates() {
+        let Some(mut found) = match_name(table, name, now_ns) else {
+            continue;
+        };
+        if is_by_name {
+            found = compare_address(table, found, server, now_ns);
+        }
+        if found.address != AddressMatch::Other {
+            let is_probed_up =
+                |it: Entry| it.verdict == TableVerdict::Up && !it.flags.contains(Flags::FORCED);
+            let family = usize::from(server.address.starts_with(b"["));
+            found.is_unverified = unreachable_families(table)[family]
+                && found.lookup.entry().is_some_and(is_probed_up);
+            return Some(found);
+        }
+        of_other_host = Some(found);
+    }
+    of_other_host
+}
+
+fn unreachable_families(table: &impl Table) -> [bool; 2] {
+    let families = table.read(|view| Some(view.extension().ok()?.unreachable()));
+    families.unwrap_or_default()
+}
+
+fn match_name(table: &impl Table, origin: OriginName, now_ns: u64) -> Option<ServerMatch> {
+    match table.lookup(origin.as_bytes(), now_ns) {
+        Lookup::NotInTable { .. } => None,
+        lookup => Some(ServerMatch {
+            origin,
+            lookup,
+            address: AddressMatch::Same,
+            is_unverified: false,
+        }),
+    }
+}
+
+/// Compares the address that the origin `found` probes with the addresses of `server`. For an
+/// origin with `addresses = "each"`, returns the entry of the server's host if there is one.
+fn compare_address(
+    table: &impl Table,
+    found: ServerMatch,
+    server: &Server<'_>,
+    now_ns: u64,
+) -> ServerMatch {
+    let name = found.origin.as_bytes();
+    let Some(probed) = table.read(|view| view.probed_address(name)) else {
+        return found;
+    };
+    let parse = |text| str::from_utf8(text).ok()?.parse::<SocketAddr>().ok();
+    let addresses = [server.check_address, server.address].map(parse);
+    let addresses = || addresses.into_iter().flatten();
+    let entry_at = |address: SocketAddr| {
+        let at = SocketAddr::new(address.ip(), probed.port().unwrap_or(address.port()));
+        let entry = OriginName::join([name, at.to_string().as_bytes(), &[]])?;
+        let relation = match addresses().any(|it| it == at) {
+            true => AddressMatch::Same,
+            false => AddressMatch::Unknown,
+        };
+        Some((match_name(table, entry, now_ns)?, relation))
+    };
+    let entry = probed
+        .is_per_address()
+        .then(|| addresses().find_map(entry_at));
+    let (found, address) = entry.flatten().unwrap_or_else(|| {
+        let best = addresses().map(|it| probed.compare(it)).max();
+        (found, best.unwrap_or(AddressMatch::Unknown))
+    });
+    match found.lookup.entry() {
+        Some(entry) if entry.flags.contains(Flags::FORCED) => found,
+        _ => ServerMatch { address, ..found },
     }
 }

@@ -286,6 +286,19 @@ impl<'a> View<'a> {
         Extension::find(self.words, self.slots.len())
     }
 
+    /// Returns a hash of everything that can change the result of a lookup.
+    pub(crate) fn version(&self, is_fresh: bool) -> u64 {
+        let words = [
+            u64::from(is_fresh),
+            self.generation(),
+            self.load_word(layout::H_ADOPTED),
+            self.load_word(layout::H_WRITES),
+        ];
+        // The caller's lookups must not be reordered before the load of the write count.
+        std::sync::atomic::fence(Ordering::Acquire);
+        layout::hash_name(self.seed(), words.map(u64::to_le_bytes).as_flattened())
+    }
+
     pub(crate) fn verify_extension(&self) -> ExtensionState {
         match self.extension() {
             Ok(it) if it.has_damaged_address(self.slots.len()) => ExtensionState::Damaged,

@@ -5,6 +5,7 @@ mod deprecated;
 pub use self::deprecated::*;
 
 use core::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use watchfire_core::gate::Sealing;
@@ -16,7 +17,8 @@ use watchfire_core::overrides::{
     Decided, Decision, DecisionError, DecisionRequest, KeptOverrides, POP,
 };
 use watchfire_core::swim::State;
-use watchfire_host::{Effect, Host, OriginChange};
+use watchfire_host::{Effect, Host, OriginChange, TriggerQuota};
+use watchfire_probe_core::Tenant;
 use watchfire_probe_core::engine::Report;
 use watchfire_table::{Condition, Entry, HeapHome, HeapReader, Writer, WriterOptions};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
@@ -159,6 +161,10 @@ impl Agent {
     ) {
         let reports = names.map(|name| (name, watchfire_host::FailureKind::Connection));
         self.host.report_failures_by_kind(now, reports);
+    }
+
+    pub(crate) fn set_trigger_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
+        self.host.set_trigger_quotas(quotas);
     }
 
     pub(crate) const fn local_probe_count(&self) -> u64 {

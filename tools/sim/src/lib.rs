@@ -34,6 +34,7 @@ mod driver;
 mod endpoint;
 pub mod endure;
 pub mod faults;
+pub mod incident;
 pub mod limits;
 pub mod load;
 pub mod measure;

@@ -6,6 +6,7 @@ mod costs;
 mod endure;
 mod exhaustive;
 mod explore;
+mod incidents;
 mod mutations;
 mod progress;
 mod report;
@@ -39,6 +40,8 @@ Examples:
     watchfire-sim run --faults loss,blind --loss 0.2
   Write the events of one seed to a file:
     watchfire-sim run --seeds 1 --first-seed 17 --faults all --trace history.txt
+  Count the failed client requests in 100 generated incidents:
+    watchfire-sim incidents --seeds 100
   Verify that the simulator detects injected bugs (needs the Cargo feature `mutations`):
     watchfire-sim mutations
   Slow down 96 agents that share two cores, and check that the POP recovers:
@@ -61,6 +64,13 @@ enum Command {
     /// The first seed is taken from the clock, so each call covers new schedules. For each seed
     /// that fails, the output includes a command that replays it.
     Explore(explore::ExploreArgs),
+    /// Generate incidents, and compare the failed client requests with those of HAProxy alone.
+    ///
+    /// Each seed draws a site and up to three overlapping events. Every server has a modelled
+    /// HAProxy that Watchfire drives, and controls that run their own checks. The command fails if
+    /// a seed exceeds the bound for another reason than the brake's waits. It shrinks such seeds to
+    /// short stories.
+    Incidents(incidents::IncidentsArgs),
     /// Verify that the simulator detects deliberately injected bugs.
     ///
     /// Each bug (a mutation) is enabled in turn until a seed detects it. The command fails if a bug
@@ -113,6 +123,7 @@ impl Cli {
         match self.command {
             Command::Run(run) => run.run(),
             Command::Explore(explore) => explore.run(),
+            Command::Incidents(incidents) => incidents.run(),
             Command::Retention(retention) => retention.run(),
             Command::Mutations(mutations) => mutations.run(),
             Command::Storm(storm) => storm.run(),

@@ -178,6 +178,12 @@ fn apply_check_changes(world: &mut World, host: usize, add: &[u32], remove: &[u3
     if it.resolver.is_some() {
         return resolver::configure_named_origins(world, host, add, remove, first);
     }
+    if let Some(origins) = &world.script.origins {
+        let change = OriginChange::between(None, origins);
+        return inputs::with_agent(world, host, |agent, now| {
+            agent.configure_origins(now, &change)
+        });
+    }
     let given: BTreeSet<usize> = add.iter().map(|&check| check as usize % names).collect();
     let kept = |check: &u32| given.contains(&(*check as usize % names));
     let change = OriginChange {

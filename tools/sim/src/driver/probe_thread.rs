@@ -128,10 +128,11 @@ fn execute_socket_action(world: &mut World, host: usize, action: SocketAction, s
             let result = SocketEvent::Failed(During::Connect, ECANCELED);
             (slot, Some((1, result)))
         }
-        SocketAction::Exchange(slot) if world.options.uses_http() => (
-            slot,
-            Some((RESPONSE_US, simulate_http_response(world, host, slot))),
-        ),
+        SocketAction::Exchange(slot)
+            if world.options.uses_http() || world.script.addresses.is_some() =>
+        {
+            (slot, Some(simulate_http_response(world, host, slot)))
+        }
         // A half-open probe closes its own socket and exchanges no data.
         SocketAction::Close { slot, .. }
         | SocketAction::Exchange(slot)
@@ -158,7 +159,22 @@ fn execute_socket_action(world: &mut World, host: usize, action: SocketAction, s
 /// hangs.
 fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)> {
     let probes = running_probe_thread(&mut world.hosts[host]);
-    let check = check_index_at(probes.engine.target(slot).addr, &world.options);
+    let target = probes.engine.target(slot).addr;
+    if let Some(addresses) = &world.script.addresses {
+        world.script.connections += 1;
+        let route = (host, addresses.indices[&target]);
+        let (took_us, is_accepted) = addresses.connect(route, world.now_us, &mut world.rng)?;
+        let refused = SocketEvent::Failed(During::Connect, ECONNREFUSED);
+        return Some((
+            took_us,
+            if is_accepted {
+                SocketEvent::Connected
+            } else {
+                refused
+            },
+        ));
+    }
+    let check = check_index_at(target, &world.options);
     let asked = match probes.pending_opinions.get_mut(&check) {
         Some(left) => {
             *left -= 1;
@@ -198,17 +214,27 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
     result.map(|result| (took_us, result))
 }
 
-/// Returns the origin's response to an HTTP request.
-fn simulate_http_response(world: &mut World, host: usize, slot: Slot) -> SocketEvent {
-    let target = running_probe_thread(&mut world.hosts[host])
-        .engine
-        .target(slot);
-    let check = check_index_at(target.addr, &world.options);
-    SocketEvent::Received(if world.origins.health(check).is_healthy() {
+/// Returns the duration of an HTTP request, and the origin's response.
+fn simulate_http_response(world: &mut World, host: usize, slot: Slot) -> (u64, SocketEvent) {
+    let probes = running_probe_thread(&mut world.hosts[host]);
+    let target = probes.engine.target(slot).addr;
+    let (took_us, is_healthy) = match &world.script.addresses {
+        Some(addresses) => addresses.request(
+            (host, addresses.indices[&target]),
+            world.now_us,
+            &mut world.rng,
+        ),
+        None => {
+            let check = check_index_at(target, &world.options);
+            (RESPONSE_US, world.origins.health(check).is_healthy())
+        }
+    };
+    let response: &[u8] = if is_healthy {
         b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     } else {
         b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-    })
+    };
+    (took_us, SocketEvent::Received(response))
 }
 
 fn forward_reports(world: &mut World, host: usize) {

@@ -46,6 +46,19 @@ impl Catalog {
         }
     }
 
+    /// Creates the catalog of `checks`, each with its origin's name. They keep their real IDs.
+    pub(crate) fn from_specs(checks: impl Iterator<Item = (Arc<str>, Arc<CheckSpec>)>) -> Self {
+        let (names, specs): (Vec<_>, Vec<_>) = checks.unzip();
+        let ids: Vec<CheckId> = specs.iter().map(|spec| spec.id()).collect();
+        Self {
+            numbers: ids.iter().copied().zip(0..).collect(),
+            ids,
+            engine_specs: specs.clone(),
+            specs,
+            names,
+        }
+    }
+
     /// Returns the ID of the check with the index `check`.
     pub(crate) fn check_id(&self, check: u32) -> CheckId {
         self.ids[check as usize]

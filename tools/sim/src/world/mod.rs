@@ -14,6 +14,7 @@ pub(crate) mod host;
 pub(crate) mod liar;
 pub(crate) mod net;
 pub(crate) mod origin;
+pub(crate) mod reach;
 pub(crate) mod script;
 pub(crate) mod streams;
 

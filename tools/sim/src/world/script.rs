@@ -1,14 +1,15 @@
-//! The additional faults and records of a run that a test drives through [`crate::pop::Pop`].
+//! The additional faults and records of a run that a test or an [incident](crate::incident) drives.
 
 use std::collections::{BTreeSet, HashMap};
 
 use watchfire_core::io::Event;
 use watchfire_core::node::NodeConfig;
-use watchfire_host::{Effect, ProbeEffect};
+use watchfire_host::{Effect, Origins, ProbeEffect};
 use watchfire_wire::{CheckId, Time};
 
 use crate::world::World;
 use crate::world::garbler::Garbler;
+use crate::world::reach::Reachability;
 
 /// Adjusts the configuration of a node before it starts.
 pub(crate) type Configure = Box<dyn Fn(&mut NodeConfig)>;
@@ -28,6 +29,12 @@ pub(crate) struct Script {
     pub(crate) events: Vec<(usize, Event)>,
     pub(crate) published_at: HashMap<(usize, CheckId), Time>,
     pub(crate) bulk_bytes: u64,
+    /// The origins with which an agent starts, in place of its checks in the catalog.
+    pub(crate) origins: Option<Origins>,
+    /// The fate of HTTP probes, in place of the world's origins.
+    pub(crate) addresses: Option<Reachability>,
+    /// The number of probes of those addresses.
+    pub(crate) connections: u64,
 }
 
 /// Records `effect` of the agent on `host`, and applies the script's faults to it. Returns `false`

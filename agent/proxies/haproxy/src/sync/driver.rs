@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 use watchfire_table::{
-    AddressMatch, Changes, ExtensionState, LazyReader, Lookup, Reader, ReportError, Reporter,
-    TableVerdict, Tracker, WhenStale, monotonic_ns,
+    AddressMatch, Changes, ExtensionState, LazyReader, Reader, ReportError, Reporter, Tracker,
+    WhenStale, monotonic_ns,
 };
 
 use super::error::{Error, SocketError, excerpt};
@@ -22,7 +22,7 @@ use super::plan::{Action, Command, Outcome, Planner};
 use super::reports::Counters;
 use super::servers::{self, Health};
 use super::socket::{Process, Session};
-use super::target::{Exception, Rule};
+use super::target::{Exception, Found, Rule};
 use super::{state_file, statistics};
 
 /// Applies the table to HAProxy until `stop` receives a message or is disconnected, and then undoes
@@ -380,12 +380,7 @@ impl<'a> Driver<'a> {
             }
         };
         let commands = self.planner.plan_backends(includes, rule_of, |server| {
-            let found = options.find_origin(table?, server, now_ns)?;
-            let mut lookup = found.lookup;
-            if let (true, Lookup::Found { entry, .. }) = (found.is_unverified, &mut lookup) {
-                entry.verdict = TableVerdict::Unknown;
-            }
-            Some((lookup, found.address))
+            options.find_origin(table?, server, now_ns).map(Found::from)
         });
         self.send_commands(&commands)
     }

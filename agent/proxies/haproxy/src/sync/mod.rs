@@ -9,6 +9,8 @@ pub mod heartbeat;
 mod inventory;
 pub mod limits;
 mod log;
+#[doc(hidden)]
+pub mod model;
 mod options;
 mod plan;
 mod reports;

@@ -97,13 +97,7 @@ impl Options {
     /// Returns the names by which `server` is matched to an origin.
     pub(super) fn describe<'a>(&'a self, server: &'a Server) -> watchfire_table::Server<'a> {
         let origin = self.origins.get(&server.id).map_or("", String::as_str);
-        let key = watchfire_table::Server::new(
-            server.backend().as_bytes(),
-            server.name().as_bytes(),
-            server.address.as_bytes(),
-        );
-        let key = key.with_check_address(server.check_address.as_bytes());
-        key.with_origin(origin.as_bytes())
+        server.describe().with_origin(origin.as_bytes())
     }
 
     pub(super) fn socket_error(&self, cause: SocketError) -> Error {

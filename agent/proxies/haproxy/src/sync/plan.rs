@@ -20,7 +20,7 @@ pub(super) enum Action {
 /// An action for the server at `index`. It is valid until the next [`Planner::load`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Command {
-    index: usize,
+    pub(super) index: usize,
     pub(super) action: Action,
 }
 
@@ -353,7 +353,7 @@ fn classify(server: &Server, state: &mut ServerState, found: Option<Found>, rule
         _ if server.is_malformed => Some(Exception::Malformed),
         None => Some(Exception::Unmatched),
         Some(_) if state.obstacle == Some(Obstacle::Name) => Some(Exception::Uncontrollable),
-        Some((_, address)) => Exception::of(server, keywords, address),
+        Some(found) => Exception::of(server, keywords, found.address),
     };
     let stays_out = server.health != Health::Up && !needs_health_restored(server, state);
     let mut member = Member::new(server, keywords, stays_out);
@@ -362,8 +362,8 @@ fn classify(server: &Server, state: &mut ServerState, found: Option<Found>, rule
             state.exception,
             Some(Exception::Malformed | Exception::Uncontrollable)
         );
-    if let Some((lookup, _)) = found.filter(|_| is_controllable) {
-        member.apply(server, lookup, state.exception.is_some(), rule);
+    if let Some(found) = found.filter(|_| is_controllable) {
+        member.apply(server, found.lookup, state.exception.is_some(), rule);
     }
     member
 }

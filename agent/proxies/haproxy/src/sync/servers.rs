@@ -87,14 +87,15 @@ pub(super) struct Server {
 }
 
 impl Server {
-    fn malformed(backend: &str, name: &str) -> Self {
+    /// Creates a server that is up, and has neither an address nor a check.
+    pub(super) fn new(backend: &str, name: &str) -> Self {
         Self {
             id: [backend, "/", name].concat(),
             backend_bytes: backend.len(),
             address: String::new(),
             check_address: String::new(),
             unchanged_s: 0,
-            is_malformed: true,
+            is_malformed: false,
             health: Health::Up,
             in_maintenance: false,
             is_drained: false,
@@ -111,6 +112,13 @@ impl Server {
 
     pub(super) fn name(&self) -> &str {
         &self.id[self.backend_bytes + 1..]
+    }
+
+    /// Returns the names by which the server is matched to an origin.
+    pub(super) fn describe(&self) -> watchfire_table::Server<'_> {
+        let [pool, name, address] = [self.backend(), self.name(), &self.address].map(str::as_bytes);
+        watchfire_table::Server::new(pool, name, address)
+            .with_check_address(self.check_address.as_bytes())
     }
 
     /// Returns `true` for a slot of a `server-template` that has no address yet.
@@ -153,7 +161,10 @@ pub(super) fn parse(response: &str) -> Result<Vec<Server>, SocketError> {
         }
         let is_complete = count == wanted.len() && fields.next().is_none();
         let server = is_complete.then(|| parse_server(values)).flatten();
-        server.unwrap_or_else(|| Server::malformed(values[0], values[1]))
+        server.unwrap_or_else(|| Server {
+            is_malformed: true,
+            ..Server::new(values[0], values[1])
+        })
     });
     Ok(servers.collect())
 }

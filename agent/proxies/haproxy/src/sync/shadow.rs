@@ -114,7 +114,7 @@ fn compare_with(options: &Options, table: &Reader) -> Result<Report, SocketError
     let mut report = build_report(&servers, &keywords, |server| {
         let found = options.find_origin(table, server, now_ns)?;
         let name = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
-        Some((name, (found.lookup, found.address)))
+        Some((name, Found::from(found)))
     });
     report.fresh = table.freshness(now_ns).fresh;
     if !report.disagreements.is_empty() {
@@ -136,7 +136,15 @@ fn build_report(
     let mut report = Report::default();
     for server in servers.iter().filter(|server| !server.is_empty_slot()) {
         report.servers += 1;
-        let Some((origin, (found, address))) = find(server) else {
+        let Some((
+            origin,
+            Found {
+                lookup: found,
+                address,
+                ..
+            },
+        )) = find(server)
+        else {
             report.unmatched.push(server.id.clone());
             continue;
         };
@@ -230,8 +238,14 @@ mod tests {
                 age_ns: 0,
                 fresh: true,
             };
-            let found = Lookup::Found { entry, freshness };
-            Some((server.id.clone(), (found, AddressMatch::Same)))
+            let lookup = Lookup::Found { entry, freshness };
+            Some((
+                server.id.clone(),
+                Found {
+                    lookup,
+                    address: AddressMatch::Same,
+                },
+            ))
         });
         let listed: Vec<_> = report.disagreements.iter().map(|it| &it.server).collect();
         assert_eq!(listed, ["differs/down", "differs/up"]);

@@ -2,7 +2,8 @@
 
 use watchfire_table::agentcheck::is_down_while_draining;
 use watchfire_table::{
-    AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, TableVerdict, Usage, WhenStale, rule,
+    AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, ServerMatch, TableVerdict, Usage,
+    WhenStale, rule,
 };
 
 use super::servers::{Check, Health, Server};
@@ -26,7 +27,24 @@ const FAILED: Lookup = Lookup::Found {
 };
 
 /// The table entry of a server's origin, and whether it describes the server's address.
-pub(super) type Found = (Lookup, AddressMatch);
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Found {
+    pub(super) lookup: Lookup,
+    pub(super) address: AddressMatch,
+}
+
+impl From<ServerMatch> for Found {
+    fn from(found: ServerMatch) -> Self {
+        let mut lookup = found.lookup;
+        if let (true, Lookup::Found { entry, .. }) = (found.is_unverified, &mut lookup) {
+            entry.verdict = TableVerdict::Unknown;
+        }
+        Self {
+            lookup,
+            address: found.address,
+        }
+    }
+}
 
 /// The reason why a server is left to HAProxy, whatever its origin's verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -96,7 +96,10 @@ fn make_lookup(description: &str) -> Option<Found> {
         ..Entry::default()
     };
     let freshness = Freshness { age_ns: 0, fresh };
-    Some((Lookup::Found { entry, freshness }, address))
+    Some(Found {
+        lookup: Lookup::Found { entry, freshness },
+        address,
+    })
 }
 
 /// Plans with one of `entries` per server, records each command as successful, and returns the

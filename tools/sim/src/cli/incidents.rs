@@ -1,0 +1,168 @@
+//! Implements the `incidents` subcommand.
+
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use clap::{Args, ValueEnum};
+use serde_json::json;
+use watchfire_sim::incident::{Incident, KnownIncident, Outcome, Pair, Settings, Totals};
+use watchfire_sim::run::{default_thread_count, run_in_parallel};
+use watchfire_sim::trace::History;
+
+use super::progress;
+
+#[derive(Debug, Args)]
+pub(super) struct IncidentsArgs {
+    /// Number of seeds to run
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: u64,
+    /// First seed
+    #[arg(long, default_value_t = 1)]
+    first_seed: u64,
+    /// Check settings of the site
+    #[arg(long, value_enum, default_value_t)]
+    settings: Settings,
+    /// Run this incident in place of a generated one; the seed selects the phases of its checks
+    #[arg(long, value_enum, conflicts_with = "settings")]
+    known: Option<KnownIncident>,
+    /// Number of violating seeds to shrink and describe
+    #[arg(long, default_value_t = 3)]
+    stories: usize,
+    /// Write the events of the first story, or else of the first seed, to this file
+    #[arg(long, value_name = "FILE")]
+    trace: Option<PathBuf>,
+    /// Number of worker threads; the default is the number of CPUs
+    #[arg(long)]
+    threads: Option<usize>,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl IncidentsArgs {
+    pub(super) fn run(&self) -> anyhow::Result<bool> {
+        let bar = progress::create_bar(self.seeds, "incidents");
+        let outcomes = run_in_parallel(
+            self.first_seed..self.first_seed.saturating_add(self.seeds),
+            self.threads.unwrap_or_else(default_thread_count),
+            &|seed| (seed, self.incident(seed).run(History::default()).0),
+            &|_| {
+                bar.inc(1);
+                true
+            },
+        );
+        bar.finish_and_clear();
+        let mut totals = Totals::default();
+        outcomes
+            .iter()
+            .for_each(|(_, outcome)| totals.add(&outcome.totals));
+        let (by_brake, violating): (Vec<&(u64, Outcome)>, Vec<_>) = (outcomes.iter())
+            .filter(|(_, outcome)| !outcome.violations.is_empty())
+            .partition(|(_, outcome)| outcome.violations.iter().all(|it| it.is_due_to_brake));
+        let [by_brake, violating] =
+            [by_brake, violating].map(|all| Vec::from_iter(all.iter().map(|it| it.0)));
+
+        let mut traced = None;
+        let mut stories = Vec::new();
+        for &seed in violating.iter().chain(&by_brake).take(self.stories) {
+            let (incident, violation) = self
+                .incident(seed)
+                .shrink()
+                .context("a seed is not deterministic")?;
+            let replay = self.replay_command(seed);
+            stories.push(format!(
+                "{incident}\n{}\nReplay: {replay}",
+                violation.describe(&incident)
+            ));
+            traced.get_or_insert(incident);
+        }
+        if let Some(path) = &self.trace {
+            write_trace(
+                &traced.unwrap_or_else(|| self.incident(self.first_seed)),
+                path,
+            )?;
+        }
+        if self.json {
+            let result = json!({
+                "seeds": self.seeds,
+                "totals": totals,
+                "violating_seeds": violating,
+                "seeds_delayed_by_the_brake": by_brake,
+                "stories": stories,
+            });
+            println!("{result}");
+        } else {
+            stories.iter().for_each(|story| println!("{story}\n"));
+            print_totals(&totals);
+            println!(
+                "Seeds that violate the bound: {} of {} {violating:?}",
+                violating.len(),
+                self.seeds
+            );
+            println!(
+                "Further seeds that violate it only through the brake's waits: {}",
+                by_brake.len()
+            );
+        }
+        Ok(violating.is_empty())
+    }
+
+    fn incident(&self, seed: u64) -> Incident {
+        (self.known).map_or_else(
+            || Incident::draw(seed, self.settings),
+            |known| known.with_seed(seed),
+        )
+    }
+
+    fn replay_command(&self, seed: u64) -> String {
+        let (flag, value) = match self.known {
+            Some(known) => ("known", known.to_possible_value()),
+            None => ("settings", self.settings.to_possible_value()),
+        };
+        let value = value.expect("no value is skipped");
+        format!(
+            "watchfire-sim incidents --{flag} {} --seeds 1 --first-seed {seed} --trace history.txt",
+            value.get_name()
+        )
+    }
+}
+
+fn write_trace(incident: &Incident, path: &Path) -> anyhow::Result<()> {
+    let context = || format!("cannot write the history to {}", path.display());
+    let file = BufWriter::new(File::create(path).with_context(context)?);
+    let (_, trace) = incident.run(History::with_sink(Box::new(file)));
+    trace.finish().with_context(context)
+}
+
+fn print_totals(totals: &Totals) {
+    println!(
+        "{:<42}{:>12}{:>15}{:>8}",
+        "", "Watchfire", "HAProxy alone", "Ratio"
+    );
+    let print = |name: &str, pair: Pair| {
+        let ratio = if pair.control > 0.0 {
+            format!("{:.3}", pair.ratio())
+        } else {
+            "-".to_owned()
+        };
+        println!(
+            "{name:<42}{:>12.1}{:>15.1}{ratio:>8}",
+            pair.watchfire, pair.control
+        );
+    };
+    print("Failed traffic (s of one pool)", totals.failed_s);
+    print(
+        "Avoidably failed traffic (s of one pool)",
+        totals.avoidable_s,
+    );
+    print(
+        "Probes in an interval before the incident",
+        totals.steady_probes,
+    );
+    print(
+        "Probes during the incident and recovery",
+        totals.incident_probes,
+    );
+}

@@ -1,0 +1,146 @@
+//! A model of HAProxy's health checks.
+
+use watchfire_testkit::SeededRng;
+
+use super::site::{FALL, ProxyTiming, RISE};
+use crate::world::reach::Reachability;
+
+/// HAProxy's health counter of a server whose checks all pass.
+const FULL_HEALTH: u64 = RISE + FALL - 1;
+
+/// One server of an HAProxy backend, with its own check.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CheckedServer {
+    /// HAProxy's health counter. The server is up from [`RISE`] on.
+    health: u64,
+    pub(super) is_enabled: bool,
+    /// The time at which the running check ends, or else the next one starts.
+    due_us: u64,
+    /// The result of the running check.
+    result: Option<bool>,
+}
+
+impl CheckedServer {
+    /// Creates a healthy server whose first check starts at `first_us`.
+    pub(super) const fn new(first_us: u64) -> Self {
+        Self {
+            health: FULL_HEALTH,
+            is_enabled: true,
+            due_us: first_us,
+            result: None,
+        }
+    }
+
+    /// Creates the server of a reloaded HAProxy, which one failed check marks down.
+    pub(super) const fn reloaded(first_us: u64) -> Self {
+        Self {
+            health: RISE,
+            ..Self::new(first_us)
+        }
+    }
+
+    pub(super) const fn is_up(&self) -> bool {
+        self.health >= RISE
+    }
+
+    /// Performs `set server ... health up` or `down`.
+    pub(super) const fn set_health(&mut self, is_up: bool) {
+        self.health = if is_up { FULL_HEALTH } else { 0 };
+    }
+
+    /// Moves the next check to `at_us`, unless a check is running.
+    pub(super) const fn set_phase(&mut self, at_us: u64) {
+        if self.result.is_none() {
+            self.due_us = at_us;
+        }
+    }
+
+    /// Runs the checks of the address in `route` up to `now_us`, and returns how many it started.
+    pub(super) fn advance(
+        &mut self,
+        now_us: u64,
+        timing: ProxyTiming,
+        (addresses, route): (&Reachability, (usize, usize)),
+        rng: &mut SeededRng,
+    ) -> u64 {
+        let mut started = 0;
+        while self.due_us <= now_us {
+            if self.result.is_none() && self.is_enabled {
+                let (took_us, passes) = run_check(self.due_us, timing, addresses, route, rng);
+                (self.due_us, self.result) = (self.due_us + took_us, Some(passes));
+                started += 1;
+                continue;
+            }
+            if let Some(passed) = self.result.take().filter(|_| self.is_enabled) {
+                self.health = match passed {
+                    true if self.health + 1 < RISE => self.health + 1,
+                    true if self.health < RISE => FULL_HEALTH,
+                    true => FULL_HEALTH.min(self.health + 1),
+                    false if self.health > RISE => self.health - 1,
+                    false => 0,
+                };
+            }
+            // The interval counts from the end of a check.
+            self.due_us += timing.inter_us;
+        }
+        started
+    }
+}
+
+/// Returns the duration of a check that starts at `at_us`, and whether it passes.
+fn run_check(
+    at_us: u64,
+    timing: ProxyTiming,
+    addresses: &Reachability,
+    route: (usize, usize),
+    rng: &mut SeededRng,
+) -> (u64, bool) {
+    let limit_us = timing.connect_limit_us();
+    let connect_us = match addresses.connect(route, at_us, rng) {
+        Some((took_us, true)) if took_us < limit_us => took_us,
+        Some((took_us, _)) => return (took_us.min(limit_us), false),
+        None => return (limit_us, false),
+    };
+    let (took_us, passes) = addresses.request(route, at_us + connect_us, rng);
+    let limit_us = timing.timeout_check_us.unwrap_or(limit_us - connect_us);
+    (
+        connect_us + took_us.min(limit_us),
+        passes && took_us < limit_us,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::SECOND_US;
+    use crate::world::reach::{Outage, Reach};
+
+    #[test]
+    fn a_server_falls_and_rises_after_the_configured_numbers_of_checks() {
+        // A check that times out delays the next one.
+        for (reach, down_s, up_s) in [
+            (Reach::Refused, 15..16, 32..34),
+            (Reach::Dropped, 21..22, 32..36),
+        ] {
+            let during_us = 10 * SECOND_US..30 * SECOND_US;
+            let addresses = Reachability {
+                outages: vec![vec![Outage {
+                    during_us,
+                    hosts: 1,
+                    reach,
+                }]],
+                ..Reachability::default()
+            };
+            let (mut server, mut rng) = (CheckedServer::new(SECOND_US), SeededRng::new(1));
+            let mut changes_s = Vec::new();
+            for now_us in (0..40 * SECOND_US).step_by(100_000) {
+                let was_up = server.is_up();
+                server.advance(now_us, ProxyTiming::DEFAULT, (&addresses, (0, 0)), &mut rng);
+                changes_s.extend((server.is_up() != was_up).then_some(now_us / SECOND_US));
+            }
+            let is_expected =
+                matches!(changes_s[..], [down, up] if down_s.contains(&down) && up_s.contains(&up));
+            assert!(is_expected, "{reach:?}: {changes_s:?}");
+        }
+    }
+}

@@ -1,0 +1,363 @@
+//! Generates incidents, and judges them by failed client requests.
+//!
+//! Each server has a modelled HAProxy that the production planner drives, and controls that follow
+//! HAProxy's rules for their own checks. Every pool receives the same constant traffic on every
+//! server, so failures are measured in seconds of one pool's traffic on one server. A failure is
+//! *avoidable* if the pool had an origin that worked for that server.
+
+mod bound;
+mod event;
+mod haproxy;
+mod known;
+mod pop;
+mod server;
+mod shrink;
+mod site;
+mod timeline;
+
+use std::fmt;
+
+use serde::Serialize;
+use watchfire_table::Condition;
+use watchfire_testkit::SeededRng;
+
+use self::bound::{Account, Bound, Excess};
+use self::event::Event;
+pub use self::known::KnownIncident;
+use self::server::{CONTROL, DRIVEN, ProxyServer};
+pub use self::site::Settings;
+use self::site::{Site, seconds};
+use self::timeline::Timeline;
+use crate::clock::SECOND_US;
+use crate::driver::{self, inputs};
+use crate::trace::History;
+use crate::world::World;
+
+/// The step in which the proxies advance, and in which the agents write their heartbeats.
+const STEP_US: u64 = 100_000;
+
+/// The time for the POP to form, in addition to the probes that decide the first verdicts.
+const FORMATION_US: u64 = 12 * SECOND_US;
+
+/// A site, and the events that happen to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Incident {
+    seed: u64,
+    site: Site,
+    events: Vec<Event>,
+}
+
+/// A figure with Watchfire, and with HAProxy alone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Pair {
+    /// The figure of the proxies that Watchfire drives.
+    pub watchfire: f64,
+    /// The figure of the controls with random phases.
+    pub control: f64,
+}
+
+impl Pair {
+    /// Returns Watchfire's figure divided by the control's.
+    #[must_use]
+    pub fn ratio(self) -> f64 {
+        self.watchfire / self.control
+    }
+
+    fn add(&mut self, watchfire: f64, control: f64) {
+        self.watchfire += watchfire;
+        self.control += control;
+    }
+}
+
+/// The sums over all servers and pools of one or more incidents.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Totals {
+    /// The failed requests, in seconds of one pool's traffic on one server.
+    pub failed_s: Pair,
+    /// The avoidable ones among them.
+    pub avoidable_s: Pair,
+    /// The probes in one interval before the incident.
+    pub steady_probes: Pair,
+    /// The probes from the start of the incident to the end of the recovery, including those of the
+    /// proxies' resumed checks.
+    pub incident_probes: Pair,
+}
+
+impl Totals {
+    /// Adds `other` to these totals.
+    pub fn add(&mut self, other: &Self) {
+        for (sum, pair) in [
+            (&mut self.failed_s, other.failed_s),
+            (&mut self.avoidable_s, other.avoidable_s),
+            (&mut self.steady_probes, other.steady_probes),
+            (&mut self.incident_probes, other.incident_probes),
+        ] {
+            sum.add(pair.watchfire, pair.control);
+        }
+    }
+}
+
+/// A violation of the bound in one pool on one server.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Violation {
+    server: usize,
+    pool: usize,
+    /// The times count from the start of the incident.
+    excess: Excess,
+    /// Whether the brake's waits cause the violation: a brake was engaged at the time, or the
+    /// violation disappears if the brake is disabled.
+    pub is_due_to_brake: bool,
+}
+
+/// The result of an incident.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The sums over all servers and pools.
+    pub totals: Totals,
+    /// The violations of the bound.
+    pub violations: Vec<Violation>,
+    /// The number of checks that the driven proxies started on each server during the incident.
+    pub resumed_probes: Vec<u64>,
+}
+
+impl Incident {
+    /// Draws the incident of `seed`. The origins and the kinds of events do not depend on `settings`.
+    #[must_use]
+    pub fn draw(seed: u64, settings: Settings) -> Self {
+        let root = SeededRng::new(seed);
+        let site = Site::draw(&mut root.fork(10), settings);
+        let events = event::draw_events(&mut root.fork(11), &site);
+        Self { seed, site, events }
+    }
+
+    /// Runs the incident, and writes its events to `trace`.
+    #[must_use]
+    pub fn run(&self, trace: History) -> (Outcome, History) {
+        let (mut outcome, trace) = Run::new(self, true, trace).finish();
+        if outcome.violations.iter().any(|it| !it.is_due_to_brake) {
+            let (unbraked, _) = Run::new(self, false, History::default()).finish();
+            for violation in &mut outcome.violations {
+                let key = |it: &Violation| (it.server, it.pool, it.excess.during_us.start);
+                let remains = unbraked
+                    .violations
+                    .iter()
+                    .any(|it| key(it) == key(violation));
+                violation.is_due_to_brake |= !remains;
+            }
+        }
+        (outcome, trace)
+    }
+}
+
+/// The state of a running incident.
+struct Run<'a> {
+    site: &'a Site,
+    timeline: Timeline,
+    bound: Bound,
+    begin_us: u64,
+    world: World,
+    rng: SeededRng,
+    servers: Vec<ProxyServer>,
+    /// The accounts of each server's pools.
+    accounts: Vec<Vec<Account>>,
+    /// The last time at which any agent's brake was engaged.
+    braked_us: Option<u64>,
+    outcome: Outcome,
+}
+
+impl<'a> Run<'a> {
+    fn new(incident: &'a Incident, has_brake: bool, trace: History) -> Self {
+        let site = &incident.site;
+        let mut rng = SeededRng::new(incident.seed).fork(12);
+        // The first verdicts and the handovers take three intervals, and one more is measured.
+        let interval_us = site.agent_interval_us();
+        let begin_us = FORMATION_US + 4 * interval_us + rng.below(interval_us / STEP_US) * STEP_US;
+        let timeline = Timeline::new(incident, begin_us);
+        Self {
+            world: pop::start_pop(site, &timeline, incident.seed, has_brake, trace),
+            servers: (0..site.servers)
+                .map(|index| ProxyServer::new(index, site, &mut rng))
+                .collect(),
+            accounts: vec![vec![Account::default(); site.pools.len()]; site.servers],
+            bound: Bound::new(site),
+            braked_us: None,
+            outcome: Outcome::default(),
+            site,
+            timeline,
+            begin_us,
+            rng,
+        }
+    }
+
+    fn finish(mut self) -> (Outcome, History) {
+        self.run_until(self.begin_us - self.site.agent_interval_us() - STEP_US);
+        self.take_probes();
+        self.run_until(self.begin_us - STEP_US);
+        self.outcome.totals.steady_probes = self.take_probes();
+        // A recovery can take one more reaction of a restarted agent.
+        let end_us =
+            self.timeline.end_us + 2 * self.bound.episode_us + self.site.agent_interval_us();
+        self.run_until(end_us);
+        self.outcome.resumed_probes = self.servers.iter().map(|it| it.probes[DRIVEN]).collect();
+        self.outcome.totals.incident_probes = self.take_probes();
+        for server in 0..self.site.servers {
+            for pool in 0..self.site.pools.len() {
+                let excess = self.accounts[server][pool].close(end_us, self.bound, &self.timeline);
+                self.record_excess(server, pool, excess);
+            }
+        }
+        (self.outcome, self.world.trace)
+    }
+
+    /// Returns the probes since the last call.
+    fn take_probes(&mut self) -> Pair {
+        let mut pair = Pair::default();
+        pair.add(
+            std::mem::take(&mut self.world.script.connections) as f64,
+            0.0,
+        );
+        for server in &mut self.servers {
+            let probes = std::mem::take(&mut server.probes);
+            pair.add(probes[DRIVEN] as f64, probes[CONTROL] as f64);
+        }
+        pair
+    }
+
+    fn run_until(&mut self, end_us: u64) {
+        let mut changed = Vec::new();
+        while self.world.now_us < end_us {
+            let now_us = self.world.now_us + STEP_US;
+            driver::run_events_until(&mut self.world, now_us);
+            while let Some((_, step)) = self.timeline.steps.pop_if(|(at_us, _)| *at_us <= now_us) {
+                pop::perform_step(&mut self.world, self.site, &self.timeline, step);
+            }
+            for server in 0..self.site.servers {
+                self.write_heartbeat(server);
+                changed.clear();
+                let proxies = &mut self.servers[server];
+                proxies.advance_checks(
+                    now_us,
+                    (self.site, &self.timeline),
+                    &mut self.rng,
+                    &mut changed,
+                );
+                proxies.synchronize(&mut self.world, self.site);
+                if now_us >= self.begin_us {
+                    for pool in 0..self.site.pools.len() {
+                        self.count_failures(server, pool, &changed);
+                    }
+                }
+            }
+        }
+    }
+
+    fn write_heartbeat(&mut self, server: usize) {
+        let now_us = self.world.now_us;
+        if self.world.hosts[server].stalled_until_us <= now_us {
+            inputs::with_agent(&mut self.world, server, |agent, now| {
+                agent.write_heartbeat(now);
+                if agent.pop_condition() == Condition::Braked {
+                    self.braked_us = Some(now_us);
+                }
+            });
+        }
+    }
+
+    /// Counts the requests that fail in one step. `changed` lists the origins that have just changed.
+    fn count_failures(&mut self, server: usize, pool: usize, changed: &[usize]) {
+        let (now_us, origins) = (self.world.now_us, self.site.pools[pool].origins.clone());
+        let states = &self.servers[server].origins[origins.clone()];
+        let account = &mut self.accounts[server][pool];
+        let working = states.iter().filter(|it| it.reach.works()).count();
+        let changed = changed.iter().filter(|origin| origins.contains(origin));
+        let mut opened = None;
+        if changed.clone().count() > 0 {
+            let failed = changed
+                .clone()
+                .filter(|&&it| !states[it - origins.start].reach.works());
+            // The affected traffic is the share of the changed origins among the working ones.
+            let share = changed.count() as f64 / (working + failed.count()) as f64;
+            opened = account.record_change(now_us, share, self.bound, &self.timeline);
+        }
+        let (mut used, mut failing) = ([0_u8; 4], [0_u8; 4]);
+        for (origin, state) in origins.clone().zip(states) {
+            let fails = self
+                .timeline
+                .request_fails(server, origin, now_us, state.reach);
+            for (proxy, checked) in state.proxies.iter().enumerate() {
+                used[proxy] += u8::from(checked.is_up());
+                failing[proxy] += u8::from(checked.is_up() && fails);
+                account.marked_down[proxy] |=
+                    u16::from(!checked.is_up()) << (origin - origins.start);
+            }
+        }
+        let step_s = STEP_US as f64 / SECOND_US as f64;
+        let failed_s: [f64; 4] = std::array::from_fn(|proxy| match used[proxy] {
+            0 => step_s,
+            count => step_s * f64::from(failing[proxy]) / f64::from(count),
+        });
+        let avoidable_s = if working > 0 { failed_s } else { [0.0; 4] };
+        let totals = &mut self.outcome.totals;
+        totals.failed_s.add(failed_s[DRIVEN], failed_s[CONTROL]);
+        totals
+            .avoidable_s
+            .add(avoidable_s[DRIVEN], avoidable_s[CONTROL]);
+        let ended = account.record_step(now_us, avoidable_s, self.bound, &self.timeline);
+        self.record_excess(server, pool, opened);
+        self.record_excess(server, pool, ended);
+    }
+
+    fn record_excess(&mut self, server: usize, pool: usize, excess: Option<Excess>) {
+        let Some(mut excess) = excess else { return };
+        let is_due_to_brake = self.braked_us >= Some(excess.during_us.start);
+        let during_us = &mut excess.during_us;
+        *during_us = during_us.start.saturating_sub(self.begin_us)..during_us.end - self.begin_us;
+        (self.outcome.violations).push(Violation {
+            server,
+            pool,
+            excess,
+            is_due_to_brake,
+        });
+    }
+}
+
+impl fmt::Display for Incident {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.site)?;
+        self.events
+            .iter()
+            .try_for_each(|event| write!(f, "\n{event}"))
+    }
+}
+
+impl Violation {
+    /// Describes this violation of `incident`.
+    #[must_use]
+    pub fn describe(&self, incident: &Incident) -> String {
+        let Excess {
+            during_us,
+            failed_s,
+            control_s,
+            allowance_s,
+            has_false_down,
+        } = &self.excess;
+        let origins = &incident.site.pools[self.pool].origins;
+        format!(
+            "From {} s to {} s, edge-{} avoidably fails {failed_s:.1} s of the traffic to the pool of s{} to s{}. \
+             HAProxy alone fails {control_s:.1} s, and the allowance is {allowance_s:.1} s.{}",
+            seconds(during_us.start),
+            seconds(during_us.end),
+            self.server,
+            origins.start,
+            origins.end - 1,
+            if *has_false_down {
+                " An origin is down that HAProxy alone keeps up."
+            } else {
+                ""
+            },
+        )
+    }
+}

@@ -1,0 +1,166 @@
+//! The proxies of one server: one that Watchfire drives, and the controls that check by themselves.
+
+use watchfire_haproxy::sync::limits::COUNTER_POLL_INTERVAL;
+use watchfire_haproxy::sync::model::{Change, ModelledServer, ModelledSync};
+use watchfire_table::{AddressMatch, HeapReader, Server};
+use watchfire_testkit::SeededRng;
+
+use super::haproxy::CheckedServer;
+use super::site::Site;
+use super::timeline::Timeline;
+use crate::driver::inputs;
+use crate::world::World;
+use crate::world::reach::Reach;
+
+/// The proxy that Watchfire drives.
+pub(super) const DRIVEN: usize = 0;
+/// The control whose checks have random phases.
+pub(super) const CONTROL: usize = 1;
+/// The control whose next check is a whole interval after every change.
+pub(super) const LATE: usize = 2;
+/// The control that checks at once when a fault begins, and late when it ends.
+pub(super) const EARLY: usize = 3;
+
+/// The state of one origin in the four proxies of a server.
+#[derive(Clone, Debug)]
+pub(super) struct OriginState {
+    pub(super) proxies: [CheckedServer; 4],
+    pub(super) reach: Reach,
+    address: usize,
+    /// The time since which the driven proxy has sent requests that fail.
+    failing_since_us: Option<u64>,
+}
+
+/// One server of the POP, without its agent.
+pub(super) struct ProxyServer {
+    index: usize,
+    pub(super) origins: Vec<OriginState>,
+    /// The names, addresses and states that the sync process reads from the driven proxy.
+    listed: Vec<ModelledServer>,
+    sync: ModelledSync,
+    /// The table's version when it was last applied, or `None` if it must be applied again.
+    applied_version: Option<u64>,
+    report_phase_us: u64,
+    /// The number of checks that each proxy has started.
+    pub(super) probes: [u64; 4],
+}
+
+impl ProxyServer {
+    pub(super) fn new(index: usize, site: &Site, rng: &mut SeededRng) -> Self {
+        let state = |_| OriginState {
+            proxies: [CheckedServer::new(rng.below(site.timing.inter_us)); 4],
+            reach: Reach::Healthy,
+            address: 0,
+            failing_since_us: None,
+        };
+        let mut origins: Vec<_> = (0..site.origins.len()).map(state).collect();
+        let mut listed = Vec::new();
+        for (origin, state) in origins.iter_mut().enumerate() {
+            let (backend, name) = site.names(origin);
+            listed.push(ModelledServer::new(
+                backend,
+                name,
+                site.address(origin, false),
+            ));
+            state.address = 2 * origin;
+        }
+        Self {
+            index,
+            origins,
+            listed,
+            sync: ModelledSync::default(),
+            applied_version: None,
+            report_phase_us: rng.below(5) * super::STEP_US,
+            probes: [0; 4],
+        }
+    }
+
+    /// Runs the proxies' own checks up to `now_us`. Appends each origin whose state or address has
+    /// changed to `changed`.
+    pub(super) fn advance_checks(
+        &mut self,
+        now_us: u64,
+        (site, timeline): (&Site, &Timeline),
+        rng: &mut SeededRng,
+        changed: &mut Vec<usize>,
+    ) {
+        let late_us = now_us + site.timing.inter_us - 1;
+        for (origin, state) in self.origins.iter_mut().enumerate() {
+            let reach = timeline.reach(self.index, origin, now_us);
+            let address = timeline.address_in_use(origin, now_us);
+            let has_moved = std::mem::replace(&mut state.address, address) != address;
+            if has_moved {
+                let first_us = now_us + rng.below(site.timing.inter_us);
+                state.proxies = [CheckedServer::reloaded(first_us); 4];
+                self.listed[origin].address = site.address(origin, true).to_string();
+                self.applied_version = None;
+            }
+            if std::mem::replace(&mut state.reach, reach).works() != reach.works() || has_moved {
+                state.proxies[LATE].set_phase(late_us);
+                state.proxies[EARLY].set_phase(if reach.works() { late_us } else { now_us });
+                changed.push(origin);
+            }
+            let target = (&timeline.addresses, (self.index, address));
+            for (proxy, probes) in state.proxies.iter_mut().zip(&mut self.probes) {
+                *probes += proxy.advance(now_us, site.timing, target, rng);
+            }
+        }
+    }
+
+    /// Applies the agent's table to the driven proxy, and reports that proxy's failed requests.
+    pub(super) fn synchronize(&mut self, world: &mut World, site: &Site) {
+        let Ok(table) = HeapReader::open(&world.hosts[self.index].table_storage) else {
+            return;
+        };
+        let now_ns = world.monotonic_time(self.index).0 * 1_000;
+        let version = Some(table.version(now_ns));
+        if std::mem::replace(&mut self.applied_version, version) != version {
+            for (listed, state) in self.listed.iter_mut().zip(&self.origins) {
+                listed.is_up = state.proxies[DRIVEN].is_up();
+                listed.is_check_enabled = state.proxies[DRIVEN].is_enabled;
+            }
+            let find = |server: &Server<'_>| table.match_server(server, now_ns);
+            for (origin, change) in self.sync.plan(&self.listed, find) {
+                let name = &self.listed[origin].name;
+                world.write_trace(self.index, || format!("HAProxy: {change:?} for {name}"));
+                let proxy = &mut self.origins[origin].proxies[DRIVEN];
+                match change {
+                    Change::Health { is_up } => proxy.set_health(is_up),
+                    Change::Check { is_enabled } => proxy.is_enabled = is_enabled,
+                }
+            }
+        }
+        self.report_failures(world, site, &table, now_ns);
+    }
+
+    fn report_failures(&mut self, world: &mut World, site: &Site, table: &HeapReader, now_ns: u64) {
+        let now_us = world.now_us;
+        let is_due = now_us % COUNTER_POLL_INTERVAL.as_micros() as u64 == self.report_phase_us;
+        let mut reports = [Vec::new(), Vec::new()];
+        for (state, listed) in self.origins.iter_mut().zip(&self.listed) {
+            if state.reach.works() || !state.proxies[DRIVEN].is_up() {
+                state.failing_since_us = None;
+                continue;
+            }
+            // HAProxy counts a dropped connection only after its timeout.
+            let delay_us =
+                u64::from(state.reach == Reach::Dropped) * site.timing.timeout_connect_us;
+            if *state.failing_since_us.get_or_insert(now_us) + delay_us < now_us
+                && is_due
+                && let Some(found) = table.match_server(&listed.describe(), now_ns)
+                && found.address != AddressMatch::Other
+            {
+                let name = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
+                reports[usize::from(state.reach != Reach::Error)].push(name);
+            }
+        }
+        let [responses, connections] = reports;
+        let is_running = world.hosts[self.index].stalled_until_us <= now_us;
+        if is_running && responses.len() + connections.len() > 0 {
+            inputs::with_agent(world, self.index, |agent, now| {
+                agent.report_failures(now, responses.iter().map(String::as_str));
+                agent.report_connect_failures(now, connections.iter().map(String::as_str));
+            });
+        }
+    }
+}
