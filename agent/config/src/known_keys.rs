@@ -15,6 +15,7 @@ const COMMON: &[&str] = &[
     "kind",
     "interval",
     "timeout",
+    "connect_timeout",
     "fast_interval",
     "down_interval",
     "rise",
@@ -48,7 +49,7 @@ pub(super) fn kinds_accepting_key(key: &str) -> Vec<&'static str> {
     let in_tls = TlsSpec::KEYS.contains(&key)
         || TlsSpec::MORE_KEYS.contains(&key)
         || key == ProxyHeader::KEY;
-    let on_bytes = key == ProxyHeader::KEY;
+    let on_bytes = key == ProxyHeader::KEY || key == "connect_timeout";
     KINDS
         .iter()
         .flat_map(|about| {

@@ -207,6 +207,9 @@ impl KeyValues {
         // `interval` is set first, so that it precedes `timeout` in the origins file.
         self.set("interval", span(pace.interval));
         self.set("timeout", span(timeout));
+        if let Some(connect) = pace.connect.filter(|connect| *connect < timeout) {
+            self.set("connect_timeout", span(connect.max(TIMEOUT_MIN)));
+        }
         let intervals = [
             ("interval", Some(pace.interval)),
             ("fast_interval", pace.fast),
@@ -283,6 +286,8 @@ impl KeyValues {
 pub(super) struct Timing {
     pub(super) interval: Duration,
     pub(super) timeout: Duration,
+    /// The limit for connecting, if the proxy has a separate one.
+    pub(super) connect: Option<Duration>,
     pub(super) fast: Option<Duration>,
     pub(super) down: Option<Duration>,
 }

@@ -11,6 +11,7 @@ use watchfire_probe_core::check::{
 use watchfire_probe_core::keys::{self, KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::usual_port;
 use watchfire_probe_core::limits::{RISE_FALL_MAX, WINDOW_MAX};
+use watchfire_probe_core::limits::{TIMEOUT_MAX, TIMEOUT_MIN};
 use watchfire_probe_core::{CheckDraft, Egress, HostName, Kind, ProxyHeader, TlsSpec};
 use watchfire_wire::Verdict;
 
@@ -34,6 +35,8 @@ pub(super) fn parse_check_spec(
     let read = parse_check_draft(layers);
     let spec = read.map_err(|error| layers.error(&error))?;
     let reuses = parse_http2_reuse(layers, &spec).map_err(|error| layers.error(&error))?;
+    let connect_timeout =
+        parse_connect_timeout(layers, &spec).map_err(|error| layers.error(&error))?;
     layers.reject_unconsumed_keys(spec.kind_key(), taken, is_last)?;
     let spec = spec.build().map_err(|error| match error {
         SpecError::Key(error) => layers.error(&error),
@@ -45,7 +48,26 @@ pub(super) fn parse_check_spec(
         }
     })?;
     reject_ineffective_keys(layers, &spec).map_err(|error| layers.error(&error))?;
-    Ok(spec.with_http2_reuse(reuses))
+    Ok(spec
+        .with_http2_reuse(reuses)
+        .with_connect_timeout(connect_timeout))
+}
+
+fn parse_connect_timeout(
+    layers: &mut Layers<'_>,
+    draft: &CheckDraft,
+) -> Result<Option<Duration>, KeyError> {
+    if draft.socket_mode().is_datagram() {
+        return Ok(None);
+    }
+    match parse_duration_key(layers, "connect_timeout")? {
+        Some(limit) if !(TIMEOUT_MIN..=TIMEOUT_MAX).contains(&limit) => Err(KeyError::new(
+            "connect_timeout",
+            format!("a connect timeout of {limit:?} is out of range"),
+            format!("use a value from {TIMEOUT_MIN:?} to {TIMEOUT_MAX:?}"),
+        )),
+        limit => Ok(limit),
+    }
 }
 
 /// Parses the `connection` key of an HTTP/2 or gRPC check. These kinds do not inherit the key, because

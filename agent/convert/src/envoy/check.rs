@@ -117,6 +117,7 @@ fn read_timing(check: Field<'_>, keys: &mut KeyValues) {
             let timing = Timing {
                 interval,
                 timeout,
+                connect: None,
                 fast: None,
                 down,
             };

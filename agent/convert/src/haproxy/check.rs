@@ -277,8 +277,7 @@ impl CheckedServer<'_> {
     ///
     /// Without `timeout check`, HAProxy limits the whole check to `inter`. With it, HAProxy limits
     /// connecting to the shorter of `inter` and `timeout connect`, and the data exchange to
-    /// `timeout check`. A probe has only one timeout, so it uses the longer of the limits that
-    /// apply.
+    /// `timeout check`. A probe's timeout includes connecting, so it is the longer of the two limits.
     fn timing(&self, exchange: &Exchange) -> Timing {
         let settings = &self.server.settings;
         let interval = settings.inter.unwrap_or(INTER);
@@ -290,6 +289,7 @@ impl CheckedServer<'_> {
                 (Some(_), Exchange::None) => connect,
                 (Some(check), _) => check.max(connect),
             },
+            connect: self.proxy.timeout_check.map(|_| connect),
             fast: settings.fast_inter,
             down: settings.down_inter,
         }

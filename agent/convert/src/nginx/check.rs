@@ -9,6 +9,7 @@ use crate::keys::{KeyValues, Timing};
 
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Check {
+    pub(super) connect_timeout: Option<Duration>,
     pub(super) keys: KeyValues,
     /// The port to probe instead of the server's port.
     pub(super) port: Option<u16>,
@@ -30,6 +31,7 @@ impl Check {
         let timing = Timing {
             interval,
             timeout,
+            connect: self.connect_timeout,
             fast: None,
             down: None,
         };

@@ -174,6 +174,7 @@ impl<'a> HealthCheckReader<'a, '_> {
         // nginx limits each phase, and Watchfire limits the whole probe. nginx's default of 60 s
         // is longer than any timeout that Watchfire accepts.
         let connect = self.value("connect_timeout", parse_time);
+        self.check.connect_timeout = connect;
         let read = self.value("read_timeout", parse_time);
         read.map_or(TIMEOUT_MAX, |read| read + connect.unwrap_or_default())
     }

@@ -69,6 +69,7 @@ impl Probe {
         let timing = Timing {
             interval: duration("interval", 5)?,
             timeout: duration("timeout", 2)?,
+            connect: None,
             fast: None,
             down: None,
         };

@@ -20,12 +20,18 @@ impl CheckSpec {
     }
 
     /// Returns the [encoding of the draft](CheckDraft::canonical), with a prefix if the check
-    /// [reuses an HTTP/2 connection](Self::with_http2_reuse).
+    /// [reuses an HTTP/2 connection](Self::with_http2_reuse) or has a
+    /// [connect timeout](Self::with_connect_timeout).
     #[must_use]
     pub fn canonical(&self) -> Vec<u8> {
         let mut bytes = CheckDraft::canonical(self);
         if self.has_http2_reuse() {
             bytes.insert(0, CANONICAL_WITH_HTTP2_REUSE);
+        }
+        if let Some(limit) = self.connect_timeout() {
+            let mut prefix = CanonicalWriter(vec![CANONICAL_WITH_CONNECT_TIMEOUT]);
+            prefix.write_duration(limit);
+            bytes.splice(..0, prefix.0);
         }
         bytes
     }
@@ -112,3 +118,6 @@ const CANONICAL_WITH_EGRESS: u8 = 2;
 
 /// The byte before the canonical encoding of an HTTP/2 or gRPC check that reuses its connection.
 const CANONICAL_WITH_HTTP2_REUSE: u8 = 3;
+
+/// The first byte of the canonical encoding of a check with a connect timeout, which follows it.
+const CANONICAL_WITH_CONNECT_TIMEOUT: u8 = 4;

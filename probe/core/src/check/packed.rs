@@ -135,7 +135,7 @@ struct Settings<'a> {
     tls: Option<TlsSpec>,
     proxy: Option<ProxyHeader>,
     egress: Option<&'a Egress>,
-    durations: [Option<Duration>; 4],
+    durations: [Option<Duration>; 5],
     rule: HealthRule,
 }
 
@@ -194,6 +194,7 @@ impl<'a> Settings<'a> {
                 Some(*timeout),
                 *fast_interval,
                 *down_interval,
+                spec.connect_timeout(),
             ],
             rule: *rule,
         }

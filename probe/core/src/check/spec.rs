@@ -2,9 +2,11 @@
 
 use core::fmt;
 use core::ops::Deref;
+use core::time::Duration;
 
 use super::draft::CheckDraft;
 use super::validate::SpecError;
+use crate::limits::TIMEOUT_MIN;
 
 /// A validated, immutable check, created by [`CheckDraft::build`]. It dereferences to its draft.
 ///
@@ -25,6 +27,8 @@ struct Definition {
     draft: CheckDraft,
     /// Whether an HTTP/2 or gRPC check keeps its connection open between probes.
     reuses_http2: bool,
+    /// The limit for establishing a connection, if it is shorter than the timeout.
+    connect_timeout: Option<Duration>,
 }
 
 impl CheckDraft {
@@ -40,6 +44,7 @@ impl CheckDraft {
         Ok(CheckSpec(Definition {
             draft: self,
             reuses_http2: false,
+            connect_timeout: None,
         }))
     }
 }
@@ -50,6 +55,7 @@ impl CheckSpec {
         Self(Definition {
             draft,
             reuses_http2: self.0.reuses_http2,
+            connect_timeout: self.0.connect_timeout,
         })
     }
 
@@ -61,13 +67,14 @@ impl CheckSpec {
     }
 
     /// Builds `draft`, an edited copy of this check, with this check's
-    /// [connection reuse](Self::with_http2_reuse).
+    /// [connection reuse](Self::with_http2_reuse) and [connect timeout](Self::with_connect_timeout).
     ///
     /// # Errors
     ///
     /// Fails like [`CheckDraft::build`].
     pub fn rebuild(&self, draft: CheckDraft) -> Result<Self, SpecError> {
-        Ok(draft.build()?.with_http2_reuse(self.0.reuses_http2))
+        let spec = draft.build()?.with_http2_reuse(self.0.reuses_http2);
+        Ok(spec.with_connect_timeout(self.0.connect_timeout))
     }
 
     /// Sets whether an HTTP/2 or gRPC check keeps its connection open between probes, which is part
@@ -82,6 +89,22 @@ impl CheckSpec {
     #[must_use]
     pub const fn has_http2_reuse(&self) -> bool {
         self.0.reuses_http2
+    }
+
+    /// Sets the limit for establishing a TCP connection, which is part of the check's
+    /// [id](Self::id). It is ignored if it is not shorter than the timeout, or if the check sends
+    /// datagrams. A value below [`TIMEOUT_MIN`] is raised to it.
+    #[must_use]
+    pub fn with_connect_timeout(mut self, limit: Option<Duration>) -> Self {
+        let applies = |limit: &Duration| *limit < self.timeout && !self.socket_mode().is_datagram();
+        self.0.connect_timeout = limit.map(|it| it.max(TIMEOUT_MIN)).filter(applies);
+        self
+    }
+
+    /// Returns the limit for establishing a connection, if it is shorter than the timeout.
+    #[must_use]
+    pub const fn connect_timeout(&self) -> Option<Duration> {
+        self.0.connect_timeout
     }
 
     /// Splits a check that probes several addresses (`Addresses::All` or `Addresses::Any`) into one
@@ -103,6 +126,9 @@ impl Deref for CheckSpec {
 impl fmt::Display for CheckSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.draft.fmt(f)?;
+        if let Some(limit) = self.0.connect_timeout {
+            write!(f, ", connect timeout {limit:?}")?;
+        }
         f.write_str(if self.0.reuses_http2 {
             ", keep-alive"
         } else {

@@ -235,7 +235,8 @@ impl Dispatcher {
             return self.conclude_unstarted(index, Unmeasured::NameUnresolved, now);
         }
         self.stats.started += 1;
-        let timeout = entry.spec.timeout;
+        // If the connection is established in time, the timer is extended when it expires.
+        let timeout = entry.spec.connect_timeout().unwrap_or(entry.spec.timeout);
         let parked = self.slots.unpark_connection(entry);
         let slot = parked.unwrap_or_else(|| self.slots.allocate_slot(index, entry, now));
         entry.flight = slot;

@@ -365,7 +365,9 @@ impl Probe<'_> {
     /// all completions were handled before the deadlines.
     pub(super) fn on_deadline(&mut self) -> DeadlineResult {
         let flight = &*self.flight;
-        let timeout = self.entry.spec.timeout;
+        let connecting =
+            (self.entry.spec.connect_timeout()).filter(|_| flight.stage == Stage::Opening);
+        let timeout = connecting.unwrap_or(self.entry.spec.timeout);
         let timeout_us = u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX);
         let elapsed_us = flight.elapsed_us(self.now);
         let is_within = |factor| elapsed_us < timeout_us.saturating_mul(factor);

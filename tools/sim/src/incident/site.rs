@@ -201,7 +201,8 @@ impl Site {
         [draft.fast_interval, draft.down_interval] = fast.map_or([None; 2], |both| {
             both.map(|us| Some(Duration::from_micros(us)))
         });
-        draft.build().expect("the drawn settings are valid")
+        let spec = draft.build().expect("the drawn settings are valid");
+        spec.with_connect_timeout(Some(Duration::from_micros(self.timing.connect_limit_us())))
     }
 
     pub(super) fn agent_interval_us(&self) -> u64 {
