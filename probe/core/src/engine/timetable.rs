@@ -12,7 +12,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::{First, Time};
+use watchfire_wire::{First, Time, Verdict};
 
 use super::boundary::{NONE, Pacing};
 use super::entry::{CheckFlags, RunningCheck};
@@ -280,6 +280,9 @@ impl Timetable {
     #[inline]
     fn schedule_next_probe(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
         let (step, align) = entry.next_interval(self.use_fast_interval);
+        // Returning to the phase after an early failure would shorten the time that `fall` tolerates.
+        let is_falling = entry.health.verdict() == Verdict::Up && entry.health.contrary() > 0;
+        let align = align && (!is_falling || entry.flags.contains(CheckFlags::ON_PHASE));
         let now = self.to_schedule_time(now);
         let was_on_phase = align && entry.flags.contains(CheckFlags::ON_PHASE);
         let schedule = &self.schedule;
