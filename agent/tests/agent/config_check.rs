@@ -377,3 +377,25 @@ fn check_warns_of_tls_checks_on_the_built_in_timeout() {
     agent.edit("[origins]", "[defaults]\ntimeout = \"2s\"\n[origins]");
     assert!(warnings().is_empty());
 }
+
+#[test]
+fn a_fast_down_with_a_slow_recovery_causes_a_warning() {
+    let pop = Pop::new(1);
+    let agent = &pop.agents[0];
+    let warning_with = |keys: &str| {
+        let origin = "[[origin]]\nname = \"shop\"\naddress = \"192.0.2.1:80\"\n";
+        agent.write_origins(&format!("{origin}interval = \"30s\"\n{keys}"));
+        let config = agent.config();
+        let output = watchfire(&["config", "check", "--json", config.to_str().unwrap()]);
+        let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        let warnings = json["warnings"].as_array().unwrap();
+        warnings.first().map(|warning| warning["key"].clone())
+    };
+    let fast = "fast_interval = \"200ms\"\n";
+    assert_eq!(warning_with(""), None);
+    assert_eq!(warning_with(fast), Some("slow_recovery".into()));
+    assert_eq!(
+        warning_with(&format!("{fast}down_interval = \"500ms\"\n")),
+        None
+    );
+}

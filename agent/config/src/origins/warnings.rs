@@ -1,6 +1,7 @@
 //! Warnings about origins files that are valid but likely to surprise.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::Serialize;
 use watchfire_probe_core::check::{CheckSpec, DEFAULT_TIMEOUT};
@@ -36,12 +37,21 @@ pub(super) type WarningFlags = u8;
 pub(super) const LACKS_TLS_TIMEOUT: WarningFlags = 1;
 /// An HTTP/2 or gRPC check ignores an inherited `connection = "reuse"`.
 pub(super) const IGNORES_REUSE: WarningFlags = 2;
+/// A check becomes Down much sooner than it notices a recovery.
+const RECOVERS_SLOWLY: WarningFlags = 4;
+
+/// The longest interval of a Down check that causes no warning about a slow recovery.
+const PROMPT_RECOVERY: Duration = Duration::from_secs(5);
 
 /// Returns the causes of warnings for the check `spec`, whose keys are `layers`.
 pub(super) fn flags_of(spec: &CheckSpec, layers: &Layers<'_>) -> WarningFlags {
     let lacks_timeout = spec.tls.is_some() && layers.first_layer_with(&["timeout"]).is_none();
     let ignores_reuse = spec.is_http2() && layers.inherits("connection", "reuse");
-    u8::from(lacks_timeout) * LACKS_TLS_TIMEOUT + u8::from(ignores_reuse) * IGNORES_REUSE
+    let while_down = spec.down_interval.unwrap_or(spec.interval);
+    let falls_fast = |fast: Duration| while_down > PROMPT_RECOVERY.max(10 * fast);
+    u8::from(lacks_timeout) * LACKS_TLS_TIMEOUT
+        + u8::from(ignores_reuse) * IGNORES_REUSE
+        + u8::from(spec.fast_interval.is_some_and(falls_fast)) * RECOVERS_SLOWLY
 }
 
 /// Returns one warning for each cause that applies to an origin of `file`.
@@ -81,5 +91,14 @@ pub(super) fn of_file(file: &FileOrigins) -> impl Iterator<Item = ConfigWarning>
         ),
         "set connection to \"reuse\" or \"new\" on the check itself, or in a named check",
     );
-    timeout.into_iter().chain(reuse)
+    let recovery = warning(
+        RECOVERS_SLOWLY,
+        "slow_recovery",
+        format_args!(
+            "a short fast_interval but a long interval while Down, so a brief restart takes the \
+             origin out of service for much longer than it lasts"
+        ),
+        "set down_interval = \"500ms\" beside fast_interval",
+    );
+    timeout.into_iter().chain(reuse).chain(recovery)
 }

@@ -52,6 +52,10 @@ pub(super) struct Options {
     /// Program that the file given with --from belongs to; by default, the file's content decides
     #[arg(long, requires = "from")]
     proxy: Option<Program>,
+    /// Confirm failures and notice recoveries within about a second, by setting `fast_interval` and
+    /// `down_interval` for all origins
+    #[arg(long)]
+    fast: bool,
     #[command(flatten)]
     format: Format,
 }
@@ -100,12 +104,14 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
             ))
         })
     })?;
-    let has_settings =
-        !options.join.is_empty() || options.interface.is_some() || options.pop.is_some();
+    let has_settings = !options.join.is_empty()
+        || options.interface.is_some()
+        || options.pop.is_some()
+        || options.fast;
     if agent.outcome == Outcome::Kept && has_settings {
         report.warnings.push(format!(
-            "{} already exists, so --join, --interface and --pop were not applied\n  \
-             help: set gossip.join, gossip.interface and node.pop in that file",
+            "{} already exists, so --join, --interface, --pop and --fast were not applied\n  \
+             help: set gossip.join, gossip.interface, node.pop and [defaults] in that file",
             config.display()
         ));
     }
@@ -167,6 +173,9 @@ fn render_agent_toml(options: &Options) -> String {
     }
     if let Some(pop) = options.pop.as_deref().map(toml::Value::from) {
         writeln!(text, "\n[node]\npop = {pop}").expect("writing to a string does not fail");
+    }
+    if options.fast {
+        text.push_str("\n[defaults]\nfast_interval = \"200ms\"\ndown_interval = \"500ms\"\n");
     }
     text + &format!(
         "\n[reports]\nsocket = \"{}\"\n",
