@@ -230,6 +230,21 @@ reasons! {
 }
 
 impl Reason {
+    /// Returns `true` if the failure depends on the prober's trust store or clock, so that a proxy
+    /// on the same host may not share it.
+    #[must_use]
+    pub const fn depends_on_verifier(self) -> bool {
+        matches!(
+            self,
+            Self::TlsCertificate
+                | Self::TlsName
+                | Self::TlsExpired
+                | Self::TlsNotYetValid
+                | Self::TlsUnknownIssuer
+                | Self::TlsRevoked
+        )
+    }
+
     /// Returns whether this outcome involves a response that only the origin can have sent. Such a
     /// response proves that the network path to the origin works, even if the probe failed.
     #[doc(alias = "proves_reachability")]

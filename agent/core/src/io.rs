@@ -285,6 +285,14 @@ pub enum Output {
         /// The new verdict, or `None` if the POP no longer has one.
         what: Option<Published>,
     },
+    /// The verdict of a check has ceased to be current, or is current again. A new check's verdict
+    /// is current. The output precedes a `Publish` that is not current, and follows one that is.
+    Current {
+        /// The check whose state changed.
+        check: CheckId,
+        /// Whether the check has an owner that holds back no failure.
+        is_current: bool,
+    },
     /// Persist this epoch, so that the next start uses a higher one.
     PersistEpoch(u64),
     /// The override for an origin has changed, and the table must be updated. An empty name refers

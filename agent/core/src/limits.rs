@@ -404,6 +404,14 @@ pub const QUESTION_GAP: Duration = Duration::from_millis(5);
 /// Scheduling delay of the gossip loop at which an agent considers itself late (overloaded).
 pub const LATE: Duration = Duration::from_millis(50);
 
+/// Time beyond a check's period and timeout for which its verdict stays current without an owner.
+/// The proxies' own checks then resume.
+pub const OWNERLESS_GRACE: Duration = Duration::from_secs(4);
+
+/// Time for which a Down verdict may wait for evidence about the uplink before the previous verdict
+/// ceases to be current.
+pub const BRIEF_HOLD: Duration = Duration::from_secs(1);
+
 /// Time for which an agent still counts as late after its last scheduling delay of [`LATE`] or
 /// more.
 pub const LATE_HOLD: Duration = Duration::from_secs(1);

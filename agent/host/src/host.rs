@@ -167,6 +167,7 @@ impl<H: Home> Host<H> {
             self.cancel_local_check(now, *check);
         }
         self.publisher.apply_origin_change(change, wall_ms);
+        self.publisher.forget_currency(&remove);
         self.update_name_tracking(now, change);
         let added = change.checks_added.iter().map(|(id, _)| id);
         let add: Vec<_> = added
@@ -479,6 +480,10 @@ impl<H: Home> Host<H> {
                     self.cancel_local_check(now, check);
                 }
                 effect
+            }
+            Output::Current { check, is_current } => {
+                self.publisher.set_check_current(check, is_current, wall_ms);
+                return None;
             }
             Output::Override { name, what } => {
                 self.publisher.apply_override(&name, what, wall_ms);

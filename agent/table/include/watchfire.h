@@ -65,7 +65,7 @@ extern "C" {
 #define WATCHFIRE_OTHER_ADDRESS 1   /* the origin probes another host */
 #define WATCHFIRE_UNKNOWN_ADDRESS 2 /* it probes a host name or another port */
 #define WATCHFIRE_COVERED 3         /* the verdict applies to the server */
-#define WATCHFIRE_UNVERIFIED 4      /* it is Up, but this host reaches no origin */
+#define WATCHFIRE_UNVERIFIED 4      /* the verdict is not current */
 
 /* Results of watchfire_tracker_poll. */
 #define WATCHFIRE_NO_CHANGE 0      /* no watched pool is affected */

@@ -79,6 +79,16 @@ impl AddressWord {
         Some((self.0 >> 2) as u16).filter(|port| *port != 0)
     }
 
+    /// Returns whether both words are fixed addresses, and have different hosts or ports.
+    pub(crate) fn excludes(self, other: Self) -> bool {
+        let has_other_host = ((self.0 ^ other.0) & PAYLOAD_MASK) >> 18 != 0;
+        let has_other_port = self
+            .port()
+            .zip(other.port())
+            .is_some_and(|(one, other)| one != other);
+        self.0 & 3 == FIXED && other.0 & 3 == FIXED && (has_other_host || has_other_port)
+    }
+
     /// Compares the probed address with the address of a `server`.
     pub(crate) fn compare(self, server: SocketAddr) -> AddressMatch {
         match self.0 & 3 {

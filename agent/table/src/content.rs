@@ -38,6 +38,8 @@ pub(crate) struct Content<R> {
     arena_used: usize,
     /// Whether the end of the arena is reserved for the extension.
     has_extension: bool,
+    /// The number of entries that are marked as not current.
+    unverified: usize,
 }
 
 /// The reason why a name cannot be inserted into a table file.
@@ -67,6 +69,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             live: 0,
             arena_used: 0,
             has_extension: true,
+            unverified: 0,
         }
     }
 
@@ -82,6 +85,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             live: 0,
             arena_used: 0,
             has_extension: false,
+            unverified: 0,
         };
         let view = content.view();
         let (mut used, mut live, mut arena_used) = (0, 0, 0);
@@ -111,6 +115,13 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             content.region[H_EXTENSION].store(0, Ordering::Release);
             extension.clear();
         }
+        let slots = geometry.slots;
+        let count = |it: Extension<'_>| {
+            (0..slots)
+                .filter(|&slot| it.is_unverified(slots, slot))
+                .count()
+        };
+        content.unverified = content.extension().map_or(0, count);
         content
     }
 
@@ -161,6 +172,9 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             let address = from.extension().and_then(|it| it.address(index));
             self.insert(hash, &name[..length], packed.with_owner(owner), address)
                 .map_err(|_| hash)?;
+            if (from.extension()).is_some_and(|it| it.is_unverified(from.geometry.slots, index)) {
+                self.set_current(&name[..length], false);
+            }
         }
         Ok(())
     }
@@ -199,6 +213,45 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         true
     }
 
+    /// Stores whether the entry of `name` is current. Does nothing if `name` has no slot.
+    pub(crate) fn set_current(&mut self, name: &[u8], is_current: bool) {
+        let view = self.view();
+        if let Some(slot) = view.find_slot(self.hash_name(name), name) {
+            self.set_slot_current(view.index_of(slot), is_current);
+        }
+    }
+
+    /// Marks every entry as not current.
+    pub(crate) fn set_none_current(&mut self) {
+        for index in 0..self.geometry.slots {
+            let view = self.view();
+            let slot = &view.slots()[index];
+            if slot[S_HASH].load(Ordering::Relaxed) != 0 && is_live(view.read_value(slot)) {
+                self.set_slot_current(index, false);
+            }
+        }
+    }
+
+    fn set_slot_current(&mut self, index: usize, is_current: bool) {
+        let slots = self.geometry.slots;
+        if (self.extension()).is_some_and(|it| it.set_unverified(slots, index, !is_current)) {
+            self.unverified =
+                self.unverified
+                    .saturating_add_signed(if is_current { -1 } else { 1 });
+            self.record_write(Some(index));
+        }
+    }
+
+    pub(crate) const fn are_all_current(&self) -> bool {
+        self.unverified == 0
+    }
+
+    pub(crate) fn set_catching_up(&self, is_catching_up: bool) {
+        if (self.extension()).is_some_and(|it| it.set_catching_up(is_catching_up)) {
+            self.record_write(None);
+        }
+    }
+
     pub(crate) fn set_unreachable(&self, families: [bool; 2]) {
         if self
             .extension()
@@ -212,6 +265,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let before = self.update_existing(self.hash_name(name), name, Packed::REMOVED);
         self.set_address(name, None);
+        self.set_current(name, true);
         is_live(before)
     }
 

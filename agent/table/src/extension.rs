@@ -17,7 +17,10 @@ const E_MAGIC: usize = 0;
 const E_WORDS: usize = 1;
 /// One bit per address family in which the server reaches no origin: 1 for IPv4, 2 for IPv6.
 const E_UNREACHABLE: usize = 2;
-/// One [`AddressWord`] per slot, followed by the change log.
+/// 1 while the agent catches up after a stall, during which no entry is current.
+const E_CATCHING_UP: usize = 3;
+/// One [`AddressWord`] per slot, followed by the change log, and by one bit per slot that is set if
+/// its entry is not current.
 const E_ADDRESSES: usize = 16;
 
 /// The state of a table's extension.
@@ -39,6 +42,11 @@ pub(crate) struct Extension<'a>(&'a [AtomicU64]);
 impl<'a> Extension<'a> {
     /// Returns the size of the extension of a table with `slots` slots, in words.
     pub(crate) const fn words_for(slots: usize) -> usize {
+        Self::first_version_words(slots) + slots.div_ceil(64)
+    }
+
+    /// Returns the size of the extension that release 0.2.0 writes, in which every entry is current.
+    const fn first_version_words(slots: usize) -> usize {
         E_ADDRESSES + slots + CHANGE_LOG_WRITES
     }
 
@@ -51,7 +59,7 @@ impl<'a> Extension<'a> {
         let start = locator as u32 as usize;
         let is_valid = |words: &&[AtomicU64]| {
             start >= layout::SLOTS + slots * SLOT
-                && words.len() >= Self::words_for(slots)
+                && words.len() >= Self::first_version_words(slots)
                 && words[E_MAGIC].load(Ordering::Relaxed) == MAGIC
                 && words[E_WORDS].load(Ordering::Relaxed) == words.len() as u64
         };
@@ -92,6 +100,32 @@ impl<'a> Extension<'a> {
     pub(crate) fn set_unreachable(self, [ipv4, ipv6]: [bool; 2]) -> bool {
         let word = u64::from(ipv4) | u64::from(ipv6) << 1;
         self.0[E_UNREACHABLE].swap(word, Ordering::Relaxed) != word
+    }
+
+    /// Stores whether the agent is catching up after a stall. Returns `true` if that has changed.
+    pub(crate) fn set_catching_up(self, is_catching_up: bool) -> bool {
+        let word = u64::from(is_catching_up);
+        self.0[E_CATCHING_UP].swap(word, Ordering::Release) != word
+    }
+
+    pub(crate) fn is_catching_up(self) -> bool {
+        self.0[E_CATCHING_UP].load(Ordering::Acquire) == 1
+    }
+
+    /// Returns whether the entry in `slot` is marked as not current. The table has `slots` slots.
+    pub(crate) fn is_unverified(self, slots: usize, slot: usize) -> bool {
+        let word = self.0.get(Self::first_version_words(slots) + slot / 64);
+        word.is_some_and(|word| word.load(Ordering::Acquire) >> (slot % 64) & 1 == 1)
+    }
+
+    /// Stores the value of [`is_unverified`](Self::is_unverified). Returns `true` if it has changed.
+    pub(crate) fn set_unverified(self, slots: usize, slot: usize, is_unverified: bool) -> bool {
+        let has_changed = self.is_unverified(slots, slot) != is_unverified;
+        if has_changed {
+            let word = &self.0[Self::first_version_words(slots) + slot / 64];
+            word.fetch_xor(1 << (slot % 64), Ordering::Release);
+        }
+        has_changed
     }
 
     /// Returns the probed address of the name in `slot`, if a valid one is recorded.

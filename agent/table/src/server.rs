@@ -18,7 +18,7 @@
 use std::net::SocketAddr;
 
 use crate::address::AddressMatch;
-use crate::entry::{Entry, Flags, TableVerdict};
+use crate::entry::{Flags, TableVerdict};
 use crate::home::HeapReader;
 use crate::limits::NAME_BYTES;
 use crate::reader::Reader;
@@ -52,8 +52,9 @@ pub struct ServerMatch {
     pub lookup: Lookup,
     /// Whether the entry describes the server's address.
     pub address: AddressMatch,
-    /// Whether the entry is Up although this host reaches no origin in the server's address family.
-    /// A proxy that has its own check of the server should then use that check.
+    /// Whether the entry's Up or Down verdict is not current: its check has lost its owner, its
+    /// failure is held back, or this host reaches no origin in the server's address family. A proxy
+    /// that has its own check of the server should then use that check, and otherwise the verdict.
     pub is_unverified: bool,
 }
 
@@ -243,11 +244,18 @@ fn match_server(table: &impl Table, server: &Server<'_>, now_ns: u64) -> Option<
             found = compare_address(table, found, server, now_ns);
         }
         if found.address != AddressMatch::Other {
-            let is_probed_up =
-                |it: Entry| it.verdict == TableVerdict::Up && !it.flags.contains(Flags::FORCED);
+            let entry = found
+                .lookup
+                .entry()
+                .filter(|it| !it.flags.contains(Flags::FORCED));
             let family = usize::from(server.address.starts_with(b"["));
-            found.is_unverified = unreachable_families(table)[family]
-                && found.lookup.entry().is_some_and(is_probed_up);
+            found.is_unverified = match entry.map(|it| it.verdict) {
+                Some(TableVerdict::Up) => {
+                    found.is_unverified || unreachable_families(table)[family]
+                }
+                Some(TableVerdict::Down) => found.is_unverified,
+                _ => false,
+            };
             return Some(found);
         }
         of_other_host = Some(found);
@@ -261,13 +269,15 @@ fn unreachable_families(table: &impl Table) -> [bool; 2] {
 }
 
 fn match_name(table: &impl Table, origin: OriginName, now_ns: u64) -> Option<ServerMatch> {
+    // The agent writes a new verdict before it marks the entry as current, so this is read first.
+    let is_unverified = table.read(|view| view.is_unverified(origin.as_bytes()));
     match table.lookup(origin.as_bytes(), now_ns) {
         Lookup::NotInTable { .. } => None,
         lookup => Some(ServerMatch {
             origin,
             lookup,
             address: AddressMatch::Same,
-            is_unverified: false,
+            is_unverified: is_unverified == Some(true),
         }),
     }
 }

@@ -15,7 +15,7 @@ use crate::layout::{
 use crate::limits::{
     CLOCK_SKEW_NS, INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT, READ_TRIES,
 };
-use crate::pop_state::PopState;
+use crate::pop_state::{Condition, PopState};
 use crate::seqlock;
 use crate::sync::{AtomicU64, Ordering};
 
@@ -311,6 +311,16 @@ impl<'a> View<'a> {
     pub(crate) fn probed_address(&self, name: &[u8]) -> Option<AddressWord> {
         let slot = self.find_slot(self.hash(name), name)?;
         self.extension().ok()?.address(self.index_of(slot))
+    }
+
+    /// Returns whether the agent has marked the entry of `name`, or all entries, as not current.
+    /// During a freeze, every entry counts as current.
+    pub(crate) fn is_unverified(&self, name: &[u8]) -> Option<bool> {
+        let extension = self.extension().ok()?;
+        let slot = self.index_of(self.find_slot(self.hash(name), name)?);
+        let is_marked =
+            extension.is_catching_up() || extension.is_unverified(self.slots.len(), slot);
+        Some(is_marked && self.pop_state().condition != Condition::Frozen)
     }
 
     /// Returns the index of `slot`, which is one of this table's slots.

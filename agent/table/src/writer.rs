@@ -75,6 +75,8 @@ pub struct Writer<H: Home = FileHome> {
     /// dropped the unused ones.
     owners_full: bool,
     heartbeat_ns: u64,
+    /// The time until which no entry is current, because a stall made the table stale.
+    caught_up_ns: u64,
     /// The time of the last write rate measurement, in nanoseconds, and the write count at that
     /// time.
     last_rate_sample: (u64, u64),
@@ -139,12 +141,17 @@ impl<H: Home> Writer<H> {
             options: options.clone(),
             owners_full: false,
             heartbeat_ns: 0,
+            caught_up_ns: 0,
             last_rate_sample: (now_ns, 0),
             path_checked_ns: now_ns,
             restore_errno: None,
             notice: None,
         };
         let former = writer.header_atomic(H_VERSION).load(Ordering::Relaxed) == PREVIOUS_VERSION;
+        // Proxies have relied on their own checks since the table became stale.
+        if !is_new && !writer.view().freshness(now_ns).fresh {
+            writer.content.set_none_current();
+        }
         writer.write_identity();
         writer.set_pop_state(PopState::default());
         writer
@@ -186,6 +193,11 @@ impl<H: Home> Writer<H> {
     /// At most once per [`PATH_LOOK_NS`], it also checks that the path still names the writer's
     /// file. If not, it recreates the table there and produces a [notice](Self::take_notice).
     pub fn heartbeat(&mut self, now_ns: u64) {
+        if self.heartbeat_ns > 0 && !self.view().freshness(now_ns).fresh {
+            self.caught_up_ns =
+                now_ns.saturating_add(self.options.stale_after_ms.saturating_mul(1_000_000));
+        }
+        self.content.set_catching_up(now_ns < self.caught_up_ns);
         self.heartbeat_ns = now_ns.max(1);
         self.header_atomic(H_HEARTBEAT)
             .store(self.heartbeat_ns, Ordering::Release);
@@ -242,6 +254,30 @@ impl<H: Home> Writer<H> {
     pub fn set_address(&mut self, name: &[u8], address: ProbedAddress) -> bool {
         self.get(name).is_some()
             && (self.content).set_address(name, Some(AddressWord::new(address)))
+    }
+
+    /// Stores whether the entry of `name` is current; see [`ServerMatch::is_unverified`]. A new
+    /// entry is current, and later writes keep the value. Adopting a stale table clears it.
+    ///
+    /// [`ServerMatch::is_unverified`]: crate::ServerMatch::is_unverified
+    pub fn set_current(&mut self, name: &[u8], is_current: bool) {
+        if is_current || self.get(name).is_some() {
+            self.content.set_current(name, is_current);
+        }
+    }
+
+    /// Returns `true` if [`set_current`](Self::set_current) is not cleared for any entry.
+    #[must_use]
+    pub const fn are_all_current(&self) -> bool {
+        self.content.are_all_current()
+    }
+
+    /// Returns `true` if both `address` and the recorded address of `name` are fixed, and they have
+    /// different hosts or ports.
+    #[must_use]
+    pub fn has_other_address(&self, name: &[u8], address: ProbedAddress) -> bool {
+        let recorded = self.view().probed_address(name);
+        recorded.is_some_and(|it| it.excludes(AddressWord::new(address)))
     }
 
     fn write(
@@ -442,6 +478,7 @@ impl<H: Home> Writer<H> {
                 .extension()
                 .map_or([false; 2], Extension::unreachable),
         );
+        next.set_catching_up(self.heartbeat_ns < self.caught_up_ns);
         let me = next
             .get_or_insert_owner(self.options.actor.node)
             .unwrap_or(0);

@@ -331,8 +331,9 @@ pub struct Value {
     pub verdict: Verdict,
     /// The code of the [`crate::Reason`] or [`crate::Unmeasured`] that explains the verdict.
     pub reason: Cause,
-    /// The number of probe outcomes so far that contradict the verdict. It is set only when the
-    /// author hands the check over to another member gracefully.
+    /// The number of probe outcomes so far that contradict the verdict. It is set when the
+    /// author hands the check over to another member gracefully. In a live slot, a value other
+    /// than 0 marks the verdict as not current.
     pub contrary: u8,
     /// The number of second opinions that confirmed the failure.
     pub agreed: u8,

@@ -59,6 +59,9 @@ impl Node {
         let late = now.since(self.swim.next_timeout());
         if late >= self.config.swim.period && self.is_ready() {
             self.record_scheduling_delay(now, late);
+            if late > limits::OWNERLESS_GRACE {
+                self.with_ownership(now, |ownership, ctx| ownership.on_stall(ctx, late));
+            }
         } else if let Phase::Joining(joining) = &mut self.phase
             && late >= self.config.join_patience / 3
         {

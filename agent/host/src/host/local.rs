@@ -295,10 +295,8 @@ impl<H: Home> Host<H> {
                 return;
             }
             Purpose::Decision(at) => {
-                let timed_out = self
-                    .node
-                    .check_meta(check)
-                    .is_some_and(|it| now.since(at) >= it.timeout);
+                let timed_out = outcome == Outcome::Fail(Reason::ConnectTimeout)
+                    || (self.node.check_meta(check)).is_some_and(|it| now.since(at) >= it.timeout);
                 timed_out && self.local.samples[self.family_of(check)].control_passed_at < Some(at)
             }
             Purpose::Check => false,
@@ -306,6 +304,11 @@ impl<H: Home> Host<H> {
         if lacks_route {
             self.local.samples[self.family_of(check)].suspect(now, true);
         }
+        // Other members accept the certificate, so the agent's trust store or clock is at fault.
+        let outcome = match outcome {
+            Outcome::Fail(reason) if reason.depends_on_verifier() => Outcome::Pass,
+            other => other,
+        };
         let may_turn_down = matches!(outcome, Outcome::Fail(_))
             && !may_be_stalled
             && self.clearance(now, check, None) == Clearance::Granted;

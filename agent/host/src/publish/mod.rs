@@ -1,6 +1,7 @@
 //! Turns the verdicts of checks and the operators' overrides into table entries for origins.
 
 pub(crate) mod deprecated;
+mod entries;
 mod overrides;
 mod pop_state;
 pub(crate) mod publisher;

@@ -3,8 +3,9 @@
 //! The core produces verdicts per check, but proxies look up origins by name. Many origins may
 //! share one check, and one origin may have several checks ([`CombinedVerdict`]). If an origin's
 //! checks change, the origin keeps its old verdict, flagged as carried, until the new checks have
-//! one.
+//! one. An origin with a new address keeps nothing.
 
+mod currency;
 #[cfg(test)]
 mod tests;
 
@@ -15,9 +16,12 @@ use smallvec::SmallVec;
 use watchfire_core::io::{Carried, Output, Published};
 use watchfire_core::overrides::{Decision, POP};
 use watchfire_core::prefetch::{BATCH, prefetch};
-use watchfire_table::{Entry, Flags, Home, TableVerdict, Writer};
-use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured, Verdict};
+use watchfire_table::{Entry, Home, TableVerdict, Writer};
+use watchfire_wire::{CheckId, NodeId, Unmeasured, Verdict};
 
+use super::entries::{
+    entry_for_check, entry_to_published, measured_verdict, published_to_entry, unknown_entry,
+};
 use super::table_writer::TableWriter;
 use super::verdict_counts::VerdictCounts;
 use crate::effect::OriginTransition;
@@ -41,6 +45,8 @@ pub struct Publisher<H: Home> {
     /// The origin groups whose verdict must be recomputed at the next heartbeat, each with the time
     /// of its last change.
     deferred: BTreeMap<Arc<str>, u64>,
+    /// The checks whose verdicts are not current.
+    unverified: BTreeSet<CheckId>,
 }
 
 impl<H: Home> Publisher<H> {
@@ -54,6 +60,7 @@ impl<H: Home> Publisher<H> {
             transitions: Vec::new(),
             inheriting: BTreeSet::new(),
             deferred: BTreeMap::new(),
+            unverified: BTreeSet::new(),
         };
         publisher.writer.register_node_name(me, name);
         publisher
@@ -171,6 +178,7 @@ impl<H: Home> Publisher<H> {
         for name in &multi_check_origins {
             self.write_or_defer_combined_verdict(name, wall_ms);
         }
+        self.update_currency_of_check(id);
     }
 
     /// Writes the combined verdict of the origin `name` to the table. For a large origin group, the
@@ -199,6 +207,7 @@ impl<H: Home> Publisher<H> {
             if let Some(measured) = measured {
                 self.writer.write_measured_entry(name, measured);
             }
+            self.update_currency(name);
         }
     }
 
@@ -373,11 +382,12 @@ impl<H: Home> Publisher<H> {
                         unknown_entry(self.me, Unmeasured::NotYet, wall_ms),
                     );
                 }
-                return;
+                return self.update_currency(name);
             }
         };
         self.writer
             .write_measured_entry(name, published_to_entry(what, false));
+        self.update_currency(name);
         if let Some(from) = self.catalogue.replace_reported_verdict(name, what.verdict) {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
@@ -406,7 +416,14 @@ impl<H: Home> Publisher<H> {
         let carried = carried.or_else(|| self.writer.entry_to_carry(name));
         self.catalogue.set_origin_checks(name, checks);
         self.update_local_entry(name);
-        (self.writer).set_probed_address(name, self.catalogue.probed_address(name));
+        let address = self.catalogue.probed_address(name);
+        let has_moved = carried.is_some() && self.has_moved(name, before.as_ref(), address);
+        if has_moved {
+            // The old verdict must not apply to the new address before it is replaced.
+            self.writer.set_current(name, false);
+        }
+        let carried = carried.filter(|_| !has_moved);
+        self.writer.set_probed_address(name, address);
         let record = match checks {
             OriginChecks::One(id) => self.catalogue.check_record(*id),
             OriginChecks::Several(_) => None,
@@ -432,6 +449,7 @@ impl<H: Home> Publisher<H> {
                 .extend(detect_transition(&self.writer, name, *check, entry));
         }
         self.writer.write_measured_entry(name, entry);
+        self.update_currency(name);
         // If a new origin shares a check that already has a verdict, the core publishes nothing, so
         // the origin's first transition is queued here.
         let known = known_verdict.filter(|_| is_new);
@@ -539,74 +557,4 @@ fn detect_transition<H: Home>(
         from,
         what: entry_to_published(entry, owner?),
     })
-}
-
-const fn entry_to_published(entry: Entry, owner: NodeId) -> Published {
-    Published {
-        verdict: measured_verdict(entry.verdict),
-        reason: entry.reason,
-        since_ms: entry.since_ms,
-        latency_us: entry.latency_us,
-        owner,
-        frozen: false,
-    }
-}
-
-fn published_to_entry(what: Published, carried: bool) -> Entry {
-    let carried = if carried { Flags::CARRIED } else { Flags::NONE };
-    let frozen = if what.frozen {
-        Flags::FROZEN
-    } else {
-        Flags::NONE
-    };
-    let is_degraded = what.verdict == Verdict::Up && what.reason == Reason::Degraded.cause();
-    let degraded = if is_degraded {
-        Flags::DEGRADED
-    } else {
-        Flags::NONE
-    };
-    Entry {
-        verdict: what.verdict.into(),
-        flags: carried | frozen | degraded,
-        reason: what.reason,
-        since_ms: what.since_ms,
-        latency_us: what.latency_us,
-        owner: Some(what.owner),
-    }
-}
-
-/// Converts a table verdict to a probe verdict. Draining, which only an override can set, becomes
-/// Unknown.
-const fn measured_verdict(shown: TableVerdict) -> Verdict {
-    match shown {
-        TableVerdict::Up => Verdict::Up,
-        TableVerdict::Down => Verdict::Down,
-        TableVerdict::Unknown | TableVerdict::Draining => Verdict::Unknown,
-    }
-}
-
-/// Builds the table entry for an origin whose only check is `record`. If the POP has no verdict,
-/// the entry shows why this agent does not probe the check, or else the check's configured initial
-/// verdict.
-fn entry_for_check(me: NodeId, record: &CheckRecord, wall_ms: u64) -> Entry {
-    match record.published {
-        Some(what) if what.verdict == record.verdict() => return published_to_entry(what, false),
-        _ => {}
-    }
-    let refused = record.refusal().map(|refusal| refusal.reason);
-    Entry {
-        verdict: record.verdict().into(),
-        ..unknown_entry(me, refused.unwrap_or(Unmeasured::NotYet), wall_ms)
-    }
-}
-
-fn unknown_entry(me: NodeId, reason: Unmeasured, wall_ms: u64) -> Entry {
-    Entry {
-        verdict: TableVerdict::Unknown,
-        flags: Flags::NONE,
-        reason: reason.cause(),
-        since_ms: wall_ms,
-        latency_us: 0,
-        owner: Some(me),
-    }
 }

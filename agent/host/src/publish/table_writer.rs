@@ -100,6 +100,25 @@ impl<H: Home> TableWriter<H> {
         }
     }
 
+    /// Stores whether the entry of the origin `name` is current.
+    pub(crate) fn set_current(&mut self, name: &str, is_current: bool) {
+        self.table.set_current(name.as_bytes(), is_current);
+    }
+
+    pub(crate) const fn are_all_current(&self) -> bool {
+        self.table.are_all_current()
+    }
+
+    /// Returns whether the table has the origin `name` at another IP address or port than `address`.
+    pub(crate) fn has_other_address(&self, name: &str, address: ProbedAddress) -> bool {
+        self.table.has_other_address(name.as_bytes(), address)
+    }
+
+    /// Returns whether the origin `name` is Down on this server alone.
+    pub(crate) fn has_local_entry(&self, name: &str) -> bool {
+        self.local.contains_key(name)
+    }
+
     /// Returns the entry that the table currently has for the origin `name`.
     pub(crate) fn table_entry(&self, name: &str) -> Option<Entry> {
         self.table.get(name.as_bytes())

@@ -134,7 +134,8 @@ fn a_damaged_extension_is_ignored_and_reported() {
     let (_folder, path) = temp_table();
     let (mut writer, reader) = open_with_address(&path);
     let stat = reader.stat(0).unwrap();
-    let bytes = 8 * (16 + stat.slots) + CHANGE_LOG_BYTES;
+    let after_addresses = CHANGE_LOG_BYTES + 8 * stat.slots.div_ceil(64);
+    let bytes = 8 * (16 + stat.slots) + after_addresses;
     overwrite(&path, stat.file_bytes - bytes, &vec![0xa5; bytes as usize]);
     assert_eq!(reader.extension_state(), ExtensionState::Damaged);
     assert_eq!(match_at(&reader, "192.0.2.2:80").1, AddressMatch::Same);
@@ -144,10 +145,34 @@ fn a_damaged_extension_is_ignored_and_reported() {
     assert_eq!(writer.take_notice(), notice);
     assert_eq!(reader.verify_extension(), ExtensionState::Valid);
 
-    overwrite(&path, stat.file_bytes - CHANGE_LOG_BYTES - 8, &[0xa5; 8]);
+    overwrite(&path, stat.file_bytes - after_addresses - 8, &[0xa5; 8]);
     assert_eq!(reader.verify_extension(), ExtensionState::Damaged);
     drop(writer);
     assert_eq!(open_fresh_writer(&path).take_notice(), notice);
     assert_eq!(reader.verify_extension(), ExtensionState::Valid);
     assert_eq!(reader.entries().len(), 1);
+}
+
+#[test]
+fn an_entry_is_not_current_until_the_writer_says_so_even_if_the_table_grows() {
+    let (_folder, path) = temp_table();
+    let (mut writer, _) = open_with_address(&path);
+    let is_unverified = || {
+        let server = Server::new(b"p", b"s", b"192.0.2.1:80");
+        let found = Reader::open(&path)
+            .unwrap()
+            .match_server(&server, monotonic_ns());
+        found.unwrap().is_unverified
+    };
+    assert!(!is_unverified());
+    writer.set_current(b"p/s", false);
+    for n in 0..2_000 {
+        writer
+            .set(format!("other-{n}").as_bytes(), &down())
+            .unwrap();
+    }
+    writer.set(b"p/s", &down()).unwrap();
+    assert!(is_unverified() && !writer.are_all_current());
+    writer.set_current(b"p/s", true);
+    assert!(!is_unverified() && writer.are_all_current());
 }

@@ -31,6 +31,7 @@ pub(crate) fn run_periodic_checks(world: &mut World) {
     membership::check_local_health(world);
     convergence::check_release_precedence(world);
     overrides::check_overrides(world);
+    writes::count_held_failures(world);
     if world.simulates_cpu() {
         bounds::check_load_bounds(world);
     }

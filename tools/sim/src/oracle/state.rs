@@ -48,7 +48,7 @@ pub(crate) struct Oracles {
     /// The total number of writes by agent instances that have ended.
     pub(crate) written_by_dead: u64,
     /// The number of events that justify a write to the replicated state: an agent starts or stops
-    /// probing a check, or a verdict changes.
+    /// probing a check, a failure is held back, or a verdict changes.
     pub(crate) reasons_to_write: u64,
     /// The number of probes by all nodes in each second of the run.
     pub(crate) probes_per_second: Vec<u32>,

@@ -38,12 +38,31 @@ pub(crate) fn check_write_has_outcome(world: &mut World, host: usize, check: u32
             epoch,
             seq,
             reported: false,
+            is_marked: false,
         };
     }
 }
 
+/// Counts the first mark that follows each verdict of a failing check as a reason to write.
+pub(crate) fn count_held_failures(world: &mut World) {
+    for host in &mut world.hosts {
+        let Some(agent) = &host.agent else { continue };
+        for &check in &host.failed {
+            let slot = agent
+                .node()
+                .store()
+                .find_slot(agent.actor(), world.catalog.check_id(check));
+            if slot.is_some_and(|slot| slot.hold == Hold::Live && slot.value.contrary > 0) {
+                let written = host.writes.entry(check).or_default();
+                let was_marked = std::mem::replace(&mut written.is_marked, true);
+                world.oracles.reasons_to_write += u64::from(!was_marked);
+            }
+        }
+    }
+}
+
 /// Checks that a run without disruptive faults writes replicated state only about once for each
-/// verdict change and each time an agent starts or stops probing a check. In particular, the old
+/// verdict change, each held failure, and each time an agent starts or stops probing a check. In particular, the old
 /// owner's final record in a handover must not force the new owner to write again.
 pub(crate) fn check_total_writes(world: &mut World) {
     let is_graceful = |fault| matches!(fault, Fault::Drain | Fault::Capacity);
@@ -57,7 +76,7 @@ pub(crate) fn check_total_writes(world: &mut World) {
     let limit = reasons + reasons / limits::EXCESS_WRITES_DIVISOR + collections;
     if writes > limit {
         world.record_violation(None, "writes", || {
-            format!("{writes} writes for {reasons} starts, stops and transitions")
+            format!("{writes} writes for {reasons} starts, stops, holds and transitions")
         });
     }
 }
@@ -76,9 +95,9 @@ pub(crate) fn check_idle_writes(world: &mut World) {
 }
 
 /// Returns the sequence number of the agent's own live slot for `check`, unless the slot's outcome
-/// is *not measured*.
+/// is *not measured* or it only marks the previous verdict as not current.
 fn own_measured_slot_seq(agent: &Agent, check: CheckId) -> Option<u64> {
     let slot = agent.node().store().find_slot(agent.actor(), check)?;
-    let measured = slot.value.reason.unmeasured().is_none();
+    let measured = slot.value.reason.unmeasured().is_none() && slot.value.contrary == 0;
     (slot.hold == Hold::Live && measured).then_some(slot.seq)
 }

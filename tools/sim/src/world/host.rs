@@ -86,6 +86,8 @@ pub(crate) struct LastWrite {
     pub(crate) epoch: u64,
     pub(crate) seq: u64,
     pub(crate) reported: bool,
+    /// Whether the node has since marked the verdict as not current.
+    pub(crate) is_marked: bool,
 }
 
 /// The simulator's copy of the verdicts that a host has published, which the invariant checks read.

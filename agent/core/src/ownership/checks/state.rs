@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{Actor, Cause, CheckId, Reason, Time, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Verdict};
 
 use super::path::PathState;
 use crate::compact::Interner;
@@ -35,6 +35,8 @@ pub struct Check {
     pub(crate) measured_before: bool,
     /// Whether the published verdict has ever been Up.
     pub(crate) was_up: bool,
+    /// Whether the table's verdict is current. See [`Output::Current`](crate::io::Output::Current).
+    pub(crate) is_current: bool,
     /// The verdict that was last published to the table.
     pub(crate) published: Option<Published>,
     /// The rarely used state, or `None` while it equals [`RareState::NONE`].
@@ -99,6 +101,11 @@ pub(crate) struct RareState {
     pub(crate) outdated: Option<(Actor, u64)>,
     /// The time since which no member has probed the check, if this node is unable to probe it.
     abandoned_at: Option<Time>,
+    /// The time since which no member has measured the check, while its verdict is still current.
+    pub(crate) ownerless_at: Option<Time>,
+    /// The author and sequence number of a winning slot that contradicts the table's verdict, and
+    /// that may date from a partition.
+    pub(crate) disputed: Option<(NodeId, u64)>,
 }
 
 impl RareState {
@@ -111,6 +118,8 @@ impl RareState {
         carried: None,
         outdated: None,
         abandoned_at: None,
+        ownerless_at: None,
+        disputed: None,
     };
 }
 
@@ -225,6 +234,13 @@ impl Check {
         reason.is_some_and(|it| it.is_answer() || it == Reason::ConnectRefused)
     }
 
+    /// Returns whether the last probe got an error response, which proves that the path works.
+    pub(crate) fn has_error_response(&self) -> bool {
+        let measured = self.probing().and_then(|probing| probing.measured);
+        let reason = measured.and_then(|it| it.reason.reason());
+        reason.is_some_and(|it| it.is_answer() && !it.depends_on_verifier())
+    }
+
     pub(crate) fn new(id: CheckId, ix: CheckIx, meta: Meta, now: Time) -> Self {
         Self {
             id,
@@ -236,6 +252,7 @@ impl Check {
             generation: 0,
             measured_before: false,
             was_up: false,
+            is_current: true,
             published: None,
             rare: None,
         }

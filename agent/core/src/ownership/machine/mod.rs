@@ -3,6 +3,7 @@
 mod backlog;
 mod expedite;
 mod path;
+mod publish;
 mod reconcile;
 mod timers;
 
@@ -238,6 +239,14 @@ impl Ownership {
         self.review_brake(ctx);
     }
 
+    /// Withdraws the verdicts that this node's `stall` has left without a probe for too long.
+    pub(crate) fn on_stall(&mut self, ctx: &mut Ctx<'_>, stall: core::time::Duration) {
+        let probed: Vec<CheckIx> = self.checks.probed_checks().map(|check| check.ix).collect();
+        for ix in probed {
+            self.reconciler(ctx).distrust_after_stall(ix, stall);
+        }
+    }
+
     /// Removes the checks in `remove`, then adds or updates those in `add`. To change whether this
     /// node is able to probe a check, list the check in both.
     pub fn update_checks(
@@ -448,7 +457,7 @@ impl Ownership {
             let path = self.path_signs(ctx, ix);
             let pool = voter_pool(&self.roster, &self.checks);
             match self.opinions.conclude_round(ctx, pool, round, path) {
-                Confirmation::Held => {}
+                Confirmation::Held => self.reconciler(ctx).announce_held_failure(ix),
                 Confirmation::Confirmed(votes) => {
                     if let Some(probing) = self.checks[ix].probing_mut() {
                         probing.confirmed = Some(votes);

@@ -3,12 +3,12 @@
 
 use core::time::Duration;
 
-use watchfire_wire::message::replica::{Hold, Value};
+use watchfire_wire::message::replica::Value;
 use watchfire_wire::{Cause, CheckId, Reason, Time, Unmeasured, Verdict};
 
 use super::timers::Timers;
-use crate::io::{Event, Output, Published, Report, ReportKind};
-use crate::limits::{LATE, LATE_HOLD};
+use crate::io::{Event, Output, Report, ReportKind};
+use crate::limits::{BRIEF_HOLD, LATE, LATE_HOLD};
 use crate::mutations::Mutation;
 use crate::ownership::brake::{Brake, Clearance, Survey, count_held_checks, family_of};
 use crate::ownership::checks::{Backoff, Basis, CheckIx, Checks, Measured, Role, UnmeasuredStreak};
@@ -23,7 +23,6 @@ use crate::ownership::placement::slot_writes::{
     self, Stamp, WriteDecision, WriteFacts, decide_write,
 };
 use crate::ownership::second_opinion::{SecondOpinions, VoterPool};
-use crate::ownership::timeouts::timeout_excess;
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
 
@@ -62,18 +61,6 @@ impl Reconciler<'_, '_> {
                 .prefetch_slots(batch.iter().map(|&ix| self.checks[ix].id));
             for &ix in batch {
                 self.reconcile(ix);
-            }
-        }
-    }
-
-    /// Republishes the verdicts of the checks in `all` whose frozen flag has changed.
-    pub(super) fn update_frozen_flags(&mut self, all: &[CheckIx]) {
-        for batch in all.chunks(BATCH) {
-            self.checks.prefetch(batch);
-            for &ix in batch {
-                if self.checks.is_configured(ix) {
-                    self.publish_if_changed(ix, self.checks[ix].published);
-                }
             }
         }
     }
@@ -121,6 +108,10 @@ impl Reconciler<'_, '_> {
                     self.opinions.rounds.cancel_round(ix);
                 }
                 check.measured_before = true;
+                // This result is newer than any slot from a partition.
+                if let Some((author, _)) = check.rare_state().disputed {
+                    check.update_rare_state(|rare| rare.disputed = Some((author, 0)));
+                }
             }
             ReportKind::Unmeasured { reason, in_a_row } => {
                 if probing.outcome_due != Time::NEVER {
@@ -183,7 +174,7 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    fn slot_view(&self, ix: CheckIx) -> SlotView {
+    pub(super) fn slot_view(&self, ix: CheckIx) -> SlotView {
         SlotView::new(&self.checks[ix], self.ctx, self.roster)
     }
 
@@ -300,6 +291,8 @@ impl Reconciler<'_, '_> {
             WriteDecision::Nothing => {
                 // Votes that arrive after the Down was written must not confirm a later one.
                 probing.confirmed = None;
+                // After a reunion, only a new probe may assert a Down against the other side.
+                probing.fresh &= measured.verdict != Verdict::Down;
                 return;
             }
             WriteDecision::Restart => return self.restart_probing(ix),
@@ -310,8 +303,10 @@ impl Reconciler<'_, '_> {
                 None => return,
             },
         };
-        let value =
+        let mut value =
             slot_writes::measured_value(&measured, votes, slots, carried, self.current_stamp());
+        // A result that contradicts the verdict does not make it current again.
+        value.contrary = u8::from(measured.contrary > 0 && !self.checks[ix].is_current);
         self.write_slot(ix, value);
         if let Some(probing) = self.checks[ix].probing_mut() {
             probing.fresh = false;
@@ -385,13 +380,21 @@ impl Reconciler<'_, '_> {
                 None
             }
         };
+        let is_braked = self
+            .brake
+            .current_hold(family_of(self.checks[ix].meta.network))
+            .is_some();
         if let Some(probing) = self.checks[ix].probing_mut() {
             probing.waits_until = waits_until;
+            let deferred_at = probing.path.deferred_at;
+            if is_braked || deferred_at.is_some_and(|at| self.ctx.now.since(at) >= BRIEF_HOLD) {
+                self.announce_held_failure(ix);
+            }
         }
         true
     }
 
-    fn write_slot(&mut self, ix: CheckIx, value: Value) {
+    pub(super) fn write_slot(&mut self, ix: CheckIx, value: Value) {
         let id = self.checks[ix].id;
         let priority = self.roster.ranks.score(self.ctx.local_id(), id);
         self.ctx.store.write_slot(id, priority, value);
@@ -425,50 +428,6 @@ impl Reconciler<'_, '_> {
     fn emit_transition(&mut self, check: CheckId, from: Verdict, to: Verdict) {
         if from != to {
             self.ctx.emit_event(Event::Transition(check, from, to));
-        }
-    }
-
-    /// Publishes the verdict in the record `effective` to the table, if the check's entry changes.
-    fn publish_slot(&mut self, ix: CheckIx, effective: Option<AuthoredSlot>) {
-        let (now, config) = (self.ctx.now, self.ctx.config);
-        let members = &self.roster.members;
-        let is_held = effective.is_some_and(|authored| {
-            authored.slot.hold == Hold::Live && members.is_live_instance(authored.actor)
-        });
-        let check = &mut self.checks[ix];
-        // The next owner writes its first slot only after a probe of its own.
-        let grace = config.unknown_after + timeout_excess(check.meta.timeout);
-        let deserted = check.update_expiry(now, is_held, grace);
-        if let Some(until) = deserted.filter(|&until| until > now) {
-            self.timers.set_deadline(now, ix, until);
-        }
-        // The verdict expires once no member has probed the check for the grace period.
-        let effective = effective.filter(|_| deserted.is_none_or(|until| until > now));
-        let what = effective.map(|authored| {
-            let value = authored.slot.value;
-            Published {
-                verdict: value.verdict,
-                reason: value.reason,
-                since_ms: value.since_ms,
-                latency_us: value.latency_us,
-                owner: authored.actor.node,
-                frozen: false,
-            }
-        });
-        self.publish_if_changed(ix, what);
-    }
-
-    /// Publishes the verdict `what` for the check at `ix`, if it has changed. Flags it as frozen if
-    /// its owner is unable to probe or has engaged the brake.
-    fn publish_if_changed(&mut self, ix: CheckIx, mut what: Option<Published>) {
-        let check = &self.checks[ix];
-        let (id, family) = (check.id, family_of(check.meta.network));
-        if let Some(what) = &mut what {
-            let owner = self.roster.members.get(what.owner);
-            what.frozen = owner.is_some_and(|owner| owner.is_frozen(family));
-        }
-        if self.checks.set_published(ix, what) {
-            self.ctx.out.push_back(Output::Publish { check: id, what });
         }
     }
 

@@ -42,6 +42,13 @@ impl Timers {
         }
     }
 
+    /// Sets the deadline of `ix` to `at`, unless it has an earlier one.
+    pub(super) fn advance_deadline(&mut self, now: Time, ix: CheckIx, at: Time) {
+        if self.due.get(ix as usize).is_none_or(|&due| at < due) {
+            self.set_deadline(now, ix, at);
+        }
+    }
+
     /// Loads the deadlines at `indices` into the CPU cache.
     pub(super) fn prefetch(&self, indices: &[CheckIx]) {
         prefetch(indices, |&ix| self.due.get(ix as usize).copied());

@@ -3,7 +3,7 @@
 use watchfire_wire::message::replica::{Hold, Value};
 use watchfire_wire::{Cause, NodeId, Reason, Verdict};
 
-use super::slot_view::{SlotView, is_weak};
+use super::slot_view::{SlotView, is_unconfirmed, is_weak};
 use crate::io::Carried;
 use crate::ownership::checks::Measured;
 use crate::replica::AuthoredSlot;
@@ -44,13 +44,14 @@ pub(crate) enum WriteDecision {
 
 /// Decides whether to write a verdict record for the probe result `measured`. No write is needed if
 /// this node's record takes precedence, is not released, comes from a measurement, and has the same
-/// verdict and degraded state.
+/// verdict and degraded state. A result that confirms the verdict also removes the record's mark.
 pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDecision {
     let same = known.own.is_some_and(|authored| {
         authored.slot.hold == Hold::Live
             && authored.slot.value.verdict == measured.verdict
             && !changes_degraded_state(measured, authored.slot.value.reason)
             && !is_weak(authored)
+            && (!is_unconfirmed(authored) || measured.contrary > 0)
     });
     if known.own_wins && same {
         return WriteDecision::Nothing;
@@ -63,7 +64,9 @@ pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDeci
         // POP's verdict, or marking an origin Down that has just passed.
         return WriteDecision::Restart;
     }
-    if !known.fresh {
+    // A probe that passed must not assert a Down against the other side of a partition.
+    let is_recovering = same && measured.verdict == Verdict::Down && measured.contrary > 0;
+    if !known.fresh || is_recovering {
         return WriteDecision::Later;
     }
     if measured.verdict == Verdict::Down && changes {

@@ -169,6 +169,7 @@ impl SecondOpinions {
             was_isolated: recent_silence(ctx, subject.timeout) >= isolated_after,
             is_path_dead: path.is_path_dead || self.doubt.is_blind(),
             loses_packets: path.loses_packets && !pool.checks[round.ix].has_definite_failure(),
+            has_error_response: pool.checks[round.ix].has_error_response(),
         };
         let finding = (self.doubt).decide_down(ctx.now, round, signs, subject.timeout, ctx.config);
         if finding == Confirmation::Held {

@@ -44,6 +44,8 @@ pub(crate) struct NetworkSigns {
     pub(crate) is_path_dead: bool,
     /// Whether the probe timed out while other checks have recently failed and recovered.
     pub(crate) loses_packets: bool,
+    /// Whether the origin answered the probe with an error.
+    pub(super) has_error_response: bool,
 }
 
 /// Returns the longest time from the first request for a second opinion until a node decides
@@ -175,6 +177,12 @@ impl SelfDoubt {
     /// The wait is counted for each check. If one wait covered all checks, then after its end a
     /// brief stall would suffice to mark any healthy origin Down.
     fn down_delay(&self, now: Time, round: &RoundResult, signs: NetworkSigns) -> Option<Duration> {
+        // The response proves the path, and no vote can arrive.
+        if signs.has_error_response
+            && (signs.was_isolated || signs.suspects_most || !signs.has_peers)
+        {
+            return None;
+        }
         if !signs.has_peers {
             // The fault that delayed this node's verdicts may also have made its peers seem dead.
             return (now < self.doubts_until).then_some(UNCONFIRMED_WAIT);
@@ -246,6 +254,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_millis(500);
 
     const HEALTHY: NetworkSigns = NetworkSigns {
+        has_error_response: false,
         has_peers: true,
         suspects_most: false,
         was_isolated: false,

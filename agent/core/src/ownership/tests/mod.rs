@@ -210,21 +210,25 @@ fn a_live_members_slot_overrides_a_dead_members_higher_term() {
         term: own.term + 1_000,
         value: Value {
             verdict: Verdict::Down,
+            agreed: 1,
             ..own.value
         },
         ..own
     };
-    let applied = bench.store.apply_delta(&Delta {
-        actor: actor(2),
-        lo: 0,
-        hi: 1,
-        trim: 0,
-        snapshot: true,
-        slots: vec![lie],
-    });
-    assert_eq!(applied, crate::replica::Applied::New);
-    bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check_id(0)]));
-    assert_eq!(bench.table_verdict(0), Some(Verdict::Down), "author alive");
+    // The first slot may be from a partition, so only the second replaces this node's verdict.
+    for (seq, expected) in [(1, Verdict::Up), (2, Verdict::Down)] {
+        let applied = bench.store.apply_delta(&Delta {
+            actor: actor(2),
+            lo: 0,
+            hi: seq,
+            trim: 0,
+            snapshot: true,
+            slots: vec![Slot { seq, ..lie }],
+        });
+        assert_eq!(applied, crate::replica::Applied::New);
+        bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check_id(0)]));
+        assert_eq!(bench.table_verdict(0), Some(expected), "author alive");
+    }
     let digest = bench.advertised_hash();
     let dead = Candidacy {
         living: false,

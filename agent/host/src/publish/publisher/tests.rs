@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use watchfire_core::overrides::Op;
 use watchfire_probe_core::CheckDraft;
 use watchfire_probe_core::check::{CheckSpec, HealthRule};
-use watchfire_table::{HeapHome, HeapReader, WriterOptions};
-use watchfire_wire::Actor;
+use watchfire_table::{Flags, HeapHome, HeapReader, Server, WriterOptions};
+use watchfire_wire::{Actor, Reason};
 
 use super::*;
 use crate::effect::TableProblem;
@@ -123,6 +123,12 @@ impl Fixture {
         reader.get(name.as_bytes(), 1).entry()
     }
 
+    fn is_unverified(&self, name: &str) -> bool {
+        let reader = HeapReader::open(&self.home).unwrap();
+        let server = Server::new(b"", b"", name.as_bytes());
+        reader.match_server(&server, 1).unwrap().is_unverified
+    }
+
     /// Asserts that the table has `verdict` for `name`, without the carried flag.
     #[track_caller]
     fn assert_current(&self, name: &str, verdict: TableVerdict) {
@@ -159,10 +165,50 @@ fn a_changed_definition_carries_the_verdict_until_there_is_another() {
     let mut fixture = Fixture::new();
     fixture.configure_tcp_origins(&[("a", 80)]);
     fixture.publish_first_check("a", Verdict::Down);
-    fixture.configure_tcp_origins(&[("a", 81)]);
+    let mut draft = CheckDraft::tcp(([127, 0, 0, 1], 80).into());
+    draft.interval *= 2;
+    let spec = draft.build().unwrap();
+    let mut origins = Origins::default();
+    origins.names.insert("a".into(), spec.id().into());
+    origins.checks.insert(spec.id(), Arc::new(spec));
+    fixture.apply_origins(origins);
     fixture.assert_carried("a", TableVerdict::Down);
+    assert!(!fixture.is_unverified("a"));
     fixture.publish_first_check("a", Verdict::Up);
     fixture.assert_current("a", TableVerdict::Up);
+}
+
+#[test]
+fn a_new_address_inherits_no_verdict() {
+    for restarts in [false, true] {
+        let mut fixture = Fixture::new();
+        fixture.configure_tcp_origins(&[("a", 80)]);
+        fixture.publish_first_check("a", Verdict::Down);
+        if restarts {
+            fixture.restart();
+        }
+        fixture.configure_tcp_origins(&[("a", 81)]);
+        fixture.assert_current("a", TableVerdict::Unknown);
+        fixture.publish_first_check("a", Verdict::Up);
+        assert!(!fixture.is_unverified("a"));
+    }
+}
+
+#[test]
+fn an_entry_is_current_while_the_checks_that_decide_it_are() {
+    let mut fixture = Fixture::new();
+    fixture.configure_multi_check_origin("a", Combine::All, &[80, 81]);
+    fixture.publish_check("a", 0, Verdict::Up, 5);
+    fixture.publish_check("a", 1, Verdict::Up, 5);
+    let first = fixture.publisher.catalogue().checks_of("a").unwrap().ids()[0];
+    fixture.publisher.set_check_current(first, false, 6);
+    assert!(fixture.is_unverified("a"));
+    fixture.publish_check("a", 1, Verdict::Down, 7);
+    assert!(!fixture.is_unverified("a"), "the other check decides");
+    fixture.publish_check("a", 1, Verdict::Up, 8);
+    assert!(fixture.is_unverified("a"));
+    fixture.publisher.set_check_current(first, true, 9);
+    assert!(!fixture.is_unverified("a"));
 }
 
 #[test]

@@ -363,7 +363,7 @@ fn classify(server: &Server, state: &mut ServerState, found: Option<Found>, rule
             Some(Exception::Malformed | Exception::Uncontrollable)
         );
     if let Some(found) = found.filter(|_| is_controllable) {
-        member.apply(server, found.lookup, state.exception.is_some(), rule);
+        member.apply(server, found, state.exception.is_some(), rule);
     }
     member
 }

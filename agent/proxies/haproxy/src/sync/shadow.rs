@@ -244,6 +244,7 @@ mod tests {
                 Found {
                     lookup,
                     address: AddressMatch::Same,
+                    is_current: true,
                 },
             ))
         });

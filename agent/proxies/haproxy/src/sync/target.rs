@@ -31,17 +31,15 @@ const FAILED: Lookup = Lookup::Found {
 pub(super) struct Found {
     pub(super) lookup: Lookup,
     pub(super) address: AddressMatch,
+    pub(super) is_current: bool,
 }
 
 impl From<ServerMatch> for Found {
     fn from(found: ServerMatch) -> Self {
-        let mut lookup = found.lookup;
-        if let (true, Lookup::Found { entry, .. }) = (found.is_unverified, &mut lookup) {
-            entry.verdict = TableVerdict::Unknown;
-        }
         Self {
-            lookup,
+            lookup: found.lookup,
             address: found.address,
+            is_current: !found.is_unverified,
         }
     }
 }
@@ -150,7 +148,11 @@ impl Member {
     pub(super) fn apply(
         &mut self,
         server: &Server,
-        found: Lookup,
+        Found {
+            lookup: found,
+            is_current,
+            ..
+        }: Found,
         has_exception: bool,
         rule: Rule,
     ) {
@@ -160,7 +162,7 @@ impl Member {
         let usage = rule::usage(Some(&found), rule.pool.when_stale);
         let applies = match found.entry().map(|it| it.verdict) {
             _ if is_forced => true,
-            _ if has_exception => false,
+            _ if has_exception || !is_current && server.check != Check::Absent => false,
             None => true,
             Some(verdict) if found.freshness().fresh => verdict != TableVerdict::Unknown,
             _ if rule.stale_down_yields => {

@@ -99,6 +99,7 @@ fn make_lookup(description: &str) -> Option<Found> {
     Some(Found {
         lookup: Lookup::Found { entry, freshness },
         address,
+        is_current: !description.contains("unverified"),
     })
 }
 
@@ -165,6 +166,16 @@ fn a_server_that_its_own_check_marked_down_is_not_marked_up_on_release() {
     let mut planner = make_planner(&["b/1", "b/2 check down"]);
     apply_panic_rule(&mut planner, &["up", "down"]);
     assert_eq!(apply_panic_rule(&mut planner, &[]), ["enable health b/2"]);
+}
+
+#[test]
+fn a_verdict_that_is_not_current_applies_only_to_a_server_without_a_check() {
+    let mut planner = make_planner(&["b/1", "b/2", "b/3 check", "b/4 check down"]);
+    let entries = ["up", "down unverified", "down unverified", "up unverified"];
+    assert_eq!(
+        apply_rule(&mut planner, &Rule::default(), &entries),
+        ["set server b/2 health down"]
+    );
 }
 
 #[test]

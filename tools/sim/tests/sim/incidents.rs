@@ -1,0 +1,56 @@
+//! Incidents with a fixed story, judged by failed client requests and by probes.
+
+use watchfire_sim::incident::{KnownIncident, Outcome};
+use watchfire_sim::trace::History;
+
+fn outcomes(known: KnownIncident) -> impl Iterator<Item = Outcome> {
+    (1..=8).map(move |seed| known.with_seed(seed).run(History::default()).0)
+}
+
+#[test]
+fn known_incidents_keep_the_bound() {
+    use KnownIncident::{
+        AgentsStart, BriefError, CutOff, DeadHost, NewAddresses, PartialRecovery, Reunion,
+    };
+    for known in [
+        DeadHost,
+        BriefError,
+        AgentsStart,
+        NewAddresses,
+        PartialRecovery,
+        Reunion,
+        CutOff,
+    ] {
+        for outcome in outcomes(known) {
+            assert_eq!(outcome.violations, [], "{known:?}");
+        }
+    }
+}
+
+#[test]
+fn a_restart_costs_little_despite_a_long_interval() {
+    for outcome in outcomes(KnownIncident::Restart) {
+        // Each of four servers loses the 1.5 s of the restart and two probes of the recovery.
+        assert!(
+            outcome.totals.failed_s.watchfire <= 4.0 * 2.5,
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn down_origins_and_a_restarting_agent_resume_no_check_on_other_servers() {
+    use KnownIncident::{AgentRestart, Crash, TenthDown};
+    for (known, restarted) in [(TenthDown, 0), (Crash, 1), (AgentRestart, 1)] {
+        for outcome in outcomes(known) {
+            let resumed = &outcome.resumed_probes[restarted..];
+            assert!(
+                resumed.iter().all(|probes| *probes == 0),
+                "{known:?}: {outcome:?}"
+            );
+            assert_eq!(outcome.violations, [], "{known:?}");
+            // There are 50 origins.
+            assert_eq!(outcome.totals.steady_probes.watchfire.round() as u64, 50);
+        }
+    }
+}
