@@ -51,6 +51,7 @@ rise = 2
 fall = 3
 degraded_status = "202"
 """
+LONG_INTERVAL = 'interval = "30s"\nfast_interval = "200ms"\ndown_interval = "500ms"\n'
 
 
 class Response(NamedTuple):
@@ -95,6 +96,8 @@ def start_world(stack: contextlib.ExitStack, fault: Fault) -> tuple[World, list[
     features: dict[str, Any] = fault.setup | {"spare": [other.address] if fault.setup.get("spare") else []}
     setup = pairs.Setup(addresses, **features)
     definitions = DEFAULTS + 'fast_interval = "200ms"\n' * fault.is_fast
+    if fault.has_long_interval:
+        definitions = DEFAULTS.replace('interval = "1s"\n', LONG_INTERVAL)
     definitions += "".join(
         origins_file({name: address}, 'addresses = "each"' * address.startswith(pairs.HOST_NAME))
         for name, address in setup.origins().items()
@@ -111,6 +114,7 @@ def start_world(stack: contextlib.ExitStack, fault: Fault) -> tuple[World, list[
     for name in setup.origins():
         wait_until(name, functools.partial(has_verdict, pop, name))
     world.sides = pairs.start(stack, fault.proxies, setup, pop)
+    fault.lead_in(world)
     return world, [*pool, other]
 
 

@@ -4,12 +4,13 @@ import dataclasses
 import functools
 import signal
 import threading
+import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
 import network
 from pairs import Side
-from pop import Pop
+from pop import DOWN, Pop
 from traffic import Origin
 
 PROXIES = ("HAProxy", "nginx", "Envoy", "Varnish")
@@ -64,6 +65,8 @@ class Fault:
     begin: Action
     # Runs before the proxies start.
     prepare: Action = lambda world: None
+    # Runs after the proxies have started, and before the first request.
+    lead_in: Action = lambda world: None
     proxies: Sequence[str] = PROXIES
     # The proxies whose loss is published instead of bounded.
     unbounded: Sequence[str] = ()
@@ -75,6 +78,8 @@ class Fault:
     has_host_name: bool = False
     # Whether Watchfire has a `fast_interval`, because a control decides on one failed check.
     is_fast: bool = False
+    # Whether the agents have the manual's settings for long intervals.
+    has_long_interval: bool = False
     # Whether only a request that reaches an origin with a failing check counts as failed.
     counts_replicas: bool = False
     # The share of the requests that the failing origins received before the fault.
@@ -125,6 +130,40 @@ def move_name(world: World) -> None:
 def kill_agent(world: World) -> None:
     world.pop.kill()
     world.repairs.append(world.pop.start)
+
+
+def restart_first(world: World) -> None:
+    refuse_first(world)
+    threading.Timer(1.5, network.set_filter, [[]]).start()
+
+
+def swap_while_agents_are_stopped(world: World) -> None:
+    world.pop.table.wait_for("shop/s0", DOWN)
+    for process in world.pop.processes.values():
+        process.terminate()
+    for process in world.pop.processes.values():
+        process.wait()
+    swap_refusing_origin(world)
+    # The table becomes stale, and the proxies' own checks notice the swap.
+    time.sleep(3)
+
+
+def start_agents(world: World) -> None:
+    for index in range(len(world.pop.hosts)):
+        world.pop.start(index)
+
+
+def replace_addresses(world: World, old: str, new: str) -> None:
+    """Changes the last number of every address in the agents' origins. Only 1 has an origin."""
+    text = (world.pop.home / "origins.toml").read_text()
+    world.pop.write_origins(text.replace(f".{old}:{network.ORIGIN_PORT}", f".{new}:{network.ORIGIN_PORT}"))
+    world.pop.command("reload")
+
+
+def probe_dead_addresses(world: World) -> None:
+    replace_addresses(world, "1", "2")
+    for index in range(len(world.pool)):
+        world.pop.table.wait_for(f"shop/s{index}", DOWN)
 
 
 def suspend_agent(world: World) -> None:
@@ -211,6 +250,14 @@ DEAD_SYNC: dict[str, Any] = DEAD_PROCESS | {"proxies": ["HAProxy"]}
 PATH_FAULT: dict[str, Any] = {"detection_s": 16, "allowance_s": 5, "bounds_lag": True}
 IN_LARGER_POP: dict[str, Any] = PATH_FAULT | {"unused_origins": 27}
 ONE_SERVER: dict[str, Any] = IN_LARGER_POP | {"unbounded": WITHOUT_REPORTS, "is_isolated": True}
+AGENTS_START: dict[str, Any] = {
+    "title": "The agents start after two origins have swapped their states",
+    "begin": start_agents,
+    "prepare": refuse_first,
+    "lead_in": swap_while_agents_are_stopped,
+    "origins": 2,
+    "share": 1,
+}
 LOSS: dict[str, Any] = {"unused_origins": 57, "share": 1, "detection_s": 82, "is_random": True}
 
 FAULTS = [
@@ -236,6 +283,24 @@ FAULTS = [
         share=1,
     ),
     Fault("address", "An origin changes its address", move_name, has_host_name=True),
+    Fault(
+        "restart",
+        "With a long interval, the only origin restarts in 1.5 s",
+        restart_first,
+        origins=1,
+        has_long_interval=True,
+        share=1,
+        allowance_s=3,
+    ),
+    Fault(
+        "new-addresses",
+        "The agents learn the healthy addresses of dead servers",
+        lambda it: replace_addresses(it, "2", "1"),
+        lead_in=probe_dead_addresses,
+        allowance_s=0,
+    ),
+    Fault("agents-start", proxies=["HAProxy"], allowance_s=0, **AGENTS_START),
+    Fault("agents-start-unchecked", proxies=PROXIES[1:], setup={"hardened": True}, **AGENTS_START | DEAD_PROCESS),
     Fault(
         "checks-fail",
         "Every check fails, but requests succeed",
