@@ -130,7 +130,8 @@ impl Receiver {
                     match self.table.find_server_origin(server, now_ns) {
                         Some((name, _)) => self.queue_report(now, name.as_bytes(), kind),
                         None => {
-                            let cause = format_args!("no origin is named {}", Candidates(server));
+                            let candidates = Candidates(server);
+                            let cause = format_args!("no origin is named {candidates}");
                             self.drop_report(now, Count::UnknownName, bytes, cause);
                         }
                     }
