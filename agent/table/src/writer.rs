@@ -266,7 +266,7 @@ impl<H: Home> Writer<H> {
         }
     }
 
-    /// Returns `true` if [`set_current`](Self::set_current) is not cleared for any entry.
+    /// Returns `true` if every entry is [current](Self::set_current).
     #[must_use]
     pub const fn are_all_current(&self) -> bool {
         self.content.are_all_current()

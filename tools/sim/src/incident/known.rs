@@ -1,5 +1,4 @@
-//! Incidents with a fixed story. Most were also played with real agents and HAProxy, so they
-//! calibrate the model.
+//! Incidents with a fixed story, which serve as regression tests.
 
 use super::Incident;
 use super::event::{Cut, Event, Fault, Halt};
