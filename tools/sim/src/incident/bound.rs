@@ -25,8 +25,15 @@ pub(super) struct Excess {
     pub(super) failed_s: f64,
     pub(super) control_s: f64,
     pub(super) allowance_s: f64,
-    /// Whether Watchfire marked an origin down that no control marked down.
-    pub(super) has_false_down: bool,
+    /// One bit for each origin of the pool that Watchfire marked down and the controls kept up.
+    pub(super) false_downs: u16,
+}
+
+impl Excess {
+    /// Returns whether the bound is violated.
+    pub(super) fn is_violation(&self) -> bool {
+        self.false_downs != 0 || self.failed_s > self.control_s + self.allowance_s + ROUNDING_S
+    }
 }
 
 /// The account of the current episode, or of the time since the last one.
@@ -142,13 +149,12 @@ impl Account {
                 .map(allowance_us)
                 .fold(0.0, |sum, us| sum + us)
                 / SECOND_US as f64,
-            has_false_down: marked_down[DRIVEN] & !(marked_down[LATE] | marked_down[EARLY]) != 0,
+            false_downs: marked_down[DRIVEN] & !(marked_down[LATE] | marked_down[EARLY]),
         };
         // The holds under packet loss are deliberate, so only the totals judge them.
         let is_lossy = (timeline.lossy_us.iter()).any(|period| {
             period.start < now_us && account.start_us < period.end + bound.episode_us
         });
-        let is_too_many = excess.failed_s > excess.control_s + excess.allowance_s + ROUNDING_S;
-        (!is_lossy && (is_too_many || excess.has_false_down)).then_some(excess)
+        (!is_lossy && excess.is_violation()).then_some(excess)
     }
 }

@@ -1,9 +1,15 @@
 //! A model of HAProxy's health checks.
 
+use std::ops::Range;
+
 use watchfire_testkit::SeededRng;
 
 use super::site::{FALL, ProxyTiming, RISE};
+use super::timeline::Timeline;
 use crate::world::reach::Reachability;
+
+/// The number of phases that [`falls_in_any_phase`] tries.
+const PHASES: u64 = 100;
 
 /// HAProxy's health counter of a server whose checks all pass.
 const FULL_HEALTH: u64 = RISE + FALL - 1;
@@ -48,11 +54,26 @@ impl CheckedServer {
         self.health = if is_up { FULL_HEALTH } else { 0 };
     }
 
-    /// Moves the next check to `at_us`, unless a check is running.
+    /// Moves the next check to `at_us`, unless a failing check is running.
     pub(super) const fn set_phase(&mut self, at_us: u64) {
+        if let Some(true) = self.result {
+            self.record_result(true);
+        }
         if self.result.is_none() {
             self.due_us = at_us;
         }
+    }
+
+    /// Ends the running check.
+    const fn record_result(&mut self, has_passed: bool) {
+        self.result = None;
+        self.health = match has_passed {
+            _ if !self.is_enabled => self.health,
+            true if self.health + 1 == RISE || self.health == FULL_HEALTH => FULL_HEALTH,
+            true => self.health + 1,
+            false if self.health > RISE => self.health - 1,
+            false => 0,
+        };
     }
 
     /// Runs the checks of the address in `route` up to `now_us`, and returns how many it started.
@@ -71,20 +92,37 @@ impl CheckedServer {
                 started += 1;
                 continue;
             }
-            if let Some(passed) = self.result.take().filter(|_| self.is_enabled) {
-                self.health = match passed {
-                    true if self.health + 1 < RISE => self.health + 1,
-                    true if self.health < RISE => FULL_HEALTH,
-                    true => FULL_HEALTH.min(self.health + 1),
-                    false if self.health > RISE => self.health - 1,
-                    false => 0,
-                };
+            if let Some(passed) = self.result {
+                self.record_result(passed);
             }
             // The interval counts from the end of a check.
             self.due_us += timing.inter_us;
         }
         started
     }
+}
+
+/// Returns whether HAProxy on `server` marks `origin` down `during_us`, for any phase of its checks.
+pub(super) fn falls_in_any_phase(
+    timing: ProxyTiming,
+    timeline: &Timeline,
+    (server, origin): (usize, usize),
+    during_us: &Range<u64>,
+) -> bool {
+    let mut rng = SeededRng::new(0);
+    (0..PHASES).any(|phase| {
+        let mut checked = CheckedServer::new(during_us.start + timing.inter_us * phase / PHASES);
+        while checked.is_up() && checked.due_us < during_us.end {
+            let route = (server, timeline.address_in_use(origin, checked.due_us));
+            checked.advance(
+                checked.due_us,
+                timing,
+                (&timeline.addresses, route),
+                &mut rng,
+            );
+        }
+        !checked.is_up()
+    })
 }
 
 /// Returns the duration of a check that starts at `at_us`, and whether it passes.

@@ -24,7 +24,7 @@ pub enum KnownIncident {
     PartialRecovery,
     /// A server that lost its peers and its origins returns.
     Reunion,
-    /// An origin answers 503, and a server then loses its gossip.
+    /// An origin answers 503, and its owner then loses its gossip.
     CutOff,
     /// A tenth of the origins is down for two minutes.
     TenthDown,
@@ -68,7 +68,14 @@ impl KnownIncident {
                 site.timing.timeout_connect_us = 10 * SECOND_US;
                 site.timing.timeout_check_us = Some(10 * SECOND_US);
             }
-            Self::Reunion => site.timing.inter_us = 10 * SECOND_US,
+            Self::Reunion => {
+                site.timing = ProxyTiming {
+                    inter_us: 10 * SECOND_US,
+                    timeout_connect_us: SECOND_US / 2,
+                    timeout_check_us: Some(SECOND_US / 2),
+                };
+                site.fast_intervals_us = Some((200_000, 10 * SECOND_US));
+            }
             _ => {}
         }
         site
@@ -87,11 +94,11 @@ impl KnownIncident {
         match self {
             Self::Restart => vec![event(0, 1_500, fail(&[0], Reach::Refused))],
             Self::DeadHost => vec![event(0, 60_000, fail(&[0], Reach::Dropped))],
-            Self::BriefError => vec![event(0, 3_500, fail(&[0], Reach::Error))],
+            Self::BriefError => vec![event(0, 3_400, fail(&[0], Reach::Error))],
             Self::AgentsStart => vec![
-                event(0, 30_000, fail(&[0], Reach::Error)),
-                event(10_000, 70_000, halt(&[0, 1, 2, 3], Halt::Stop)),
-                event(30_000, 100_000, fail(&[1], Reach::Error)),
+                event(0, 9_000, fail(&[0], Reach::Error)),
+                event(7_000, 22_000, halt(&[0, 1, 2, 3], Halt::Stop)),
+                event(9_000, 50_000, fail(&[1], Reach::Error)),
             ],
             Self::NewAddresses => vec![event(
                 0,
@@ -106,7 +113,7 @@ impl KnownIncident {
             ],
             Self::Reunion => vec![event(
                 0,
-                60_000,
+                30_000,
                 Fault::Gossip {
                     server: 3,
                     cut: Cut::Everything,
@@ -118,7 +125,7 @@ impl KnownIncident {
                     1_500,
                     30_000,
                     Fault::Gossip {
-                        server: 0,
+                        server: 1,
                         cut: Cut::Both,
                     },
                 ),

@@ -312,6 +312,18 @@ impl<'a> Run<'a> {
 
     fn record_excess(&mut self, server: usize, pool: usize, excess: Option<Excess>) {
         let Some(mut excess) = excess else { return };
+        // If faults overlap, the worst phase can lie between those of the early and the late control.
+        for (bit, origin) in self.site.pools[pool].origins.clone().enumerate() {
+            let (route, timing) = ((server, origin), self.site.timing);
+            if excess.false_downs >> bit & 1 == 1
+                && haproxy::falls_in_any_phase(timing, &self.timeline, route, &excess.during_us)
+            {
+                excess.false_downs ^= 1 << bit;
+            }
+        }
+        if !excess.is_violation() {
+            return;
+        }
         let is_due_to_brake = self.braked_us >= Some(excess.during_us.start);
         let during_us = &mut excess.during_us;
         *during_us = during_us.start.saturating_sub(self.begin_us)..during_us.end - self.begin_us;
@@ -342,7 +354,7 @@ impl Violation {
             failed_s,
             control_s,
             allowance_s,
-            has_false_down,
+            false_downs,
         } = &self.excess;
         let origins = &incident.site.pools[self.pool].origins;
         format!(
@@ -353,7 +365,7 @@ impl Violation {
             self.server,
             origins.start,
             origins.end - 1,
-            if *has_false_down {
+            if *false_downs != 0 {
                 " An origin is down that HAProxy alone keeps up."
             } else {
                 ""

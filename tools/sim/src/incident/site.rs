@@ -199,7 +199,7 @@ impl Site {
         draft.timeout = Duration::from_micros(self.timing.converted_timeout_us());
         let fast = (self.fast_intervals_us).map(|(fast, down)| [fast, down]);
         [draft.fast_interval, draft.down_interval] = fast.map_or([None; 2], |both| {
-            both.map(|us| Some(Duration::from_micros(us)))
+            both.map(|us| Some(Duration::from_micros(us)).filter(|gap| *gap != draft.interval))
         });
         let spec = draft.build().expect("the drawn settings are valid");
         spec.with_connect_timeout(Some(Duration::from_micros(self.timing.connect_limit_us())))
