@@ -115,11 +115,14 @@ fn cost_class_for(spec: &CheckSpec, period: Duration) -> CostClass {
 /// Returns the worst-case time from an origin's failure until every table shows Down.
 ///
 /// The first probe may be a full interval away. Each failed probe except the last is followed by
-/// another at the next free tick of the fast interval. The last probe and the second opinion may
+/// another after the fast interval, or at its next free tick with a sliding window. The last probe and the second opinion may
 /// each take the full timeout. The verdict then needs one gossip `period` to reach all members.
 fn worst_case_detection_time(spec: &CheckSpec, fails: u8, period: Duration) -> Duration {
     let fast = spec.fast_interval.unwrap_or(spec.interval);
-    let between = timeout_period(fast, spec.timeout);
+    let between = match spec.rule {
+        HealthRule::RiseFall { .. } => spec.timeout + fast,
+        HealthRule::Window { .. } => timeout_period(fast, spec.timeout),
+    };
     let opinion = OwnershipConfig::default().opinion_deadline(spec.timeout, false);
     spec.interval + between * u32::from(fails.saturating_sub(1)) + spec.timeout + opinion + period
 }
@@ -144,15 +147,15 @@ mod tests {
         let period = Duration::from_millis(200);
         let ms =
             |spec: &CheckSpec, fails| worst_case_detection_time(spec, fails, period).as_millis();
-        assert_eq!(ms(&spec, 3), 1_000 + 2 * 1_000 + 500 + 650 + 200);
+        assert_eq!(ms(&spec, 3), 1_000 + 2 * 1_500 + 500 + 650 + 200);
         let fast = CheckDraft {
             fast_interval: Some(Duration::from_millis(600)),
             ..spec.to_draft()
         }
         .build()
         .unwrap();
-        assert_eq!(ms(&fast, 3), 1_000 + 2 * 600 + 500 + 650 + 200);
-        for (timeout, between) in [(1_000, 2_000), (2_000, 3_000), (9_500, 10_000)] {
+        assert_eq!(ms(&fast, 3), 1_000 + 2 * 1_100 + 500 + 650 + 200);
+        for (timeout, between) in [(1_000, 2_000), (2_000, 3_000), (9_500, 10_500)] {
             let mut slow = spec.to_draft();
             slow.timeout = Duration::from_millis(timeout);
             let expected = 1_000 + 2 * between + timeout + (timeout + 150) + 200;

@@ -144,6 +144,14 @@ impl Health {
         matches!(self.verdict, Verdict::Unknown) || self.contrary() > 0
     }
 
+    /// Returns `true` if the last outcome is a failure that counts towards `fall`.
+    pub(crate) const fn is_falling(&self) -> bool {
+        matches!(self.rule, HealthRule::RiseFall { .. })
+            && !matches!(self.verdict, Verdict::Down)
+            && !self.passing
+            && self.run > 0
+    }
+
     /// Returns `true` if the next outcome can change the verdict, other than from Unknown to Up
     /// (see [`Transition::is_news`]).
     #[doc(alias = "may_transition")]

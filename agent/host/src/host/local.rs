@@ -143,6 +143,16 @@ impl<H: Home> Host<H> {
         if self.local.checks.cancel(check) {
             self.set_local_down(now, check, None);
         }
+        self.update_throttling(now, check, false);
+    }
+
+    /// Leaves `check` to the proxy's own check from the time that a limit `has_denied` one of its
+    /// local probes until its local check is idle.
+    fn update_throttling(&mut self, now: Time, check: CheckId, has_denied: bool) {
+        let is_active = self.local.checks.is_active(check);
+        if has_denied || !is_active {
+            (self.publisher).set_check_throttled(check, is_active, self.wall_ms(now));
+        }
     }
 
     /// Runs the timers of local checks and samples, and starts their probes.
@@ -164,11 +174,13 @@ impl<H: Home> Host<H> {
             };
             if clearance != Clearance::Granted {
                 self.local.checks.defer(now, check, clearance);
+                self.update_throttling(now, check, false);
                 continue;
             }
             let (tenant, members) = (self.tenant_of(check), self.node.live_member_count());
             let in_quota = || self.probes.trigger_quotas.try_acquire(now, tenant, members);
             if !self.local.checks.try_start_probe(now, check, in_quota) {
+                self.update_throttling(now, check, true);
                 continue;
             }
             let family = self.family_of(check);
@@ -315,6 +327,7 @@ impl<H: Home> Host<H> {
         if let Some(reason) = (self.local.checks).on_result(now, check, outcome, may_turn_down) {
             self.set_local_down(now, check, reason);
         }
+        self.update_throttling(now, check, false);
     }
 
     fn set_local_down(&mut self, now: Time, check: CheckId, reason: Option<Reason>) {

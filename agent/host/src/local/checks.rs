@@ -1,8 +1,8 @@
 //! Local checks: origins that the POP considers Up, and that this server probes itself because its
 //! proxy reported them or because its own failure was overruled.
 //!
-//! A check's first `fall - 1` failures follow each other at the check's own pace. The deciding probe
-//! then waits until a real failure would have produced the shared Down, and until other origins have
+//! A check's first `fall` failures follow each other at the check's own pace. The deciding probe then
+//! waits until a real failure would have produced the shared Down, and until other origins have
 //! proved that this server's path works.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use watchfire_core::limits::REPORT_MEMORY;
 use watchfire_core::mutations::{Mutation, Mutations};
-use watchfire_core::ownership::timeout_period;
 use watchfire_core::rate::TokenBucket;
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::{CheckSpec, Outcome};
@@ -159,6 +158,11 @@ impl LocalChecks {
         self.all.keys().copied().collect()
     }
 
+    /// Returns whether `id` has a probe ahead that no report needs to request.
+    pub(crate) fn is_active(&self, id: CheckId) -> bool {
+        self.all.get(&id).is_some_and(|check| !check.is_idle())
+    }
+
     /// Schedules a probe of `id` for a proxy's report, unless the check is backing off or is being
     /// probed already.
     pub(crate) fn on_report(
@@ -181,7 +185,7 @@ impl LocalChecks {
         check.reported_at = now;
         if check.is_idle() && (now >= check.backoffs[kind as usize].until || !backs_off) {
             if kind == FailureKind::Connection || self.response_rate.try_acquire(now) {
-                (check.state, check.due) = (State::Passing(kind), now);
+                (check.state, check.due, check.measured_at) = (State::Passing(kind), now, now);
             } else {
                 self.limited += 1;
             }
@@ -222,7 +226,7 @@ impl LocalChecks {
             let check = &self.all[&id];
             match check.state {
                 _ if check.is_idle() => _ = self.take(id),
-                State::Down { .. } | State::Failing { .. } if check.is_outdated(now) => {
+                _ if check.is_outdated(now) => {
                     return Some((id, Step::Cancel));
                 }
                 State::Failing {
@@ -257,7 +261,7 @@ impl LocalChecks {
         self.update(id, |check| match check.state {
             _ if starts => (check.started_at, check.due) = (Some(now), Time::NEVER),
             // The next report repeats the attempt.
-            State::Passing(_) => check.due = Time::NEVER,
+            State::Passing(FailureKind::Response) => check.due = Time::NEVER,
             _ => check.due = now + 4 * RETRY,
         });
         starts
@@ -435,12 +439,10 @@ impl LocalCheck {
             } => (failures + 1, since),
             _ => (1, started_at),
         };
-        let (pace, took) = (self.pace, now.since(started_at));
         // The owner needs `fall` probes at the same pace, and then a second opinion.
-        let before_last = timeout_period(pace.fast, took) * u32::from(pace.fall.saturating_sub(1));
-        let decides_at =
-            (failures + 1 >= pace.fall).then(|| now.max(since + before_last + 2 * took + SPREAD));
-        self.due = decides_at.unwrap_or(started_at + pace.fast);
+        let owner_wait = SPREAD.max(now.since(started_at) + RETRY);
+        let decides_at = (failures >= self.pace.fall).then(|| now + owner_wait);
+        self.due = decides_at.unwrap_or(now + self.pace.fast);
         self.state = State::Failing {
             failures,
             since,
@@ -489,7 +491,10 @@ mod tests {
     fn fall_failures_make_a_local_down_and_rise_passes_end_it() {
         let checks = &mut LocalChecks::default();
         let down = run(checks, 0..10, &[FailureKind::Connection], REFUSED);
-        assert_eq!(down, (vec![0, 1, 3, 8], vec![Some(Reason::ConnectRefused)]));
+        assert_eq!(
+            down,
+            (vec![0, 1, 2, 3, 8], vec![Some(Reason::ConnectRefused)])
+        );
         assert_eq!(
             run(checks, 10..60, &[], Outcome::Pass),
             (vec![13, 14], vec![None])
@@ -517,7 +522,7 @@ mod tests {
         run(checks, 0..130, &[FailureKind::Response], Outcome::Pass);
         assert_eq!(
             run(checks, 130..134, &[FailureKind::Connection], REFUSED).0,
-            [130, 131, 133]
+            [130, 131, 132, 133]
         );
     }
 

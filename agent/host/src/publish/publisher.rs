@@ -47,6 +47,8 @@ pub struct Publisher<H: Home> {
     deferred: BTreeMap<Arc<str>, u64>,
     /// The checks whose verdicts are not current.
     unverified: BTreeSet<CheckId>,
+    /// The checks whose local probes a limit delays.
+    throttled: BTreeSet<CheckId>,
 }
 
 impl<H: Home> Publisher<H> {
@@ -61,6 +63,7 @@ impl<H: Home> Publisher<H> {
             inheriting: BTreeSet::new(),
             deferred: BTreeMap::new(),
             unverified: BTreeSet::new(),
+            throttled: BTreeSet::new(),
         };
         publisher.writer.register_node_name(me, name);
         publisher

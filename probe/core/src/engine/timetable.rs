@@ -280,10 +280,16 @@ impl Timetable {
     #[inline]
     fn schedule_next_probe(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
         let (step, align) = entry.next_interval(self.use_fast_interval);
-        // Returning to the phase after an early failure would shorten the time that `fall` tolerates.
-        let is_falling = entry.health.verdict() == Verdict::Up && entry.health.contrary() > 0;
-        let align = align && (!is_falling || entry.flags.contains(CheckFlags::ON_PHASE));
         let now = self.to_schedule_time(now);
+        // As in the proxies, the interval counts from the end of a failure. Any earlier probe would
+        // shorten the time that `fall` tolerates.
+        if entry.health.is_falling() {
+            entry.due = now;
+        }
+        let is_off_phase = entry.health.verdict() == Verdict::Up
+            && entry.health.contrary() > 0
+            && !entry.flags.contains(CheckFlags::ON_PHASE);
+        let align = align && !entry.health.is_falling() && !is_off_phase;
         let was_on_phase = align && entry.flags.contains(CheckFlags::ON_PHASE);
         let schedule = &self.schedule;
         let next = match self.delayed_at.filter(|_| was_on_phase) {

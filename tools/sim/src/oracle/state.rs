@@ -132,11 +132,14 @@ pub(crate) struct Coverage {
     last: Vec<[Option<Probe>; 2]>,
     deadline_reset_us: Vec<u64>,
     duplicate_within_us: u64,
+    interval_us: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Probe {
     at_us: u64,
+    /// The start of the probe, or one interval after the previous probe if that is earlier.
+    due_us: u64,
 }
 
 impl Coverage {
@@ -144,6 +147,7 @@ impl Coverage {
         Self {
             last: vec![[None; 2]; options.checks],
             deadline_reset_us: vec![0; options.checks],
+            interval_us: options.interval_us,
             duplicate_within_us: (options.interval_us as f64 * DUPLICATE_WITHIN) as u64,
         }
     }
@@ -151,8 +155,13 @@ impl Coverage {
     /// Records a probe of `check` in `component`, and returns whether it was a duplicate.
     pub(crate) fn record_probe(&mut self, check: u32, component: usize, now_us: u64) -> bool {
         let last = &mut self.last[check as usize][component];
-        let second = last.is_some_and(|last| now_us - last.at_us < self.duplicate_within_us);
-        *last = Some(Probe { at_us: now_us });
+        // A probe that a failure has delayed is close to the next one, but it is not an extra one.
+        let second = last.is_some_and(|last| now_us - last.due_us < self.duplicate_within_us);
+        let due_us = last.map_or(now_us, |last| now_us.min(last.at_us + self.interval_us));
+        *last = Some(Probe {
+            at_us: now_us,
+            due_us,
+        });
         second
     }
 

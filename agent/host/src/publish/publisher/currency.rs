@@ -16,6 +16,22 @@ impl<H: Home> Publisher<H> {
             true => self.unverified.remove(&id),
             false => self.unverified.insert(id),
         };
+        self.republish_currency(id, has_changed, wall_ms);
+    }
+
+    /// Records whether a limit keeps this server from probing the check `id`, which may be failing
+    /// here. Its entries are not current meanwhile.
+    pub(crate) fn set_check_throttled(&mut self, id: CheckId, is_throttled: bool, wall_ms: u64) {
+        let has_changed = match is_throttled {
+            true => self.throttled.insert(id),
+            false => self.throttled.remove(&id),
+        };
+        if has_changed {
+            self.republish_currency(id, true, wall_ms);
+        }
+    }
+
+    fn republish_currency(&mut self, id: CheckId, has_changed: bool, wall_ms: u64) {
         let record = self.catalogue.check_record(id).filter(|_| has_changed);
         for name in record.map_or(Vec::new(), |it| it.multi_check_origins().to_vec()) {
             self.write_or_defer_combined_verdict(&name, wall_ms);
@@ -57,6 +73,7 @@ impl<H: Home> Publisher<H> {
         let is_carried = entry.flags.contains(Flags::CARRIED);
         let is_local_down = entry.verdict == TableVerdict::Up && self.writer.has_local_entry(name);
         let is_current = match entry.verdict {
+            _ if checks.clone().any(|id| self.throttled.contains(id)) => false,
             TableVerdict::Down if !is_carried => checks.any(|id| is_down(id) && is_current(id)),
             _ => is_local_down || checks.all(is_current),
         };
@@ -67,7 +84,7 @@ impl<H: Home> Publisher<H> {
     }
 
     fn is_everything_current(&self) -> bool {
-        self.unverified.is_empty() && self.writer.are_all_current()
+        self.unverified.is_empty() && self.throttled.is_empty() && self.writer.are_all_current()
     }
 
     /// Returns whether the origin `name`, which now probes `address`, has left the address of its

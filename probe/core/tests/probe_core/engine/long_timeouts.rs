@@ -47,8 +47,8 @@ fn ticks_inside_a_probe_that_hangs_are_skipped() {
         run_long_timeout_check(Net::Hangs, Duration::from_micros(300), Some(SECOND / 2));
     assert_eq!(
         gaps[..2],
-        [3_500; 2],
-        "the fast interval applies until it is Down"
+        [3_700; 2],
+        "the fast interval follows each failure until it is Down"
     );
     assert_eq!(gaps[3..6], [4_000; 3]);
     assert_eq!(world.peak, 1);
