@@ -552,5 +552,11 @@ pub const CONTROL_PROBES: usize = 2;
 /// Minimum time between two rounds of control probes on one agent, for each address family.
 pub const CONTROL_PROBE_PERIOD: Duration = Duration::from_millis(500);
 
+/// Minimum time between two votes that the owner requests on a check that stays Down.
+pub const DOWN_REVIEW_MIN: Duration = Duration::from_secs(60);
+
+/// Minimum number of a check's intervals between those votes.
+pub const DOWN_REVIEW_INTERVALS: u32 = 30;
+
 #[cfg(test)]
 mod tests;

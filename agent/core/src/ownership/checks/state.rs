@@ -170,6 +170,8 @@ pub(crate) struct Probing {
     pub(crate) held_since: Option<Time>,
     /// The time at which to re-evaluate a Down verdict that the brake has postponed.
     pub(crate) waits_until: Option<Time>,
+    /// The time of the next review of a Down verdict, and the request number of the last one.
+    pub(crate) review: Option<(Time, u64)>,
     pub(crate) path: PathState,
 }
 
@@ -342,6 +344,7 @@ impl Probing {
             confirmed: None,
             held_since: None,
             waits_until: None,
+            review: None,
             path: PathState::default(),
         }
     }
@@ -350,7 +353,11 @@ impl Probing {
     pub(crate) fn next_deadline(&self, now: Time, until: Time, config: &OwnershipConfig) -> Time {
         let mut at = until.min(self.outcome_due);
         let held_until = self.held_since.map(|since| since + LATE_HOLD);
-        for until in [held_until, self.waits_until].into_iter().flatten() {
+        let review_at = self.review.map(|(at, _)| at);
+        for until in [held_until, self.waits_until, review_at]
+            .into_iter()
+            .flatten()
+        {
             if until > now {
                 at = at.min(until);
             }

@@ -5,6 +5,7 @@ mod expedite;
 mod path;
 mod publish;
 mod reconcile;
+mod review;
 mod timers;
 
 use std::collections::BTreeMap;
@@ -429,6 +430,7 @@ impl Ownership {
 
     /// Handles a vote that the peer `from` returned for one of this node's requests.
     pub fn on_vote_received(&mut self, ctx: &mut Ctx<'_>, from: NodeId, opinion: Opinion) {
+        self.reconciler(ctx).on_review_vote(opinion);
         let pool = voter_pool(&self.roster, &self.checks);
         let finished = self.opinions.on_vote_received(ctx, pool, from, opinion);
         self.finish_rounds(ctx, finished);

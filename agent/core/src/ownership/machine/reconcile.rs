@@ -220,6 +220,7 @@ impl Reconciler<'_, '_> {
                     self.assignments
                         .keep_probing(self.ctx.now, check, basis, pays);
                     self.write_slot_if_needed(ix, &slots);
+                    self.review_down_if_due(ix);
                     self.set_timer(ix, until);
                     break;
                 }

@@ -8,6 +8,7 @@ use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
 use crate::io::{Inherit, Output};
 use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
 use crate::ownership::context::Ctx;
+use crate::ownership::placement::slot_view::is_unconfirmed;
 use crate::replica::AuthoredSlot;
 
 /// Starts and stops the probing of checks, and tracks their number and the rate limits for backup
@@ -212,7 +213,9 @@ impl Assignments {
 /// number of consecutive results that contradicted it.
 fn inherited_state(authored: AuthoredSlot) -> Option<Inherit> {
     let value = authored.slot.value;
-    (value.verdict != Verdict::Unknown).then_some(Inherit {
+    // A Down that is not current needs `fall` failures again.
+    let is_expired = value.verdict == Verdict::Down && is_unconfirmed(authored);
+    (value.verdict != Verdict::Unknown && !is_expired).then_some(Inherit {
         verdict: value.verdict,
         contrary: if authored.slot.hold.is_released() {
             value.contrary

@@ -177,14 +177,20 @@ impl OpinionRounds {
         self.rate.set_rate(per_s.max(limits::QUESTIONS_PER_S));
     }
 
-    /// Queues a request to `peer` that belongs to no round and is not repeated.
-    pub(crate) fn queue_single_request(&mut self, peer: NodeId, check: CheckId, wait: Duration) {
+    /// Queues a request to `peer` that belongs to no round and is not repeated. Returns its number.
+    pub(crate) fn queue_single_request(
+        &mut self,
+        peer: NodeId,
+        check: CheckId,
+        wait: Duration,
+    ) -> u64 {
         self.next_ask += 1;
         self.questions.entry(peer).or_default().push(Question {
             ask: self.next_ask,
             check,
             wait_ms: saturating_millis(wait),
         });
+        self.next_ask
     }
 
     /// Starts collecting peers' votes on `subject`, unless a round for it is already in progress.

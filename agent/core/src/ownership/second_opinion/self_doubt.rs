@@ -136,8 +136,7 @@ impl SelfDoubt {
 
     /// Decides from the votes of a finished `round` whether a check with this `timeout` is Down.
     ///
-    /// The majority decides, and a tie leaves the verdict unchanged. This node's own result counts
-    /// as a vote unless this node was recently overruled or suspects most members.
+    /// The majority of the votes decides, and a tie leaves the verdict unchanged.
     pub(super) fn decide_down(
         &mut self,
         now: Time,
@@ -156,8 +155,7 @@ impl SelfDoubt {
         let extension = 2 * timeout_excess(timeout);
         let is_recent = |&(at, _): &(Time, _)| now.since(at) < config.blind_window + extension;
         let was_overruled = self.overruled.iter().any(is_recent);
-        let own = u8::from(!was_overruled && !signs.suspects_most);
-        if round.dissented > 0 && round.dissented >= round.agreed.saturating_add(own) {
+        if round.dissented > 0 && round.dissented >= round.agreed {
             return Confirmation::Overruled(round.dissented);
         }
         let waited = now.since(round.since.max(self.contradicted_at));
@@ -312,7 +310,7 @@ mod tests {
         let rows = [
             // The fail votes, the pass votes, and whether this node was recently overruled.
             (2, 0, false, Confirmation::Confirmed((2, 0))),
-            (1, 1, false, Confirmation::Confirmed((1, 1))),
+            (1, 1, false, Confirmation::Overruled(1)),
             (0, 1, false, Confirmation::Overruled(1)),
             (0, 0, false, Confirmation::Confirmed((0, 0))),
             (0, 0, true, Confirmation::Held),
