@@ -273,9 +273,7 @@ pub enum Output {
         /// The request ID, which the reply must repeat.
         ask: u64,
     },
-    /// Enable or disable the fast probe interval for checks whose verdict is about to change. The
-    /// node disables it while the brake is engaged, because it would double the probe load when all
-    /// origins fail.
+    /// Enables or disables `fast_interval` for all checks. The node always leaves it enabled.
     #[doc(alias = "SetFastInterval")]
     Hurry(bool),
     /// The POP's verdict for a check has changed, and the table must be updated.

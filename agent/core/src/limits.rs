@@ -408,7 +408,7 @@ pub const LATE: Duration = Duration::from_millis(50);
 /// The proxies' own checks then resume.
 pub const OWNERLESS_GRACE: Duration = Duration::from_secs(4);
 
-/// Time for which a Down verdict may wait for evidence about the uplink before the previous verdict
+/// Time for which a Down verdict may wait for a test of the path before the previous verdict
 /// ceases to be current.
 pub const BRIEF_HOLD: Duration = Duration::from_secs(1);
 
@@ -545,12 +545,61 @@ pub const TRIGGERS_PER_SECOND: u32 = 200;
 /// Maximum number of probes that failure reports trigger at once on one agent.
 pub const TRIGGER_BURST: u32 = 200;
 
-/// Maximum number of control probes in one round. An owner starts a round before a Down verdict if
-/// it has probed too few other checks to rule out an uplink failure.
+#[doc(hidden)]
+#[deprecated(note = "has no effect: a test of the path replaces the control probes")]
 pub const CONTROL_PROBES: usize = 2;
 
-/// Minimum time between two rounds of control probes on one agent, for each address family.
+#[doc(hidden)]
+#[deprecated(note = "has no effect: a test of the path replaces the control probes")]
 pub const CONTROL_PROBE_PERIOD: Duration = Duration::from_millis(500);
+
+/// Maximum number of origins in one test of the path.
+pub const PATH_PANEL: usize = 40;
+
+/// Maximum number of those origins in one network.
+pub const PATH_PANEL_PER_NETWORK: usize = 12;
+
+/// Number of origins with which a test of the path starts. If all respond, the path works.
+pub const PATH_FIRST_PROBES: usize = 4;
+
+/// Time after which a test without enough responses triples the number of origins that it probes.
+pub const PATH_STEP: Duration = Duration::from_millis(200);
+
+/// Number of repeated probes with which a test rules out packet loss.
+pub const PATH_REPEATS: u8 = 12;
+
+/// Maximum number of those probes for one origin.
+pub const PATH_REPEATS_PER_ORIGIN: u8 = 4;
+
+/// Share of the networks, in percent, up to which responding origins may be inside the POP.
+pub const PATH_INSIDE_PERCENT: usize = 5;
+
+/// Number of origins below which a silent path does not make an agent blind.
+pub const PATH_ORIGINS_MIN: usize = 3;
+
+/// Minimum time between two tests of the largest size, for each address family. Smaller tests may
+/// follow each other proportionally sooner.
+pub const PATH_GAP: Duration = Duration::from_secs(3);
+
+/// Time between two tests of a dead path, after the backoff has grown.
+pub const PATH_GAP_MAX: Duration = Duration::from_secs(24);
+
+/// Time between two single probes of a dead path.
+pub const PATH_WATCH_GAP: Duration = Duration::from_secs(1);
+
+/// Maximum number of networks that successive tests sample to decide whether more than
+/// [`PATH_INSIDE_PERCENT`] respond.
+pub const PATH_WALK_MAX: usize = 1_000;
+
+/// Time for which packet loss, or another member's response from a silent origin, is remembered.
+pub const PATH_FINDING_LASTS: Duration = Duration::from_secs(10);
+
+/// Number of further consecutive timeouts that a Down needs for each lost repeat of a test.
+pub const FAILURES_PER_LOST_PROBE: u8 = 3;
+
+/// Maximum time for which a Down waits for missing votes or for a test of the path. A timeout above
+/// 500 ms extends it by twice the excess.
+pub const UNCONFIRMED_WAIT: Duration = Duration::from_secs(12);
 
 /// Minimum time between two votes that the owner requests on a check that stays Down.
 pub const DOWN_REVIEW_MIN: Duration = Duration::from_secs(60);

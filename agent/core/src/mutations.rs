@@ -87,12 +87,11 @@ pub enum Mutation {
     ReportsNotDeduplicated,
     /// The hold-off for failure reports does not grow when the triggered probes pass.
     ReportsNeverBackOff,
-    /// The brake counts the failure of a probe that a proxy's report triggered like that of a
-    /// scheduled probe, which inflates the failure ratio.
+    /// The test of the path samples only checks that are failing, such as those that proxies report.
     ReportsBiasTheBrake,
     /// The brake releases if any origin passes, even one inside the POP.
     AnyPassEndsTheHold,
-    /// The brake releases although the failing checks keep recovering.
+    /// A test of the path ignores its lost repeats.
     LossEndsTheHold,
     /// A local Down starts without proof that this server reaches other origins.
     LocalDownWithoutWitness,

@@ -15,6 +15,7 @@ use std::time::Duration;
 use watchfire_core::io::{CheckMeta, Event, Input, Output, Published};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::{Decided, Decision, DecisionError, DecisionRequest};
+use watchfire_core::ownership::is_path_probe;
 use watchfire_core::prefetch::BATCH;
 use watchfire_core::query::TooManyQueries;
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
@@ -432,6 +433,7 @@ impl<H: Home> Host<H> {
                 None => {}
             }
         }
+        self.publish_path_states();
         self.emit_publisher_effects();
     }
 
@@ -473,7 +475,10 @@ impl<H: Home> Host<H> {
             Output::Expedite { check } => self.expedite_within_quota(now, check)?,
             Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
             Output::Queried { query, said } => Effect::Queried { query, said },
-            Output::Ask { check, ask } => Effect::Probe(self.one_off_probe_command(check, ask)?),
+            Output::Ask { check, ask } => {
+                self.local.sample_probes += u64::from(is_path_probe(ask));
+                Effect::Probe(self.one_off_probe_command(check, ask)?)
+            }
             Output::Publish { check, what } => {
                 let effect = self.publish_verdict(check, what, wall_ms);
                 if what.is_none_or(|it| it.verdict != Verdict::Up) {

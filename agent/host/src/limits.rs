@@ -104,15 +104,3 @@ pub const LOCAL_CLEARANCE_WAIT: Duration = Duration::from_secs(30);
 /// Maximum time for which a local Down lasts while a quota or a local problem prevents its probes.
 /// The POP's verdict then applies again.
 pub const LOCAL_UNMEASURED_MAX: Duration = Duration::from_secs(120);
-
-/// Maximum number of networks in the sample with which an agent tests its own path.
-pub const SAMPLE_NETWORKS: usize = 40;
-
-/// Number of further probes that must all get a response before a local Down.
-pub const SAMPLE_WITNESS_PROBES: usize = 12;
-
-/// Minimum time between two path tests of an agent, for each address family.
-pub const SAMPLE_GAP: Duration = Duration::from_secs(3);
-
-/// Time between two path tests that a lasting suspicion causes, after the backoff has grown.
-pub const SAMPLE_GAP_MAX: Duration = Duration::from_secs(24);

@@ -93,7 +93,7 @@ pub(super) fn log_event(event: Event, host: &Host<FileHome>) {
 
 const fn describe_release(why: BrakeReleaseReason) -> &'static str {
     match why {
-        BrakeReleaseReason::Passing => "most origins respond again",
+        BrakeReleaseReason::Passing => "the origins respond again",
         BrakeReleaseReason::References => "the reference addresses respond, so the uplink works",
         BrakeReleaseReason::Split => "other origins pass steadily, so the uplink works",
         BrakeReleaseReason::Blind => {

@@ -112,7 +112,6 @@ fn a_third_that_dies_is_down() {
 fn a_living_reference_says_that_the_origins_do_fail() {
     let world = World::new("[[reference]]\nname = \"world\"\naddress = \"127.51.0.1:PORT\"\n\n");
     world.silent.store((1 << ORIGINS) - 1, Ordering::Relaxed);
-    world.none_is_down_for(Duration::from_secs(5), "until the reference has spoken");
     world.wait("all are Down", Duration::from_secs(30), |agent| {
         agent.count(Down) == ORIGINS
     });

@@ -47,8 +47,7 @@ pub struct Measures {
     pub report_datagrams: u64,
     /// The number of probes that ran early because a proxy reported a failed request.
     pub triggered_probes: u64,
-    /// The number of control probes: early probes of passing checks, with which an agent tests its
-    /// own network path after a failure.
+    /// The number of probes with which agents tested their own network paths.
     pub control_probes: u64,
     /// The time from a proxy's first failure report about an origin until the origin is Down in all
     /// tables, in milliseconds.

@@ -129,8 +129,7 @@ impl MessageSender<'_> {
         let Some(failure_share) = ownership.take_failure_counts() else {
             return;
         };
-        let evidence =
-            EvidencePacket::new(self.me, ownership.brake().last_evidence(), failure_share);
+        let evidence = EvidencePacket::new(self.me, ownership.last_evidence(), failure_share);
         let living = self.swim.living_ids();
         let first = rng.random_below(living.len().max(1));
         for &node in living

@@ -107,15 +107,14 @@ pub struct OwnershipConfig {
     pub opinion_bound: Duration,
     /// The time until an unanswered vote request is first resent. Later retries back off.
     pub opinion_repeat: Duration,
-    /// The minimum number of checks whose failure peers must contradict within `blind_window`
-    /// before this node considers its own network broken (blind). They must also be at least a
-    /// tenth of the checks that it probes.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: a test of the path decides")]
     pub blind_checks: usize,
-    /// The time for which a failure that peers contradicted counts towards
-    /// [`blind_checks`](Self::blind_checks).
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: a test of the path decides")]
     pub blind_window: Duration,
     #[doc(hidden)]
-    #[deprecated(note = "has no effect: derived from `blind_window`")]
+    #[deprecated(note = "has no effect: a test of the path decides")]
     pub blind_retry: Duration,
     /// The settings of the brake, which holds back new Down verdicts.
     pub brake: BrakeConfig,
@@ -135,18 +134,9 @@ impl OwnershipConfig {
         10 * self.news_grace
     }
 
-    /// Returns the interval at which a blind node tests whether it can reach origins again.
-    pub(super) fn self_test_period(&self) -> Duration {
-        self.blind_window / 2
-    }
-
     /// Returns this configuration with the seeded bugs in `mutations` enabled.
     #[must_use]
     pub fn with_mutations(mut self, mutations: Mutations) -> Self {
-        if mutations.is_enabled(Mutation::BrakeHidesAThird) {
-            self.brake.share = 250;
-            self.brake.share_to_let_go = 200;
-        }
         self.brake.enabled &= !mutations.is_enabled(Mutation::NoBrake);
         self.mutations = mutations;
         self
@@ -207,30 +197,30 @@ impl Default for OwnershipConfig {
 pub struct BrakeConfig {
     /// Whether the brake may suspend Down verdicts during a mass failure.
     pub enabled: bool,
-    /// The failure ratio that engages the brake, in thousandths. Both the checks and the networks
-    /// must reach it. It is higher than an outage of one hosting provider would cause, and lower
-    /// than the loss of half of the uplink would.
+    /// The share of a path test's probes, in thousandths, that must fail for packet loss to engage the
+    /// brake. One address family's silence engages it if the family has this share of the networks.
     pub share: u64,
     /// The failure ratio, in thousandths, that engages the brake in a small, noisier sample.
     pub share_of_few: u64,
     /// The failure ratio, in thousandths, below which the brake releases.
     pub share_to_let_go: u64,
-    /// The minimum number of probed checks for `share_of_few` to apply.
+    /// The minimum number of origins whose failure engages the brake.
     pub few: u64,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `many`")]
     pub alone: u64,
-    /// The minimum number of probed checks for `share` to apply.
+    /// The minimum number of probes for `share` to apply.
     pub many: u64,
     /// The minimum number of failing networks that engages the brake. A failure of fewer networks
     /// cannot be distinguished from a failure of the uplink.
     pub networks: u32,
-    /// The longest window over which probe results are counted.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: a test of the path decides")]
     pub window: Duration,
     #[doc(hidden)]
     #[deprecated(note = "has no effect: derived from `telling`")]
     pub heard: Duration,
-    /// The period at which this node sends its failure counts to peers while many checks fail.
+    /// The period at which this node sends its failure counts to peers, which older releases need.
     #[doc(alias = "report_period")]
     pub telling: Duration,
     /// The number of peers that receive the failure counts in each period.
@@ -248,31 +238,21 @@ pub struct BrakeConfig {
     pub hold: Duration,
     /// The longest time for which the brake stays engaged if almost no network responds.
     pub hold_dark: Duration,
-    /// The share of checks, in thousandths, that must have recently failed and recovered for this
-    /// node to assume packet loss.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: a test of the path decides")]
     pub lossy: u64,
-    /// The time for which a check must keep failing before it turns Down during packet loss.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: a test of the path decides")]
     pub isolated: Duration,
-    /// The time for which a scan of all probed checks is cached. Downs share a cached scan only if
-    /// their first failures are also less than this time apart.
+    #[doc(hidden)]
+    #[deprecated(note = "has no effect: a test of the path decides")]
     pub survey_lasts: Duration,
 }
 
 impl BrakeConfig {
-    /// Returns the minimum number of probed checks for which a very high or low failure ratio is
-    /// trusted.
-    pub(super) const fn min_clear_sample(&self) -> u64 {
-        self.many / 2
-    }
-
     /// Returns the time for which another member's failure counts stay valid.
     pub(super) fn peer_counts_ttl(&self) -> Duration {
         6 * self.telling
-    }
-
-    /// Returns the time between two evaluations of an engaged brake.
-    pub(super) fn review_period(&self) -> Duration {
-        2 * self.telling
     }
 }
 

@@ -10,8 +10,9 @@
 //! | --- | --- |
 //! | `machine` | the state machine, which maps events to checks and reconciles them (start here) |
 //! | `placement` | ranks members, decides who probes a check, and runs takeovers and handovers |
-//! | `second_opinion` | requests and answers votes on a Down, and detects that this node is blind |
-//! | `brake` | holds new Downs while the failure ratio suggests an uplink failure |
+//! | `second_opinion` | requests and answers votes on a Down |
+//! | `path` | tests whether this node's path to the origins works |
+//! | `brake` | holds new Downs while that path is dead |
 //! | `checks` | the per-check state that all of the above share |
 //! | `timeouts` | deadlines and windows that grow with a check's timeout |
 
@@ -20,6 +21,7 @@ mod checks;
 mod config;
 mod context;
 mod machine;
+mod path;
 mod placement;
 mod second_opinion;
 mod timeouts;
@@ -29,10 +31,13 @@ pub(crate) use self::checks::Checks;
 pub use self::checks::Stretch;
 pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
-pub use self::machine::{Ownership, PathStatus};
+pub use self::machine::{Clearance, Ownership};
+pub use self::path::{PATH_PROBE_FLAG, PathState, is_path_probe};
 pub use self::placement::members::Candidacy;
 pub use self::placement::{hrw, ranks};
 pub use self::timeouts::timeout_period;
+#[allow(deprecated)]
+pub use crate::node::deprecated_path::PathStatus;
 
 #[cfg(test)]
 mod tests;

@@ -14,18 +14,9 @@ const BASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// peers, of their replacements if they abstain, and of a tie-breaker.
 const PROBES_PER_ROUND: u32 = 3;
 
-/// The number of consecutive timed-out probes that the brake's time windows must cover, including
-/// the scheduled probes that are skipped meanwhile.
-const PROBES_PER_BRAKE_WINDOW: u32 = 5;
-
 /// Returns by how much `timeout` exceeds [`BASE_TIMEOUT`].
 pub(super) const fn timeout_excess(timeout: Duration) -> Duration {
     timeout.saturating_sub(BASE_TIMEOUT)
-}
-
-/// Returns by how much the brake's windows grow for a check whose failing probes last `took`.
-pub(super) fn brake_extension(took: Duration) -> Duration {
-    timeout_excess(took) * PROBES_PER_BRAKE_WINDOW
 }
 
 /// Returns the time from the start of a probe that times out to the start of the next one.

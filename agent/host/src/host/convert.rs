@@ -1,10 +1,12 @@
 //! Converts between the types of the POP core and those of the probe engine.
 
 use watchfire_core::io::{Carried, Report, ReportKind};
+use watchfire_core::ownership::is_path_probe;
 use watchfire_core::query::QUERY_FLAG;
+use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{self, Inherited};
 use watchfire_wire::message::replica::ProbeSummary;
-use watchfire_wire::{Reason, Verdict};
+use watchfire_wire::{Reason, Unmeasured, Verdict, Vote};
 
 /// Returns the initial health state of a check whose origin still shows `carried`, a verdict from
 /// before a reload or restart.
@@ -60,6 +62,21 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
                 total_us: phases.total_us,
             },
         },
+        engine::ReportKind::Opinion {
+            ask,
+            answer,
+            outcome,
+            ..
+        } if is_path_probe(ask) => {
+            let answer = match outcome {
+                Outcome::Fail(reason) if reason.is_answer() => Vote::Pass,
+                Outcome::NotMeasured(Unmeasured::NetUnreachable | Unmeasured::NetDown) => {
+                    Vote::Fail
+                }
+                _ => answer,
+            };
+            ReportKind::Opinion { ask, answer }
+        }
         engine::ReportKind::Opinion { ask, answer, .. } => ReportKind::Opinion { ask, answer },
         // Certificate expiry times do not affect verdicts.
         engine::ReportKind::Certificate { .. } => return None,

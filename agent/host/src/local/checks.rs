@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use watchfire_core::limits::REPORT_MEMORY;
 use watchfire_core::mutations::{Mutation, Mutations};
+use watchfire_core::ownership::Clearance;
 use watchfire_core::rate::TokenBucket;
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::{CheckSpec, Outcome};
@@ -27,7 +28,7 @@ const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const SPREAD: Duration = Duration::from_secs(1);
 
 /// The time after which a check that could not be probed is considered again.
-pub(super) const RETRY: Duration = Duration::from_millis(250);
+const RETRY: Duration = Duration::from_millis(250);
 
 /// The settings of a check that determine its local probes.
 #[derive(Clone, Copy, Debug)]
@@ -55,42 +56,34 @@ impl Pace {
     }
 }
 
-/// Whether this server's path allows a local Down.
+/// The failure on which a deciding probe decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Clearance {
-    Granted,
-    /// The evidence is not complete yet.
-    Pending,
-    /// The brake is engaged, or the path loses packets or reaches nothing.
-    Denied,
+pub(crate) struct Decision {
+    /// The time from which the deciding probe may start. A test of the path must be no older.
+    pub(crate) at: Time,
+    pub(crate) reason: Reason,
 }
 
 /// The next step of a check whose timer has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
+    /// No failure is known, so one of the origin's addresses is probed.
+    First,
     Probe,
     /// Limits or local problems have prevented the check's probes for too long, so it must end.
     Cancel,
     /// The deciding probe is due, and needs a [`Clearance`].
-    Decide {
-        /// The start of the first failed probe.
-        since: Time,
-        /// Whether the origin responded, which proves that the path works.
-        has_response: bool,
-    },
+    Decide(Decision),
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
     /// The last probe passed, or none has finished. A probe follows only a report of this kind.
     Passing(FailureKind),
-    Failing {
-        failures: u8,
-        since: Time,
-        has_response: bool,
-        /// The time from which the deciding probe may start, once only that probe is missing.
-        decides_at: Option<Time>,
-    },
+    /// This number of probes has failed.
+    Failing(u8),
+    /// Only the deciding probe is missing.
+    Deciding(Decision),
     Down {
         passes: u8,
     },
@@ -201,12 +194,8 @@ impl LocalChecks {
             return;
         };
         if check.is_idle() && has_room {
-            check.state = State::Failing {
-                failures: pace.fall,
-                since: now,
-                has_response: false,
-                decides_at: Some(now),
-            };
+            let reason = Reason::ConnectTimeout;
+            check.state = State::Deciding(Decision { at: now, reason });
             (check.due, check.measured_at) = (now, now);
         }
         self.insert(id, check);
@@ -229,20 +218,8 @@ impl LocalChecks {
                 _ if check.is_outdated(now) => {
                     return Some((id, Step::Cancel));
                 }
-                State::Failing {
-                    since,
-                    has_response,
-                    decides_at: Some(_),
-                    ..
-                } => {
-                    return Some((
-                        id,
-                        Step::Decide {
-                            since,
-                            has_response,
-                        },
-                    ));
-                }
+                State::Passing(_) => return Some((id, Step::First)),
+                State::Deciding(decision) => return Some((id, Step::Decide(decision))),
                 _ => return Some((id, Step::Probe)),
             }
         }
@@ -271,26 +248,25 @@ impl LocalChecks {
     /// far are discarded.
     pub(crate) fn defer(&mut self, now: Time, id: CheckId, clearance: Clearance) {
         self.update(id, |check| match check.state {
-            State::Failing {
-                decides_at: Some(at),
-                ..
-            } if clearance == Clearance::Pending && now.since(at) < LOCAL_CLEARANCE_WAIT => {
-                // The waiting checks become due together.
-                check.due = Time((now.0 + 1).next_multiple_of(RETRY.as_micros() as u64));
+            State::Deciding(decision)
+                if clearance == Clearance::Pending
+                    && now.since(decision.at) < LOCAL_CLEARANCE_WAIT =>
+            {
+                check.due = now + RETRY / 5;
             }
             _ => check.back_off(now, FailureKind::Connection, BACKOFF_FIRST),
         });
     }
 
-    /// Records the result of the probe of `id`. A failure makes the check Down only if
-    /// `may_turn_down` is set. Returns the new local verdict if it has changed: the reason for a
+    /// Records the result of the probe of `id`. A deciding failure makes the check Down only with a
+    /// `clearance`. Returns the new local verdict if it has changed: the reason for a
     /// Down, or `None` for its end.
     pub(crate) fn on_result(
         &mut self,
         now: Time,
         id: CheckId,
         outcome: Outcome,
-        may_turn_down: bool,
+        clearance: impl FnOnce(Decision) -> Clearance,
     ) -> Option<Option<Reason>> {
         self.all.get(&id)?.started_at?;
         let mut check = self.take(id)?;
@@ -311,27 +287,20 @@ impl LocalChecks {
                 check.state = State::Down { passes: 0 };
                 check.due = started_at + pace.down;
             }
-            (
-                State::Failing {
-                    decides_at: Some(_),
-                    ..
-                },
-                Outcome::Fail(reason),
-            ) if may_turn_down => {
+            (State::Deciding(decision), Outcome::Fail(reason)) => {
+                let decision = Decision { reason, ..decision };
+                let clearance = clearance(decision);
+                if clearance != Clearance::Granted {
+                    check.state = State::Deciding(decision);
+                    self.insert(id, check);
+                    self.defer(now, id, clearance);
+                    return None;
+                }
                 (check.state, check.due) = (State::Down { passes: 0 }, started_at + pace.down);
                 if self.mutations.is_enabled(Mutation::LocalDownNeverEnds) {
                     check.due = Time::NEVER;
                 }
                 change = Some(Some(reason));
-            }
-            (
-                State::Failing {
-                    decides_at: Some(_),
-                    ..
-                },
-                Outcome::Fail(_),
-            ) => {
-                check.back_off(now, FailureKind::Connection, BACKOFF_FIRST);
             }
             (_, Outcome::Fail(reason)) if self.failing < LOCAL_CHECKS_FAILING => {
                 check.record_failure(started_at, now, reason);
@@ -433,22 +402,16 @@ impl LocalCheck {
 
     /// Counts the failure of a probe that ran from `started_at` to `now`, and schedules the next.
     fn record_failure(&mut self, started_at: Time, now: Time, reason: Reason) {
-        let (failures, since) = match self.state {
-            State::Failing {
-                failures, since, ..
-            } => (failures + 1, since),
-            _ => (1, started_at),
+        let failures = match self.state {
+            State::Failing(failures) => failures + 1,
+            _ => 1,
         };
-        // The owner needs `fall` probes at the same pace, and then a second opinion.
-        let owner_wait = SPREAD.max(now.since(started_at) + RETRY);
-        let decides_at = (failures >= self.pace.fall).then(|| now + owner_wait);
-        self.due = decides_at.unwrap_or(now + self.pace.fast);
-        self.state = State::Failing {
-            failures,
-            since,
-            has_response: reason.is_answer(),
-            decides_at,
-        };
+        (self.state, self.due) = (State::Failing(failures), now + self.pace.fast);
+        if failures >= self.pace.fall {
+            // The owner needs `fall` probes at the same pace, and then a second opinion.
+            let at = now + SPREAD.max(now.since(started_at) + RETRY);
+            (self.state, self.due) = (State::Deciding(Decision { at, reason }), at);
+        }
     }
 }
 
@@ -481,7 +444,7 @@ mod tests {
             while checks.poll_due(now).is_some() {
                 assert!(checks.try_start_probe(now, ID, || true));
                 probes.push(tenth / 10);
-                changes.extend(checks.on_result(now, ID, outcome, true));
+                changes.extend(checks.on_result(now, ID, outcome, |_| Clearance::Granted));
             }
         }
         (probes, changes)

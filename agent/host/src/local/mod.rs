@@ -1,19 +1,17 @@
 //! This server's own view of the origins, beside the verdicts that the POP shares.
 //!
-//! [`checks`] marks an origin Down in this server's table if only this server cannot reach it.
-//! [`sample`] tests this server's path as a whole. Both use one-off probes, and replicate nothing.
-//! The design is described in `docs/design/local-verdicts.md`.
+//! [`checks`] marks an origin Down in this server's table if only this server cannot reach it. It
+//! uses one-off probes, and replicates nothing. The design is described in `docs/design/path.md`.
 
 pub(crate) mod checks;
-pub(crate) mod sample;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use watchfire_core::ownership::PATH_PROBE_FLAG;
 use watchfire_wire::{Cause, CheckId, Time};
 
 use self::checks::LocalChecks;
-use self::sample::PathSample;
 
 /// The flag in the request ID of the one-off probes of this module.
 const ASK_FLAG: u64 = 1 << 61;
@@ -40,39 +38,23 @@ pub enum LocalChange {
     Unreachable([bool; 2]),
 }
 
-/// The state machine to which a probe's result belongs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    Check,
-    /// The deciding probe of a local check, which started at this time beside a control probe.
-    Decision(Time),
-    /// The control probe of this address family that started at this time.
-    Control(usize, Time),
-    /// The sample of this address family.
-    Sample(usize),
-}
-
-/// A one-off probe whose result is outstanding.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PendingProbe {
-    pub(crate) check: CheckId,
-    pub(crate) purpose: Purpose,
-    deadline: Time,
-}
-
-/// The state of all local checks and samples.
+/// The state of all local checks.
 #[derive(Debug, Default)]
 pub(crate) struct LocalView {
     pub(crate) is_disabled: bool,
     pub(crate) checks: LocalChecks,
-    pub(crate) samples: [PathSample; 2],
     /// The value that was last written to the table.
     pub(crate) unreachable: [bool; 2],
     pub(crate) check_probes: u64,
     pub(crate) sample_probes: u64,
-    pending: BTreeMap<u64, PendingProbe>,
+    /// The check and the deadline of each probe whose result is outstanding.
+    pending: BTreeMap<u64, (CheckId, Time)>,
     deadlines: BTreeSet<(Time, u64)>,
-    last_ask: u64,
+}
+
+/// Returns whether the one-off probe `ask` goes to only one of its check's addresses.
+pub(crate) const fn is_single_address(ask: u64) -> bool {
+    ask / ASK_FLAG <= 1 && ask & PATH_PROBE_FLAG != 0
 }
 
 impl LocalView {
@@ -82,8 +64,7 @@ impl LocalView {
 
     pub(crate) fn next_timeout(&self) -> Time {
         let deadline = self.deadlines.first().map_or(Time::NEVER, |it| it.0);
-        let samples = self.samples.iter().map(PathSample::next_timeout);
-        samples.fold(deadline.min(self.checks.next_timeout()), Time::min)
+        deadline.min(self.checks.next_timeout())
     }
 
     /// Registers a probe whose result is due within `wait`, and returns its request ID.
@@ -91,33 +72,24 @@ impl LocalView {
         &mut self,
         now: Time,
         check: CheckId,
-        purpose: Purpose,
+        is_single: bool,
         wait: Duration,
     ) -> u64 {
-        self.last_ask += 1;
-        let (ask, deadline) = (self.last_ask | ASK_FLAG, now + wait);
-        let probe = PendingProbe {
-            check,
-            purpose,
-            deadline,
-        };
-        self.pending.insert(ask, probe);
-        self.deadlines.insert((deadline, ask));
-        match purpose {
-            Purpose::Check | Purpose::Decision(_) => self.check_probes += 1,
-            Purpose::Sample(_) | Purpose::Control(..) => self.sample_probes += 1,
-        }
+        self.check_probes += 1;
+        let ask = self.check_probes | ASK_FLAG | (PATH_PROBE_FLAG * u64::from(is_single));
+        self.pending.insert(ask, (check, now + wait));
+        self.deadlines.insert((now + wait, ask));
         ask
     }
 
-    pub(crate) fn take_probe(&mut self, ask: u64) -> Option<PendingProbe> {
-        let probe = self.pending.remove(&ask)?;
-        self.deadlines.remove(&(probe.deadline, ask));
-        Some(probe)
+    pub(crate) fn take_probe(&mut self, ask: u64) -> Option<CheckId> {
+        let (check, deadline) = self.pending.remove(&ask)?;
+        self.deadlines.remove(&(deadline, ask));
+        Some(check)
     }
 
-    /// Removes and returns a probe whose result is overdue.
-    pub(crate) fn take_overdue_probe(&mut self, now: Time) -> Option<PendingProbe> {
+    /// Removes a probe whose result is overdue, and returns its check.
+    pub(crate) fn take_overdue_probe(&mut self, now: Time) -> Option<CheckId> {
         let &(_, ask) = self.deadlines.first().filter(|it| it.0 <= now)?;
         self.take_probe(ask)
     }

@@ -101,6 +101,9 @@ fn execute_probe_effect(world: &mut World, host: usize, what: ProbeEffect) {
         } => {
             let check = world.catalog.check_index(check);
             local::check_probe(world, host, check);
+            if watchfire_core::ownership::is_path_probe(ask) {
+                reports::check_path_probe(world, host, check);
+            }
             // The simulator stores one address per host and check, so a second opinion must not
             // replace the address of the regular probes.
             if !world.hosts[host].probed.contains(&check) {

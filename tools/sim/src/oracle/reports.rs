@@ -30,10 +30,10 @@ const TRIGGERS: f64 = 200.0;
 /// also the burst size.
 const REPORT_DATAGRAMS: f64 = 20.0;
 
-/// The maximum number of control probes per second, for each member and address family. The burst
-/// size is half of this value. A control probe is an early probe of a passing check, which tests
-/// the member's own network path.
-const CONTROL_PROBES: f64 = 4.0;
+/// The maximum number of probes in one test of the path, and their maximum rate per second. The rate
+/// includes the single probes of a dead path. Both apply to each member and address family.
+const PATH_PROBES: f64 = 52.0;
+const PATH_PROBES_PER_S: f64 = PATH_PROBES / 3.0 + 2.0;
 
 /// The state needed to check the limits on the probes and gossip that proxies' failure reports
 /// cause.
@@ -53,7 +53,7 @@ struct Process {
     /// that preceded it since the backoff was reset.
     triggered: BTreeMap<u32, (u64, usize)>,
     triggers: TokenBucket,
-    control_probes: TokenBucket,
+    path_probes: [TokenBucket; 2],
     report_datagrams: TokenBucket,
     datagrams: TokenBucket,
 }
@@ -67,7 +67,8 @@ impl Process {
         entry.or_insert_with(|| Self {
             triggered: BTreeMap::new(),
             triggers: bucket(TRIGGERS, TRIGGERS),
-            control_probes: bucket(CONTROL_PROBES, CONTROL_PROBES / 2.0),
+            // One test can end just before the next one starts.
+            path_probes: [0, 1].map(|_| bucket(PATH_PROBES_PER_S, 2.0 * PATH_PROBES)),
             report_datagrams: bucket(REPORT_DATAGRAMS, REPORT_DATAGRAMS),
             datagrams: TokenBucket::new(DATAGRAMS_PER_S, DATAGRAM_BURST),
         })
@@ -105,22 +106,28 @@ pub(crate) fn check_early_probe(world: &mut World, host: usize, check: u32) {
     let exceeded = if triggers.is_some_and(|it| it.last_at == now) {
         world.measures.triggered_probes += 1;
         Process::get_or_insert(world, host).record_triggered_probe(now.0, check)
-    } else if world.hosts[host].failed.contains(&check) {
-        // The owner repeats a failed probe before it acts on a Down that has waited.
-        None
-    } else if world.hosts[host].failed.is_empty() {
-        Some(format!(
-            "a control probe of check {check}, although no probe has failed"
-        ))
     } else {
-        world.measures.control_probes += 1;
-        let families = 1.0 + f64::from(u8::from(world.options.has_ipv6()));
-        let bucket = &mut Process::get_or_insert(world, host).control_probes;
-        let excess = bucket.consume(now.0, 1.0 / families);
-        excess.map(|_| format!("more than {CONTROL_PROBES} control probes per second"))
+        Some(format!("an early probe of check {check} without a report"))
     };
     if let Some(description) = exceeded {
         world.record_violation(Some(host), "budget", || description);
+    }
+}
+
+/// Checks the rate limit when `host` probes `check` to test its path.
+pub(crate) fn check_path_probe(world: &mut World, host: usize, check: u32) {
+    world.measures.control_probes += 1;
+    let (now_us, family) = (
+        world.monotonic_time(host).0,
+        usize::from(world.catalog.engine_specs[check as usize].target.is_ipv6()),
+    );
+    if Process::get_or_insert(world, host).path_probes[family]
+        .consume(now_us, 1.0)
+        .is_some()
+    {
+        world.record_violation(Some(host), "budget", || {
+            "too many probes test the path".to_owned()
+        });
     }
 }
 

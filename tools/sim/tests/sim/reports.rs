@@ -1,5 +1,6 @@
 //! Failure reports and the brake, at an interval of 30 s with a fast interval of 200 ms.
 
+use watchfire_core::limits::PATH_FIRST_PROBES;
 use watchfire_sim::faults::Fault;
 use watchfire_sim::measure::Measures;
 use watchfire_sim::options::Options;
@@ -41,7 +42,8 @@ fn a_reported_origin_is_down_in_all_tables_within_a_second() {
     assert_eq!(measures.report_to_down_ms.len(), 10);
     assert!(measures.report_to_down_ms.max() <= Some(1_000.0));
     assert_eq!(measures.triggered_probes, 10);
-    assert!(measures.control_probes <= 20);
+    // Each failure needs one test of the path, in which the first probes suffice.
+    assert!(measures.control_probes <= 10 * PATH_FIRST_PROBES as u64);
 }
 
 #[test]

@@ -1,21 +1,21 @@
 //! The table of configured checks, and the state that this node keeps for each of them.
 
-mod path;
 mod state;
+mod streak;
 mod stretch;
 
 use core::ops::{Index, IndexMut, Range};
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use watchfire_wire::{Actor, CheckId, Reason, Time, Verdict};
+use watchfire_wire::{Actor, CheckId, Time, Verdict};
 
-pub(crate) use self::path::{PathSigns, PathState};
 pub use self::state::CheckIx;
 pub(crate) use self::state::{
     Backoff, Basis, Check, Measured, Probing, Role, Standby, UnmeasuredStreak,
 };
 use self::state::{Meta, SharedMeta};
+pub(crate) use self::streak::Streak;
 pub(crate) use self::stretch::ProbeLoad;
 pub use self::stretch::Stretch;
 use super::config::OwnershipConfig;
@@ -124,37 +124,6 @@ impl Checks {
     pub(crate) fn probe_rate(&self) -> u32 {
         let per_hour = |check: &Check| 3_600_000 / check.meta.interval.as_millis().max(1);
         u32::try_from(self.probed_checks().map(per_hour).sum::<u128>() / 3_600).unwrap_or(u32::MAX)
-    }
-
-    /// See [`Node::sample_up_checks`](crate::node::Node::sample_up_checks). Each network is equally
-    /// likely, whatever its size.
-    pub(crate) fn sample_up_checks(
-        &self,
-        family: usize,
-        networks: usize,
-        each: usize,
-        seed: u64,
-    ) -> Vec<Vec<CheckId>> {
-        let responds =
-            |it: Published| it.verdict == Verdict::Up && it.reason != Reason::Silent.cause();
-        let (last, first) = self.all.split_at(seed as usize % self.all.len().max(1));
-        let mut drawn: BTreeMap<u64, Vec<CheckId>> = BTreeMap::new();
-        for check in first.iter().chain(last) {
-            let meta = &check.meta;
-            let is_usable = meta.able && !meta.unresolved && check.published.is_some_and(responds);
-            if !is_usable || meta.network >> 63 != family as u64 {
-                continue;
-            }
-            let rank = xxhash_rust::xxh3::xxh3_64_with_seed(&meta.network.to_le_bytes(), seed);
-            if drawn.len() < networks || drawn.last_key_value().is_some_and(|it| rank <= *it.0) {
-                let checks = drawn.entry(rank).or_default();
-                checks.extend((checks.len() < each).then_some(check.id));
-            }
-            if drawn.len() > networks {
-                drawn.pop_last();
-            }
-        }
-        drawn.into_values().collect()
     }
 
     /// Applies `change` to the check at `ix`, and updates the set of probed checks to match.

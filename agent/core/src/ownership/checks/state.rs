@@ -7,7 +7,7 @@ use std::sync::Arc;
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Verdict};
 
-use super::path::PathState;
+use super::Streak;
 use crate::compact::Interner;
 use crate::io::{Carried, CheckMeta, Published};
 use crate::limits::LATE_HOLD;
@@ -168,11 +168,13 @@ pub(crate) struct Probing {
     pub(crate) confirmed: Option<(u8, u8)>,
     /// The time at which this node became overloaded, if that overload delays a Down verdict.
     pub(crate) held_since: Option<Time>,
-    /// The time at which to re-evaluate a Down verdict that the brake has postponed.
+    /// The time at which to re-evaluate a Down verdict that waits for a test of the path.
     pub(crate) waits_until: Option<Time>,
     /// The time of the next review of a Down verdict, and the request number of the last one.
     pub(crate) review: Option<(Time, u64)>,
-    pub(crate) path: PathState,
+    pub(crate) streak: Option<Streak>,
+    /// The deadline for the result of a probe that a failure report has triggered.
+    pub(crate) expedited_until: Option<Time>,
 }
 
 /// The reason why this node probes a check.
@@ -220,6 +222,15 @@ impl Check {
     pub(crate) fn is_passing(&self) -> bool {
         let passes = |it: Measured| it.verdict == Verdict::Up && it.contrary == 0;
         (self.probing()).is_some_and(|it| it.measured.is_none_or(passes)) && !self.is_down()
+    }
+
+    pub(crate) fn streak(&self) -> Option<Streak> {
+        self.probing()?.streak
+    }
+
+    /// Returns whether the check is not Down, and this node's last probe of it got no response.
+    pub(crate) fn is_failing_silently(&self) -> bool {
+        self.streak().is_some() && !self.is_down()
     }
 
     /// Returns whether the last probe passed without a response, and so did not test the path.
@@ -345,7 +356,8 @@ impl Probing {
             held_since: None,
             waits_until: None,
             review: None,
-            path: PathState::default(),
+            streak: None,
+            expedited_until: None,
         }
     }
 
@@ -376,6 +388,7 @@ impl Probing {
         self.report_requested = false;
         self.outcome_due = Time::NEVER;
         self.unmeasured = None;
+        self.expedited_until = None;
     }
 }
 

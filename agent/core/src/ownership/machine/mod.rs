@@ -11,28 +11,27 @@ mod timers;
 use std::collections::BTreeMap;
 
 use watchfire_wire::message::replica::{Hold, Opinion, Question};
-use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
+use watchfire_wire::{Actor, CheckId, NodeId, Time, Vote};
 
 use self::backlog::Backlog;
-pub use self::path::PathStatus;
+pub use self::path::Clearance;
 use self::reconcile::Reconciler;
 use self::timers::Timers;
-use super::brake::{Brake, can_reach_origins, count_held_checks};
-use super::checks::{Backoff, CheckIx, Checks, ProbeLoad, Stretch};
+use super::brake::Brake;
+use super::checks::{CheckIx, Checks, ProbeLoad, Stretch};
 use super::config::OwnershipConfig;
 use super::context::Ctx;
+use super::path::{Paths, Summaries, family_of, is_path_probe};
 use super::placement::assignments::{Assignments, Release};
 use super::placement::members::Candidacy;
 use super::placement::proximity::compute_proximity;
 use super::placement::ranks::Ranks;
 use super::placement::roster::Roster;
 use super::placement::shedding::LoadShedder;
-use super::placement::slot_view::verdict_slot;
-use super::second_opinion::responder::{Intake, Requester, Responder};
+use super::second_opinion::responder::{Intake, Responder};
 use super::second_opinion::rounds::RoundResult;
-use super::second_opinion::self_doubt::{Confirmation, SELF_TEST_CHECKS};
+use super::second_opinion::tally::Confirmation;
 use super::second_opinion::{SecondOpinions, VoterPool};
-use super::timeouts::timeout_excess;
 use crate::holdings::Holdings;
 use crate::io::{CheckMeta, Output, Proximity, Report, ReportKind};
 use crate::limits;
@@ -55,8 +54,9 @@ pub struct Ownership {
     responder: Responder,
     brake: Brake,
     shedder: LoadShedder,
-    /// Whether `fast_interval` is suspended because of the brake.
-    is_slowed: bool,
+    paths: Paths,
+    summaries: Summaries,
+    is_blind: bool,
     /// The time at which the limits on second opinions were last adapted to the probe rate.
     limits_scaled_at: Option<Time>,
 }
@@ -78,7 +78,9 @@ impl Ownership {
             responder: Responder::default(),
             brake: Brake::default(),
             shedder: LoadShedder::default(),
-            is_slowed: false,
+            paths: Paths::default(),
+            summaries: Summaries::default(),
+            is_blind: false,
             limits_scaled_at: None,
         }
     }
@@ -140,7 +142,7 @@ impl Ownership {
     /// Returns whether this node has concluded that its own path to the origins is broken.
     #[must_use]
     pub const fn is_blind(&self) -> bool {
-        self.opinions.doubt.is_blind()
+        self.is_blind
     }
 
     /// Returns whether this node should advertise that it can probe. The result is `false` if the
@@ -167,13 +169,14 @@ impl Ownership {
     /// Returns the number of failing checks that the brake keeps from turning Down.
     #[must_use]
     pub fn held_check_count(&self) -> usize {
-        count_held_checks(&self.checks, self.brake.engaged_families()).checks
+        self.failing_checks(|family| self.brake.engaged_families()[family])
+            .count()
     }
 
     /// Returns whether at least a few probes have run after `since`, and most got a response.
     #[must_use]
     pub fn can_reach_origins(&self, now: Time, since: Time) -> bool {
-        can_reach_origins(&self.checks, now, since)
+        self.checks.can_reach_origins(now, since)
     }
 
     /// Returns the time at which [`tick`](Self::tick) must be called next.
@@ -181,9 +184,10 @@ impl Ownership {
     pub fn next_timeout(&self) -> Time {
         self.timers
             .next_deadline()
-            .min(self.opinions.next_timeout())
+            .min(self.opinions.rounds.next_timeout())
             .min(self.responder.next_timeout())
-            .min(self.brake.next_timeout())
+            .min(self.paths.next_timeout())
+            .min(self.summaries.next_timeout())
             .min(self.roster.next_timeout())
             .min(self.shedder.next_timeout())
     }
@@ -236,8 +240,9 @@ impl Ownership {
         let finished = self.opinions.tick(ctx, pool);
         self.finish_rounds(ctx, finished);
         self.responder.tick(ctx.now);
-        self.run_self_test_if_due(ctx);
-        self.review_brake(ctx);
+        if self.paths.next_timeout().min(self.summaries.next_timeout()) <= ctx.now {
+            self.advance_paths(ctx);
+        }
     }
 
     /// Withdraws the verdicts that this node's `stall` has left without a probe for too long.
@@ -371,7 +376,6 @@ impl Ownership {
             .extend(ctx.now, affected.flagged.into_iter());
         self.apply_holdings_changes(ctx);
         for node in affected.gone {
-            self.brake.forget_peer(node);
             let pool = voter_pool(&self.roster, &self.checks);
             let finished = self.opinions.on_peer_departed(ctx, pool, node);
             self.finish_rounds(ctx, finished);
@@ -405,32 +409,30 @@ impl Ownership {
         }
     }
 
-    /// Handles the result of the one-off probe `ask`, which served a peer's request or a self-test.
+    /// Handles the result of the one-off probe `ask`, which tested the path or served a peer's request.
     fn on_one_off_result(&mut self, ctx: &mut Ctx<'_>, ask: u64, answer: Vote) {
-        // If all probes fail on this node, a failure is no evidence about the origin.
-        let of_other = self.responder.peer_requested_check(ask);
-        let ix = of_other.and_then(|check| self.checks.index_of(check));
-        let fails = ix.filter(|_| answer == Vote::Fail);
-        // A node that is joining or blind has no probed checks that could show this.
-        let is_path_dead =
-            |ix| !self.ready || self.is_blind() || self.path_signs(ctx, ix).is_path_dead;
-        let answer = if fails.is_some_and(is_path_dead) {
-            Vote::Silent
-        } else {
-            answer
-        };
-        match self.responder.on_probe_result(ask, answer) {
-            Some(Requester::Peer) => ctx.counters.opinions += 1,
-            Some(Requester::Me) if self.opinions.doubt.record_self_test_result(answer) => {
-                self.end_blindness(ctx)
-            }
-            Some(Requester::Me) | None => {}
+        if is_path_probe(ask) {
+            self.paths.on_probe_result(ctx.now, ask, answer);
+            return self.advance_paths(ctx);
         }
+        // On a dead path, a failure is no evidence. A joining node knows nothing about its path yet.
+        let check = self
+            .responder
+            .pending_check(ask)
+            .and_then(|id| self.find_check(id));
+        let is_dead =
+            check.is_some_and(|check| self.paths.states[family_of(check.meta.network)].is_dead());
+        let abstains = answer == Vote::Fail && (is_dead || !self.ready);
+        let answer = if abstains { Vote::Silent } else { answer };
+        ctx.counters.opinions += u64::from(self.responder.on_probe_result(ask, answer));
     }
 
     /// Handles a vote that the peer `from` returned for one of this node's requests.
     pub fn on_vote_received(&mut self, ctx: &mut Ctx<'_>, from: NodeId, opinion: Opinion) {
         self.reconciler(ctx).on_review_vote(opinion);
+        if opinion.answer == Vote::Pass {
+            self.paths.on_pass_vote(ctx.now, opinion.check);
+        }
         let pool = voter_pool(&self.roster, &self.checks);
         let finished = self.opinions.on_vote_received(ctx, pool, from, opinion);
         self.finish_rounds(ctx, finished);
@@ -456,9 +458,8 @@ impl Ownership {
     fn finish_rounds(&mut self, ctx: &mut Ctx<'_>, rounds: impl IntoIterator<Item = RoundResult>) {
         for round in rounds {
             let ix = round.ix;
-            let path = self.path_signs(ctx, ix);
             let pool = voter_pool(&self.roster, &self.checks);
-            match self.opinions.conclude_round(ctx, pool, round, path) {
+            match self.opinions.conclude_round(ctx, pool, round) {
                 Confirmation::Held => self.reconciler(ctx).announce_held_failure(ix),
                 Confirmation::Confirmed(votes) => {
                     if let Some(probing) = self.checks[ix].probing_mut() {
@@ -467,52 +468,10 @@ impl Ownership {
                     self.reconciler(ctx).reconcile(ix);
                 }
                 Confirmation::Overruled(dissented) => {
-                    self.reconciler(ctx).on_overruled(ix, dissented);
-                    let (id, probing) = (self.checks[ix].id, self.probed_count());
-                    self.opinions.record_overruled(ctx, id, probing);
+                    self.reconciler(ctx).on_overruled(ix, dissented)
                 }
             }
         }
-    }
-
-    /// Tests whether this node can reach origins again, if it is blind and the test is due.
-    fn run_self_test_if_due(&mut self, ctx: &mut Ctx<'_>) {
-        let Some(wrong) = self.opinions.take_due_self_test(ctx) else {
-            return;
-        };
-        let is_up = |&id: &CheckId| {
-            let check = self.checks.index_of(id).map(|ix| &self.checks[ix]);
-            let authored = check.and_then(|check| verdict_slot(check, ctx.store, &self.roster));
-            authored.is_some_and(|authored| authored.slot.value.verdict == Verdict::Up)
-        };
-        let up = wrong.into_iter().filter(is_up);
-        let up: Vec<CheckId> = up.take(SELF_TEST_CHECKS).collect();
-        if up.is_empty() {
-            // None of the disputed checks is Up any more, so there is nothing left to test.
-            return self.end_blindness(ctx);
-        }
-        let known = up.iter().filter_map(|&id| self.checks.index_of(id));
-        let timeout = known.map(|ix| self.checks[ix].meta.timeout).max();
-        let expires =
-            ctx.now + ctx.config.self_test_period() + timeout_excess(timeout.unwrap_or_default());
-        self.opinions
-            .doubt
-            .expect_self_test_results(up.len(), expires);
-        for check in up {
-            let ask = self.responder.register_self_test(check, expires);
-            ctx.out.push_back(Output::Ask { check, ask });
-        }
-    }
-
-    fn end_blindness(&mut self, ctx: &mut Ctx<'_>) {
-        self.opinions.end_blindness(ctx);
-        // Checks that were given up because of the blindness may be taken back.
-        let is_given_up = |&ix: &CheckIx| self.checks[ix].rare_state().backoff.until.is_some();
-        let given_up: Vec<CheckIx> = self.checks.indices().filter(is_given_up).collect();
-        for &ix in &given_up {
-            self.checks[ix].update_rare_state(|rare| rare.backoff = Backoff::default());
-        }
-        self.reconcile_or_defer(ctx, given_up);
     }
 
     /// Re-evaluates the first `CHECKS_PER_TURN` of `checks` now, and queues the rest in the
@@ -534,6 +493,7 @@ impl Ownership {
             assignments: &mut self.assignments,
             opinions: &mut self.opinions,
             brake: &mut self.brake,
+            paths: &mut self.paths,
             shedder: &mut self.shedder,
         }
     }

@@ -1,171 +1,282 @@
-//! Runs the brake's reviews and releases, and summarizes the state of this node's network path.
+//! Applies the state of the path to pending Down verdicts, the brake and the blind state.
 
 use watchfire_wire::message::evidence::PathEvidence;
 use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{CheckId, NodeId, Time};
 
 use super::Ownership;
-use crate::io::{BrakeReleaseReason, Event, Output};
+use super::reconcile::Reconciler;
+use crate::io::{BrakeReleaseReason, Event};
+use crate::limits::{BRIEF_HOLD, FAILURES_PER_LOST_PROBE, UNCONFIRMED_WAIT};
 use crate::mutations::Mutation;
-use crate::ownership::brake::{
-    BrakeDecision, ReleaseCause, Survey, family_of, is_failing_or_pending_down, is_path_failing,
-};
-use crate::ownership::checks::{CheckIx, PathSigns};
+use crate::ownership::checks::{Backoff, Check, CheckIx, Streak};
 use crate::ownership::context::Ctx;
+use crate::ownership::path::{PathState, family_of};
+use crate::ownership::placement::assignments::Assignments;
 use crate::ownership::timeouts::timeout_excess;
 
-/// The state of a node's path to the origins of one address family, from its scheduled probes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Whether the path allows a failure without a response to become a Down verdict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PathStatus {
-    /// Whether the brake is engaged.
-    pub is_held: bool,
-    /// Whether several checks have recently failed and recovered.
-    pub loses_packets: bool,
-    /// Whether the node is blind, or nearly all of its checks fail.
-    pub may_be_dead: bool,
+pub enum Clearance {
+    /// A test since the failure has found no fault in the path.
+    Granted,
+    /// A test is needed, and has been requested.
+    Pending,
+    /// The path is silent or loses packets.
+    Denied,
 }
 
 impl Ownership {
-    /// Records the IPv4 and IPv6 failure counts that the member `from` has sent.
+    /// Records the IPv4 and IPv6 failure counts that another member has sent.
     pub fn on_failure_counts(&mut self, ctx: &mut Ctx<'_>, from: NodeId, share: [FailureShare; 2]) {
-        self.brake.on_failure_counts(ctx.now, from, share);
+        (self.summaries).on_counts(ctx.now, (from, share), &mut self.paths, &ctx.config.brake);
     }
 
     /// Removes and returns this node's failure counts, if they are due to be sent to peers.
     pub const fn take_failure_counts(&mut self) -> Option<[FailureShare; 2]> {
-        self.brake.take_failure_counts()
+        self.summaries.outgoing.take()
     }
 
-    pub(crate) fn on_evidence(&mut self, now: Time, from: NodeId, of: [PathEvidence; 2]) {
-        self.brake.on_evidence(now, from, of);
+    /// Returns the evidence that accompanies [`take_failure_counts`](Self::take_failure_counts).
+    pub(crate) const fn last_evidence(&self) -> [PathEvidence; 2] {
+        self.summaries.evidence
     }
 
-    pub(crate) fn path_status(&mut self, ctx: &Ctx<'_>) -> [PathStatus; 2] {
-        let (survey, is_blind) = (
-            Survey::new(ctx, &self.roster, &self.checks),
-            self.is_blind(),
-        );
-        [0, 1].map(|family| {
-            let signs = self.brake.path_signs(&survey, family);
-            PathStatus {
-                is_held: self.brake.current_hold(family).is_some(),
-                loses_packets: signs.loses_packets,
-                may_be_dead: signs.is_path_dead || is_blind,
-            }
-        })
+    pub(crate) const fn path_states(&self) -> [PathState; 2] {
+        self.paths.states
     }
 
-    /// Requests one vote on `check` from its owner, outside of any round.
+    pub(crate) const fn last_pass_vote(&self) -> Time {
+        match self.opinions.tally.pass_voted_at {
+            Some(at) => at,
+            None => Time::ZERO,
+        }
+    }
+
+    /// See [`Node::clear_failure`](crate::node::Node::clear_failure).
+    pub(crate) fn clear_failure(
+        &mut self,
+        check: CheckId,
+        since: Time,
+        is_timeout: bool,
+    ) -> Clearance {
+        let family = self
+            .find_check(check)
+            .map_or(0, |check| family_of(check.meta.network));
+        let state = self.paths.states[family];
+        match state {
+            PathState::Dead { .. } | PathState::Lossy { is_heavy: true, .. } => Clearance::Denied,
+            PathState::Lossy { .. } if is_timeout => Clearance::Denied,
+            _ if !self.paths.require_test(family, since, is_timeout) => Clearance::Pending,
+            // No vote backs a local Down, so an unknown path is not enough.
+            _ if self.paths.is_silent(family) => Clearance::Denied,
+            _ => Clearance::Granted,
+        }
+    }
+
+    /// Requests a vote on `check` from its highest-ranked member whose brake is released.
     pub(crate) fn request_single_vote(&mut self, ctx: &Ctx<'_>, check: CheckId) {
         let Some(check) = self.checks.index_of(check).map(|ix| &self.checks[ix]) else {
             return;
         };
-        if let Some(verdict) = check.published.filter(|it| it.owner != ctx.local_id()) {
+        let (members, family) = (&self.roster.members, family_of(check.meta.network));
+        let is_braked = |node| {
+            members
+                .get(node)
+                .is_some_and(|member| member.is_frozen(family))
+        };
+        for voter in self.roster.select_voters(check.ix, &[], &is_braked, 1) {
             let wait = ctx.config.opinion_deadline(check.meta.timeout, false);
-            (self.opinions.rounds).queue_single_request(verdict.owner, check.id, wait);
-        }
-    }
-
-    pub(crate) const fn last_pass_vote(&self) -> Time {
-        self.opinions.doubt.last_pass_vote()
-    }
-
-    /// Returns the signs of a local network fault in the address family of the check at `ix`.
-    pub(super) fn path_signs(&mut self, ctx: &Ctx<'_>, ix: CheckIx) -> PathSigns {
-        let survey = Survey::new(ctx, &self.roster, &self.checks);
-        (self.brake).path_signs(&survey, family_of(self.checks[ix].meta.network))
-    }
-
-    /// Queues this node's failure counts and re-evaluates an engaged brake, if either is due.
-    pub(super) fn review_brake(&mut self, ctx: &mut Ctx<'_>) {
-        if self.brake.next_timeout() > ctx.now {
-            return;
-        }
-        self.brake
-            .queue_failure_counts(&Survey::new(ctx, &self.roster, &self.checks));
-        if !self.brake.poll_review_due(ctx.now, &ctx.config.brake)
-            || ctx.config.mutations.is_enabled(Mutation::BrakeNeverLetsGo)
-        {
-            return;
-        }
-        for family in 0..2 {
-            let survey = Survey::new(ctx, &self.roster, &self.checks);
-            match self.brake.review_hold(&survey, family) {
-                BrakeDecision::Free(cause) => self.release_brake(ctx, family, cause),
-                BrakeDecision::Blind => return self.become_blind(ctx),
-                BrakeDecision::Hold => {}
-            }
-        }
-        // Until then, the fast probes show whether the failures are steady.
-        let is_engaged = self.brake.engaged_families().contains(&true);
-        if is_engaged && !self.is_slowed && self.brake.has_outlasted_evidence() {
-            self.is_slowed = true;
-            ctx.out.push_back(Output::Hurry(false));
-        }
-    }
-
-    /// Releases the brake after peers' results have shown that the fault is local. Counts every
-    /// failing check as contradicted by peers, so that they take the checks over.
-    fn become_blind(&mut self, ctx: &mut Ctx<'_>) {
-        for family in 0..2 {
-            self.brake.release(family);
-        }
-        self.emit_brake_released(ctx, BrakeReleaseReason::Blind);
-        for check in self.checks.probed_checks().filter(|it| is_path_failing(it)) {
             self.opinions
-                .record_overruled(ctx, check.id, self.assignments.probed_count());
+                .rounds
+                .queue_single_request(voter, check.id, wait);
         }
     }
 
-    /// Releases the brake for the address `family`. If the origins have really failed, each check
-    /// with a current failure proceeds to a second opinion. Other failing checks restart on schedule
-    /// and must fail again, to avoid a burst of verdicts or probes.
-    fn release_brake(&mut self, ctx: &mut Ctx<'_>, family: usize, cause: ReleaseCause) {
-        let Some(hold) = self.brake.current_hold(family) else {
-            return;
-        };
-        let (why, is_real) = match cause {
-            ReleaseCause::Passing => (BrakeReleaseReason::Passing, false),
-            ReleaseCause::References => (BrakeReleaseReason::References, !hold.lost_references),
-            ReleaseCause::Split => (BrakeReleaseReason::Split, false),
-            ReleaseCause::Bound => (BrakeReleaseReason::Bound, true),
-        };
-        if self.brake.release(family) {
-            self.emit_brake_released(ctx, why);
+    /// Runs the path tests, and acts on their results.
+    pub(super) fn advance_paths(&mut self, ctx: &mut Ctx<'_>) {
+        let (before, mut votes) = (self.paths.states, Vec::new());
+        let has_changed = self.paths.advance(ctx, &self.checks, &mut votes);
+        for check in votes {
+            self.request_single_vote(ctx, check);
         }
-        if cause == ReleaseCause::Passing {
-            let timeout = self.checks.probed_checks().map(|it| it.meta.timeout).max();
-            let window = ctx.config.blind_window + timeout_excess(timeout.unwrap_or_default());
-            self.brake.distrust_path(family, ctx.now + window);
+        (self.summaries).advance(ctx.now, has_changed, &self.paths, &ctx.config.brake);
+        if self.paths.is_blind() != self.is_blind {
+            self.set_blind(ctx, !self.is_blind);
         }
-        let (held_for, is_split) = (ctx.now.since(hold.since), cause == ReleaseCause::Split);
-        let mut going_on = Vec::new();
-        for ix in self.checks.indices() {
-            let check = &self.checks[ix];
-            if family_of(check.meta.network) != family || !is_failing_or_pending_down(check) {
-                continue;
+        for (family, before) in before.into_iter().enumerate() {
+            let release = self.find_release(ctx, family, before);
+            if has_changed || release.is_some() {
+                self.resume_failures(ctx, family, release);
             }
-            let interval = self.checks.stretched_interval(check);
-            if is_split || is_real && interval <= held_for {
-                going_on.push(ix);
-            } else {
+        }
+    }
+
+    /// Returns why the failures of `family` are no longer held, if that has just happened.
+    fn find_release(
+        &self,
+        ctx: &Ctx<'_>,
+        family: usize,
+        before: PathState,
+    ) -> Option<BrakeReleaseReason> {
+        let (config, state, since) = (
+            &ctx.config.brake,
+            self.paths.states[family],
+            self.brake.since[family],
+        );
+        let limit = if self.paths.is_all_dark(family) {
+            config.hold_dark
+        } else {
+            config.hold
+        };
+        if ctx.config.mutations.is_enabled(Mutation::BrakeNeverLetsGo) {
+            None
+        } else if state.is_cut_off() {
+            since.map(|_| BrakeReleaseReason::Blind)
+        } else if state.is_holding() {
+            since
+                .filter(|&since| ctx.now.since(since) >= limit)
+                .map(|_| BrakeReleaseReason::Bound)
+        } else if !before.is_holding() || !config.enabled {
+            None
+        } else if self.paths.reaches_only_references(family) {
+            Some(BrakeReleaseReason::References)
+        } else if self.paths.has_failure_ratio(family, config.share_to_let_go) {
+            Some(BrakeReleaseReason::Split)
+        } else {
+            Some(BrakeReleaseReason::Passing)
+        }
+    }
+
+    /// Releases the brake for `family` if there is a reason, and evaluates its failing checks again.
+    /// If the path has recovered, they restart on schedule, which avoids a burst of votes.
+    fn resume_failures(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        family: usize,
+        release: Option<BrakeReleaseReason>,
+    ) {
+        if let Some(why) = release
+            && self.brake.since[family].take().is_some()
+            && self.brake.since[1 - family].is_none()
+        {
+            ctx.emit_event(Event::Released(why));
+        }
+        let failing: Vec<CheckIx> = self
+            .failing_checks(|of| of == family)
+            .map(|check| check.ix)
+            .collect();
+        for &ix in &failing {
+            if release == Some(BrakeReleaseReason::Passing) {
                 self.reconciler(ctx).restart_probing(ix);
-            }
-            if let Some(probing) = self.checks[ix].probing_mut() {
-                probing.path.is_accepted = is_real;
-                // The last probe may be old, so it is repeated before the second opinion.
-                if is_split && interval > ctx.config.brake.window {
-                    probing.path.deferred_at = Some(hold.failed_at);
-                }
+            } else if let Some(streak) = self.checks[ix]
+                .probing_mut()
+                .and_then(|probing| probing.streak.as_mut())
+            {
+                streak.is_accepted |= release == Some(BrakeReleaseReason::Bound);
             }
         }
-        self.reconcile_or_defer(ctx, going_on);
+        self.reconcile_or_defer(ctx, failing);
     }
 
-    fn emit_brake_released(&mut self, ctx: &mut Ctx<'_>, why: BrakeReleaseReason) {
-        self.is_slowed = false;
-        ctx.out.push_back(Output::Hurry(true));
-        ctx.emit_event(Event::Released(why));
+    /// Returns the checks that fail without a response and are not Down, in the selected families.
+    pub(super) fn failing_checks(
+        &self,
+        is_selected: impl Fn(usize) -> bool,
+    ) -> impl Iterator<Item = &Check> {
+        (self.checks.probed_checks()).filter(move |check| {
+            check.is_failing_silently() && is_selected(family_of(check.meta.network))
+        })
+    }
+
+    fn set_blind(&mut self, ctx: &mut Ctx<'_>, is_blind: bool) {
+        self.is_blind = is_blind;
+        ctx.emit_event(Event::Blind(is_blind));
+        // Checks that were given up because of the blindness may be taken back.
+        let is_given_up =
+            |&ix: &CheckIx| !is_blind && self.checks[ix].rare_state().backoff.until.is_some();
+        let given_up: Vec<CheckIx> = self.checks.indices().filter(is_given_up).collect();
+        for &ix in &given_up {
+            self.checks[ix].update_rare_state(|rare| rare.backoff = Backoff::default());
+        }
+        self.reconcile_or_defer(ctx, given_up);
+    }
+}
+
+impl Reconciler<'_, '_> {
+    /// Decides whether the path allows the check at `ix` to become Down, and engages the brake or
+    /// schedules the next evaluation if it does not.
+    pub(super) fn clear_down(&mut self, ix: CheckIx) -> Clearance {
+        let (now, config, check) = (self.ctx.now, &self.ctx.config.brake, &mut self.checks[ix]);
+        let (family, is_timeout) = (family_of(check.meta.network), !check.has_definite_failure());
+        let wait = UNCONFIRMED_WAIT + 2 * timeout_excess(check.meta.timeout);
+        // A response proves the path, and the verdict of a reference address describes it.
+        let Some(streak) = check
+            .streak()
+            .filter(|streak| !streak.is_accepted && !check.meta.reference)
+        else {
+            return Clearance::Granted;
+        };
+        let state = self.paths.states[family];
+        match state {
+            _ if state.is_cut_off() => self.on_overruled(ix, 1),
+            _ if !config.enabled => return Clearance::Granted,
+            _ if state.is_holding() => {
+                self.engage_brake(family);
+                self.announce_held_failure(ix);
+            }
+            PathState::Lossy { lost, .. }
+                if is_timeout
+                    && streak.failures < FAILURES_PER_LOST_PROBE * (lost + 1)
+                    && now.since(streak.failed_at) < config.hold =>
+            {
+                self.paths.request_test(family, true);
+                Assignments::request_next_result(self.ctx, check);
+            }
+            _ if self
+                .paths
+                .require_test(family, streak.failed_at, is_timeout) =>
+            {
+                return Clearance::Granted;
+            }
+            _ => {
+                let deferred_at = streak.deferred_at.unwrap_or(now);
+                let limits = [deferred_at + BRIEF_HOLD, deferred_at + wait];
+                if let Some(probing) = check.probing_mut() {
+                    probing.streak = Some(Streak {
+                        deferred_at: Some(deferred_at),
+                        ..streak
+                    });
+                    probing.waits_until = limits.into_iter().find(|&limit| limit > now);
+                }
+                if now >= limits[1] {
+                    return Clearance::Granted;
+                } else if now >= limits[0] {
+                    self.announce_held_failure(ix);
+                }
+                return Clearance::Pending;
+            }
+        }
+        Clearance::Denied
+    }
+
+    fn engage_brake(&mut self, family: usize) {
+        if self.brake.since == [None; 2] {
+            let failing = self
+                .checks
+                .probed_checks()
+                .filter(|check| check.is_failing_silently());
+            let mut networks: Vec<_> = failing.map(|check| check.meta.network).collect();
+            let held = networks.len();
+            networks.sort_unstable();
+            networks.dedup();
+            self.ctx.counters.brakes += 1;
+            self.ctx.emit_event(Event::Braked {
+                held,
+                networks: networks.len(),
+            });
+        }
+        self.brake.since[family].get_or_insert(self.ctx.now);
     }
 }

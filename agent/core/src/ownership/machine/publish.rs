@@ -9,8 +9,8 @@ use watchfire_wire::message::replica::{Hold, Value};
 use super::reconcile::Reconciler;
 use crate::io::{Output, Published};
 use crate::limits::OWNERLESS_GRACE;
-use crate::ownership::brake::{Survey, family_of};
 use crate::ownership::checks::CheckIx;
+use crate::ownership::path::{PathState, family_of};
 use crate::ownership::placement::slot_view::{is_unconfirmed, is_weak};
 use crate::ownership::timeouts::{timeout_excess, timeout_period};
 use crate::prefetch::BATCH;
@@ -182,11 +182,8 @@ impl Reconciler<'_, '_> {
     /// packet loss, the hold is deliberate and the verdict stays current.
     pub(super) fn announce_held_failure(&mut self, ix: CheckIx) {
         let check = &self.checks[ix];
-        let survey = Survey::new(self.ctx, self.roster, self.checks);
-        let path = self
-            .brake
-            .path_signs(&survey, family_of(check.meta.network));
-        if !path.loses_packets || check.has_definite_failure() {
+        let path = self.paths.states[family_of(check.meta.network)];
+        if !matches!(path, PathState::Lossy { .. }) || check.has_definite_failure() {
             self.mark_unconfirmed(ix);
         }
     }

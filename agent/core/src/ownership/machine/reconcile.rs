@@ -6,13 +6,17 @@ use core::time::Duration;
 use watchfire_wire::message::replica::Value;
 use watchfire_wire::{Cause, CheckId, Reason, Time, Unmeasured, Verdict};
 
+use super::Clearance;
 use super::timers::Timers;
 use crate::io::{Event, Output, Report, ReportKind};
-use crate::limits::{BRIEF_HOLD, LATE, LATE_HOLD};
+use crate::limits::{LATE, LATE_HOLD};
 use crate::mutations::Mutation;
-use crate::ownership::brake::{Brake, Clearance, Survey, count_held_checks, family_of};
-use crate::ownership::checks::{Backoff, Basis, CheckIx, Checks, Measured, Role, UnmeasuredStreak};
+use crate::ownership::brake::Brake;
+use crate::ownership::checks::{
+    Backoff, Basis, CheckIx, Checks, Measured, Role, Streak, UnmeasuredStreak,
+};
 use crate::ownership::context::Ctx;
+use crate::ownership::path::{Paths, family_of};
 use crate::ownership::placement::assignments::{Assignments, Release};
 use crate::ownership::placement::check_view::CheckView;
 use crate::ownership::placement::roster::Roster;
@@ -38,6 +42,7 @@ pub(super) struct Reconciler<'a, 'c> {
     pub(super) assignments: &'a mut Assignments,
     pub(super) opinions: &'a mut SecondOpinions,
     pub(super) brake: &'a mut Brake,
+    pub(super) paths: &'a mut Paths,
     pub(super) shedder: &'a mut LoadShedder,
 }
 
@@ -90,11 +95,15 @@ impl Reconciler<'_, '_> {
                 latency_us,
             } => {
                 let took = Duration::from_micros(latency_us.into());
-                if probing.path.on_probe(now, good, reason, took) {
-                    self.brake.on_first_failure(now, &self.ctx.config.brake);
-                }
-                if reason.reason().is_some_and(Reason::is_answer) {
-                    self.brake.controls[family].record_response(now - took);
+                let before = probing.streak;
+                probing.streak = Streak::after_probe(before, now, reason, took);
+                let is_falling = good && verdict != Verdict::Down && probing.streak.is_some();
+                if before.is_some() && probing.streak.is_none() {
+                    self.paths.on_recovery(family);
+                } else if before.is_some() && is_falling {
+                    // The test starts with the second failure, so that it ends in time for the Down.
+                    self.paths
+                        .request_test(family, reason != Reason::ConnectRefused.cause());
                 }
                 probing.record_result(Measured {
                     verdict,
@@ -107,6 +116,9 @@ impl Reconciler<'_, '_> {
                     check.update_rare_state(|rare| rare.backoff = Backoff::default());
                     self.opinions.rounds.cancel_round(ix);
                 }
+                if before.is_none() && is_falling {
+                    Assignments::request_next_result(self.ctx, check);
+                }
                 check.measured_before = true;
                 // This result is newer than any slot from a partition.
                 if let Some((author, _)) = check.rare_state().disputed {
@@ -116,6 +128,17 @@ impl Reconciler<'_, '_> {
             ReportKind::Unmeasured { reason, in_a_row } => {
                 if probing.outcome_due != Time::NEVER {
                     probing.outcome_due = now + interval + timeout + self.ctx.config.outcome_slack;
+                }
+                let lacks_route = matches!(
+                    reason.unmeasured(),
+                    Some(Unmeasured::NetUnreachable | Unmeasured::NetDown)
+                );
+                if lacks_route
+                    && check
+                        .published
+                        .is_some_and(|shown| shown.verdict == Verdict::Up)
+                {
+                    self.paths.request_test(family, false);
                 }
                 self.on_unmeasured_probe(ix, reason, in_a_row);
             }
@@ -318,27 +341,30 @@ impl Reconciler<'_, '_> {
     }
 
     /// Returns the agreeing and dissenting votes if the check at `ix` may be marked Down now.
-    /// Returns `None` while overload or the brake delays the verdict, or while a second opinion is
+    /// Returns `None` while overload or the path delays the verdict, or while a second opinion is
     /// pending. Requests the second opinion if necessary.
     fn try_confirm_down(&mut self, ix: CheckIx, held_since: Option<Time>) -> Option<(u8, u8)> {
-        if self.hold_down_if_late(ix, held_since) || self.hold_down_if_braked(ix) {
+        if self.hold_down_if_late(ix, held_since) {
             return None;
         }
-        let confirmed = self.checks[ix].probing()?.confirmed;
-        if confirmed.is_some() {
-            return confirmed;
+        let clearance = self.clear_down(ix);
+        if clearance == Clearance::Denied {
+            // The fault of the path may have caused the votes so far.
+            self.opinions.rounds.cancel_round(ix);
+            self.checks[ix].probing_mut()?.confirmed = None;
+            return None;
         }
+        // The votes are collected while the test runs.
         let pool = VoterPool {
             roster: self.roster,
             checks: self.checks,
         };
-        let family = family_of(pool.checks[ix].meta.network);
-        let path = |ctx: &Ctx<'_>| {
-            (self.brake).path_signs(&Survey::new(ctx, pool.roster, pool.checks), family)
-        };
-        self.opinions
-            .request_opinion(self.ctx, pool, ix, path)
-            .then_some((0, 0))
+        let votes = (self.checks[ix].probing()?.confirmed).or_else(|| {
+            self.opinions
+                .request_opinion(self.ctx, pool, ix)
+                .then_some((0, 0))
+        });
+        votes.filter(|_| clearance == Clearance::Granted)
     }
 
     /// Returns whether to delay marking the check at `ix` Down, because this node's overload may
@@ -359,40 +385,6 @@ impl Reconciler<'_, '_> {
         let holds = self.ctx.now.since(late_since) < LATE_HOLD;
         self.ctx.counters.downs_held += u64::from(holds && since.is_none());
         holds
-    }
-
-    fn hold_down_if_braked(&mut self, ix: CheckIx) -> bool {
-        let survey = Survey::new(self.ctx, self.roster, self.checks);
-        let waits_until = match self.brake.evaluate_down(&survey, &self.checks[ix]) {
-            Clearance::Open => match self.reprobe_deferred_down(ix) {
-                None => return false,
-                deadline => deadline,
-            },
-            Clearance::RetryAt(until) => Some(until),
-            Clearance::NeedsEvidence(missing) => Some(self.defer_down(ix, missing)),
-            Clearance::Held { first: false } => None,
-            Clearance::Held { first: true } => {
-                let failing = count_held_checks(self.checks, self.brake.engaged_families());
-                self.ctx.counters.brakes += 1;
-                self.ctx.emit_event(Event::Braked {
-                    held: failing.checks,
-                    networks: failing.networks,
-                });
-                None
-            }
-        };
-        let is_braked = self
-            .brake
-            .current_hold(family_of(self.checks[ix].meta.network))
-            .is_some();
-        if let Some(probing) = self.checks[ix].probing_mut() {
-            probing.waits_until = waits_until;
-            let deferred_at = probing.path.deferred_at;
-            if is_braked || deferred_at.is_some_and(|at| self.ctx.now.since(at) >= BRIEF_HOLD) {
-                self.announce_held_failure(ix);
-            }
-        }
-        true
     }
 
     pub(super) fn write_slot(&mut self, ix: CheckIx, value: Value) {

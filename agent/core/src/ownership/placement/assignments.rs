@@ -123,15 +123,12 @@ impl Assignments {
         check: &mut Check,
         winner: Option<AuthoredSlot>,
     ) {
-        let Some(&Probing { basis, path, .. }) = check.probing() else {
+        let Some(&Probing { basis, .. }) = check.probing() else {
             return;
         };
         self.send_stop(ctx, check, basis);
         ctx.counters.starts += 1;
         self.start_probing(ctx, check, winner, basis, FirstProbe::AtPhase);
-        if let Some(probing) = check.probing_mut() {
-            probing.path = path.restarted();
-        }
     }
 
     /// Stops probing `check`, and marks this node's verdict record as released for the next owner.

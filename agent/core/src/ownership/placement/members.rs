@@ -135,14 +135,6 @@ impl Candidates {
         others > 1 && 2 * self.suspect_count() > others
     }
 
-    /// Returns the number of live members other than `me` whose brake is engaged for `family`.
-    pub(crate) fn braked_count(&self, me: NodeId, family: usize) -> usize {
-        let others = self.views.iter().filter(|&(node, _)| node != me);
-        others
-            .filter(|(_, view)| view.living && view.braked[family])
-            .count()
-    }
-
     pub(super) fn is_suspect(&self, node: NodeId) -> bool {
         self.suspects.contains_key(&node)
     }

@@ -1,18 +1,18 @@
 //! Second opinions: before a check turns Down, peers probe its origin and vote. [`rounds`] collects
-//! the votes, [`self_doubt`] evaluates them, and [`responder`] votes for other members.
+//! the votes, [`tally`] evaluates them, and [`responder`] votes for other members.
 
 pub(super) mod responder;
 pub(super) mod rounds;
-pub(super) mod self_doubt;
+pub(super) mod tally;
 
 use core::time::Duration;
 
 use watchfire_wire::message::replica::Opinion;
-use watchfire_wire::{CheckId, NodeId, Time, Vote};
+use watchfire_wire::{NodeId, Time, Vote};
 
 use self::rounds::{OpinionRounds, RoundEnv, RoundResult, RoundStart, Subject};
-use self::self_doubt::{Confirmation, NetworkSigns, SelfDoubt};
-use super::checks::{CheckIx, Checks, PathSigns};
+use self::tally::{Confirmation, Contact, Tally};
+use super::checks::{CheckIx, Checks};
 use super::context::Ctx;
 use super::placement::roster::Roster;
 use super::placement::slot_view::declining_members;
@@ -20,12 +20,11 @@ use super::timeouts::timeout_excess;
 use crate::io::Event;
 use crate::swim::limits::ISOLATION_LINGER;
 
-/// The second opinions that this node has requested, and the evidence on whether its own probe
-/// results can be trusted.
+/// The second opinions that this node has requested.
 #[derive(Clone, Debug)]
 pub(crate) struct SecondOpinions {
     pub(crate) rounds: OpinionRounds,
-    pub(crate) doubt: SelfDoubt,
+    pub(crate) tally: Tally,
 }
 
 /// The members that can vote in a second opinion, and the checks that they can vote on.
@@ -40,12 +39,8 @@ impl SecondOpinions {
     pub(crate) fn with_first_request_id(first: u64) -> Self {
         Self {
             rounds: OpinionRounds::with_first_request_id(first),
-            doubt: SelfDoubt::default(),
+            tally: Tally::default(),
         }
-    }
-
-    pub(crate) fn next_timeout(&self) -> Time {
-        self.rounds.next_timeout().min(self.doubt.next_timeout())
     }
 
     /// Asks peers to confirm that the check at `ix` is Down, unless a request is already pending.
@@ -55,7 +50,6 @@ impl SecondOpinions {
         ctx: &mut Ctx<'_>,
         pool: VoterPool<'_>,
         ix: CheckIx,
-        path: impl FnOnce(&Ctx<'_>) -> PathSigns,
     ) -> bool {
         let subject = pool.round_subject(ix, ctx.now);
         let ask = |env: RoundEnv<'_>| self.rounds.start_round(env, subject);
@@ -66,7 +60,7 @@ impl SecondOpinions {
             }
             RoundStart::NoPeers => {
                 let round = RoundResult::without_peers(ix, ctx.now);
-                self.decide_down(ctx, pool, &round, path(ctx)) != Confirmation::Held
+                self.decide_down(ctx, pool, &round) != Confirmation::Held
             }
         }
     }
@@ -80,7 +74,7 @@ impl SecondOpinions {
         opinion: Opinion,
     ) -> Option<RoundResult> {
         if opinion.answer == Vote::Pass {
-            self.doubt.record_pass_vote(ctx.now);
+            self.tally.pass_voted_at = Some(ctx.now);
         }
         pool.with_round_env(ctx, |env| self.rounds.on_vote_received(env, from, opinion))
     }
@@ -107,7 +101,6 @@ impl SecondOpinions {
         ctx: &mut Ctx<'_>,
         pool: VoterPool<'_>,
         mut round: RoundResult,
-        path: PathSigns,
     ) -> Confirmation {
         let check = pool.checks[round.ix].id;
         ctx.emit_event(Event::Opinions(check, core::mem::take(&mut round.votes)));
@@ -116,35 +109,13 @@ impl SecondOpinions {
         } else if round.agreed == 0 {
             ctx.counters.second_opinions_silent += 1;
         }
-        let finding = self.decide_down(ctx, pool, &round, path);
+        let finding = self.decide_down(ctx, pool, &round);
         match finding {
             Confirmation::Held => ctx.counters.downs_held += 1,
             Confirmation::Overruled(_) => ctx.counters.overruled += 1,
             Confirmation::Confirmed(_) => {}
         }
         finding
-    }
-
-    /// Records that peers reached the origin of `check` although this node could not, and emits an
-    /// event if this node now counts as blind. `probing` is the number of checks that it probes.
-    pub(crate) fn record_overruled(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: usize) {
-        if self.doubt.on_overruled(ctx.now, check, probing, ctx.config) {
-            ctx.emit_event(Event::Blind(true));
-        }
-    }
-
-    /// Returns the checks that a blind node should probe again to test its own network, if that
-    /// test is due. They are the checks whose failure peers contradicted.
-    pub(crate) fn take_due_self_test(&mut self, ctx: &Ctx<'_>) -> Option<Vec<CheckId>> {
-        let wrong = self.doubt.take_due_self_test(ctx.now, ctx.config)?;
-        Some(wrong.collect())
-    }
-
-    /// Marks this node as no longer blind, forgets the failures that peers contradicted, and emits
-    /// an event.
-    pub(crate) fn end_blindness(&mut self, ctx: &mut Ctx<'_>) {
-        self.doubt.reset();
-        ctx.emit_event(Event::Blind(false));
     }
 
     /// Decides from the votes of `round` whether the check is Down. Schedules another round if the
@@ -154,7 +125,6 @@ impl SecondOpinions {
         ctx: &Ctx<'_>,
         pool: VoterPool<'_>,
         round: &RoundResult,
-        path: PathSigns,
     ) -> Confirmation {
         let subject = Subject {
             skip: round.skip,
@@ -163,15 +133,20 @@ impl SecondOpinions {
         let members = &pool.roster.members;
         // Gossip that arrived just after the request is no evidence about the time since then.
         let isolated_after = (ctx.now.since(round.asked_at) / 2).max(ctx.config.patience);
-        let signs = NetworkSigns {
-            has_peers: members.live_count() > 1,
-            suspects_most: members.suspects_most(),
-            was_isolated: recent_silence(ctx, subject.timeout) >= isolated_after,
-            is_path_dead: path.is_path_dead || self.doubt.is_blind(),
-            loses_packets: path.loses_packets && !pool.checks[round.ix].has_definite_failure(),
-            has_error_response: pool.checks[round.ix].has_error_response(),
+        // A member that has just joined is not counted yet.
+        let is_alone = members.live_count() <= 1;
+        let contact = if is_alone && members.next_timeout() == Time::NEVER {
+            Contact::Alone
+        } else if is_alone
+            || members.suspects_most()
+            || recent_silence(ctx, subject.timeout) >= isolated_after
+        {
+            Contact::Isolated
+        } else {
+            Contact::Normal
         };
-        let finding = (self.doubt).decide_down(ctx.now, round, signs, subject.timeout, ctx.config);
+        let failure = (subject.timeout, pool.checks[round.ix].has_error_response());
+        let finding = self.tally.decide_down(ctx.now, round, contact, failure);
         if finding == Confirmation::Held {
             self.rounds.schedule_retry(ctx.now, subject, ctx.config);
         }

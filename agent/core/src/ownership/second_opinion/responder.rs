@@ -31,10 +31,9 @@ pub(crate) struct Responder {
 
 #[derive(Clone, Copy, Debug)]
 struct Pending {
-    /// The requester and its request number, or `None` for a self-test.
-    asker: Option<(Actor, u64)>,
+    /// The requester and its request number.
+    asker: (Actor, u64),
     check: CheckId,
-    expires: Time,
 }
 
 /// The result of handling a vote request.
@@ -46,15 +45,6 @@ pub(crate) enum Intake {
     Known,
     /// The request was answered with an abstention.
     Refused,
-}
-
-/// The node that requested a one-off probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Requester {
-    /// A peer requested the probe for a second opinion.
-    Peer,
-    /// This node requested the probe as a self-test.
-    Me,
 }
 
 impl Default for Responder {
@@ -114,40 +104,31 @@ impl Responder {
             self.queue_reply(from, ask, check, Vote::Silent);
             return Intake::Refused;
         }
-        let pending = Pending {
-            asker: Some((from, ask)),
-            check,
-            expires: now + Duration::from_millis(u64::from(wait_ms)),
-        };
-        Intake::Probe(self.register_probe(pending, linger))
+        self.next += 1;
+        let (id, asker) = (self.next, (from, ask));
+        // The number may expire only when no request with a lower number can be in transit.
+        let until = now + Duration::from_millis(u64::from(wait_ms)) + linger;
+        self.known.insert(asker, None);
+        self.askers.insert(id, asker);
+        self.by_time.insert((until, id), ());
+        self.pending.insert(id, Pending { asker, check });
+        Intake::Probe(id)
     }
 
-    /// Registers a self-test probe of `check`, and returns its probe ID.
-    pub(crate) fn register_self_test(&mut self, check: CheckId, expires: Time) -> u64 {
-        let pending = Pending {
-            asker: None,
-            check,
-            expires,
-        };
-        self.register_probe(pending, Duration::ZERO)
+    /// Returns the check of the pending probe `id`.
+    pub(crate) fn pending_check(&self, id: u64) -> Option<CheckId> {
+        self.pending.get(&id).map(|pending| pending.check)
     }
 
-    /// Returns the check of the pending probe `id`, if a peer requested that probe.
-    pub(crate) fn peer_requested_check(&self, id: u64) -> Option<CheckId> {
-        let pending = self.pending.get(&id)?;
-        pending.asker.map(|_| pending.check)
-    }
-
-    /// Records the result of the probe `id`, and queues the reply if a peer requested it. Returns
-    /// the requester, or `None` if the request has expired.
-    pub(crate) fn on_probe_result(&mut self, id: u64, answer: Vote) -> Option<Requester> {
-        let pending = self.pending.remove(&id)?;
-        let Some((asker, ask)) = pending.asker else {
-            return Some(Requester::Me);
+    /// Records the result of the probe `id`, and queues the reply. Returns `false` if the request
+    /// has expired.
+    pub(crate) fn on_probe_result(&mut self, id: u64, answer: Vote) -> bool {
+        let Some(Pending { asker, check }) = self.pending.remove(&id) else {
+            return false;
         };
-        self.known.insert((asker, ask), Some(answer));
-        self.queue_reply(asker, ask, pending.check, answer);
-        Some(Requester::Peer)
+        self.known.insert(asker, Some(answer));
+        self.queue_reply(asker.0, asker.1, check, answer);
+        true
     }
 
     pub(crate) fn has_replies(&self) -> bool {
@@ -194,23 +175,6 @@ impl Responder {
         }
     }
 
-    /// Registers the probe `pending` and returns its ID. A peer's request is remembered for
-    /// `linger` after it expires.
-    fn register_probe(&mut self, pending: Pending, linger: Duration) -> u64 {
-        self.next += 1;
-        let id = self.next;
-        let mut until = pending.expires;
-        if let Some(asker) = pending.asker {
-            self.known.insert(asker, None);
-            self.askers.insert(id, asker);
-            // The number may expire only when no request with a lower number can be in transit.
-            until += linger;
-        }
-        self.by_time.insert((until, id), ());
-        self.pending.insert(id, pending);
-        id
-    }
-
     /// Removes the expired request numbers of nodes that are no longer members.
     pub(crate) fn forget_non_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.expired.retain(|&node, _| is_member(node));
@@ -250,10 +214,7 @@ mod tests {
                 responder.on_vote_request(now, actor(2), vote_request(7), true, LINGER)
             {
                 probes.push(at_ms);
-                assert_eq!(
-                    responder.on_probe_result(id, Vote::Pass),
-                    Some(Requester::Peer)
-                );
+                assert!(responder.on_probe_result(id, Vote::Pass));
             }
             if !responder.take_replies().is_empty() {
                 answered.push(at_ms);

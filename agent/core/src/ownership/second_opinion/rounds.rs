@@ -2,7 +2,7 @@
 //!
 //! Each check has at most one round. A peer that abstains is replaced by the next rank, and a tie
 //! adds one more peer. Requests are rate-limited. A round that cannot send any request waits, and
-//! eventually counts as unanswered. The votes are evaluated in `self_doubt`.
+//! eventually counts as unanswered. The votes are evaluated in `tally`.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -28,6 +28,8 @@ pub(crate) struct OpinionRounds {
     by_time: BTreeMap<(Time, CheckIx), ()>,
     next_ask: u64,
     rate: TokenBucket,
+    /// The time until which rounds have the longer deadline, because a vote has missed its round.
+    congested_until: Time,
     /// The requests that are waiting to be sent, by peer.
     questions: BTreeMap<NodeId, Vec<Question>>,
 }
@@ -163,6 +165,7 @@ impl OpinionRounds {
             next_ask: first,
             rate: TokenBucket::new(limits::QUESTIONS_PER_S, limits::QUESTIONS_BURST),
             questions: BTreeMap::new(),
+            congested_until: Time::ZERO,
         }
     }
 
@@ -227,7 +230,12 @@ impl OpinionRounds {
         from: NodeId,
         opinion: Opinion,
     ) -> Option<RoundResult> {
-        let &ix = self.by_ask.get(&opinion.ask)?;
+        let Some(&ix) = self.by_ask.get(&opinion.ask) else {
+            if opinion.answer == Vote::Fail {
+                self.congested_until = env.now + env.config.opinion_bound;
+            }
+            return None;
+        };
         if self.rounds.get(&ix)?.subject.check != opinion.check {
             return None;
         }
@@ -273,7 +281,7 @@ impl OpinionRounds {
                 }
                 continue;
             }
-            if self.rounds.len() >= BATCHED_ROUNDS {
+            if self.rounds.len() >= BATCHED_ROUNDS || now < self.congested_until {
                 let deadline = config.opinion_deadline(round.subject.timeout, true);
                 round.ends = round.ends.max(round.asked_at + deadline);
             }

@@ -3,6 +3,7 @@
 mod joining;
 mod long_timeouts;
 mod overload;
+mod path;
 mod timing;
 
 use core::time::Duration;
@@ -30,6 +31,9 @@ const META: CheckMeta = CheckMeta {
     unresolved: false,
 };
 
+/// Returns the result of a path probe, from its check's network and the number of earlier probes.
+type Respond = fn(u64, usize) -> Vote;
+
 /// The ownership state of node 1, with a store and a virtual clock.
 struct Bench {
     ownership: Ownership,
@@ -39,6 +43,8 @@ struct Bench {
     out: VecDeque<Output>,
     now: Time,
     late_since: Option<Time>,
+    respond: Respond,
+    path_probes: usize,
 }
 
 fn healthy_member(node: u64, checks: u64) -> Candidacy {
@@ -90,6 +96,8 @@ impl Bench {
             out: VecDeque::new(),
             now: Time::from_millis(10_000),
             late_since: None,
+            respond: |_, _| Vote::Pass,
+            path_probes: 0,
         };
         let all: Vec<_> = (0..checks).map(|n| (check_id(n), META)).collect();
         bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
@@ -119,6 +127,24 @@ impl Bench {
         act(&mut self.ownership, &mut ctx);
         while self.ownership.backlog_deadline() <= ctx.now {
             self.ownership.process_backlog(&mut ctx);
+        }
+        let is_path_probe =
+            |output: &Output| matches!(output, Output::Ask { ask, .. } if is_path_probe(*ask));
+        while let Some(index) = ctx.out.iter().position(is_path_probe)
+            && let Some(Output::Ask { check, ask }) = ctx.out.remove(index)
+        {
+            let network = self.ownership.checks().meta(check).unwrap().network;
+            let answer = (self.respond)(network, self.path_probes);
+            self.path_probes += 1;
+            let (generation, kind) = (0, ReportKind::Opinion { ask, answer });
+            self.ownership.on_probe_report(
+                &mut ctx,
+                &Report {
+                    check,
+                    generation,
+                    kind,
+                },
+            );
         }
     }
 
@@ -162,11 +188,10 @@ impl Bench {
             _ => Cause::PASSED,
         };
         self.report_result(n, verdict, reason, 0);
-    }
-
-    /// Reports a timeout that leaves check `n` Up.
-    fn report_one_failure(&mut self, n: u32) {
-        self.report_result(n, Verdict::Up, Reason::ConnectTimeout.cause(), 1);
+        if verdict == Verdict::Down {
+            // The test of the path starts with the next tick.
+            self.advance(Duration::ZERO);
+        }
     }
 
     fn set_view(&mut self, view: Candidacy) {
@@ -277,6 +302,7 @@ fn overload_does_not_hold_the_down_of_an_origin_that_responded_or_refused() {
         bench.report_verdict(0, Verdict::Up);
         bench.late_since = Some(bench.now);
         bench.report_result(0, Verdict::Down, reason.cause(), 0);
+        bench.advance(Duration::ZERO);
         assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
     }
 }

@@ -35,29 +35,3 @@ fn one_probe_without_a_slot_does_not_move_a_new_check() {
         assert_eq!(bench.is_probing(n), stays, "{in_a_row}");
     }
 }
-
-/// A quarter of the checks fail within one configured interval. On schedule, that is a quarter of
-/// all probes. With fourfold intervals, it is every probe.
-#[test]
-fn the_brake_compares_failures_with_the_real_probe_rate() {
-    for (is_stretched, brakes) in [(false, 0), (true, 1)] {
-        let mut bench = Bench::new(1, 400);
-        let in_own_network = |n: u32| {
-            let meta = bench.ownership.checks().meta(check_id(n)).unwrap();
-            let network = n.into();
-            (check_id(n), CheckMeta { network, ..meta })
-        };
-        let checks: Vec<_> = (0..400).map(in_own_network).collect();
-        bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &checks, &[]));
-        for n in 0..400 {
-            bench.report_verdict(n, Verdict::Up);
-        }
-        bench.advance_stretched(u32::from(is_stretched));
-        for n in 0..100 {
-            bench.report_one_failure(n);
-            bench.advance(SECOND / 100);
-        }
-        bench.report_verdict(0, Verdict::Down);
-        assert_eq!(bench.counters.brakes, brakes, "{is_stretched}");
-    }
-}

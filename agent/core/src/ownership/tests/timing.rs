@@ -64,10 +64,6 @@ impl Bench {
         }
         self.now.since(started).as_secs()
     }
-
-    fn is_down(&self, n: u32) -> bool {
-        self.own_slot(n) == Some((Verdict::Down, Hold::Live))
-    }
 }
 
 /// Returns a ready node 1 of 2 whose 60 checks are all probed by member 2, and their digest.
@@ -182,40 +178,4 @@ fn an_unanswered_request_for_a_vote_is_repeated() {
     assert_eq!(bench.ownership.take_vote_requests().len(), 2);
     bench.advance(SECOND / 10);
     assert_eq!(bench.ownership.take_vote_requests().len(), 2);
-}
-
-#[test]
-fn packet_loss_delays_a_down_by_four_seconds() {
-    for (transient_failures, wait_s) in [(1, 0), (2, 4)] {
-        let mut bench = Bench::new(1, 20);
-        bench.pass_owned_checks(20);
-        for n in 1..=transient_failures {
-            bench.report_one_failure(n);
-            bench.report_verdict(n, Verdict::Up);
-        }
-        bench.report_verdict(0, Verdict::Down);
-        assert_eq!(bench.seconds_until(|it| it.is_down(0)), wait_s);
-    }
-}
-
-#[test]
-fn failures_from_while_the_references_were_down_are_discarded() {
-    let mut bench = Bench::new(1, 0);
-    let meta = |n: u32| CheckMeta {
-        network: n.into(),
-        reference: n == 0,
-        ..META
-    };
-    let all: Vec<_> = (0..30).map(|n| (check_id(n), meta(n))).collect();
-    bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
-    bench.pass_owned_checks(30);
-    (0..30).for_each(|n| bench.report_one_failure(n));
-    bench.advance(2 * SECOND);
-    (0..30).for_each(|n| bench.report_verdict(n, Verdict::Down));
-    bench.advance(30 * SECOND);
-    assert!(bench.is_down(0));
-    bench.report_verdict(0, Verdict::Up);
-    bench.advance(SECOND);
-    assert_eq!(bench.ownership.brake().engaged_families(), [false; 2]);
-    assert!(!(0..30).any(|n| bench.is_down(n)));
 }

@@ -22,6 +22,7 @@ use watchfire_wire::{CheckId, First, Reason, Time, Verdict, Vote};
 use self::sweep::{Purpose, SweepResult, Sweeps, is_transient, spec_at_addresses};
 use super::PROBED_ADDRESSES;
 use crate::effect::ProbeEffect;
+use crate::local::is_single_address;
 
 /// The limit on concurrent sweeps, each of which probes one check's alternate addresses once. At
 /// the limit, a check's failover, and thus its Down verdict, waits for the check's next probe.
@@ -109,6 +110,25 @@ impl Failovers {
             ProbeEffect::Stop(check) => self.stop_check(*check),
             ProbeEffect::Retarget { check, spec, .. } if self.running.contains_key(check) => {
                 return self.apply_new_addresses(*check, spec);
+            }
+            ProbeEffect::Ask {
+                check,
+                spec,
+                tenant,
+                ask,
+            } if is_single_address(*ask) => {
+                let active = self.substitute_spec(*check).unwrap_or(spec);
+                let spec = match target_addresses(active) {
+                    [first, _, ..] => spec_at_addresses(active, &[*first]),
+                    _ => Arc::clone(active),
+                };
+                let (check, tenant, ask) = (*check, *tenant, *ask);
+                return self.out.push_back(ProbeEffect::Ask {
+                    check,
+                    spec,
+                    tenant,
+                    ask,
+                });
             }
             ProbeEffect::Ask {
                 check,

@@ -1,0 +1,80 @@
+//! Tracks a check's consecutive probes without a response, which the network path may have caused.
+
+use core::time::Duration;
+
+use watchfire_wire::{Cause, Reason, Time};
+
+use super::{Check, Checks};
+
+/// The minimum number of probes that can show that this node's network works.
+const REACHING_PROBES: u64 = 3;
+
+/// Consecutive probes that failed without a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Streak {
+    /// The start and the end of the first failed probe.
+    pub(crate) started_at: Time,
+    pub(crate) failed_at: Time,
+    /// The number of failures. The probe threads do not report all, so it may be too low.
+    pub(crate) failures: u8,
+    /// The time since which the Down has waited for a test of the path.
+    pub(crate) deferred_at: Option<Time>,
+    /// Whether the brake has held the failure for its maximum time, and no longer applies to it.
+    pub(crate) is_accepted: bool,
+}
+
+impl Streak {
+    /// Returns the streak that follows `last` after a probe with the given result, if there is one.
+    pub(crate) fn after_probe(
+        last: Option<Self>,
+        now: Time,
+        cause: Cause,
+        took: Duration,
+    ) -> Option<Self> {
+        if cause == Reason::Silent.cause() || cause.reason().is_some_and(Reason::is_answer) {
+            return None;
+        }
+        let streak = last.unwrap_or(Self {
+            started_at: now - took,
+            failed_at: now,
+            failures: 0,
+            deferred_at: None,
+            is_accepted: false,
+        });
+        Some(Self {
+            failures: streak.failures.saturating_add(1),
+            ..streak
+        })
+    }
+}
+
+impl Checks {
+    /// Returns whether at least a few probes have run after `since`, and most got a response. Passes
+    /// are not reported, so each check is assumed to have been probed once per interval.
+    pub(crate) fn can_reach_origins(&self, now: Time, since: Time) -> bool {
+        let is_measured = |check: &&Check| {
+            check
+                .probing()
+                .is_some_and(|probing| probing.measured.is_some())
+        };
+        let (mut probed, mut failed) = (0, 0);
+        for check in self.probed_checks().filter(is_measured) {
+            if !check.is_down() && !check.is_silent_pass() {
+                // Only probes that started at least one timeout ago are known to have ended.
+                let ended_us = now
+                    .since(since)
+                    .saturating_sub(check.meta.timeout)
+                    .as_micros();
+                let interval_us = self.stretched_interval(check).as_micros().max(1);
+                probed += (ended_us * 1_000 / interval_us).min(1_000) as u64;
+                failed += 1_000
+                    * u64::from(
+                        check
+                            .streak()
+                            .is_some_and(|streak| streak.started_at >= since),
+                    );
+            }
+        }
+        probed >= 1_000 * REACHING_PROBES && 2 * failed <= probed
+    }
+}

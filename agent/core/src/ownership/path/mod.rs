@@ -1,0 +1,278 @@
+//! The state of this node's network path to the origins, for each address family.
+//!
+//! Before a failure without a response becomes a Down, a [`sampler`] probes other origins. The brake,
+//! the votes, the local verdicts and the blind state all read the result. `docs/design/path.md`
+//! describes the rules.
+
+mod panel;
+mod sampler;
+mod summary;
+mod test;
+
+use watchfire_wire::{CheckId, Time, Vote};
+
+use self::panel::Population;
+use self::sampler::Sampler;
+pub(crate) use self::summary::Summaries;
+use super::checks::Checks;
+use super::config::BrakeConfig;
+use super::context::Ctx;
+use crate::limits::PATH_ORIGINS_MIN;
+
+/// The bit that marks the request ID of a probe that tests the path. Such a probe should open one
+/// connection. Its result is [`Vote::Pass`] for any response, even an error, and [`Vote::Fail`] for
+/// none.
+pub const PATH_PROBE_FLAG: u64 = 1 << 60;
+
+/// The checks on which single votes are wanted.
+pub(crate) type Requests = Vec<CheckId>;
+
+/// Returns whether `ask` is the request ID of a probe that tests the path.
+#[must_use]
+pub const fn is_path_probe(ask: u64) -> bool {
+    ask / PATH_PROBE_FLAG == 1
+}
+
+/// Returns the index of the address family of `network`, which is the top bit of its ID.
+pub(crate) const fn family_of(network: u64) -> usize {
+    (network >> 63) as usize
+}
+
+/// The state of a node's path to the origins of one address family.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PathState {
+    /// No test has run, or too few origins exist to distinguish their failure from the path's.
+    #[default]
+    Unknown,
+    /// Origins have responded.
+    #[non_exhaustive]
+    Working {
+        /// The start of the last test.
+        since: Time,
+    },
+    /// Origins that had just responded did not respond again.
+    #[non_exhaustive]
+    Lossy {
+        /// The number of repeated probes that were lost.
+        lost: u8,
+        /// Whether so many probes failed that the brake applies.
+        is_heavy: bool,
+    },
+    /// Practically no origin responds, or no reference address does.
+    #[non_exhaustive]
+    Dead {
+        /// Whether the origins are silent, and not only the reference addresses.
+        is_dark: bool,
+        /// Whether another member reaches an origin that is silent here.
+        is_cut_off: bool,
+    },
+}
+
+impl PathState {
+    /// Returns whether the path is dead.
+    #[must_use]
+    pub const fn is_dead(self) -> bool {
+        matches!(self, Self::Dead { .. })
+    }
+
+    /// Returns whether the path reaches practically no origin.
+    #[must_use]
+    pub const fn is_dark(self) -> bool {
+        matches!(self, Self::Dead { is_dark: true, .. })
+    }
+
+    /// Returns whether a failure says nothing about its origin.
+    pub(crate) const fn is_holding(self) -> bool {
+        matches!(self, Self::Dead { .. } | Self::Lossy { is_heavy: true, .. })
+    }
+
+    pub(crate) const fn is_cut_off(self) -> bool {
+        matches!(
+            self,
+            Self::Dead {
+                is_cut_off: true,
+                ..
+            }
+        )
+    }
+}
+
+/// The paths for IPv4 and for IPv6.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Paths {
+    pub(crate) states: [PathState; 2],
+    samplers: [Sampler; 2],
+}
+
+impl Paths {
+    pub(crate) fn next_timeout(&self) -> Time {
+        self.samplers[0]
+            .next_timeout()
+            .min(self.samplers[1].next_timeout())
+    }
+
+    /// Requests a test of `family`. To judge a timeout, the test must also rule out packet loss.
+    pub(crate) fn request_test(&mut self, family: usize, is_timeout: bool) {
+        if !self.states[family].is_holding() {
+            self.samplers[family].request_test(is_timeout);
+        }
+    }
+
+    /// Returns whether the state of `family` rests on a test after `since`, and requests one if not.
+    pub(crate) fn require_test(&mut self, family: usize, since: Time, is_timeout: bool) -> bool {
+        // One silent family may be part of an outage of both.
+        self.samplers[family].require_test(since, is_timeout)
+            && (self.samplers[family].silence.is_none()
+                || self.samplers[1 - family].require_test(since, false))
+    }
+
+    /// Returns whether several origins of `family` were silent in the last test, and none responded.
+    pub(crate) fn is_silent(&self, family: usize) -> bool {
+        (self.samplers[family].silence.as_ref())
+            .is_some_and(|silence| silence.panel.own.origins >= PATH_ORIGINS_MIN)
+    }
+
+    /// Tests `family` again if it is silent, because one of its origins has started to respond.
+    pub(crate) fn on_recovery(&mut self, family: usize) {
+        self.samplers[family].on_recovery();
+    }
+
+    pub(crate) fn on_probe_result(&mut self, now: Time, ask: u64, result: Vote) {
+        self.samplers[(ask >> 8 & 1) as usize].on_probe_result(now, ask, result);
+    }
+
+    pub(crate) fn on_pass_vote(&mut self, now: Time, check: CheckId) {
+        self.samplers
+            .iter_mut()
+            .for_each(|sampler| sampler.on_pass_vote(now, check));
+    }
+
+    /// Starts the probes that are due, and updates the states. Appends the checks on which a vote
+    /// is wanted to `votes`. Returns whether a test has ended or a state has changed.
+    pub(crate) fn advance(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        checks: &Checks,
+        votes: &mut Requests,
+    ) -> bool {
+        let mut has_changed = false;
+        // The second pass lets the samplers react to new states.
+        for _ in 0..2 {
+            for family in 0..2 {
+                let (state, sampler) = (self.states[family], &mut self.samplers[family]);
+                let was_silent = sampler.silence.is_some();
+                has_changed |= sampler.advance(
+                    ctx,
+                    (checks, family),
+                    (state.is_dead(), state.is_holding()),
+                    votes,
+                );
+                if sampler.silence.is_some() && !was_silent {
+                    self.request_test(1 - family, false);
+                }
+            }
+            let states = [0, 1].map(|family| self.evaluate(family, &ctx.config.brake));
+            has_changed |= core::mem::replace(&mut self.states, states) != states;
+        }
+        has_changed
+    }
+
+    /// Returns whether the path of `family` is dark, and the other family is no alternative.
+    pub(crate) fn is_all_dark(&self, family: usize) -> bool {
+        let has_other =
+            |silence: &sampler::Silence| silence.panel.other.origins >= PATH_ORIGINS_MIN;
+        self.states[family].is_dark()
+            && (self.states[1 - family].is_dark()
+                || !self.samplers[family]
+                    .silence
+                    .as_ref()
+                    .is_some_and(has_other))
+    }
+
+    /// Returns whether this node reaches nothing, while other members do.
+    pub(crate) fn is_blind(&self) -> bool {
+        (0..2).any(|family| self.states[family].is_cut_off() && self.is_all_dark(family))
+    }
+
+    /// Returns whether at least `share` thousandths of the probes in the last test of `family` failed.
+    pub(crate) fn has_failure_ratio(&self, family: usize, share: u64) -> bool {
+        let test = self.samplers[family].test.as_ref();
+        let (failed, all) = test.map_or((0, 0), test::Test::failure_counts);
+        failed > 0 && failed * 1_000 >= all * share
+    }
+
+    /// Returns whether only the reference addresses responded in the last test of `family`.
+    pub(crate) fn reaches_only_references(&self, family: usize) -> bool {
+        let test = self.samplers[family].test.as_ref();
+        test.is_some_and(|test| test.count_responding_references() > 0 && !test.reaches_origins())
+    }
+
+    fn evaluate(&self, family: usize, config: &BrakeConfig) -> PathState {
+        let (sampler, before) = (&self.samplers[family], self.states[family]);
+        if let Some(silence) = &sampler.silence {
+            let is_cut_off = silence.cut_off_until.is_some() && silence.is_dark;
+            if !is_cut_off && !self.suggests_outage(family, config) {
+                return PathState::Unknown;
+            }
+            return PathState::Dead {
+                is_dark: silence.is_dark,
+                is_cut_off,
+            };
+        }
+        let lost = sampler.lost_repeats();
+        match (&sampler.test, sampler.tested_at) {
+            (Some(test), _) if lost > 0 => {
+                let share = match before.is_holding() {
+                    true => config.share_to_let_go,
+                    false if test.failure_counts().1 >= config.many => config.share,
+                    false => config.share_of_few,
+                };
+                let is_heavy = match sampler.is_running() {
+                    true => before.is_holding(),
+                    false => {
+                        is_wide(test.panel.own, config) && self.has_failure_ratio(family, share)
+                    }
+                };
+                PathState::Lossy { lost, is_heavy }
+            }
+            (Some(test), Some(since)) if !test.panel.witnesses.is_empty() => {
+                PathState::Working { since }
+            }
+            _ => PathState::Unknown,
+        }
+    }
+
+    /// Returns whether so much is silent that the uplink is a likelier cause than the origins.
+    fn suggests_outage(&self, family: usize, config: &BrakeConfig) -> bool {
+        let panel = |family: usize| {
+            self.samplers[family]
+                .silence
+                .as_ref()
+                .map(|silence| &silence.panel)
+        };
+        match (panel(family), panel(1 - family)) {
+            (None, _) => false,
+            (Some(own), _) if own.references > 0 => true,
+            (Some(own), Some(other)) => {
+                let both = Population {
+                    origins: own.own.origins + other.own.origins,
+                    networks: own.own.networks + other.own.networks,
+                };
+                other.references > 0 || is_wide(both, config)
+            }
+            // One provider may host all origins of the smaller family.
+            (Some(panel), None) => {
+                let (own, other) = (panel.own.networks as u64, panel.other.networks as u64);
+                is_wide(panel.own, config)
+                    && (own >= config.networks_of_family.into()
+                        || own * 1_000 >= (own + other) * config.share)
+            }
+        }
+    }
+}
+
+/// Returns whether `population` is too diverse to fail all at once.
+const fn is_wide(population: Population, config: &BrakeConfig) -> bool {
+    population.origins as u64 >= config.few && population.networks >= config.networks as usize
+}

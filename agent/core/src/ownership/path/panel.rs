@@ -1,0 +1,117 @@
+//! Draws the origins with which a test samples the path.
+
+use core::time::Duration;
+
+use watchfire_wire::{CheckId, Reason, Verdict};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::family_of;
+use crate::limits::{PATH_PANEL, PATH_PANEL_PER_NETWORK};
+use crate::mutations::{Mutation, Mutations};
+use crate::ownership::checks::{Check, Checks};
+
+/// An origin of a panel.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Witness {
+    pub(super) check: CheckId,
+    pub(super) network: u64,
+    pub(super) timeout: Duration,
+    /// Whether this node's last scheduled probe of the origin got no response.
+    pub(super) is_failing: bool,
+}
+
+/// The numbers of origins and networks of an address family from which panels are drawn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Population {
+    pub(super) origins: usize,
+    pub(super) networks: usize,
+}
+
+/// A position in a random order of the networks. Successive tests continue from it, until they have
+/// sampled enough networks for a decision.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Walk {
+    pub(super) seed: u64,
+    pub(super) probed: usize,
+    pub(super) responded: usize,
+}
+
+/// The origins of one test, in the order in which they are probed.
+#[derive(Clone, Debug)]
+pub(super) struct Panel {
+    pub(super) witnesses: Vec<Witness>,
+    /// The number of reference addresses, which are the first witnesses.
+    pub(super) references: usize,
+    /// The populations of the panel's address family and of the other one.
+    pub(super) own: Population,
+    pub(super) other: Population,
+}
+
+impl Panel {
+    /// Draws a panel from the networks of `family` that follow `walk`. Each network is equally
+    /// likely, so that one large customer cannot decide the result.
+    pub(super) fn draw(checks: &Checks, family: usize, walk: Walk, mutations: Mutations) -> Self {
+        let hash = |value: u64| xxh3_64_with_seed(&value.to_le_bytes(), walk.seed);
+        let is_biased = mutations.is_enabled(Mutation::ReportsBiasTheBrake);
+        let mut ranked = [Vec::new(), Vec::new()];
+        for check in checks.iter().filter(|check| is_candidate(check)) {
+            if !is_biased || check.is_failing_silently() {
+                // Within a network, the origins that are most likely to respond come first.
+                let is_suspect = check.is_failing_silently() || !check.is_current;
+                let order = (is_suspect, !check.is_probed(), hash(check.id.prefix()));
+                let network = check.meta.network;
+                ranked[family_of(network)].push((hash(network), order, check.ix));
+            }
+        }
+        ranked.iter_mut().for_each(|all| all.sort_unstable());
+        let by_network = |family: usize| ranked[family].chunk_by(|a, b| a.0 == b.0);
+        let population = |family: usize| Population {
+            origins: ranked[family].len(),
+            networks: by_network(family).count(),
+        };
+        let references = checks.reference_checks().filter(|check| {
+            check.was_up && can_probe(check) && family_of(check.meta.network) == family
+        });
+        let mut witnesses: Vec<_> = references.take(PATH_PANEL / 4).map(Witness::of).collect();
+        let references = witnesses.len();
+        let networks: Vec<_> = by_network(family)
+            .skip(walk.probed)
+            .take(PATH_PANEL)
+            .collect();
+        let drawn = (0..PATH_PANEL_PER_NETWORK)
+            .flat_map(|turn| networks.iter().filter_map(move |network| network.get(turn)))
+            .map(|&(_, _, ix)| Witness::of(&checks[ix]));
+        witnesses.extend(drawn.take(PATH_PANEL - references));
+        Self {
+            witnesses,
+            references,
+            own: population(family),
+            other: population(1 - family),
+        }
+    }
+}
+
+impl Witness {
+    fn of(check: &Check) -> Self {
+        Self {
+            check: check.id,
+            network: check.meta.network,
+            timeout: check.meta.timeout,
+            is_failing: check.is_failing_silently(),
+        }
+    }
+}
+
+fn can_probe(check: &Check) -> bool {
+    check.configured && check.meta.able && !check.meta.unresolved
+}
+
+/// Returns whether the origin of `check` is expected to respond. That includes origins without a
+/// verdict, so that a POP can start during an outage.
+fn is_candidate(check: &Check) -> bool {
+    let should_respond = check.published.is_none_or(|shown| match shown.verdict {
+        Verdict::Up => shown.reason != Reason::Silent.cause(),
+        verdict => verdict != Verdict::Down && shown.is_undecided(),
+    });
+    should_respond && can_probe(check) && !check.meta.reference
+}
