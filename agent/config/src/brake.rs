@@ -17,18 +17,17 @@ pub(super) struct RawBrake {
     /// - Default: `true`
     /// - Example: `false`
     enabled: Option<bool>,
-    /// The percentage of probed checks, and of probed networks, that must fail at the same time to
-    /// engage the brake. If fewer than 20 checks were probed, the threshold is at least 80%. The
-    /// brake releases when failures fall below five sixths of `share_percent`, or below 38% if the
-    /// key is not set.
+    /// The percentage of the sampled origins that must fail for packet loss to engage the brake. If
+    /// fewer than 20 were sampled, the threshold is at least 80%. The brake releases when failures
+    /// fall below five sixths of `share_percent`, or below 38% if the key is not set.
     ///
     /// - Type: integer
     /// - Range: `20` to `95`
     /// - Default: `45`
     /// - Example: `60`
     share_percent: Option<Spanned<u64>>,
-    /// The maximum time for which the brake delays Down verdicts while more than 5% of the probed
-    /// checks and networks still respond. After this time, failing origins are marked Down as
+    /// The maximum time for which the brake delays Down verdicts while more than 5% of the
+    /// networks still respond. After this time, failing origins are marked Down as
     /// usual. If the other origins pass steadily, the brake releases sooner.
     ///
     /// - Type: duration
@@ -36,8 +35,8 @@ pub(super) struct RawBrake {
     /// - Default: `"5m"`
     /// - Example: `"10m"`
     hold: Option<Spanned<Span>>,
-    /// The maximum time for which the brake delays Down verdicts while at least 95% of the probed
-    /// checks or networks fail. The value must be at least `brake.hold`. If `brake.hold` is longer
+    /// The maximum time for which the brake delays Down verdicts while at least 95% of the
+    /// networks fail. The value must be at least `brake.hold`. If `brake.hold` is longer
     /// than one hour, the default of `hold_dark` is the value of `brake.hold`.
     ///
     /// - Type: duration

@@ -64,7 +64,7 @@
 //! | [`mutations`] | seeded bugs that show that the simulator detects faults |
 //!
 //! The design is described in `docs/design/membership.md`, `docs/design/replication.md`,
-//! `docs/design/ownership.md` and `docs/design/brake.md`.
+//! `docs/design/ownership.md` and `docs/design/path.md`.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(

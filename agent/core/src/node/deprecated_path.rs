@@ -7,18 +7,7 @@ use watchfire_wire::{CheckId, Reason, Time, Verdict};
 
 use super::Node;
 use crate::io::Published;
-use crate::ownership::PathState;
-
-/// The state of a node's path to the origins of one address family.
-#[doc(hidden)]
-#[deprecated(note = "use `PathState`")]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct PathStatus {
-    pub is_held: bool,
-    pub loses_packets: bool,
-    pub may_be_dead: bool,
-}
+use crate::ownership::{PathState, PathStatus};
 
 #[doc(hidden)]
 impl Node {

@@ -8,7 +8,7 @@ mod blocked;
 mod config;
 mod counters;
 mod deprecated;
-pub(crate) mod deprecated_path;
+mod deprecated_path;
 mod dispatch;
 mod evict;
 mod inbound;

@@ -20,6 +20,7 @@ mod brake;
 mod checks;
 mod config;
 mod context;
+mod deprecated;
 mod machine;
 mod path;
 mod placement;
@@ -31,13 +32,13 @@ pub(crate) use self::checks::Checks;
 pub use self::checks::Stretch;
 pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
+#[allow(deprecated)]
+pub use self::deprecated::PathStatus;
 pub use self::machine::{Clearance, Ownership};
 pub use self::path::{PATH_PROBE_FLAG, PathState, is_path_probe};
 pub use self::placement::members::Candidacy;
 pub use self::placement::{hrw, ranks};
 pub use self::timeouts::timeout_period;
-#[allow(deprecated)]
-pub use crate::node::deprecated_path::PathStatus;
 
 #[cfg(test)]
 mod tests;

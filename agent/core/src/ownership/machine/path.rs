@@ -54,7 +54,7 @@ impl Ownership {
         }
     }
 
-    /// See [`Node::clear_failure`](crate::node::Node::clear_failure).
+    /// Decides whether the path allows a local Down of `check`, whose failure ended at `since`.
     pub(crate) fn clear_failure(
         &mut self,
         check: CheckId,

@@ -16,8 +16,6 @@ pub(super) struct Witness {
     pub(super) check: CheckId,
     pub(super) network: u64,
     pub(super) timeout: Duration,
-    /// Whether this node's last scheduled probe of the origin got no response.
-    pub(super) is_failing: bool,
 }
 
 /// The numbers of origins and networks of an address family from which panels are drawn.
@@ -58,7 +56,7 @@ impl Panel {
             if !is_biased || check.is_failing_silently() {
                 // Within a network, the origins that are most likely to respond come first.
                 let is_suspect = check.is_failing_silently() || !check.is_current;
-                let order = (is_suspect, !check.is_probed(), hash(check.id.prefix()));
+                let order = (is_suspect, hash(check.id.prefix()));
                 let network = check.meta.network;
                 ranked[family_of(network)].push((hash(network), order, check.ix));
             }
@@ -97,7 +95,6 @@ impl Witness {
             check: check.id,
             network: check.meta.network,
             timeout: check.meta.timeout,
-            is_failing: check.is_failing_silently(),
         }
     }
 }

@@ -63,10 +63,7 @@ impl Tally {
             // The fault that delayed this node's verdicts may also have made its peers seem dead.
             Contact::Alone => !has_response && (now < self.doubts_until || is_contradicted),
         };
-        let since = self
-            .pass_voted_at
-            .map_or(round.since, |at| at.max(round.since));
-        if round.agreed > 0 || !expects_votes || now.since(since) >= wait {
+        if round.agreed > 0 || !expects_votes || now.since(round.since) >= wait {
             return Confirmation::Confirmed((round.agreed, round.dissented));
         }
         if contact != Contact::Alone {
@@ -149,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_vote_on_any_check_restarts_the_wait() {
+    fn after_a_pass_vote_on_any_check_abstentions_confirm_nothing() {
         let mut tally = Tally {
             pass_voted_at: Some(Time::from_millis(5_000)),
             ..Tally::default()
@@ -161,7 +158,7 @@ mod tests {
                 Contact::Normal,
                 SILENT
             ),
-            17
+            12
         );
     }
 

@@ -35,3 +35,39 @@ fn one_probe_without_a_slot_does_not_move_a_new_check() {
         assert_eq!(bench.is_probing(n), stays, "{in_a_row}");
     }
 }
+
+#[test]
+fn a_late_node_holds_a_down_for_a_limited_time() {
+    let mut bench = Bench::new(1, 1);
+    bench.report_verdict(0, Verdict::Up);
+    assert_eq!(bench.own_slot(0), Some((Verdict::Up, Hold::Live)));
+    bench.late_since = Some(bench.now);
+    bench.report_verdict(0, Verdict::Down);
+    bench.advance(Duration::from_millis(900));
+    assert_eq!(bench.own_slot(0), Some((Verdict::Up, Hold::Live)));
+    assert_eq!(bench.counters.downs_held, 1);
+    bench.advance(Duration::from_millis(200));
+    assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
+}
+
+#[test]
+fn lasting_overload_does_not_hold_a_down() {
+    let mut bench = Bench::new(1, 1);
+    bench.report_verdict(0, Verdict::Up);
+    bench.late_since = Some(bench.now);
+    bench.advance(Duration::from_secs(1));
+    bench.report_verdict(0, Verdict::Down);
+    assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
+}
+
+#[test]
+fn overload_does_not_hold_the_down_of_an_origin_that_responded_or_refused() {
+    for reason in [Reason::BadStatus, Reason::ConnectRefused] {
+        let mut bench = Bench::new(1, 1);
+        bench.report_verdict(0, Verdict::Up);
+        bench.late_since = Some(bench.now);
+        bench.report_result(0, Verdict::Down, reason.cause(), 0);
+        bench.advance(Duration::ZERO);
+        assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
+    }
+}
