@@ -1,6 +1,6 @@
 //! Incidents with a fixed story, judged by failed client requests and by probes.
 
-use watchfire_sim::incident::{KnownIncident, Outcome};
+use watchfire_sim::incident::{Incident, KnownIncident, Outcome, Settings};
 use watchfire_sim::trace::History;
 
 fn outcomes(known: KnownIncident) -> impl Iterator<Item = Outcome> {
@@ -53,4 +53,10 @@ fn down_origins_and_a_restarting_agent_resume_no_check_on_other_servers() {
             assert_eq!(outcome.totals.steady_probes.watchfire.round() as u64, 50);
         }
     }
+}
+
+#[test]
+fn the_failures_of_an_isolated_member_do_not_count_after_its_return() {
+    let (outcome, _) = Incident::draw(41_952, Settings::Drawn).run(History::default());
+    assert_eq!(outcome.violations, []);
 }

@@ -236,7 +236,7 @@ impl Ownership {
         self.reconciler(ctx).shed_check_if_late();
         let due: Vec<CheckIx> = core::iter::from_fn(|| self.timers.pop_expired(ctx.now)).collect();
         self.reconcile_or_defer(ctx, due);
-        let pool = voter_pool(&self.roster, &self.checks);
+        let pool = voter_pool(&self.roster, &self.checks, &self.paths);
         let finished = self.opinions.tick(ctx, pool);
         self.finish_rounds(ctx, finished);
         self.responder.tick(ctx.now);
@@ -376,7 +376,7 @@ impl Ownership {
             .extend(ctx.now, affected.flagged.into_iter());
         self.apply_holdings_changes(ctx);
         for node in affected.gone {
-            let pool = voter_pool(&self.roster, &self.checks);
+            let pool = voter_pool(&self.roster, &self.checks, &self.paths);
             let finished = self.opinions.on_peer_departed(ctx, pool, node);
             self.finish_rounds(ctx, finished);
         }
@@ -433,7 +433,7 @@ impl Ownership {
         if opinion.answer == Vote::Pass {
             self.paths.on_pass_vote(ctx.now, opinion.check);
         }
-        let pool = voter_pool(&self.roster, &self.checks);
+        let pool = voter_pool(&self.roster, &self.checks, &self.paths);
         let finished = self.opinions.on_vote_received(ctx, pool, from, opinion);
         self.finish_rounds(ctx, finished);
     }
@@ -458,7 +458,7 @@ impl Ownership {
     fn finish_rounds(&mut self, ctx: &mut Ctx<'_>, rounds: impl IntoIterator<Item = RoundResult>) {
         for round in rounds {
             let ix = round.ix;
-            let pool = voter_pool(&self.roster, &self.checks);
+            let pool = voter_pool(&self.roster, &self.checks, &self.paths);
             match self.opinions.conclude_round(ctx, pool, round) {
                 Confirmation::Held => self.reconciler(ctx).announce_held_failure(ix),
                 Confirmation::Confirmed(votes) => {
@@ -499,6 +499,10 @@ impl Ownership {
     }
 }
 
-const fn voter_pool<'a>(roster: &'a Roster, checks: &'a Checks) -> VoterPool<'a> {
-    VoterPool { roster, checks }
+const fn voter_pool<'a>(roster: &'a Roster, checks: &'a Checks, paths: &'a Paths) -> VoterPool<'a> {
+    VoterPool {
+        roster,
+        checks,
+        paths,
+    }
 }

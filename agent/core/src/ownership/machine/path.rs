@@ -168,7 +168,19 @@ impl Ownership {
             .map(|check| check.ix)
             .collect();
         for &ix in &failing {
-            if release == Some(BrakeReleaseReason::Passing) {
+            // After a reunion, the failures may have been this node's own, even if many remain.
+            let has_rejoined = |streak: Streak| {
+                self.roster
+                    .members
+                    .has_join_since(streak.started_at, ctx.config)
+            };
+            let is_outdated = match release {
+                Some(BrakeReleaseReason::Split) => {
+                    self.checks[ix].streak().is_some_and(has_rejoined)
+                }
+                other => other == Some(BrakeReleaseReason::Passing),
+            };
+            if is_outdated {
                 self.reconciler(ctx).restart_probing(ix);
             } else if let Some(streak) = self.checks[ix]
                 .probing_mut()

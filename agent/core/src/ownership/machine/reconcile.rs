@@ -358,6 +358,7 @@ impl Reconciler<'_, '_> {
         let pool = VoterPool {
             roster: self.roster,
             checks: self.checks,
+            paths: self.paths,
         };
         let votes = (self.checks[ix].probing()?.confirmed).or_else(|| {
             self.opinions

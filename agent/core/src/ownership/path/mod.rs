@@ -133,6 +133,12 @@ impl Paths {
             .is_some_and(|silence| silence.panel.own.origins >= PATH_ORIGINS_MIN)
     }
 
+    /// Returns whether the latest test of `family`, which may be running, lacks responses.
+    pub(crate) fn may_be_silent(&self, family: usize) -> bool {
+        (self.samplers[family].test.as_ref())
+            .is_some_and(|test| test.panel.own.origins >= PATH_ORIGINS_MIN && !test.is_reached())
+    }
+
     /// Tests `family` again if it is silent, because one of its origins has started to respond.
     pub(crate) fn on_recovery(&mut self, family: usize) {
         self.samplers[family].on_recovery();

@@ -264,7 +264,7 @@ impl Test {
             .count()
     }
 
-    fn is_reached(&self) -> bool {
+    pub(super) fn is_reached(&self) -> bool {
         let (all, responding) = (self.panel.references, self.count_responding_references());
         2 * responding > all || (all == 0 || responding > 0) && self.reaches_origins()
     }

@@ -156,6 +156,11 @@ impl Candidates {
         others.any(|(_, view)| view.weight(false) > 0)
     }
 
+    /// Returns whether a member has joined or returned after `since`.
+    pub(crate) fn has_join_since(&self, since: Time, config: &OwnershipConfig) -> bool {
+        self.settled_at > since + config.settle
+    }
+
     /// Returns the time from which joins and configuration rollouts no longer delay handovers of
     /// checks. `alike` is whether all members have the same checks, which ends a rollout.
     pub(super) fn settled_at(&self, alike: bool, config: &OwnershipConfig) -> Time {

@@ -11,9 +11,10 @@ use watchfire_wire::message::replica::Opinion;
 use watchfire_wire::{NodeId, Time, Vote};
 
 use self::rounds::{OpinionRounds, RoundEnv, RoundResult, RoundStart, Subject};
-use self::tally::{Confirmation, Contact, Tally};
+use self::tally::{Confirmation, Contact, Failure, Tally};
 use super::checks::{CheckIx, Checks};
 use super::context::Ctx;
+use super::path::{Paths, family_of};
 use super::placement::roster::Roster;
 use super::placement::slot_view::declining_members;
 use super::timeouts::timeout_excess;
@@ -32,6 +33,7 @@ pub(crate) struct SecondOpinions {
 pub(crate) struct VoterPool<'a> {
     pub(crate) roster: &'a Roster,
     pub(crate) checks: &'a Checks,
+    pub(crate) paths: &'a Paths,
 }
 
 impl SecondOpinions {
@@ -145,8 +147,19 @@ impl SecondOpinions {
         } else {
             Contact::Normal
         };
-        let failure = (subject.timeout, pool.checks[round.ix].has_error_response());
-        let finding = self.tally.decide_down(ctx.now, round, contact, failure);
+        let check = &pool.checks[round.ix];
+        let failure = if check.has_error_response() {
+            Failure::Response
+        } else if check.streak().is_some()
+            && pool.paths.may_be_silent(family_of(check.meta.network))
+        {
+            Failure::TotalSilence
+        } else {
+            Failure::Silence
+        };
+        let finding = self
+            .tally
+            .decide_down(ctx.now, round, contact, (subject.timeout, failure));
         if finding == Confirmation::Held {
             self.rounds.schedule_retry(ctx.now, subject, ctx.config);
         }

@@ -27,6 +27,16 @@ pub(super) enum Contact {
     Alone,
 }
 
+/// What a failure shows about this node's own path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// The origin answered with an error.
+    Response,
+    Silence,
+    /// No other origin is known to respond either.
+    TotalSilence,
+}
+
 /// The effect of peers' votes on a pending Down verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confirmation {
@@ -34,13 +44,12 @@ pub(crate) enum Confirmation {
     Confirmed((u8, u8)),
     /// The Down verdict is rejected, because this number of peers reached the origin.
     Overruled(u8),
-    /// The Down verdict is postponed, because no peer voted.
+    /// The Down verdict is postponed, because too few peers voted.
     Held,
 }
 
 impl Tally {
     /// Decides from the votes of a finished `round` whether a check with this `timeout` is Down.
-    /// `has_response` is set if the origin answered with an error.
     ///
     /// The wait for missing votes is counted for each check. If one wait covered all checks, then
     /// after its end a brief stall would suffice to mark any healthy origin Down.
@@ -49,7 +58,7 @@ impl Tally {
         now: Time,
         round: &RoundResult,
         contact: Contact,
-        (timeout, has_response): (Duration, bool),
+        (timeout, failure): (Duration, Failure),
     ) -> Confirmation {
         if round.dissented > 0 && round.dissented >= round.agreed {
             return Confirmation::Overruled(round.dissented);
@@ -57,13 +66,19 @@ impl Tally {
         // The wait has room for two rounds, so that one round starts after an outage has ended.
         let wait = UNCONFIRMED_WAIT + 2 * timeout_excess(timeout);
         let is_contradicted = self.pass_voted_at.is_some_and(|at| now.since(at) < wait);
+        let (has_response, is_total) = (
+            failure == Failure::Response,
+            failure == Failure::TotalSilence,
+        );
         let expects_votes = match contact {
-            Contact::Normal => !round.complete || is_contradicted,
+            Contact::Normal => !round.complete || is_contradicted || is_total,
             Contact::Isolated => !has_response,
             // The fault that delayed this node's verdicts may also have made its peers seem dead.
             Contact::Alone => !has_response && (now < self.doubts_until || is_contradicted),
         };
-        if round.agreed > 0 || !expects_votes || now.since(round.since) >= wait {
+        // The same stall may have failed one voter's probe and delayed the other's vote.
+        let has_votes = round.agreed > u8::from(is_total && !round.complete);
+        if has_votes || !expects_votes || now.since(round.since) >= wait {
             return Confirmation::Confirmed((round.agreed, round.dissented));
         }
         if contact != Contact::Alone {
@@ -77,7 +92,8 @@ impl Tally {
 mod tests {
     use super::*;
 
-    const SILENT: (Duration, bool) = (Duration::from_millis(500), false);
+    const SILENT: (Duration, Failure) = (Duration::from_millis(500), Failure::Silence);
+    const TOTAL: (Duration, Failure) = (SILENT.0, Failure::TotalSilence);
 
     /// Returns a round for a Down that was first requested at `since_s`.
     fn round_of(agreed: u8, dissented: u8, complete: bool, since_s: u64) -> RoundResult {
@@ -94,7 +110,7 @@ mod tests {
         tally: &mut Tally,
         round: &RoundResult,
         contact: Contact,
-        failure: (Duration, bool),
+        failure: (Duration, Failure),
     ) -> u64 {
         let mut seconds = round.since.as_millis() / 1_000..;
         let is_decided = |second: &u64| {
@@ -130,12 +146,20 @@ mod tests {
             (
                 &unanswered,
                 Contact::Normal,
-                (Duration::from_millis(10_500), false),
+                (Duration::from_millis(10_500), Failure::Silence),
                 32,
             ),
             (&abstained, Contact::Isolated, SILENT, 12),
-            (&unanswered, Contact::Isolated, (SILENT.0, true), 0),
-            (&abstained, Contact::Alone, SILENT, 0),
+            (
+                &unanswered,
+                Contact::Isolated,
+                (SILENT.0, Failure::Response),
+                0,
+            ),
+            (&abstained, Contact::Normal, TOTAL, 12),
+            (&round_of(1, 0, false, 0), Contact::Normal, TOTAL, 12),
+            (&round_of(1, 0, true, 0), Contact::Normal, TOTAL, 0),
+            (&abstained, Contact::Alone, TOTAL, 0),
         ] {
             assert_eq!(
                 end_of_wait_s(&mut Tally::default(), round, contact, failure),
