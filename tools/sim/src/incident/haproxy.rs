@@ -8,7 +8,7 @@ use super::site::{FALL, ProxyTiming, RISE};
 use super::timeline::Timeline;
 use crate::world::reach::Reachability;
 
-/// The number of phases that [`falls_in_any_phase`] tries.
+/// The number of steps in which [`falls_in_any_phase`] varies the phase.
 const PHASES: u64 = 100;
 
 /// HAProxy's health counter of a server whose checks all pass.
@@ -110,8 +110,9 @@ pub(super) fn falls_in_any_phase(
     during_us: &Range<u64>,
 ) -> bool {
     let mut rng = SeededRng::new(0);
-    (0..PHASES).any(|phase| {
-        let mut checked = CheckedServer::new(during_us.start + timing.inter_us * phase / PHASES);
+    (0..=PHASES).any(|phase| {
+        let mut checked =
+            CheckedServer::new(during_us.start + (timing.inter_us - 1) * phase / PHASES);
         while checked.is_up() && checked.due_us < during_us.end {
             let route = (server, timeline.address_in_use(origin, checked.due_us));
             checked.advance(

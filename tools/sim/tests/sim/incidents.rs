@@ -57,6 +57,8 @@ fn down_origins_and_a_restarting_agent_resume_no_check_on_other_servers() {
 
 #[test]
 fn the_failures_of_an_isolated_member_do_not_count_after_its_return() {
-    let (outcome, _) = Incident::draw(41_952, Settings::Drawn).run(History::default());
-    assert_eq!(outcome.violations, []);
+    for seed in [41_952, 50_420] {
+        let (outcome, _) = Incident::draw(seed, Settings::Drawn).run(History::default());
+        assert_eq!(outcome.violations, [], "{seed}");
+    }
 }

@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{NodeId, Time};
+use watchfire_wire::{NodeId, Time, Verdict};
 
 use super::assignments::{Assignments, FirstProbe};
 use super::hrw;
@@ -157,13 +157,22 @@ impl<'a> CheckView<'a> {
         let me = self.roster.me;
         match self.slots.evidence {
             None => Evidence::None,
-            Some(owner) if owner == me => Evidence::Mine,
+            Some(owner) if owner == me || self.contradicts_lone_down() => Evidence::Mine,
             Some(_) if self.slots.is_weak() => Evidence::Weak,
             Some(owner) => Evidence::Other {
                 above: self.roster.ranks.outranks(owner, me, self.check.id),
                 suspected: self.roster.members.suspected_since(owner),
             },
         }
+    }
+
+    /// Returns whether this node measures Up, while the winning slot is a Down without a second
+    /// opinion. After a reunion, stopping would put that Down into this side's tables.
+    fn contradicts_lone_down(&self) -> bool {
+        let measured = self.check.probing().and_then(|probing| probing.measured);
+        let winner = self.slots.winner.map(|authored| authored.slot.value);
+        measured.is_some_and(|last| last.verdict == Verdict::Up && last.contrary == 0)
+            && winner.is_some_and(|value| value.verdict == Verdict::Down && value.agreed == 0)
     }
 
     /// Returns the time from which the check's owner is not expected to change again. Returns
