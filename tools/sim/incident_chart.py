@@ -24,9 +24,9 @@ def read_ratios(path: Path) -> tuple[int, dict[str, float]]:
 def draw(seeds: int, rows: list[dict[str, float]]) -> str:
     width, height = LABEL_WIDTH + PANEL_WIDTH * len(PANELS), TOP + ROW_HEIGHT * len(ROWS) + 8
     title = f"Simulated: {seeds:,} generated incidents on 16 servers, relative to HAProxy with its default checks"
+    font = 'font-family="sans-serif" font-size="13"'
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" '
-        'font-family="sans-serif" font-size="13">',
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" {font}>',
         f'<rect width="{width}" height="{height}" fill="white"/>',
         f'<text x="8" y="22" font-weight="bold">{title}</text>',
     ]
