@@ -16,6 +16,8 @@ pub(super) struct Witness {
     pub(super) check: CheckId,
     pub(super) network: u64,
     pub(super) timeout: Duration,
+    /// Whether this node's last scheduled probe of the origin got no response.
+    pub(super) is_failing: bool,
 }
 
 /// The numbers of origins and networks of an address family from which panels are drawn.
@@ -95,6 +97,7 @@ impl Witness {
             check: check.id,
             network: check.meta.network,
             timeout: check.meta.timeout,
+            is_failing: check.is_failing_silently(),
         }
     }
 }

@@ -65,6 +65,11 @@ impl Test {
         (has_repeats, awaits_all): (bool, bool),
         mutations: Mutations,
     ) -> Self {
+        // An origin that is failing needs no further probe, unless the path may have recovered.
+        let progress = panel.witnesses.iter().map(|witness| Progress {
+            result: (witness.is_failing && !awaits_all).then_some(Vote::Fail),
+            ..Progress::default()
+        });
         // If some networks have responded before, the first few could suggest a recovery by chance.
         let first = PATH_FIRST_PROBES * if walk.responded > 0 { 3 } else { 1 };
         Self {
@@ -75,7 +80,7 @@ impl Test {
             repeats: 0,
             lost: 0,
             pooled: (0, 0),
-            progress: vec![Progress::default(); panel.witnesses.len()],
+            progress: progress.collect(),
             open: (panel.references + first).min(panel.witnesses.len()),
             grows_at: now + PATH_STEP,
             panel,
