@@ -222,6 +222,8 @@ impl Reconciler<'_, '_> {
     pub(super) fn clear_down(&mut self, ix: CheckIx) -> Clearance {
         let (now, config, check) = (self.ctx.now, &self.ctx.config.brake, &mut self.checks[ix]);
         let (family, is_timeout) = (family_of(check.meta.network), !check.has_definite_failure());
+        let is_stuck = self.brake.since[family].is_some()
+            && (self.ctx.config.mutations).is_enabled(Mutation::BrakeNeverLetsGo);
         let wait = UNCONFIRMED_WAIT + 2 * timeout_excess(check.meta.timeout);
         // A response proves the path, and the verdict of a reference address describes it.
         let Some(streak) = check
@@ -234,7 +236,7 @@ impl Reconciler<'_, '_> {
         match state {
             _ if state.is_cut_off() => self.on_overruled(ix, 1),
             _ if !config.enabled => return Clearance::Granted,
-            _ if state.is_holding() => {
+            _ if state.is_holding() || is_stuck => {
                 self.engage_brake(family);
                 self.announce_held_failure(ix);
             }
