@@ -1,4 +1,5 @@
-//! The interface with which the driver of release 0.2.0 tested the path itself.
+//! Deprecated methods for a driver that tests the path itself.
+// These methods return the deprecated `PathStatus`.
 #![allow(deprecated)]
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! The summary of the path that release 0.2.0 provided.
+//! The deprecated summary of the path's state.
+// The derived traits use the deprecated type.
 #![allow(deprecated)]
 
 /// The state of a node's path to the origins of one address family.

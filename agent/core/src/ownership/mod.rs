@@ -32,6 +32,7 @@ pub(crate) use self::checks::Checks;
 pub use self::checks::Stretch;
 pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
+// The deprecated type keeps its released import path.
 #[allow(deprecated)]
 pub use self::deprecated::PathStatus;
 pub use self::machine::{Clearance, Ownership};

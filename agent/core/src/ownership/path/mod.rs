@@ -56,7 +56,7 @@ pub enum PathState {
     Lossy {
         /// The number of repeated probes that were lost.
         lost: u8,
-        /// Whether so many probes failed that the brake applies.
+        /// Whether the failure ratio of the test has reached the brake's threshold.
         is_heavy: bool,
     },
     /// Practically no origin responds, or no reference address does.

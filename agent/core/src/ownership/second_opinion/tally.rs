@@ -27,7 +27,7 @@ pub(super) enum Contact {
     Alone,
 }
 
-/// What a failure shows about this node's own path.
+/// The kind of a failure, as evidence about this node's own path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// The origin answered with an error.
