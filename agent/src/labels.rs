@@ -4,9 +4,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
 use watchfire_api::Record;
-use watchfire_config::{AgentConfig, StoredOrigins};
+use watchfire_config::AgentConfig;
 use watchfire_host::per_address::split_entry_name;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::file_list::{ExaminedFiles, FileList};
 
 /// A transition with its labels, as the agent exports it.
 #[derive(Serialize)]
@@ -37,7 +39,7 @@ pub(crate) struct Labels {
 
 #[derive(Debug, Default)]
 struct Tenants {
-    files: Vec<Arc<StoredOrigins>>,
+    files: FileList,
     /// The tenants, sorted by the hash of the origin's name. The first lookup after a reload builds
     /// the index, so an agent without event destinations or exported origins never does.
     index: Option<Vec<(u64, Arc<str>)>>,
@@ -57,19 +59,18 @@ impl Labels {
         self.pop.as_deref()
     }
 
-    /// Replaces the active origins files.
-    pub(crate) fn set_files(&self, files: &[Arc<StoredOrigins>]) {
-        *self.lock() = Tenants {
-            files: files.to_vec(),
-            index: None,
-        };
+    /// Updates the active origins files.
+    pub(crate) fn set_files(&self, files: &ExaminedFiles) {
+        let mut tenants = self.lock();
+        tenants.files.apply(files);
+        tenants.index = None;
     }
 
     /// Returns the tenant of `origin`, or `None` if no active file defines the origin.
     pub(crate) fn tenant(&self, origin: &str) -> Option<String> {
         let Tenants { files, index } = &mut *self.lock();
         let index = index.get_or_insert_with(|| {
-            let all = files.iter().flat_map(|it| it.tenants_by_name_hash());
+            let all = files.all().iter().flat_map(|it| it.tenants_by_name_hash());
             let mut index = Vec::from_iter(all.map(|(hash, it)| (hash, Arc::clone(it))));
             // The sort is stable, so the first file that defines a name decides.
             index.sort_by_key(|it| it.0);

@@ -13,6 +13,7 @@ mod daemon;
 #[cfg(feature = "demo")]
 mod demo;
 mod dns;
+mod file_list;
 mod gossip;
 mod gossip_port;
 mod history;

@@ -44,7 +44,7 @@ MODULES = {
         "deprecated",
     ],
     "agent/src/": [
-        "clock gossip_port limits unix_socket version",
+        "clock file_list gossip_port limits unix_socket version",
         "credentials http_client labels state sync_monitor",
         "demo dns history",
         "gossip",

@@ -8,10 +8,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_config::{OriginSet, Scope, StoredOrigins, merge};
+use watchfire_config::{OriginSet, Scope, merge};
 use watchfire_host::{OriginChange, Origins};
 use watchfire_probe::{Crowds, Tenant};
 use watchfire_probe_core::crowd::{Demand, Limits};
+
+use crate::file_list::{ExaminedFiles, FileList};
 
 #[derive(Default)]
 pub(super) struct ActiveOrigins {
@@ -19,7 +21,7 @@ pub(super) struct ActiveOrigins {
     /// most origin names.
     pub(super) set: OriginSet,
     /// The files that `set` was merged from, in order.
-    files: Vec<Arc<StoredOrigins>>,
+    files: FileList,
     pub(super) origin_count: usize,
     pub(super) check_count: usize,
     /// The destinations of the fixed checks, by tenant and shortest interval.
@@ -33,8 +35,10 @@ struct Destinations {
 
 impl ActiveOrigins {
     /// Returns the active origins of `scope`, with their current addresses and refusals.
-    pub(super) fn select(&self, scope: &Scope) -> OriginSet {
-        let files = self.files.iter().filter(|it| it.is_in(scope));
+    /// `examined` are the files of the read that has this scope.
+    pub(super) fn select(&self, scope: &Scope, examined: &ExaminedFiles) -> OriginSet {
+        let files = self.files.replaced_by(examined).into_iter();
+        let files = files.filter(|file| file.is_in(scope));
         let files: Vec<_> = files.map(|it| it.select(scope)).collect();
         let merged = merge(&Vec::from_iter(&files), &|_| None);
         let mut part = merged.expect("the active files were merged without a conflict");
@@ -43,15 +47,15 @@ impl ActiveOrigins {
     }
 
     /// Replaces `old`, a result of [`select`](Self::select), with `new`, which is the same scope of
-    /// `files`.
+    /// `files`. Returns whether the demand on any destination has changed.
     pub(super) fn replace(
         &mut self,
         old: OriginSet,
         new: OriginSet,
-        files: Vec<Arc<StoredOrigins>>,
-    ) {
-        self.replace_part(old, new);
-        self.files = files;
+        files: &ExaminedFiles,
+    ) -> bool {
+        self.files.apply(files);
+        self.replace_part(old, new)
     }
 
     /// Adds `part` of the current files, which has nothing in common with the active origins.
@@ -74,13 +78,19 @@ impl ActiveOrigins {
         change
     }
 
-    fn replace_part(&mut self, mut old: OriginSet, mut new: OriginSet) {
+    fn replace_part(&mut self, mut old: OriginSet, mut new: OriginSet) -> bool {
+        let is_same = old.origins.checks.len() == new.origins.checks.len()
+            && sorted_demands(&old.origins) == sorted_demands(&new.origins);
         self.origin_count = self.origin_count + new.origins.names.len() - old.origins.names.len();
         self.check_count = self.check_count + new.origins.checks.len() - old.origins.checks.len();
         let added = new.take_fixed();
         self.set.replace_part(&old.origins, new);
-        self.remove_fixed(&old.take_fixed());
-        self.add_fixed(&added);
+        let removed = old.take_fixed();
+        if !is_same || sorted_demands(&removed) != sorted_demands(&added) {
+            self.remove_fixed(&removed);
+            self.add_fixed(&added);
+        }
+        !is_same
     }
 
     fn add_fixed(&mut self, checks: &Origins) {
@@ -143,4 +153,12 @@ impl ActiveOrigins {
         let fixed = self.fixed.values().filter_map(|it| it.tenant.as_ref());
         fixed.chain(self.set.origins.tenants.values())
     }
+}
+
+fn sorted_demands(origins: &Origins) -> Vec<(IpAddr, Tenant, Duration)> {
+    let demands = origins.destination_demands().into_iter();
+    let mut all: Vec<_> =
+        (demands.map(|demand| (demand.addr, demand.tenant, demand.interval))).collect();
+    all.sort_unstable();
+    all
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use watchfire_api::{Diff, Status};
-use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, QuotaUsage, Scope, StoredOrigins};
+use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, QuotaUsage, Scope};
 use watchfire_core::gate::Sealing;
 use watchfire_host::limits::CHANGES_PER_TURN;
 use watchfire_host::{NameDemand, OriginChange, Origins};
@@ -22,6 +22,7 @@ use super::request::{DiffReply, ReloadScope, Reply};
 use super::source::{Generated, OriginSources};
 use super::{rate_caps, restart};
 use crate::dns::{Names, NamesView};
+use crate::file_list::ExaminedFiles;
 use crate::gossip::command::{Command, CommandSender};
 use crate::labels::Labels;
 use crate::limits::HEAP_TRIM_DELAYS;
@@ -46,7 +47,7 @@ pub(crate) struct Configuration {
     origin_sources: OriginSources,
     /// The destinations whose checks exceed the POP's probe rate limit.
     crowds: Arc<Crowds>,
-    /// Whether resolved addresses have changed since `crowds` was computed.
+    /// Whether resolved addresses or the limits have changed since `crowds` was computed.
     addresses_changed: bool,
     usage: QuotaUsage,
     heap_trim: Option<JoinHandle<()>>,
@@ -99,7 +100,7 @@ impl Configuration {
         let mut denied = std::mem::take(&mut origins.denied);
         let mut step = OriginChange::between(Some(&Origins::default()), &origins.origins);
         labels.set_files(&read.files);
-        active.replace(OriginSet::default(), origins, read.files);
+        active.replace(OriginSet::default(), origins, &read.files);
         sources.load_deferred(&read.scope, &agent, |mut part| {
             step.more = true;
             configure(&step);
@@ -395,11 +396,11 @@ impl Configuration {
     async fn apply_origins(
         &mut self,
         (mut origins, scope): (OriginSet, Scope),
-        files: Vec<Arc<StoredOrigins>>,
+        files: ExaminedFiles,
         gossip: &CommandSender,
     ) -> String {
         self.labels.set_files(&files);
-        let previous = self.active.select(&scope);
+        let previous = self.active.select(&scope, &files);
         self.names.register_origins(
             &previous.origins,
             &mut origins.origins,
@@ -412,8 +413,9 @@ impl Configuration {
         if !change.is_empty() {
             send_origin_change(change, &previous.origins, gossip).await;
         }
-        self.active.replace(previous, origins, files);
-        self.update_rate_limits(gossip).await;
+        if self.active.replace(previous, origins, &files) || self.addresses_changed {
+            self.update_rate_limits(gossip).await;
+        }
         if examined >= HEAP_TRIM_ORIGINS {
             self.release_free_memory();
         }
@@ -472,6 +474,7 @@ impl Configuration {
             gossip.send(Command::Capacity(agent.capacity)).await;
         }
         self.origin_sources.reconfigure(&agent);
+        self.addresses_changed |= agent.probe.limits() != self.agent.probe.limits();
         restart::apply_reloadable_settings(&mut self.agent, agent);
     }
 }
@@ -481,7 +484,7 @@ fn compute_diff(agent: &AgentConfig, active: &ActiveOrigins, reading: &Reading) 
     let Some(read) = &reading.read else {
         return Diff::default();
     };
-    let origins = &active.select(&read.scope).origins;
+    let origins = &active.select(&read.scope, &read.files).origins;
     let (old, new) = (&origins.names, &read.origins.origins.names);
     let change = OriginChange::between(Some(origins), &read.origins.origins);
     let set = change.names_set.iter().map(|(name, _)| name);

@@ -11,6 +11,7 @@ mod derived;
 mod expand;
 mod file;
 pub mod generated;
+mod index;
 mod packed;
 mod scope;
 mod spec;
@@ -28,11 +29,12 @@ use derived::ShadowedName;
 pub use expand::expand;
 use file::conflicting_definition_error;
 pub use file::{FileOrigin, FileOrigins, is_origins_file, parse};
+pub use index::FileIndex;
 pub use packed::PackedOrigins;
 pub use scope::Scope;
 pub use stored::StoredOrigins;
 use warnings::ConfigWarning;
-use watchfire_host::per_address::{ENTRIES, split_entry_name};
+use watchfire_host::per_address::split_entry_name;
 use watchfire_host::{Origins, Refusal};
 use watchfire_probe::Ability;
 use watchfire_probe_core::CheckSpec;
@@ -280,7 +282,6 @@ pub fn merge(
     let mut set = OriginSet::default();
     let mut places = NameIndex::with_capacity(files.iter().map(|file| file.origins.len()).sum());
     let mut all = Vec::with_capacity(places.capacity());
-    let mut entries = 0;
     let shadowed = derived::shadowed_servers(files);
     for (index, file) in files.iter().enumerate() {
         for entry in &file.origins {
@@ -302,9 +303,8 @@ pub fn merge(
                     name: Some(Arc::clone(&entry.name)),
                 });
             }
-            entries += 1 + usize::from(entry.is_per_address()) * ENTRIES;
-            if entries > ORIGINS {
-                let error = too_many_origins_error(file, entry, entries > all.len() + 1);
+            if all.len() >= ORIGINS {
+                let error = too_many_origins_error(file, entry);
                 return Err(Conflict {
                     files: [index; 2],
                     name: None,
@@ -317,7 +317,7 @@ pub fn merge(
         set.files.push(file.path.clone());
         set.warnings.extend(warnings::of_file(file));
     }
-    if entries > all.len()
+    if all.iter().any(|entry| entry.is_per_address())
         && let Some(conflict) = find_reserved_name_conflict(&all, &places, files)
     {
         return Err(conflict);
@@ -341,25 +341,13 @@ pub fn merge(
 }
 
 /// Returns the error for `entry` of `file`, which exceeds [`ORIGINS`].
-fn too_many_origins_error(
-    file: &FileOrigins,
-    entry: &FileOrigin,
-    has_templates: bool,
-) -> ConfigError {
-    let note = match has_templates {
-        true => format!(
-            " (an origin with addresses = \"each\" counts as {})",
-            1 + ENTRIES
-        ),
-        false => String::new(),
-    };
+fn too_many_origins_error(file: &FileOrigins, entry: &FileOrigin) -> ConfigError {
     ConfigError {
         line: Some(entry.line),
         ..ConfigError::for_file(
             &file.path,
             format!(
-                "the configuration defines more than {ORIGINS} origins, the limit for one \
-                 agent{note}"
+                "the configuration defines more than {ORIGINS} origins, the limit for one agent"
             ),
             "remove origins, or divide them between separate POPs",
         )

@@ -62,6 +62,10 @@ impl KeyList {
         Self(Vec::from_iter(lists.map(|it| &*it.0)).concat().into())
     }
 
+    pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = u32> {
+        self.0.iter().map(|key| key & !FIRST)
+    }
+
     /// Returns the keys of each origin or group.
     pub(super) fn items(&self) -> impl Iterator<Item = &[u32]> {
         self.0.chunk_by(|_, next| next & FIRST == 0)
@@ -149,14 +153,27 @@ impl Scope {
             let of_file = |file: &[Option<_>; 2]| file.iter().flatten().copied().map(count).max();
             files.iter().filter_map(of_file).sum()
         };
+        let size = (most(|it| it.size.entries), most(|it| it.size.hosts));
+        self.close_over(size, |_| {
+            files.iter().flatten().flatten().copied().collect()
+        });
+    }
+
+    /// Closes the scope. `files_in` returns at least the files that are in a given scope. All files
+    /// together have at most `entries` origins and `hosts` host names.
+    pub(super) fn close_over<'a>(
+        &mut self,
+        (entries, hosts): (usize, usize),
+        files_in: impl Fn(&Self) -> Vec<&'a StoredOrigins>,
+    ) {
         // At the limit on entries or on host names, every origin competes with every other.
-        let has_room = most(|it| it.size.entries) <= ORIGINS && most(|it| it.size.hosts) <= NAMES;
+        let has_room = entries <= ORIGINS && hosts <= NAMES;
         for _ in 0..CLOSING_PASSES {
             if self.is_everything || !has_room {
                 break;
             }
             let before = self.keys.len();
-            for list in files.iter().flatten().flatten().map(|it| &it.keys) {
+            for list in files_in(self).into_iter().map(|file| &file.keys) {
                 if self.touches(list) {
                     for keys in list.items() {
                         if self.contains_any(keys) {
@@ -170,6 +187,10 @@ impl Scope {
             }
         }
         *self = Self::everything();
+    }
+
+    pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = u32> {
+        self.keys.iter().copied()
     }
 
     pub(super) fn touches(&self, list: &KeyList) -> bool {

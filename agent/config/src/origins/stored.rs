@@ -7,10 +7,9 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use watchfire_host::per_address::ENTRIES;
 use watchfire_probe_core::check::CheckPacker;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
 
@@ -44,8 +43,8 @@ pub struct StoredOrigins {
     context: Option<u128>,
     segments: Box<[Arc<Segment>]>,
     groups: Option<Box<Groups>>,
-    /// A copy of the keys of all segments and groups. A reload scans those of every file, and would
-    /// otherwise miss the CPU's cache several times for each.
+    /// A copy of the keys of all segments and groups. A reload scans those of every large file, and
+    /// would otherwise miss the CPU's cache for each segment.
     pub(super) keys: KeyList,
     pools: Option<BTreeSet<String>>,
     referenced: ReferencedFiles,
@@ -142,6 +141,16 @@ impl StoredOrigins {
             referenced: source.referenced_files(),
             size,
         }
+    }
+
+    /// Returns the path of the file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) const fn lists_pools(&self) -> bool {
+        self.pools.is_some()
     }
 
     /// Returns the text of the file.
@@ -331,7 +340,6 @@ impl Segment {
         let text = source.text()[range.clone()].as_bytes();
         let lines_before = source.line(range) - 1;
         origins.iter_mut().for_each(|it| it.line -= lines_before);
-        let templates = origins.iter().filter(|it| it.is_per_address()).count();
         let specs = origins.iter().flat_map(FileOrigin::specs);
         let is_mixed = origins.windows(2).any(|it| it[0].tenant != it[1].tenant);
         let tenants = origins.iter().map(|it| &it.tenant);
@@ -349,7 +357,7 @@ impl Segment {
             has_references: origins.iter().any(|it| it.is_reference),
             size: Size {
                 origins: origins.len(),
-                entries: origins.len() + templates * ENTRIES,
+                entries: origins.len(),
                 hosts: specs.filter(|it| it.name.is_some()).count(),
                 expanded_bytes,
             },

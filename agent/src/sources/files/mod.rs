@@ -14,14 +14,14 @@ mod select;
 mod watch;
 mod writers;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use watchfire_config::{
-    AgentConfig, ConfigError, ConfigErrors, FileStamp, OriginDefaults, OriginSet, QuotaUsage,
-    ReferencedFiles, Scope, Skipped, Source, StoredOrigins, skipped_line,
+    AgentConfig, ConfigError, ConfigErrors, FileIndex, FileStamp, OriginDefaults, OriginSet,
+    QuotaUsage, ReferencedFiles, Scope, Skipped, Source, StoredOrigins, skipped_line,
 };
 use watchfire_probe_core::check::CheckPacker;
 
@@ -32,6 +32,7 @@ use self::select::Selection;
 use self::watch::PatternWatch;
 use self::writers::Writers;
 use super::source::{Generated, Listing, OriginSources};
+use crate::file_list::ExaminedFiles;
 use crate::limits::ORIGINS_FILES_POLLED;
 use crate::state::last_good::LastGood;
 
@@ -80,8 +81,7 @@ pub(crate) struct Read {
     pub(super) scope: Scope,
     /// The usage of the tenants' quotas by all origins.
     pub(super) usage: QuotaUsage,
-    /// The active files, in the order in which they are merged.
-    pub(super) files: Vec<Arc<StoredOrigins>>,
+    pub(super) files: ExaminedFiles,
     pub(crate) held: Vec<HeldFile>,
     /// The files that are still being written. They are read once they stop changing.
     pub(crate) waiting: Vec<PathBuf>,
@@ -149,6 +149,10 @@ pub(crate) struct OriginsFileReader {
     last_good: Option<LastGood>,
     sources: OriginSources,
     known: BTreeMap<PathBuf, FileState>,
+    /// The valid contents in `known`.
+    index: FileIndex,
+    /// The known files that are rejected, or that can change without an inotify event.
+    unwatched: BTreeSet<PathBuf>,
     pending: BTreeMap<PathBuf, PendingChange>,
     writers: Writers,
     skipped: Vec<Skipped>,
@@ -172,9 +176,11 @@ impl OriginsFileReader {
         last_good: Option<LastGood>,
     ) -> Self {
         let (mut known, mut packer) = (BTreeMap::new(), CheckPacker::default());
+        let mut index = FileIndex::default();
         for (path, text) in last_good.as_ref().map(LastGood::load).unwrap_or_default() {
             // Skip a persisted copy that no longer parses.
             if let Ok(good) = parse_text(&path, text, &agent.defaults, &mut packer) {
+                index.replace(None, Some(&good));
                 known.insert(
                     path,
                     FileState {
@@ -189,6 +195,8 @@ impl OriginsFileReader {
             last_good,
             sources,
             known,
+            index,
+            unwatched: BTreeSet::new(),
             pending: BTreeMap::new(),
             writers: Writers::new(),
             skipped: Vec::new(),
@@ -265,6 +273,8 @@ impl OriginsFileReader {
             require_any_valid_file(&selection, &self.sources.polled_files(agent))?;
         }
         let held = self.held_files(&selection.candidates);
+        // The first read leaves origins to `load_deferred`, but its caller needs all files.
+        let is_complete = scope.is_everything() || self.baseline.is_none();
         if mode == ReadMode::DryRun {
             // The dry run has consumed the events of the files that are still to be applied.
             self.watch = None;
@@ -273,10 +283,10 @@ impl OriginsFileReader {
         }
         Ok(Some(Read {
             generated: self.active_generated_files(agent, &selection.set),
+            files: self.examined_files(&selection, is_complete),
             origins: selection.set,
             scope,
             usage: selection.totals.usage,
-            files: self.active_files(),
             held,
             waiting,
         }))
@@ -314,14 +324,12 @@ impl OriginsFileReader {
     fn list_touched_paths(&mut self, agent: &AgentConfig) -> Option<Vec<PathBuf>> {
         let Some(mut paths) = self.watch.as_ref().and_then(|it| it.take_touched(agent)) else {
             let is_large = self.known.len() > ORIGINS_FILES_POLLED;
-            self.watch = is_large.then(|| PatternWatch::start(agent)).flatten();
+            self.watch = is_large
+                .then(|| PatternWatch::start(agent, self.known.len()))
+                .flatten();
             return None;
         };
-        let unwatched = self
-            .known
-            .iter()
-            .filter(|it| it.1.is_symlink || it.1.needs_reread_on_reload());
-        paths.extend(unwatched.map(|it| it.0).chain(self.pending.keys()).cloned());
+        paths.extend(self.unwatched.iter().chain(self.pending.keys()).cloned());
         let generated = self.sources.generated_files(agent);
         paths.extend(generated.iter().cloned());
         paths.sort();
@@ -481,6 +489,22 @@ impl OriginsFileReader {
     fn active_files(&self) -> Vec<Arc<StoredOrigins>> {
         let known = self.known.values();
         known.filter_map(|known| known.good.clone()).collect()
+    }
+
+    fn examined_files(&self, selection: &Selection, is_complete: bool) -> ExaminedFiles {
+        let with_content = |path: &PathBuf| {
+            (
+                path.clone(),
+                self.known.get(path).and_then(|known| known.good.clone()),
+            )
+        };
+        let files = match is_complete {
+            true => self.known.keys().map(with_content).collect(),
+            false => (selection.candidates.iter())
+                .map(|file| with_content(&file.path))
+                .collect(),
+        };
+        ExaminedFiles { files, is_complete }
     }
 
     /// Returns the active content of the origins files that the agent generates.

@@ -1,8 +1,8 @@
 //! Turns the changed files into the next active state, and examines only the origins that the
 //! changes can affect.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, Quotas, Scope, StoredOrigins};
@@ -101,11 +101,11 @@ impl OriginsFileReader {
         changed
     }
 
-    fn unchanged_candidate(&self, path: &PathBuf) -> Candidate {
+    fn unchanged_candidate(&self, path: &Path) -> Candidate {
         let known = self.known.get(path);
         let old =
             known.and_then(|it| Some(ValidContent::new(it.good.as_ref()?, &Scope::default())));
-        Candidate::unchanged(path.clone(), old, known.and_then(|it| it.held.clone()))
+        Candidate::unchanged(path.to_owned(), old, known.and_then(|it| it.held.clone()))
     }
 
     /// Selects the content of the `changed` files, and merges the origins that they affect. Returns
@@ -170,19 +170,11 @@ impl OriginsFileReader {
         changed: &'a BTreeMap<PathBuf, Candidate>,
     ) -> impl Iterator<Item = &'a StoredOrigins> {
         let new = changed.values().filter_map(Candidate::selected_content);
-        (self.unchanged_files(changed).map(|it| it.1)).chain(new.map(|it| &*it.stored))
-    }
-
-    fn unchanged_files<'a>(
-        &'a self,
-        changed: &'a BTreeMap<PathBuf, Candidate>,
-    ) -> impl Iterator<Item = (&'a PathBuf, &'a StoredOrigins)> {
-        // Comparing addresses is much faster than comparing paths.
-        let known = changed.keys().filter_map(|it| self.known.get(it));
-        let skipped: BTreeSet<_> = known.map(std::ptr::from_ref).collect();
-        let others = self.known.iter();
-        let others = others.filter(move |it| !skipped.contains(&std::ptr::from_ref(it.1)));
-        others.filter_map(|(path, it)| Some((path, it.good.as_deref()?)))
+        let others = self
+            .known
+            .iter()
+            .filter(|(path, _)| !changed.contains_key(*path));
+        (others.filter_map(|(_, known)| known.good.as_deref())).chain(new.map(|it| &*it.stored))
     }
 
     /// Adds the origins that the `changed` files affect to `scope`. Returns those files and the others
@@ -202,12 +194,13 @@ impl OriginsFileReader {
                 _ => {}
             }
         }
-        let others: Vec<_> = self.unchanged_files(changed).collect();
-        let versions = others.iter().map(|it| [Some(it.1), None]);
-        let versions = versions.chain(changed.values().map(Candidate::versions));
-        scope.close(&Vec::from_iter(versions));
-        let related = others.iter().filter(|it| it.1.is_in(scope));
-        let related = related.map(|it| self.unchanged_candidate(it.0).within(scope));
+        let versions: Vec<_> = changed.values().map(Candidate::versions).collect();
+        let is_changed = |file: &StoredOrigins| changed.contains_key(file.path());
+        let related = self
+            .index
+            .close_scope(scope, &versions, is_changed)
+            .into_iter();
+        let related = related.map(|file| self.unchanged_candidate(file.path()).within(scope));
         let mut all = Vec::from_iter(changed.values().map(|it| it.within(scope)).chain(related));
         all.sort_by(|a, b| a.path.cmp(&b.path));
         all
@@ -220,10 +213,8 @@ impl OriginsFileReader {
                 .binary_search_by(|one| one.path.cmp(&it.file))
                 .is_err()
         };
-        let others = self
-            .known
-            .values()
-            .filter_map(|it| it.held.clone())
+        let others = (self.unwatched.iter())
+            .filter_map(|path| self.known.get(path)?.held.clone())
             .filter(is_other);
         let mut held: Vec<_> = others
             .chain(candidates.iter().filter_map(|it| it.held.clone()))
@@ -242,6 +233,8 @@ impl OriginsFileReader {
             let before = self.known.remove(path).unwrap_or_default();
             log_rejection_change(candidate, before.held.as_ref());
             let active = (candidate.selected_content()).map(|good| Arc::clone(&good.stored));
+            self.index.replace(before.good.as_ref(), active.as_ref());
+            self.unwatched.remove(path);
             if let Some(last_good) = &mut self.last_good {
                 match (&active, &before.good) {
                     (Some(new), Some(old)) if new.has_text_of(old) => {}
@@ -270,6 +263,9 @@ impl OriginsFileReader {
                     .seen
                     .map_or(before.is_symlink, |_| path.is_symlink()),
             };
+            if known.is_symlink || known.needs_reread_on_reload() {
+                self.unwatched.insert(path.clone());
+            }
             self.known.insert(path.clone(), known);
         }
     }

@@ -59,7 +59,7 @@ impl Fixture {
     fn read(&mut self, mode: ReadMode) -> (Vec<String>, Vec<String>) {
         let read = self.files.read(&self.agent, mode).unwrap().unwrap();
         assert_eq!(read.waiting, Vec::<PathBuf>::new());
-        let names = all_origins(&read)
+        let names = all_origins(&self.files)
             .names
             .into_keys()
             .map(|it| it.to_string());
@@ -75,13 +75,10 @@ impl Fixture {
     }
 }
 
-/// Returns all active origins after `read`, which itself has only those of its scope.
-fn all_origins(read: &Read) -> watchfire_host::Origins {
-    let files: Vec<_> = read
-        .files
-        .iter()
-        .map(|it| it.select(&Scope::everything()))
-        .collect();
+/// Returns all active origins of `reader`. A read has only those of its scope.
+fn all_origins(reader: &OriginsFileReader) -> watchfire_host::Origins {
+    let select = |file: &Arc<StoredOrigins>| file.select(&Scope::everything());
+    let files: Vec<_> = reader.active_files().iter().map(select).collect();
     watchfire_config::merge(&Vec::from_iter(&files), &|_| None)
         .unwrap()
         .origins
@@ -160,8 +157,8 @@ fn the_limit_on_removals_delays_nothing_else() {
                 fixture.restart();
             }
             assert_active_and_held(fixture.read(mode), &all, &["a.toml"]);
-            let read = fixture.files.read(&fixture.agent, RELOAD).unwrap();
-            let origins = all_origins(&read.unwrap());
+            fixture.files.read(&fixture.agent, RELOAD).unwrap().unwrap();
+            let origins = all_origins(&fixture.files);
             let port = |name| origins.checks[&origins.names[name].ids()[0]].target.port();
             assert_eq!(["a", "b", "e"].map(port), [81, 80, 81]);
         }
@@ -252,8 +249,8 @@ fn the_file_that_already_defines_a_name_wins_a_conflict() {
     fixture.replace_file("a.toml", &origins_toml(&["a", "b"], 81));
     assert_active_and_held(fixture.read(RELOAD), &["a", "b"], &["a.toml"]);
     let port = |fixture: &mut Fixture| {
-        let read = fixture.files.read(&fixture.agent, RELOAD).unwrap().unwrap();
-        let origins = all_origins(&read);
+        fixture.files.read(&fixture.agent, RELOAD).unwrap().unwrap();
+        let origins = all_origins(&fixture.files);
         origins.checks[&origins.names["b"].ids()[0]].target.port()
     };
     assert_eq!(port(&mut fixture), 80);
@@ -289,8 +286,8 @@ fn a_poll_applies_a_file_only_once_it_is_stable() {
         poll().is_none(),
         "one poll does not show that the file is stable"
     );
-    let read = poll().unwrap();
-    assert_eq!(all_origins(&read).names.len(), 2);
+    poll().unwrap();
+    assert_eq!(all_origins(&fixture.files).names.len(), 2);
 }
 
 #[test]
@@ -305,7 +302,12 @@ fn a_change_of_a_referenced_file_is_applied() {
         fs::rename(&new, &secret).unwrap();
     };
     renew("one");
-    let id = |read: &Read| all_origins(read).names["a"].ids()[0];
+    let id = |read: &Read| {
+        let content = read.files.files[0].1.as_ref().unwrap();
+        let file = content.select(&Scope::everything());
+        let merged = watchfire_config::merge(&[&file], &|_| None).unwrap();
+        merged.origins.names["a"].ids()[0]
+    };
     let first = fixture
         .files
         .read(&fixture.agent, ReadMode::Start)
@@ -355,7 +357,10 @@ fn a_missing_directory_does_not_block_other_files() {
     let mut polls =
         (0..4).filter_map(|_| fixture.files.read(&fixture.agent, ReadMode::Poll).unwrap());
     let read = polls.next().unwrap();
-    assert_eq!((all_origins(&read).names.len(), read.held.len()), (3, 1));
+    assert_eq!(
+        (all_origins(&fixture.files).names.len(), read.held.len()),
+        (3, 1)
+    );
     assert_active_and_held(fixture.read(RELOAD), &["a", "b", "c"], &["a.toml"]);
     // A pattern in a missing directory that never had any files is reported as an error.
     fixture.agent.origins.push("nowhere/*.toml".into());
@@ -447,7 +452,7 @@ fn a_rejected_duplicate_name_does_not_block_the_file_that_defines_it() {
             error.file.ends_with(wants),
             "the error must refer to the rejected file: {error}"
         );
-        assert_eq!(all_origins(&read).names.len(), 4);
+        assert_eq!(all_origins(&fixture.files).names.len(), 4);
     }
 }
 

@@ -3,13 +3,13 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 use nix::sys::statfs::{self, FsType};
 use watchfire_config::AgentConfig;
 
-use crate::limits::ORIGINS_RESCAN_INTERVAL;
+use crate::limits::{ORIGINS_FILES_POLLED, ORIGINS_RESCAN_INTERVAL};
 
 /// The file systems on which inotify reports every change. On NFS, for example, it misses the changes
 /// of other hosts.
@@ -39,8 +39,8 @@ struct Folder {
 
 impl PatternWatch {
     /// Starts the watch. Returns `None` if inotify cannot cover every pattern, for example because
-    /// its directory has a wildcard.
-    pub(super) fn start(agent: &AgentConfig) -> Option<Self> {
+    /// its directory has a wildcard. The patterns match about `files` files.
+    pub(super) fn start(agent: &AgentConfig, files: usize) -> Option<Self> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).ok()?;
         let events = AddWatchFlags::IN_MODIFY
             | AddWatchFlags::IN_CLOSE_WRITE
@@ -64,7 +64,7 @@ impl PatternWatch {
             folders: agent.origins.iter().map(watch).collect::<Option<_>>()?,
             inotify,
             patterns: agent.origins.clone(),
-            expires_at: Instant::now() + ORIGINS_RESCAN_INTERVAL,
+            expires_at: Instant::now() + time_until_rescan(files),
         })
     }
 
@@ -96,6 +96,14 @@ impl PatternWatch {
         }
         Some(touched)
     }
+}
+
+/// Returns the time until all `files` are examined again. It is proportional to their number, so that
+/// the mean cost is constant, and random, so that the agents of a POP do not all scan at once.
+fn time_until_rescan(files: usize) -> Duration {
+    let longest = ORIGINS_RESCAN_INTERVAL.mul_f64(files as f64 / ORIGINS_FILES_POLLED as f64);
+    let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
+    longest.mul_f64(0.5 + share / 2.0)
 }
 
 /// The number of events beyond which a poll examines all files.

@@ -91,13 +91,11 @@ fn invalid_uses_are_rejected() {
 }
 
 #[test]
-fn address_entries_count_towards_the_limit_on_origins() {
+fn possible_address_entries_do_not_count_towards_the_limit_on_origins() {
     let text = |count| {
         (0..count)
             .map(|n| per_address_origin_toml(&format!("o{n}"), ""))
             .collect::<String>()
     };
-    let fitting = ORIGINS / (1 + ENTRIES);
-    assert!(load_text(&text(fitting)).is_ok());
-    assert_rejected(&text(fitting + 1), 5 * fitting + 2, "counts as 65");
+    assert!(load_text(&text(8_000)).is_ok());
 }

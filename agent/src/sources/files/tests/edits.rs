@@ -74,9 +74,9 @@ fn poll(files: &mut OriginsFileReader, agent: &AgentConfig) -> Read {
 }
 
 fn apply_read(active: &mut ActiveOrigins, read: Read) -> OriginChange {
-    let previous = active.select(&read.scope);
+    let previous = active.select(&read.scope, &read.files);
     let change = OriginChange::between(Some(&previous.origins), &read.origins.origins);
-    active.replace(previous, read.origins, read.files);
+    active.replace(previous, read.origins, &read.files);
     change
 }
 
@@ -97,7 +97,7 @@ fn start(
     let errors = Vec::from_iter(read.held.iter().map(|it| it.errors.clone()));
     let (mut all, mut active) = (read.origins.origins.clone(), ActiveOrigins::default());
     let shadowed = read.origins.shadowed.clone();
-    active.replace(OriginSet::default(), read.origins, read.files);
+    active.replace(OriginSet::default(), read.origins, &read.files);
     files.load_deferred(&read.scope, agent, |part| {
         let change = active.add_deferred(part, |_| ());
         assert!(change.references == all.references && change.followed_pools.is_none());
