@@ -18,6 +18,7 @@ use watchfire_wire::Time;
 use watchfire_wire::frame::OVERHEAD_BYTES;
 
 use super::datagrams::canonical_addr;
+use super::sockets;
 use crate::limits::{
     BULK_ACCEPTED, BULK_ACCEPTS_PER_TURN, BULK_CONNECTED, BULK_FIRST_FRAME, BULK_FRAME_BYTES,
     BULK_IDLE_TIMEOUT, BULK_LIFETIME_MAX, BULK_NON_MEMBERS, BULK_OUTBOUND_BYTES,
@@ -192,7 +193,7 @@ impl BulkStreams {
                 "too many TCP connections to other members are open",
             ));
         }
-        let mut stream = Stream::new(conn, TcpStream::connect(to)?, to.ip(), now);
+        let mut stream = Stream::new(conn, sockets::connect(to)?, to.ip(), now);
         stream.handshake = Handshake::for_attempt(to, 0, now);
         stream.queue_frame(hello);
         self.insert(stream, registry)
@@ -387,7 +388,7 @@ impl Stream {
         if self.socket.peer_addr().is_ok() {
             return Ok(());
         }
-        self.socket = TcpStream::connect(to)?;
+        self.socket = sockets::connect(to)?;
         self.handshake = Handshake::for_attempt(to, attempt + 1, now);
         registry.register(&mut self.socket, token, INTEREST)
     }

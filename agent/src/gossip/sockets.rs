@@ -3,13 +3,17 @@
 use std::io;
 use std::net::SocketAddr;
 
-use mio::net::{TcpListener, UdpSocket};
+use mio::net::{TcpListener, TcpStream, UdpSocket};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use crate::limits::SOCKET_RECEIVE_BYTES;
 
 /// The listen backlog of the TCP listener. The kernel refuses further pending connections.
 const BACKLOG: i32 = 64;
+
+/// The maximum segment size of a bulk transfer. Such a segment fits the minimum MTU of IPv6, so a
+/// path that silently drops larger packets cannot stall replication.
+const SEGMENT_BYTES: u32 = 1_200;
 
 /// An error in binding the gossip address.
 #[derive(Debug, thiserror::Error)]
@@ -68,9 +72,24 @@ fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     // SO_REUSEADDR lets a restarted agent bind despite connections in TIME_WAIT. Binding still
     // fails if another process is listening on the port.
     socket.set_reuse_address(true)?;
+    socket.set_tcp_mss(SEGMENT_BYTES)?;
     socket.bind(&SockAddr::from(addr))?;
     socket.listen(BACKLOG)?;
     Ok(TcpListener::from_std(socket.into()))
+}
+
+/// Starts a TCP connection to the member at `addr`, without waiting for the handshake.
+pub(super) fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
+    let socket = Socket::new(
+        Domain::for_address(addr),
+        Type::STREAM.nonblocking(),
+        Some(Protocol::TCP),
+    )?;
+    socket.set_tcp_mss(SEGMENT_BYTES)?;
+    match socket.connect(&SockAddr::from(addr)) {
+        Err(error) if error.raw_os_error() != Some(nix::libc::EINPROGRESS) => Err(error),
+        _ => Ok(TcpStream::from_std(socket.into())),
+    }
 }
 
 /// Makes `socket` accept IPv4 as well if `addr` is `[::]`, regardless of the `net.ipv6.bindv6only`
@@ -91,5 +110,26 @@ fn classify_bind_error(addr: SocketAddr, protocol: &'static str, source: io::Err
             protocol,
             source,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use socket2::SockRef;
+
+    use super::*;
+
+    /// The peer is an ordinary socket, like that of an older agent.
+    #[test]
+    fn both_ends_limit_the_segments_that_their_peer_sends() {
+        let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
+        let ours = bind_tcp(any_port).unwrap();
+        let client = std::net::TcpStream::connect(ours.local_addr().unwrap()).unwrap();
+        let theirs = std::net::TcpListener::bind(any_port).unwrap();
+        let _connecting = connect(theirs.local_addr().unwrap()).unwrap();
+        let (accepted, _) = theirs.accept().unwrap();
+        for peer in [client, accepted] {
+            assert!(SockRef::from(&peer).tcp_mss().unwrap() <= SEGMENT_BYTES);
+        }
     }
 }
