@@ -77,15 +77,18 @@ pub(crate) const ORIGINS_CHANGING_POLL_INTERVAL: Duration = Duration::from_milli
 /// Number of origins files above which a poll examines only the files that inotify reports as changed.
 pub(crate) const ORIGINS_FILES_POLLED: usize = 256;
 
-/// Interval at which the agent examines all origins files although it relies on inotify.
+/// Maximum interval at which the agent examines all origins files although it relies on inotify, for
+/// each [`ORIGINS_FILES_POLLED`] files. Only this scan finds an edit through a hard link elsewhere.
 pub(crate) const ORIGINS_RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Delays before the attempts to return freed memory to the operating system after a
-/// reload. They cover the time that the POP needs to reassign the checks.
-pub(crate) const HEAP_TRIM_DELAYS: [Duration; 4] = [
+/// reload. They cover the time that the POP needs to reassign the checks and to reach their verdicts.
+pub(crate) const HEAP_TRIM_DELAYS: [Duration; 6] = [
     Duration::from_secs(1),
     Duration::from_secs(3),
     Duration::from_secs(15),
+    Duration::from_secs(20),
+    Duration::from_secs(30),
     Duration::from_secs(120),
 ];
 
@@ -171,9 +174,13 @@ pub(crate) const TRANSITIONS: usize = 32_768;
 /// `watchfire_happenings_lost_total`. Verdicts are not affected.
 pub(crate) const RECORDER_QUEUE_MESSAGES: usize = 65_536;
 
-/// Maximum time that a transition decided by another member is batched before the history recorder
-/// receives it.
-pub(crate) const RECORDER_BATCH_DELAY: Duration = Duration::from_millis(60);
+/// Maximum number of origins per minute whose first Up verdict the history records, if another member
+/// decided it and no event destination needs it. A large start would otherwise evict the whole history.
+pub(crate) const FIRST_VERDICTS_PER_MINUTE: u32 = 1_000;
+
+/// Time for which a transition decided by another member is batched. The history recorder receives it
+/// at the gossip thread's next wake-up after that.
+pub(crate) const RECORDER_BATCH_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum time that an admin API request waits for the history recorder to catch up with the
 /// table. After that, the response contains the history recorded so far.

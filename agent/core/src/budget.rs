@@ -21,13 +21,13 @@ use crate::limits::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Class {
-    /// Repeats of replication notifications, sent in case the first was lost. If they are withheld,
-    /// a later digest comparison finds the update.
+    /// Repeats of pushed overrides, sent in case the first was lost. If they are withheld, a later
+    /// digest comparison finds the override.
     Echo,
     /// Comparisons that repair differences in replicated state. The repair can safely happen later.
     Repair,
-    /// Pushed membership rumors and replication notifications. If they are withheld, the updates
-    /// still spread by piggybacking and digest comparison.
+    /// Pushed membership rumors, batches of deltas and notifications. If they are withheld, the
+    /// updates still spread by piggybacking and digest comparison.
     News,
     /// Repeated pings, indirect pings and roll calls.
     Retry,

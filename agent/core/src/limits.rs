@@ -64,10 +64,6 @@ pub const FLOORS_PER_PULL: usize = 8;
 /// Maximum number of datagrams in one replication reply. A larger reply is offered over TCP.
 pub const PARTS: usize = 6;
 
-/// Maximum number of previous owners that an agent notifies directly, per notification round, after
-/// it takes over their checks. The others learn of the takeover through normal replication.
-pub const OVERTAKEN: usize = 4;
-
 /// Send budget level, in tenths, below which a replication reply of more than [`PARTS_LOW`]
 /// datagrams is sent over TCP.
 pub const STREAM_TENTHS: u32 = 8;
@@ -169,24 +165,35 @@ pub const OFFERS_PER_PEER: usize = PULLS_PER_PEER + 1;
 /// Time after which an unused offer of a TCP replication stream expires.
 pub const OFFER_LIFETIME: Duration = Duration::from_secs(2);
 
-/// Maximum number of hops over which an update notification is forwarded.
+/// Maximum number of hops over which a batch or an override is forwarded.
 pub const HOPS: u8 = 12;
 
-/// Fan-out of the tree along which replication notifications are forwarded. Three levels below the
+/// Fan-out of the tree along which batches and notifications are forwarded. Three levels below the
 /// root reach 259 members in total.
 pub const TREE_WIDTH: usize = 6;
 
-/// Maximum number of changed replication logs that an agent announces along the notification tree
-/// at once. With more changes, it notifies random peers in rounds instead.
+/// Maximum number of changed replication logs in a reply that does not indicate a mass event.
 pub const TREE_HEADS: usize = 8;
 
 /// Share of the send budget, in tenths, that an agent in a POP of at most [`TREE_HEADS`] members
 /// can use before it slows down and switches to batched replication rounds.
 pub(crate) const SMALL_POP_TENTHS: u32 = 4;
 
-/// Number of random peers that an agent notifies per round while many replication logs change at
-/// once.
-pub const MASS_PEERS: usize = 2;
+/// Maximum number of datagrams in one batch of deltas. Further deltas wait for the next batch.
+pub(crate) const BATCH_DATAGRAMS: usize = 6;
+
+/// Maximum number of datagrams that wait for batches. With more, the POP pulls in rounds instead.
+pub(crate) const BATCH_BACKLOG: usize = 3 * BATCH_DATAGRAMS;
+
+/// Time without a batch after which an author stops waiting for the collector, and sends one itself.
+pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_millis(220);
+
+/// Time for which batches repeat the head of a delta, and for which an author submits a delta again.
+/// After that, a digest comparison finds the update.
+pub(crate) const BATCH_MEMORY: Duration = Duration::from_secs(1);
+
+/// Maximum number of heads that an agent remembers for repetition. The oldest head is dropped first.
+pub(crate) const BATCH_HEADS: usize = 80;
 
 /// Maximum number of unexpired second-opinion requests that an agent holds for other members.
 /// Further requests are answered without a vote.

@@ -1,6 +1,7 @@
 //! Passes inputs to the POP core, and turns the core's outputs into effects. Updates of the verdict
 //! table are not effects; the host writes them immediately.
 
+mod causes;
 mod convert;
 mod deprecated;
 mod local;
@@ -50,6 +51,7 @@ pub struct Host<H: Home> {
     probes: Probes,
     demands: NameDemands,
     local: LocalView,
+    causes: causes::CauseCounts,
     out: VecDeque<Effect>,
 }
 
@@ -65,6 +67,7 @@ impl<H: Home> Host<H> {
             probes: Probes::default(),
             demands: NameDemands::default(),
             local: LocalView::default(),
+            causes: causes::CauseCounts::default(),
             out: VecDeque::new(),
         };
         host.local.checks.mutations = host.node.mutations();
@@ -89,6 +92,7 @@ impl<H: Home> Host<H> {
 
     /// Handles a report from a probe thread, and queues the resulting effects.
     pub fn handle_probe_report(&mut self, now: Time, report: engine::Report) {
+        self.causes.record_report(&report);
         if let Some(report) = self.probes.handle_report(now, report, &mut self.out) {
             self.forward_report_to_core(now, report);
         }
@@ -140,6 +144,17 @@ impl<H: Home> Host<H> {
         let change = expanded.as_ref().unwrap_or(change);
         self.apply_expanded_change(now, change);
         change.checks_removed.clone()
+    }
+
+    /// See [`Node::record_load_time`].
+    pub fn record_load_time(&mut self, now: Time, took: Duration) {
+        self.node.record_load_time(now, took);
+    }
+
+    /// Removes and returns the origins that have begun to lack address entries, because all origins
+    /// together have reached [`ENTRIES_PER_AGENT`](crate::per_address::ENTRIES_PER_AGENT).
+    pub fn take_truncated_origins(&mut self) -> Vec<Arc<str>> {
+        self.publisher.take_truncated_origins()
     }
 
     /// Applies `change`, in which checks with `addresses = "each"` have already been expanded into

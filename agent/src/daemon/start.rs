@@ -105,6 +105,7 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
         log
     };
     let kept = |agent: &AgentConfig| Some(LastGood::new(&agent.state_dir, &agent.name));
+    let began = clock::now();
     let (sources, reading) = load_and_validate_config(file, kept)?;
     let config = reading.agent.clone();
     let keys = reading
@@ -125,9 +126,10 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     let labels = recorder.labels().clone();
     let load =
         |apply: &mut dyn FnMut(&_)| Configuration::new(sources, reading, names, labels, apply);
-    let (gossip, configuration) = Gossip::start(&config, node, load, recorder.clone(), || {
-        open_table(&config, actor)
-    })?;
+    let (gossip, configuration) =
+        Gossip::start(&config, (node, began), load, recorder.clone(), || {
+            open_table(&config, actor)
+        })?;
     let parts = control::Services {
         configuration,
         gossip,

@@ -140,7 +140,6 @@ impl LoopState {
             .host
             .next_timeout()
             .min(self.last_heartbeat + TABLE_HEARTBEAT_LATEST)
-            .min(shell.recorder.flush_deadline())
             .min(self.next_bulk_work_at(shell))
             .since(now);
         if self.unflushed {

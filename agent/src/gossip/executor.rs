@@ -124,6 +124,7 @@ impl Executor {
             Command::Origins(change) => {
                 let removed = shell.host.apply_origin_change(now, &change);
                 shell.observer.forget_checks(&removed);
+                log::log_truncated_origins(&shell.host.take_truncated_origins());
             }
             Command::Crowds(crowds) => {
                 shell.host.set_destination_limits(now, Arc::clone(&crowds));

@@ -265,3 +265,17 @@ fn format_name_list(names: &[Arc<str>]) -> String {
         more => format!("{} and {more} more", shown.join(", ")),
     }
 }
+
+/// Warns that the `origins` with `addresses = "each"` lack entries for some of their addresses.
+pub(super) fn log_truncated_origins(origins: &[std::sync::Arc<str>]) {
+    if let Some(first) = origins.first() {
+        tracing::warn!(
+            origin = &**first,
+            further_origins = origins.len() - 1,
+            "some addresses of this origin are not checked, because the agent has reached its limit \
+             of {} entries for addresses = \"each\"; use addresses = \"first\" for some origins, or \
+             divide the origins between separate POPs",
+            watchfire_host::per_address::ENTRIES_PER_AGENT
+        );
+    }
+}

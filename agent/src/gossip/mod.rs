@@ -36,7 +36,7 @@ use watchfire_core::overrides::KeptOverrides;
 use watchfire_host::{CpuBudget, Host, NameDemand, OriginChange};
 use watchfire_probe::{Prober, Statistics};
 use watchfire_table::Writer;
-use watchfire_wire::{CheckId, NodeId};
+use watchfire_wire::{CheckId, NodeId, Time};
 
 use self::bulk::BulkStreams;
 use self::command::CommandSender;
@@ -90,10 +90,10 @@ impl Gossip {
     ///
     /// `load` passes the initial origins to its argument before the agent joins the POP, and its
     /// result is returned. The agent's first profile then already has the right configuration
-    /// digest, which saves gossiping an update.
+    /// digest, which saves gossiping an update. The agent `began` to read its files at that time.
     pub(crate) fn start<T>(
         config: &AgentConfig,
-        node: Node,
+        (node, began): (Node, Time),
         load: impl FnOnce(&mut dyn FnMut(&OriginChange)) -> T,
         recorder: Recorder,
         table: impl FnOnce() -> Result<Writer, String>,
@@ -113,7 +113,11 @@ impl Gossip {
         let table = table().map_err(GossipError::Table)?;
         let (commands, receiver) = command::command_channel(waker);
         let mut host = Host::new(node, &config.name, table);
-        let loaded = load(&mut |change| host.configure_origins(crate::clock::now(), change));
+        let loaded = load(&mut |change| {
+            let now = crate::clock::now();
+            host.record_load_time(now, now.since(began));
+            host.configure_origins(now, change);
+        });
         host.set_local_verdicts(crate::clock::now(), config.local_verdicts);
         let sources = local::SourceAddresses::new(config.probe.source_addrs.clone());
         let name = config.name.clone();

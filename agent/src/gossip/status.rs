@@ -28,11 +28,12 @@ pub(crate) struct Snapshot {
 
 /// Builds the part of the status that the gossip thread knows. The control thread adds the rest.
 pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snapshot {
-    let counters = collect_counters(shell);
+    let stats = shell.prober.statistics().sum();
+    let mut counters = collect_counters(shell);
+    counters.extend((shell.host).count_probes_by_cause(stats.by_reason.iter().sum()));
     let by_name = counters
         .iter()
         .map(|counter| (counter.name.to_owned(), counter.count));
-    let stats = shell.prober.statistics().sum();
     let host = &shell.host;
     let (node, catalogue, tally) = (
         host.node(),

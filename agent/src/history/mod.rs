@@ -40,7 +40,10 @@ pub(crate) use self::probes::trace_to_api_records;
 use self::rotating_file::RotatingFile;
 use crate::clock;
 use crate::labels::Labels;
-use crate::limits::{HISTORY_BYTES, RECORDER_QUEUE_MESSAGES, RESEND_WINDOW_MS, TRANSITIONS};
+use crate::limits::{
+    FIRST_VERDICTS_PER_MINUTE, HISTORY_BYTES, RECORDER_QUEUE_MESSAGES, RESEND_WINDOW_MS,
+    TRANSITIONS,
+};
 
 /// The interval at which buffered lines are written or retried, and the log summary is emitted.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(250);
@@ -159,6 +162,7 @@ impl Recorder {
             urgent: false,
             opinions: HashMap::new(),
             deliveries: Deliveries::default(),
+            first_verdicts: (0, 0),
         };
         let thread = std::thread::Builder::new()
             .name("recorder".into())
@@ -235,6 +239,8 @@ struct RecorderWorker {
     /// The latest second opinions on each check, kept until the check's next transition.
     opinions: HashMap<CheckId, Vec<Said>>,
     deliveries: Deliveries,
+    /// The current minute, and the number of other members' first Up verdicts in it.
+    first_verdicts: (u64, u32),
 }
 
 impl RecorderWorker {
@@ -350,7 +356,8 @@ impl RecorderWorker {
                     .last_verdict(origin)
                     .unwrap_or_default(),
             };
-            if from == transition.to {
+            let is_first = from == Verdict::Unknown;
+            if from == transition.to || is_first && self.skips_first_verdict(transition) {
                 continue;
             }
             let record = Record {
@@ -386,6 +393,18 @@ impl RecorderWorker {
                 self.resend_unsent_events(origin, 0);
             }
         }
+    }
+
+    /// Returns whether `transition`, which is an origin's first verdict, exceeds
+    /// [`FIRST_VERDICTS_PER_MINUTE`].
+    fn skips_first_verdict(&mut self, transition: &Transition) -> bool {
+        let is_exported = !self.shared.posts.is_empty() || matches!(self.events, Some((_, true)));
+        if transition.mine || is_exported || transition.to != Verdict::Up {
+            return false;
+        }
+        let (minute, count) = (transition.at_ms / 60_000, &mut self.first_verdicts);
+        *count = (minute, if count.0 == minute { count.1 + 1 } else { 1 });
+        count.1 > FIRST_VERDICTS_PER_MINUTE
     }
 
     /// Queues the transitions of `origin` that other members decided since `since_ms` and after

@@ -244,3 +244,30 @@ fn an_unchanged_verdict_after_a_reload_or_restart_is_no_event() {
     std::thread::sleep(Duration::from_secs(1));
     wait_for_events(agent, "dead", &["down"]);
 }
+
+#[test]
+fn a_large_start_fills_only_part_of_the_history_and_every_probe_has_a_cause() {
+    const ORIGINS: u32 = 2_400;
+    let farm = start_farm(ORIGINS);
+    let origins = farm_origins(&farm, ORIGINS, "o-", "interval = \"10s\"\nrise = 1");
+    let mut pop = Pop::new(2);
+    pop.agents[1].edit("[node]\n", "[node]\ncapacity = 0\n");
+    for agent in &mut pop.agents {
+        agent.write_origins(&origins);
+        agent.start();
+    }
+    pop.wait_for(Up, ORIGINS as usize, 2 * TIMEOUT);
+    let recorded = |agent| {
+        lines(
+            agent,
+            &["events", "--json", "--name", "o-*0", "--limit", "1000"],
+        )
+        .len() as u32
+    };
+    assert_eq!(recorded(&pop.agents[0]), ORIGINS / 10);
+    let by_peer = recorded(&pop.agents[1]);
+    assert!((1..ORIGINS / 10).contains(&by_peer), "{by_peer}");
+    let counters = &pop.agents[0].status()["counters"];
+    assert_eq!(counters["probes_for_first"], ORIGINS);
+    assert_eq!(counters["probes_for_backup"], 0);
+}

@@ -26,6 +26,7 @@
 
 mod action;
 pub mod agent;
+pub mod churn;
 pub mod clock;
 pub mod compare;
 pub mod cpu;

@@ -131,7 +131,7 @@ pub fn standard_test_for(mutation: Mutation) -> MutationTest {
 pub fn storm_for(mutation: Mutation) -> Option<Storm> {
     // Each mutation runs in the scenario in which only the disabled rule protects the POP.
     let (scenario, nodes, checks, until_s) = match mutation {
-        Mutation::UnboundedDatagrams => (StormScenario::ColdStart, 24, 480, 25),
+        Mutation::UnboundedDatagrams => (StormScenario::ColdStart, 64, 1_280, 25),
         Mutation::LateAnswersDropped => (StormScenario::SlowNetwork, 16, 320, 25),
         Mutation::SocketsFirst => (StormScenario::Reload, 8, 6_000, 35),
         Mutation::EveryRankProbesWithoutEvidence

@@ -1,7 +1,7 @@
 //! The parameters of a simulation run.
 
 use watchfire_wire::message::PROTOCOL;
-use watchfire_wire::message::evidence::PROTOCOL_EVIDENCE;
+use watchfire_wire::message::batch::PROTOCOL_BATCHES;
 
 use crate::agent::Mutation;
 use crate::clock::SECOND_US;
@@ -81,15 +81,13 @@ impl Options {
         self.names.unwrap_or(self.checks).max(1)
     }
 
-    /// Returns the highest protocol version that the agent on `host` supports.
-    pub(crate) const fn protocol_max(&self, host: usize) -> u8 {
-        let is_newest = if self.faults.contains(Fault::MixedVersions) {
-            host.is_multiple_of(2)
-        } else {
-            self.has_many_networks()
-        };
-        if is_newest {
-            PROTOCOL_EVIDENCE
+    /// Returns the highest protocol version that the agent on `host` supports. One older member
+    /// disables batches, so among all faults, the versions are mixed only if `seed` is even.
+    pub(crate) fn protocol_max(&self, host: usize, seed: u64) -> u8 {
+        let is_mixed = self.faults.contains(Fault::MixedVersions)
+            && (self.faults != FaultSet::ALL || seed.is_multiple_of(2));
+        if host.is_multiple_of(2) || !is_mixed {
+            PROTOCOL_BATCHES
         } else {
             PROTOCOL
         }

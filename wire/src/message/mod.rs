@@ -2,8 +2,10 @@
 //!
 //! A datagram carries one [`Packet`]. Its body belongs to one of three protocols: [`swim`]
 //! (membership), [`replica`] (replication of verdicts) and [`overrides`] (operators' overrides).
-//! Failure [`reports`] and the brake's [`evidence`] have packet types of their own.
+//! Failure [`reports`], the brake's [`evidence`] and a [`batch`] of deltas have packet types of
+//! their own.
 
+pub mod batch;
 pub mod evidence;
 pub mod overrides;
 pub mod replica;
@@ -28,7 +30,8 @@ use crate::ids::Actor;
 use crate::limits::{BUFFER_ALIGN, MESSAGE_DEPTH};
 
 /// The protocol version of a frame that contains a [`Packet`]. Versions
-/// [3](reports::PROTOCOL_REPORTS) and [4](evidence::PROTOCOL_EVIDENCE) only add packet types.
+/// [3](reports::PROTOCOL_REPORTS), [4](evidence::PROTOCOL_EVIDENCE) and
+/// [5](batch::PROTOCOL_BATCHES) only add packet types.
 pub const PROTOCOL: u8 = 2;
 
 /// The oldest protocol version that this build can read. A build must also support the previous

@@ -2,6 +2,14 @@
 
 use core::time::Duration;
 
+#[deprecated(note = "has no effect: batches replace the notifications of random peers")]
+#[doc(hidden)]
+pub const MASS_PEERS: usize = 2;
+
+#[deprecated(note = "has no effect: a batch reaches the previous owner")]
+#[doc(hidden)]
+pub const OVERTAKEN: usize = 4;
+
 #[deprecated(note = "renamed to `UNHEALTHY_PROBERS`")]
 #[doc(hidden)]
 pub const AILING: usize = super::UNHEALTHY_PROBERS;

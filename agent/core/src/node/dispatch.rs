@@ -4,6 +4,7 @@
 use core::time::Duration;
 
 use watchfire_wire::message::Body;
+use watchfire_wire::message::batch::PROTOCOL_BATCHES;
 use watchfire_wire::{NodeId, Time};
 
 use super::evict::BlockChange;
@@ -112,6 +113,7 @@ impl Node {
         loop {
             self.advance_phase(now);
             self.refresh_peers();
+            self.send_batches(now);
             while !self.swim_out.is_empty() || !self.replica_out.is_empty() {
                 for output in core::mem::take(&mut self.swim_out) {
                     self.handle_swim_output(now, output);
@@ -157,11 +159,18 @@ impl Node {
                 break;
             }
         }
+        self.send_batches(now);
         self.update_overrides_and_evictions(now);
         self.send_queued_messages(now);
         self.send_reports(now);
         self.refresh_component_inputs(now);
         self.swim.set_replica_digest(self.digest());
+    }
+
+    fn send_batches(&mut self, now: Time) {
+        for (to, packet) in self.replicator.take_batches() {
+            self.transport.send_batch(now, to, &packet, &mut self.out);
+        }
     }
 
     /// Returns the time at which the node must re-evaluate its lifecycle phase.
@@ -255,6 +264,13 @@ impl Node {
         profile.braked = self.ownership.brake().engaged_families();
         profile.checks = self.ownership.holdings_mut().advertised_hash(now);
         profile.keys = self.transport.gate.keys().key_ids();
+        if self.phase == Phase::Ready
+            && self.replicator.uses_batches(now)
+            && let Some(rumor) =
+                (self.swim).set_checks_for_broadcast(now, &profile, &mut self.swim_out)
+        {
+            self.replicator.broadcast_rumor(now, rumor);
+        }
         self.swim
             .set_profile(now, profile.clone(), &mut self.swim_out);
         self.own.profile = profile;
@@ -439,9 +455,9 @@ impl Node {
             let peers = self.live_peers();
             self.overrides.set_peers(peers.clone());
             self.replicator.set_peers(peers);
-            self.transport
-                .gate
-                .set_protocol(self.swim.negotiated_protocol());
+            let protocol = self.swim.negotiated_protocol();
+            self.transport.gate.set_protocol(protocol);
+            (self.replicator).set_batches_supported(protocol >= PROTOCOL_BATCHES);
         }
     }
 

@@ -3,6 +3,7 @@
 use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
+use watchfire_wire::message::batch::{ArchivedBatchPacket, BatchPacket, PROTOCOL_BATCHES};
 use watchfire_wire::message::replica::{
     ArchivedReplica, FailureShare, Opinion, ProbeSummary, Question,
 };
@@ -159,6 +160,20 @@ impl Node {
             body => self
                 .replicator
                 .handle_datagram(now, peer, body, &mut self.replica_out),
+        }
+    }
+
+    /// Handles a datagram whose header has the version [`PROTOCOL_BATCHES`].
+    pub(super) fn handle_batch_datagram(&mut self, now: Time, from: SocketAddr, bytes: &mut [u8]) {
+        let access: fn(&[u8]) -> Result<&ArchivedBatchPacket, _> = BatchPacket::access;
+        let kind = (PROTOCOL_BATCHES, access);
+        let opened = (self.transport).open_datagram_as(now, (from, bytes), kind, &mut self.out);
+        if let Some(archived) = opened
+            && self.accept_member_packet(Actor::from(&archived.from), from)
+            && let Ok(packet) = rkyv::deserialize::<BatchPacket, Failure>(archived)
+        {
+            (self.swim).handle_broadcast_rumors(now, from, &archived.rumors, &mut self.swim_out);
+            (self.replicator).handle_batch(now, packet, &mut self.replica_out);
         }
     }
 

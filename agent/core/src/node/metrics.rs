@@ -6,6 +6,13 @@ use crate::counters::{Counter, MetricFamily};
 use crate::replica::ReplicaCounters;
 
 impl Node {
+    /// Returns the numbers of the first probes of checks without a slot, the first probes after a
+    /// handover, the probes as a backup, those as a shadow, and those that a report brought forward.
+    #[must_use]
+    pub const fn unscheduled_probe_counts(&self) -> [u64; 5] {
+        self.ownership.unscheduled_probe_counts()
+    }
+
     /// Returns all counters since the start, each with its metric name and help text.
     #[must_use]
     pub fn counters_with_help(&self) -> Vec<Counter> {

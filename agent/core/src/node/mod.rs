@@ -24,6 +24,7 @@ mod transport;
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use watchfire_wire::message::batch::PROTOCOL_BATCHES;
 use watchfire_wire::message::evidence::PROTOCOL_EVIDENCE;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::message::reports::PROTOCOL_REPORTS;
@@ -75,7 +76,7 @@ pub struct Node {
     draining: bool,
     phase: Phase,
     collector: Collector,
-    /// The sequence number of this node's log when notifications about it were last queued.
+    /// The sequence number of this node's log when it was last queued for the peers.
     own_seq: u64,
     load: LoadMeter,
     /// Whether the membership has changed since the list of peers was last passed to replication
@@ -215,6 +216,8 @@ impl Node {
                     self.handle_report_datagram(now, from, bytes);
                 } else if protocol == Some(PROTOCOL_EVIDENCE) {
                     self.handle_evidence_datagram(now, from, bytes);
+                } else if protocol == Some(PROTOCOL_BATCHES) {
+                    self.handle_batch_datagram(now, from, bytes);
                 } else if let Some(packet) =
                     self.transport
                         .open_datagram(now, from, bytes, &mut self.out)

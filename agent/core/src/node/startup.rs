@@ -13,11 +13,15 @@ use core::time::Duration;
 
 use watchfire_wire::Time;
 
+use super::{Node, Phase};
 use crate::limits::{JOIN_CALM_TIMES, JOIN_PATIENCE_TIMES, JOIN_SETUP_MAX, JOIN_SETUP_TIMES, LATE};
 
 /// The time after startup within which a node's first timer is due. A stall that began within this
 /// time is attributed to loading the initial checks.
 const FIRST_TIMER: Duration = Duration::from_secs(1);
+
+/// The time for loading the initial checks from which other starting nodes may be notably slower.
+const SLOW_LOAD: Duration = Duration::from_millis(500);
 
 /// The state of a node that is joining the POP and does not probe yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +51,18 @@ pub(super) struct StartupFacts {
     /// Whether a seed has replied recently. If so, missing replies indicate packet loss or an
     /// exhausted send budget.
     pub(super) answer_expected: bool,
+}
+
+impl Node {
+    /// Records that loading the initial checks has taken `took` so far. Call it before each step of
+    /// the load, because the node receives nothing meanwhile and must not conclude that it is alone.
+    pub fn record_load_time(&mut self, now: Time, took: Duration) {
+        if let Phase::Joining(joining) = &mut self.phase
+            && took >= SLOW_LOAD
+        {
+            joining.record_scheduling_delay(now, took);
+        }
+    }
 }
 
 impl Startup {
@@ -139,7 +155,9 @@ impl Startup {
 
     fn effective_quiet_period(&self, usual: Duration) -> Duration {
         if self.was_late {
-            usual * JOIN_CALM_TIMES
+            // A deadline cannot represent a fraction of a microsecond.
+            let half = Duration::from_micros(self.setup.as_micros() as u64 / 2);
+            half.clamp(usual * JOIN_CALM_TIMES, usual * JOIN_CALM_TIMES * 3)
         } else {
             usual
         }
@@ -193,6 +211,19 @@ mod tests {
         assert!(should_start_probing(&mut joining, 7_200, true, true));
         joining.on_member_joined(Time::from_millis(14_900));
         assert!(should_start_probing(&mut joining, 15_000, true, true));
+    }
+
+    #[test]
+    fn slow_startup_lengthens_the_quiet_period_up_to_a_limit() {
+        for (took_ms, quiet_ms) in [(500, 1_200), (5_000, 2_500), (30_000, 3_600)] {
+            let mut joining = Startup::new(Time::ZERO, JOIN_TIMEOUT);
+            let loaded = Time::from_millis(took_ms);
+            joining.record_scheduling_delay(loaded, Duration::from_millis(took_ms));
+            joining.on_member_joined(loaded);
+            let end_ms = took_ms + quiet_ms;
+            assert!(!should_start_probing(&mut joining, end_ms - 1, true, true));
+            assert!(should_start_probing(&mut joining, end_ms, true, true));
+        }
     }
 
     #[test]

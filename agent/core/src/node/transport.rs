@@ -3,6 +3,7 @@
 use core::net::SocketAddr;
 use std::collections::VecDeque;
 
+use watchfire_wire::message::batch::{BatchPacket, PROTOCOL_BATCHES};
 use watchfire_wire::message::evidence::{EvidencePacket, PROTOCOL_EVIDENCE};
 use watchfire_wire::message::replica::Replica;
 use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
@@ -132,6 +133,22 @@ impl SealedTransport {
         }
         let max_bytes = self.datagram_bytes;
         let sealed = (self.gate).seal_as(PROTOCOL_EVIDENCE, |it| packet.encode(max_bytes, it));
+        self.send_sealed(now, to, sealed, out);
+    }
+
+    /// Sends a batch of deltas, or a submission for one, with the priority of notifications.
+    pub(super) fn send_batch(
+        &mut self,
+        now: Time,
+        to: SocketAddr,
+        packet: &BatchPacket,
+        out: &mut VecDeque<Output>,
+    ) {
+        if !self.remaining_budget(now).allows(Class::News) {
+            return self.budget.record_withheld(Class::News);
+        }
+        let max_bytes = self.datagram_bytes;
+        let sealed = (self.gate).seal_as(PROTOCOL_BATCHES, |frame| packet.encode(max_bytes, frame));
         self.send_sealed(now, to, sealed, out);
     }
 

@@ -17,6 +17,8 @@ pub(super) struct Comparison {
     running: Option<(Peer, u64)>,
     /// The time at which the last comparison started.
     last: Option<Time>,
+    /// The last time at which a peer's digest equalled this node's.
+    matched_at: Time,
     /// Whether at least one comparison has completed.
     synced: bool,
     mismatch: Option<DigestMismatch>,
@@ -51,6 +53,7 @@ impl Comparison {
     pub(super) fn on_peer_digest(&mut self, ctx: &Ctx<'_>, peer: Peer, digest: u64) {
         let now = ctx.now;
         if digest == ctx.store.digest() {
+            self.matched_at = now;
             if self.mismatch.is_some_and(|mismatch| mismatch.peer == peer) {
                 self.mismatch = None;
             }
@@ -62,9 +65,10 @@ impl Comparison {
         // During a mass event all digests differ, and the updates are already propagating.
         let busy =
             ctx.is_mass_event() && !self.has_not_started_within(now, ctx.config.sync_overdue);
-        if self.mismatch.is_none() && !self.is_running() && !early && !busy {
+        let is_expected = ctx.are_batches_flowing() && !self.is_lasting(ctx);
+        if self.mismatch.is_none() && !self.is_running() && !early && !busy && !is_expected {
             self.mismatch = Some(DigestMismatch {
-                due: now + ctx.config.digest_patience,
+                due: now + ctx.config.digest_patience.max(ctx.batch_interval() / 2),
                 peer,
                 digest: ctx.store.digest(),
             });
@@ -75,9 +79,15 @@ impl Comparison {
     /// the send budget allows a comparison.
     pub(super) fn take_due_peer(&mut self, ctx: &Ctx<'_>) -> Option<Peer> {
         let mismatch = self.mismatch.take_if(|mismatch| mismatch.due <= ctx.now)?;
-        let still = ctx.store.digest() == mismatch.digest;
-        let counts = still || self.has_not_started_within(ctx.now, ctx.config.sync_spacing * 10);
+        let still = ctx.store.digest() == mismatch.digest && !ctx.are_batches_flowing();
+        let counts = still || self.is_lasting(ctx);
         (counts && ctx.spare.allows(self.traffic_class(ctx))).then_some(mismatch.peer)
+    }
+
+    /// Returns whether no digest has matched for too long to blame updates that are in flight.
+    fn is_lasting(&self, ctx: &Ctx<'_>) -> bool {
+        let period = ctx.config.sync_spacing * 5;
+        ctx.now.since(self.matched_at) >= period && self.has_not_started_within(ctx.now, period)
     }
 
     /// Records the start of a comparison and returns the traffic class for its pulls. Returns

@@ -17,17 +17,16 @@ pub struct ReplicaConfig {
     pub pull_tries: u8,
     /// The timeout for receiving the next frame of a reply over TCP.
     pub bulk_timeout: Duration,
-    /// The minimum interval between two batches of update notifications under normal load. The
-    /// first notification after an idle period is sent immediately.
+    /// The minimum interval between two sends of queued updates. Multiplied by the number of
+    /// members, it is also the minimum interval between two batches.
     pub notify_spacing: Duration,
-    /// The minimum interval between two batches of update notifications while many logs change at
-    /// once.
+    /// The upper limit of the interval between two batches, and the minimum interval between two
+    /// notifications during pull rounds.
     pub mass_spacing: Duration,
-    /// The minimum interval between two batches of pulls while many logs change at once. Updates
-    /// that are announced in between are requested together.
+    /// The delay of a pull round that must wait for the reply to an earlier one.
     #[doc(alias = "batch_interval")]
     pub mass_gathering: Duration,
-    /// The interval between a notification and its first repeat, and between further repeats.
+    /// The upper limit of the random delay that keeps authors from all replacing a collector.
     #[doc(alias = "repeat_interval")]
     pub echo_spacing: Duration,
     /// The time for which a peer's digest must differ from this node's, without any local change,
@@ -90,6 +89,8 @@ crate::counters::counters! {
         pub bulk_served: u64,
         /// Notifications sent to tell other members that a replication log has new records.
         pub notifies: u64,
+        /// Datagrams of batches with new verdict records that this agent started down the tree.
+        pub batches: u64,
         /// Full comparisons of all replication log positions with a peer.
         pub syncs: u64,
         /// Verdict records (slots) that this agent received through replication and stored.

@@ -1,9 +1,9 @@
 //! The shared state that is passed to each replication operation.
 
-use watchfire_wire::{NodeId, Time};
+use watchfire_wire::{Actor, NodeId, Time};
 
+use super::batch::Broadcast;
 use super::config::{ReplicaConfig, ReplicaCounters};
-use super::notify::Notifier;
 use super::output::{Peer, ReplicaOutput};
 use super::rounds::PullRounds;
 use super::store::Store;
@@ -19,7 +19,7 @@ pub(super) struct Ctx<'a> {
     /// The other live members, sorted by node ID.
     pub(super) peers: &'a [Peer],
     pub(super) store: &'a mut Store,
-    pub(super) notifier: &'a mut Notifier,
+    pub(super) broadcast: &'a mut Broadcast,
     pub(super) rounds: &'a mut PullRounds,
     pub(super) rng: &'a mut Rng,
     /// The remaining send budget.
@@ -38,8 +38,14 @@ impl Ctx<'_> {
     }
 
     /// Returns the fill level of the send budget in tenths, adjusted for the size of the POP.
+    /// Forwarding a batch takes a burst from the budget, so the level is then that of a small POP.
     pub(super) fn budget_level_tenths(&self) -> u32 {
-        self.spare.fill_tenths_for_pop_size(self.peers.len())
+        let peers = if self.are_batches_flowing() {
+            0
+        } else {
+            self.peers.len()
+        };
+        self.spare.fill_tenths_for_pop_size(peers)
     }
 
     /// Returns the depleted share of the send budget, in tenths. A higher value makes this node
@@ -50,23 +56,18 @@ impl Ctx<'_> {
 
     /// Returns whether many logs are changing at once (a mass event).
     pub(super) fn is_mass_event(&self) -> bool {
-        self.notifier.has_high_activity(self.now, self.config)
-            || self.rounds.is_mass_mode_active(self.now)
+        self.rounds.is_mass_mode_active(self.now)
     }
 
-    /// Sends the update notifications that are due.
-    pub(super) fn send_due_notifications(&mut self) {
-        self.notifier.in_rounds = self.rounds.is_mass_mode_active(self.now);
-        let before = self.out.len();
-        self.notifier.send_due_notifications(
-            self.now,
-            self.config,
-            self.store,
-            self.peers,
-            self.rng,
-            self.out,
-        );
-        self.counters.notifies += (self.out.len() - before) as u64;
+    /// Returns whether batches are arriving, so that their heads reveal what this node has missed.
+    pub(super) fn are_batches_flowing(&self) -> bool {
+        self.now < self.broadcast.flowing_until
+    }
+
+    /// Returns the current instance of `node`, which is this node or a live member.
+    pub(super) fn current_actor_of(&self, node: NodeId) -> Option<Actor> {
+        let me = Some(self.store.local_actor()).filter(|me| me.node == node);
+        me.or_else(|| Some(self.find_live_peer(node)?.actor))
     }
 
     /// Requests a higher epoch for this node, because a peer holds data under its name that this

@@ -1,9 +1,9 @@
 //! A bounded model checker for the real [`Store`].
 //!
 //! The model has three nodes, one check and at most two messages in flight. From the empty state,
-//! the checker explores every interleaving of writes, releases, pulls, restarts, garbage collection
-//! and log deletion, up to a given depth. A pull's request and reply are separate messages, and
-//! each can be delivered, lost, duplicated or reordered. A state that was already visited at the
+//! the checker explores every interleaving of writes, releases, pushed deltas, pulls, restarts,
+//! garbage collection and log deletion, up to a given depth. A pull is two messages, and each
+//! message can be delivered, lost, duplicated or reordered. A state that was already visited at the
 //! same or a lower depth is skipped.
 //!
 //! In every state, equal claims must imply equal logs. In a sample of the states, a loss-free
@@ -84,6 +84,8 @@ pub enum Move {
     RestartForgetful(u8),
     /// The first node deletes the logs of the second node's earlier epochs.
     Forget(u8, u8),
+    /// The first node sends the second the last change of each of its logs, as a batch does.
+    Push(u8, u8),
 }
 
 const NODES: u8 = 3;
@@ -203,7 +205,7 @@ impl World {
                 if other != node {
                     steps.push(Move::Forget(node, other));
                     if self.in_flight.len() < MAX_IN_FLIGHT {
-                        steps.push(Move::Ask(node, other));
+                        steps.extend([Move::Ask(node, other), Move::Push(node, other)]);
                     }
                 }
             }
@@ -246,6 +248,15 @@ impl World {
                 let request = next.build_pull_request(from, to);
                 next.in_flight.push(request);
                 true
+            }
+            Move::Push(from, to) => {
+                let store = &self.stores[usize::from(from)];
+                let last_change =
+                    |(actor, seq): (_, u64)| store.delta_above(actor, seq.checked_sub(1)?, 1);
+                let deltas: Vec<_> = store.iter_log_positions().filter_map(last_change).collect();
+                let (has_deltas, floors) = (!deltas.is_empty(), Vec::new());
+                next.in_flight.push(Message::Answer { to, deltas, floors });
+                has_deltas
             }
             Move::Deliver(at) => {
                 let message = next.in_flight.remove(usize::from(at));

@@ -1,6 +1,6 @@
 //! Requests the updates that this node lacks from its peers, and applies the replies.
-//!
-//! A node requests only what it lacks, and accepts only deltas that it has requested.
+
+mod apply;
 
 use core::time::Duration;
 
@@ -13,14 +13,13 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use super::compare::Comparison;
 use super::context::Ctx;
-use super::delta::{MAX_ACTOR, MIN_ACTOR, next_actor};
-use super::merge::Applied;
+use super::delta::MIN_ACTOR;
 use super::output::{Peer, ReplicaOutput};
 use super::pulls::{MissingUpdate, Pull, Pulls, ReplyProgress};
 use super::server::PeerHeads;
 use super::suspension::Suspensions;
 use crate::budget::Class;
-use crate::io::{ConnId, Implausible};
+use crate::io::ConnId;
 use crate::limits;
 use crate::mutations::Mutation;
 use crate::rtt::RttEstimator;
@@ -29,16 +28,13 @@ use crate::rtt::RttEstimator;
 #[derive(Clone, Debug)]
 pub(super) struct Fetcher {
     pulls: Pulls,
-    comparison: Comparison,
+    pub(super) comparison: Comparison,
     /// The actors whose logs are not requested because they contained implausible slots.
-    suspensions: Suspensions,
+    pub(super) suspensions: Suspensions,
     /// The greatest value that a peer may currently announce as a node's minimum accepted epoch.
     epoch_max: u64,
-    /// The earliest time for the next batch of pulls during a mass event, or while the send budget
-    /// is low.
-    batch_until: Time,
-    /// Whether missing updates are waiting for the next batch of pulls.
-    batching: bool,
+    /// The time at which to retry the pulls that the send budget has withheld.
+    retry_at: Time,
     last_conn: u64,
     /// The measured time from sending a pull to receiving its complete reply.
     answer_time: RttEstimator,
@@ -51,8 +47,7 @@ impl Fetcher {
             comparison: Comparison::default(),
             suspensions: Suspensions::default(),
             epoch_max: crate::swim::limits::EPOCH_MAX,
-            batch_until: Time::ZERO,
-            batching: false,
+            retry_at: Time::NEVER,
             last_conn: 0,
             answer_time: RttEstimator::default(),
         }
@@ -65,29 +60,13 @@ impl Fetcher {
         self.epoch_max = epoch_max.min(crate::swim::limits::EPOCH_MAX);
     }
 
-    pub(super) const fn suspensions(&self) -> &Suspensions {
-        &self.suspensions
-    }
-
-    pub(super) const fn comparison(&self) -> &Comparison {
-        &self.comparison
-    }
-
     /// Returns whether no pull or comparison is pending and no update is known to be missing.
     pub(super) fn is_idle(&self) -> bool {
         self.pulls.open.is_empty() && self.pulls.wanted.is_empty() && !self.comparison.is_running()
     }
 
     pub(super) fn next_timeout(&self) -> Time {
-        let batch_until = if self.batching {
-            self.batch_until
-        } else {
-            Time::NEVER
-        };
-        self.pulls
-            .next_timeout()
-            .min(self.comparison.next_timeout())
-            .min(batch_until)
+        (self.pulls.next_timeout()).min(self.comparison.next_timeout().min(self.retry_at))
     }
 
     /// Discards the missing updates and the suspensions of `node`, which was removed from the POP.
@@ -114,7 +93,7 @@ impl Fetcher {
             self.start_pull_round(ctx);
             self.send_pending_pulls(ctx);
         }
-        if self.batching && self.batch_until <= ctx.now {
+        if self.retry_at <= ctx.now {
             self.send_pending_pulls(ctx);
         }
         if let Some(peer) = self.comparison.take_due_peer(ctx) {
@@ -192,22 +171,22 @@ impl Fetcher {
     /// authoritative copy.
     pub(super) fn queue_peer_heads(&mut self, ctx: &mut Ctx<'_>, peer_heads: PeerHeads) {
         for head in peer_heads.heads {
-            self.queue_missing_update(ctx, head, peer_heads.by, limits::HOPS, false);
+            self.queue_missing_update(ctx, head, peer_heads.by, false, false);
         }
         for head in peer_heads.repairs {
-            self.queue_missing_update(ctx, head, peer_heads.by, limits::HOPS, true);
+            self.queue_missing_update(ctx, head, peer_heads.by, false, true);
         }
     }
 
     /// Records that `source` has a log up to `head`, and queues a fetch if this node lacks part of
-    /// it. `hops` is the notification's hop count. If `repair` is set, the log is fetched even at
+    /// it. If `relays` is set, this node passes it on. If `repair` is set, the log is fetched even at
     /// an equal sequence number.
     pub(super) fn queue_missing_update(
         &mut self,
         ctx: &mut Ctx<'_>,
         head: Head,
         source: NodeId,
-        hops: u8,
+        relays: bool,
         repair: bool,
     ) {
         let Head { actor, seq } = head;
@@ -226,13 +205,13 @@ impl Fetcher {
         }
         if let Some(want) = self.pulls.wanted.get_mut(&actor) {
             want.seq = want.seq.max(seq);
-            want.hops = want.hops.min(hops);
+            want.relays |= relays;
             want.repair |= repair;
             want.add_source(source);
         } else if self.pulls.wanted.len() < limits::WANTED {
             let want = MissingUpdate {
                 seq,
-                hops,
+                relays,
                 repair,
                 sources: SmallVec::from_elem(source, 1),
                 failures: 0,
@@ -246,7 +225,7 @@ impl Fetcher {
     /// and the send budget. Updates that must wait are batched into a later pull. During a mass
     /// event, leaves all updates to the rounds.
     pub(super) fn send_pending_pulls(&mut self, ctx: &mut Ctx<'_>) {
-        self.batching = false;
+        self.retry_at = Time::NEVER;
         if self.pulls.wanted.is_empty() {
             return;
         }
@@ -255,21 +234,17 @@ impl Fetcher {
         {
             ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
-        if ctx.rounds.is_mass_mode_active(ctx.now) {
+        if ctx.is_mass_event() {
             return self.pulls.wanted.clear();
         }
-        // Batch for longer as the send budget is depleted.
-        let missing = ctx.budget_used_tenths();
-        let low = missing > 1;
-        if low || ctx.is_mass_event() {
-            if ctx.now < self.batch_until {
-                self.batching = true;
-                return;
-            }
-            self.batch_until = ctx.now + ctx.config.mass_gathering * (1 + 2 * missing).min(5);
+        if !ctx.spare.allows(Class::Pull) {
+            self.retry_at = ctx.now + ctx.config.mass_spacing;
         }
-        self.batching = !ctx.spare.allows(Class::Pull);
-        let most_open = if low { 2 } else { limits::PULLS };
+        let most_open = if ctx.budget_used_tenths() > 1 {
+            2
+        } else {
+            limits::PULLS
+        };
         while self.pulls.in_flight_count() < most_open && ctx.spare.allows(Class::Pull) {
             let Some((peer, actors)) = self.pulls.select_next_pull(ctx) else {
                 return;
@@ -443,119 +418,6 @@ impl Fetcher {
             ReplyProgress::Complete(deltas, floors) => {
                 self.apply_complete_reply(ctx, id, &deltas, &floors)
             }
-        }
-    }
-
-    /// Suspends each actor for which the reply to pull `id` has more slots than a valid log can
-    /// have. Discards those slots immediately, so that they use no memory until the reply is
-    /// complete.
-    fn reject_oversized_logs(&mut self, ctx: &mut Ctx<'_>, id: u64) {
-        let Some(open) = self.pulls.open.get_mut(&id) else {
-            return;
-        };
-        let overlong = open.logs_larger_than(ctx.store.slot_quota().max_slots_per_log());
-        if overlong.is_empty() || ctx.mutations.is_enabled(Mutation::ForeignWithoutShare) {
-            return;
-        }
-        open.discard_deltas_of(overlong.iter().map(|&(actor, _)| actor).collect());
-        for (actor, hi) in overlong {
-            self.suspend_actor(ctx, actor, hi, Implausible::Foreign);
-        }
-    }
-
-    /// Suspends replication from `actor`, whose delta up to sequence number `hi` was rejected for
-    /// the reason `what`.
-    fn suspend_actor(&mut self, ctx: &mut Ctx<'_>, actor: Actor, hi: u64, what: Implausible) {
-        match what {
-            Implausible::Term => ctx.counters.implausible += 1,
-            Implausible::Foreign => ctx.counters.foreign += 1,
-        }
-        if self.suspensions.suspend(ctx.now, actor, hi) {
-            ctx.out.push(ReplicaOutput::Implausible(actor, what));
-        }
-    }
-
-    /// Applies the complete reply to pull `id`, and sends any follow-up pulls and notifications.
-    fn apply_complete_reply(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        id: u64,
-        deltas: &[Delta],
-        floors: &[Floor],
-    ) {
-        let Some(pull) = self.pulls.open.remove(&id) else {
-            return;
-        };
-        match pull.conn {
-            Some(conn) => ctx.out.push(ReplicaOutput::BulkClose { conn }),
-            None => self
-                .answer_time
-                .record_sample(pull.round_trip_sample(ctx.now)),
-        }
-        ctx.counters.late_answers += u64::from(pull.timed_out);
-        self.apply_floors(ctx, floors);
-        let slots = deltas.iter().flat_map(|delta| &delta.slots);
-        ctx.store.prefetch_slots(slots.map(|slot| slot.check));
-        if pull.is_round {
-            ctx.rounds.on_reply_received();
-            let others = deltas.iter().any(|delta| !pull.has_claim_for(delta.actor));
-            self.comparison.on_round_completed(ctx.now, others);
-        }
-        let before = ctx.counters.slots_taken;
-        for delta in deltas {
-            self.apply_received_delta(
-                ctx,
-                delta,
-                !pull.is_round && !ctx.rounds.is_mass_mode_active(ctx.now),
-            );
-        }
-        if pull.is_round && deltas.len() > limits::TREE_HEADS && ctx.counters.slots_taken > before {
-            ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
-        }
-        self.pulls.on_reply_applied(id, ctx.store);
-        if let Some(peer) = self.comparison.on_pull_finished(id) {
-            let next = pull.cover.and_then(|cover| next_actor(cover.last));
-            match next.filter(|&next| next < MAX_ACTOR) {
-                Some(next) => self.send_comparison_pull(ctx, peer, next, pull.class),
-                None => self.comparison.mark_synced(),
-            }
-        }
-        self.send_pending_pulls(ctx);
-        ctx.send_due_notifications();
-    }
-
-    /// Applies `delta` to the store. If it is new and `notify_peers` is set, queues notifications
-    /// for other peers.
-    fn apply_received_delta(&mut self, ctx: &mut Ctx<'_>, delta: &Delta, notify_peers: bool) {
-        let (actor, hi) = (delta.actor, delta.hi);
-        let before = ctx.store.log_seq_and_digest(actor);
-        match ctx.store.apply_delta(delta) {
-            Applied::New => {
-                ctx.counters.slots_taken += delta.slots.len() as u64;
-                let same_claim = before.is_some_and(|(seq, _)| seq == hi);
-                if same_claim && ctx.store.log_seq_and_digest(actor) != before {
-                    ctx.counters.repairs += 1;
-                    ctx.out.push(ReplicaOutput::Repaired(actor));
-                }
-                let hops = match self.pulls.wanted.get(&actor) {
-                    _ if !notify_peers => limits::HOPS,
-                    Some(want) => want.hops,
-                    // Peers already have the updates that the initial comparison fetches.
-                    None if !self.comparison.is_synced() => limits::HOPS,
-                    None => 1,
-                };
-                ctx.notifier.queue_notification(ctx.now, actor, hops);
-            }
-            Applied::Own(seq) => {
-                if before.is_none_or(|(own, _)| seq > own) {
-                    ctx.request_higher_epoch();
-                }
-            }
-            Applied::Implausible => self.suspend_actor(ctx, actor, hi, Implausible::Term),
-            Applied::Foreign => self.suspend_actor(ctx, actor, hi, Implausible::Foreign),
-            Applied::Full => ctx.counters.full += 1,
-            Applied::Malformed => ctx.counters.refused += 1,
-            Applied::Known | Applied::BelowFloor | Applied::Gap => {}
         }
     }
 

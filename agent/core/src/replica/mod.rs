@@ -1,14 +1,15 @@
-//! Replicates verdicts between members with a pull-based, delta-state CRDT.
+//! Replicates verdicts between members with a delta-state CRDT.
 //!
 //! An *actor* is one agent instance. A *slot* is an actor's latest record about one check, and only
 //! that actor writes it. A *log* holds all slots of one actor. A node's *claim* on a log is the
 //! sequence number up to which it has received that log.
 //!
-//! The replicated state is a product of max-registers, one per actor and check. A node requests
-//! (*pulls*) the slots above its claims and applies each reply atomically. See
-//! `docs/design/replication.md` for the invariants and their reasons.
+//! The replicated state is a product of max-registers, one per actor and check. Batches carry new
+//! slots to all nodes, and a node requests (*pulls*) the slots above its claims that it has missed.
+//! See `docs/design/replication.md` for the invariants and their reasons.
 
 mod arena;
+mod batch;
 mod cells;
 mod compare;
 mod config;

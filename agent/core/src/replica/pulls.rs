@@ -18,8 +18,8 @@ use crate::limits;
 #[derive(Clone, Debug)]
 pub(super) struct MissingUpdate {
     pub(super) seq: u64,
-    /// The number of hops that the update's notification has travelled.
-    pub(super) hops: u8,
+    /// Whether this node must pass the update on.
+    pub(super) relays: bool,
     /// Whether to fetch the log even at an equal sequence number, because the local copy differs
     /// from a peer's.
     pub(super) repair: bool,

@@ -1,18 +1,22 @@
-//! The replication state machine, which sends pulls, replies and notifications.
+//! The replication state machine, which sends batches, notifications, pulls and replies.
 //!
 //! The replicator owns the [`Store`] and exchanges
 //! [`Replica`](watchfire_wire::message::replica::Replica) messages. The ownership module decides
 //! what to write and when.
 
+use core::net::SocketAddr;
+
 use rkyv::Archived;
 use rkyv::rancor::Failure;
+use watchfire_wire::message::batch::BatchPacket;
 use watchfire_wire::message::replica::{ArchivedReplica, Claim, Cover, Floor, Head};
+use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::{Actor, NodeId, Time};
 
+use super::batch::Broadcast;
 use super::config::{ReplicaConfig, ReplicaCounters};
 use super::context::Ctx;
 use super::fetch::Fetcher;
-use super::notify::Notifier;
 use super::output::{Peer, ReplicaOutput};
 use super::reply::{Frame, WaitingPull};
 use super::rounds::PullRounds;
@@ -34,7 +38,9 @@ pub struct Replicator {
     peers: Vec<Peer>,
     /// The remaining send budget.
     spare: Allowance,
-    notifier: Notifier,
+    broadcast: Broadcast,
+    /// The head of this node's log when it was last queued for the peers.
+    own_head: Head,
     rounds: PullRounds,
     fetcher: Fetcher,
     server: PullServer,
@@ -52,7 +58,8 @@ impl Replicator {
             rng,
             peers: Vec::new(),
             spare: Allowance::FULL,
-            notifier: Notifier::new(),
+            broadcast: Broadcast::default(),
+            own_head: Head { actor: me, seq: 0 },
             rounds: PullRounds::new(),
             fetcher: Fetcher::new(),
             server: PullServer::default(),
@@ -77,13 +84,12 @@ impl Replicator {
     /// the suspension has ended.
     #[must_use]
     pub fn was_suspended(&self, actor: Actor) -> bool {
-        self.fetcher.suspensions().was_suspended(actor)
+        self.fetcher.suspensions.was_suspended(actor)
     }
 
     /// Sets the remaining send budget, which limits the datagrams that replication sends.
     pub const fn set_send_budget(&mut self, spare: Allowance) {
         self.spare = spare;
-        self.notifier.spare = spare;
     }
 
     /// Returns this node's copy of the replicated state.
@@ -108,14 +114,14 @@ impl Replicator {
     /// started.
     #[must_use]
     pub const fn is_synced(&self) -> bool {
-        self.fetcher.comparison().is_synced()
+        self.fetcher.comparison.is_synced()
     }
 
     /// Returns whether no pull, notification, comparison or reply to a pull is pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.fetcher.is_idle()
-            && self.notifier.is_empty()
+            && self.broadcast.next_timeout() == Time::NEVER
             && self.server.next_reply_time() == Time::NEVER
     }
 
@@ -123,8 +129,38 @@ impl Replicator {
     /// node.
     pub fn set_peers(&mut self, peers: Vec<Peer>) {
         debug_assert!(peers.is_sorted_by_key(|peer| peer.actor.node));
-        self.notifier.peers = peers.len();
         self.peers = peers;
+    }
+
+    /// Sets whether every live member accepts batches. Until then, updates are only announced.
+    pub(crate) const fn set_batches_supported(&mut self, is_supported: bool) {
+        self.broadcast.is_supported = is_supported;
+    }
+
+    /// Returns whether this node's updates travel in batches.
+    pub(crate) fn uses_batches(&mut self, now: Time) -> bool {
+        self.split_borrow(now, &mut Vec::new()).0.uses_batches()
+    }
+
+    /// Queues `rumor` for the next batch.
+    pub(crate) fn broadcast_rumor(&mut self, now: Time, rumor: Rumor) {
+        self.broadcast.queue_rumor(now, rumor);
+    }
+
+    /// Removes and returns the batches and submissions that this node must send.
+    pub(crate) fn take_batches(&mut self) -> Vec<(SocketAddr, BatchPacket)> {
+        core::mem::take(&mut self.broadcast.outbox)
+    }
+
+    /// Handles a batch or a submission from a live member.
+    pub(crate) fn handle_batch(
+        &mut self,
+        now: Time,
+        packet: BatchPacket,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
+        let (mut ctx, fetcher, _) = self.split_borrow(now, out);
+        fetcher.on_batch(&mut ctx, packet);
     }
 
     /// Deletes all logs of `node`, and neither requests nor accepts them until the node is
@@ -139,19 +175,20 @@ impl Replicator {
         self.store.floors_mut().unblock_node(node);
     }
 
-    /// Queues notifications to peers that this node's own log has changed.
+    /// Queues the new slots of this node's own log for the peers.
     pub fn on_local_write(&mut self, now: Time) {
-        let me = self.store.local_actor();
-        self.notifier.queue_notification(now, me, 0);
+        let Claim { actor, seq, .. } = self.store.claim_for_actor(self.store.local_actor());
+        let old = core::mem::replace(&mut self.own_head, Head { actor, seq });
+        let above = if old.actor == actor { old.seq } else { 0 };
+        self.broadcast.queue_update(now, actor, above);
     }
 
     /// Returns the time at which [`tick`](Self::tick) must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        let notifier = self.notifier.next_timeout(&self.config);
         self.fetcher
             .next_timeout()
-            .min(notifier)
+            .min(self.broadcast.next_timeout())
             .min(self.rounds.next_timeout())
     }
 
@@ -165,38 +202,43 @@ impl Replicator {
     /// Removes and returns the next frame to send over TCP. Connections are served in round-robin
     /// order.
     pub fn next_frame(&mut self) -> Option<Frame> {
-        self.server.streams_mut().next_frame()
+        self.server.streams.next_frame()
     }
 
     /// Returns whether reply frames are queued for the TCP connection `conn`.
     #[must_use]
     pub fn is_serving_stream(&self, conn: ConnId) -> bool {
-        self.server.streams().is_serving(conn)
+        self.server.streams.is_serving(conn)
     }
 
     /// Returns whether reply frames are queued for any TCP connection.
     #[must_use]
     pub fn has_frames(&self) -> bool {
-        self.server.streams().has_frames()
+        self.server.streams.has_frames()
     }
 
     /// Runs the timers that are due at `now`, and appends the resulting actions to `out`.
     pub fn tick(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         let (mut ctx, fetcher, _) = self.split_borrow(now, out);
         fetcher.tick(&mut ctx);
-        ctx.send_due_notifications();
+        ctx.send_due_updates();
     }
 
     /// Appends the update notifications that are due to `out`. Call it after local writes;
     /// [`tick`](Self::tick) also sends them.
     pub fn send_due_notifications(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         let (mut ctx, ..) = self.split_borrow(now, out);
-        ctx.send_due_notifications();
+        ctx.send_due_updates();
     }
 
     /// Handles the store `digest` of a live `peer`. If it keeps differing from this node's digest,
     /// the two nodes compare their version vectors.
     pub fn on_peer_digest(&mut self, now: Time, peer: Peer, digest: u64) {
+        if digest == self.store.digest() {
+            // Batches are not acknowledged, so only this shows that a peer has this node's slots.
+            let own = self.store.claim_for_actor(self.store.local_actor());
+            self.store.record_own_seq_sent(own.seq);
+        }
         let mut out = Vec::new();
         let (ctx, fetcher, _) = self.split_borrow(now, &mut out);
         fetcher.on_peer_digest(&ctx, peer, digest);
@@ -262,13 +304,13 @@ impl Replicator {
             ArchivedReplica::BulkOffer { pull, token } => {
                 fetcher.on_bulk_offer(ctx, from, pull.to_native(), token.to_native());
             }
-            ArchivedReplica::Notify { heads, hops } => {
+            ArchivedReplica::Notify { heads, .. } => {
                 for head in heads.iter() {
                     let head = Head {
                         actor: Actor::from(&head.actor),
                         seq: head.seq.to_native(),
                     };
-                    fetcher.queue_missing_update(ctx, head, from.actor.node, *hops, false);
+                    fetcher.queue_missing_update(ctx, head, from.actor.node, true, false);
                 }
                 fetcher.send_pending_pulls(ctx);
             }
@@ -338,7 +380,7 @@ impl Replicator {
     /// that used it.
     pub fn on_bulk_stream_closed(&mut self, now: Time, conn: ConnId, out: &mut Vec<ReplicaOutput>) {
         let (mut ctx, fetcher, server) = self.split_borrow(now, out);
-        server.streams_mut().remove(conn);
+        server.streams.remove(conn);
         fetcher.on_connection_closed(&mut ctx, conn);
     }
 
@@ -355,7 +397,7 @@ impl Replicator {
             mutations: self.mutations,
             peers: self.peers.as_slice(),
             store: &mut self.store,
-            notifier: &mut self.notifier,
+            broadcast: &mut self.broadcast,
             rounds: &mut self.rounds,
             rng: &mut self.rng,
             spare: &mut self.spare,

@@ -152,7 +152,7 @@ pub(super) fn split_reply_into_parts(
                 .expect("`bodies` starts with one part")
                 .push(Delta {
                     slots: now.to_vec(),
-                    ..clone_delta_header(&delta)
+                    ..delta
                 });
             rest = later;
             if rest.is_empty() {
@@ -184,17 +184,6 @@ pub(super) fn split_reply_into_parts(
             })
             .collect(),
     )
-}
-
-const fn clone_delta_header(delta: &Delta) -> Delta {
-    Delta {
-        actor: delta.actor,
-        lo: delta.lo,
-        hi: delta.hi,
-        trim: delta.trim,
-        snapshot: delta.snapshot,
-        slots: Vec::new(),
-    }
 }
 
 #[cfg(test)]

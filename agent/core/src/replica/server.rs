@@ -21,7 +21,7 @@ pub(super) struct PullServer {
     queued: VecDeque<WaitingPull>,
     offers: Offers,
     /// The replies that are being sent over TCP, one frame at a time.
-    streams: ServedStreams,
+    pub(super) streams: ServedStreams,
 }
 
 /// The logs that this node should fetch from the sender of a pull, according to its version vector.
@@ -59,14 +59,6 @@ impl PullServer {
     /// [`Time::NEVER`] if there is none.
     pub(super) fn next_reply_time(&self) -> Time {
         self.queued.front().map_or(Time::NEVER, |queued| queued.at)
-    }
-
-    pub(super) const fn streams(&self) -> &ServedStreams {
-        &self.streams
-    }
-
-    pub(super) const fn streams_mut(&mut self) -> &mut ServedStreams {
-        &mut self.streams
     }
 
     /// Queues a received pull, unless it is a duplicate. The reply waits until the end of the loop
@@ -225,7 +217,7 @@ fn send_reply_datagrams(ctx: &mut Ctx<'_>, queued: &WaitingPull, answer: PullRep
 /// a reply with a missing part is useless. When the budget is low, the limit drops, because a TCP
 /// transfer costs only two datagrams (the pull and the offer).
 fn max_reply_datagrams(ctx: &Ctx<'_>) -> usize {
-    let most = if ctx.spare.fill_tenths() < limits::STREAM_TENTHS {
+    let most = if ctx.budget_level_tenths() < limits::STREAM_TENTHS {
         limits::PARTS_LOW
     } else {
         ctx.config.max_parts

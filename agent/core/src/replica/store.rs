@@ -5,8 +5,6 @@
 //! module implements reads and local writes. The module `arena` defines the memory layout, `merge`
 //! applies other actors' writes, and `delta` computes what peers lack.
 
-use std::collections::BTreeSet;
-
 use watchfire_wire::message::replica::{Claim, Cover, Delta, Head, Hold, Slot, Value};
 use watchfire_wire::{Actor, CheckId, NodeId};
 use xxhash_rust::xxh3::xxh3_64;
@@ -29,9 +27,6 @@ pub struct Store {
     quota: SlotQuota,
     /// The highest sequence number of this node's own log that has been sent to a peer.
     own_seq_sent: u64,
-    /// The nodes whose checks this node has taken over by superseding their verdict records, and
-    /// that have not been notified yet.
-    superseded: BTreeSet<NodeId>,
     /// The greatest term that is currently accepted in a delta.
     term_max: u64,
     mutations: Mutations,
@@ -47,7 +42,6 @@ impl Store {
             floors: Floors::default(),
             quota: SlotQuota::with_minimum(limits::FOREIGN_LEAST),
             own_seq_sent: 0,
-            superseded: BTreeSet::new(),
             term_max: u64::MAX,
             mutations,
         }
@@ -217,12 +211,7 @@ impl Store {
         let term = match winner.map(|cell| arena.cell_at(cell)) {
             None => 1,
             Some(cell) if cell.log == me => cell.term,
-            Some(cell) => {
-                if cell.hold == Hold::Live && self.superseded.len() < limits::OVERTAKEN {
-                    self.superseded.insert(arena.log_at(cell.log).actor.node);
-                }
-                cell.term.saturating_add(1)
-            }
+            Some(cell) => cell.term.saturating_add(1),
         };
         let mut value = value;
         if self.mutations.is_enabled(Mutation::TalkMerge)
@@ -242,13 +231,7 @@ impl Store {
         arena.append_slot(me, at, slot)
     }
 
-    /// Removes and returns the nodes whose live slots this node has superseded. They keep probing
-    /// those checks until they are notified.
-    pub(super) fn take_superseded_nodes(&mut self) -> BTreeSet<NodeId> {
-        core::mem::take(&mut self.superseded)
-    }
-
-    /// Returns the highest sequence number of this node's own log that has been sent to a peer. The
+    /// Returns the highest sequence number of this node's own log that a peer has pulled or holds. The
     /// slots up to that number are propagating through the POP.
     #[must_use]
     pub const fn own_seq_sent(&self) -> u64 {
@@ -460,6 +443,27 @@ impl Store {
     ) -> PullReply {
         self.prepare_pull_request(requester, claims, cover)
             .build_reply()
+    }
+
+    /// Returns the delta of `actor`'s log that starts after `above`, unless it has more than
+    /// `slots_max` slots or would have to be a snapshot.
+    pub(super) fn delta_above(&self, actor: Actor, above: u64, slots_max: usize) -> Option<Delta> {
+        let claims = [Claim {
+            actor,
+            seq: above,
+            digest: 0,
+        }];
+        let request = self.prepare_pull_request(self.me, &claims, None);
+        let reply =
+            (request.count_reply_slots(slots_max) <= slots_max).then(|| request.build_reply());
+        let delta = reply?
+            .deltas
+            .pop()
+            .filter(|delta| delta.trim <= above && above < delta.hi)?;
+        Some(Delta {
+            snapshot: false,
+            ..delta
+        })
     }
 
     /// Combines a pull from `requester` with this store's state, so that a reply can be sized or

@@ -20,7 +20,11 @@ pub(crate) fn send_view_if_different(outbox: &mut Outbox<'_>, addr: SocketAddr, 
     let (now, allowance) = (outbox.ctx.now, outbox.ctx.shared.allowance);
     let may_send =
         outbox.dissemination.view_cooldown.has_elapsed(now) && allowance.allows(Class::View);
-    if !may_send || digest == outbox.members.view_digests().digest() {
+    let is_equal = digest == outbox.members.view_digests().digest();
+    if may_send || is_equal {
+        outbox.dissemination.view_checked_at = now;
+    }
+    if !may_send || is_equal {
         return;
     }
     // View exchanges take priority over replication traffic. They slow down when the budget is low,

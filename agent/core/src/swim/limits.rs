@@ -76,6 +76,10 @@ pub const PUSH_DATAGRAMS: usize = 4;
 /// digest differs from its own.
 pub const VIEW_GAP: Duration = Duration::from_millis(500);
 
+/// Maximum time for which an agent postpones a comparison of member lists because batches are still
+/// delivering changed profiles.
+pub(crate) const VIEW_DEFERRAL_MAX: Duration = Duration::from_secs(2);
+
 /// Minimum interval between member list summaries while the send budget is low.
 pub const VIEW_GAP_BUSY: Duration = Duration::from_secs(1);
 

@@ -19,6 +19,7 @@
 //! "Lifeguard" (2018).
 
 mod anti_entropy;
+mod broadcast;
 mod config;
 mod context;
 mod cooldown;

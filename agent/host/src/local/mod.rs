@@ -14,7 +14,7 @@ use watchfire_wire::{Cause, CheckId, Time};
 use self::checks::LocalChecks;
 
 /// The flag in the request ID of the one-off probes of this module.
-const ASK_FLAG: u64 = 1 << 61;
+pub(crate) const ASK_FLAG: u64 = 1 << 61;
 
 /// The kind of failure that a proxy reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -237,6 +237,10 @@ impl Catalogue {
         self.expansion.expand_change(change, &self.records)
     }
 
+    pub(crate) fn take_truncated_origins(&mut self) -> Vec<Arc<str>> {
+        self.expansion.take_newly_truncated()
+    }
+
     /// Returns the IDs and definitions of all checks, in arbitrary order.
     pub(crate) fn all_checks(&self) -> impl Iterator<Item = (CheckId, Arc<CheckSpec>)> + '_ {
         let all = self.records.iter_by_hash();

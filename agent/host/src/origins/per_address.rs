@@ -14,6 +14,10 @@ use watchfire_probe_core::{CheckDraft, CheckSpec};
 /// preferred SRV priority first, and further addresses have no entry.
 pub const ENTRIES: usize = 64;
 
+/// Maximum number of address entries of all origins together. At the limit, an origin keeps as many
+/// entries as it has and gets at least one, and the agent logs a warning that names it.
+pub const ENTRIES_PER_AGENT: usize = 500_000;
+
 /// Maximum length of the `/ADDRESS` suffix in the name of a per-address table entry, in bytes.
 pub const SUFFIX_BYTES: usize = "/[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535".len();
 

@@ -75,6 +75,10 @@ impl<H: Home> Publisher<H> {
         self.catalogue.expand_templates(change)
     }
 
+    pub(crate) fn take_truncated_origins(&mut self) -> Vec<Arc<str>> {
+        self.catalogue.take_truncated_origins()
+    }
+
     /// Applies `change` to the catalogue and the table. The caller must notify the core afterwards.
     pub(crate) fn apply_origin_change(&mut self, change: &OriginChange, wall_ms: u64) {
         for (id, spec) in &change.checks_added {

@@ -61,7 +61,7 @@ const AREAS: &[(&str, &str)] = &[
     ("Membership", "members swim epochs"),
     (
         "Replication",
-        "bulk deltas logs_ notifies pulls repairs replica slots syncs transition_to",
+        "batches bulk deltas logs_ notifies pulls repairs replica slots syncs transition_to",
     ),
     (
         "Gossip traffic and encryption",

@@ -1,5 +1,6 @@
 //! Defines the command line and dispatches to the subcommands.
 
+mod churn;
 mod compare;
 mod cost_benchmarks;
 mod costs;
@@ -71,6 +72,11 @@ enum Command {
     /// a seed exceeds the bound for another reason than the brake's waits. It shrinks such seeds to
     /// short stories.
     Incidents(incidents::IncidentsArgs),
+    /// Measure how fast verdicts reach all tables while they change continuously.
+    ///
+    /// The output also has the gossip traffic of one agent. The command fails if a verdict does not
+    /// reach every table.
+    Churn(churn::ChurnArgs),
     /// Verify that the simulator detects deliberately injected bugs.
     ///
     /// Each bug (a mutation) is enabled in turn until a seed detects it. The command fails if a bug
@@ -124,6 +130,7 @@ impl Cli {
             Command::Run(run) => run.run(),
             Command::Explore(explore) => explore.run(),
             Command::Incidents(incidents) => incidents.run(),
+            Command::Churn(churn) => churn.run(),
             Command::Retention(retention) => retention.run(),
             Command::Mutations(mutations) => mutations.run(),
             Command::Storm(storm) => storm.run(),

@@ -59,7 +59,7 @@ pub(crate) fn start_agent(world: &mut World, host: usize) {
         names: world.options.name_count(),
         rng_seed,
         sealed: world.options.sealed,
-        protocol_max: world.options.protocol_max(host),
+        protocol_max: world.options.protocol_max(host, world.seed),
         brake: world.options.has_many_networks()
             && world.options.uplink != Some(Uplink::CalmWithoutBrake),
         foreign_least: (world.options.faults.contains(Fault::Liar))

@@ -13,7 +13,7 @@ use crate::world::World;
 pub(crate) fn report_failures(world: &mut World, host: usize, checks: &[u32]) {
     let it = &world.hosts[host];
     let is_running = it.agent.is_some() && it.stalled_until_us <= world.now_us;
-    if !is_running || world.options.protocol_max(host) < PROTOCOL_REPORTS {
+    if !is_running || world.options.protocol_max(host, world.seed) < PROTOCOL_REPORTS {
         return;
     }
     reports::record_reports(world, checks);

@@ -1,6 +1,7 @@
 //! Classifies unencrypted gossip datagrams by message kind.
 
 use watchfire_wire::frame::{FrameBuf, HEADER_BYTES, OVERHEAD_BYTES, TAG_BYTES};
+use watchfire_wire::message::batch::PROTOCOL_BATCHES;
 use watchfire_wire::message::replica::ArchivedReplica;
 use watchfire_wire::message::swim::ArchivedSwim;
 use watchfire_wire::message::{self, ArchivedBody};
@@ -24,6 +25,10 @@ impl MessageClassifier {
     pub(crate) fn classify(&mut self, frame: &[u8]) -> usize {
         if frame.len() < OVERHEAD_BYTES {
             return OTHER;
+        }
+        // A batch counts as a notification, which it replaces.
+        if frame[2] == PROTOCOL_BATCHES {
+            return 12;
         }
         self.body
             .copy_from(&frame[HEADER_BYTES..frame.len() - TAG_BYTES]);

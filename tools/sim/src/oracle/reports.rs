@@ -137,7 +137,7 @@ pub(crate) fn check_sent_datagram(world: &mut World, host: usize, target: usize,
     let Ok(frame::Header { protocol, .. }) = frame::peek(bytes) else {
         return;
     };
-    let supported = world.options.protocol_max(target);
+    let supported = world.options.protocol_max(target, world.seed);
     if protocol > supported {
         world.record_violation(Some(host), "protocol", || {
             format!("sent version {protocol} to node {target}, which supports {supported}")

@@ -4,6 +4,7 @@
 use watchfire_core::rng::Rng;
 use watchfire_wire::frame::{self, FrameBuf, HEADER_BYTES, Seal, TAG_BYTES, Unsealed};
 use watchfire_wire::message::access;
+use watchfire_wire::message::batch::{BatchPacket, PROTOCOL_BATCHES};
 
 /// The maximum number of values that are remembered from other hosts' packets.
 const KNOWN: usize = 256;
@@ -41,7 +42,11 @@ impl Garbler {
             for _ in 0..=self.rng.random_below(3) {
                 self.corrupt_random_integer(body.as_mut_slice());
             }
-            if access(body.as_slice()).is_ok() {
+            let is_valid = match bytes[2] {
+                PROTOCOL_BATCHES => BatchPacket::access(body.as_slice()).is_ok(),
+                _ => access(body.as_slice()).is_ok(),
+            };
+            if is_valid {
                 self.corrupted += 1;
                 let mut frame = FrameBuf::new();
                 let corrupted = Unsealed::new(body.as_slice(), &mut frame);

@@ -9,6 +9,7 @@ use rkyv::util::AlignedVec;
 use watchfire_core::gate::{Gate, Sealing};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::DATAGRAM_BYTES;
+use watchfire_wire::message::batch::PROTOCOL_BATCHES;
 use watchfire_wire::message::overrides::{Decision, Op as WireOp, OverridesBody};
 use watchfire_wire::message::replica::{
     ArchivedReplica, Claim, Delta, FailureShare, Floor, Head, Hold, Opinion, Question, Replica,
@@ -220,7 +221,8 @@ impl Liar {
         let mut buffer: AlignedVec<16> = AlignedVec::new();
         buffer.extend_from_slice(bytes);
         let packet = self.gate.open(&mut buffer);
-        packet.is_ok_and(|packet| matches!(packet.body, ArchivedBody::Replica(_)))
+        is_batch(bytes)
+            || packet.is_ok_and(|packet| matches!(packet.body, ArchivedBody::Replica(_)))
     }
 
     /// Inspects a datagram that is addressed to the impersonated agent. Returns whether to withhold
@@ -230,7 +232,7 @@ impl Liar {
         let mut buffer: AlignedVec<16> = AlignedVec::new();
         buffer.extend_from_slice(bytes);
         let Ok(packet) = self.gate.open(&mut buffer) else {
-            return (false, Vec::new());
+            return (is_batch(bytes), Vec::new());
         };
         let ArchivedBody::Replica(body) = &packet.body else {
             return (false, Vec::new());
@@ -277,6 +279,10 @@ impl Liar {
         };
         parts.iter().enumerate().map(part).collect()
     }
+}
+
+fn is_batch(frame: &[u8]) -> bool {
+    watchfire_wire::frame::peek(frame).is_ok_and(|header| header.protocol == PROTOCOL_BATCHES)
 }
 
 /// Returns replication messages with extreme values that could mislead a receiver.

@@ -51,6 +51,7 @@ use crate::world::streams::Streams;
 /// The complete state of one simulation run.
 pub(crate) struct World {
     pub(crate) options: Options,
+    pub(crate) seed: u64,
     pub(crate) now_us: u64,
     pub(crate) queue: EventQueue<WorldEvent>,
     pub(crate) hosts: Vec<SimHost>,
@@ -125,6 +126,7 @@ impl World {
             catalog: Catalog::new(&options),
             cpu: Processors::new(&options),
             options,
+            seed,
         }
     }
 

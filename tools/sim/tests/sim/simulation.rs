@@ -45,6 +45,17 @@ fn a_seed_is_one_history() {
 }
 
 #[test]
+fn a_blind_member_does_not_confirm_the_failure_of_a_stalled_owner() {
+    let options = Options {
+        nodes: 8,
+        checks: 60,
+        faults: FaultSet::ALL,
+        ..small_pop_options()
+    };
+    assert_no_violations(options, 81_007);
+}
+
+#[test]
 fn threads_do_not_change_a_history() {
     let options = small_pop_options();
     let alone: Vec<u64> = run::run_seeds(options, 0..3, 1, &|_| true)

@@ -405,6 +405,13 @@ impl Backoff {
         }
     }
 
+    /// Ends the backoff because this node probes the check again. A backoff that is cut short, for
+    /// lack of another candidate, does not double the next one.
+    pub(crate) fn end(&mut self, now: Time) {
+        self.times = self.times.saturating_sub(self.is_active(now).into());
+        self.until = None;
+    }
+
     /// Starts a backoff of `first`, doubled for each consecutive backoff and capped at `most`.
     pub(crate) fn start(&mut self, now: Time, first: Duration, most: Duration, was_late: bool) {
         self.was_late = was_late;
@@ -415,3 +422,21 @@ impl Backoff {
 }
 
 const _: () = assert!(size_of::<Check>() <= 104);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_backoff_that_has_run_out_doubles_the_next_one() {
+        let (first, at) = (Duration::from_secs(30), |s: u64| {
+            Time::from_millis(s * 1_000)
+        });
+        let mut backoff = Backoff::default();
+        for (restart_s, until_s) in [(0, 30), (2, 32), (4, 34), (40, 100)] {
+            backoff.end(at(restart_s));
+            backoff.start(at(restart_s), first, first * 20, false);
+            assert_eq!(backoff.until, Some(at(until_s)));
+        }
+    }
+}

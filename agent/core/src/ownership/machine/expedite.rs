@@ -38,6 +38,10 @@ impl Ownership {
         probing.is_some_and(|probing| probing.expedited_until >= Some(now))
     }
 
+    pub(crate) const fn unscheduled_probe_counts(&self) -> [u64; 5] {
+        self.assignments.unscheduled_probes
+    }
+
     pub(super) fn find_check(&self, id: CheckId) -> Option<&Check> {
         Some(&self.checks[self.checks.index_of(id)?])
     }

@@ -415,14 +415,23 @@ impl Ownership {
             self.paths.on_probe_result(ctx.now, ask, answer);
             return self.advance_paths(ctx);
         }
-        // On a dead path, a failure is no evidence. A joining node knows nothing about its path yet.
+        // A failure is no evidence if nothing responds here although peers reach origins. A joining
+        // node knows nothing about its path yet.
         let check = self
             .responder
             .pending_check(ask)
             .and_then(|id| self.find_check(id));
-        let is_dead =
-            check.is_some_and(|check| self.paths.states[family_of(check.meta.network)].is_dead());
-        let abstains = answer == Vote::Fail && (is_dead || !self.ready);
+        let is_contradicted = self
+            .opinions
+            .tally
+            .is_contradicted(ctx.now, limits::UNCONFIRMED_WAIT);
+        let lacks_path = check
+            .map(|check| family_of(check.meta.network))
+            .is_some_and(|family| {
+                self.paths.states[family].is_dead()
+                    || is_contradicted && self.paths.may_be_silent(family)
+            });
+        let abstains = answer == Vote::Fail && (lacks_path || !self.ready);
         let answer = if abstains { Vote::Silent } else { answer };
         ctx.counters.opinions += u64::from(self.responder.on_probe_result(ask, answer));
     }

@@ -82,6 +82,7 @@ impl Reconciler<'_, '_> {
         let family = family_of(check.meta.network);
         let Some(probing) = check.probing_mut().filter(|_| current) else {
             self.ctx.counters.stale_reports += 1;
+            self.assignments.count_stale_probe(report);
             return;
         };
         probing.deadline_extended = false;
@@ -94,6 +95,8 @@ impl Reconciler<'_, '_> {
                 contrary,
                 latency_us,
             } => {
+                self.assignments
+                    .count_probe(self.ctx, report.check, probing);
                 let took = Duration::from_micros(latency_us.into());
                 let before = probing.streak;
                 probing.streak = Streak::after_probe(before, now, reason, took);

@@ -2,10 +2,10 @@
 
 use core::time::Duration;
 
-use watchfire_wire::{First, NodeId, Time, Verdict};
+use watchfire_wire::{CheckId, First, NodeId, Time, Verdict};
 
 use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
-use crate::io::{Inherit, Output};
+use crate::io::{Inherit, Output, Report, ReportKind};
 use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::slot_view::is_unconfirmed;
@@ -19,6 +19,8 @@ pub(crate) struct Assignments {
     pub(super) budgets: Budgets,
     /// The earliest time for the first probe of the next check that is taken over.
     catch_up_at: Time,
+    /// See [`Node::unscheduled_probe_counts`](crate::node::Node::unscheduled_probe_counts).
+    pub(crate) unscheduled_probes: [u64; 5],
 }
 
 /// The timing of the first probe after this node starts to probe a check.
@@ -52,6 +54,7 @@ impl Assignments {
             probing: 0,
             budgets: Budgets::new(),
             catch_up_at: Time::ZERO,
+            unscheduled_probes: [0; 5],
         }
     }
 
@@ -90,7 +93,7 @@ impl Assignments {
         };
         let outcome_due = latest + meta.timeout + ctx.config.outcome_slack;
         check.role = Role::Probing(Box::new(Probing::new(basis, now + paid_for, outcome_due)));
-        check.update_rare_state(|rare| rare.backoff.until = None);
+        check.update_rare_state(|rare| rare.backoff.end(now));
         check.generation = check.generation.wrapping_add(1);
         ctx.out.push_back(Output::Start {
             check: check.id,
@@ -151,6 +154,29 @@ impl Assignments {
         if released.is_some() {
             ctx.counters.releases += 1;
         }
+    }
+
+    /// Counts the probe of `check` that has just ended, unless it was a regular probe of the owner.
+    pub(crate) fn count_probe(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: &Probing) {
+        let cause = match probing.basis {
+            Basis::Backup => 2,
+            Basis::Shadow => 3,
+            Basis::Owner if probing.measured.is_none() => {
+                usize::from(ctx.store.winning_slot(check).is_some())
+            }
+            Basis::Owner if probing.expedited_until >= Some(ctx.now) => 4,
+            Basis::Owner => return,
+        };
+        self.unscheduled_probes[cause] += 1;
+        if probing.basis != Basis::Owner {
+            // The probe threads would not report the next result if it were unchanged.
+            ctx.out.push_back(Output::Attend { check });
+        }
+    }
+
+    /// Counts a probe that ended after this node had handed its check over.
+    pub(crate) fn count_stale_probe(&mut self, report: &Report) {
+        self.unscheduled_probes[1] += u64::from(matches!(report.kind, ReportKind::Measured { .. }));
     }
 
     /// Requests the probe thread to report the next result of `check`, even if it is unchanged.

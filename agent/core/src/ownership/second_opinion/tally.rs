@@ -49,6 +49,11 @@ pub(crate) enum Confirmation {
 }
 
 impl Tally {
+    /// Returns whether a peer has reached an origin that failed here within `period`.
+    pub(crate) fn is_contradicted(&self, now: Time, period: Duration) -> bool {
+        self.pass_voted_at.is_some_and(|at| now.since(at) < period)
+    }
+
     /// Decides from the votes of a finished `round` whether a check with this `timeout` is Down.
     ///
     /// The wait for missing votes is counted for each check. If one wait covered all checks, then
@@ -65,7 +70,7 @@ impl Tally {
         }
         // The wait has room for two rounds, so that one round starts after an outage has ended.
         let wait = UNCONFIRMED_WAIT + 2 * timeout_excess(timeout);
-        let is_contradicted = self.pass_voted_at.is_some_and(|at| now.since(at) < wait);
+        let is_contradicted = self.is_contradicted(now, wait);
         let (has_response, is_total) = (
             failure == Failure::Response,
             failure == Failure::TotalSilence,

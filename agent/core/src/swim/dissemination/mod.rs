@@ -13,6 +13,7 @@ use self::push::Push;
 use super::config::SwimConfig;
 use super::context::Ctx;
 use super::cooldown::Cooldown;
+use super::limits::{VIEW_DEFERRAL_MAX, VIEW_GAP};
 use super::members::Members;
 
 /// The queues of rumors that this node still has to spread.
@@ -22,6 +23,8 @@ pub(crate) struct Dissemination {
     push: Push,
     /// Limits how often this node sends its view summary in response to a differing digest.
     pub(crate) view_cooldown: Cooldown,
+    /// The last time at which this node's view equalled a peer's or was compared with it.
+    pub(crate) view_checked_at: Time,
 }
 
 impl Dissemination {
@@ -30,7 +33,25 @@ impl Dissemination {
             piggyback: Piggyback::default(),
             push: Push::new(now),
             view_cooldown: Cooldown::new(Time::ZERO),
+            view_checked_at: now,
         }
+    }
+
+    /// Postpones comparisons of views while batches carry rumors, for up to [`VIEW_DEFERRAL_MAX`].
+    pub(crate) fn expect_differing_views(&mut self, now: Time) {
+        if now.since(self.view_checked_at) < VIEW_DEFERRAL_MAX {
+            self.view_cooldown.start(now, VIEW_GAP);
+        }
+    }
+
+    /// Returns whether a rumor about `node` waits to be piggybacked.
+    pub(crate) fn is_queued(&self, node: NodeId) -> bool {
+        self.piggyback.get(node).is_some()
+    }
+
+    /// Stops piggybacking the rumor about `node`.
+    pub(crate) fn withdraw(&mut self, node: NodeId) {
+        self.piggyback.remove(node);
     }
 
     /// Queues `rumor` to be piggybacked on outgoing packets.

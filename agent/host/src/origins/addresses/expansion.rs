@@ -16,7 +16,9 @@ use watchfire_wire::CheckId;
 use crate::origins::change::OriginChange;
 use crate::origins::combine::{Combine, CombinedChecks, OriginChecks};
 use crate::origins::group;
-use crate::origins::per_address::{entry_name, expand_templates, is_template, split_entry_name};
+use crate::origins::per_address::{
+    ENTRIES_PER_AGENT, entry_name, expand_templates, is_template, split_entry_name,
+};
 use crate::origins::records::Records;
 
 /// The origins with `addresses = "each"`, and the table entries that they currently have for their
@@ -29,6 +31,13 @@ pub(crate) struct Expansion {
     /// The unexpanded checks of each origin group that contains an origin with `addresses =
     /// "each"`.
     groups: BTreeMap<Arc<str>, CombinedChecks>,
+    /// The number of address entries of all origins.
+    entry_count: usize,
+    /// Replaces [`ENTRIES_PER_AGENT`] in tests.
+    entry_limit: Option<usize>,
+    /// The origins that lack entries because of the limit, and those that are not yet reported.
+    truncated: BTreeSet<Arc<str>>,
+    newly_truncated: Vec<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -90,6 +99,9 @@ impl Expansion {
         for origin in &stale {
             old_entries.extend(self.expand_origin(origin, &mut out, records, &is_configured));
         }
+        while let Some(origin) = self.truncated.first().filter(|_| self.room() > 0).cloned() {
+            old_entries.extend(self.expand_origin(&origin, &mut out, records, &is_configured));
+        }
         self.expand_groups(&mut out);
         for (name, checks) in old_entries {
             self.release_checks(&checks, &mut out);
@@ -117,6 +129,8 @@ impl Expansion {
                     template.origins.remove(name);
                 }
             }
+            self.entry_count -= old.entries.len();
+            self.truncated.remove(name);
             old_entries.extend(old.entries);
         }
         let mut stale = BTreeSet::new();
@@ -181,6 +195,7 @@ impl Expansion {
         records: &Records,
         is_configured: &dyn Fn(CheckId) -> bool,
     ) -> Vec<(Arc<str>, OriginChecks)> {
+        let (room, was_truncated) = (self.room(), self.truncated.remove(origin));
         let Some(expanded) = self.origins.get_mut(origin) else {
             return Vec::new();
         };
@@ -188,7 +203,17 @@ impl Expansion {
         let templates: Vec<_> = ids.filter_map(|id| self.templates.get(id)).collect();
         let inputs = templates.iter().map(|it| (&*it.spec, &*it.addresses));
         let (mut entries, mut addresses) = (Vec::new(), Vec::new());
-        for specs in expand_templates(&inputs.collect::<Vec<_>>()) {
+        let mut wanted = expand_templates(&inputs.collect::<Vec<_>>());
+        // One address is always checked, so that no origin can take another's verdict away.
+        let allowed = (room + expanded.entries.len()).max(1);
+        if wanted.len() > allowed {
+            wanted.truncate(allowed);
+            self.truncated.insert(Arc::clone(origin));
+            self.newly_truncated
+                .extend((!was_truncated).then(|| Arc::clone(origin)));
+        }
+        self.entry_count = self.entry_count + wanted.len() - expanded.entries.len();
+        for specs in wanted {
             let address = specs[0].target;
             let mut ids = Vec::new();
             for (spec, template) in specs.into_iter().zip(&templates) {
@@ -266,6 +291,15 @@ impl Expansion {
             }
             !is_used
         });
+    }
+
+    fn room(&self) -> usize {
+        (self.entry_limit.unwrap_or(ENTRIES_PER_AGENT)).saturating_sub(self.entry_count)
+    }
+
+    /// Removes and returns the origins that have begun to lack entries because of the limit.
+    pub(crate) fn take_newly_truncated(&mut self) -> Vec<Arc<str>> {
+        std::mem::take(&mut self.newly_truncated)
     }
 
     /// Returns the template checks from which the per-address checks of `origin` are derived, or

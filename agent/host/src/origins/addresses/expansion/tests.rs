@@ -240,3 +240,33 @@ fn a_large_group_is_recomputed_once_for_many_changes() {
     publisher.write_heartbeat(1);
     assert_eq!(shown(&publisher), TableVerdict::Down);
 }
+
+#[test]
+fn a_name_beyond_the_remaining_room_harms_no_other_origin() {
+    let mut expansion = Expansion {
+        entry_limit: Some(4),
+        ..Expansion::default()
+    };
+    let mut active = Origins::default();
+    let mut apply = |origins: &[(&str, u16, &[u8])]| {
+        let mut next = Origins::default();
+        for (name, port, octets) in origins {
+            add_per_address_origin(&mut next, name, &[*port], octets);
+        }
+        expansion.expand_change(
+            &OriginChange::between(Some(&active), &next),
+            &Records::default(),
+        );
+        active = next;
+        let counts = ["a", "b", "c"].map(|name| expansion.address_entries_of(name).len());
+        (counts, expansion.take_newly_truncated().join(" "))
+    };
+    let (small, large) = (("b", 81, &[1, 2][..]), ("a", 80, &[1, 2, 3, 4][..]));
+    assert_eq!(apply(&[small]), ([0, 2, 0], String::new()));
+    assert_eq!(apply(&[small, large]), ([2, 2, 0], "a".to_owned()));
+    assert_eq!(
+        apply(&[small, large, ("c", 82, &[1])]),
+        ([2, 2, 1], String::new())
+    );
+    assert_eq!(apply(&[large]), ([4, 0, 0], String::new()));
+}

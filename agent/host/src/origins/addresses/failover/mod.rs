@@ -19,6 +19,7 @@ use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
 use watchfire_probe_core::{CheckSpec, Outcome, Tenant};
 use watchfire_wire::{CheckId, First, Reason, Time, Verdict, Vote};
 
+pub(crate) use self::sweep::SWEEP;
 use self::sweep::{Purpose, SweepResult, Sweeps, is_transient, spec_at_addresses};
 use super::PROBED_ADDRESSES;
 use crate::effect::ProbeEffect;

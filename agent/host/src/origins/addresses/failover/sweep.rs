@@ -13,7 +13,7 @@ use crate::effect::ProbeEffect;
 
 /// The bit that marks a probe request ID as belonging to an address sweep. It cannot collide with
 /// the POP core's request IDs, which either have the top bit set or are small.
-const SWEEP: u64 = 1 << 62;
+pub(crate) const SWEEP: u64 = 1 << 62;
 
 /// The number of low bits of a sweep's request ID that hold the index of the address.
 const INDEX_BITS: u32 = 10;

@@ -1,0 +1,218 @@
+//! Sends new slots to all members, in batches that travel down a broadcast tree.
+//!
+//! In an idle POP, an author sends a batch at once. Each batch names a *collector*, to which
+//! authors submit their deltas until it sends the next batch. An author submits its delta again if
+//! that batch lacks it, and sends a batch itself if none arrives.
+
+use core::net::SocketAddr;
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use watchfire_wire::message::batch::{BatchPacket, RecentHead, Route};
+use watchfire_wire::message::replica::Head;
+use watchfire_wire::message::swim::Rumor;
+use watchfire_wire::{Actor, NodeId, Time};
+
+use super::context::Ctx;
+use super::notify::broadcast_tree_children;
+use crate::budget::Class;
+use crate::limits::{self, BATCH_DATAGRAMS, BATCH_MEMORY, BATCH_TIMEOUT};
+
+/// The updates that this node must send to the POP, and what it knows of the recent batches.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Broadcast {
+    /// Whether every live member accepts batches.
+    pub(super) is_supported: bool,
+    /// The time until which the next batch is expected. It has passed during a mass event.
+    pub(super) flowing_until: Time,
+    pub(super) outbox: Vec<(SocketAddr, BatchPacket)>,
+    pending: BTreeMap<Actor, Update>,
+    rumors: Vec<Rumor>,
+    /// The heads of the recent batches, newest first, each with the time at which it expires.
+    recent: VecDeque<(Time, Head)>,
+    /// The time of the last batch, the collector that it named, and the end of the wait for it.
+    last: Option<(Time, NodeId, Time)>,
+    /// The time at which `pending` must be handled next, and the earliest time that pacing allows.
+    due: Time,
+    paused_until: Time,
+}
+
+/// The slots of one log above the sequence number `above`.
+#[derive(Clone, Copy, Debug)]
+struct Update {
+    above: u64,
+    /// The sequence number up to which the current collector has been sent the log.
+    submitted: u64,
+    expires: Time,
+}
+
+impl Broadcast {
+    /// Queues the slots of `actor` above `above`.
+    pub(super) fn queue_update(&mut self, now: Time, actor: Actor, above: u64) {
+        let (submitted, expires) = (0, now + BATCH_MEMORY);
+        let new = Update {
+            above,
+            submitted,
+            expires,
+        };
+        let update = self.pending.entry(actor).or_insert(new);
+        (update.above, self.due) = (update.above.min(above), now);
+    }
+
+    /// Queues `rumor`, which is sent only once. A comparison of member lists repairs its loss.
+    pub(super) fn queue_rumor(&mut self, now: Time, rumor: Rumor) {
+        self.rumors.truncate(watchfire_wire::limits::MEMBERS);
+        self.rumors.push(rumor);
+        self.due = now;
+    }
+
+    /// Returns the time at which updates must be sent next, or [`Time::NEVER`] if none is queued.
+    pub(super) fn next_timeout(&self) -> Time {
+        match self.pending.is_empty() && self.rumors.is_empty() {
+            true => Time::NEVER,
+            false => self.due.max(self.paused_until),
+        }
+    }
+
+    /// Records `head` for repetition in later batches.
+    pub(super) fn remember_head(&mut self, now: Time, head: Head) {
+        let recent = &mut self.recent;
+        recent.retain(|(expires, old)| old.actor != head.actor && now < *expires);
+        recent.truncate(limits::BATCH_HEADS - 1);
+        recent.push_front((now + BATCH_MEMORY, head));
+    }
+}
+
+impl Ctx<'_> {
+    /// Returns the minimum time between two batches, which is shorter in a small POP.
+    pub(super) fn batch_interval(&self) -> Duration {
+        let members = self.peers.len() as u32 + 1;
+        let interval = self.config.notify_spacing * members * (1 + self.budget_used_tenths());
+        interval.min(self.config.mass_spacing)
+    }
+
+    /// Returns whether this node's updates travel in batches.
+    pub(super) fn uses_batches(&self) -> bool {
+        self.broadcast.is_supported && (self.are_batches_flowing() || !self.is_mass_event())
+    }
+
+    /// Sends the queued updates that are due, as a batch, as a submission or as notifications.
+    pub(super) fn send_due_updates(&mut self) {
+        let (now, me, config) = (self.now, self.store.local_actor(), self.config);
+        if now < self.broadcast.next_timeout() {
+            return;
+        }
+        let last = self.broadcast.last.filter(|(.., timeout)| now < *timeout);
+        let batch_at = last.map_or(now, |(at, ..)| at + self.batch_interval());
+        let collector = last.and_then(|(_, collector, _)| self.find_live_peer(collector));
+        if self.peers.is_empty() {
+            self.broadcast.rumors.clear();
+            return self.broadcast.pending.clear();
+        } else if collector.is_none() && now < batch_at {
+            return self.broadcast.due = batch_at;
+        } else if !self.spare.allows(Class::News) {
+            return self.broadcast.due = now + config.mass_spacing;
+        }
+        // An eighth of each datagram is reserved for heads.
+        let (is_batched, bytes) = (self.uses_batches(), config.datagram_bytes / 8 * 7);
+        let (mut deltas, mut announced) = (Vec::new(), Vec::new());
+        self.broadcast.pending.retain(|&actor, update| {
+            let seq = self.store.claim_for_actor(actor).seq;
+            let slots_max = BatchPacket::slot_capacity(bytes);
+            let delta = is_batched.then(|| self.store.delta_above(actor, update.above, slots_max));
+            let is_new = collector.is_none() || seq > update.submitted;
+            update.submitted = seq;
+            let Some(delta) = delta.flatten() else {
+                announced.extend((seq > update.above).then_some(Head { actor, seq }));
+                return false;
+            };
+            deltas.extend(is_new.then_some(delta));
+            now < update.expires
+        });
+        self.send_notifications(&announced);
+        let pause = match self.is_mass_event() && !is_batched {
+            true => config.mass_spacing / 4 * (4 + self.budget_used_tenths()),
+            false => config.notify_spacing * (1 + 2 * self.budget_used_tenths()),
+        };
+        let state = &mut *self.broadcast;
+        (state.due, state.paused_until) = (last.map_or(now, |(.., timeout)| timeout), now + pause);
+        let mut rumors = core::mem::take(&mut state.rumors);
+        rumors.retain(|_| state.is_supported);
+        // No author must always lose its turn in a backlog.
+        self.rng.shuffle(&mut deltas);
+        let packets = BatchPacket::pack(me, deltas, rumors, bytes);
+        match collector.filter(|_| packets.len() <= BATCH_DATAGRAMS) {
+            Some(peer) => {
+                (state.outbox).extend(packets.into_iter().map(|packet| (peer.addr, packet)))
+            }
+            None => self.start_batch(packets),
+        }
+    }
+
+    /// Sends `packets` down this node's own tree, or starts pull rounds if there are too many.
+    fn start_batch(&mut self, mut packets: Vec<BatchPacket>) {
+        let (me, peers) = (self.store.local_actor(), self.peers);
+        // A stride of three eighths of the ring lets no member forward two batches in a row.
+        let successor = peers.partition_point(|peer| peer.actor.node < me.node);
+        let next = successor + peers.len() * 3 / 8 + self.rng.random_below(2);
+        let mut route = Route::new(me.node, peers[next % peers.len()].actor.node);
+        if packets.len() > limits::BATCH_BACKLOG {
+            (route.is_mass_event, packets) = (true, vec![BatchPacket::new(me)]);
+        }
+        let later = packets.split_off(packets.len().min(BATCH_DATAGRAMS));
+        (self.broadcast.rumors).extend(later.into_iter().flat_map(|packet| packet.rumors));
+        // Other authors submit again what this batch omits.
+        self.broadcast.pending.retain(|actor, _| *actor == me);
+        for packet in packets {
+            self.counters.batches += 1;
+            self.forward_batch(route, packet);
+        }
+    }
+
+    /// Records a batch that this node has applied, and sends it to this node's children. The rest
+    /// of the datagram is filled with the recent heads that this node can supply.
+    pub(super) fn forward_batch(&mut self, mut route: Route, mut packet: BatchPacket) {
+        let (now, me) = (self.now, self.store.local_actor());
+        let jitter = self.config.echo_spacing / 64 * self.rng.random_below(64) as u32;
+        let state = &mut *self.broadcast;
+        state.last = Some((now, route.collector, now + BATCH_TIMEOUT + jitter));
+        // A further datagram of this batch may still contain a submitted delta.
+        (state.due, state.flowing_until) = (now + self.config.notify_spacing, now + BATCH_TIMEOUT);
+        (state.pending.values_mut()).for_each(|update| update.submitted = 0);
+        if route.is_mass_event {
+            (state.flowing_until, state.pending) = (now, BTreeMap::new());
+            self.rounds.on_mass_event(now, self.peers.len());
+        }
+        for (actor, seq) in packet.deltas.iter().map(|delta| (delta.actor, delta.hi)) {
+            self.confirm_sent(Head { actor, seq });
+            self.broadcast.remember_head(now, Head { actor, seq });
+        }
+        let mut children = broadcast_tree_children(me.node, route.root, self.peers).peekable();
+        if children.peek().is_none() || route.hops >= limits::HOPS || !self.broadcast.is_supported {
+            return;
+        }
+        route.hops += 1;
+        let recent = self.broadcast.recent.iter().skip(packet.deltas.len());
+        let heads = recent.filter(|(expires, head)| {
+            now < *expires
+                && self.current_actor_of(head.actor.node) == Some(head.actor)
+                && self.store.claim_for_actor(head.actor).seq >= head.seq
+        });
+        let heads = heads.map(|(_, head)| RecentHead::new(head.actor.node, head.seq));
+        (packet.from, packet.route) = (me, Some(route));
+        packet.fill_heads(heads, self.config.datagram_bytes);
+        let to_child = |child: usize| (self.peers[child].addr, packet.clone());
+        self.broadcast.outbox.extend(children.map(to_child));
+    }
+
+    /// Records that a batch has carried a log up to `head`.
+    pub(super) fn confirm_sent(&mut self, head: Head) {
+        let pending = self.broadcast.pending.get_mut(&head.actor);
+        if let Some(update) = pending.filter(|update| update.above < head.seq) {
+            (update.above, update.expires) = (head.seq, self.now + BATCH_MEMORY);
+            if self.store.claim_for_actor(head.actor).seq <= head.seq {
+                self.broadcast.pending.remove(&head.actor);
+            }
+        }
+    }
+}

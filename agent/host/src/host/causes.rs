@@ -1,0 +1,78 @@
+//! Counts this agent's probes by their cause.
+
+use watchfire_core::counters::{Counter, MetricFamily};
+use watchfire_core::ownership::is_path_probe;
+use watchfire_core::query::QUERY_FLAG;
+use watchfire_probe_core::Outcome;
+use watchfire_probe_core::engine::{Report, ReportKind};
+use watchfire_table::Home;
+
+use super::Host;
+use crate::local::ASK_FLAG;
+use crate::origins::addresses::failover::SWEEP;
+
+const HELP: &str = "Probes that passed or failed, by their `cause`: `schedule` (the owner's regular \
+    probes), `first` (the first probe of a check without a verdict), `handover` (the first probe after \
+    taking a check over, or one that ended after giving it up), `backup` (the owner sent no verdict in time), `shadow` (the owner is \
+    suspect), `report` (a failure report brought the probe forward), `vote`, `path_sample`, `local` \
+    (a proxy on this server reported a failure), `failover` (another address of a host name) or \
+    `query` (an operator's request).";
+
+/// The counters' names. The part after `probes_for_` is the value of the label.
+const NAMES: [&str; 11] = [
+    "probes_for_first",
+    "probes_for_handover",
+    "probes_for_backup",
+    "probes_for_shadow",
+    "probes_for_report",
+    "probes_for_vote",
+    "probes_for_path_sample",
+    "probes_for_local",
+    "probes_for_failover",
+    "probes_for_query",
+    "probes_for_schedule",
+];
+
+/// The counts of the last six of [`NAMES`]. The core counts the others.
+#[derive(Debug, Default)]
+pub(super) struct CauseCounts {
+    one_off: [u64; 5],
+    scheduled: u64,
+}
+
+impl CauseCounts {
+    /// Counts `report` if it is the result of a one-off probe that reached its origin.
+    pub(super) fn record_report(&mut self, report: &Report) {
+        if let ReportKind::Opinion { ask, outcome, .. } = report.kind
+            && !matches!(outcome, Outcome::NotMeasured(_))
+        {
+            let index = match ask {
+                _ if ask & QUERY_FLAG != 0 => 4,
+                _ if ask & SWEEP != 0 => 3,
+                _ if ask & ASK_FLAG != 0 => 2,
+                _ => usize::from(is_path_probe(ask)),
+            };
+            self.one_off[index] += 1;
+        }
+    }
+}
+
+impl<H: Home> Host<H> {
+    /// Returns the number of probes for each cause. The probe threads report few regular probes, so
+    /// those are the remainder of `measured`, the number of all probes that passed or failed.
+    pub fn count_probes_by_cause(&mut self, measured: u64) -> Vec<Counter> {
+        let mut counts = [self.node.unscheduled_probe_counts(), self.causes.one_off].concat();
+        let scheduled = measured.saturating_sub(counts.iter().sum());
+        self.causes.scheduled = self.causes.scheduled.max(scheduled);
+        counts.push(self.causes.scheduled);
+        let counter = |(name, count): (&'static str, u64)| Counter {
+            family: Some(MetricFamily {
+                name: "probes_by_cause",
+                label: "cause",
+                value: name.trim_start_matches("probes_for_"),
+            }),
+            ..Counter::new(name, HELP, count)
+        };
+        NAMES.into_iter().zip(counts).map(counter).collect()
+    }
+}

@@ -1,0 +1,205 @@
+//! The packet that carries new verdict records to members that have not requested them.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::replica::{ArchivedDelta, ArchivedSlot, Delta};
+use super::swim::{Rumor, rumor_bytes};
+use super::{DecodeError, EncodeError, serialize_into_frame, validate_archived};
+use crate::frame::{FrameBuf, OVERHEAD_BYTES, Unsealed};
+use crate::ids::{Actor, NodeId};
+use crate::limits::BUFFER_ALIGN;
+
+/// The protocol version of a frame that contains a [`BatchPacket`]. Such a frame may be sent only
+/// to a member whose `protocol_max` is at least this version.
+pub const PROTOCOL_BATCHES: u8 = 5;
+
+/// The position of a [`BatchPacket`] in the broadcast tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Route {
+    /// The member at the root of the tree.
+    pub root: NodeId,
+    /// The member that collects the deltas of the next batch.
+    pub collector: NodeId,
+    /// The number of times that the batch has been forwarded.
+    pub hops: u8,
+    /// Whether more logs have changed than a batch can carry, so that members must pull them.
+    pub is_mass_event: bool,
+}
+
+impl Route {
+    /// Creates the route of a batch that `root` is about to send.
+    #[must_use]
+    pub const fn new(root: NodeId, collector: NodeId) -> Self {
+        Self {
+            root,
+            collector,
+            hops: 0,
+            is_mass_event: false,
+        }
+    }
+}
+
+/// The sequence number that an earlier batch carried for the current instance of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecentHead {
+    /// The author of the log.
+    pub node: NodeId,
+    /// The sequence number up to which the sender holds the log.
+    pub seq: u64,
+}
+
+impl RecentHead {
+    /// Creates the head of the log of `node`.
+    #[must_use]
+    pub const fn new(node: NodeId, seq: u64) -> Self {
+        Self { node, seq }
+    }
+}
+
+/// Deltas that the receiver applies if they continue its copies of the logs. It does not reply.
+#[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BatchPacket {
+    /// The member that sent this packet, which need not be the author of any delta.
+    pub from: Actor,
+    /// The tree along which the receiver forwards the deltas, or `None` if the sender submits them
+    /// for the next batch.
+    pub route: Option<Route>,
+    /// Complete deltas, none of which is a snapshot.
+    pub deltas: Vec<Delta>,
+    /// The heads of earlier batches, which reveal to the receiver that it has missed one.
+    pub heads: Vec<RecentHead>,
+    /// The profiles of members whose checks have changed. They travel like deltas, and not as gossip.
+    pub rumors: Vec<Rumor>,
+}
+
+impl BatchPacket {
+    /// The maximum size of a frame without deltas, heads and rumors, in bytes.
+    const EMPTY_BYTES: usize = OVERHEAD_BYTES + size_of::<ArchivedBatchPacket>() + BUFFER_ALIGN;
+
+    /// Creates an empty submission.
+    #[must_use]
+    pub const fn new(from: Actor) -> Self {
+        Self {
+            from,
+            route: None,
+            deltas: Vec::new(),
+            heads: Vec::new(),
+            rumors: Vec::new(),
+        }
+    }
+
+    /// Returns the number of slots of one delta that fit into a frame of `max_bytes`.
+    #[must_use]
+    pub const fn slot_capacity(max_bytes: usize) -> usize {
+        max_bytes.saturating_sub(Self::EMPTY_BYTES + size_of::<ArchivedDelta>())
+            / size_of::<ArchivedSlot>()
+    }
+
+    /// Distributes `deltas` and then `rumors` over submissions whose frames have at most `max_bytes`.
+    #[must_use]
+    pub fn pack(
+        from: Actor,
+        deltas: Vec<Delta>,
+        rumors: Vec<Rumor>,
+        max_bytes: usize,
+    ) -> Vec<Self> {
+        let mut packets: Vec<Self> = Vec::new();
+        let make_room = |packets: &mut Vec<Self>, bytes: usize| {
+            if (packets.last()).is_none_or(|last| last.bytes_without_heads() + bytes > max_bytes) {
+                packets.push(Self::new(from));
+            }
+            packets.len() - 1
+        };
+        for delta in deltas {
+            let last = make_room(&mut packets, delta_bytes(&delta));
+            packets[last].deltas.push(delta);
+        }
+        for rumor in rumors {
+            let last = make_room(&mut packets, rumor_bytes(&rumor));
+            packets[last].rumors.push(rumor);
+        }
+        packets
+    }
+
+    /// Replaces the heads with as many of `heads` as fit into a frame of `max_bytes`.
+    pub fn fill_heads(&mut self, heads: impl Iterator<Item = RecentHead>, max_bytes: usize) {
+        let room = max_bytes.saturating_sub(self.bytes_without_heads());
+        self.heads = heads.take(room / size_of::<ArchivedRecentHead>()).collect();
+    }
+
+    fn bytes_without_heads(&self) -> usize {
+        let deltas = self.deltas.iter().map(delta_bytes);
+        Self::EMPTY_BYTES
+            + deltas
+                .chain(self.rumors.iter().map(rumor_bytes))
+                .sum::<usize>()
+    }
+
+    /// Writes the packet into `frame`, like [`encode`](super::encode).
+    ///
+    /// # Errors
+    /// Fails if the sealed frame would be larger than `max_bytes`.
+    pub fn encode<'a>(
+        &self,
+        max_bytes: usize,
+        frame: &'a mut FrameBuf,
+    ) -> Result<Unsealed<'a>, EncodeError> {
+        serialize_into_frame(self, max_bytes, frame)
+    }
+
+    /// Validates `body` and returns the packet in it, like [`access`](super::access).
+    ///
+    /// # Errors
+    /// Fails if `body` is not aligned or is not a packet of this type.
+    pub fn access(body: &[u8]) -> Result<&ArchivedBatchPacket, DecodeError> {
+        validate_archived(body)
+    }
+}
+
+const fn delta_bytes(delta: &Delta) -> usize {
+    size_of::<ArchivedDelta>() + delta.slots.len() * size_of::<ArchivedSlot>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A change of these bytes would break a POP that mixes versions.
+    #[test]
+    fn the_encoding_is_stable() {
+        let from = Actor {
+            node: NodeId(1),
+            epoch: 2,
+            boot: 3,
+        };
+        let mut route = Route::new(NodeId(4), NodeId(5));
+        (route.hops, route.is_mass_event) = (6, true);
+        let mut packet = BatchPacket::new(from);
+        packet.route = Some(route);
+        packet.heads.push(RecentHead::new(NodeId(7), 8));
+        let words = [
+            7,
+            8,
+            1,
+            2,
+            3,
+            1,
+            4,
+            5,
+            0x106,
+            0xffff_ffb8,
+            0x1_ffff_ffb0,
+            0xffff_ffb8,
+        ];
+        let expected: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).collect();
+        let mut frame = FrameBuf::new();
+        let limit = BatchPacket::EMPTY_BYTES + 16;
+        assert_eq!(packet.encode(limit, &mut frame).unwrap().body(), expected);
+        let body = FrameBuf::copied(&expected);
+        let read = BatchPacket::access(body.as_slice()).unwrap();
+        assert_eq!(read.heads[0].seq, 8);
+    }
+}
