@@ -282,6 +282,9 @@ impl AgentDirs {
                 text,
                 "\n[[origin]]\nname = \"{name}\"\naddress = \"{address}\""
             )?;
+            if (pop.names.as_ref()).is_some_and(|names| names.checks_each_address(origin)) {
+                writeln!(text, "addresses = \"each\"")?;
+            }
             if is_changed(origin) {
                 writeln!(text, "path = \"{CHANGED_PATH}\"")?;
             }

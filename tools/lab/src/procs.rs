@@ -27,7 +27,10 @@ impl ProcessUsage {
     /// Reads the usage of the process `pid`. Returns `None` if the process has exited.
     pub(crate) fn read_from_proc(pid: u32) -> Option<Self> {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let cpu_ns = cpu_ns_by_thread_role(pid)?;
+        let mut cpu_ns = cpu_ns_by_thread_role(pid)?;
+        // Only control threads exit before the process, whose clock still includes their time.
+        let exited_ns = self::cpu_ns(pid)?.saturating_sub(cpu_ns.values().sum());
+        *cpu_ns.entry("control".to_owned()).or_default() += exited_ns;
         let threads = parse_status_field(&status, "Threads:")? as usize;
         let files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
         Some(Self {
@@ -52,7 +55,7 @@ fn cpu_ns_by_thread_role(pid: u32) -> Option<BTreeMap<String, u64>> {
         let Ok(path) = task.map(|task| task.path()) else {
             continue;
         };
-        // A thread that exits during the scan is skipped, so its CPU time is not counted.
+        // A thread can exit during the scan.
         let Ok(name) = fs::read_to_string(path.join("comm")) else {
             continue;
         };

@@ -4,5 +4,6 @@ pub(crate) mod connections;
 pub(crate) mod lines;
 pub(crate) mod probes;
 pub(crate) mod queries;
+pub(crate) mod second_probers;
 pub(crate) mod span;
 pub(crate) mod stats;

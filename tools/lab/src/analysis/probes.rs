@@ -65,6 +65,11 @@ impl AccessLog {
         }
     }
 
+    /// Returns the probes of each origin.
+    pub(crate) fn by_origin(&self) -> &[Vec<LoggedProbe>] {
+        &self.by_origin
+    }
+
     /// Removes the probes of `origins`.
     pub(crate) fn forget(&mut self, origins: impl Iterator<Item = usize>) {
         origins.for_each(|origin| self.by_origin[origin].clear());

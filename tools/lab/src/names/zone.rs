@@ -38,6 +38,8 @@ enum NameForm {
     Cname,
     /// An SRV record whose target has an A record.
     Srv,
+    /// An A and an AAAA record, both of which are checked with `addresses = "each"`.
+    Each,
 }
 
 /// Returns whether `index` is among the `percent` percent of all indices that are evenly spaced.
@@ -76,13 +78,18 @@ impl NamedOrigins {
         is_in_percentage(origin / self.forms.len(), self.https_percent)
     }
 
-    /// Returns the only IP address that the name of `origin` resolves to.
+    /// Returns the first IP address that the name of `origin` resolves to.
     pub(crate) fn ip_address(&self, origin: usize) -> IpAddr {
         let address = net::origin_address(origin);
         match self.name_form(origin) {
             NameForm::Aaaa => net::to_lab_ipv6(address).into(),
-            NameForm::A | NameForm::Cname | NameForm::Srv => address.into(),
+            NameForm::A | NameForm::Cname | NameForm::Srv | NameForm::Each => address.into(),
         }
+    }
+
+    /// Returns whether every address of `origin` has a check of its own.
+    pub(crate) fn checks_each_address(&self, origin: usize) -> bool {
+        self.name_form(origin) == NameForm::Each
     }
 
     /// Returns the port of `origin` and the SRV service name of its protocol.
@@ -99,7 +106,7 @@ impl NamedOrigins {
         let (port, service) = self.port_and_srv_service(origin);
         match self.name_form(origin) {
             NameForm::Srv => format!("srv:{service}.o{origin}.{DOMAIN}"),
-            NameForm::A | NameForm::Aaaa | NameForm::Cname => format!("o{origin}.{DOMAIN}:{port}"),
+            _ => format!("o{origin}.{DOMAIN}:{port}"),
         }
     }
 
@@ -116,6 +123,10 @@ impl NamedOrigins {
             let _ = match self.name_form(origin) {
                 NameForm::A => writeln!(text, "o{origin} A {address}"),
                 NameForm::Aaaa => writeln!(text, "o{origin} AAAA {address}"),
+                NameForm::Each => {
+                    let second = net::to_lab_ipv6(net::origin_address(origin));
+                    writeln!(text, "o{origin} A {address}\no{origin} AAAA {second}")
+                }
                 NameForm::Cname => {
                     writeln!(text, "o{origin} CNAME h{origin}\nh{origin} A {address}")
                 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use watchfire_table::TableVerdict;
 
+use super::causes::CauseCounts;
 use super::lifecycle::crash_agents;
 use super::measure::{Snapshot, record_resource_usage};
 use crate::action::Churn;
@@ -50,6 +51,7 @@ struct Record {
 }
 
 pub(super) fn run_churn(lab: &mut Lab, name: &str, spec: &Churn) -> Result<()> {
+    let causes = CauseCounts::capture(lab)?;
     // The first recoveries become visible after two intervals.
     let (mut record, begun) = (Record::default(), clock::now());
     let warm_up = Duration::from_micros(2 * lab.check_interval());
@@ -83,6 +85,7 @@ pub(super) fn run_churn(lab: &mut Lab, name: &str, spec: &Churn) -> Result<()> {
         })
     })?;
     (lab.observer.lock_observations()).track_change(&[], TableVerdict::Up);
+    let later_causes = CauseCounts::capture(lab)?;
     lab.wait_for_access_log()?;
     lab.last_action_at = clock::now();
     record_resource_usage(lab, name, &from, &to);
@@ -93,6 +96,11 @@ pub(super) fn run_churn(lab: &mut Lab, name: &str, spec: &Churn) -> Result<()> {
     record.record_changes(lab, name, span);
     record.record_probers(lab, name, span);
     record.record_deaths(lab, name, begun);
+    let whole = TimeSpan {
+        from: begun,
+        to: clock::now() - lab.check_interval(),
+    };
+    causes.reconcile(&later_causes, lab, name, whole);
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Runs the steps of a scenario. This module dispatches each action to the submodule that
 //! implements it.
 
+mod causes;
 mod churn;
 mod counters;
 mod environment;

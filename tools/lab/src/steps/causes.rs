@@ -1,0 +1,116 @@
+//! Reconciles the agents' counts of probes by cause with the origins' log.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+
+use crate::analysis::second_probers::find_unscheduled;
+use crate::analysis::span::TimeSpan;
+use crate::clock::{self, Micros, SECOND};
+use crate::lab::Lab;
+
+/// The time within which an agent counts a probe that its origin has logged.
+const COUNTING_DELAY: Micros = SECOND;
+
+/// The maximum number of probes that are logged for an agent with unexplained probes.
+const LOGGED_MAX: usize = 5;
+
+/// Each running agent's counts by cause, with the time just after they were read.
+pub(super) struct CauseCounts(BTreeMap<usize, (Micros, BTreeMap<String, f64>)>);
+
+impl CauseCounts {
+    pub(super) fn capture(lab: &Lab) -> Result<Self> {
+        let mut all = BTreeMap::new();
+        for agent in lab.agents.running_indices() {
+            let status = lab.agents.query_json(agent, "status")?;
+            let counters = status["counters"].as_object().into_iter().flatten();
+            let counts = counters.filter_map(|(name, count)| {
+                Some((
+                    name.strip_prefix("probes_for_")?.to_owned(),
+                    count.as_f64()?,
+                ))
+            });
+            all.insert(agent, (clock::now(), counts.collect()));
+        }
+        Ok(Self(all))
+    }
+
+    /// Records the probes between these counts and `later` by cause, and those that the causes do not
+    /// explain. Only probes in `span` count as duplicates, because the log must continue after them.
+    pub(super) fn reconcile(&self, later: &Self, lab: &mut Lab, name: &str, span: TimeSpan) {
+        // The probes, the unscheduled probes and the duplicates of each agent.
+        let mut logged = vec![[0.0; 3]; later.0.keys().last().map_or(0, |last| last + 1)];
+        let window = |agent: u16| {
+            let (from, to) = (self.0.get(&agent.into())?.0, later.0.get(&agent.into())?.0);
+            Some(TimeSpan { from, to })
+        };
+        // Votes rarely pass, so the passed probes are the likeliest to be unexplained.
+        let mut passed: BTreeMap<usize, Vec<String>> = BTreeMap::new();
+        for probes in lab.access_log().by_origin() {
+            for probe in probes {
+                if window(probe.agent).is_some_and(|window| window.contains(probe.at)) {
+                    logged[usize::from(probe.agent)][0] += 1.0;
+                }
+            }
+            for (probe, is_duplicate) in find_unscheduled(probes, lab.check_interval()) {
+                let is_counted = |window: TimeSpan| {
+                    probe.at >= window.from && probe.at + COUNTING_DELAY < window.to
+                };
+                if window(probe.agent).is_some_and(is_counted) && span.contains(probe.at) {
+                    if probe.status < 400 {
+                        let near = probes
+                            .iter()
+                            .filter(|other| other.at.abs_diff(probe.at) < 2 * lab.check_interval());
+                        let near = near.map(|other| {
+                            format!(
+                                "n{} {:+.1} s",
+                                other.agent,
+                                (other.at as f64 - probe.at as f64) / 1e6
+                            )
+                        });
+                        let line =
+                            format!("o{}: {}", probe.origin, Vec::from_iter(near).join(", "));
+                        passed.entry(probe.agent.into()).or_default().push(line);
+                    }
+                    logged[usize::from(probe.agent)][1] += 1.0;
+                    logged[usize::from(probe.agent)][2] += f64::from(u8::from(is_duplicate));
+                }
+            }
+        }
+        let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
+        let (mut unexplained, mut duplicates) = (0.0, 0.0);
+        for (agent, (_, after)) in &later.0 {
+            let Some((_, before)) = self.0.get(agent) else {
+                continue;
+            };
+            let increase =
+                |cause: &str| after.get(cause).unwrap_or(&0.0) - before.get(cause).unwrap_or(&0.0);
+            (after.keys()).for_each(|cause| *sums.entry(cause).or_default() += increase(cause));
+            let others = after
+                .keys()
+                .filter(|cause| !matches!(cause.as_str(), "schedule" | "report"));
+            let excess = logged[*agent][1] - others.map(|cause| increase(cause)).sum::<f64>();
+            if excess > 0.0 {
+                unexplained += excess;
+                let lines = passed.remove(agent).unwrap_or_default();
+                let lines = lines[..lines.len().min(LOGGED_MAX)].join("; ");
+                lab.log(format!(
+                    "{name}: n{agent} sent {excess} probes without a cause, such as {lines}"
+                ));
+            }
+            duplicates += (logged[*agent][2] - increase("vote")).max(0.0);
+        }
+        let all: f64 = logged.iter().map(|[probes, ..]| probes).sum();
+        lab.record_metric(name, "counted_ratio", sums.values().sum::<f64>() / all);
+        lab.record_metric(
+            name,
+            "unscheduled",
+            logged.iter().map(|counts| counts[1]).sum(),
+        );
+        lab.record_metric(name, "unexplained", unexplained);
+        lab.record_metric(name, "duplicates_percent", duplicates / all * 100.0);
+        for (cause, sum) in sums {
+            lab.record_metric(name, &format!("probes_for.{cause}"), sum);
+        }
+    }
+}
