@@ -235,6 +235,9 @@ fn small(at: SocketAddr) -> Trouble {
         "path = \"small/table\"\ncapacity = 1024",
     );
     fs::create_dir(agent.home.join("small")).unwrap();
+    // An agent records all first verdicts of other members only if it exports them.
+    let events = "[events]\nfile = \"events.jsonl\"\nall = true\n[origins]";
+    agent.edit("[origins]", events);
     agent.env.push(("RUST_LOG".into(), "debug".into()));
     // The agent holds both ends of the pipe and never reads it.
     let script = "cd \"$0\" && mount -t tmpfs -o size=1m none small && mkfifo unread && \

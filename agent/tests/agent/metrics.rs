@@ -72,7 +72,7 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
     // Every counter in `status` is also a metric.
     let status = pop.agents[0].status();
     for name in status["counters"].as_object().unwrap().keys() {
-        let by_label = ["probes_", "datagrams_withheld_"];
+        let by_label = ["probes_for_", "probes_", "datagrams_withheld_"];
         let label = by_label.iter().find_map(|prefix| name.strip_prefix(prefix));
         let label = label.map(|it| it.strip_prefix("not_measured_").unwrap_or(it));
         let shown = page.contains(&format!("watchfire_{name}_total "))
