@@ -270,6 +270,41 @@ class Balancing(PopTest):
         for _ in range(3):
             self.assertEqual(get(PORT, "/retried/")[::2], (200, f"127.0.0.1:1, {degraded.address}"))
 
+    def test_a_degraded_server_is_tried_after_the_healthy_ones_and_before_a_backup(self):
+        degraded, backup = self.start_pop(2, keys='degraded_status = "429"')
+        refusing = "server 127.0.0.1:1 max_fails={0}; server 127.0.0.1:2 max_fails={0};"
+        rest = servers([degraded], "max_fails=0") + servers([backup], "backup")
+        variants = itertools.product(["", "least_conn;"], ["", "keepalive 4;"], ["", "zone z 1m;"])
+        http = {f"u{n}": " ".join(it) + refusing.format(0) for n, it in enumerate(variants)}
+        self.start_nginx(
+            "".join(
+                f"upstream {name} {{ watchfire; {body} {rest} }}"
+                for name, body in (http | {"ejected": refusing.format(1)}).items()
+            ),
+            f"""upstream s {{ watchfire; {refusing.format(0)} {rest} }}
+            server {{ listen 127.0.0.1:9000; proxy_pass s; }}""",
+        )
+        degraded.status = 429
+        wait_until("a degraded origin", lambda: '"degraded": true' in json.dumps(self.server.status()))
+        self.settle()
+        for name in http:
+            tried = get(PORT, f"/{name}/")[2].split(", ")
+            self.assertEqual((sorted(tried[:2]), tried[2:]), (["127.0.0.1:1", "127.0.0.1:2"], [degraded.address]))
+        self.assertEqual(reached("ejected"), {"127.0.0.1:1", "127.0.0.1:2", degraded.address})
+        self.assertEqual(answered(9000), {degraded.address})
+
+    def test_a_backup_follows_a_degraded_server_that_fails(self):
+        degraded, backup = self.start_pop(2, keys='degraded_status = "429"')
+        rest = servers([degraded], "max_fails=0") + servers([backup], "backup")
+        self.start_nginx(
+            f"""proxy_next_upstream error http_503;
+            upstream u {{ watchfire; server 127.0.0.1:1 max_fails=0; {rest} }}"""
+        )
+        degraded.status, degraded.client_status = 429, 503
+        wait_until("a degraded origin", lambda: '"degraded": true' in json.dumps(self.server.status()))
+        self.settle()
+        self.assertEqual(get(PORT, "/u/")[::2], (200, f"127.0.0.1:1, {degraded.address}, {backup.address}"))
+
     def test_only_an_explicit_static_policy_keeps_a_down_after_the_others_fail(self):
         first, second = self.start_pop(2)
         self.set_health(False, 0)

@@ -29,6 +29,12 @@ has_server_error(const session_upstream_t *session)
     return has_response_header(session) && session->state->status >= 500;
 }
 
+static const session_t *
+get_logged_session(const ngx_log_t *log)
+{
+    return log->data ? ((const ngx_http_log_ctx_t *) log->data)->current_request : NULL;
+}
+
 /* Returns whether the try has a status that the upstream reports. It reads the try's state, because
  * a stale response from the cache replaces session->headers_in. */
 static ngx_flag_t

@@ -32,6 +32,12 @@ has_server_error(const session_upstream_t *session)
     return 0;
 }
 
+static const session_t *
+get_logged_session(const ngx_log_t *log)
+{
+    return log->data;
+}
+
 static ngx_command_t commands[] = {
     {ngx_string("watchfire_table"), NGX_STREAM_MAIN_CONF | NGX_CONF_TAKE1,
      ngx_watchfire_set_table, NGX_STREAM_MAIN_CONF_OFFSET, 0, NULL},

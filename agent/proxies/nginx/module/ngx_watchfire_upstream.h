@@ -10,7 +10,7 @@
  *   session_t       the type of a request or session
  *   worker          a pointer that receives the module's state in a worker
  *
- * After the inclusion, each module defines is_failure and has_server_error.
+ * After the inclusion, each module defines is_failure, has_server_error and get_logged_session.
  */
 
 typedef PROTOCOL(upstream_srv_conf_t) upstream_conf_t;
@@ -32,6 +32,9 @@ static ngx_flag_t is_failure(const hooks_t *hooks, const session_upstream_t *ses
 
 /* Returns whether the server has responded to the try with a status of 500 or above. */
 static ngx_flag_t has_server_error(const session_upstream_t *session);
+
+/* Returns the request or session that `log` currently describes, or NULL. */
+static const session_t *get_logged_session(const ngx_log_t *log);
 
 static hooks_t *
 get_hooks(const upstream_conf_t *conf)
@@ -144,6 +147,55 @@ get_session(const ngx_peer_connection_t *connection)
     return (const void *) ((const u_char *) connection - offsetof(session_upstream_t, peer));
 }
 
+/* Returns whether an earlier try of the request used `peer`. The balancing method's own record is
+ * out of reach, because `keepalive` wraps it. */
+static ngx_flag_t
+was_tried(const ngx_peer_connection_t *connection, const peer_t *peer)
+{
+    const session_t *session = connection->name ? get_logged_session(connection->log) : NULL;
+
+    if (session == NULL || session->upstream != get_session(connection)) {
+        return 0;
+    }
+    const PROTOCOL(upstream_state_t) *states = session->upstream_states->elts;
+
+    /* The last state is this try's. An empty one ends the tries before an internal redirect. */
+    for (ngx_uint_t i = session->upstream_states->nelts - 1; i > 0 && states[i - 1].peer; i--) {
+        const ngx_str_t *name = states[i - 1].peer;
+
+        if (name->len == peer->name.len && ngx_memcmp(name->data, peer->name.data, name->len) == 0) {
+            return 1;
+        }
+    }
+    return 0;
+}
+
+/* Returns whether nginx would switch to the backups although a primary peer is marked to be tried
+ * last. A request never returns from the backups, so this must be known before the selection. */
+static ngx_flag_t
+would_skip_last_primary(const hooks_t *hooks, const ngx_peer_connection_t *connection)
+{
+    peers_t *peers = get_peers(&hooks->upstream);
+    ngx_flag_t has_better = 0, has_last = 0;
+
+    if (peers->next == NULL) {
+        return 0;
+    }
+    PROTOCOL(upstream_rr_peers_rlock)(peers);
+    for (const peer_t *peer = peers->peer; peer != NULL && !has_better; peer = peer->next) {
+        ngx_flag_t has_failed = peer->max_fails && peer->fails >= peer->max_fails
+                                && ngx_time() - peer->checked <= peer->fail_timeout;
+        ngx_flag_t is_full = peer->max_conns && peer->conns >= peer->max_conns;
+
+        if (!has_failed && !is_full && !was_tried(connection, peer)) {
+            has_better = peer->down == 0;
+            has_last |= peer->down == NGX_WATCHFIRE_TRIED_LAST;
+        }
+    }
+    PROTOCOL(upstream_rr_peers_unlock)(peers);
+    return has_last && !has_better;
+}
+
 /* Selects a peer for one try. A retry can follow a long timeout, so it reads the table again. */
 static ngx_int_t
 get_peer(ngx_peer_connection_t *connection, void *data)
@@ -151,7 +203,9 @@ get_peer(ngx_peer_connection_t *connection, void *data)
     hooks_t *hooks = get_hooks(get_session(connection)->upstream);
 
     ngx_watchfire_update(&hooks->upstream);
-    ngx_int_t result = hooks->original_get_peer(connection, data);
+    ngx_int_t result = hooks->upstream.has_tried_last && would_skip_last_primary(hooks, connection)
+                           ? NGX_BUSY
+                           : hooks->original_get_peer(connection, data);
 
     /* Every better peer has failed, in this request or within its `fail_timeout`. */
     if (result == NGX_BUSY && hooks->upstream.has_tried_last) {
