@@ -157,10 +157,36 @@ fn active_checks_reach_the_documented_verdicts() {
 }
 
 #[test]
+fn a_pattern_in_an_absent_directory_includes_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, root) = (
+        directory.path().join("nginx.conf"),
+        directory.path().display(),
+    );
+    let main = format!(
+        "http {{ include gone/*.conf; include gone/*/a.conf; include {root}/gone/too/?;\n\
+         include nginx.conf/*; upstream a {{ server 192.0.2.1; include gone/[ab]; }} }}"
+    );
+    fs::write(&file, &main).unwrap();
+    assert_eq!(origin_names(&converted(&file, 0)), ["a/192.0.2.1"]);
+
+    // The directory of a piped file is unknown, so only the absolute pattern is certainly empty.
+    let piped = watchfire_convert::convert(
+        watchfire_convert::Program::Nginx,
+        &watchfire_config::Source::from_text(Path::new("-"), main).unwrap(),
+    );
+    let remarks = piped.unwrap().remarks;
+    let failures = remarks
+        .iter()
+        .filter(|it| it.what.contains("failed to include"));
+    assert_eq!(failures.count(), 4, "{remarks:?}");
+}
+
+#[test]
 fn remarks_name_the_included_file_and_its_line() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
-    let main = "http { include mime.types;\ninclude conf.d/*.conf;\ninclude gone/*;\n\
+    let main = "http { include mime.types;\ninclude conf.d/*.conf;\ninclude gone/a;\n\
                 include conf.d; }";
     write_files(
         directory.path(),

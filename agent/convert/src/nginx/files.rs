@@ -4,6 +4,7 @@
 //! keeps its own numbers, and each file that is read from disk continues after the previous one.
 
 use std::collections::{BTreeMap, HashMap};
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::io::Read as _;
 use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
@@ -316,6 +317,10 @@ impl Files {
         let mut paths = vec![self.prefix.clone()];
         let mut found = Vec::new();
         let mut follows_wildcard = false;
+        // nginx accepts a pattern in an absent directory. If the input is a pipe, a relative
+        // pattern may instead have been resolved from the wrong directory.
+        let is_resolved = Path::new(name).is_absolute() || self.files[0].path.is_file();
+        let is_absent = |kind| is_resolved && matches!(kind, NotFound | NotADirectory);
         for component in Path::new(name).components() {
             let text = component.as_os_str().to_string_lossy();
             let Some(pattern) = parse_glob(&text).ok().filter(|_| text.contains(WILDCARDS)) else {
@@ -328,6 +333,7 @@ impl Files {
                 let entries = match std::fs::read_dir(directory.join(".")) {
                     Ok(entries) => entries,
                     Err(_) if follows_wildcard && !directory.is_dir() => continue,
+                    Err(error) if is_absent(error.kind()) => continue,
                     Err(error) => {
                         found.push(Err(format!("{:?}: {error}", directory.join(component))));
                         continue;
