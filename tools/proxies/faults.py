@@ -16,7 +16,6 @@ from traffic import Origin
 PROXIES = ("HAProxy", "nginx", "Envoy", "Varnish")
 # These proxies have no check of their own while Watchfire's module is in use.
 WITHOUT_FALLBACK = ("Envoy", "Varnish")
-WITHOUT_REPORTS = ("Envoy",)
 REFUSE = "reject with tcp reset"
 # The time after which each proxy gives up a connection whose packets are dropped.
 CONNECT_TIMEOUT_S = {"HAProxy": 5, "nginx": 1, "Envoy": 5, "Varnish": 3.5}
@@ -249,7 +248,7 @@ DEAD_AGENT: dict[str, Any] = DEAD_PROCESS | {"unbounded": WITHOUT_FALLBACK}
 DEAD_SYNC: dict[str, Any] = DEAD_PROCESS | {"proxies": ["HAProxy"]}
 PATH_FAULT: dict[str, Any] = {"detection_s": 16, "allowance_s": 5, "bounds_lag": True}
 IN_LARGER_POP: dict[str, Any] = PATH_FAULT | {"unused_origins": 27}
-ONE_SERVER: dict[str, Any] = IN_LARGER_POP | {"unbounded": WITHOUT_REPORTS, "is_isolated": True}
+ONE_SERVER: dict[str, Any] = IN_LARGER_POP | {"setup": {"no_retries": True}, "is_isolated": True}
 AGENTS_START: dict[str, Any] = {
     "title": "The agents start after two origins have swapped their states",
     "begin": start_agents,
@@ -336,14 +335,6 @@ FAULTS = [
         functools.partial(block_one_server, "drop"),
         first_try_s=CONNECT_TIMEOUT_S,
         **ONE_SERVER,
-    ),
-    Fault(
-        "server-dropped-retries",
-        "An origin drops one server's packets, and the proxy retries",
-        functools.partial(block_one_server, "drop"),
-        proxies=WITHOUT_REPORTS,
-        setup={"hardened": True},
-        **IN_LARGER_POP,
     ),
     Fault(
         "server-refused",

@@ -37,6 +37,8 @@ class Setup:
     passive: bool = False
     # The proxy has the settings that the manual gives for the time without an agent.
     hardened: bool = False
+    # Envoy has no retry policy.
+    no_retries: bool = False
 
     def origins(self) -> dict[str, str]:
         """Returns the address of each origin, under the names that the converters write."""
@@ -102,9 +104,9 @@ def start_nginx(stack: contextlib.ExitStack, side: Side, setup: Setup, pop: Pop)
 
 def envoy_cluster(side: Side, setup: Setup, pop: Pop, name: str, hosts: Sequence[str]) -> Json:
     if side.has_watchfire:
-        settings = {"cluster": name, "table": str(pop.table_path)}
+        settings: Json = {"cluster": name, "table": str(pop.table_path), "reports": str(pop.reports_path)}
         no_panic = {"at_least": 0} if setup.spare or setup.no_panic else {}
-        cluster = envoy_proxy.cluster(settings | no_panic)
+        cluster = envoy_proxy.cluster(settings | envoy_proxy.HOLDING | no_panic)
     else:
         timing = dict.fromkeys(["timeout", "interval", "no_traffic_interval"], "1s")
         counts = {"healthy_threshold": 2, "unhealthy_threshold": 3}
@@ -129,7 +131,7 @@ def start_envoy(stack: contextlib.ExitStack, side: Side, setup: Setup, pop: Pop)
         both = {"name": "aggregate", "typed_config": {"@type": kind, "clusters": ["shop", "spare"]}}
         clusters += [envoy_cluster(side, setup, pop, "spare", setup.spare)]
         clusters += [{"name": "both", "lb_policy": "CLUSTER_PROVIDED", "cluster_type": both}]
-    retries = {"retry_on": "connect-failure"}
+    retries = None if setup.no_retries else {"retry_on": "connect-failure"}
     if setup.hardened:
         retries = {"retry_on": "5xx", "per_try_timeout": "1s"}
     envoy = envoy_proxy.Envoy()
@@ -142,7 +144,9 @@ def start_envoy(stack: contextlib.ExitStack, side: Side, setup: Setup, pop: Pop)
         envoy.write_resources("cds", "envoy.config.cluster.v3.Cluster", clusters)
 
     write_clusters()
-    listener = envoy_proxy.listener(side.port, cluster=clusters[-1]["name"], retry_policy=retries)
+    listener = envoy_proxy.listener(
+        side.port, reports=side.has_watchfire, cluster=clusters[-1]["name"], retry_policy=retries
+    )
     bootstrap = {
         "node": {"id": "edge", "cluster": "edge"},
         "dynamic_resources": {"cds_config": {"path_config_source": {"path": f"{side.home}/cds.json"}}},

@@ -1,15 +1,17 @@
-"""Tests the Envoy health checker in the real Envoy."""
+"""Tests the Envoy module in the real Envoy."""
 
 import contextlib
 import json
+import socket
 import subprocess
+import tempfile
 import time
 import unittest
 
 import scenarios
-from envoy_proxy import Envoy, build, health, stat
-from pop import DRAINING, UP, Pop, origins_file
-from sandbox import TIMEOUT_S, code_blocks, wait_until
+from envoy_proxy import HOLDING, Envoy, GuideEnvoy, assignment, build, cluster, health, listener, stat
+from pop import DOWN, DRAINING, UP, Pop, origins_file
+from sandbox import TIMEOUT_S, WATCHFIRE, code_blocks, wait_until
 from scenarios import PORT, expect_only, set_health
 from traffic import Origin, addresses, clients
 
@@ -27,6 +29,9 @@ INVALID = [
         for settings, message in [
             ({"table": 7}, "`table` must be a string"),
             ({"when_stale": "closed"}, '`when_stale` must be "static" or "open"'),
+            ({"hold_seconds": 3601}, "`hold_seconds` must be an integer from 0 to 3600"),
+            ({"new_host_wait_seconds": "5s"}, "`new_host_wait_seconds` must be an integer"),
+            ({"reports": "/" * 108}, "`reports` must be a string of 1 to 107 bytes"),
             ({"at_least": -1}, "`at_least` must be an integer from 0 to 4294967295"),
             ({"at_least": 1.5}, "`at_least` must be an integer"),
             ({"at_least": "2"}, "`at_least` must be an integer"),
@@ -76,21 +81,38 @@ def add_address(test, address):
     test.addCleanup(subprocess.run, ["ip", "address", "del", address, "dev", "lo"], check=True)
 
 
+def use_hosts_file(test, names):
+    hosts = test.enterContext(tempfile.NamedTemporaryFile("w"))
+    hosts.write("".join(f"{address} {name}\n" for address, name in names.items()))
+    hosts.flush()
+    subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
+    test.addCleanup(subprocess.run, ["umount", "--lazy", "/etc/hosts"], check=True)
+
+
+def convert(definition):
+    """Returns the origins file for a cluster with Envoy's own check."""
+    check = {"timeout": "5s", "interval": "0.1s", "healthy_threshold": 2, "unhealthy_threshold": 3}
+    checked = {"name": "shop", "health_checks": [check | {"http_health_check": {"path": "/health"}}]}
+    config = json.dumps({"static_resources": {"clusters": [checked | definition]}})
+    text = subprocess.check_output([WATCHFIRE, "config", "convert", "envoy", "-"], input=config, text=True)
+    return text[text.index("[defaults]") :] if "[defaults]" in text else "[defaults]\n" + text
+
+
 class Scenarios(unittest.TestCase):
     def test_static_cluster_follows_verdicts(self):
         scenarios.follows_verdicts(Envoy())
 
     def test_eds_cluster_follows_verdicts(self):
-        scenarios.follows_verdicts(Envoy(eds=True))
+        scenarios.follows_verdicts(GuideEnvoy(eds=True))
 
     def test_survives_disruptions(self):
-        scenarios.survives_disruptions(Envoy(eds=True, when_stale="static"))
+        scenarios.survives_disruptions(GuideEnvoy(eds=True, when_stale="static"))
 
     def test_starts_without_a_table(self):
-        scenarios.starts_without_a_table(Envoy())
+        scenarios.starts_without_a_table(GuideEnvoy())
 
     def test_a_stale_down_yields(self):
-        scenarios.stale_down_yields(Envoy())
+        scenarios.stale_down_yields(GuideEnvoy())
 
     def test_uses_degraded_origins(self):
         scenarios.uses_degraded_origins(Envoy(at_least=0))
@@ -123,7 +145,7 @@ class Health(unittest.TestCase):
     def test_degraded_hosts_and_the_pool_rule(self):
         origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in range(1, 5)]
         definitions = origins_file({it.address: it.address for it in origins}, 'degraded_status = "429"')
-        envoy = Envoy(share_percent=75)
+        envoy = GuideEnvoy(share_percent=75)
         with Pop.run(definitions, agents=1) as pop, envoy.run(pop, origins), clients(PORT) as load:
             origins[0].status = 429
             expect_health(origins, DEGRADED, HEALTHY, HEALTHY, HEALTHY)
@@ -149,7 +171,7 @@ class Health(unittest.TestCase):
             expect_health(origins, HEALTHY, UNHEALTHY, HEALTHY)
 
     def test_pool_follows_eds(self):
-        envoy = Envoy(eds=True)
+        envoy = GuideEnvoy(eds=True)
         with shop() as (pop, named):
             names, origins = list(named), list(named.values())
             set_health(pop, names[0], origins[0], False)
@@ -188,20 +210,46 @@ class Matching(unittest.TestCase):
         self.assertEqual(load.failures, [])
 
     def test_dns_cluster_matches_resolved_addresses(self):
-        envoy = Envoy()
+        envoy = GuideEnvoy()
         envoy.cluster |= {"type": "STRICT_DNS", "dns_lookup_family": "V4_ONLY"}
         with shop() as (pop, named):
             names, origins = list(named), list(named.values())
             set_health(pop, names[0], origins[0], False)
-            hosts = pop.home / "hosts"
-            hosts.write_text("".join(f"{it.host} shop.example\n" for it in origins))
-            subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
-            self.addCleanup(subprocess.run, ["umount", "--lazy", "/etc/hosts"], check=True)
+            use_hosts_file(self, {it.host: "shop.example" for it in origins})
             with envoy.run_hosts(pop, ["shop.example:8080"]), clients(PORT) as load:
                 for _ in range(3):
                     envoy.reload()
                     expect_only(load, origins[1:], "in a DNS cluster")
         self.assertEqual((load.failures, origins[0].requests), ([], 0))
+
+    def test_converted_dns_clusters_match(self):
+        origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2, 3)]
+        checked = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}", 8081))) for n in (1, 2)]
+        use_hosts_file(self, {"127.0.1.1": "a.example", "127.0.1.2": "a.example", "127.0.1.3": "b.example"})
+        # Each case has the cluster's type, its endpoints, a check port, and the hosts with the last failing.
+        for kind, endpoints, port, hosts in [
+            ("STRICT_DNS", ["a.example:8080"], None, origins[:2]),
+            ("STRICT_DNS", ["a.example:8080", "b.example:8080"], None, origins),
+            ("STRICT_DNS", ["127.0.1.3:8080", "a.example:8080"], None, origins[::-1]),
+            ("STRICT_DNS", ["a.example:8080"], 8081, origins[:2]),
+            ("LOGICAL_DNS", ["b.example:8080"], None, origins[2:]),
+        ]:
+            discovery = {"type": kind, "dns_lookup_family": "V4_ONLY"}
+            members = assignment(endpoints)
+            if port:
+                members["endpoints"][0]["lb_endpoints"][0]["endpoint"]["health_check_config"] = {"port_value": port}
+            envoy = GuideEnvoy(at_least=0)
+            envoy.cluster |= discovery
+            with (
+                self.subTest(kind=kind, endpoints=endpoints, port=port),
+                Pop.run(convert(discovery | {"load_assignment": members}), agents=1) as pop,
+                envoy.run_hosts(pop, endpoints),
+            ):
+                failing = checked[-1] if port else hosts[-1]
+                failing.status = 503
+                expect_health(hosts, *[HEALTHY] * (len(hosts) - 1), UNHEALTHY)
+                failing.status = 200
+                expect_health(hosts, *[HEALTHY] * len(hosts))
 
     def test_unmatched_hosts_are_logged_when_they_change(self):
         envoy = Envoy(eds=True)
@@ -219,9 +267,148 @@ class Matching(unittest.TestCase):
                 wait_for_log(envoy, "cluster shop: every host matches an origin")
 
 
+class HeldChecks(unittest.TestCase):
+    def test_idle_hosts_are_not_checked(self):
+        envoy = GuideEnvoy()
+        hosts = [f"127.0.2.{n}:80" for n in range(1, 201)]
+        with shop() as (pop, _), envoy.run_hosts(pop, hosts):
+            wait_for_checks(5)
+            before, began = stat("cluster.shop.health_check.attempt"), time.monotonic()
+            wait_for_checks(20)
+            checks = stat("cluster.shop.health_check.attempt") - before
+            # One host is checked every 20 ms. The others may still be due for their third check.
+            self.assertLess(checks, (time.monotonic() - began) * 100 + 2 * len(hosts))
+
+    def test_verdicts_apply_after_the_pacer_is_removed(self):
+        envoy = GuideEnvoy(eds=True)
+        with shop() as (pop, named):
+            names, origins = list(named), list(named.values())
+            # The only fast host is the pacer. The slow cluster must not take over while `shop` is held.
+            fast, slow = (cluster(HOLDING | {"cluster": it, "table": str(pop.table_path)}) for it in "ab")
+            fast["health_checks"][0] |= {"no_traffic_interval": "0.002s"}
+            slow["health_checks"][0] |= {"no_traffic_interval": "100s"}
+            envoy.other_clusters = [
+                it | {"name": name, "load_assignment": assignment(["127.0.2.1:80"], name)}
+                for name, it in (("b", slow), ("a", fast))
+            ]
+            with envoy.run(pop, origins):
+                wait_until("the fast pacer", lambda: stat("cluster.a.health_check.attempt") > 200)
+                envoy.other_clusters.pop()
+                envoy.write_cluster(is_changed=False)
+                wait_until("the removal", lambda: stat("cluster_manager.cluster_removed"))
+                set_health(pop, names[2], origins[2], False)
+                expect_health(origins, HEALTHY, HEALTHY, UNHEALTHY)
+                envoy.write_endpoints([it.address for it in origins[1:]])
+                set_health(pop, names[2], origins[2], True)
+                expect_health(origins[1:], HEALTHY, HEALTHY)
+
+    def test_checks_are_answered_before_a_short_timeout(self):
+        envoy = GuideEnvoy()
+        envoy.cluster["health_checks"][0]["timeout"] = "0.5s"
+        with shop() as (pop, named), envoy.run(pop, list(named.values())):
+            wait_for_log(envoy, "a held check timed out")
+            expect_health(named.values(), HEALTHY, HEALTHY, HEALTHY)
+            failures = stat("cluster.shop.health_check.failure")
+            wait_for_checks(70)
+            self.assertEqual(stat("cluster.shop.health_check.failure"), failures)
+            self.assertEqual(envoy.log().count("a held check timed out"), 1)
+
+
+class NewHosts(unittest.TestCase):
+    def test_a_converted_host_is_unused_until_it_passes(self):
+        origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2)]
+        hosts = [it.address for it in origins]
+        envoy = GuideEnvoy(new_host_wait_seconds=600)
+        with Pop.run(convert({"load_assignment": assignment(hosts[:1])}), agents=1) as pop:
+            pop.table.wait_for(f"shop/{hosts[0]}", UP)
+            with envoy.run_hosts(pop, hosts[:1]), clients(PORT) as load:
+                # Envoy learns of the host before the agent does, and a further update changes nothing.
+                envoy.cluster["load_assignment"] = assignment(hosts)
+                for _ in range(2):
+                    envoy.reload()
+                    expect_health(origins, HEALTHY, UNHEALTHY)
+                origins[1].hangs = True
+                pop.write_origins(convert({"load_assignment": assignment(hosts)}))
+                pop.command("reload")
+                pop.table.wait_for(f"shop/{hosts[1]}", DOWN)
+                load.sample()
+                self.assertEqual(origins[1].requests, 0)
+                origins[1].hangs = False
+                expect_only(load, origins, "after the first probes")
+        self.assertEqual(load.failures, [])
+
+    def test_the_wait_ends_without_a_verdict(self):
+        unknown = ["127.0.2.1:80", "127.0.2.2:80"]
+        with shop() as (pop, named):
+            known = next(iter(named.values())).address
+
+            def join(host, flag):
+                envoy.write_endpoints([known, host])
+                wait_until(f"{host} to be {flag}", lambda: health() == {known: HEALTHY, host: flag})
+
+            envoy = GuideEnvoy(eds=True, new_host_wait_seconds=1)
+            with envoy.run_hosts(pop, [known]):
+                join(unknown[0], UNHEALTHY)
+                wait_until("the end of the wait", lambda: health()[unknown[0]] == HEALTHY)
+            envoy = GuideEnvoy(eds=True, new_host_wait_seconds=600)
+            with envoy.run_hosts(pop, [known, unknown[0]]):
+                self.assertEqual(health()[unknown[0]], HEALTHY)
+                envoy.write_endpoints(unknown[1:])
+                wait_until("the only host", lambda: health() == {unknown[1]: HEALTHY})
+                join(unknown[1], UNHEALTHY)
+                pop.kill()
+                wait_until("a stale table", lambda: health()[unknown[1]] == HEALTHY)
+
+
+class Reports(unittest.TestCase):
+    def test_each_failed_try_is_reported(self):
+        hosts = [("127.0.1.1", 8080), ("127.0.1.2", 8080), ("::1", 8080), ("127.0.1.4", 8080)]
+        good, *failing = origins = [self.enterContext(contextlib.closing(Origin(*it))) for it in hosts]
+        refusing, erring, hanging = names = [f"shop/{it.address}".encode() for it in failing]
+        envoy = GuideEnvoy()
+        retries = {"retry_on": "5xx", "per_try_timeout": "0.3s", "num_retries": 20}
+        envoy.listener = listener(reports=True, retry_policy=retries)
+        with (
+            Pop.run(origins_file({f"shop/{it.address}": good.address for it in origins}), agents=1) as pop,
+            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as agent,
+        ):
+            pop.table.wait_for(hanging.decode(), UP)
+            good.client_status = 404
+            failing[0].close()
+            failing[1].client_status = 503
+            failing[2].hangs = True
+            with envoy.run(pop, origins), clients(PORT):
+                wait_for_log(envoy, f"failed to send a report to {pop.reports_path}: No such file")
+                agent.bind(str(pop.reports_path))
+                agent.settimeout(TIMEOUT_S)
+                received, began = [], time.monotonic()
+                while not all(any(name in it for it in received) for name in names):
+                    received.append(agent.recv(2048))
+                self.assertLessEqual(len(received), len(names) * (time.monotonic() - began + 2))
+                self.assertEqual(envoy.log().count("failed to send a report"), 1)
+            failing[2].hangs = False
+        # Only a failed connection is more than the origin's name.
+        self.assertEqual({it for it in received if refusing not in it}, {erring, hanging})
+        self.assertNotIn(refusing, received)
+
+    def test_a_report_through_an_aggregate_cluster_triggers_a_probe(self):
+        origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2)]
+        definitions = origins_file({it.address: it.address for it in origins}, 'interval = "1h"')
+        envoy = GuideEnvoy()
+        kind = "type.googleapis.com/envoy.extensions.clusters.aggregate.v3.ClusterConfig"
+        aggregate = {"name": "aggregate", "typed_config": {"@type": kind, "clusters": ["shop"]}}
+        envoy.other_clusters = [{"name": "all", "lb_policy": "CLUSTER_PROVIDED", "cluster_type": aggregate}]
+        envoy.listener = listener(reports=True, cluster="all")
+        with Pop.run(definitions, agents=1, config='[reports]\nsocket = "reports-{index}.sock"\n') as pop:
+            pop.table.wait_for(origins[0].address, UP)
+            with envoy.run(pop, origins), clients(PORT):
+                origins[0].status = origins[0].client_status = 503
+                expect_health(origins, UNHEALTHY, HEALTHY)
+
+
 class Reloads(unittest.TestCase):
     def test_reload_in_panic_mode_loses_no_request(self):
-        envoy = Envoy()
+        envoy = GuideEnvoy()
         with shop() as (pop, named):
             for name, origin in named.items():
                 set_health(pop, name, origin, False)
@@ -241,8 +428,23 @@ class Reloads(unittest.TestCase):
                 envoy.reload()
             self.assertEqual(health(), dict.fromkeys(hosts, HEALTHY))
 
+    def test_removing_clusters_while_results_change_does_not_crash_envoy(self):
+        envoy = GuideEnvoy()
+        hosts = [f"127.0.2.{n}:80" for n in range(1, 101)]
+        with shop() as (pop, named), envoy.run_hosts(pop, hosts):
+            name, origin = next(iter(named.items()))
+            settings = HOLDING | {"table": str(pop.table_path), "origin": name, "at_least": 0}
+            for update in range(20):
+                envoy.other_clusters = [
+                    cluster(settings | {"cluster": it}) | {"name": it, "load_assignment": assignment(hosts, it)}
+                    for it in (f"c{update}", f"c{update + 1}")
+                ]
+                set_health(pop, name, origin, update % 2 == 1)
+                envoy.reload()
+            self.assertEqual(stat("cluster_manager.cluster_removed"), 19)
+
     def test_hot_restart_revives_no_dead_origin(self):
-        envoy = Envoy()
+        envoy = GuideEnvoy()
         with shop() as (pop, named):
             names, origins = list(named), list(named.values())
             set_health(pop, names[0], origins[0], False)
@@ -369,7 +571,9 @@ class BadInput(unittest.TestCase):
             names, origins = list(named), list(named.values())
             set_health(pop, names[0], origins[0], False)
             valid = {"cluster": "shop", "table": str(pop.table_path), "origins": {origins[1].address: names[1]}}
-            documents = [json.dumps(it) for it in (valid, [], *(settings for settings, _ in INVALID))]
+            valid["reports"] = str(pop.reports_path)
+            holding = valid | {"hold_seconds": 1}
+            documents = [json.dumps(it) for it in (valid, holding, [], *(settings for settings, _ in INVALID))]
             command = [build("test_host"), *documents]
             result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
         self.assertEqual((result.returncode, result.stderr), (0, ""))

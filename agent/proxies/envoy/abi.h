@@ -5,6 +5,7 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 
 /* The ABI version of Envoy 1.40. Envoy logs a different version, but still loads the module. */
 #define ENVOY_ABI_VERSION "v0.2.0"
@@ -18,6 +19,13 @@ typedef struct {
 typedef enum { ENVOY_UNHEALTHY = 0, ENVOY_DEGRADED = 1, ENVOY_HEALTHY = 2 } envoy_health;
 typedef enum { ENVOY_INFO = 2, ENVOY_WARNING = 3, ENVOY_ERROR = 4 } envoy_log_level;
 
+/* The response flags UT, UR, UF, UC and UPE of Envoy's access log. */
+#define ENVOY_UPSTREAM_TIMEOUT 0x4u
+#define ENVOY_UPSTREAM_RESET 0x10u
+#define ENVOY_UPSTREAM_CONNECT_FAILURE 0x20u
+#define ENVOY_UPSTREAM_CLOSED 0x40u
+#define ENVOY_UPSTREAM_PROTOCOL_ERROR 0x800000u
+
 #pragma GCC visibility push(default)
 
 /* Functions of the module. Envoy has one config per cluster and one session per host. */
@@ -27,7 +35,16 @@ void *envoy_dynamic_module_on_health_checker_config_new(void *envoy_config, envo
 void envoy_dynamic_module_on_health_checker_config_destroy(void *config);
 void *envoy_dynamic_module_on_health_checker_session_new(void *config, void *envoy_session);
 void envoy_dynamic_module_on_health_checker_session_on_interval(void *session, void *envoy_session);
+void envoy_dynamic_module_on_health_checker_session_on_timeout(void *session);
 void envoy_dynamic_module_on_health_checker_session_destroy(void *session);
+
+/* Envoy has one config per access logger, and one logger per config and thread. */
+void *envoy_dynamic_module_on_access_logger_config_new(void *envoy_config, envoy_buffer name,
+                                                       envoy_buffer json);
+void envoy_dynamic_module_on_access_logger_config_destroy(void *config);
+void *envoy_dynamic_module_on_access_logger_new(void *config, void *envoy_logger);
+void envoy_dynamic_module_on_access_logger_log(void *envoy_logger, void *logger, int log_type);
+void envoy_dynamic_module_on_access_logger_destroy(void *logger);
 
 /* Functions of Envoy. Any thread may log, and may report through a scheduler. */
 void envoy_dynamic_module_callback_log(envoy_log_level level, envoy_buffer message);
@@ -37,6 +54,13 @@ void *envoy_dynamic_module_callback_health_checker_scheduler_new(void *envoy_ses
 void envoy_dynamic_module_callback_health_checker_scheduler_report(void *scheduler,
                                                                    envoy_health health);
 void envoy_dynamic_module_callback_health_checker_scheduler_delete(void *scheduler);
+uint64_t envoy_dynamic_module_callback_access_logger_get_response_flags(void *envoy_logger);
+uint32_t envoy_dynamic_module_callback_access_logger_get_response_code(void *envoy_logger);
+bool envoy_dynamic_module_callback_access_logger_get_upstream_cluster(void *envoy_logger,
+                                                                      envoy_buffer *name);
+bool envoy_dynamic_module_callback_access_logger_get_upstream_remote_address(void *envoy_logger,
+                                                                             envoy_buffer *ip,
+                                                                             uint32_t *port);
 
 #pragma GCC visibility pop
 

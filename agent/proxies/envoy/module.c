@@ -1,9 +1,12 @@
-/* The entry points of the health checker.
+/* The entry points of the health checker and the access logger.
  *
- * Envoy calls them on its main thread, and destroys the sessions of a config before the config.
- * The ABI has no timer, so the module runs one thread that reports deferred results (see pool.h).
- * The thread never exits, and the Makefile links the module so that it is never unloaded. */
+ * Envoy calls the health checker on its main thread, and destroys the sessions of a config before
+ * the config. The ABI has no timer, so the module runs one thread for overdue results (see
+ * results.h) and failure reports (see logger.h). The thread never exits, and the Makefile links the
+ * module so that it is never unloaded. */
+#define _GNU_SOURCE
 #include <pthread.h>
+#include <semaphore.h>
 #include <signal.h>
 #include <string.h>
 #include <time.h>
@@ -11,44 +14,53 @@
 
 #include "abi.h"
 #include "log.h"
-#include "pool.h"
+#include "logger.h"
+#include "results.h"
 
-#define SECOND_NS 1000000000u
-
-/* Guards every pool and table. */
+/* Guards every pool and table, and `wakes_at_ns`. */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static pthread_cond_t result_deferred = PTHREAD_COND_INITIALIZER;
+/* The thread sleeps until `wakes_at_ns`, or until `wakeups` is posted. */
+static sem_t wakeups;
+static uint64_t wakes_at_ns = UINT64_MAX;
 
-static void *run_timer(void *unused) {
-    pthread_mutex_lock(&lock);
+static void *run_thread(void *unused) {
     for (;;) {
-        pools_report_deferred(watchfire_now_ns());
-        uint64_t due_ns = pools_deferred_until_ns();
-        if (due_ns == 0) {
-            pthread_cond_wait(&result_deferred, &lock);
-            continue;
-        }
-        /* No result that is deferred during the sleep can be due earlier. */
-        struct timespec due = {(time_t)(due_ns / SECOND_NS), (long)(due_ns % SECOND_NS)};
-        pthread_mutex_unlock(&lock);
-        clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &due, NULL);
         pthread_mutex_lock(&lock);
+        results_run_timer(watchfire_now_ns());
+        bool has_reported = logger_send_report();
+        uint64_t due_ns = wakes_at_ns = results_timer_due_ns();
+        pthread_mutex_unlock(&lock);
+        struct timespec due = {(time_t)(due_ns / SECOND_NS), (long)(due_ns % SECOND_NS)};
+        if (!has_reported) {
+            sem_clockwait(&wakeups, CLOCK_MONOTONIC, &due);
+        }
     }
     return unused;
 }
 
+/* Releases the lock, and wakes the thread if it would otherwise be late. */
+static void unlock_and_reschedule(void) {
+    uint64_t due_ns = results_timer_due_ns();
+    if (due_ns < wakes_at_ns) {
+        wakes_at_ns = due_ns;
+        sem_post(&wakeups);
+    }
+    pthread_mutex_unlock(&lock);
+}
+
 /* Starts the thread unless it is running. On failure, logs the cause and returns false. */
-static bool start_timer(void) {
+static bool start_thread(void) {
     static bool is_running;
     if (is_running) {
         return true;
     }
+    sem_init(&wakeups, 0, 0);
     /* The thread inherits this mask, which leaves signals to Envoy's threads. */
     sigset_t all, previous;
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &previous);
     pthread_t thread;
-    int error = pthread_create(&thread, NULL, run_timer, NULL);
+    int error = pthread_create(&thread, NULL, run_thread, NULL);
     pthread_sigmask(SIG_SETMASK, &previous, NULL);
     if (error != 0) {
         log_line(ENVOY_ERROR, NULL, "failed to start a thread: %s; check the limit on processes",
@@ -69,7 +81,7 @@ void *envoy_dynamic_module_on_health_checker_config_new(void *envoy_config, envo
     (void)envoy_config;
     (void)name;
     pthread_mutex_lock(&lock);
-    struct pool *pool = start_timer() ? pool_new(json) : NULL;
+    struct pool *pool = start_thread() ? pool_new(json) : NULL;
     pthread_mutex_unlock(&lock);
     return pool;
 }
@@ -83,6 +95,9 @@ void envoy_dynamic_module_on_health_checker_config_destroy(void *config) {
 void *envoy_dynamic_module_on_health_checker_session_new(void *config, void *envoy_session) {
     pthread_mutex_lock(&lock);
     struct host *host = pool_add_host(config, envoy_session);
+    if (host) {
+        results_add_host(host, watchfire_now_ns());
+    }
     pthread_mutex_unlock(&lock);
     return host;
 }
@@ -90,15 +105,53 @@ void *envoy_dynamic_module_on_health_checker_session_new(void *config, void *env
 void envoy_dynamic_module_on_health_checker_session_on_interval(void *session, void *envoy_session) {
     (void)envoy_session;
     pthread_mutex_lock(&lock);
-    pool_check_host(session, watchfire_now_ns());
-    if (pools_deferred_until_ns() != 0) {
-        pthread_cond_signal(&result_deferred);
-    }
+    results_start_check(session, watchfire_now_ns());
+    unlock_and_reschedule();
+}
+
+void envoy_dynamic_module_on_health_checker_session_on_timeout(void *session) {
+    pthread_mutex_lock(&lock);
+    results_record_timeout(session, watchfire_now_ns());
     pthread_mutex_unlock(&lock);
 }
 
 void envoy_dynamic_module_on_health_checker_session_destroy(void *session) {
     pthread_mutex_lock(&lock);
+    results_remove_host(session, watchfire_now_ns());
     pool_remove_host(session);
-    pthread_mutex_unlock(&lock);
+    unlock_and_reschedule();
+}
+
+/* The access logger has no state of its own, but Envoy takes NULL for a failure. */
+void *envoy_dynamic_module_on_access_logger_config_new(void *envoy_config, envoy_buffer name,
+                                                       envoy_buffer json) {
+    (void)envoy_config;
+    (void)name;
+    if (json.length > strlen("{}")) {
+        log_line(ENVOY_ERROR, NULL, "invalid logger_config: the logger has no settings; remove it, "
+                                    "and set `reports` in each cluster's health_checker_config");
+        return NULL;
+    }
+    return start_thread() ? &wakeups : NULL;
+}
+
+void envoy_dynamic_module_on_access_logger_config_destroy(void *config) {
+    (void)config;
+}
+
+void *envoy_dynamic_module_on_access_logger_new(void *config, void *envoy_logger) {
+    (void)envoy_logger;
+    return config;
+}
+
+void envoy_dynamic_module_on_access_logger_log(void *envoy_logger, void *logger, int log_type) {
+    (void)logger;
+    (void)log_type;
+    if (logger_queue_failure(envoy_logger)) {
+        sem_post(&wakeups);
+    }
+}
+
+void envoy_dynamic_module_on_access_logger_destroy(void *logger) {
+    (void)logger;
 }

@@ -3,74 +3,35 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/queue.h>
 
 #include "log.h"
-#include "settings.h"
 #include "tables.h"
 
-#define MILLISECOND_NS UINT64_C(1000000)
+#define BUCKETS 16384
 /* The shortest time between two evaluations of a pool. Without it, a table that changes constantly
  * would make the check of each host evaluate all the others. */
 #define EVALUATION_GAP_MIN_NS (20 * MILLISECOND_NS)
 #define EVALUATION_GAP_MAX_NS (1000 * MILLISECOND_NS)
-/* The shortest time between two flushes, each of which visits every host of every pool. */
-#define FLUSH_GAP_MIN_NS (20 * MILLISECOND_NS)
-/* The time after which the timer reports a deferred result. Each new host restarts it. */
-#define DEFERRAL_NS (250 * MILLISECOND_NS)
 #define UNMATCHED_SCAN_GAP_NS (1000 * MILLISECOND_NS)
 #define UNMATCHED_LISTED_MAX 20
 #define UNMATCHED_ADDRESS_BYTES_MAX 64
 
-struct host {
-    struct pool *pool;
-    /* The position in the arrays of the pool. */
-    size_t index;
-    void *scheduler;
-    bool was_checked;
-    bool is_deferred;
-    envoy_health reported;
-    char address[];
-};
+struct pool_list pools = TAILQ_HEAD_INITIALIZER(pools);
+/* The hosts of all pools by the hash of their address, newest first. */
+static LIST_HEAD(bucket, host) buckets[BUCKETS];
 
-struct pool {
-    struct settings settings;
-    struct table *table;
+static struct bucket *find_bucket(const char *address) {
+    return &buckets[watchfire_hash(address, strlen(address)) % BUCKETS];
+}
 
-    /* Parallel arrays, because watchfire_route takes the last two. */
-    struct host **hosts;
-    watchfire_server *servers;
-    uint8_t *usages;
-    size_t count;
-    size_t capacity;
-
-    /* The last evaluation, and the changes to the table and the hosts since then. */
-    watchfire_tracker *tracker;
-    uint64_t evaluated_at_ns;
-    bool is_in_panic;
-    bool has_usable_host;
-    bool has_new_entries;
-    bool has_new_hosts;
-    bool has_lost_hosts;
-
-    /* The number of hosts that were last reported as healthy or degraded. */
-    size_t serving;
-    /* 0 if no result is deferred. */
-    uint64_t deferred_until_ns;
-    /* The number of older pools with the same cluster name, which this pool is about to replace. */
-    size_t predecessors;
-    TAILQ_ENTRY(pool) link;
-
-    uint64_t scan_at_ns;
-    /* The sum of the hashes of the unmatched addresses that were last logged. */
-    uint64_t unmatched_digest;
-};
-
-/* Every pool, oldest first. */
-static TAILQ_HEAD(pool_list, pool) pools = TAILQ_HEAD_INITIALIZER(pools);
-/* No pool has an earlier `deferred_until_ns`. 0 if no result is deferred. */
-static uint64_t flush_due_ns;
-static uint64_t flushed_at_ns;
+struct host *pools_find_host(const char *cluster, const char *address) {
+    struct host *host = LIST_FIRST(find_bucket(address));
+    while (host && (strcmp(host->address, address) != 0 ||
+                    (cluster && strcmp(host->pool->settings.cluster, cluster) != 0))) {
+        host = LIST_NEXT(host, bucket_link);
+    }
+    return host;
+}
 
 static bool is_same_cluster(const struct pool *a, const struct pool *b) {
     return strcmp(a->settings.cluster, b->settings.cluster) == 0;
@@ -94,7 +55,9 @@ struct pool *pool_new(envoy_buffer json) {
     }
     for (struct pool *older = TAILQ_FIRST(&pools); older; older = TAILQ_NEXT(older, link)) {
         pool->predecessors += is_same_cluster(older, pool);
+        older->successors += is_same_cluster(older, pool);
     }
+    pool->hold_ns = settings.hold_seconds * SECOND_NS;
     pool->tracker = watchfire_tracker_new();
     TAILQ_INSERT_TAIL(&pools, pool, link);
     return pool;
@@ -103,6 +66,9 @@ struct pool *pool_new(envoy_buffer json) {
 void pool_free(struct pool *pool) {
     for (struct pool *newer = TAILQ_NEXT(pool, link); newer; newer = TAILQ_NEXT(newer, link)) {
         newer->predecessors -= is_same_cluster(newer, pool);
+    }
+    for (struct pool *older = TAILQ_FIRST(&pools); older != pool; older = TAILQ_NEXT(older, link)) {
+        older->successors -= is_same_cluster(older, pool);
     }
     TAILQ_REMOVE(&pools, pool, link);
     table_release(pool->table);
@@ -159,9 +125,13 @@ struct host *pool_add_host(struct pool *pool, void *envoy_session) {
     pool->servers[host->index] = settings_describe_host(&pool->settings, host->address);
     pool->usages[host->index] = WATCHFIRE_USE;
     pool->has_new_hosts = true;
-    if (pool->deferred_until_ns) {
-        pool->deferred_until_ns = watchfire_now_ns() + DEFERRAL_NS;
+    /* A host is new if it joins a running cluster, which the replacement of a cluster is too. */
+    if (pool->settings.new_host_wait_seconds && (pool->has_results || pool->predecessors)) {
+        const struct host *known = pools_find_host(pool->settings.cluster, host->address);
+        uint64_t until_ns = watchfire_now_ns() + pool->settings.new_host_wait_seconds * SECOND_NS;
+        host->waits_until_ns = known ? known->waits_until_ns : until_ns;
     }
+    LIST_INSERT_HEAD(find_bucket(host->address), host, bucket_link);
     return host;
 }
 
@@ -175,17 +145,42 @@ void pool_remove_host(struct host *host) {
     pool->has_lost_hosts = true;
     pool->serving -= host->reported != ENVOY_UNHEALTHY;
     envoy_dynamic_module_callback_health_checker_scheduler_delete(host->scheduler);
+    LIST_REMOVE(host, bucket_link);
+    json_decref(host->found_origin);
     free(host);
 }
 
-/* Logs the hosts that match no origin, if they differ from those that were last logged. */
-static void log_unmatched(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
+/* Returns whether `host` matches an origin, if necessary one that is named after a host name. */
+static bool match_host(struct host *host, const watchfire_table *table, uint64_t now_ns) {
+    struct pool *pool = host->pool;
+    watchfire_server *server = &pool->servers[host->index];
+    json_t *previous = host->found_origin;
+    host->found_origin = NULL;
+    if (previous) {
+        server->origin = (watchfire_name){0};
+    }
+    char name[WATCHFIRE_NAME_BYTES];
+    bool is_matched = watchfire_match(table, server, now_ns, name, NULL) > 0;
+    if (!is_matched && server->origin.length == 0) {
+        json_t *found = table_find_by_host_name(pool->table, pool->settings.cluster, host->address,
+                                                pool->count == 1, now_ns);
+        host->found_origin = found;
+        server->origin = (watchfire_name){json_string_value(found), json_string_length(found)};
+        is_matched = found && watchfire_match(table, server, now_ns, name, NULL) > 0;
+        pool->needs_polling = true;
+    }
+    pool->has_new_hosts |= previous != host->found_origin && !json_equal(previous, host->found_origin);
+    json_decref(previous);
+    return is_matched;
+}
+
+/* Matches all hosts. Logs the unmatched ones, if they differ from those that were last logged. */
+static void match_hosts(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
     char list[UNMATCHED_LISTED_MAX * (UNMATCHED_ADDRESS_BYTES_MAX + sizeof ", ")] = "";
     size_t length = 0, unmatched = 0;
     uint64_t digest = 0;
     for (size_t i = 0; i < pool->count; i++) {
-        char name[WATCHFIRE_NAME_BYTES];
-        if (watchfire_match(table, &pool->servers[i], now_ns, name, NULL) > 0) {
+        if (match_host(pool->hosts[i], table, now_ns)) {
             continue;
         }
         digest += watchfire_hash(pool->servers[i].address.bytes, pool->servers[i].address.length);
@@ -208,15 +203,50 @@ static void log_unmatched(struct pool *pool, const watchfire_table *table, uint6
              pool->count, list, unmatched > UNMATCHED_LISTED_MAX ? ", ..." : "");
 }
 
-/* Applies the pool rule to all hosts, unless the last results are recent enough. */
-static void evaluate(struct pool *pool, uint64_t now_ns) {
+/* Excludes the new hosts that have no verdict yet, if the other hosts satisfy the pool rule. A host
+ * stops waiting once it has a verdict, its time is over or the agent is not running. */
+static void exclude_new_hosts(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
+    bool is_fresh = table && watchfire_fresh(table, now_ns, NULL);
+    size_t usable = 0;
+    for (size_t i = 0; i < pool->count; i++) {
+        struct host *host = pool->hosts[i];
+        char name[WATCHFIRE_NAME_BYTES];
+        watchfire_answer answer;
+        if (!is_fresh || now_ns >= host->waits_until_ns ||
+            (watchfire_match(table, &pool->servers[i], now_ns, name, &answer) > 0 &&
+             answer.verdict != WATCHFIRE_UNKNOWN && answer.verdict != WATCHFIRE_BUSY)) {
+            host->waits_until_ns = 0;
+            usable += pool->usages[i] == WATCHFIRE_USE;
+        }
+        pool->needs_polling |= host->waits_until_ns != 0;
+    }
+    const watchfire_rule *rule = &pool->settings.rule;
+    bool has_enough = !pool->is_in_panic && usable > 0 && usable >= rule->at_least &&
+                      100 * usable >= pool->count * rule->share_percent;
+    for (size_t i = 0; i < pool->count && has_enough; i++) {
+        if (pool->hosts[i]->waits_until_ns) {
+            pool->usages[i] = WATCHFIRE_DO_NOT_USE;
+        }
+    }
+}
+
+void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     const watchfire_table *table = table_open(pool->table, now_ns);
     pool->has_new_entries |=
         watchfire_tracker_poll(pool->tracker, table, now_ns, NULL) != WATCHFIRE_NO_CHANGE;
     bool has_changed = pool->has_new_entries || pool->has_lost_hosts;
     uint64_t gap_ns = has_changed ? EVALUATION_GAP_MIN_NS : EVALUATION_GAP_MAX_NS;
+    if (!has_changed && !pool->needs_polling && pool->hold_ns > gap_ns) {
+        gap_ns = pool->hold_ns;
+    }
     if (!pool->has_new_hosts && now_ns < pool->evaluated_at_ns + gap_ns) {
         return;
+    }
+    /* If the hosts are not matched now, a later evaluation must do so. */
+    pool->needs_polling = !pool->has_new_hosts && now_ns < pool->scan_at_ns;
+    if (table && pool->count > 0 && !pool->needs_polling) {
+        pool->scan_at_ns = now_ns + UNMATCHED_SCAN_GAP_NS;
+        match_hosts(pool, table, now_ns);
     }
     if (pool->has_new_hosts || pool->has_lost_hosts) {
         watchfire_tracker_watch(pool->tracker, pool, pool->servers, pool->count);
@@ -230,21 +260,18 @@ static void evaluate(struct pool *pool, uint64_t now_ns) {
         log_line(ENVOY_INFO, pool->settings.cluster, "left panic mode");
     }
     pool->is_in_panic = is_in_panic;
+    exclude_new_hosts(pool, table, now_ns);
+    pool->is_dirty = true;
     pool->has_usable_host = false;
     for (size_t i = 0; i < pool->count && !pool->has_usable_host; i++) {
         pool->has_usable_host = pool->usages[i] != WATCHFIRE_DO_NOT_USE;
     }
     pool->has_new_entries = pool->has_new_hosts = pool->has_lost_hosts = false;
-    if (table && pool->count > 0 && now_ns >= pool->scan_at_ns) {
-        pool->scan_at_ns = now_ns + UNMATCHED_SCAN_GAP_NS;
-        log_unmatched(pool, table, now_ns);
-    }
     /* The gap starts now, so that an evaluation that takes longer than the gap is not repeated. */
     pool->evaluated_at_ns = watchfire_now_ns();
 }
 
-/* Returns the health to report for `host`, from the last evaluation. */
-static envoy_health decide_health(const struct host *host) {
+envoy_health pool_decide_health(const struct host *host) {
     const struct pool *pool = host->pool;
     switch (pool->usages[host->index]) {
     case WATCHFIRE_USE:
@@ -255,95 +282,5 @@ static envoy_health decide_health(const struct host *host) {
         /* Envoy checks each host on its own timer. The last serving host stays until its
          * replacement has been checked, because Envoy would reject every request in between. */
         return pool->serving == 1 && pool->has_usable_host ? host->reported : ENVOY_UNHEALTHY;
-    }
-}
-
-static void report(struct host *host) {
-    envoy_health health = decide_health(host);
-    host->pool->serving -= host->reported != ENVOY_UNHEALTHY;
-    host->pool->serving += health != ENVOY_UNHEALTHY;
-    host->reported = health;
-    host->is_deferred = false;
-    envoy_dynamic_module_callback_health_checker_scheduler_report(host->scheduler, health);
-}
-
-static void defer(struct host *host, uint64_t now_ns) {
-    host->is_deferred = true;
-    if (host->pool->deferred_until_ns == 0) {
-        host->pool->deferred_until_ns = now_ns + DEFERRAL_NS;
-    }
-    if (flush_due_ns == 0) {
-        flush_due_ns = host->pool->deferred_until_ns;
-    }
-}
-
-/* Reports the deferred results of the pools that are due by `due_ns`.
- *
- * Envoy 1.40 queues each result. When a result completes the warming of a cluster, Envoy frees the
- * cluster that it replaces, and crashes if a check of that cluster is answered later in the queue.
- * Envoy ignores a result that no check is waiting for, so this function first queues a spare
- * result for every host of the older pools. If such a host is checked before the queue is
- * processed, the spare result answers the check in time, and the late result is ignored. */
-static void flush(uint64_t now_ns, uint64_t due_ns) {
-    struct pool *pool, *newest_due = NULL;
-    flush_due_ns = 0;
-    for (pool = TAILQ_FIRST(&pools); pool; pool = TAILQ_NEXT(pool, link)) {
-        uint64_t until_ns = pool->deferred_until_ns;
-        if (until_ns > due_ns) {
-            flush_due_ns = flush_due_ns && flush_due_ns < until_ns ? flush_due_ns : until_ns;
-        } else if (until_ns) {
-            newest_due = pool;
-        }
-    }
-    if (!newest_due) {
-        return;
-    }
-    const struct pool *end = TAILQ_NEXT(newest_due, link);
-    for (pool = TAILQ_FIRST(&pools); pool != end; pool = TAILQ_NEXT(pool, link)) {
-        if (pool->deferred_until_ns > due_ns) {
-            continue;
-        }
-        pool->deferred_until_ns = 0;
-        evaluate(pool, now_ns);
-        for (size_t i = 0; i < pool->count; i++) {
-            struct host *host = pool->hosts[i];
-            if (host->is_deferred) {
-                report(host);
-            } else if (host->was_checked && pool != newest_due) {
-                envoy_dynamic_module_callback_health_checker_scheduler_report(host->scheduler,
-                                                                              decide_health(host));
-            }
-        }
-    }
-    flushed_at_ns = watchfire_now_ns();
-}
-
-void pool_check_host(struct host *host, uint64_t now_ns) {
-    if (!host->was_checked) {
-        host->was_checked = true;
-        defer(host, now_ns);
-        return;
-    }
-    /* If a new cluster also waits for DNS or secrets, a later result completes its warming. */
-    if (host->pool->predecessors > 0) {
-        defer(host, now_ns);
-    } else {
-        evaluate(host->pool, now_ns);
-        report(host);
-    }
-    /* A timer of Envoy has fired, so Envoy is not in the middle of adding hosts to any pool. */
-    if (flush_due_ns && now_ns >= flushed_at_ns + FLUSH_GAP_MIN_NS) {
-        flush(now_ns, UINT64_MAX);
-    }
-}
-
-uint64_t pools_deferred_until_ns(void) {
-    uint64_t earliest_ns = flushed_at_ns + FLUSH_GAP_MIN_NS;
-    return flush_due_ns && flush_due_ns < earliest_ns ? earliest_ns : flush_due_ns;
-}
-
-void pools_report_deferred(uint64_t now_ns) {
-    if (flush_due_ns && now_ns >= pools_deferred_until_ns()) {
-        flush(now_ns, now_ns);
     }
 }

@@ -4,11 +4,86 @@
 #define WATCHFIRE_ENVOY_POOL_H
 
 #include <stdint.h>
+#include <sys/queue.h>
 
 #include "abi.h"
+#include "settings.h"
 
-struct pool;
-struct host;
+#define MILLISECOND_NS UINT64_C(1000000)
+#define SECOND_NS (1000 * MILLISECOND_NS)
+
+/* The state of a host's check. See results.h. */
+enum check { CHECK_NOT_STARTED, CHECK_ANSWERED, CHECK_DEFERRED, CHECK_HELD };
+
+struct host {
+    struct pool *pool;
+    /* The position in the arrays of the pool. */
+    size_t index;
+    LIST_ENTRY(host) bucket_link;
+    /* The name that table_find_by_host_name returned, or NULL. */
+    json_t *found_origin;
+    /* The time until which this new host may wait for its first verdict, or 0. */
+    uint64_t waits_until_ns;
+
+    void *scheduler;
+    enum check check;
+    /* The time at which `check` was last set. */
+    uint64_t check_changed_ns;
+    /* The time from the previous result to the last check, or 0 before the second check. */
+    uint64_t interval_ns;
+    envoy_health reported;
+    /* Whether the last two results were equal. */
+    bool is_confirmed;
+    char address[];
+};
+
+struct pool {
+    struct settings settings;
+    struct table *table;
+
+    /* Parallel arrays, because watchfire_route takes the last two. */
+    struct host **hosts;
+    watchfire_server *servers;
+    uint8_t *usages;
+    size_t count;
+    size_t capacity;
+
+    /* The last evaluation, and the changes to the table and the hosts since then. */
+    watchfire_tracker *tracker;
+    uint64_t evaluated_at_ns;
+    bool is_in_panic;
+    bool has_usable_host;
+    bool has_new_entries;
+    bool has_new_hosts;
+    bool has_lost_hosts;
+    /* Whether a result can change without a write that the tracker reports. */
+    bool needs_polling;
+
+    /* The number of hosts that were last reported as healthy or degraded. */
+    size_t serving;
+    bool has_results;
+    /* Whether the health of a host with a held check may have changed. */
+    bool is_dirty;
+    /* 0 if no result is deferred. */
+    uint64_t deferred_until_ns;
+    /* The longest time for which a check is held, and the time at which all are next answered. */
+    uint64_t hold_ns;
+    uint64_t refresh_at_ns;
+    /* The numbers of older and newer pools with the same cluster name. The newest pool is about to
+     * replace the others. */
+    size_t predecessors;
+    size_t successors;
+    TAILQ_ENTRY(pool) link;
+
+    uint64_t scan_at_ns;
+    /* The sum of the hashes of the unmatched addresses that were last logged. */
+    uint64_t unmatched_digest;
+    /* The last error of a failure report that was logged. */
+    int report_error;
+};
+
+/* Every pool, oldest first. */
+extern TAILQ_HEAD(pool_list, pool) pools;
 
 /* Creates a pool from its `health_checker_config`. On failure, logs the cause and returns NULL. */
 struct pool *pool_new(envoy_buffer json);
@@ -21,19 +96,14 @@ struct host *pool_add_host(struct pool *pool, void *envoy_session);
 
 void pool_remove_host(struct host *host);
 
-/* Reports the health of `host` to Envoy.
- *
- * Envoy adds hosts one at a time, checks each at once, and does not signal the last. The pool
- * rule would take a Down host at the head of the list for a pool in panic mode. The first result
- * of a host is therefore deferred until the next periodic check of any host in any pool. If there
- * is none, for example while Envoy starts, pools_report_deferred reports the result.
- * A new cluster receives no requests until each of its hosts has a result. */
-void pool_check_host(struct host *host, uint64_t now_ns);
+/* Returns the newest host with `address` in a pool of `cluster`, or in any pool if `cluster` is
+ * NULL. Returns NULL if there is none. */
+struct host *pools_find_host(const char *cluster, const char *address);
 
-/* Returns when pools_report_deferred is next due, or 0 if no result is deferred. */
-uint64_t pools_deferred_until_ns(void);
+/* Applies the pool rule to all hosts, unless the last results are recent enough. */
+void pool_evaluate(struct pool *pool, uint64_t now_ns);
 
-/* Reports the deferred results that are due. */
-void pools_report_deferred(uint64_t now_ns);
+/* Returns the health to report for `host`, from the last evaluation. */
+envoy_health pool_decide_health(const struct host *host);
 
 #endif

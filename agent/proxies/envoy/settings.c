@@ -1,6 +1,5 @@
 #include "settings.h"
 
-#include <arpa/inet.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,7 +8,9 @@
 #include "log.h"
 
 #define DEFAULT_TABLE "/run/watchfire/table"
-#define ADDRESS_BYTES (INET6_ADDRSTRLEN + sizeof "[]:65535")
+#define DEFAULT_REPORTS "/run/watchfire/reports.sock"
+#define SOCKET_PATH_BYTES_MAX 107
+#define SECONDS_MAX 3600
 
 /* Logs why the settings are invalid, and evaluates to false. */
 #define REJECT(settings, ...) \
@@ -46,8 +47,7 @@ static bool parse_when_stale(struct settings *settings, const json_t *value) {
     return true;
 }
 
-/* Writes `text` to `address` in Envoy's notation. Returns false unless it is an IP and a port. */
-static bool normalize_address(const char *text, char address[ADDRESS_BYTES]) {
+bool normalize_address(const char *text, char address[ADDRESS_BYTES]) {
     const char *colon = strrchr(text, ':');
     if (!colon || colon[1] < '0' || colon[1] > '9') {
         return false;
@@ -107,6 +107,15 @@ static bool parse_key(struct settings *settings, const char *key, json_t *value)
     if (strcmp(key, "table") == 0) {
         return parse_text(settings, key, value, PATH_MAX - 1, &settings->table);
     }
+    if (strcmp(key, "reports") == 0) {
+        return parse_text(settings, key, value, SOCKET_PATH_BYTES_MAX, &settings->reports);
+    }
+    if (strcmp(key, "hold_seconds") == 0) {
+        return parse_count(settings, key, value, SECONDS_MAX, &settings->hold_seconds);
+    }
+    if (strcmp(key, "new_host_wait_seconds") == 0) {
+        return parse_count(settings, key, value, SECONDS_MAX, &settings->new_host_wait_seconds);
+    }
     if (strcmp(key, "when_stale") == 0) {
         return parse_when_stale(settings, value);
     }
@@ -125,8 +134,9 @@ static bool parse_key(struct settings *settings, const char *key, json_t *value)
     if (strcmp(key, "origins") == 0) {
         return parse_origins(settings, value);
     }
-    return REJECT(settings, "unknown key `%.255s`; the keys are cluster, table, when_stale, "
-                            "at_least, share_percent, origin and origins", key);
+    return REJECT(settings, "unknown key `%.255s`; the keys are cluster, table, reports, "
+                            "hold_seconds, new_host_wait_seconds, when_stale, at_least, "
+                            "share_percent, origin and origins", key);
 }
 
 static bool parse_document(struct settings *settings, envoy_buffer json) {
@@ -153,6 +163,7 @@ static bool parse_document(struct settings *settings, envoy_buffer json) {
 
 bool settings_parse(struct settings *settings, envoy_buffer json) {
     *settings = (struct settings){.table = DEFAULT_TABLE,
+                                  .reports = DEFAULT_REPORTS,
                                   .rule = {.at_least = 1, .when_stale = WATCHFIRE_LAST_RESORT}};
     if (!parse_document(settings, json)) {
         settings_free(settings);

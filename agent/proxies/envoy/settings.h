@@ -2,15 +2,24 @@
 #ifndef WATCHFIRE_ENVOY_SETTINGS_H
 #define WATCHFIRE_ENVOY_SETTINGS_H
 
+#include <arpa/inet.h>
 #include <jansson.h>
 #include <watchfire.h>
 
 #include "abi.h"
 
+#define ADDRESS_BYTES (INET6_ADDRSTRLEN + sizeof "[]:65535")
+
 struct settings {
     const char *cluster;
     const char *table;
+    /* The path of the agent's socket for failure reports. */
+    const char *reports;
     watchfire_rule rule;
+    /* The longest time for which a check stays unanswered. With 0, each is answered at once. */
+    uint32_t hold_seconds;
+    /* The longest time for which a new host without a verdict is unhealthy. */
+    uint32_t new_host_wait_seconds;
     /* The origin name of every host that `origins` does not list, or NULL. */
     const char *origin;
     /* Origin names by address, with each address in Envoy's notation. */
@@ -23,6 +32,9 @@ struct settings {
 bool settings_parse(struct settings *settings, envoy_buffer json);
 
 void settings_free(struct settings *settings);
+
+/* Writes `text` to `address` in Envoy's notation. Returns false unless it is an IP and a port. */
+bool normalize_address(const char *text, char address[ADDRESS_BYTES]);
 
 /* Describes the host at `address` for matching. The result borrows from both arguments. */
 watchfire_server settings_describe_host(const struct settings *settings, const char *address);

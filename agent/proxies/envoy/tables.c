@@ -1,15 +1,26 @@
 #include "tables.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/queue.h>
 
 #include "log.h"
+#include "settings.h"
+
+/* The pause after a scan of the table, as a multiple of the scan's duration. */
+#define SCAN_PAUSE_FACTOR 200
+#define KEY_BYTES (WATCHFIRE_NAME_BYTES + 1 + ADDRESS_BYTES)
 
 struct table {
     LIST_ENTRY(table) link;
     size_t references;
     watchfire_lazy *handle;
+    /* The entries of origins with a host name, by CLUSTER/ADDRESS:PORT. The origins themselves
+     * have the key CLUSTER/:PORT. */
+    json_t *by_address;
+    uint64_t scanned_version;
+    uint64_t scan_at_ns;
     char path[];
 };
 
@@ -47,10 +58,69 @@ void table_release(struct table *table) {
     if (--table->references == 0) {
         LIST_REMOVE(table, link);
         watchfire_lazy_free(table->handle);
+        json_decref(table->by_address);
         free(table);
     }
 }
 
 const watchfire_table *table_open(struct table *table, uint64_t now_ns) {
     return watchfire_lazy_table(table->handle, now_ns);
+}
+
+/* Adds `name` to `by_address` if it is CLUSTER/HOSTNAME:PORT or CLUSTER/HOSTNAME:PORT/ADDRESS. */
+static void index_name(json_t *by_address, const char *name) {
+    char origin[WATCHFIRE_NAME_BYTES + 1], ip[ADDRESS_BYTES] = "", key[KEY_BYTES];
+    snprintf(origin, sizeof origin, "%s", name);
+    char *slash = strrchr(origin, '/');
+    if (slash && normalize_address(slash + 1, ip)) {
+        /* The entry has the port of the check, which can differ from the port of the host. */
+        *strrchr(ip, ':') = *slash = '\0';
+        slash = strrchr(origin, '/');
+    }
+    const char *port = slash ? strrchr(slash, ':') : NULL;
+    if (port) {
+        snprintf(key, sizeof key, "%.*s/%s%s", (int)(slash - origin), origin, ip, port);
+        json_object_set_new_nocheck(by_address, key, json_string_nocheck(name));
+    }
+}
+
+/* Rebuilds `by_address` if the table has changed, unless the last scan was too recent. */
+static void scan(struct table *table, uint64_t now_ns) {
+    const watchfire_table *open = table_open(table, now_ns);
+    uint64_t version = watchfire_version(open, now_ns);
+    if (version == table->scanned_version || now_ns < table->scan_at_ns) {
+        return;
+    }
+    uint64_t began_ns = watchfire_now_ns();
+    json_t *by_address = json_object();
+    watchfire_cursor cursor = {0};
+    watchfire_answer answer;
+    char name[WATCHFIRE_NAME_BYTES + 1];
+    size_t length;
+    int result;
+    while ((result = watchfire_next(open, &cursor, now_ns, name, &length, &answer)) == 1) {
+        name[length] = '\0';
+        index_name(by_address, name);
+    }
+    if (result == 0) {
+        json_decref(table->by_address);
+        table->by_address = json_incref(by_address);
+        table->scanned_version = version;
+    }
+    json_decref(by_address);
+    table->scan_at_ns = began_ns + SCAN_PAUSE_FACTOR * (watchfire_now_ns() - began_ns);
+}
+
+json_t *table_find_by_host_name(struct table *table, const char *cluster, const char *address,
+                                bool is_only_host, uint64_t now_ns) {
+    scan(table, now_ns);
+    char key[KEY_BYTES];
+    snprintf(key, sizeof key, "%s/%s", cluster, address);
+    json_t *name = json_object_get(table->by_address, key);
+    const char *port = strrchr(address, ':');
+    if (!name && is_only_host && port) {
+        snprintf(key, sizeof key, "%s/%s", cluster, port);
+        name = json_object_get(table->by_address, key);
+    }
+    return json_incref(name);
 }

@@ -2,6 +2,8 @@
 #ifndef WATCHFIRE_ENVOY_TABLES_H
 #define WATCHFIRE_ENVOY_TABLES_H
 
+#include <jansson.h>
+#include <stdbool.h>
 #include <watchfire.h>
 
 struct table;
@@ -13,5 +15,11 @@ void table_release(struct table *table);
 
 /* Returns the handle, or NULL while the table cannot be opened. */
 const watchfire_table *table_open(struct table *table, uint64_t now_ns);
+
+/* Finds the entry of the host at `address` among the origins named CLUSTER/HOSTNAME:PORT, because
+ * Envoy does not pass the host name. If `is_only_host`, such an origin matches even without an
+ * entry for the address. Returns a new reference to the name, or NULL. The table must be open. */
+json_t *table_find_by_host_name(struct table *table, const char *cluster, const char *address,
+                                bool is_only_host, uint64_t now_ns);
 
 #endif

@@ -1,7 +1,7 @@
 /* Drives the module as Envoy does, under the sanitizers, which cannot run inside Envoy because it
  * has its own allocator. tools/proxies/test_envoy.py builds and runs this program.
  *
- * Usage: test_host SETTINGS [INVALID_SETTINGS...]
+ * Usage: test_host SETTINGS HOLDING_SETTINGS [INVALID_SETTINGS...]
  * In the table that SETTINGS names, host 1 must be Down and host 2 must be Up. */
 #include <assert.h>
 #include <stdatomic.h>
@@ -70,6 +70,34 @@ void envoy_dynamic_module_callback_health_checker_scheduler_report(void *schedul
 
 void envoy_dynamic_module_callback_health_checker_scheduler_delete(void *scheduler) {
     free(scheduler);
+}
+
+/* Every try is a failed connection to the host whose number `envoy_logger` points to. */
+uint64_t envoy_dynamic_module_callback_access_logger_get_response_flags(void *envoy_logger) {
+    (void)envoy_logger;
+    return ENVOY_UPSTREAM_CONNECT_FAILURE;
+}
+
+uint32_t envoy_dynamic_module_callback_access_logger_get_response_code(void *envoy_logger) {
+    (void)envoy_logger;
+    return 0;
+}
+
+bool envoy_dynamic_module_callback_access_logger_get_upstream_cluster(void *envoy_logger,
+                                                                      envoy_buffer *name) {
+    (void)envoy_logger;
+    *name = (envoy_buffer){"shopping", 4};
+    return true;
+}
+
+bool envoy_dynamic_module_callback_access_logger_get_upstream_remote_address(void *envoy_logger,
+                                                                             envoy_buffer *ip,
+                                                                             uint32_t *port) {
+    static char text[32];
+    int length = snprintf(text, sizeof text, "127.0.1.%u", *(const unsigned *)envoy_logger);
+    *ip = (envoy_buffer){text, (size_t)length};
+    *port = 8080;
+    return true;
 }
 
 /* Passes a copy without a terminator, so that the sanitizer detects a read past the end. */
@@ -176,6 +204,9 @@ static void survives_churn(const char *json) {
         } else if (rand() % 4 == 0) {
             remove_host(hosts[slot]);
             hosts[slot] = NULL;
+        } else if (rand() % 50 == 0) {
+            envoy_dynamic_module_on_health_checker_session_on_timeout(hosts[slot]->host);
+            envoy_dynamic_module_on_access_logger_log(&slot, NULL, 0);
         } else {
             check(hosts[slot]);
             assert(slot == DOWN_HOST || hosts[slot]->result != ENVOY_UNHEALTHY);
@@ -184,8 +215,8 @@ static void survives_churn(const char *json) {
 }
 
 int main(int argc, char **argv) {
-    assert(argc >= 2);
-    for (int i = 2; i < argc; i++) {
+    assert(argc >= 3);
+    for (int i = 3; i < argc; i++) {
         const void *config = create_config(argv[i], strlen(argv[i]));
         assert(!config);
     }
@@ -196,5 +227,6 @@ int main(int argc, char **argv) {
     last_host_serves_until_it_is_replaced(argv[1]);
     checks_share_evaluations(argv[1]);
     survives_churn(argv[1]);
+    survives_churn(argv[2]);
     return 0;
 }
