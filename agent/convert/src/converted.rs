@@ -114,6 +114,9 @@ pub struct ConvertedOrigin {
     /// The reason why the origin is commented out in the origins file, or `None` if it is active.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub off: Option<String>,
+    /// The server that the proxy's integration must match to this origin.
+    #[serde(skip)]
+    pub server: super::proxy_server::ProxyServer,
 }
 
 impl ConvertedOrigin {

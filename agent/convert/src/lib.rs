@@ -17,6 +17,7 @@ mod haproxy;
 mod input;
 mod keys;
 mod nginx;
+mod proxy_server;
 mod remark;
 mod value;
 mod varnish;
@@ -31,6 +32,7 @@ pub use self::converted::{
 };
 pub use self::input::Input;
 pub use self::keys::KeyValues;
+pub use self::proxy_server::ProxyServer;
 pub use self::remark::Remark;
 pub use self::write::file;
 

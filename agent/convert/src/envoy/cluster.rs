@@ -340,6 +340,7 @@ impl Cluster<'_> {
             keys: KeyValues::default(),
             checks: Vec::new(),
             off: None,
+            server: crate::ProxyServer::new(self.name, "", host, Some(port)),
         };
         let target_ip = target.parse::<IpAddr>().ok();
         origin

@@ -116,11 +116,6 @@ impl CheckedServer<'_> {
             no_origin("the server has no fixed port to check", help)
         })?;
         keys.set("address", join(host, port));
-        // A resolver gives each slot of a template a different address.
-        let is_pool = server.slots.is_some() && settings.resolvers.is_some();
-        if is_pool && own.is_none() && address::is_name(host) {
-            keys.set("addresses", "each");
-        }
         Ok(())
     }
 

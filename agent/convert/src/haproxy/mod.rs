@@ -25,7 +25,6 @@ mod tcp_check;
 mod tests;
 mod variables;
 
-use crate::OwnCheckCause;
 use std::collections::HashMap;
 use std::net::IpAddr;
 
@@ -39,6 +38,7 @@ use self::variables::Env;
 use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::KeyValues;
 use crate::remark::{ConvertError, Remark};
+use crate::{OwnCheckCause, ProxyServer};
 
 /// Converts the configuration `text`, with the environment variables from `env`.
 pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> {
@@ -128,7 +128,7 @@ impl Converter<'_> {
             rules.plan(section.disable_on_404, self.env)
         });
         let checks = plan.connections.iter().map(|it| checked.keys(it));
-        let checks: Vec<KeyValues> = match checks.collect() {
+        let mut checks: Vec<KeyValues> = match checks.collect() {
             Ok(checks) => checks,
             Err(remark) => {
                 self.out
@@ -143,6 +143,8 @@ impl Converter<'_> {
                 return Ok(());
             }
         };
+        let described = describe_server(config, proxy, server);
+        let has_server_addresses = check_each_address(&described, &mut checks);
         self.sni_depends_on_version |= checked.sni_depends_on_version;
         let mut scopes = vec![&plan.findings, &section.findings, &checked.findings];
         if checks.iter().any(|keys| keys.get("method").is_some()) {
@@ -162,7 +164,11 @@ impl Converter<'_> {
                 false => keys.clone(),
             };
             let checks = checks.iter().map(fill).collect();
-            let origin = origin(name, server.line, checks, off.clone());
+            let described = ProxyServer {
+                name: server_name.to_owned(),
+                ..described.clone()
+            };
+            let origin = origin(name, server.line, checks, off.clone(), described);
             if let Some(cause) = own_check_cause(server, &origin).filter(|_| off.is_none()) {
                 self.out.keep_own_check(&origin.name, cause);
             }
@@ -171,7 +177,8 @@ impl Converter<'_> {
         // The HAProxy integration matches each slot to an address of the origin `BACKEND`. A second
         // template in the backend needs an origin per slot, and so does a request with its name.
         let is_pool = server.slots.is_some()
-            && checks.iter().all(|keys| keys.get("addresses").is_some())
+            && (settings.resolvers.is_some() || address::is_service(&described.host))
+            && has_server_addresses
             && !(plan.uses_names && checks.iter().any(format::uses_server_name));
         if is_pool && std::mem::take(is_pool_name_free) {
             return add(proxy.name.to_string(), "");
@@ -224,6 +231,8 @@ impl Converter<'_> {
                         keys: target.keys.clone(),
                         checks: target.checks.clone(),
                         off: off.clone().or_else(|| target.off.clone()),
+                        // HAProxy copies the state that the integration sets for the target.
+                        server: target.server.clone(),
                     })?;
                 }
             }
@@ -242,6 +251,43 @@ impl Converter<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns `server` as HAProxy's runtime API lists it, without its name.
+fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServer {
+    let settings = &server.settings;
+    let (host, port) = address::split(&server.address);
+    let port = port.or(address::is_service(host).then_some(0));
+    let (check_host, addr_port) = (settings.addr.as_deref()).map_or((host, None), address::split);
+    let check_port = settings.port.or(addr_port).or(port);
+    ProxyServer {
+        check: check_port.map(|port| (check_host.to_owned(), port)),
+        obstacle: match (settings.has_agent_check, settings.observes) {
+            (true, _) => Some("the sync process does not change a server with `agent-check`"),
+            (_, true) => Some("`observe` needs HAProxy's own check"),
+            _ => None,
+        },
+        lacks_socket: !config.global.has_admin_socket,
+        ..ProxyServer::new(&proxy.name, "", host, port)
+    }
+}
+
+/// Gives a verdict per address to `checks` that all probe one host name of `server`, because only
+/// such a verdict replaces HAProxy's check. Returns whether the resulting entries are named after
+/// the addresses and the port that receive the server's traffic.
+fn check_each_address(server: &ProxyServer, checks: &mut [KeyValues]) -> bool {
+    let targets = checks.iter().filter_map(|it| it.get("address")?.as_str());
+    let targets = Vec::from_iter(targets.map(address::split));
+    let probes_name = |host: &str| address::is_name(host) && targets.iter().all(|it| it.0 == host);
+    let has_server_addresses = probes_name(&server.host) && targets[0].1 == server.port;
+    if probes_name(&server.host) || server.check.as_ref().is_some_and(|it| probes_name(&it.0)) {
+        for keys in &mut *checks {
+            keys.set("addresses", "each");
+        }
+        return has_server_addresses;
+    }
+    // The checks of an SRV name already have the key.
+    checks.iter().all(|keys| keys.get("addresses").is_some())
 }
 
 /// Returns why `watchfire sync haproxy` leaves the check of `server` enabled, if it does.
@@ -265,10 +311,8 @@ fn own_check_cause(server: &Server, origin: &ConvertedOrigin) -> Option<OwnCheck
     };
     if settings.observes {
         Some(OwnCheckCause::Observe)
-    } else if server.slots.is_some() && !origin.name.contains('/') {
+    } else if address::is_service(host) {
         None
-    } else if origin.has_unknown_address() {
-        Some(OwnCheckCause::HostName)
     } else {
         let differs = !probed.iter().all(|it| is_server(it.0)) || probed.iter().all(is_other_port);
         differs.then_some(OwnCheckCause::ConnectRule)
@@ -314,6 +358,7 @@ fn origin(
     line: usize,
     mut checks: Vec<KeyValues>,
     off: Option<String>,
+    server: ProxyServer,
 ) -> ConvertedOrigin {
     let mut keys = checks[0].clone();
     for check in &checks[1..] {
@@ -329,5 +374,6 @@ fn origin(
         keys,
         checks,
         off,
+        server,
     }
 }

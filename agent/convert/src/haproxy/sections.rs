@@ -35,6 +35,8 @@ pub(super) struct Global {
     pub(super) crt_base: Option<Rc<str>>,
     /// The directory from which relative paths are resolved, from `default-path`.
     pub(super) directory: Option<Rc<str>>,
+    /// Whether there is a runtime socket that `watchfire sync haproxy` can use.
+    pub(super) has_admin_socket: bool,
 }
 
 enum Section {
@@ -214,6 +216,7 @@ impl Reader {
 impl Config {
     fn read_global(&mut self, line: &Line) {
         let directive = line.word(0);
+        self.global.has_admin_socket |= is_admin_socket(line);
         let is_tls = ["ssl-server-verify", "ca-base", "crt-base", "default-path"]
             .contains(&directive)
             || directive.starts_with("ssl-default-server-");
@@ -244,6 +247,16 @@ impl Config {
             self.findings.warn(Remark::new(line.number, what, help));
         }
     }
+}
+
+/// Returns whether `line` creates a Unix socket with `level admin`.
+fn is_admin_socket(line: &Line) -> bool {
+    let has_pair = |at: usize, pair: [&str; 2]| [line.word(at), line.word(at + 1)] == pair;
+    let address = line.word(2);
+    has_pair(0, ["stats", "socket"])
+        && !line.is_skipped
+        && (address.starts_with("unix@") || !address.contains([':', '@']))
+        && (3..line.words.len()).any(|at| has_pair(at, ["level", "admin"]))
 }
 
 impl Global {

@@ -75,6 +75,7 @@ pub(super) struct Settings {
     pub(super) check: bool,
     pub(super) disabled: bool,
     pub(super) observes: bool,
+    pub(super) has_agent_check: bool,
     pub(super) inter: Option<Duration>,
     pub(super) fast_inter: Option<Duration>,
     pub(super) down_inter: Option<Duration>,
@@ -127,7 +128,7 @@ const UNSUPPORTED: &[(&str, usize, bool, &str)] = &[
         "resolve-net",
         1,
         false,
-        "for a verdict per address, set addresses = \"each\"",
+        "no action is needed, because each address of a host name has its own verdict",
     ),
     (
         "namespace",
@@ -182,6 +183,9 @@ impl Settings {
         findings: &mut Findings,
     ) -> Result<(), Remark> {
         self.observes |= keyword == "observe";
+        if let "agent-check" | "no-agent-check" = keyword {
+            self.has_agent_check = keyword == "agent-check";
+        }
         match keyword {
             "check" | "no-check" => self.check = keyword == "check",
             "disabled" | "enabled" => self.disabled = keyword == "disabled",

@@ -29,6 +29,8 @@ fn backend(lines: &str) -> Converted {
 const EXACT: &str = r#"
 server s a:80 check => address="a:80" kind="tcp" interval="2s" timeout="2s" rise=2 fall=3
 option httpchk => method="OPTIONS" path="/" version="1.0" host="" expect="200-399"
+option httpchk OPTIONS * HTTP/1.1 x => method="OPTIONS" path="*" host="x"
+option httpchk; http-check send uri * => method="OPTIONS" path="*"
 option httpchk /h => method="OPTIONS" path="/h"
 option httpchk GET /up HTTP/1.0 shop.example => host="shop.example" version="1.0"
 option httpchk GET /up HTTP/1.1 %[srv_name].%b => host="s.b" version="1.1"
@@ -123,7 +125,6 @@ backend c from x => off 2 no defaults section named x
 option external-check => off 2 has no equivalent
 option new-check => off 2 option new-check
 option httpchk "GET / => off 2 quote
-option httpchk OPTIONS * => off 2 "*"
 option httpchk GET / http/1.0 => off 2 HTTP version
 option httpchk PUT / HTTP/1.0\r\nContent-Length:\ 9 => off 2 Content-Length
 option httpchk get / => off 2 upper case
@@ -225,11 +226,33 @@ fn a_resolved_template_becomes_one_origin_with_a_verdict_per_address() {
         "b address=srv:_a._tcp.b addresses=each",
         "b/t1 address=c:80 addresses=each",
         "b/t2 address=c:80 addresses=each",
-        "c/u5 address=c:80 no addresses",
-        "c/u6 address=c:80 no addresses",
+        "c/u5 address=c:80 addresses=each",
+        "c/u6 address=c:80 addresses=each",
     ];
     assert_eq!(summary(&converted, &["address", "addresses"]), expected);
     assert_eq!(converted.remarks, []);
+}
+
+#[test]
+fn a_host_name_has_a_verdict_per_address() {
+    let converted = backend(
+        "default-server check; server s a:80; server port a:80 port 81; \
+         server addr 192.0.2.1:80 addr a; server fixed a:80 addr 192.0.2.1; \
+         server-template t 1 a:80 port 81 resolvers r; \
+         backend c; option tcp-check; tcp-check connect; tcp-check connect addr other; \
+         server two a:80 check",
+    );
+    let expected = [
+        "b/s address=a:80 addresses=each",
+        "b/port address=a:81 addresses=each",
+        "b/addr address=a:80 addresses=each",
+        "b/fixed address=192.0.2.1:80 no addresses",
+        "b/t1 address=a:81 addresses=each",
+        "c/two address=a:80 no addresses",
+    ];
+    assert_eq!(summary(&converted, &["address", "addresses"]), expected);
+    let own_checks = converted.own_checks.iter().map(|it| &it.origin);
+    assert_eq!(Vec::from_iter(own_checks), ["c/two"]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use super::report::Report;
 use super::syntax::{Directive, parse_port};
 use super::tengine;
 use super::tracking::{Parameters, Scope};
+use crate::ProxyServer;
 use crate::converted::ConvertedOrigin;
 use crate::keys::{KeyValues, join};
 
@@ -41,6 +42,7 @@ pub(super) struct Upstream<'a> {
 }
 
 pub(super) struct Server<'a> {
+    name: &'a str,
     origin_name: String,
     pub(super) line: usize,
     target: Target<'a>,
@@ -186,7 +188,15 @@ impl<'a> Upstream<'a> {
         let off = (report.defect.take().or_else(|| server.off.clone()))
             .or_else(|| self.defect.clone())
             .or_else(|| self.checks.iter().find_map(|check| check.defect.clone()));
+        let mut described = match &server.target {
+            Target::Host(host, port) => ProxyServer::new(self.name, server.name, host, Some(*port)),
+            Target::Srv(service) => ProxyServer::new(self.name, server.name, service, Some(0)),
+        };
+        if server.origin_name != format!("{}/{}", self.name, server.name) {
+            described.origin.clone_from(&server.origin_name);
+        }
         ConvertedOrigin {
+            server: described,
             name: server.origin_name.clone(),
             line: server.line,
             keys,
@@ -234,6 +244,7 @@ impl<'a> Server<'a> {
             None => Target::Host(host, port),
         };
         Some(Self {
+            name: text,
             origin_name,
             line,
             target,

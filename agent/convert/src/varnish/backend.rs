@@ -127,6 +127,7 @@ pub(super) fn convert(
         keys,
         checks: Vec::new(),
         off,
+        server: crate::ProxyServer::new("", name, host, port),
     })
 }
 

@@ -1,0 +1,36 @@
+//! A server as the running proxy presents it to its integration.
+
+/// The names and addresses by which an integration matches a server to an origin.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ProxyServer {
+    /// The upstream, backend or cluster, or an empty string.
+    pub pool: String,
+    /// The server's name, or an empty string if the integration does not know it.
+    pub name: String,
+    /// The server's IP address or host name, or the name of its SRV records.
+    pub host: String,
+    /// The server's port, which is 0 if SRV records supply it, or `None` if it is not fixed.
+    pub port: Option<u16>,
+    /// The origin that the proxy's configuration specifies for the server, or an empty string.
+    pub origin: String,
+    /// The host and the port of the proxy's own check, if the integration knows them.
+    pub check: Option<(String, u16)>,
+    /// The reason why the integration leaves the server to the proxy even if it matches, worded to
+    /// follow "because".
+    pub obstacle: Option<&'static str>,
+    /// Whether the server belongs to an HAProxy that has no Unix socket with `level admin`.
+    pub lacks_socket: bool,
+}
+
+impl ProxyServer {
+    pub(super) fn new(pool: &str, name: &str, host: &str, port: Option<u16>) -> Self {
+        Self {
+            pool: pool.to_owned(),
+            name: name.to_owned(),
+            host: host.to_owned(),
+            port,
+            ..Self::default()
+        }
+    }
+}
