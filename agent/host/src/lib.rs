@@ -87,5 +87,6 @@ pub use probing::probes::Probes;
 pub use probing::trigger_quota::TriggerQuota;
 #[allow(deprecated)]
 pub use publish::deprecated::Tally;
+pub use publish::preview::preview_table;
 pub use publish::publisher::Publisher;
 pub use publish::verdict_counts::VerdictCounts;

@@ -142,7 +142,8 @@ fn config_check_accepts_an_origins_file() {
 #[test]
 fn the_servers_that_keep_their_own_check_are_listed() {
     let dir = tempfile::tempdir().unwrap();
-    let haproxy = "backend a\n option httpchk\n http-check connect port 8008\n \
+    let haproxy = "global\n stats socket /a level admin\n\
+                   backend a\n option httpchk\n http-check connect port 8008\n \
                    server rule 192.0.2.1:80 check\nbackend b\n server name a.test:80 check\n \
                    server passive 192.0.2.1:80 check observe layer7\n \
                    server covered 192.0.2.1:80 check port 81 addr 192.0.2.2\n";
@@ -150,12 +151,13 @@ fn the_servers_that_keep_their_own_check_are_listed() {
     let (_, text) = run(dir.path(), "init --dir new --from haproxy.cfg");
     for expected in [
         "another port or address:\n    a/rule\n  help: add the same `port`",
-        "than HAProxy uses:\n    b/name\n  help: set addresses = \"each\"",
         "`observe` needs it:\n    b/passive\n",
     ] {
         assert!(text.contains(expected), "{text}");
     }
     assert!(!text.contains("b/covered"), "{text}");
+    assert!(!text.contains("b/name"), "{text}");
+    assert!(text.contains("covers 2 of 4 servers"), "{text}");
 }
 
 /// Runs `init --json` on `from`. Returns the exit status and the report.
@@ -209,6 +211,87 @@ fn the_summary_accounts_for_every_server_of_nginx() {
     assert!(!text.contains("ignore verdicts"), "{text}");
 }
 
+/// Returns the cause of each uncovered server, as `SERVER: CAUSE` lines.
+fn causes(report: &serde_json::Value) -> String {
+    let uncovered = report["coverage"]["uncovered"].as_array().unwrap().iter();
+    let line = |it: &serde_json::Value| format!("{}: {}\n", it["server"], it["cause"]);
+    uncovered.map(line).collect::<String>().replace('"', "")
+}
+
+#[test]
+fn haproxy_is_covered_only_where_the_sync_process_takes_over() {
+    let home = tempfile::tempdir().unwrap();
+    let backends = "backend a\n default-server check\n server name Web.test.:80\n \
+                    server port web.test:80 port 81\n server addr 192.0.2.1:80 addr web.test\n \
+                    server agent 192.0.2.1:80 agent-check agent-port 9\n \
+                    server local localhost:80\n server loopback 127.0.0.1:80\n\
+                    backend srv\n server-template s 3 _http._tcp.web.test check resolvers r\n\
+                    backend pool\n server-template s 3 web.test:80 check resolvers r\n";
+    let init = |socket: &str| {
+        let text = format!("global\n stats socket {socket}\n{backends}");
+        fs::write(home.path().join("haproxy.cfg"), text).unwrap();
+        init_from(home.path(), "haproxy.cfg").1
+    };
+    let report = init("/run/a.sock mode 660 level admin");
+    let uncovered = vec!["a/agent", "a/local", "a/loopback"];
+    assert_eq!(coverage(&report), (5, uncovered), "{}", causes(&report));
+    for socket in ["/run/a.sock level operator", "192.0.2.1:9999 level admin"] {
+        let report = init(socket);
+        assert_eq!(coverage(&report).0, 0, "{socket}");
+        assert!(causes(&report).contains("a/name: HAProxy has no Unix socket"));
+    }
+}
+
+#[test]
+fn coverage_follows_the_origins_that_are_on_disk() {
+    let endpoint = |ip| {
+        format!("{{endpoint: {{address: {{socket_address: {{address: {ip}, port_value: 80}}}}}}}}")
+    };
+    let envoy = format!(
+        "static_resources:\n  clusters:\n  - name: a\n    \
+         health_checks: [{{timeout: 1s, interval: 1s, healthy_threshold: 1, \
+         unhealthy_threshold: 1, tcp_health_check: {{}}}}]\n    \
+         load_assignment: {{endpoints: [{{lb_endpoints: [{}, {}]}}]}}\n",
+        endpoint("192.0.2.1"),
+        endpoint("192.0.2.2")
+    );
+    let varnish = "vcl 4.1;\nprobe default { .url = \"/\"; }\n\
+                   backend a { .host = \"192.0.2.1\"; }\nbackend b { .host = \"192.0.2.2\"; }\n";
+    let haproxy = "global\n stats socket /a level admin\nbackend a\n \
+                   server one 192.0.2.1:80 check\n server two 192.0.2.2:80 check\n";
+    let nginx = "watchfire; upstream a { server 192.0.2.1; server 192.0.2.2:80; }\n";
+    // The proxy's second server is edited, and `init` keeps the origins of the first run.
+    for (text, new, cause) in [
+        (
+            haproxy,
+            "192.0.2.3",
+            "a/two: the origin probes another address",
+        ),
+        (
+            haproxy,
+            "192.0.2.2:81 #",
+            "a/two: the origin probes another port",
+        ),
+        (varnish, "192.0.2.3", "b: the origin probes another address"),
+        (varnish, "192.0.2.2:81", "b: the origin probes another port"),
+        (nginx, "192.0.2.3", "a/192.0.2.3:80: no origin"),
+        (&envoy, "192.0.2.3", "a/192.0.2.3:80: no origin"),
+    ] {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path();
+        fs::write(dir.join("input"), text).unwrap();
+        let (_, report) = init_from(dir, "input");
+        assert_eq!(coverage(&report), (2, vec![]), "{text}");
+
+        let edited = text.replace("192.0.2.2", new).replace("#:80", "");
+        fs::write(dir.join("input"), edited).unwrap();
+        let (status, output) = run(dir, "init --dir etc --json --from input");
+        let report = serde_json::from_str(&output).expect(&output);
+        assert_eq!((status, coverage(&report).0), (1, 1), "{output}");
+        assert!(causes(&report).starts_with(cause), "{output}");
+    }
+}
+
 #[test]
 fn several_haproxy_files_are_converted_together() {
     let home = tempfile::tempdir().unwrap();
@@ -217,7 +300,8 @@ fn several_haproxy_files_are_converted_together() {
     for (name, text) in [
         (
             "main.conf",
-            "defaults\n option httpchk\n http-check send uri /up ver HTTP/1.1\\r\\nHost:\\ a.test",
+            "global\n stats socket /a level admin\n\
+             defaults\n option httpchk\n http-check send uri /up ver HTTP/1.1\\r\\nHost:\\ a.test",
         ),
         (
             "conf.d/b.cfg",

@@ -4,6 +4,7 @@ pub(crate) mod deprecated;
 mod entries;
 mod overrides;
 mod pop_state;
+pub(crate) mod preview;
 pub(crate) mod publisher;
 mod retry_queue;
 mod table_writer;

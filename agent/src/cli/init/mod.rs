@@ -121,8 +121,9 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     if let Some(import) = &import {
         write_converted_origins(import, &origins_dir, &mut report)?;
     }
-    let denied = coverage::check_written_config(&config, &mut report.warnings);
-    let reached = |it: &Import| Coverage::new(&it.converted, &denied);
+    let warnings = &mut report.warnings;
+    let loaded = coverage::check_written_config(&config, None, warnings);
+    let reached = |it: &Import| Coverage::new(it.program, &it.converted, loaded.as_ref(), warnings);
     report.coverage = import.as_ref().map(reached);
 
     if options.format.json {
