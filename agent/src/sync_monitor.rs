@@ -1,5 +1,5 @@
-//! Receives the heartbeats of this server's `watchfire sync` processes, so that `doctor` and the
-//! metrics notice one that has stopped working.
+//! Receives the heartbeats of this server's `watchfire sync` processes and proxy modules, so that
+//! `doctor` and the metrics notice one that has stopped working.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,31 +8,61 @@ use std::time::Instant;
 use socket2::Type;
 use tokio::net::UnixDatagram;
 use tokio::task::AbortHandle;
-use watchfire_api::SyncStatus;
+use watchfire_api::{IntegrationStatus, SyncStatus};
 use watchfire_config::TableConfig;
 use watchfire_haproxy::sync::heartbeat::{self, Heartbeat};
 use watchfire_haproxy::sync::limits::HEARTBEAT_BYTES;
+use watchfire_table::ReaderHeartbeat;
 
 use crate::limits::{SYNC_MEMORY, SYNC_PROCESSES, SYNC_SILENCE};
 use crate::unix_socket::{BindError, SocketFile, SocketSpec};
 
-/// The last heartbeat of each sync process and the time of its arrival, by the proxy's socket.
-type Heartbeats = BTreeMap<String, (Heartbeat, Instant)>;
+/// The last heartbeat of each sender and the time of its arrival, by the sender's name.
+type Heartbeats<T> = BTreeMap<String, (T, Instant)>;
 
-/// The known sync processes. Clones share their state.
+#[derive(Default)]
+struct Senders {
+    processes: Heartbeats<Heartbeat>,
+    readers: Heartbeats<ReaderHeartbeat>,
+}
+
+/// The known sync processes and readers of the table. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct SyncMonitor(Arc<Mutex<Heartbeats>>);
+pub(crate) struct SyncMonitor(Arc<Mutex<Senders>>);
+
+fn insert<T>(known: &mut Heartbeats<T>, name: String, heartbeat: T, now: Instant) {
+    known.insert(name, (heartbeat, now));
+    if known.len() > SYNC_PROCESSES
+        && let Some((oldest, _)) = known.iter().min_by_key(|(_, (_, at))| *at)
+    {
+        known.remove(&oldest.clone());
+    }
+}
 
 impl SyncMonitor {
-    fn record(&self, heartbeat: Heartbeat, now: Instant) {
-        let mut known = self.lock();
-        known.insert(heartbeat.socket.clone(), (heartbeat, now));
-        if known.len() > SYNC_PROCESSES
-            && let Some(oldest) = known.values().min_by_key(|(_, at)| *at)
-        {
-            let socket = oldest.0.socket.clone();
-            known.remove(&socket);
+    fn record(&self, datagram: &[u8], now: Instant) {
+        if let Some(it) = Heartbeat::parse(datagram) {
+            insert(&mut self.lock().processes, it.socket.clone(), it, now);
+        } else if let Some(it) = ReaderHeartbeat::parse(datagram) {
+            insert(&mut self.lock().readers, it.name.clone(), it, now);
         }
+    }
+
+    pub(crate) fn integrations(&self) -> Vec<IntegrationStatus> {
+        self.integrations_at(Instant::now())
+    }
+
+    fn integrations_at(&self, now: Instant) -> Vec<IntegrationStatus> {
+        let known = &mut self.lock().readers;
+        known.retain(|_, (_, at)| now - *at <= SYNC_SILENCE);
+        let status = |(heartbeat, _): &(ReaderHeartbeat, Instant)| {
+            let mut status = IntegrationStatus::default();
+            status.name.clone_from(&heartbeat.name);
+            status.problem.clone_from(&heartbeat.problem);
+            (status.servers, status.matched) = (heartbeat.servers, heartbeat.matched);
+            status
+        };
+        known.values().map(status).collect()
     }
 
     pub(crate) fn statuses(&self) -> Vec<SyncStatus> {
@@ -40,7 +70,7 @@ impl SyncMonitor {
     }
 
     fn statuses_at(&self, now: Instant) -> Vec<SyncStatus> {
-        let mut known = self.lock();
+        let known = &mut self.lock().processes;
         known.retain(|_, (_, at)| now - *at < SYNC_MEMORY);
         let status = |(heartbeat, at): &(Heartbeat, Instant)| {
             let mut status = SyncStatus::default();
@@ -59,7 +89,7 @@ impl SyncMonitor {
         known.values().map(status).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Heartbeats> {
+    fn lock(&self) -> MutexGuard<'_, Senders> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -110,9 +140,7 @@ impl SyncSocket {
 async fn receive(socket: UnixDatagram, monitor: SyncMonitor) {
     let mut buffer = [0; HEARTBEAT_BYTES];
     while let Ok(length) = socket.recv(&mut buffer).await {
-        if let Some(heartbeat) = Heartbeat::parse(&buffer[..length]) {
-            monitor.record(heartbeat, Instant::now());
-        }
+        monitor.record(&buffer[..length], Instant::now());
         // The pause bounds the CPU time that a flood can take from the control thread.
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
@@ -125,8 +153,7 @@ mod tests {
     #[test]
     fn a_process_is_silent_unless_it_has_stopped_and_the_list_is_bounded() {
         let (monitor, start) = (SyncMonitor::default(), Instant::now());
-        let record =
-            |text: &str, at| monitor.record(Heartbeat::parse(text.as_bytes()).unwrap(), at);
+        let record = |text: &str, at| monitor.record(text.as_bytes(), at);
         let states = |at| Vec::from_iter(monitor.statuses_at(at).into_iter().map(|it| it.state));
         for text in ["running\n/a\n", "running\n/b\nno response", "stopped\n/c\n"] {
             record(text, start);
@@ -139,5 +166,29 @@ mod tests {
         }
         assert_eq!(states(later), ["working"; SYNC_PROCESSES]);
         assert!(states(later + SYNC_MEMORY).is_empty());
+    }
+
+    #[test]
+    fn a_reader_is_listed_while_it_sends_heartbeats() {
+        let (monitor, start) = (SyncMonitor::default(), Instant::now());
+        for text in [
+            "reader\na\n3\n1\n",
+            "reader\na\n3\n2\n",
+            "reader\nb\nx\n1\n",
+            "reader\n",
+        ] {
+            // Older agents have only this parser.
+            assert_eq!(Heartbeat::parse(text.as_bytes()), None);
+            monitor.record(text.as_bytes(), start);
+        }
+        let [reader] = &monitor.integrations_at(start)[..] else {
+            panic!("expected one reader");
+        };
+        assert_eq!(
+            (reader.servers, reader.matched, &reader.problem),
+            (3, 2, &None)
+        );
+        assert_eq!(monitor.statuses_at(start), []);
+        assert_eq!(monitor.integrations_at(start + 2 * SYNC_SILENCE), []);
     }
 }

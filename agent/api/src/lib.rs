@@ -28,8 +28,8 @@ pub use request::{
 };
 pub use screen::{Glance, RowRef, Rows, Screen, ScreenAsked};
 pub use status::{
-    Braked, Generation, HeldStatus, KeyStatus, KeysStatus, Latency, MemberStatus, NamesStatus,
-    RemoteStatus, SourceStatus, Status, SyncStatus,
+    Braked, Generation, HeldStatus, IntegrationStatus, KeyStatus, KeysStatus, Latency,
+    MemberStatus, NamesStatus, RemoteStatus, SourceStatus, Status, SyncStatus,
 };
 pub use why::{
     AddressStatus, AnswerRecord, CheckWhy, NameStatus, ProbeRecord, Reported, Seen, TimeoutAdvice,

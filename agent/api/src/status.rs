@@ -120,6 +120,9 @@ pub struct Status {
     /// The `watchfire sync` processes on this server that have sent a heartbeat to this agent.
     #[serde(default)]
     pub sync_processes: Vec<SyncStatus>,
+    /// The proxy integrations on this server that have sent a heartbeat in the last 10 s.
+    #[serde(default)]
+    pub integrations: Vec<IntegrationStatus>,
     /// The value of each counter since the agent started, keyed by counter name.
     pub counters: BTreeMap<String, u64>,
     /// Summaries of the probe timing histograms. The key `lateness` holds the scheduling delay, and
@@ -174,6 +177,20 @@ pub struct SourceStatus {
     pub skipped: usize,
     /// The causes for up to 20 skipped targets or servers, followed by warnings about the response.
     pub notices: Vec<String>,
+}
+
+/// The state of a proxy module or a `watchfire sync` process, as a reader of the table.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct IntegrationStatus {
+    /// The integration's description of itself.
+    pub name: String,
+    /// The number of the proxy's servers that the integration manages.
+    pub servers: usize,
+    /// The number of those servers to which an origin's verdict applies.
+    pub matched: usize,
+    /// The reason why the integration has no fresh table, or null.
+    pub problem: Option<String>,
 }
 
 /// The state of a `watchfire sync` process, which applies the verdicts to a proxy.

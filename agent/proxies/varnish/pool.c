@@ -1,6 +1,6 @@
 /* Decides which members of a pool are used.
  *
- * The module has no thread. A request reads the cached decision without a lock.
+ * No thread evaluates pools. A request reads the cached decision without a lock.
  * If the decision is due for a poll, one request polls the table while the
  * others continue. Requests wait for the poll only if the decision is too old
  * to use, which is the case after the pool was idle. */
@@ -58,7 +58,7 @@ static bool poll_availability(VRT_CTX, struct vmod_watchfire_pool *pool, uint64_
     return changed;
 }
 
-static watchfire_server describe_member(const struct wf_member *member) {
+watchfire_server wf_describe_member(const struct wf_member *member) {
     return (watchfire_server){
         .name = name_of(member->backend->vcl_name),
         .address = name_of(member->address),
@@ -69,7 +69,7 @@ static watchfire_server describe_member(const struct wf_member *member) {
 /* Matches member, and returns the names under which the pool rule looks it up. */
 static watchfire_server match_member(struct wf_member *member, const watchfire_table *table,
                                      uint64_t now_ns) {
-    watchfire_server server = describe_member(member);
+    watchfire_server server = wf_describe_member(member);
     int bytes = watchfire_match(table, &server, now_ns, member->origin, &member->answer);
     member->origin_bytes = bytes > 0 ? (size_t)bytes : 0;
     int coverage = WATCHFIRE_COVERED;
@@ -216,7 +216,7 @@ static void poll_pool(VRT_CTX, struct vmod_watchfire_pool *pool) {
     const watchfire_table *table = watchfire_lazy_table(pool->table->handle, now_ns);
     if (polled_ns == 0) {
         for (size_t i = 0; i < pool->count; i++) {
-            pool->servers[i] = describe_member(pool->members[i]);
+            pool->servers[i] = wf_describe_member(pool->members[i]);
         }
         watchfire_tracker_watch(pool->tracker, pool, pool->servers, pool->count);
     }

@@ -14,6 +14,8 @@
 struct vcl_state {
     struct vmod_watchfire_pool *pools;
     struct wf_table *tables;
+    /* NULL unless the VCL is warm. */
+    struct wf_heartbeat *heartbeat;
 };
 
 /* A string that lives until the end of a task. A status can exceed the workspace. */
@@ -80,7 +82,10 @@ int vmod_handle_event(VRT_CTX, struct vmod_priv *priv, enum vcl_event_e event) {
             atomic_store(&pool->polled_ns, 0);
             wf_pool_update(ctx, pool);
         }
+        wf_heartbeat_stop(&state->heartbeat);
+        state->heartbeat = wf_heartbeat_start(ctx, state->pools, state->tables);
     } else if (event == VCL_EVENT_COLD) {
+        wf_heartbeat_stop(&state->heartbeat);
         /* A mapping would keep a replaced table in memory. */
         for (struct wf_table *table = state->tables; table; table = table->next) {
             wf_table_close(table);

@@ -100,6 +100,15 @@ void wf_observe_fetch(VRT_CTX, struct wf_member *member);
  * director can select another member. */
 void wf_observe_retry(VRT_CTX);
 
+/* heartbeat.c */
+
+/* Starts the thread that reports the state of a VCL's pools to the agent of each of its tables.
+ * Returns NULL if that fails. */
+struct wf_heartbeat *wf_heartbeat_start(VRT_CTX, const struct vmod_watchfire_pool *pools,
+                                        const struct wf_table *tables);
+/* Stops and frees *pointer, unless it is NULL, and sets it to NULL. */
+void wf_heartbeat_stop(struct wf_heartbeat **pointer);
+
 /* log.c */
 
 /* Writes one line to the shared memory log and to the manager's log. */
@@ -120,6 +129,8 @@ void wf_table_free(struct wf_table *table);
 /* pool.c */
 
 void wf_pool_add(struct vmod_watchfire_pool *pool, struct wf_member *member);
+/* Returns the names by which member is matched to an origin. */
+watchfire_server wf_describe_member(const struct wf_member *member);
 /* Brings the members' `used` fields up to date. Most calls take no lock. */
 void wf_pool_update(VRT_CTX, struct vmod_watchfire_pool *pool);
 

@@ -70,6 +70,7 @@ impl Handles {
         status.latencies = latencies;
         status.pop = self.inspector.recorder.labels().pop().map(str::to_owned);
         status.sync_processes = self.inspector.sync_monitor.statuses();
+        status.integrations = self.inspector.sync_monitor.integrations();
         self.config.borrow().add_to_status(status);
         Some(snapshot)
     }

@@ -163,10 +163,10 @@ enum CliCommand {
     Unfreeze(origin::Unfreeze),
     /// Diagnose problems on this server or in the POP, and suggest remedies.
     ///
-    /// `watchfire doctor` examines the kernel, resource limits, the clock, the configuration and
-    /// the running agent. Run `watchfire doctor` as the same user as the agent, because some
-    /// results depend on the user's permissions. It changes no settings and sends no packets to
-    /// origins or other members.
+    /// `watchfire doctor` examines the kernel, resource limits, the clock, the configuration, the
+    /// running agent and the proxy integrations. Run `watchfire doctor` as the same user as the
+    /// agent, because some results depend on the user's permissions. It changes no settings and
+    /// sends no packets to origins or other members.
     Doctor(doctor::Options),
     /// Reload the configuration of the running agent.
     ///

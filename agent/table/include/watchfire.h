@@ -129,6 +129,14 @@ watchfire_lazy *watchfire_lazy_new(const char *path,
  * watchfire_lazy_free. Do not pass it to watchfire_close. */
 const watchfire_table *watchfire_lazy_table(const watchfire_lazy *lazy, uint64_t now_ns);
 
+/* Notifies the table's agent that the integration called name is running, and
+ * that matched of its servers match an origin. `watchfire doctor` shows both
+ * numbers, and whether the table is open and fresh. Call it every 1 to 3 s,
+ * because the agent forgets an integration after 10 s. It opens the table like
+ * watchfire_lazy_table, does not block, and ignores a failure. */
+void watchfire_lazy_heartbeat(const watchfire_lazy *lazy, const char *name,
+                              size_t servers, size_t matched, uint64_t now_ns);
+
 /* Frees a handle and closes its table. Does nothing if lazy is NULL. */
 void watchfire_lazy_free(watchfire_lazy *lazy);
 

@@ -53,7 +53,7 @@
 //! | --- | --- |
 //! | [`reader`], `lazy` | the handles that a proxy uses |
 //! | [`rule`] | decides whether to use an origin or a pool |
-//! | [`report`] | reports failed requests to the agent |
+//! | [`report`], `heartbeat` | report failed requests and the reader's state to the agent |
 //! | [`entry`] | the data stored for one origin |
 //! | [`pop_state`] | whether the POP is braked or frozen |
 //! | [`answer`] | the lookup result for C, whose functions are in `c/` |
@@ -96,6 +96,8 @@ mod extension;
 #[cfg(not(loom))]
 pub mod file;
 #[cfg(not(loom))]
+mod heartbeat;
+#[cfg(not(loom))]
 pub mod home;
 #[cfg(not(loom))]
 pub mod layout;
@@ -133,6 +135,7 @@ pub use self::{
     error::TableError,
     extension::ExtensionState,
     file::FileHome,
+    heartbeat::ReaderHeartbeat,
     home::{HeapHome, HeapReader, Home},
     lazy::LazyReader,
     notice::Notice,

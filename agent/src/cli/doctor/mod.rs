@@ -4,6 +4,7 @@ mod finding;
 mod host;
 mod join;
 mod pop;
+mod proxies;
 
 use std::fs::File;
 use std::path::Path;
@@ -50,6 +51,7 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
         Ok(status) => {
             findings.push(Finding::ok("agent", pop::summarize_agent(status)));
             findings.extend(pop::diagnose_agent(status));
+            findings.extend(proxies::diagnose_integrations(&status.integrations));
             if options.pop {
                 findings.extend(pop::diagnose_pop(status));
             }

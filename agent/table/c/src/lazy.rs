@@ -47,6 +47,23 @@ pub unsafe extern "C" fn watchfire_lazy_table(
     table.map_or(ptr::null(), ptr::from_ref)
 }
 
+/// Reports the state of the integration `name` to the table's agent.
+///
+/// # Safety
+/// `lazy` must come from [`watchfire_lazy_new`], and `name` must be a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_lazy_heartbeat(
+    lazy: *const LazyReader,
+    name: *const c_char,
+    servers: usize,
+    matched: usize,
+    now_ns: u64,
+) {
+    // SAFETY: The caller guarantees that `lazy` is valid, and that `name` is NUL-terminated.
+    let (lazy, name) = unsafe { (&*lazy, CStr::from_ptr(name)) };
+    lazy.send_heartbeat(&name.to_string_lossy(), servers, matched, now_ns);
+}
+
 /// Frees a handle, and closes its table.
 ///
 /// # Safety

@@ -1,0 +1,39 @@
+//! The findings of `watchfire doctor` about the integrations that read the agent's table.
+
+use watchfire_api::IntegrationStatus;
+
+use super::finding::Finding;
+use crate::cli::text::{MANUAL_DIR, count_with_noun};
+use crate::cli::transcript::escape_for_terminal;
+
+pub(super) fn diagnose_integrations(integrations: &[IntegrationStatus]) -> Vec<Finding> {
+    if integrations.is_empty() {
+        return vec![Finding::advice(
+            "proxy",
+            "no proxy module or sync process has reported that it reads the table",
+            "if a proxy uses one, check that it is enabled and up to date, and that its user can \
+             read the table",
+        )];
+    }
+    integrations.iter().map(diagnose_integration).collect()
+}
+
+fn diagnose_integration(integration: &IntegrationStatus) -> Finding {
+    let name = escape_for_terminal(integration.name.as_bytes());
+    if let Some(problem) = &integration.problem {
+        let problem = escape_for_terminal(problem.as_bytes());
+        let found = format!("{name} does not read the table: {problem}");
+        return Finding::problem("proxy", found, "check the integration's log for the remedy");
+    }
+    let (matched, servers) = (integration.matched, integration.servers);
+    let total = count_with_noun(servers, "server");
+    let found = format!("{name} reads the table, and matches {matched} of {total}");
+    if matched >= servers {
+        return Finding::ok("proxy", found);
+    }
+    let next = format!(
+        "no verdict applies to the other servers; see the integration's log and \
+         {MANUAL_DIR}/proxies/proxies.md"
+    );
+    Finding::advice("proxy", found, next)
+}
