@@ -81,6 +81,7 @@ struct Cluster<'a> {
     binding: Binding,
     /// Whether each address of a host name is a separate endpoint.
     checks_each_address: bool,
+    has_one_endpoint: bool,
     /// Whether an endpoint's `health_status` reflects the health checks of a running Envoy, and not
     /// only the configuration.
     has_live_status: bool,
@@ -139,6 +140,7 @@ pub(super) fn convert(
         transports: Transports::read(field, resources, budget, out),
         binding: (bind_config.map(|it| Binding::read(it.within(&probing)))).unwrap_or_default(),
         checks_each_address,
+        has_one_endpoint: members.len() == 1,
         has_live_status: resources.is_dump && inline.is_none(),
         off: None,
         budget,
@@ -334,19 +336,29 @@ impl Cluster<'_> {
         }
         self.report_status(member, status, &name);
         let (target, target_port) = check_address.unwrap_or((host, port));
+        let target_port = check_port.unwrap_or(target_port);
+        let target_ip = target.parse::<IpAddr>().ok();
+        let is_per_address = target_ip.is_none() && self.checks_each_address;
+        // The cluster's name gives entries named `CLUSTER/ADDRESS:PORT`, which every integration
+        // matches. It would also reserve the names of other endpoints.
+        let is_whole_cluster =
+            is_per_address && self.has_one_endpoint && (target, target_port) == (host, port);
+        // The module finds the host name of an endpoint among the names in the table.
+        let server_name = ip.map_or_else(|| join(host, port), |_| String::new());
         let mut origin = ConvertedOrigin {
-            name,
+            name: match is_whole_cluster {
+                true => self.name.to_owned(),
+                false => name,
+            },
             line: member.line,
             keys: KeyValues::default(),
             checks: Vec::new(),
             off: None,
-            server: crate::ProxyServer::new(self.name, "", host, Some(port)),
+            server: crate::ProxyServer::new(self.name, &server_name, host, Some(port)),
         };
-        let target_ip = target.parse::<IpAddr>().ok();
-        origin
-            .keys
-            .set("address", join(target, check_port.unwrap_or(target_port)));
-        if target_ip.is_none() && self.checks_each_address {
+        origin.server.needs_address_entries = ip.is_none() && self.checks_each_address;
+        origin.keys.set("address", join(target, target_port));
+        if is_per_address {
             origin.keys.set("addresses", "each");
         }
         self.binding.write(target_ip, &mut origin.keys);

@@ -1,5 +1,6 @@
 //! Converts Envoy's active health checks. Each endpoint of a cluster that has a health check
-//! becomes an origin named `CLUSTER/ADDRESS:PORT`.
+//! becomes an origin named `CLUSTER/ADDRESS:PORT`. If the only endpoint is a host name whose
+//! addresses are checked separately, the origin is named `CLUSTER`.
 
 mod budget;
 mod check;

@@ -73,10 +73,7 @@ fn checks_become_keys() {
         &http(""),
         r#"address="192.0.2.1:80"; kind="http"; host="c"; expect="200"; connection="reuse""#,
     );
-    assert_keys(
-        &http(""),
-        r#"down_at_once_status="100-199,201-999"; rise=2; fall=3"#,
-    );
+    assert_keys(&http(""), r#"down_at_once_status="100-199,201-999""#);
     assert_keys(
         &http("codec_client_type: http2"),
         r#"kind="h2"; no connection"#,
@@ -102,6 +99,48 @@ fn checks_become_keys() {
     );
     let named = cluster(HTTP, "type: strict_dns").replace("192.0.2.1", "shop_web_1");
     assert_keys(&named, r#"address="shop_web_1:80"; addresses="each""#);
+}
+
+#[test]
+fn a_new_host_is_down_until_it_passes() {
+    let with = |rise: u32, fall: u32| {
+        let thresholds = format!("healthy_threshold: {rise}, unhealthy_threshold: {fall}");
+        http("").replace("healthy_threshold: 2, unhealthy_threshold: 3", &thresholds)
+    };
+    for (rise, fall, window) in [(1, 1, 1), (2, 3, 4), (5, 1, 5), (32, 33, 64)] {
+        let keys =
+            format!(r#"window={window}; threshold={rise}; initial="down"; no rise; no fall"#);
+        assert_keys(&with(rise, fall), &keys);
+    }
+    for (rise, fall) in [(33, 33), (0, 3), (3, 0), (300, 1)] {
+        let converted = convert(&with(rise, fall));
+        assert!(converted.says(CHECK_LINE, "before it has passed a probe"));
+        assert_eq!(converted.origins[0].keys.shown(&["window"]), "no window");
+    }
+}
+
+#[test]
+fn the_only_host_name_of_a_dns_cluster_is_named_after_the_cluster() {
+    let named = ENDPOINT.replace("192.0.2.1", "a.test");
+    let other_port = named.replace(
+        "{ address: {",
+        "{ health_check_config: { port_value: 81 }, address: {",
+    );
+    for (kind, endpoints, expected) in [
+        ("strict_dns", named.clone(), "c"),
+        ("strict_dns", ENDPOINT.to_owned(), "c/192.0.2.1:80"),
+        (
+            "strict_dns",
+            format!("{named}, {ENDPOINT}"),
+            "c/a.test:80 c/192.0.2.1:80",
+        ),
+        ("strict_dns", other_port, "c/a.test:80"),
+        ("logical_dns", named, "c/a.test:80"),
+    ] {
+        let text = cluster(HTTP, &format!("type: {kind}")).replace(ENDPOINT, &endpoints);
+        let names = Vec::from_iter(convert(&text).origins.into_iter().map(|it| it.name));
+        assert_eq!(names.join(" "), expected, "{text}");
+    }
 }
 
 #[test]
