@@ -69,6 +69,13 @@ pub(super) fn describe_own_checks(program: Program, own_checks: &[OwnCheck]) -> 
 /// Returns the setup instructions for `program` that are printed before and after its
 /// [`proxy_config_snippet`].
 pub(super) fn setup_instructions(program: Program) -> (String, String) {
+    let envoy = format!(
+        "Do not keep a second health check beside the module, because Envoy 1.40 can then \
+         crash.\n   In a cluster that belongs to an aggregate cluster, or that has no panic mode \
+         today, also\n   set `at_least: 0` in `value`. To report failed requests, add this to the \
+         `typed_config` of\n   each router filter:\n\n{}\n   Then restart Envoy.",
+        String::from_iter(ENVOY_LOGGER.lines().flat_map(|it| ["       ", it, "\n"]))
+    );
     let (before, after) = match program {
         Program::Haproxy => (
             "Add this socket to HAProxy's configuration, unless it is already there:",
@@ -80,8 +87,7 @@ pub(super) fn setup_instructions(program: Program) -> (String, String) {
         ),
         Program::Envoy => (
             "Install the Envoy module, and replace the health checks of each cluster like this:",
-            "In a cluster that belongs to an aggregate cluster, or that has no panic mode today, \
-             also\n   set `at_least: 0` in `value`. Then restart Envoy.",
+            envoy.as_str(),
         ),
         Program::Varnish => (
             "Install the VMOD, remove the probes, and wrap each backend of a director like this:",
@@ -131,9 +137,9 @@ common_lb_config:
 outlier_detection:
   successful_active_health_check_uneject_host: false
 health_checks:
-- timeout: 1s
-  interval: 0.1s
-  no_traffic_interval: 0.1s
+- timeout: 3600s
+  interval: 0.02s
+  no_traffic_interval: 0.02s
   healthy_threshold: 1
   unhealthy_threshold: 1
   custom_health_check:
@@ -144,7 +150,15 @@ health_checks:
       health_checker_name: watchfire
       health_checker_config:
         "@type": type.googleapis.com/google.protobuf.Struct
-        value: {cluster: "{pool}"}
+        value: {cluster: "{pool}", hold_seconds: 30, new_host_wait_seconds: 15}
+"#;
+
+const ENVOY_LOGGER: &str = r#"upstream_log:
+- name: envoy.access_loggers.dynamic_modules
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.access_loggers.dynamic_modules.v3.DynamicModuleAccessLog
+    dynamic_module_config: {name: watchfire}
+    logger_name: watchfire
 "#;
 
 const VARNISH: &str = "\
@@ -187,6 +201,10 @@ mod tests {
             (HAPROXY, include_str!("../../../../docs/proxies/haproxy.md")),
             (NGINX, include_str!("../../../../docs/proxies/nginx.md")),
             (ENVOY, include_str!("../../../../docs/proxies/envoy.md")),
+            (
+                ENVOY_LOGGER,
+                include_str!("../../../../docs/proxies/envoy.md"),
+            ),
             (VARNISH, include_str!("../../../../docs/proxies/varnish.md")),
         ] {
             let lines = lines
