@@ -8,7 +8,15 @@ from compile import Build
 from shell import REPOSITORY, WORK, BuildError, run
 
 AGENT_FILES = {
-    "usr/lib/systemd/system/": ("agent/examples/*.service", "agent/proxies/*/*.service"),
+    "usr/lib/systemd/system/": (
+        "agent/examples/*.service",
+        "agent/proxies/*/*.service",
+        "agent/proxies/*/*.socket",
+    ),
+    **{
+        f"usr/lib/systemd/system/{proxy}.service.d/": (f"agent/examples/drop-ins/{proxy}.*/*.conf",)
+        for proxy in ("nginx", "varnish", "envoy")
+    },
     "usr/lib/sysusers.d/watchfire.conf": ("agent/examples/sysusers.conf",),
     "usr/lib/tmpfiles.d/watchfire.conf": ("agent/examples/tmpfiles.conf",),
     "usr/lib/watchfire/": ("agent/examples/restart-services",),

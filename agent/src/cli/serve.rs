@@ -1,10 +1,11 @@
 //! `watchfire serve`: answers HTTP health requests from the table.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use listenfd::ListenFd;
 use watchfire_serve::Settings;
 
 use super::output::Failure;
@@ -56,7 +57,25 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Returns the listener that the service manager has passed, if any. Call this function before any
+/// other thread starts, because it changes the environment.
+fn take_activated_listener() -> Result<Option<TcpListener>, Failure> {
+    let mut sockets = ListenFd::from_env();
+    let listener = match sockets.len() {
+        0 | 1 => sockets.take_tcp_listener(0).map_err(|it| it.to_string()),
+        count => Err(format!("there are {count} sockets")),
+    };
+    let explain = |cause| {
+        format!(
+            "failed to use the socket from the service manager: {cause}\n  \
+             help: give the socket unit exactly one ListenStream=, with a TCP address"
+        )
+    };
+    Ok(listener.map_err(explain)?)
+}
+
 pub(super) fn run_serve_command(options: &Options) -> Result<(), Failure> {
+    let listener = take_activated_listener()?;
     let format = if options.json {
         LogFormat::Json
     } else {
@@ -71,5 +90,5 @@ pub(super) fn run_serve_command(options: &Options) -> Result<(), Failure> {
     });
     settings.tries_stale_down_last = !options.routing.is_stale_policy_explicit();
     settings.tls_files = options.tls_certificate.clone().zip(options.tls_key.clone());
-    Ok(watchfire_serve::run_with(settings)?)
+    Ok(watchfire_serve::run_on(listener, settings)?)
 }

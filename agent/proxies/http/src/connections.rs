@@ -24,9 +24,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::limits::{
-    SERVE_ACCEPT_RETRY, SERVE_BACKLOG, SERVE_HEAD_BYTES, SERVE_IDLE_TIMEOUT,
-    SERVE_KEEP_ALIVE_CONNECTIONS, SERVE_NEW_CONNECTIONS, SERVE_OVERLOAD_TIMEOUT,
-    SERVE_REQUEST_TIMEOUT, SERVE_RESERVED_FILES,
+    SERVE_ACCEPT_RETRY, SERVE_BACKLOG, SERVE_DRAIN_TIMEOUT, SERVE_HEAD_BYTES, SERVE_IDLE_TIMEOUT,
+    SERVE_KEEP_ALIVE_CONNECTIONS, SERVE_LAST_REQUEST_TIMEOUT, SERVE_NEW_CONNECTIONS,
+    SERVE_OVERLOAD_TIMEOUT, SERVE_REQUEST_TIMEOUT, SERVE_RESERVED_FILES,
 };
 use crate::responder::Responder;
 use crate::tls::HANDSHAKE_RECORD;
@@ -64,14 +64,49 @@ fn raise_file_limit_and_count_slots() -> usize {
     free.unwrap_or(usize::MAX).clamp(1, SERVE_NEW_CONNECTIONS)
 }
 
+/// The limits that all connections share.
+pub(crate) struct Slots {
+    new: Arc<Semaphore>,
+    new_count: usize,
+    keep_alive: Arc<Semaphore>,
+    is_draining: Cell<bool>,
+}
+
+impl Slots {
+    pub(crate) fn new() -> Rc<Self> {
+        let new_count = raise_file_limit_and_count_slots();
+        Rc::new(Self {
+            new: Arc::new(Semaphore::new(new_count)),
+            new_count,
+            keep_alive: Arc::new(Semaphore::new(SERVE_KEEP_ALIVE_CONNECTIONS)),
+            is_draining: Cell::new(false),
+        })
+    }
+
+    /// Closes each keep-alive connection with its next response, because closing an idle one could
+    /// fail a request that is in transit. `accepting` continues until they have all ended.
+    pub(crate) async fn drain(&self, accepting: impl Future<Output = ()>) {
+        let all = |count| u32::try_from(count).unwrap_or(u32::MAX);
+        self.is_draining.set(true);
+        let closed = self
+            .keep_alive
+            .acquire_many(all(SERVE_KEEP_ALIVE_CONNECTIONS));
+        tokio::select! {
+            () = accepting => {}
+            _ = timeout(SERVE_DRAIN_TIMEOUT, closed) => {}
+        }
+        let answered = self.new.acquire_many(all(self.new_count));
+        let _ = timeout(SERVE_LAST_REQUEST_TIMEOUT, answered).await;
+    }
+}
+
 /// Accepts connections on `listener` forever, and serves each in a task on the current thread.
 pub(crate) async fn accept(
     listener: TcpListener,
     tls: &TlsAcceptor,
     responder: &Rc<RefCell<Responder>>,
+    slots: &Rc<Slots>,
 ) {
-    let new_slots = Arc::new(Semaphore::new(raise_file_limit_and_count_slots()));
-    let keep_alive_slots = Arc::new(Semaphore::new(SERVE_KEEP_ALIVE_CONNECTIONS));
     let overloaded = watch::Sender::new(false);
     let mut is_failing = false;
     loop {
@@ -90,14 +125,14 @@ pub(crate) async fn accept(
             }
         };
         is_failing = false;
-        if new_slots.available_permits() == 0 {
+        if slots.new.available_permits() == 0 {
             overloaded.send_replace(true);
         }
-        let slot = Arc::clone(&new_slots).acquire_owned().await;
+        let slot = Arc::clone(&slots.new).acquire_owned().await;
         overloaded.send_if_modified(std::mem::take);
         let connection = Connection {
             responder: Rc::clone(responder),
-            keep_alive_slots: Arc::clone(&keep_alive_slots),
+            slots: Rc::clone(slots),
             slot: RefCell::new(slot.expect("the semaphore is never closed")),
             last_request: Cell::new(None),
         };
@@ -107,7 +142,7 @@ pub(crate) async fn accept(
 
 struct Connection {
     responder: Rc<RefCell<Responder>>,
-    keep_alive_slots: Arc<Semaphore>,
+    slots: Rc<Slots>,
     /// The permit that counts this connection against a limit: first the limit on new connections,
     /// and later the limit on keep-alive connections.
     slot: RefCell<OwnedSemaphorePermit>,
@@ -155,8 +190,11 @@ impl Connection {
 
     /// Records a request. Returns `true` if the connection may remain open afterwards.
     fn try_keep_alive(&self) -> bool {
+        if self.slots.is_draining.get() {
+            return false;
+        }
         if self.last_request.get().is_none() {
-            let Ok(slot) = Arc::clone(&self.keep_alive_slots).try_acquire_owned() else {
+            let Ok(slot) = Arc::clone(&self.slots.keep_alive).try_acquire_owned() else {
                 return false;
             };
             *self.slot.borrow_mut() = slot;

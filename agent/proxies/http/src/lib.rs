@@ -19,7 +19,7 @@ mod tls;
 
 use std::cell::RefCell;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -84,21 +84,42 @@ pub fn run(settings: Settings) -> io::Result<()> {
 ///
 /// Fails like [`run`], or if the TLS files are invalid.
 pub fn run_with(options: Options) -> io::Result<()> {
+    run_on(None, options)
+}
+
+/// Answers requests like [`run_with`]. If the service manager has passed a listener as `inherited`,
+/// it replaces [`Settings::listen`], and the open connections are drained before this returns.
+///
+/// # Errors
+///
+/// Fails like [`run_with`].
+pub fn run_on(inherited: Option<TcpListener>, options: Options) -> io::Result<()> {
     let tls = tls::create_acceptor(options.tls_files.as_ref())?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     LocalSet::new().block_on(&runtime.enable_all().build()?, async {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
-        let listener = connections::listen(options.settings.listen)?;
+        let is_activated = inherited.is_some();
+        let listener = match inherited {
+            Some(it) => it.set_nonblocking(true).and_then(|()| it.try_into())?,
+            None => connections::listen(options.settings.listen)?,
+        };
         tracing::info!(address = %listener.local_addr()?, "listening for HTTP health requests");
         let responder = Rc::new(RefCell::new(Responder::new(options)));
+        let slots = connections::Slots::new();
+        let mut accepting = Box::pin(connections::accept(listener, &tls, &responder, &slots));
         tokio::select! {
-            () = connections::accept(listener, &tls, &responder) => {}
+            () = &mut accepting => {}
             () = run_maintenance(&responder) => {}
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        tracing::info!("shutting down; health requests fail until this process restarts");
+        if is_activated {
+            tracing::info!("shutting down after the open connections have been drained");
+            slots.drain(accepting).await;
+        } else {
+            tracing::info!("shutting down; health requests fail until this process restarts");
+        }
         Ok(())
     })
 }

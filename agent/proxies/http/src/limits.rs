@@ -45,3 +45,11 @@ pub const SERVE_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay before `watchfire serve` retries after it failed to accept a connection.
 pub const SERVE_ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// Maximum time for which a socket-activated `watchfire serve` continues after a stop signal, to
+/// close each keep-alive connection with a response.
+pub const SERVE_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum time for which it then waits for the requests of the connections that it has accepted.
+/// New connections wait in the listen backlog meanwhile.
+pub const SERVE_LAST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
