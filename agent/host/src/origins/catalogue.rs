@@ -191,15 +191,22 @@ impl Catalogue {
         ProbedAddress::Fixed { ip, port }
     }
 
-    /// Returns whether the origin `name` was generated from a proxy's own list of servers. If its
-    /// port differs from the server's, the operator has chosen that port.
+    /// Returns whether the origin `name` is in a pool whose servers a proxy lists. If its port differs
+    /// from the server's, the operator has chosen that port.
     fn is_followed(&self, name: &str) -> bool {
         let pool = name.split_once('/');
         pool.is_some_and(|(pool, _)| self.followed_pools.contains(pool))
     }
 
-    pub(crate) fn set_followed_pools(&mut self, pools: &Arc<BTreeSet<String>>) {
-        self.followed_pools = Arc::clone(pools);
+    /// Replaces the followed pools. Returns the origins whose probed address this can change.
+    pub(crate) fn set_followed_pools(&mut self, pools: &Arc<BTreeSet<String>>) -> Vec<Arc<str>> {
+        let before = std::mem::replace(&mut self.followed_pools, Arc::clone(pools));
+        let changed: BTreeSet<_> = before.symmetric_difference(pools).map(|it| &**it).collect();
+        let is_affected = |name: &str| {
+            name.split_once('/')
+                .is_some_and(|it| changed.contains(it.0))
+        };
+        (self.origin_names().filter(|it| is_affected(it)).cloned()).collect()
     }
 
     /// Returns the origin whose override also applies to `name`. For a per-address entry, this is

@@ -92,7 +92,9 @@ impl<H: Home> Publisher<H> {
         }
         self.catalogue.set_references(&change.references);
         if let Some(pools) = &change.followed_pools {
-            self.catalogue.set_followed_pools(pools);
+            for name in self.catalogue.set_followed_pools(pools) {
+                (self.writer).set_probed_address(&name, self.catalogue.probed_address(&name));
+            }
         }
         for (id, refusal) in &change.refused {
             self.set_refusal(*id, Some(refusal.clone()), wall_ms);

@@ -450,3 +450,26 @@ fn a_failed_table_write_is_counted_and_reported() {
         "{problem:?}"
     );
 }
+
+#[test]
+fn the_recorded_port_does_not_depend_on_when_a_pool_is_followed() {
+    let mut fixture = Fixture::new();
+    fixture.configure_tcp_origins(&[("shop/a", 9090), ("other/a", 9091)]);
+    let applies_at_another_port = |fixture: &Fixture| {
+        [&b"shop"[..], b"other"].map(|pool| {
+            let server = Server::new(pool, b"a", b"127.0.0.1:8080");
+            let reader = HeapReader::open(&fixture.home).unwrap();
+            reader.match_server(&server, 1).unwrap().address == watchfire_table::AddressMatch::Same
+        })
+    };
+    for is_followed in [true, false] {
+        let mut origins = fixture.origins.clone().unwrap();
+        let pools = is_followed.then(|| "shop".to_owned());
+        origins.followed_pools = Arc::new(pools.into_iter().collect());
+        fixture.apply_origins(origins.clone());
+        assert_eq!(applies_at_another_port(&fixture), [is_followed, false]);
+        fixture.restart();
+        fixture.apply_origins(origins);
+        assert_eq!(applies_at_another_port(&fixture), [is_followed, false]);
+    }
+}
