@@ -52,11 +52,18 @@ fi
 %preun
 # An upgrade also removes the old package, but leaves one installed.
 if [ "$1" -eq 0 ] && [ -d /run/systemd/system ]; then
-    systemctl disable --now watchfire.service watchfire-sync-haproxy.service watchfire-serve.service || :
+    systemctl disable --now watchfire.service watchfire-sync-haproxy.service \
+        watchfire-serve.socket watchfire-serve.service || :
 fi
 # HAProxy can have loaded disabled checks from its server-state-file while the service was not running.
 if [ "$1" -eq 0 ] && command -v haproxy >/dev/null; then
-    watchfire sync haproxy /run/haproxy/admin.sock --restore || :
+    # The file exists only if the service has run. Root must not write to the service's directory.
+    state=/run/watchfire-sync-haproxy/servers
+    if [ -f $state ] && copy=$(mktemp -d); then
+        cp $state "$copy" &&
+            watchfire sync haproxy /run/haproxy/admin.sock --state-file "$copy/servers" --restore || :
+        rm -r "$copy"
+    fi
     echo "warning: if HAProxy has a server-state-file, write it again now;" \
         "an old file disables HAProxy's checks at its next start" >&2
 fi
