@@ -1,20 +1,23 @@
 """`watchfire sync haproxy` with a real HAProxy."""
 
 import contextlib
+import http.client
 import json
 import os
+import select
 import signal
 import socket
 import subprocess
 import tempfile
 import threading
+import time
 import unittest
 import urllib.request
 from pathlib import Path
 
 import scenarios
 from haproxy_proxy import Haproxy, Instance, backend, sync, sync_command
-from pop import DOWN, UP, Pop, origins_file
+from pop import DOWN, NOT_IN_TABLE, UP, Pop, origins_file
 from sandbox import (
     REPOSITORY,
     TIMEOUT_S,
@@ -370,6 +373,142 @@ class FailSafe(Case):
             wait_until("a working process", lambda: finding() == "ok", 0.5)
             self.stop(process)
         self.assertEqual(finding(), "advice")
+
+
+class Reports(Case):
+    def test_failures_are_attributed_to_their_server_and_cause(self):
+        self.start_shop(2)
+        failing, healthy = (it.address for it in self.origins)
+        self.origins[0].client_status = 500
+        retry = "retry-on all-retryable-errors"
+        other = f"\n option redispatch 1\n server other {healthy}"
+        backends = {f"dead{n}": (failing, "disabled") for n in range(40)} | {
+            "redirected": (failing, "\n http-response redirect location / if { status 500 }"),
+            "rewritten": (failing, "\n http-response set-status 200"),
+            "numbered": (failing, "\n id 80"),
+            "80": (healthy, ""),
+            "retried": (failing, f"\n {retry}"),
+            "redispatched": (failing, f"\n {retry}{other}"),
+            "refused": ("127.0.0.1:1", f"\n {retry}{other}"),
+        }
+        self.pop.write_origins(origins_file({f"{name}/s": it[0] for name, it in backends.items()}))
+        self.pop.table.wait_for("refused/s", DOWN)
+        self.start_haproxy(
+            " use_backend %[req.hdr(host)]\nbackend shop\n"
+            + "".join(f"backend {name}\n server s {it[0]} {it[1]}\n" for name, it in backends.items())
+        )
+        inbox = self.enterContext(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        inbox.bind(str(self.pop.reports_path))
+        inbox.setblocking(False)
+        reports = {}
+
+        def collect():
+            for name in backends:
+                with contextlib.closing(http.client.HTTPConnection("127.0.0.1", PORT)) as client:
+                    client.request("GET", "/", headers={"Host": name})
+                    client.getresponse().read()
+                with contextlib.suppress(BlockingIOError):
+                    while report := inbox.recv(4096).decode():
+                        server = next(it for it in backends if f"{it}/s" in report)
+                        reports.setdefault(server, set()).add("connect" in report)
+            return len(reports) >= 6
+
+        # Panic mode keeps the refusing server in use.
+        with sync(self.pop, f"--reports={self.pop.reports_path}", "--panic=refused=2"):
+            wait_until("the reports", collect, 0.1)
+        errors = ["redirected", "rewritten", "numbered", "retried"]
+        self.assertEqual({name: reports[name] for name in errors}, dict.fromkeys(errors, {False}))
+        self.assertIn(False, reports["redispatched"])
+        self.assertEqual(reports["refused"], {True})
+
+
+class Removal(Case):
+    def test_the_package_scripts_restore_only_the_changes_of_watchfire(self):
+        self.start_shop(3)
+        self.keep_origins(0)
+        self.set_health(0, False)
+        self.start_haproxy(backend(self.origins[:2], CHECK) + f" server s2 {self.origins[2].address}\n")
+        subprocess.run(["mount", "-t", "tmpfs", "none", "/run"], check=True)
+        self.addCleanup(subprocess.run, ["umount", "/run"], check=True)
+        os.mkdir("/run/haproxy")
+        os.symlink(self.haproxy.socket, "/run/haproxy/admin.sock")
+        self.haproxy.command(
+            "disable health shop/s1; set server shop/s1 health down; set server shop/s2 health down"
+        )
+        spec = (REPOSITORY / "agent/rpm/watchfire.spec").read_text()
+        scripts = {
+            "remove": (REPOSITORY / "agent/debian/prerm").read_text(),
+            "0": spec.partition("%preun\n")[2].partition("%postun")[0],
+        }
+        environment = os.environ | {"PATH": f"{WATCHFIRE.parent}:{os.environ['PATH']}:/usr/sbin"}
+
+        def remove(argument):
+            command = ["sh", "-c", scripts[argument], "sh", argument]
+            subprocess.run(command, env=environment, check=True, capture_output=True)
+            self.expect("down enabled", "down disabled", "down none")
+
+        for argument in scripts:
+            remove(argument)
+        os.mkdir("/run/watchfire-sync-haproxy")
+        self.pop.table.wait_for("shop/s2", NOT_IN_TABLE)
+        for argument in scripts:
+            with sync(self.pop, "--state-file=/run/watchfire-sync-haproxy/servers") as process:
+                self.expect("down disabled", "down disabled", "down none")
+                process.kill()
+            remove(argument)
+
+    def test_a_server_state_file_does_not_make_later_changes_those_of_watchfire(self):
+        self.start_shop(2)
+        state = self.pop.home / "server-state"
+        state.write_text("1\n")
+        proxies = backend(self.origins) + " load-server-state-from-file global\n"
+        self.start_haproxy(proxies, f"server-state-file {state}")
+        self.haproxy.command("set server shop/s0 health down")
+        rows = [it.split(" ") for it in self.haproxy.command("show servers state").splitlines()]
+        for row in rows[2:4]:
+            row[9] = "3600"
+        state.write_text("".join(" ".join(row) + "\n" for row in rows))
+        self.haproxy.reload()
+        self.expect("down none", "up none")
+        # HAProxy reports both ages in whole seconds.
+        time.sleep(3)
+        self.haproxy.command("set server shop/s1 health down")
+        options = ("--restore", f"--state-file={self.pop.home}/servers")
+        command = sync_command(self.haproxy.socket, self.pop.table_path, *options)
+        subprocess.run(command, check=True, capture_output=True)
+        self.expect("up none", "down none")
+
+
+class Watchdog(Case):
+    def test_it_is_fed_between_slow_requests_and_while_a_dry_run_waits(self):
+        self.start_shop(1)
+        self.start_haproxy(backend(self.origins, CHECK))
+        path, manager = self.pop.home / "relay.sock", self.pop.home / "notify.sock"
+        notifications = self.enterContext(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        notifications.bind(str(manager))
+        notifications.settimeout(TIMEOUT_S)
+        was_fed = []
+
+        def delay_request(data):
+            if data.startswith((b"show", b"prompt")):
+                was_fed.append(bool(select.select([notifications], [], [], 0)[0]))
+                while select.select([notifications], [], [], 0)[0]:
+                    notifications.recv(100)
+                # This exceeds the minimum interval between two notifications.
+                time.sleep(0.55)
+            return data, False
+
+        def run(socket_path, *options):
+            command = sync_command(socket_path, self.pop.table_path, *options)
+            return running(command, self.pop.home / "sync.log", {"NOTIFY_SOCKET": str(manager)})
+
+        with run(self.haproxy.socket, "--dry-run", "--reconcile-interval=1h"):
+            self.assertEqual([notifications.recv(100) for _ in range(3)], [b"WATCHDOG=1"] * 3)
+        self.enterContext(relay(path, self.haproxy.socket, delay_request))
+        with run(path, f"--reports={manager}") as process:
+            wait_until("the first poll of the counters", lambda: len(was_fed) >= 8)
+            process.kill()
+        self.assertEqual(was_fed[:8], [True] * 8)
 
 
 class BadInput(Case):

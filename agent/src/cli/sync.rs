@@ -161,16 +161,16 @@ pub(super) fn run_sync_command(options: &Options) -> Result<(), Failure> {
         LogFormat::Text
     };
     let _log = daemon::start_logging(format, JOURNAL_SOCKET.as_ref());
+    let supervisor = Supervisor::from_environment();
+    let feed_watchdog = || supervisor.iter().for_each(Supervisor::feed_watchdog);
     if options.dry_run {
-        return sync::shadow(&settings, &stop, |report| {
+        return sync::shadow_supervised(&settings, &stop, &feed_watchdog, |report| {
             print_report(report, options.format)
         });
     }
     if options.restore {
         return Ok(sync::restore(&settings)?);
     }
-    let supervisor = Supervisor::from_environment();
-    let feed_watchdog = || supervisor.iter().for_each(Supervisor::feed_watchdog);
     Ok(sync::run_supervised(&settings, &stop, &feed_watchdog)?)
 }
 

@@ -1,8 +1,8 @@
 //! The loop that polls the table and HAProxy, and sends the planner's commands.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use tracing::{info, warn};
 use watchfire_table::{
@@ -23,7 +23,7 @@ use super::reports::Counters;
 use super::servers::{self, Health};
 use super::socket::{Process, Session};
 use super::target::{Exception, Found, Rule};
-use super::{state_file, statistics};
+use super::{state_file, statistics, watchdog};
 
 /// Applies the table to HAProxy until `stop` receives a message or is disconnected, and then undoes
 /// all changes. While it runs, failures are logged and retried.
@@ -44,14 +44,15 @@ pub fn run_supervised(
     stop: &Receiver<()>,
     feed_watchdog: &dyn Fn(),
 ) -> Result<(), Error> {
-    let mut driver = Driver::new(options, Some(feed_watchdog))?;
+    let feed_watchdog = &watchdog::throttle(feed_watchdog);
+    let mut driver = Driver::new(options, feed_watchdog)?;
     loop {
         driver.poll_table();
         if let Err(cause) = driver.synchronize() {
             driver.handle_failure(cause);
         }
         driver.send_heartbeat_if_due();
-        if stop.recv_timeout(TABLE_POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+        if !watchdog::pause(TABLE_POLL_INTERVAL, stop, feed_watchdog) {
             (driver.restore_servers()).map_err(|it| options.socket_error(it))?;
             driver.send_heartbeat(true);
             return Ok(());
@@ -68,7 +69,8 @@ pub fn restore(options: &Options) -> Result<(), Error> {
     if (options.state_file.as_deref()).is_some_and(state_file::take_handover_marker) {
         return Ok(());
     }
-    let mut driver = Driver::new(options, None)?;
+    let mut driver = Driver::new(options, &|| {})?;
+    driver.only_restores = true;
     driver.claims_all = options.state_file.is_none();
     (driver.restore_servers()).map_err(|it| options.socket_error(it))
 }
@@ -97,6 +99,7 @@ struct Timers {
     heartbeat: Timer,
     poll_counters: Timer,
     send_reports: Timer,
+    read_queued: Timer,
 }
 
 #[derive(Default)]
@@ -109,8 +112,9 @@ struct Reported {
 
 struct Driver<'a> {
     options: &'a Options,
-    /// Reports progress to the service manager. It is `None` if the process only restores servers.
-    feed_watchdog: Option<&'a dyn Fn()>,
+    /// Reports progress to the service manager.
+    feed_watchdog: &'a dyn Fn(),
+    only_restores: bool,
     planner: Planner,
     table: LazyReader,
     /// Finds the backends that the table's writes affect, by their index in the planner.
@@ -119,6 +123,8 @@ struct Driver<'a> {
     has_rejection: bool,
     /// The HAProxy process from which the planner's server states were read.
     process: Option<Process>,
+    /// The start time of `process`, in Unix milliseconds. It can be up to a second too late.
+    haproxy_start_ms: Option<u64>,
     /// Whether the planner's state is valid for the HAProxy process that currently accepts
     /// connections.
     is_current: bool,
@@ -146,7 +152,7 @@ struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    fn new(options: &'a Options, feed_watchdog: Option<&'a dyn Fn()>) -> Result<Self, Error> {
+    fn new(options: &'a Options, feed_watchdog: &'a dyn Fn()) -> Result<Self, Error> {
         let mut planner = Planner::default();
         if let Some(path) = &options.state_file {
             planner = Planner::new(state_file::read(path)?);
@@ -155,11 +161,13 @@ impl<'a> Driver<'a> {
         Ok(Self {
             options,
             feed_watchdog,
+            only_restores: false,
             planner,
             table: LazyReader::new(&options.table),
             tracker: Tracker::default(),
             has_rejection: false,
             process: None,
+            haproxy_start_ms: None,
             is_current: false,
             is_reported: false,
             claims_all: false,
@@ -219,10 +227,7 @@ impl<'a> Driver<'a> {
     }
 
     fn send_heartbeat_if_due(&mut self) {
-        if let Some(feed_watchdog) = self.feed_watchdog
-            && self.timers.heartbeat.restart_if_due(HEARTBEAT_INTERVAL)
-        {
-            feed_watchdog();
+        if !self.only_restores && self.timers.heartbeat.restart_if_due(HEARTBEAT_INTERVAL) {
             self.send_heartbeat(false);
         }
     }
@@ -236,8 +241,19 @@ impl<'a> Driver<'a> {
             socket: self.options.socket.display().to_string(),
             has_stopped,
             problem: self.socket_problem.message().or(table_problem).cloned(),
+            haproxy_start_ms: self.haproxy_start_ms,
         };
         heartbeat.send(&self.options.table);
+        if !has_stopped && self.is_current {
+            let (servers, matched) = self.planner.count_matches();
+            let name = format!("the sync process for {}", heartbeat.socket);
+            (self.table).send_heartbeat(&name, servers, matched, monotonic_ns());
+        }
+    }
+
+    fn open_session(&mut self) -> Result<Session<'a>, SocketError> {
+        self.send_heartbeat_if_due();
+        Session::open(&self.options.socket, self.feed_watchdog)
     }
 
     fn handle_failure(&mut self, cause: SocketError) {
@@ -260,7 +276,9 @@ impl<'a> Driver<'a> {
             .timers
             .poll_process
             .restart_if_due(RELOAD_POLL_INTERVAL);
-        if polls_process && self.process != Some(Process::query_at(&self.options.socket)?) {
+        if polls_process
+            && self.process != Some(Process::query_at(&self.options.socket, self.feed_watchdog)?)
+        {
             self.is_current = false;
         }
         // After a failure, HAProxy is contacted again only at the next poll.
@@ -294,7 +312,8 @@ impl<'a> Driver<'a> {
             self.apply_table(now_ns, |it| plans_all || affected.contains(&it))?;
             // After a reload, the verdicts come first, because `show stat` is slow.
             if self.has_outdated_keywords && self.is_current {
-                self.read_keywords(&mut Session::open(&self.options.socket)?)?;
+                let mut session = self.open_session()?;
+                self.read_keywords(&mut session)?;
                 self.apply_table(monotonic_ns(), |_| true)?;
             }
             if self.socket_problem.clear() {
@@ -313,7 +332,9 @@ impl<'a> Driver<'a> {
         let (Some(path), Some(table)) = (&self.options.reports, self.table.opened()) else {
             return Ok(());
         };
-        if !(self.timers.send_reports).restart_if_due(self.counters.poll_interval()) {
+        let polls = (self.timers.send_reports).restart_if_due(self.counters.poll_interval());
+        let is_due = |pause| self.timers.read_queued.restart_if_due(pause);
+        if !polls && !self.counters.queue_pause().is_some_and(is_due) {
             return Ok(());
         }
         let opened = match path.try_exists() {
@@ -332,8 +353,11 @@ impl<'a> Driver<'a> {
                 return Ok(());
             }
         };
-        let mut session = Session::open(&self.options.socket)?;
-        let failures = self.counters.poll(|commands| session.execute(commands))?;
+        let mut session = Session::open(&self.options.socket, self.feed_watchdog)?;
+        let failures = match polls {
+            true => self.counters.poll(&mut |it| session.execute(it))?,
+            false => self.counters.read_queued(&mut |it| session.execute(it))?,
+        };
         let failures: HashMap<_, _> = (failures.iter().map(|it| (&it.id, it))).collect();
         let servers = self
             .planner
@@ -405,7 +429,8 @@ impl<'a> Driver<'a> {
         if backends.is_empty() {
             return Ok(false);
         }
-        let response = Session::open(&self.options.socket)?.query(statistics::OF_BACKENDS)?;
+        let mut session = Session::open(&self.options.socket, self.feed_watchdog)?;
+        let response = session.query(statistics::OF_BACKENDS)?;
         let failures = statistics::parse_backend_failures(&response)?;
         let known = self.failing_backends.len();
         let before = std::mem::replace(&mut self.failures_before, failures);
@@ -419,9 +444,8 @@ impl<'a> Driver<'a> {
     }
 
     fn read_servers(&mut self) -> Result<(), SocketError> {
-        self.send_heartbeat_if_due();
         let opened = Instant::now();
-        let mut session = Session::open(&self.options.socket)?;
+        let mut session = self.open_session()?;
         self.send_heartbeat_if_due();
         if session.level != "admin" {
             return Err(SocketError::NotAdmin(excerpt(&session.level)));
@@ -430,6 +454,10 @@ impl<'a> Driver<'a> {
         let is_new_process = self.process.replace(session.process) != Some(session.process);
         if is_new_process {
             let (pid, count) = (session.process.pid, servers.len());
+            let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
+            let uptime = session.uptime_s.map(Duration::from_secs);
+            let start = uptime.and_then(|it| wall.checked_sub(it + opened.elapsed()));
+            self.haproxy_start_ms = start.and_then(|it| it.as_millis().try_into().ok());
             self.counters = Counters::default();
             info!("synchronizing {count} servers of HAProxy process {pid}");
         }
@@ -440,7 +468,10 @@ impl<'a> Driver<'a> {
             .map(|it| it + opened.elapsed().as_secs() + 1);
         let has_state_file = uptime_s.is_some_and(|it| self.planner.longest_unchanged_s() > it);
         if is_new_process && (self.claims_all || has_state_file) {
-            self.planner.claim_all();
+            // The state file lists the later changes of Watchfire, so the others are the operator's.
+            let is_recorded = !self.claims_all && self.options.state_file.is_some();
+            let age_s = session.uptime_s.filter(|_| is_recorded).unwrap_or(0);
+            self.planner.claim_unchanged_for(age_s.saturating_sub(1));
         }
         self.has_outdated_keywords |= is_new_process;
         if self.planner.lacks_keywords() {
@@ -450,7 +481,7 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    fn read_keywords(&mut self, session: &mut Session) -> Result<(), SocketError> {
+    fn read_keywords(&mut self, session: &mut Session<'_>) -> Result<(), SocketError> {
         self.send_heartbeat_if_due();
         let response = session.query(statistics::OF_SERVERS)?;
         self.planner
@@ -467,8 +498,7 @@ impl<'a> Driver<'a> {
         if commands.is_empty() {
             return Ok(());
         }
-        self.send_heartbeat_if_due();
-        let mut session = Session::open(&self.options.socket)?;
+        let mut session = self.open_session()?;
         if self.process != Some(session.process) {
             self.is_current = false;
             return Ok(());
@@ -562,7 +592,7 @@ impl<'a> Driver<'a> {
     /// Undoes all changes that Watchfire has made to HAProxy's servers.
     fn restore_servers(&mut self) -> Result<(), SocketError> {
         let deadline = Instant::now() + SOCKET_TIMEOUT;
-        let mut is_first_round = self.feed_watchdog.is_none();
+        let mut is_first_round = self.only_restores;
         while std::mem::take(&mut is_first_round) || !self.planner.claimed_server_ids().is_empty() {
             match self.read_servers() {
                 // The changes ended with the HAProxy process.

@@ -1,7 +1,7 @@
 //! The datagrams with which a sync process reports its state to the agent.
 //!
 //! A datagram has three lines: `running` or `stopped`, the path of HAProxy's socket, and the current
-//! problem, which may be empty.
+//! problem, which may be empty. An optional fourth line has the start time of HAProxy's process.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,8 @@ pub struct Heartbeat {
     pub has_stopped: bool,
     /// The reason why the process cannot apply the verdicts, if there is one.
     pub problem: Option<String>,
+    /// The time at which HAProxy last loaded its configuration, in Unix milliseconds.
+    pub haproxy_start_ms: Option<u64>,
 }
 
 impl Heartbeat {
@@ -31,6 +33,7 @@ impl Heartbeat {
             socket: socket.to_owned(),
             has_stopped: state == "stopped",
             problem: (!problem.is_empty()).then(|| problem.to_owned()),
+            haproxy_start_ms: lines.next().and_then(|it| it.parse().ok()),
         })
     }
 
@@ -43,7 +46,9 @@ impl Heartbeat {
             "running"
         };
         let problem = self.problem.as_deref().unwrap_or_default();
-        let text = [state, &self.socket.replace('\n', " "), problem].join("\n");
+        let start = self.haproxy_start_ms.map(|it| it.to_string());
+        let lines = [state, &self.socket, problem, &start.unwrap_or_default()];
+        let text = lines.map(|it| it.replace('\n', " ")).join("\n");
         let datagram = &text.as_bytes()[..text.len().min(HEARTBEAT_BYTES)];
         let _ = UnixDatagram::unbound().and_then(|socket| {
             socket.set_nonblocking(true)?;

@@ -60,7 +60,7 @@ pub struct ListedServer {
 ///
 /// The request failed, or the response is incomplete or is not a list of servers.
 pub fn list_servers(address: &SockAddr) -> Result<Vec<ListedServer>, SocketError> {
-    parse(&request(address, COMMAND)?)
+    parse(&request(address, COMMAND, &|| {})?)
 }
 
 fn parse(response: &str) -> Result<Vec<ListedServer>, SocketError> {

@@ -51,9 +51,15 @@ pub const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval per HAProxy backend at which `--reports` reads those counters, if that is longer.
 pub const COUNTER_POLL_INTERVAL_PER_BACKEND: Duration = Duration::from_millis(5);
 
-/// Maximum number of backends whose servers `--reports` reads in one poll. The others follow in the
-/// next polls, and failed connections come first.
+/// Maximum number of backends whose servers `--reports` reads immediately after a poll. Failed
+/// connections come first, and all other backends that have had requests are queued.
 pub const BACKENDS_READ_PER_POLL: usize = 32;
+
+/// Number of rows of `show stat` at which `--reports` adds no more queued backends to a request.
+pub const QUEUED_ROWS_PER_REQUEST: u32 = 256;
+
+/// Pause per row after such a request, which limits the CPU usage.
+pub const QUEUED_ROW_PAUSE: Duration = Duration::from_micros(400);
 
 /// Number of reconciliations for which a server is left to HAProxy after HAProxy has rejected a
 /// command for it. A reload ends this period early.

@@ -20,9 +20,10 @@ mod socket;
 mod state_file;
 mod statistics;
 mod target;
+mod watchdog;
 
 pub use self::driver::{restore, run, run_supervised};
 pub use self::error::{Error, SocketError};
 pub use self::inventory::{ListedServer, list_servers};
 pub use self::options::{Options, PanicThreshold};
-pub use self::shadow::{Disagreement, LeftServer, Report, compare, shadow};
+pub use self::shadow::{Disagreement, LeftServer, Report, compare, shadow, shadow_supervised};

@@ -138,10 +138,11 @@ impl Planner {
     }
 
     /// Attributes every disabled check, and the health of every server without a check, to
-    /// Watchfire. HAProxy's `server-state-file` preserves those changes, but not who made them.
-    pub(super) fn claim_all(&mut self) {
+    /// Watchfire, unless the server's health has changed within the last `age_s` seconds. HAProxy's
+    /// `server-state-file` preserves those changes, but not who made them.
+    pub(super) fn claim_unchanged_for(&mut self, age_s: u64) {
         for (server, state) in self.servers.iter().zip(&mut self.states) {
-            state.is_claimed |= !server.has_agent_check;
+            state.is_claimed |= !server.has_agent_check && server.unchanged_s >= age_s;
         }
     }
 
@@ -293,6 +294,18 @@ impl Planner {
         self.ids_where(|server, state| {
             let is_idle = server.is_empty_slot() || state.obstacle == Some(Obstacle::Disabled);
             state.exception == Some(exception) && !is_idle
+        })
+    }
+
+    /// Returns the number of servers whose health a verdict could decide, and the number of those
+    /// that are not left to HAProxy. A server with `track` follows another one, and does not count.
+    pub(super) fn count_matches(&self) -> (usize, usize) {
+        let counted = self.entries().filter(|(server, state)| {
+            let is_tracking = state.keywords.is_some_and(|it| it.is_tracking);
+            !server.is_empty_slot() && !is_tracking && state.obstacle != Some(Obstacle::Disabled)
+        });
+        counted.fold((0, 0), |(all, matched), (_, state)| {
+            (all + 1, matched + usize::from(state.exception.is_none()))
         })
     }
 

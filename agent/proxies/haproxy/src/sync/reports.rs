@@ -1,22 +1,42 @@
 //! Derives failure reports from HAProxy's own counters, so that HAProxy needs no log configuration.
+//!
+//! Only a server's counters show its failures reliably. A backend's totals also count requests that
+//! found no server, and they count the status that the client received, which a rule can change.
+//! The totals therefore only determine when the servers are read: immediately after a failure, and
+//! in a rate-limited queue after any other request.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use super::error::SocketError;
 use super::limits::{
     BACKENDS_READ_PER_POLL, COUNTER_POLL_INTERVAL, COUNTER_POLL_INTERVAL_PER_BACKEND,
+    QUEUED_ROW_PAUSE, QUEUED_ROWS_PER_REQUEST,
 };
 use super::statistics::{self, OF_BACKENDS, OF_SERVERS};
+
+#[cfg(test)]
+mod tests;
 
 /// The counters of a backend or a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Counts {
-    /// With dropped packets, `wretr` moves after one connect timeout, and `econ` after all retries.
+    tries: u64,
+    /// The connections that failed after all retries.
     connect: u64,
+    retries: u64,
+    redispatches: u64,
     errors: u64,
     rejections: u64,
     successes: u64,
+}
+
+/// The kind of a failure, with the most urgent one first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Connect,
+    Error,
+    Rejection,
 }
 
 /// A server whose counters show new failures.
@@ -27,15 +47,30 @@ pub(super) struct Failure {
     pub(super) is_connect_failure: bool,
 }
 
+#[derive(Debug, Default)]
+struct Backend {
+    totals: Counts,
+    /// The failure that the totals showed at the last poll.
+    failure: Option<Kind>,
+    servers: u32,
+    is_queued: bool,
+}
+
 /// The counters of one HAProxy process, as they were last read.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
-    /// The totals of each backend when its servers were last read, by the backend's numeric ID.
-    backends: BTreeMap<u32, Counts>,
-    servers: Option<HashMap<String, Counts>>,
-    /// The backend after which the next poll continues, so that all backends get their turn.
-    last_read: u32,
+    /// The backends by numeric ID.
+    backends: HashMap<u32, Backend>,
+    /// The counters of each server, and the number of its successes at its last 4xx response.
+    servers: Option<HashMap<String, (Counts, u64)>>,
+    /// The backends that have had requests since their servers were read.
+    queue: VecDeque<u32>,
+    /// The number of rows that were last requested from the queue.
+    queued_rows: u32,
 }
+
+/// Runs commands on HAProxy's socket, and returns their responses.
+type Execute<'a> = &'a mut dyn FnMut(&[String]) -> Result<Vec<String>, SocketError>;
 
 impl Counters {
     pub(super) fn poll_interval(&self) -> Duration {
@@ -43,56 +78,93 @@ impl Counters {
         COUNTER_POLL_INTERVAL.max(COUNTER_POLL_INTERVAL_PER_BACKEND * backends)
     }
 
-    /// Returns the servers that have failed since they were last read. `execute` runs commands on
-    /// HAProxy's socket. The servers of a backend are read only if its totals have moved.
-    pub(super) fn poll(
-        &mut self,
-        mut execute: impl FnMut(&[String]) -> Result<Vec<String>, SocketError>,
-    ) -> Result<Vec<Failure>, SocketError> {
-        let totals = parse(&execute(&[OF_BACKENDS.to_owned()])?.concat())?;
-        let totals = totals
-            .into_iter()
-            .map(|(backend, _, counts)| (backend, counts));
-        let Some(servers) = &mut self.servers else {
-            let all = parse(&execute(&[OF_SERVERS.to_owned()])?.concat())?;
-            self.servers = Some(
-                all.into_iter()
-                    .map(|(_, id, counts)| (id, counts))
-                    .collect(),
-            );
-            self.backends = totals.collect();
-            return Ok(Vec::new());
-        };
-        let mut moved = Vec::new();
-        for (backend, now) in totals {
-            let before = self.backends.get(&backend).copied().unwrap_or_default();
-            if now.failures() != before.failures() {
-                let priority = (now.connect == before.connect, backend <= self.last_read);
-                moved.push((priority, backend, now));
+    /// Returns the minimum time between the last call of [`Counters::read_queued`] and the next, or
+    /// `None` if the queue is empty.
+    pub(super) fn queue_pause(&self) -> Option<Duration> {
+        (!self.queue.is_empty()).then(|| QUEUED_ROW_PAUSE * self.queued_rows)
+    }
+
+    /// Reads the totals, and returns the failed servers of the most urgent backends. Queues the
+    /// other backends whose totals have changed.
+    pub(super) fn poll(&mut self, execute: Execute<'_>) -> Result<Vec<Failure>, SocketError> {
+        let mut changed = Vec::new();
+        for row in parse(&execute(&[OF_BACKENDS.to_owned()])?.concat())? {
+            let backend = self.backends.entry(row.backend).or_default();
+            let before = std::mem::replace(&mut backend.totals, row.counts);
+            let failure = row.counts.failure_since(before).filter(|_| !row.is_down);
+            let is_repeated = std::mem::replace(&mut backend.failure, failure) == failure;
+            if row.counts != before {
+                changed.push((failure.is_none(), failure, is_repeated, row.backend));
             }
         }
-        moved.sort_unstable_by_key(|it| (it.0, it.1));
-        moved.truncate(BACKENDS_READ_PER_POLL);
-        let Some(last) = moved.last() else {
+        if self.servers.is_none() {
+            let rows = parse(&execute(&[OF_SERVERS.to_owned()])?.concat())?;
+            let servers = self.servers.insert(HashMap::new());
+            for row in rows {
+                self.backends.entry(row.backend).or_default().servers += 1;
+                servers.insert(row.id, (row.counts, row.counts.successes));
+            }
             return Ok(Vec::new());
-        };
-        self.last_read = last.1;
-        self.backends.extend(moved.iter().map(|it| (it.1, it.2)));
-        let commands: Vec<_> =
-            (moved.iter().map(|it| format!("show stat {} 4 -1", it.1))).collect();
+        }
+        changed.sort_unstable();
+        let mut urgent = Vec::new();
+        for (_, failure, _, id) in changed {
+            if failure.is_some() && urgent.len() < BACKENDS_READ_PER_POLL {
+                urgent.push(id);
+            } else if !std::mem::replace(&mut self.backends.entry(id).or_default().is_queued, true)
+            {
+                self.queue.push_back(id);
+            }
+        }
+        self.read_servers(&urgent, execute)
+    }
+
+    /// Returns the failed servers of the backends at the front of the queue.
+    pub(super) fn read_queued(
+        &mut self,
+        execute: Execute<'_>,
+    ) -> Result<Vec<Failure>, SocketError> {
+        let mut ids = Vec::new();
+        self.queued_rows = 0;
+        while self.queued_rows < QUEUED_ROWS_PER_REQUEST
+            && let Some(id) = self.queue.pop_front()
+        {
+            let backend = self.backends.entry(id).or_default();
+            backend.is_queued = false;
+            self.queued_rows += 1 + backend.servers;
+            ids.push(id);
+        }
+        self.read_servers(&ids, execute)
+    }
+
+    fn read_servers(
+        &mut self,
+        backends: &[u32],
+        execute: Execute<'_>,
+    ) -> Result<Vec<Failure>, SocketError> {
         let mut failures = Vec::new();
-        for response in execute(&commands)? {
-            for (_, id, now) in parse(&response)? {
-                let before = servers.insert(id.clone(), now).unwrap_or_default();
-                let is_connect_failure = now.connect > before.connect;
-                let is_denied =
-                    now.rejections > before.rejections && now.successes == before.successes;
-                if is_connect_failure || is_denied || now.errors > before.errors {
-                    failures.push(Failure {
-                        id,
-                        is_connect_failure,
-                    });
-                }
+        let Some(servers) = self.servers.as_mut().filter(|_| !backends.is_empty()) else {
+            return Ok(failures);
+        };
+        // HAProxy looks the argument up as a name first, and no name contains a plus sign.
+        let commands = Vec::from_iter(backends.iter().map(|it| format!("show stat +{it} 4 -1")));
+        for (backend, response) in backends.iter().zip(execute(&commands)?) {
+            let rows = parse(&response)?;
+            self.backends.entry(*backend).or_default().servers =
+                u32::try_from(rows.len()).unwrap_or_default();
+            for Row { id, counts, .. } in rows {
+                let (last, successes) = servers.entry(id.clone()).or_default();
+                let before = std::mem::replace(last, counts);
+                let is_denied = counts.rejections > before.rejections
+                    && std::mem::replace(successes, counts.successes) == counts.successes;
+                let kind = counts.failure_since(before);
+                failures.extend(
+                    kind.filter(|it| *it != Kind::Rejection || is_denied)
+                        .map(|it| Failure {
+                            id,
+                            is_connect_failure: it == Kind::Connect,
+                        }),
+                );
             }
         }
         Ok(failures)
@@ -100,94 +172,60 @@ impl Counters {
 }
 
 impl Counts {
-    const fn failures(self) -> [u64; 3] {
-        [self.connect, self.errors, self.rejections]
+    /// Returns the most urgent kind of failure that has occurred since the counters were `before`.
+    fn failure_since(self, before: Self) -> Option<Kind> {
+        let new = |counter: fn(Self) -> u64| counter(self).saturating_sub(counter(before));
+        let (retries, redispatches) = (new(|it| it.retries), new(|it| it.redispatches));
+        // `retry-on` also retries error responses. Either the last try then counts as an error, or
+        // one try counts both as a retry and as a redispatch, which a failed connection never does.
+        let other_tries = new(|it| it.tries).saturating_sub(new(|it| it.successes));
+        let is_counted_twice = retries == redispatches
+            && other_tries.saturating_sub(new(|it| it.rejections)) / 2 < retries;
+        let has_error = new(|it| it.errors) > 0 || is_counted_twice;
+        // With dropped packets, the retries precede the failed connection by several timeouts.
+        if new(|it| it.connect) > 0 || !has_error && (retries > 0 || redispatches > 0) {
+            Some(Kind::Connect)
+        } else if has_error {
+            Some(Kind::Error)
+        } else {
+            (new(|it| it.rejections) > 0).then_some(Kind::Rejection)
+        }
     }
 }
 
-/// Returns the backend's numeric ID, the name and the counters of each row of `response`.
-fn parse(response: &str) -> Result<Vec<(u32, String, Counts)>, SocketError> {
+/// A row of `show stat`.
+struct Row {
+    /// The numeric ID of the backend.
+    backend: u32,
+    id: String,
+    is_down: bool,
+    counts: Counts,
+}
+
+fn parse(response: &str) -> Result<Vec<Row>, SocketError> {
     let columns = [
-        "pxname", "svname", "iid", "econ", "wretr", "wredis", "eresp", "hrsp_5xx", "hrsp_4xx",
-        "hrsp_1xx", "hrsp_2xx", "hrsp_3xx",
+        "pxname", "svname", "iid", "status", "stot", "econ", "wretr", "wredis", "hrsp_4xx",
+        "eresp", "hrsp_5xx", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx",
     ];
     let rows = statistics::parse("show stat", response, columns)?;
-    let rows = rows.filter_map(|[backend, name, id, counts @ ..]| {
+    let rows = rows.filter_map(|[backend, name, id, status, counts @ ..]| {
         let counts = counts.map(|it| it.parse::<u64>().unwrap_or(0));
         let sum = |counts: &[u64]| counts.iter().copied().fold(0, u64::wrapping_add);
-        let counts = Counts {
-            connect: sum(&counts[..3]),
-            errors: sum(&counts[3..5]),
-            rejections: counts[5],
-            successes: sum(&counts[6..]),
-        };
-        Some((id.parse().ok()?, format!("{backend}/{name}"), counts))
+        let [tries, connect, retries, redispatches, rejections, ..] = counts;
+        Some(Row {
+            backend: id.parse().ok()?,
+            id: format!("{backend}/{name}"),
+            is_down: status.starts_with("DOWN"),
+            counts: Counts {
+                tries,
+                connect,
+                retries,
+                redispatches,
+                errors: sum(&counts[5..7]),
+                rejections,
+                successes: sum(&counts[7..]),
+            },
+        })
     });
     Ok(rows.collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Polls an HAProxy whose backend N has one server with the counters `servers[N]`. Returns the
-    /// failures, and the number of backends whose servers were read.
-    fn poll(counters: &mut Counters, servers: &[[u64; 4]]) -> (Vec<(String, bool)>, usize) {
-        let mut reads = 0;
-        let mut respond = |command: &String| {
-            let only = command.split(' ').nth(2).unwrap().parse::<usize>().ok();
-            reads += usize::from(only.is_some());
-            let rows = (0..)
-                .zip(servers)
-                .filter(|(at, _)| only.is_none_or(|it| it == *at));
-            let rows = rows.map(|(at, [a, b, c, d])| format!("b{at},s,{at},{a},{b},{c},{d},\n"));
-            "# pxname,svname,iid,wretr,hrsp_5xx,hrsp_4xx,hrsp_2xx,\n".to_owned()
-                + &rows.collect::<String>()
-        };
-        let failures = counters.poll(|commands| Ok(commands.iter().map(&mut respond).collect()));
-        let failures = failures.unwrap().into_iter();
-        (
-            failures.map(|it| (it.id, it.is_connect_failure)).collect(),
-            reads,
-        )
-    }
-
-    #[test]
-    fn only_new_failures_are_reported_and_only_their_backends_are_read() {
-        let counters = &mut Counters::default();
-        assert_eq!(poll(counters, &[[7, 7, 7, 7]; 5]), (vec![], 0));
-        let now = [
-            [8, 7, 7, 7],
-            [7, 8, 7, 9],
-            [7, 7, 8, 7],
-            [7, 7, 8, 8],
-            [7, 7, 7, 9],
-        ];
-        let expected = [("b0/s", true), ("b1/s", false), ("b2/s", false)];
-        assert_eq!(
-            poll(counters, &now),
-            (expected.map(|it| (it.0.to_owned(), it.1)).into(), 4)
-        );
-        assert_eq!(poll(counters, &now), (vec![], 0));
-        assert_eq!(
-            poll(counters, &[[0; 4]; 5]),
-            (vec![], 5),
-            "the counters were cleared"
-        );
-    }
-
-    #[test]
-    fn error_responses_do_not_delay_a_failed_connection_or_each_other() {
-        let (counters, count) = (&mut Counters::default(), 2 * BACKENDS_READ_PER_POLL - 2);
-        poll(counters, &vec![[0; 4]; count]);
-        let mut seen = std::collections::HashSet::new();
-        for round in 1..=2 {
-            let mut now = vec![[0, round, 0, 0]; count];
-            now[count - 1][0] = round;
-            let (failures, reads) = poll(counters, &now);
-            assert_eq!((failures[0].1, reads), (true, BACKENDS_READ_PER_POLL));
-            seen.extend(failures);
-        }
-        assert_eq!(seen.len(), count);
-    }
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::HashMap;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::mpsc::Receiver;
 
 use serde::Serialize;
 use watchfire_table::{AddressMatch, Entry, Flags, Reader, TableVerdict, monotonic_ns};
@@ -14,6 +14,7 @@ use super::servers::{self, Check, Health, Server};
 use super::socket::{Process, Session};
 use super::statistics::{self, Keywords};
 use super::target::{Exception, Found};
+use super::watchdog;
 
 /// The result of comparing HAProxy's health check results with Watchfire's verdicts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -69,8 +70,12 @@ pub struct Disagreement {
 /// # Errors
 /// Fails if the table cannot be opened, or if a request to HAProxy fails.
 pub fn compare(options: &Options) -> Result<Report, Error> {
+    compare_supervised(options, &|| {})
+}
+
+fn compare_supervised(options: &Options, feed_watchdog: &dyn Fn()) -> Result<Report, Error> {
     let table = Reader::open(&options.table)?;
-    compare_with(options, &table).map_err(|cause| options.socket_error(cause))
+    compare_with(options, &table, feed_watchdog).map_err(|cause| options.socket_error(cause))
 }
 
 /// Repeats the comparison at the reconciliation interval, until `stop` receives a message or is
@@ -82,12 +87,26 @@ pub fn compare(options: &Options) -> Result<Report, Error> {
 pub fn shadow<E>(
     options: &Options,
     stop: &Receiver<()>,
+    print: impl FnMut(&Report) -> Result<(), E>,
+) -> Result<(), E> {
+    shadow_supervised(options, stop, &|| {}, print)
+}
+
+/// Compares like [`shadow`], and calls `feed_watchdog` like [`run_supervised`](super::run_supervised).
+///
+/// # Errors
+/// Returns the first error of `print`.
+pub fn shadow_supervised<E>(
+    options: &Options,
+    stop: &Receiver<()>,
+    feed_watchdog: &dyn Fn(),
     mut print: impl FnMut(&Report) -> Result<(), E>,
 ) -> Result<(), E> {
+    let feed_watchdog = &watchdog::throttle(feed_watchdog);
     let mut last: Option<Report> = None;
     let mut problem = Problem::default();
     loop {
-        match compare(options) {
+        match compare_supervised(options, feed_watchdog) {
             Ok(report) => {
                 if problem.clear() || last.as_ref() != Some(&report) {
                     print(&report)?;
@@ -97,16 +116,20 @@ pub fn shadow<E>(
             Err(error) => problem.report(error),
         }
         let interval = options.reconcile_interval_for(last.as_ref().map_or(0, |it| it.servers));
-        if stop.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
+        if !watchdog::pause(interval, stop, feed_watchdog) {
             return Ok(());
         }
     }
 }
 
-fn compare_with(options: &Options, table: &Reader) -> Result<Report, SocketError> {
+fn compare_with(
+    options: &Options,
+    table: &Reader,
+    feed_watchdog: &dyn Fn(),
+) -> Result<Report, SocketError> {
     // This request recognizes the master socket, on which a session would only time out.
-    Process::query_at(&options.socket)?;
-    let mut session = Session::open(&options.socket)?;
+    Process::query_at(&options.socket, feed_watchdog)?;
+    let mut session = Session::open(&options.socket, feed_watchdog)?;
     let servers = servers::parse(&session.query(servers::COMMAND)?)?;
     let response = session.query(statistics::OF_SERVERS)?;
     let keywords = statistics::parse_keywords(&response)?;

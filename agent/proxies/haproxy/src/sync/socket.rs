@@ -2,6 +2,8 @@
 //!
 //! A connection stays with the HAProxy process that accepted it, and keeps that process alive after
 //! a reload. Every connection is therefore short, and begins by identifying its process.
+//!
+//! `feed_watchdog` is called before each system call that can wait for [`SOCKET_TIMEOUT`].
 
 use std::borrow::Borrow;
 use std::io::{ErrorKind, Read, Write};
@@ -27,8 +29,12 @@ pub(super) struct Process {
 
 impl Process {
     /// Returns the process that currently accepts connections on `path`.
-    pub(super) fn query_at(path: &Path) -> Result<Self, SocketError> {
-        Self::parse(&request(&SockAddr::unix(path)?, "show info")?)
+    pub(super) fn query_at(path: &Path, feed_watchdog: &dyn Fn()) -> Result<Self, SocketError> {
+        Self::parse(&request(
+            &SockAddr::unix(path)?,
+            "show info",
+            feed_watchdog,
+        )?)
     }
 
     fn parse(info: &str) -> Result<Self, SocketError> {
@@ -46,8 +52,9 @@ fn parse_info_field<T: std::str::FromStr>(info: &str, key: &str) -> Option<T> {
 }
 
 /// A connection to HAProxy's runtime socket in interactive mode, which stays open between commands.
-pub(super) struct Session {
+pub(super) struct Session<'a> {
     stream: Socket,
+    feed_watchdog: &'a dyn Fn(),
     pub(super) process: Process,
     /// The privilege level of the socket: `user`, `operator` or `admin`.
     pub(super) level: String,
@@ -55,9 +62,9 @@ pub(super) struct Session {
     pub(super) uptime_s: Option<u64>,
 }
 
-impl Session {
-    pub(super) fn open(path: &Path) -> Result<Self, SocketError> {
-        let mut stream = connect(&SockAddr::unix(path)?)?;
+impl<'a> Session<'a> {
+    pub(super) fn open(path: &Path, feed_watchdog: &'a dyn Fn()) -> Result<Self, SocketError> {
+        let mut stream = connect(&SockAddr::unix(path)?, feed_watchdog)?;
         // The socket's `severity-output` would add a prefix to some responses.
         let commands = [
             "prompt",
@@ -65,9 +72,10 @@ impl Session {
             "show info",
             "show cli level",
         ];
-        let responses = execute_pipelined(&mut stream, &commands)?;
+        let responses = execute_pipelined(&mut stream, &commands, feed_watchdog)?;
         Ok(Self {
             stream,
+            feed_watchdog,
             process: Process::parse(&responses[2])?,
             level: responses[3].trim().to_owned(),
             uptime_s: parse_info_field(&responses[2], "\nUptime_sec: "),
@@ -76,22 +84,27 @@ impl Session {
 
     /// Executes `commands`, and returns one response for each.
     pub(super) fn execute(&mut self, commands: &[String]) -> Result<Vec<String>, SocketError> {
-        execute_pipelined(&mut self.stream, commands)
+        execute_pipelined(&mut self.stream, commands, self.feed_watchdog)
     }
 
     /// Executes one command, and returns its response.
     pub(super) fn query(&mut self, command: &str) -> Result<String, SocketError> {
-        Ok(execute_pipelined(&mut self.stream, &[command])?.swap_remove(0))
+        Ok(execute_pipelined(&mut self.stream, &[command], self.feed_watchdog)?.swap_remove(0))
     }
 }
 
 /// Executes `command` on a new connection, and returns the response.
-pub(super) fn request(address: &SockAddr, command: &str) -> Result<String, SocketError> {
-    let mut stream = connect(address)?;
+pub(super) fn request(
+    address: &SockAddr,
+    command: &str,
+    feed_watchdog: &dyn Fn(),
+) -> Result<String, SocketError> {
+    let mut stream = connect(address, feed_watchdog)?;
     stream.write_all(format!("{command}\n").as_bytes())?;
     let (mut response, deadline) = (Vec::new(), Instant::now() + SOCKET_TIMEOUT);
     // An empty line ends the response. Without it, HAProxy has stopped in the middle.
     while !response.ends_with(b"\n\n") {
+        feed_watchdog();
         if !read_more(&mut stream, &mut response, deadline)? {
             return Err(SocketError::Closed);
         }
@@ -99,7 +112,8 @@ pub(super) fn request(address: &SockAddr, command: &str) -> Result<String, Socke
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
-fn connect(address: &SockAddr) -> Result<Socket, SocketError> {
+fn connect(address: &SockAddr, feed_watchdog: &dyn Fn()) -> Result<Socket, SocketError> {
+    feed_watchdog();
     let socket = Socket::new(address.domain(), Type::STREAM, None)?;
     // The timeout also applies to `connect`, which blocks while the listen queue is full.
     socket.set_write_timeout(Some(SOCKET_TIMEOUT))?;
@@ -113,12 +127,15 @@ fn connect(address: &SockAddr) -> Result<Socket, SocketError> {
 fn execute_pipelined(
     stream: &mut Socket,
     commands: &[impl Borrow<str>],
+    feed_watchdog: &dyn Fn(),
 ) -> Result<Vec<String>, SocketError> {
+    feed_watchdog();
     let deadline = Instant::now() + SOCKET_TIMEOUT;
     stream.write_all((commands.join("\n") + "\n").as_bytes())?;
     let mut responses = Vec::with_capacity(commands.len());
     let mut pending = Vec::new();
     while responses.len() < commands.len() {
+        feed_watchdog();
         if !read_more(stream, &mut pending, deadline)? {
             return Err(SocketError::Closed);
         }

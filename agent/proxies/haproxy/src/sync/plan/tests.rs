@@ -426,7 +426,7 @@ fn changes_from_a_server_state_file_are_undone() {
         "b/4 down track",
     ];
     let mut planner = make_planner(&servers);
-    planner.claim_all();
+    planner.claim_unchanged_for(0);
     assert_eq!(
         apply_panic_rule(&mut planner, &[]),
         ["enable health b/1", "set server b/2 health up"]

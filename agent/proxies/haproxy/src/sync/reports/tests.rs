@@ -1,0 +1,139 @@
+use super::*;
+
+/// The values of `stot`, `econ`, `wretr`, `wredis`, `hrsp_5xx`, `hrsp_4xx` and `hrsp_2xx`.
+type Values = [u64; 7];
+
+/// An HAProxy whose backend N has the status `backends[N].0` and one server. The server's counters
+/// equal the backend's totals, except that a backend that is down has sent nothing to it.
+struct Haproxy {
+    backends: Vec<(&'static str, Values)>,
+    counters: Counters,
+    /// The number of backends whose servers the last call has read.
+    reads: usize,
+}
+
+impl Haproxy {
+    fn new(backends: usize) -> Self {
+        let mut haproxy = Self {
+            backends: vec![("UP", [7; 7]); backends],
+            counters: Counters::default(),
+            reads: 0,
+        };
+        assert_eq!(haproxy.call(Counters::poll), []);
+        haproxy
+    }
+
+    fn add(&mut self, backend: usize, values: Values) {
+        for (counter, value) in self.backends[backend].1.iter_mut().zip(values) {
+            *counter += value;
+        }
+    }
+
+    /// Returns the index of each failed backend, and whether its connection failed.
+    fn call(
+        &mut self,
+        method: fn(&mut Counters, Execute<'_>) -> Result<Vec<Failure>, SocketError>,
+    ) -> Vec<(usize, bool)> {
+        self.reads = 0;
+        let mut respond = |command: &String| {
+            let only = command.split(' ').nth(2).unwrap().parse::<usize>().ok();
+            self.reads += usize::from(only.is_some());
+            let mut lines = vec![
+                "# pxname,svname,iid,status,stot,econ,wretr,wredis,hrsp_5xx,hrsp_4xx,hrsp_2xx"
+                    .to_owned(),
+            ];
+            for at in only.map_or(0..self.backends.len(), |it| it..it + 1) {
+                let (status, mut values) = self.backends[at];
+                if status == "DOWN" && only.is_some() {
+                    values = [7; 7];
+                }
+                let values = values.map(|it| it.to_string()).join(",");
+                lines.push(format!("{at},s,{at},{status},{values}"));
+            }
+            lines.join("\n")
+        };
+        let mut execute = |commands: &[String]| Ok(commands.iter().map(&mut respond).collect());
+        let failures = method(&mut self.counters, &mut execute).unwrap();
+        let index = |id: &str| id.trim_end_matches("/s").parse().unwrap();
+        Vec::from_iter(
+            failures
+                .iter()
+                .map(|it| (index(&it.id), it.is_connect_failure)),
+        )
+    }
+}
+
+#[test]
+fn failed_connections_are_distinguished_from_retried_errors() {
+    for (values, is_connect_failure) in [
+        ([4, 1, 3, 0, 0, 0, 0], Some(true)),
+        ([9, 0, 1, 0, 0, 0, 7], Some(true)),
+        ([0, 0, 0, 1, 0, 0, 0], Some(true)),
+        ([2, 0, 1, 1, 0, 0, 0], Some(true)),
+        ([5, 1, 3, 0, 1, 0, 0], Some(true)),
+        ([1, 0, 0, 0, 1, 0, 0], Some(false)),
+        ([3, 0, 2, 0, 1, 0, 0], Some(false)),
+        ([9, 0, 2, 2, 0, 1, 6], Some(false)),
+        ([1, 0, 0, 0, 0, 1, 0], Some(false)),
+        ([2, 0, 0, 0, 0, 1, 1], None),
+    ] {
+        let mut haproxy = Haproxy::new(2);
+        haproxy.add(1, values);
+        let expected = Vec::from_iter(is_connect_failure.map(|it| (1, it)));
+        assert_eq!(haproxy.call(Counters::poll), expected, "{values:?}");
+        assert_eq!((haproxy.reads, haproxy.counters.queue_pause()), (1, None));
+        assert_eq!((haproxy.call(Counters::poll), haproxy.reads), (vec![], 0));
+        haproxy.backends[1].1 = [0; 7];
+        haproxy.call(Counters::poll);
+        assert_eq!(haproxy.call(Counters::read_queued), [], "cleared counters");
+    }
+}
+
+#[test]
+fn a_4xx_response_is_a_failure_only_without_a_success_since_the_previous_one() {
+    let mut haproxy = Haproxy::new(1);
+    haproxy.add(0, [1, 0, 0, 0, 0, 0, 1]);
+    haproxy.call(Counters::poll);
+    assert_eq!(haproxy.call(Counters::read_queued), []);
+    for expected in [vec![], vec![(0, false)]] {
+        haproxy.add(0, [1, 0, 0, 0, 0, 1, 0]);
+        assert_eq!(haproxy.call(Counters::poll), expected);
+    }
+}
+
+#[test]
+fn dead_and_noisy_backends_do_not_delay_a_new_failure() {
+    let mut haproxy = Haproxy::new(1_200);
+    for round in 0..2 {
+        for backend in 0..100 {
+            haproxy.backends[backend].0 = "DOWN";
+            haproxy.add(backend, [1, 1, 0, 0, 1, 0, 0]);
+            haproxy.add(100 + backend, [9, 0, 0, 0, 1, 0, 8]);
+        }
+        (200..1_200).for_each(|backend| haproxy.add(backend, [2, 0, 0, 0, 0, 1, 1]));
+        haproxy.add(1_198, [round, 0, 0, 0, round, 0, 0]);
+        haproxy.add(1_199, [round, round, 0, 0, 0, 0, 0]);
+        let failures = haproxy.call(Counters::poll);
+        assert_eq!(haproxy.reads, BACKENDS_READ_PER_POLL);
+        assert!(round == 0 || failures[..2] == [(1_199, true), (1_198, false)]);
+    }
+}
+
+#[test]
+fn the_queue_reads_every_changed_backend_once_at_a_limited_rate() {
+    let mut haproxy = Haproxy::new(1_000);
+    let mut reported = Vec::new();
+    for _ in 0..2 {
+        (0..1_000).for_each(|backend| haproxy.add(backend, [1, 0, 0, 0, 1, 0, 0]));
+        reported.extend(haproxy.call(Counters::poll));
+    }
+    let mut pauses = Vec::new();
+    while let Some(pause) = haproxy.counters.queue_pause() {
+        pauses.push(pause);
+        reported.extend(haproxy.call(Counters::read_queued));
+    }
+    assert_eq!(pauses[1..], [QUEUED_ROW_PAUSE * QUEUED_ROWS_PER_REQUEST; 7]);
+    reported.sort_unstable();
+    reported.dedup();
+    assert_eq!(reported.len(), 1_000);
+}
