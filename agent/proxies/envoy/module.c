@@ -28,7 +28,9 @@ static void *run_thread(void *unused) {
         pthread_mutex_lock(&lock);
         results_run_timer(watchfire_now_ns());
         bool has_reported = logger_send_report();
-        uint64_t due_ns = wakes_at_ns = results_timer_due_ns();
+        uint64_t heartbeat_ns = pools_send_heartbeats(watchfire_now_ns());
+        uint64_t results_ns = results_timer_due_ns();
+        uint64_t due_ns = wakes_at_ns = results_ns < heartbeat_ns ? results_ns : heartbeat_ns;
         pthread_mutex_unlock(&lock);
         struct timespec due = {(time_t)(due_ns / SECOND_NS), (long)(due_ns % SECOND_NS)};
         if (!has_reported) {

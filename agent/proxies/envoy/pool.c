@@ -8,11 +8,15 @@
 #include "tables.h"
 
 #define BUCKETS 16384
+/* A pool's hosts are divided into chunks, so that a write to the table costs only one chunk. */
+#define CHUNKS 64
+#define ALL_CHUNKS UINT64_MAX
 /* The shortest time between two evaluations of a pool. Without it, a table that changes constantly
  * would make the check of each host evaluate all the others. */
 #define EVALUATION_GAP_MIN_NS (20 * MILLISECOND_NS)
 #define EVALUATION_GAP_MAX_NS (1000 * MILLISECOND_NS)
 #define UNMATCHED_SCAN_GAP_NS (1000 * MILLISECOND_NS)
+#define HEARTBEAT_INTERVAL_NS (2 * SECOND_NS)
 #define UNMATCHED_LISTED_MAX 20
 #define UNMATCHED_ADDRESS_BYTES_MAX 64
 
@@ -31,6 +35,18 @@ struct host *pools_find_host(const char *cluster, const char *address) {
         host = LIST_NEXT(host, bucket_link);
     }
     return host;
+}
+
+uint64_t pools_send_heartbeats(uint64_t now_ns) {
+    static uint64_t due_ns;
+    if (now_ns >= due_ns) {
+        due_ns = now_ns + HEARTBEAT_INTERVAL_NS;
+        for (struct pool *pool = TAILQ_FIRST(&pools); pool; pool = TAILQ_NEXT(pool, link)) {
+            table_count_hosts(pool->table, pool->successors ? 0 : pool->count, pool->matched);
+        }
+        tables_send_heartbeats(now_ns);
+    }
+    return due_ns;
 }
 
 static bool is_same_cluster(const struct pool *a, const struct pool *b) {
@@ -150,6 +166,22 @@ void pool_remove_host(struct host *host) {
     free(host);
 }
 
+static size_t chunk_size(const struct pool *pool) {
+    return pool->count / CHUNKS + 1;
+}
+
+/* Returns the number of hosts in the chunk that begins at the index `first`. */
+static size_t chunk_length(const struct pool *pool, size_t first) {
+    return pool->count - first < chunk_size(pool) ? pool->count - first : chunk_size(pool);
+}
+
+/* The chunks that the current poll of a tracker has reported. */
+static uint64_t polled_chunks;
+
+static void record_chunk(void *chunk) {
+    polled_chunks |= UINT64_C(1) << (uintptr_t)chunk;
+}
+
 /* Returns whether `host` matches an origin, if necessary one that is named after a host name. */
 static bool match_host(struct host *host, const watchfire_table *table, uint64_t now_ns) {
     struct pool *pool = host->pool;
@@ -160,7 +192,7 @@ static bool match_host(struct host *host, const watchfire_table *table, uint64_t
         server->origin = (watchfire_name){0};
     }
     char name[WATCHFIRE_NAME_BYTES];
-    bool is_matched = watchfire_match(table, server, now_ns, name, NULL) > 0;
+    bool is_matched = host->is_matched = watchfire_match(table, server, now_ns, name, NULL) > 0;
     if (!is_matched && server->origin.length == 0) {
         json_t *found = table_find_by_host_name(pool->table, pool->settings.cluster, host->address,
                                                 pool->count == 1, now_ns);
@@ -180,7 +212,8 @@ static void match_hosts(struct pool *pool, const watchfire_table *table, uint64_
     size_t length = 0, unmatched = 0;
     uint64_t digest = 0;
     for (size_t i = 0; i < pool->count; i++) {
-        if (match_host(pool->hosts[i], table, now_ns)) {
+        bool is_unchanged = !(pool->chunks_to_match >> (i / chunk_size(pool)) & 1);
+        if ((is_unchanged && pool->hosts[i]->is_matched) || match_host(pool->hosts[i], table, now_ns)) {
             continue;
         }
         digest += watchfire_hash(pool->servers[i].address.bytes, pool->servers[i].address.length);
@@ -190,6 +223,8 @@ static void match_hosts(struct pool *pool, const watchfire_table *table, uint64_
                                        pool->hosts[i]->address);
         }
     }
+    pool->matched = pool->count - unmatched;
+    pool->chunks_to_match = 0;
     if (digest == pool->unmatched_digest) {
         return;
     }
@@ -201,6 +236,32 @@ static void match_hosts(struct pool *pool, const watchfire_table *table, uint64_
     log_line(ENVOY_WARNING, pool->settings.cluster,
              "%zu of %zu hosts match no origin and are always healthy: %s%s", unmatched,
              pool->count, list, unmatched > UNMATCHED_LISTED_MAX ? ", ..." : "");
+}
+
+/* Returns whether `usable` hosts are enough for the pool rule, even if no host is drained. */
+static bool is_enough(const struct pool *pool, size_t usable) {
+    const watchfire_rule *rule = &pool->settings.rule;
+    return usable >= rule->at_least && 100 * usable >= pool->count * rule->share_percent;
+}
+
+/* Updates `usages`, and returns whether the pool is in panic mode. */
+static bool route(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
+    const watchfire_rule no_minimum = {.when_stale = pool->settings.rule.when_stale};
+    uint64_t chunks = pool->is_adjusted ? ALL_CHUNKS : pool->chunks_to_route;
+    for (size_t first = 0; first < pool->count; first += chunk_size(pool), chunks >>= 1) {
+        if (chunks & 1) {
+            watchfire_route(table, &pool->servers[first], chunk_length(pool, first), now_ns,
+                            &no_minimum, &pool->usages[first]);
+        }
+    }
+    size_t usable = 0;
+    for (size_t i = 0; i < pool->count; i++) {
+        usable += pool->usages[i] == WATCHFIRE_USE;
+    }
+    pool->chunks_to_route = 0;
+    pool->is_adjusted = !is_enough(pool, usable);
+    return pool->is_adjusted && watchfire_route(table, pool->servers, pool->count, now_ns,
+                                                &pool->settings.rule, pool->usages) == 1;
 }
 
 /* Excludes the new hosts that have no verdict yet, if the other hosts satisfy the pool rule. A host
@@ -220,26 +281,28 @@ static void exclude_new_hosts(struct pool *pool, const watchfire_table *table, u
         }
         pool->needs_polling |= host->waits_until_ns != 0;
     }
-    const watchfire_rule *rule = &pool->settings.rule;
-    bool has_enough = !pool->is_in_panic && usable > 0 && usable >= rule->at_least &&
-                      100 * usable >= pool->count * rule->share_percent;
+    bool has_enough = !pool->is_in_panic && usable > 0 && is_enough(pool, usable);
     for (size_t i = 0; i < pool->count && has_enough; i++) {
         if (pool->hosts[i]->waits_until_ns) {
             pool->usages[i] = WATCHFIRE_DO_NOT_USE;
+            pool->is_adjusted = true;
         }
     }
 }
 
 void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     const watchfire_table *table = table_open(pool->table, now_ns);
-    pool->has_new_entries |=
-        watchfire_tracker_poll(pool->tracker, table, now_ns, NULL) != WATCHFIRE_NO_CHANGE;
-    bool has_changed = pool->has_new_entries || pool->has_lost_hosts;
-    uint64_t gap_ns = has_changed ? EVALUATION_GAP_MIN_NS : EVALUATION_GAP_MAX_NS;
-    if (!has_changed && !pool->needs_polling && pool->hold_ns > gap_ns) {
-        gap_ns = pool->hold_ns;
+    polled_chunks = 0;
+    if (watchfire_tracker_poll(pool->tracker, table, now_ns, record_chunk) == WATCHFIRE_ALL_CHANGED ||
+        pool->has_new_hosts || pool->has_lost_hosts) {
+        polled_chunks = ALL_CHUNKS;
     }
-    if (!pool->has_new_hosts && now_ns < pool->evaluated_at_ns + gap_ns) {
+    pool->chunks_to_route |= polled_chunks;
+    pool->chunks_to_match |= polled_chunks;
+    bool has_changed = pool->chunks_to_route != 0;
+    uint64_t gap_ns = has_changed ? EVALUATION_GAP_MIN_NS : EVALUATION_GAP_MAX_NS;
+    if (!pool->has_new_hosts &&
+        (!(has_changed || pool->needs_polling) || now_ns < pool->evaluated_at_ns + gap_ns)) {
         return;
     }
     /* If the hosts are not matched now, a later evaluation must do so. */
@@ -249,10 +312,14 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
         match_hosts(pool, table, now_ns);
     }
     if (pool->has_new_hosts || pool->has_lost_hosts) {
-        watchfire_tracker_watch(pool->tracker, pool, pool->servers, pool->count);
+        pool->chunks_to_route = ALL_CHUNKS;
+        for (size_t chunk = 0, first = 0; chunk < CHUNKS; chunk++) {
+            size_t length = chunk_length(pool, first);
+            watchfire_tracker_watch(pool->tracker, (void *)chunk, pool->servers + first, length);
+            first += length;
+        }
     }
-    bool is_in_panic = watchfire_route(table, pool->servers, pool->count, now_ns,
-                                       &pool->settings.rule, pool->usages) == 1;
+    bool is_in_panic = route(pool, table, now_ns);
     if (is_in_panic && !pool->is_in_panic) {
         log_line(ENVOY_WARNING, pool->settings.cluster,
                  "entered panic mode: too few hosts are usable, so Down hosts receive requests");
@@ -266,7 +333,7 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     for (size_t i = 0; i < pool->count && !pool->has_usable_host; i++) {
         pool->has_usable_host = pool->usages[i] != WATCHFIRE_DO_NOT_USE;
     }
-    pool->has_new_entries = pool->has_new_hosts = pool->has_lost_hosts = false;
+    pool->has_new_hosts = pool->has_lost_hosts = false;
     /* The gap starts now, so that an evaluation that takes longer than the gap is not repeated. */
     pool->evaluated_at_ns = watchfire_now_ns();
 }

@@ -22,6 +22,8 @@ struct host {
     LIST_ENTRY(host) bucket_link;
     /* The name that table_find_by_host_name returned, or NULL. */
     json_t *found_origin;
+    /* Whether the host matches an origin without `found_origin`. */
+    bool is_matched;
     /* The time until which this new host may wait for its first verdict, or 0. */
     uint64_t waits_until_ns;
 
@@ -53,7 +55,11 @@ struct pool {
     uint64_t evaluated_at_ns;
     bool is_in_panic;
     bool has_usable_host;
-    bool has_new_entries;
+    /* Bit sets of the chunks of hosts that must be routed and matched again. */
+    uint64_t chunks_to_route;
+    uint64_t chunks_to_match;
+    /* Whether `usages` differs from what the hosts' own entries give. */
+    bool is_adjusted;
     bool has_new_hosts;
     bool has_lost_hosts;
     /* Whether a result can change without a write that the tracker reports. */
@@ -78,6 +84,8 @@ struct pool {
     uint64_t scan_at_ns;
     /* The sum of the hashes of the unmatched addresses that were last logged. */
     uint64_t unmatched_digest;
+    /* The number of hosts that matched an origin in the last scan. */
+    size_t matched;
     /* The last error of a failure report that was logged. */
     int report_error;
 };
@@ -99,6 +107,9 @@ void pool_remove_host(struct host *host);
 /* Returns the newest host with `address` in a pool of `cluster`, or in any pool if `cluster` is
  * NULL. Returns NULL if there is none. */
 struct host *pools_find_host(const char *cluster, const char *address);
+
+/* Reports the matched hosts for `watchfire doctor` if that is due. Returns the next such time. */
+uint64_t pools_send_heartbeats(uint64_t now_ns);
 
 /* Applies the pool rule to all hosts, unless the last results are recent enough. */
 void pool_evaluate(struct pool *pool, uint64_t now_ns);

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/queue.h>
+#include <unistd.h>
 
 #include "log.h"
 #include "settings.h"
@@ -21,6 +22,8 @@ struct table {
     json_t *by_address;
     uint64_t scanned_version;
     uint64_t scan_at_ns;
+    size_t hosts;
+    size_t matched;
     char path[];
 };
 
@@ -65,6 +68,20 @@ void table_release(struct table *table) {
 
 const watchfire_table *table_open(struct table *table, uint64_t now_ns) {
     return watchfire_lazy_table(table->handle, now_ns);
+}
+
+void table_count_hosts(struct table *table, size_t hosts, size_t matched) {
+    table->hosts += hosts;
+    table->matched += matched < hosts ? matched : hosts;
+}
+
+void tables_send_heartbeats(uint64_t now_ns) {
+    char name[WATCHFIRE_NAME_BYTES];
+    snprintf(name, sizeof name, "Envoy (process %d)", (int)getpid());
+    for (struct table *table = LIST_FIRST(&tables); table; table = LIST_NEXT(table, link)) {
+        watchfire_lazy_heartbeat(table->handle, name, table->hosts, table->matched, now_ns);
+        table->hosts = table->matched = 0;
+    }
 }
 
 /* Adds `name` to `by_address` if it is CLUSTER/HOSTNAME:PORT or CLUSTER/HOSTNAME:PORT/ADDRESS. */

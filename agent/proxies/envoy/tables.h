@@ -16,6 +16,12 @@ void table_release(struct table *table);
 /* Returns the handle, or NULL while the table cannot be opened. */
 const watchfire_table *table_open(struct table *table, uint64_t now_ns);
 
+/* Adds the hosts of a pool to the next heartbeat for the agent of `table`. */
+void table_count_hosts(struct table *table, size_t hosts, size_t matched);
+
+/* Sends a heartbeat with the counted hosts to the agent of each table, and resets the counts. */
+void tables_send_heartbeats(uint64_t now_ns);
+
 /* Finds the entry of the host at `address` among the origins named CLUSTER/HOSTNAME:PORT, because
  * Envoy does not pass the host name. If `is_only_host`, such an origin matches even without an
  * entry for the address. Returns a new reference to the name, or NULL. The table must be open. */

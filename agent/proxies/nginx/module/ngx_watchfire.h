@@ -102,6 +102,9 @@ struct ngx_watchfire_upstream_s {
     uint64_t marked_table_version;
     /* The sum of the hashes of the servers that match no origin, as of the last scan. */
     uint64_t unmatched_hash;
+    /* The numbers of all servers and of the matched ones, as of the last scan. */
+    ngx_uint_t scanned_servers;
+    ngx_uint_t matched_servers;
     ngx_msec_t opened_ms; /* when a failed try last ended the Down verdicts of a stale table */
 
     ngx_str_t name;

@@ -127,12 +127,14 @@ scan_unmatched(ngx_watchfire_upstream_t *upstream, ngx_uint_t *count, ngx_uint_t
     const ngx_watchfire_peer_t *peers = module->peers.elts;
 
     upstream->unmatched_hash = 0;
+    upstream->scanned_servers = upstream->matched_servers = module->peers.nelts;
     for (ngx_uint_t i = 0; i < module->peers.nelts; i++) {
         char origin[WATCHFIRE_NAME_BYTES];
 
         if (watchfire_match(module->table, &peers[i].server, now_ns, origin, NULL) > 0) {
             continue;
         }
+        upstream->matched_servers--;
         upstream->unmatched_hash += hash_server(&peers[i].server);
         if ((*count)++ < lines) {
             log_unmatched_server(module, &peers[i].server);
@@ -174,6 +176,23 @@ log_unmatched(ngx_watchfire_t *module)
     }
 }
 
+/* Reports the result of the last scan to the agent, for `watchfire doctor`. */
+static void
+send_heartbeat(const ngx_watchfire_t *module)
+{
+    ngx_watchfire_upstream_t *const *upstreams = module->upstreams.elts;
+    size_t servers = 0, matched = 0;
+    u_char name[WATCHFIRE_NAME_BYTES];
+
+    for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
+        servers += upstreams[i]->scanned_servers;
+        matched += upstreams[i]->matched_servers;
+    }
+    *ngx_snprintf(name, sizeof(name) - 1, "nginx (%s, %V)", module->protocol->name,
+                  &ngx_cycle->conf_file) = '\0';
+    watchfire_lazy_heartbeat(module->lazy, (char *) name, servers, matched, watchfire_now_ns());
+}
+
 static void
 on_timer(ngx_event_t *timer)
 {
@@ -183,6 +202,9 @@ on_timer(ngx_event_t *timer)
     ngx_add_timer(timer, TIMER_PERIOD_MS);
     module->table = watchfire_lazy_table(module->lazy, watchfire_now_ns());
     if (module->table == NULL) {
+        if (is_logging_worker()) {
+            send_heartbeat(module);
+        }
         return;
     }
 
@@ -198,6 +220,7 @@ on_timer(ngx_event_t *timer)
     log_freshness(module);
     log_panic(module);
     log_unmatched(module);
+    send_heartbeat(module);
 }
 
 void
