@@ -160,6 +160,20 @@ class Health(unittest.TestCase):
             self.assertIn("cluster shop: left panic mode", envoy.log())
         self.assertEqual(load.failures, [])
 
+    def test_each_chunk_of_a_large_pool_follows_its_origins(self):
+        hosts = [f"127.0.2.{n}:80" for n in range(1, 132)]
+        origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2, 3)]
+        groups = [hosts[:1], hosts[1:-1], hosts[-1:]]
+        targets = {host: origin.address for group, origin in zip(groups, origins, strict=True) for host in group}
+        envoy = GuideEnvoy(share_percent=50)
+        with Pop.run(origins_file(targets), agents=1) as pop, envoy.run_hosts(pop, hosts):
+            # If the large group fails, the pool is in panic mode.
+            for failing, unhealthy in [([2], groups[2]), ([0], groups[0]), ([0, 1], []), ([0], groups[0]), ([], [])]:
+                for index, origin in enumerate(origins):
+                    origin.status = 503 if index in failing else 200
+                expected = {it: UNHEALTHY if it in unhealthy else HEALTHY for it in hosts}
+                wait_until(f"the failure of {failing}", lambda it=expected: health() == it)
+
     def test_when_stale_open_uses_down_hosts(self):
         envoy = Envoy(when_stale="open")
         with shop() as (pop, named), envoy.run(pop, list(named.values())):
@@ -442,6 +456,17 @@ class Reloads(unittest.TestCase):
                 set_health(pop, name, origin, update % 2 == 1)
                 envoy.reload()
             self.assertEqual(stat("cluster_manager.cluster_removed"), 19)
+
+    def test_a_second_check_does_not_crash_a_small_cluster(self):
+        envoy = Envoy()
+        [module] = envoy.cluster["health_checks"]
+        module |= {"name": "module", "interval": "0.003s", "no_traffic_interval": "0.003s"}
+        own = {key: value for key, value in module.items() if key != "custom_health_check"}
+        own |= {"name": "own", "no_traffic_interval": "30s", "tcp_health_check": {}}
+        envoy.cluster["health_checks"].append(own)
+        with shop() as (pop, _), envoy.run_hosts(pop, [f"127.0.2.{n}:80" for n in range(1, 31)]):
+            for _ in range(12):
+                envoy.reload()
 
     def test_hot_restart_revives_no_dead_origin(self):
         envoy = GuideEnvoy()
