@@ -186,7 +186,7 @@ pub(crate) const DNS_JUMPS: usize = 16;
 pub(crate) const TLS_OUT_BYTES: usize = 64 * 1_024;
 
 /// Time for which a check uses OpenSSL after rustls failed to complete a handshake with the origin.
-/// After that, the check tries rustls again.
+/// After that, or if OpenSSL fails as well, the check tries rustls again.
 pub(crate) const TLS_OPENSSL_FALLBACK_PERIOD: Duration = Duration::from_secs(600);
 
 /// Maximum interval between full TLS handshakes of a check. When it has passed, the next probe uses

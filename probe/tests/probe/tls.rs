@@ -5,11 +5,12 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Bench, UNHURRIED, backends, options, trusting};
+use crate::common::{Bench, UNHURRIED, backends, check_of, options, trusting};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use watchfire_probe::{CheckDraft, Kind, Outcome, Start, Trust};
+use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::{KIND_KEYS, TlsSpec};
 use watchfire_wire::Reason;
 
@@ -28,8 +29,7 @@ enum Manner {
     EndsByNotify(&'static [u8]),
 }
 
-/// A server on loopback; its threads end with the process.
-fn server(manner: Manner, certified: &CertifiedKey<rcgen::KeyPair>) -> SocketAddr {
+fn server_config(certified: &CertifiedKey<rcgen::KeyPair>) -> Arc<ServerConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
     let config = ServerConfig::builder_with_provider(provider)
@@ -38,7 +38,12 @@ fn server(manner: Manner, certified: &CertifiedKey<rcgen::KeyPair>) -> SocketAdd
         .with_no_client_auth()
         .with_single_cert(vec![certified.cert.der().clone()], key)
         .unwrap();
-    let config = Arc::new(config);
+    Arc::new(config)
+}
+
+/// A server on loopback; its threads end with the process.
+fn server(manner: Manner, certified: &CertifiedKey<rcgen::KeyPair>) -> SocketAddr {
+    let config = server_config(certified);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -286,5 +291,56 @@ fn what_the_library_said_of_a_certificate_is_remembered() {
             "{tls}"
         );
         assert_eq!(&*answers[0].answer, "");
+    }
+}
+
+/// Returns the TLS library of the client on `stream`, without consuming its ClientHello.
+fn peek_library(stream: &TcpStream) -> &'static str {
+    let mut bytes = [0; 4_096];
+    let count = stream.peek(&mut bytes).unwrap();
+    let mut acceptor = rustls::server::Acceptor::default();
+    acceptor.read_tls(&mut &bytes[..count]).unwrap();
+    let accepted = acceptor.accept().ok().flatten().expect("a ClientHello");
+    let cbc = rustls::CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA;
+    match accepted.client_hello().cipher_suites().contains(&cbc) {
+        true => "OpenSSL",
+        false => "rustls",
+    }
+}
+
+#[test]
+fn a_check_stays_on_openssl_only_while_openssl_succeeds() {
+    let passes = Manner::EndsByNotify(b"HTTP/1.1 204 No Content\r\n\r\n");
+    let fails = Manner::EndsByNotify(b"HTTP/1.1 503 Unavailable\r\nContent-Length: 0\r\n\r\n");
+    // Each row is a connection: the expected library, and the origin's behaviour.
+    let connections = [
+        // Both libraries fail.
+        ("rustls", Manner::Closes),
+        ("OpenSSL", Manner::Closes),
+        // Only OpenSSL receives responses.
+        ("rustls", Manner::Closes),
+        ("OpenSSL", fails),
+        ("OpenSSL", passes),
+        // OpenSSL stops working.
+        ("OpenSSL", Manner::Closes),
+        ("rustls", passes),
+        ("rustls", passes),
+    ];
+    let config = server_config(&generate_simple_self_signed(["origin.test".to_owned()]).unwrap());
+    for backend in backends() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let keys = vec![("tls_resumption", KeyValue::Flag(false))];
+        let spec = CheckDraft {
+            interval: Duration::from_millis(100),
+            ..check_of("https", listener.local_addr().unwrap(), keys)
+        };
+        let mut bench = Bench::new(options(backend));
+        bench.start(spec, Start::default());
+        bench.prober.flush();
+        for (index, (library, manner)) in connections.into_iter().enumerate() {
+            let (stream, _) = listener.accept().unwrap();
+            assert_eq!(peek_library(&stream), library, "{backend}: {index}");
+            serve(manner, stream, Arc::clone(&config));
+        }
     }
 }

@@ -434,8 +434,8 @@ impl Probe<'_> {
 
     /// Restarts the probe after a failed TLS handshake. If the handshake offered a session for
     /// resumption, the retry is a full handshake. Otherwise, or if the origin requested a
-    /// renegotiation, the retry uses OpenSSL instead of rustls. OpenSSL's result is final, and the
-    /// check keeps using OpenSSL for `TLS_OPENSSL_FALLBACK_PERIOD`.
+    /// renegotiation, the retry uses OpenSSL instead of rustls. OpenSSL's result is final. While
+    /// OpenSSL succeeds, the check keeps using it for `TLS_OPENSSL_FALLBACK_PERIOD`.
     fn retry_handshake(&mut self) -> ProbeAction {
         let tls = self.flight.tls.as_ref();
         let offered =
@@ -481,7 +481,7 @@ pub(super) struct ProbeResult {
 
 impl ProbeResult {
     /// Builds the result of a probe that ended with `outcome`, and updates the check's `SLOW` flag
-    /// and cached TLS session.
+    /// and TLS state.
     #[inline]
     pub(super) fn from_outcome(
         flight: &Flight,
@@ -490,9 +490,8 @@ impl ProbeResult {
         now: Time,
     ) -> Self {
         let outcome = excuse_if_late(outcome, flight.credit.total_us(), entry.spec.timeout);
-        if let (Outcome::Fail(_), Some(memory)) = (outcome, &mut entry.tls) {
-            // Discard the session, so that a bad cached session cannot cause a second failure.
-            memory.require_full_handshake();
+        if let Some(memory) = &mut entry.tls {
+            memory.record_outcome(outcome, flight.first_byte_us != NONE, flight.started);
         }
         let mut phases = flight.phases_at(now);
         if u128::from(phases.total_us) * 2 >= entry.spec.timeout.as_micros() {

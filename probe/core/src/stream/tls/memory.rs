@@ -7,12 +7,13 @@
 use core::time::Duration;
 use std::sync::Arc;
 
-use watchfire_wire::{CheckId, Time};
+use watchfire_wire::{CheckId, Reason, Time};
 
 use super::client::Profile;
 use super::handshake::TlsLibrary;
 use super::{openssl_backend, rustls_backend};
 use crate::limits::{TLS_FULL_EVERY, TLS_FULL_SPREAD, TLS_OPENSSL_FALLBACK_PERIOD};
+use crate::outcome::Outcome;
 
 /// The TLS state that one check keeps between probes.
 #[derive(Debug)]
@@ -73,6 +74,28 @@ impl TlsMemory {
     /// Switches the check to OpenSSL for [`TLS_OPENSSL_FALLBACK_PERIOD`], after a rustls handshake has failed.
     pub(crate) fn fall_back_to_openssl(&mut self, now: Time) {
         self.openssl_until = now + TLS_OPENSSL_FALLBACK_PERIOD;
+    }
+
+    /// Records the `outcome` of the probe that began at `started`. The check returns to rustls
+    /// unless the probe passed or received a response.
+    pub(crate) fn record_outcome(&mut self, outcome: Outcome, has_response: bool, started: Time) {
+        if matches!(outcome, Outcome::Fail(_)) {
+            // Discard the session, so that a bad cached session cannot cause a second failure.
+            self.require_full_handshake();
+        }
+        let keeps_library = match outcome {
+            Outcome::Pass => true,
+            // If this probe fell back, rustls has used a part of its timeout. The next probe then
+            // gives OpenSSL the whole timeout.
+            Outcome::NotMeasured(_)
+            | Outcome::Fail(
+                Reason::ConnectTimeout | Reason::TlsTimeout | Reason::FirstByteTimeout,
+            ) => self.openssl_until >= started + TLS_OPENSSL_FALLBACK_PERIOD,
+            Outcome::Fail(_) => false,
+        };
+        if !keeps_library && !has_response {
+            self.openssl_until = Time::ZERO;
+        }
     }
 
     /// Returns `true` if a full handshake is due, so that the certificate is verified again.
@@ -162,6 +185,20 @@ mod tests {
         }
         // An even spread is 200 per second.
         assert!(per_second.values().all(|&count| count < 300));
+    }
+
+    #[test]
+    fn a_fallback_that_was_cut_short_gets_one_more_probe() {
+        let at = Time::from_millis;
+        let full = Outcome::NotMeasured(watchfire_wire::Unmeasured::InFlightFull);
+        for outcome in [Outcome::Fail(Reason::TlsTimeout), full] {
+            let mut memory = TlsMemory::new(true, CheckId([0; 16]));
+            memory.fall_back_to_openssl(at(1_000));
+            memory.record_outcome(outcome, false, at(1_000));
+            assert_eq!(memory.library_in_use(at(2_000)), TlsLibrary::Openssl);
+            memory.record_outcome(outcome, false, at(2_000));
+            assert_eq!(memory.library_in_use(at(3_000)), TlsLibrary::Rustls);
+        }
     }
 
     #[test]
