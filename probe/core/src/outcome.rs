@@ -92,8 +92,9 @@ pub(crate) enum Next {
         /// Whether the connection can be reused for another probe.
         keep: bool,
     },
-    /// The response indicates that the origin was closing an idle connection. On a reused
-    /// connection, the probe restarts on a new one. Otherwise, it fails with this reason.
+    /// The response indicates that the origin was closing an idle connection, or that the state of
+    /// the connection is invalid. On a reused connection, the probe restarts on a new one.
+    /// Otherwise, it fails with this reason.
     Stale(Reason),
     /// The probe failed.
     Fail(Reason),

@@ -123,10 +123,11 @@ impl Http2Client {
             StreamProgress::Done => evaluate().map_or_else(Next::Fail, |()| Next::Pass {
                 keep: self.is_reusable(),
             }),
-            // The origin may be retiring the connection, so a new one decides.
+            // The origin may be retiring the connection, or earlier requests may have caused the
+            // error, so a new connection decides.
             StreamProgress::Failed(reason)
                 if self.stream.id > FIRST_STREAM
-                    && (!self.stream.answered || reason == Reason::Http2Goaway) =>
+                    && (!self.stream.answered || is_protocol_error(reason)) =>
             {
                 Next::Stale(reason)
             }
@@ -157,12 +158,12 @@ impl Http2Client {
     /// Repeats the request `prepared` on a new stream, and makes it the outgoing data.
     pub(crate) fn open_next_stream(&mut self, prepared: &[u8]) {
         self.queue_acks(prepared);
-        let received = self.stream.open_next();
-        if received > 0 {
+        if let Some(received) = self.stream.open_next() {
             let increment = received.to_be_bytes();
             frame::write_frame(frame::WINDOW_UPDATE, 0, 0, &increment, &mut self.queued);
         }
-        append_repeated_request(prepared, self.stream.id, &mut self.queued);
+        let updates_table = core::mem::take(&mut self.stream.owes_table_update);
+        append_repeated_request(prepared, self.stream.id, updates_table, &mut self.queued);
     }
 
     fn queue_acks(&mut self, prepared: &[u8]) {
@@ -184,6 +185,20 @@ impl Http2Client {
     pub(crate) const fn status(&self) -> u16 {
         self.stream.status
     }
+}
+
+/// Returns whether `reason` is an error of the HTTP/2 layer, as opposed to an unwanted response.
+const fn is_protocol_error(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::Http2Protocol
+            | Reason::Http2FrameSize
+            | Reason::Http2FlowControl
+            | Reason::Http2Compression
+            | Reason::Http2Flood
+            | Reason::Http2Goaway
+            | Reason::Http2Reset
+    )
 }
 
 /// The handler of a closed stream, which receives no part of a response.

@@ -1,6 +1,6 @@
 //! The HPACK decoder for response headers and encoder for request headers (RFC 7541).
 //!
-//! The decoder's memory is bounded by the announced table size. It yields one field at a time, so
+//! The decoder's memory is bounded by the accepted table size. It yields one field at a time, so
 //! the caller can stop a decompression bomb at its own limit. The encoder does not use the dynamic
 //! table, and marks values that may be secrets as never indexed.
 
@@ -14,6 +14,9 @@ use super::static_table::FIELDS;
 /// The number of bytes that HPACK adds to each field when it computes table and header list sizes.
 pub(super) const FIELD_OVERHEAD: usize = 32;
 
+/// The instruction that sets the size of the encoder's dynamic table to zero.
+pub(super) const EMPTY_TABLE_UPDATE: u8 = 0x20;
+
 /// Decodes the header blocks of one connection.
 #[derive(Debug)]
 pub(super) struct Decoder {
@@ -22,14 +25,14 @@ pub(super) struct Decoder {
     size: usize,
     /// The maximum table size that the peer has selected, in bytes.
     max_size: usize,
-    /// The announced upper bound for the table size, in bytes.
+    /// The upper bound for the table size, in bytes.
     limit: usize,
     name: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl Decoder {
-    /// Creates a decoder for an announced dynamic table size of `limit` bytes.
+    /// Creates a decoder for a dynamic table of at most `limit` bytes.
     pub(super) const fn new(limit: usize) -> Self {
         Self {
             table: VecDeque::new(),

@@ -2,7 +2,8 @@
 //!
 //! The client sends its whole request at once, and afterwards only acknowledgements. It disables
 //! push and the HPACK dynamic table, and accepts only the minimum frame size. It buffers at most
-//! one frame, one header block and the pending acknowledgements.
+//! one frame, one header block, the pending acknowledgements, and the table of a server that uses
+//! one nevertheless.
 
 mod client;
 mod connection;

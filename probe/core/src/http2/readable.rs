@@ -20,7 +20,7 @@ pub(crate) fn to_readable(bytes: &[u8]) -> Vec<u8> {
         return bytes.to_vec();
     }
     let mut text = Vec::new();
-    let mut decoder = Decoder::new(TABLE_BYTES as usize);
+    let mut decoder = Decoder::new(TABLE_BYTES);
     let mut block = Vec::new();
     let mut in_body = false;
     while let Some(head) = FrameHeader::parse(rest) {

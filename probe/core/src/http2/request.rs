@@ -1,12 +1,12 @@
 //! Builds the client's first flight: the preface, the settings and the complete request.
 
-use super::connection::{FIRST_STREAM, PREFACE, settings_payload};
+use super::connection::{CONNECTION_WINDOW_BYTES, FIRST_STREAM, PREFACE, settings_payload};
 use super::fields::CONNECTION_HEADERS;
 use super::frame::{self, END_HEADERS, END_STREAM, FrameHeader};
 use super::hpack;
 use crate::limits::{
-    BODY_SENT_BYTES, HEADERS_SENT, HEADERS_SENT_BYTES, HOST_BYTES, HTTP2_FRAME_BYTES,
-    HTTP2_WINDOW_BYTES, PATH_BYTES, USER_AGENT_BYTES,
+    BODY_SENT_BYTES, HEADERS_SENT, HEADERS_SENT_BYTES, HOST_BYTES, HTTP2_FRAME_BYTES, PATH_BYTES,
+    USER_AGENT_BYTES,
 };
 
 /// The connection-specific headers of HTTP/1.1, which a check must not send over HTTP/2.
@@ -33,7 +33,7 @@ impl Http2Request<'_> {
         let mut out = PREFACE.to_vec();
         frame::write_frame(frame::SETTINGS, 0, 0, &settings_payload(), &mut out);
         // The connection's window must be raised separately from that of the stream.
-        let more = HTTP2_WINDOW_BYTES - 65_535;
+        let more = CONNECTION_WINDOW_BYTES - 65_535;
         frame::write_frame(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes(), &mut out);
         let block = self.encode_header_block();
         let (flags, body) = (END_HEADERS, self.body);
@@ -78,13 +78,22 @@ impl Http2Request<'_> {
     }
 }
 
-/// Appends the request of the first flight `prepared` to `out`, for the stream `id`.
-pub(super) fn append_repeated_request(prepared: &[u8], id: u32, out: &mut Vec<u8>) {
+/// Appends the request of the first flight `prepared` to `out`, for the stream `id`. If
+/// `updates_table` is set, its header block starts with a dynamic table size update.
+pub(super) fn append_repeated_request(
+    prepared: &[u8],
+    id: u32,
+    updates_table: bool,
+    out: &mut Vec<u8>,
+) {
     let mut rest = &prepared[PREFACE.len()..];
     while let Some(head) = FrameHeader::parse(rest) {
         let payload;
         (payload, rest) = rest[frame::HEAD_BYTES..].split_at(head.length);
-        if head.stream == FIRST_STREAM {
+        if head.kind == frame::HEADERS && updates_table {
+            let block = [&[hpack::EMPTY_TABLE_UPDATE], payload].concat();
+            frame::write_frame(head.kind, head.flags, id, &block, out);
+        } else if head.stream == FIRST_STREAM {
             frame::write_frame(head.kind, head.flags, id, payload, out);
         }
     }
@@ -96,4 +105,4 @@ const _: () = assert!(
     PATH_BYTES + HOST_BYTES + USER_AGENT_BYTES + HEADERS_SENT_BYTES + 8 * HEADERS_SENT + 512
         <= HTTP2_FRAME_BYTES
 );
-const _: () = assert!(HTTP2_WINDOW_BYTES > 65_535);
+const _: () = assert!(CONNECTION_WINDOW_BYTES > 65_535);

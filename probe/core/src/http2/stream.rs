@@ -6,7 +6,7 @@
 
 use watchfire_wire::Reason;
 
-use super::connection::{FIRST_STREAM, TABLE_BYTES};
+use super::connection::{CONNECTION_WINDOW_BYTES, FIRST_STREAM, TABLE_BYTES};
 use super::fields::{is_valid_field, parse_content_length, parse_status};
 use super::frame::{self, FrameHandler, FrameHeader};
 use super::hpack::{Decoder, FIELD_OVERHEAD};
@@ -73,6 +73,11 @@ pub(super) struct Stream {
     body: u64,
     /// The number of DATA bytes that count against the receive window, including padding.
     flow: u32,
+    /// The part of the connection's receive window that earlier streams have used, in bytes.
+    earlier_flow: u32,
+    /// Whether the origin has set its header table size since the last request. The next request
+    /// must then confirm a size (RFC 9113, section 4.3.1).
+    pub(super) owes_table_update: bool,
     /// The send windows of the connection and of the stream, in that order.
     windows: [i64; 2],
     /// The origin's `SETTINGS_INITIAL_WINDOW_SIZE`.
@@ -120,7 +125,7 @@ impl Stream {
             id: FIRST_STREAM,
             body_sent,
             is_kept,
-            decoder: Decoder::new(TABLE_BYTES as usize),
+            decoder: Decoder::new(TABLE_BYTES),
             stage: Stage::Head,
             head_only,
             has_settings: false,
@@ -132,6 +137,8 @@ impl Stream {
             length: None,
             body: 0,
             flow: 0,
+            earlier_flow: 0,
+            owes_table_update: false,
             windows: [FIRST_WINDOW - body_sent; 2],
             initial_window: FIRST_WINDOW,
             contentless_frames: 0,
@@ -151,14 +158,16 @@ impl Stream {
     }
 
     /// Replaces the closed stream with the next one. Returns the number of bytes by which the
-    /// connection's receive window must be extended.
-    pub(super) fn open_next(&mut self) -> u32 {
+    /// connection's receive window must be extended, if an update is due.
+    pub(super) fn open_next(&mut self) -> Option<u32> {
         self.id += 2;
         self.windows = [self.windows[0], self.initial_window].map(|it| it - self.body_sent);
         (self.stage, self.answered, self.length) = (Stage::Head, false, None);
         (self.interim, self.status, self.body) = (0, 0, 0);
         self.contentless_frames = 0;
-        core::mem::take(&mut self.flow)
+        self.earlier_flow += core::mem::take(&mut self.flow);
+        let is_due = self.earlier_flow >= CONNECTION_WINDOW_BYTES - HTTP2_WINDOW_BYTES;
+        is_due.then(|| core::mem::take(&mut self.earlier_flow))
     }
 
     /// Verifies that a frame with the header `head` is allowed now and is within the size and flood
@@ -192,6 +201,7 @@ impl Stream {
     }
 
     fn on_settings(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<(), Reason> {
+        const HEADER_TABLE_SIZE: u16 = 1;
         const ENABLE_PUSH: u16 = 2;
         const INITIAL_WINDOW_SIZE: u16 = 4;
         const MAX_FRAME_SIZE: u16 = 5;
@@ -206,6 +216,7 @@ impl Stream {
         for &[a, b, c, d, e, f] in settings {
             let value = u32::from_be_bytes([c, d, e, f]);
             match u16::from_be_bytes([a, b]) {
+                HEADER_TABLE_SIZE => self.owes_table_update = true,
                 // A server must not enable push.
                 ENABLE_PUSH => require_protocol_rule(value == 0)?,
                 INITIAL_WINDOW_SIZE => {

@@ -489,7 +489,7 @@ fn every_fault_has_its_reason() {
         // Invalid HPACK indexes, table sizes and strings.
         (headers(END_HEADERS, b"\x88\xbe"), Reason::Http2Compression),
         (
-            headers(END_HEADERS, b"\x3f\xe1\x1f\x88"),
+            headers(END_HEADERS, b"\x3f\xe2\x1f\x88"),
             Reason::Http2Compression,
         ),
         (

@@ -68,14 +68,10 @@ fn goaway(last: u8, error: u8) -> Reply {
 }
 
 #[test]
-fn a_later_request_uses_a_new_stream_and_restores_the_window() {
+fn a_later_request_uses_a_new_stream() {
     let (mut connection, first) = Connection::open(&[], &Reply::default());
     assert_eq!(first, KEPT);
-    let frames = vec![
-        (frame::SETTINGS, 0),
-        (frame::WINDOW_UPDATE, 0),
-        (frame::HEADERS, 3),
-    ];
+    let frames = vec![(frame::SETTINGS, 0), (frame::HEADERS, 3)];
     assert_eq!(
         connection.probe(&response(Reply::default(), 3, "200")),
         (frames, KEPT)
@@ -159,4 +155,91 @@ fn a_connection_is_closed_before_its_send_window_is_exceeded() {
             == KEPT
     };
     assert_eq!((2..99).take_while(is_kept).last(), Some(65_535 / 4_096 - 1));
+}
+
+#[test]
+fn the_receive_window_is_restored_in_large_steps() {
+    let (mut connection, _) = Connection::open(&[], &Reply::default());
+    let mut updated = Vec::new();
+    for stream in (3..60).step_by(2) {
+        let reply = Reply::default()
+            .frame(frame::HEADERS, END_HEADERS, stream, b"\x88")
+            .frame(frame::DATA, END_STREAM, stream, &[b'x'; 10_000]);
+        let (frames, result) = connection.probe(&reply);
+        assert_eq!(result, KEPT);
+        updated.extend(
+            frames
+                .contains(&(frame::WINDOW_UPDATE, 0))
+                .then_some(stream),
+        );
+    }
+    // Fourteen bodies are the first to exceed 128 KiB.
+    assert_eq!(updated, [31, 59]);
+}
+
+#[test]
+fn a_request_confirms_each_new_header_table_size_once() {
+    let setting = one_frame(frame::SETTINGS, 0, &[0, 1, 0, 0, 4, 0]);
+    let (mut connection, _) = Connection::open(&[], &setting);
+    let before = [
+        Reply::default(),
+        setting,
+        Reply::default(),
+        Reply::default(),
+    ];
+    let mut first_bytes = Vec::new();
+    for (before, stream) in before.into_iter().zip([3, 5, 7, 9]) {
+        let Connection {
+            spec,
+            prepared,
+            exchange,
+        } = &mut connection;
+        assert!(exchange.restart(spec, prepared));
+        let mut frames = exchange.outgoing_bytes(prepared).chunks(frame::HEAD_BYTES);
+        // Only acknowledgements, which have no payload, precede the request.
+        frames.find(|head| head[3] == frame::HEADERS);
+        first_bytes.push(frames.next().unwrap()[0]);
+        exchange.on_sent();
+        assert_eq!(
+            exchange.receive(spec, &response(before, stream, "200").0),
+            KEPT
+        );
+    }
+    // 0x20 sets the table size to zero, and 0x82 is `:method: GET`.
+    assert_eq!(first_bytes, [0x20, 0x82, 0x20, 0x82]);
+}
+
+#[test]
+fn an_origin_may_use_the_default_header_table() {
+    let rule = KeyValue::Table(vec![("x-ready".to_owned(), text_value("yes"))]);
+    let (mut connection, _) = Connection::open(&[("expect_headers", rule)], &Reply::default());
+    for (stream, block) in [(3, &b"\x88\x40\x07x-ready\x03yes"[..]), (5, b"\x88\xbe")] {
+        let reply = Reply::default().frame(frame::HEADERS, END_HEADERS | END_STREAM, stream, block);
+        assert_eq!(connection.probe(&reply).1, KEPT);
+    }
+}
+
+#[test]
+fn a_protocol_error_on_a_reused_connection_is_repeated_on_a_new_one() {
+    let head = |block: &[u8]| Reply::default().frame(frame::HEADERS, END_HEADERS, 3, block);
+    let then = |kind, stream, payload: &[u8]| head(b"\x88").frame(kind, 0, stream, payload);
+    let pings = head(b"\x88").repeat_frame(HTTP2_FRAMES, frame::PING, 0, 0, PING);
+    let rows = [
+        (head(b"\x88\xbe"), Reason::Http2Compression),
+        (then(frame::DATA, 1, b"late"), Reason::Http2Protocol),
+        (then(frame::PING, 0, b""), Reason::Http2FrameSize),
+        (
+            then(frame::WINDOW_UPDATE, 0, b"\x7f\xff\xff\xff"),
+            Reason::Http2FlowControl,
+        ),
+        (
+            then(frame::RST_STREAM, 3, &[0, 0, 0, 1]),
+            Reason::Http2Reset,
+        ),
+        (pings, Reason::Http2Flood),
+    ];
+    for (reply, reason) in rows {
+        let (mut connection, _) = Connection::open(&[], &Reply::default());
+        assert_eq!(connection.probe(&reply).1, Next::Stale(reason));
+    }
 }
