@@ -146,3 +146,41 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_options_is_converted_with_the_asterisk_target() {
+    let inputs = [
+        (
+            Program::Haproxy,
+            "backend b\noption httpchk METHOD *\nserver s 192.0.2.1:80 check\n",
+        ),
+        (
+            Program::Varnish,
+            r#"vcl 4.1; backend b { .host = "192.0.2.1";
+               .probe = { .request = "METHOD * HTTP/1.0"; } }"#,
+        ),
+        (
+            Program::Nginx,
+            "http { upstream b { zone z 64k; server 192.0.2.1; } server { location / {\n\
+             proxy_pass http://b; proxy_method METHOD; health_check uri=*; } } }\n",
+        ),
+        (
+            Program::Envoy,
+            "static_resources: { clusters: [{ name: b, load_assignment: { endpoints: [{ \
+             lb_endpoints: [{ endpoint: { address: { socket_address: { address: 192.0.2.1, \
+             port_value: 80 } } } }] }] }, health_checks: [{ timeout: 1s, interval: 2s, \
+             healthy_threshold: 1, unhealthy_threshold: 1, \
+             http_health_check: { method: METHOD, path: '*' } }] }] }\n",
+        ),
+    ];
+    for (program, text) in inputs {
+        for method in ["OPTIONS", "HEAD"] {
+            let text = text.replace("METHOD", method) + "\n";
+            let source = Source::from_text(Path::new("input"), text.clone()).unwrap();
+            let converted = crate::convert(program, &source).unwrap();
+            let origin = &converted.origins[0];
+            assert_eq!(origin.keys.shown(&["path"]), r#"path="*""#, "{text}");
+            assert_eq!(origin.off.is_none(), method == "OPTIONS", "{converted:?}");
+        }
+    }
+}

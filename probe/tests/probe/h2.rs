@@ -240,6 +240,22 @@ fn haproxy_with_and_without_tls() {
 }
 
 #[test]
+fn haproxy_receives_the_asterisk_target_in_both_versions_of_http() {
+    let dir = tempfile::tempdir().unwrap();
+    // HAProxy turns an HTTP/2 request for `*` into an absolute URL without a path.
+    let rule = "\n http-request return status 204 if METH_OPTIONS \
+                { url_reg ^([*]|http://[0-9.:]+)$ }";
+    let Some((_running, addrs)) = haproxy(dir.path(), &[rule, &format!("proto h2{rule}")]) else {
+        return;
+    };
+    for (kind, addr) in ["http", "h2"].into_iter().zip(addrs) {
+        let keys = vec![("method", text("OPTIONS")), ("path", text("*"))];
+        let found = ask(&check_of(kind, addr, keys));
+        assert_eq!(found, (Outcome::Pass, Some(204)), "{kind}");
+    }
+}
+
+#[test]
 fn a_reused_connection_survives_until_nginx_retires_it() {
     let dir = create_authorities(&["one"]);
     let dir = dir.path();
@@ -274,5 +290,30 @@ fn a_reused_connection_survives_until_nginx_retires_it() {
                 );
             }
         }
+    }
+}
+
+#[test]
+fn a_connection_to_envoy_is_reused_with_a_small_header_table() {
+    let envoy = watchfire_testkit::program("envoy");
+    let line = r#"exec PROGRAM --disable-hot-restart --concurrency 1 --config-yaml '
+        static_resources: { listeners: [{
+          address: { socket_address: { address: 127.0.0.1, port_value: PORT } },
+          filter_chains: [{ filters: [{ name: http, typed_config: {
+            "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager,
+            stat_prefix: a, http2_protocol_options: { hpack_table_size: 1024 },
+            route_config: { virtual_hosts: [{ name: a, domains: ["*"], routes: [{
+              match: { prefix: / }, direct_response: { status: 200 } }] }] },
+            http_filters: [{ name: router, typed_config: {
+              "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router } }]
+          } }] }] }] }'"#;
+    let Some(server) = crate::common::servers::start(envoy.to_str().unwrap(), line) else {
+        return;
+    };
+    for backend in backends() {
+        let spec = check_of("h2", server.addr, vec![]);
+        let interval = std::time::Duration::from_millis(50);
+        let lost = Bench::new(options(backend)).count_lost_connections(spec, interval, 6);
+        assert_eq!(lost, 0, "{backend}");
     }
 }

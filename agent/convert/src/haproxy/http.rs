@@ -210,13 +210,6 @@ impl Request {
                 format!("the absolute URI {target} was converted to a path and a Host header"),
                 "no action is needed unless the origin is a forward proxy",
             ));
-        } else if target == "*" {
-            keys.set("path", "/");
-            findings.block(Remark::new(
-                self.line,
-                "the request target \"*\" was changed to \"/\"",
-                "uncomment the origins if they give the same response for \"/\"",
-            ));
         } else {
             keys.set("path", target);
         }

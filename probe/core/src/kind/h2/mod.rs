@@ -78,10 +78,8 @@ impl CheckKind for Spec {
         let http = &self.http;
         write!(
             f,
-            "{} {}://{target}{} (host {}, expects {}{})",
-            http.method.as_str(),
-            Self::NAMES[usize::from(tls)],
-            http.path,
+            "{} (host {}, expects {}{})",
+            http.describe_request(Self::NAMES[usize::from(tls)], target),
             http.host,
             http.expect,
             http.describe_expectations(),

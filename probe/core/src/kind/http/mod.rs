@@ -67,7 +67,7 @@ impl CheckKind for Spec {
     }
 
     fn validate(&self) -> Result<(), KeyError> {
-        validate_path(&self.path)?;
+        validate_path(&self.path, self.method)?;
         let is_old = self.extra.as_ref().is_some_and(|extra| extra.old_version);
         // HTTP/1.0 allows a request without a `Host` header.
         if !(self.host.is_empty() && is_old) {
@@ -134,10 +134,8 @@ impl CheckKind for Spec {
         };
         write!(
             f,
-            "{} {}://{target}{} (host {host}, expects {}{}{})",
-            self.method.as_str(),
-            Self::NAMES[usize::from(tls)],
-            self.path,
+            "{} (host {host}, expects {}{}{})",
+            self.describe_request(Self::NAMES[usize::from(tls)], target),
             self.expect,
             self.describe_expectations(),
             if self.reuse { ", keep-alive" } else { "" },
@@ -154,7 +152,7 @@ impl CheckKind for Spec {
     }
 }
 
-fn validate_path(path: &str) -> Result<(), KeyError> {
+fn validate_path(path: &str, method: Method) -> Result<(), KeyError> {
     let error = |what: String, hint: &str| Err(KeyError::new("path", what, hint));
     if path.len() > PATH_BYTES {
         return error(
@@ -162,7 +160,16 @@ fn validate_path(path: &str) -> Result<(), KeyError> {
             &format!("use a path of at most {PATH_BYTES} bytes"),
         );
     }
-    if !path.starts_with('/') {
+    if path == "*" && method != Method::Options {
+        return error(
+            format!(
+                "the path \"*\" is not valid with the method {}",
+                method.as_str()
+            ),
+            "set method = \"OPTIONS\", or use an absolute path, such as \"/health\"",
+        );
+    }
+    if path != "*" && !path.starts_with('/') {
         return error(
             format!("the path {path:?} does not start with \"/\""),
             "use an absolute path, such as \"/health\"",
@@ -220,10 +227,29 @@ mod tests {
             "/\0",
             "health",
             "/a#b",
+            "*/",
+            "*?a",
             &long,
         ] {
-            assert_eq!(validate_path(path).unwrap_err().key, "path", "{path:?}");
+            let error = validate_path(path, Method::Options).unwrap_err();
+            assert_eq!(error.key, "path", "{path:?}");
         }
+    }
+
+    #[test]
+    fn only_options_may_address_the_whole_server() {
+        let mut spec = Spec::get(&"192.0.2.7:80".parse().unwrap(), "*");
+        for method in Method::ALL {
+            spec.method = method;
+            assert_eq!(spec.validate().is_ok(), method == Method::Options);
+        }
+        spec.method = Method::Options;
+        let request = spec.prepare_request("a", false);
+        assert!(request.starts_with(b"OPTIONS * HTTP/1.1\r\n"));
+        assert_eq!(
+            spec.describe_request("http", "a:80"),
+            "OPTIONS * http://a:80"
+        );
     }
 
     /// A large body may still be in transit when the response is complete.

@@ -15,7 +15,7 @@ use crate::limits::{BODY_READ_BYTES, BODY_READ_KEPT_BYTES, BODY_SEEN_BYTES};
 pub struct Spec {
     /// The HTTP method of the request.
     pub method: Method,
-    /// The request target in origin form, which starts with `/`.
+    /// The request target in origin form, which starts with `/`, or `*` for the method OPTIONS.
     pub path: String,
     /// The value of the `Host` header.
     pub host: String,
@@ -92,6 +92,15 @@ impl Spec {
             expect: StatusSet::success(),
             reuse: false,
             extra: None,
+        }
+    }
+
+    /// Formats the method and the URL for display.
+    pub(crate) fn describe_request(&self, scheme: &str, target: &str) -> String {
+        let method = self.method.as_str();
+        match self.path.as_str() {
+            "*" => format!("{method} * {scheme}://{target}"),
+            path => format!("{method} {scheme}://{target}{path}"),
         }
     }
 
