@@ -165,7 +165,7 @@ fn a_pattern_in_an_absent_directory_includes_nothing() {
     );
     let main = format!(
         "http {{ include gone/*.conf; include gone/*/a.conf; include {root}/gone/too/?;\n\
-         include nginx.conf/*; upstream a {{ server 192.0.2.1; include gone/[ab]; }} }}"
+         include nginx.conf/*; upstream a {{ server 192.0.2.1; include gone/[ab]; }} }}\n"
     );
     fs::write(&file, &main).unwrap();
     assert_eq!(origin_names(&converted(&file, 0)), ["a/192.0.2.1"]);
