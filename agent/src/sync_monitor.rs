@@ -65,6 +65,17 @@ impl SyncMonitor {
         known.values().map(status).collect()
     }
 
+    /// Returns the latest start time of an HAProxy whose sync process is running, in Unix
+    /// milliseconds. `socket` selects one instance.
+    pub(crate) fn haproxy_start_ms(&self, socket: Option<&str>) -> Option<u64> {
+        let known = &self.lock().processes;
+        let running = known
+            .values()
+            .filter(|(it, at)| !it.has_stopped && at.elapsed() <= SYNC_SILENCE);
+        let selected = running.filter(|(it, _)| socket.is_none_or(|socket| socket == it.socket));
+        selected.filter_map(|(it, _)| it.haproxy_start_ms).max()
+    }
+
     pub(crate) fn statuses(&self) -> Vec<SyncStatus> {
         self.statuses_at(Instant::now())
     }

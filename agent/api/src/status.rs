@@ -110,6 +110,9 @@ pub struct Status {
     /// followed proxies.
     #[serde(default)]
     pub origin_sources: Vec<SourceStatus>,
+    /// One warning for each converted origins file whose source has changed since the conversion.
+    #[serde(default)]
+    pub outdated_snapshots: Vec<String>,
     /// The origins that this server's proxy has kept reporting for at least a minute although their
     /// checks pass. The list has at most 20 names.
     #[serde(default)]
@@ -164,9 +167,9 @@ pub struct RemoteStatus {
 /// The state of a control plane or proxy that the agent polls for origins.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
 pub struct SourceStatus {
-    /// The kind of source: `remote`, `haproxy` or `envoy`.
+    /// The kind of source: `remote`, `haproxy` or `envoy`, or `file` for a followed configuration.
     pub kind: String,
-    /// The URL of the control plane, or the kind and socket of the proxy.
+    /// The URL of the control plane, or the kind of the proxy and its socket or files.
     pub source: String,
     /// The number of active origins that came from the source. Each target or server counts once.
     pub origins: usize,

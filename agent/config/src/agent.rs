@@ -14,6 +14,7 @@ use watchfire_probe_core::policy::Policy;
 use super::admin::{AdminTcp, RawAdmin};
 use super::brake::{RawBrake, parse_brake_config};
 use super::events::{EventsConfig, RawEvents, parse_events_config};
+use super::followed::{Followed, RawFollowed, parse_followed};
 use super::gossip::{GossipConfig, IpVersion, RawGossip, parse_gossip_config};
 use super::node::{RawNode, check_host_name, host_name};
 use super::origins::{OriginDefaults, refusal_reason};
@@ -93,6 +94,8 @@ pub struct AgentConfig {
     /// The running proxies that the agent polls for their server lists, to check those servers as
     /// origins.
     pub proxy_sources: Vec<ProxySource>,
+    /// The proxy configurations that the agent converts to origins.
+    pub followed: Vec<Followed>,
     /// The limits on each tenant's checks.
     pub quotas: Quotas,
     /// Whether the agent reloads changed origins files automatically.
@@ -238,10 +241,16 @@ struct RawOrigins {
     /// - Default: none
     #[serde(default)]
     proxy: Vec<RawProxySource>,
+    /// Each `[[origins.follow]]` section makes the agent convert a proxy's configuration, and
+    /// [follow the changes](../origins/follow.md) that the proxy has loaded.
+    ///
+    /// - Default: none
+    #[serde(default)]
+    follow: Vec<RawFollowed>,
     /// If `watch` is true, the agent automatically reloads changed origins files, the gossip key
     /// file and the trusted certificates. If `watch` is false, changes to these files take effect
     /// at the next `watchfire reload`. The same applies to the lists that the agent fetches from a
-    /// control plane or a proxy.
+    /// control plane or a proxy, and to a followed configuration.
     ///
     /// - Type: boolean
     /// - Default: `true`
@@ -251,8 +260,8 @@ struct RawOrigins {
     /// files that were truncated or deleted by accident. If a change would remove more origins, the
     /// agent keeps them until you run `watchfire reload --allow-removals`. Removing the agent's
     /// last origin, or emptying an origins file, requires that command at any percentage. For an
-    /// `[[origins.proxy]]` section, the percentage applies to the proxy's pools instead of its
-    /// servers.
+    /// `[[origins.proxy]]` or `[[origins.follow]]` section, the percentage applies to the proxy's
+    /// pools instead of its servers.
     ///
     /// - Type: integer
     /// - Range: `0` to `100`
@@ -372,6 +381,7 @@ impl AgentConfig {
             errors.record(parse_remote_config(&source, base, raw, roots))
         });
         let proxy_sources = errors.record(parse_proxy_sources(&source, base, &origins.proxy));
+        let followed = errors.record(parse_followed(&source, base, &origins.follow));
         let parts = gossip
             .zip(probe)
             .zip(policy.zip(table))
@@ -411,6 +421,7 @@ impl AgentConfig {
             origins: origins.file_patterns(base, is_explicit),
             remote,
             proxy_sources: proxy_sources.unwrap_or_default(),
+            followed: followed.unwrap_or_default(),
             watch_origins: origins.watch.unwrap_or(true),
             defaults: raw.defaults.with_agent_file(source.path()),
             is_host_name: raw.node.name.is_none(),

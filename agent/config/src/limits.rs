@@ -53,8 +53,8 @@ pub const QUERIES_PER_S_MAX: i64 = 100_000;
 /// with a shorter interval is rejected.
 pub const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum number of `[[origins.proxy]]` sections in `agent.toml`. A configuration with more
-/// sections is rejected.
+/// Maximum number of `[[origins.proxy]]` sections in `agent.toml`, and of `[[origins.follow]]`
+/// sections. A configuration with more sections is rejected.
 pub const PROXY_SOURCES: usize = 64;
 
 /// The most DNS names in `gossip.join`. A longer list is an error.

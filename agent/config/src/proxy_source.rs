@@ -109,6 +109,11 @@ impl PoolTemplate {
             .any(|pattern| matches_name(pattern, pool))
     }
 
+    /// Returns the template's origin keys.
+    pub const fn keys(&self) -> &Table {
+        &self.keys
+    }
+
     /// Returns whether the template specifies the kind of its checks.
     pub fn sets_kind(&self) -> bool {
         self.keys.contains_key("kind") || self.keys.contains_key("check")
@@ -241,19 +246,7 @@ fn parse_proxy_source(
             "use a value such as \"/run/haproxy/watchfire.sock\" or \"127.0.0.1:9901\"",
         )
     })?;
-    // Clients such as `watchfire status` load this file too, and may be unable to read the files
-    // that keys refer to. The agent validates those files when it applies a template.
-    let mut defaults = source.parse::<Inherited>()?.defaults;
-    map_paths(&mut defaults, &|_| None);
-    let defaults: OriginDefaults = toml::from_str(&defaults.to_string()).unwrap_or_default();
-    let file = GeneratedFile::new(source.path(), &defaults);
-    let template = |table: &Spanned<Table>| {
-        parse_pool_template(table.get_ref().clone(), base, &file).map_err(|(what, hint)| {
-            source.error(table.span(), format!("origins.proxy.pool: {what}"), hint)
-        })
-    };
-    let pools = raw.pool.get_ref().iter().map(template);
-    let pools = pools.collect::<Result<Vec<_>, _>>()?;
+    let pools = parse_pool_templates(source, base, raw.pool.get_ref(), false)?;
     if pools.iter().all(|pool| pool.skip) {
         return Err(source.error(
             raw.pool.span(),
@@ -270,6 +263,34 @@ fn parse_proxy_source(
         name_by_address: raw.name_by_address.unwrap_or(false),
         pools,
     })
+}
+
+/// Parses the `pool` tables of a section. If `is_partial` is set, each template is later combined
+/// with a converted check, which can have any kind.
+pub(crate) fn parse_pool_templates(
+    source: &Source,
+    base: &Path,
+    tables: &[Spanned<Table>],
+    is_partial: bool,
+) -> Result<Vec<PoolTemplate>, ConfigError> {
+    // Clients such as `watchfire status` load this file too, and may be unable to read the files
+    // that keys refer to. The agent validates those files when it applies a template.
+    let mut defaults = source.parse::<Inherited>()?.defaults;
+    map_paths(&mut defaults, &|_| None);
+    let defaults: OriginDefaults = toml::from_str(&defaults.to_string()).unwrap_or_default();
+    let file = GeneratedFile::new(source.path(), &defaults);
+    let section = if is_partial { "follow" } else { "proxy" };
+    let template = |table: &Spanned<Table>| {
+        let template = parse_pool_template(table.get_ref().clone(), base, &file, is_partial);
+        template.map_err(|(what, hint)| {
+            source.error(
+                table.span(),
+                format!("origins.{section}.pool: {what}"),
+                hint,
+            )
+        })
+    };
+    tables.iter().map(template).collect()
 }
 
 /// Parses a path or a TCP address. Accepts HAProxy's address prefixes and Envoy's admin URL.
@@ -291,6 +312,7 @@ fn parse_pool_template(
     mut keys: Table,
     base: &Path,
     file: &GeneratedFile<'_>,
+    is_partial: bool,
 ) -> Result<PoolTemplate, (String, String)> {
     let error = |what: &str, hint: &str| (what.to_owned(), hint.to_owned());
     let patterns = match keys.remove("match") {
@@ -325,7 +347,13 @@ fn parse_pool_template(
         keys: keys.clone(),
     };
     map_paths(&mut template.keys, &|_| None);
-    template.validate(file).map_err(|it| (it.what, it.hint))?;
+    while let Err(error) = template.validate(file) {
+        let may_apply = is_partial && !template.sets_kind() && error.is_inapplicable_key();
+        let key = error.key.filter(|_| may_apply);
+        if key.and_then(|it| template.keys.remove(&it)).is_none() {
+            return Err((error.what, error.hint));
+        }
+    }
     map_paths(&mut keys, &|path| {
         let path = base.join(path);
         let path = std::path::absolute(&path).unwrap_or(path);

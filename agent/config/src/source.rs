@@ -271,7 +271,7 @@ impl Source {
 
     /// Returns whether the file belongs to root or to the agent's user.
     pub(super) fn is_owned_by_operator(&self) -> bool {
-        *(self.is_operators).get_or_init(|| is_operator(effective_file_owner(&self.path)))
+        *(self.is_operators).get_or_init(|| is_operators_file(&self.path))
     }
 }
 
@@ -338,6 +338,11 @@ pub(super) fn effective_file_owner(path: &Path) -> Uid {
         return link;
     }
     std::fs::metadata(path).map_or(link, owner)
+}
+
+/// Returns whether the file at `path` has the privileges of root or of the agent's user.
+pub fn is_operators_file(path: &Path) -> bool {
+    is_operator(effective_file_owner(path))
 }
 
 /// Returns whether `account` is root or the agent's user. Any other user is an untrusted tenant,

@@ -1,6 +1,6 @@
 //! The result of converting another program's configuration: origins and remarks.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 
 use serde::Serialize;
@@ -47,6 +47,10 @@ pub struct Converted {
     pub uncovered: Vec<Uncovered>,
     /// The nginx upstreams whose configuration does not enable the module yet.
     pub pools_without_module: Vec<String>,
+    /// The files and directories of the input. A file precedes those that it includes.
+    pub dependencies: Vec<super::Dependency>,
+    /// The environment variables that the input uses, with their values.
+    pub variables: BTreeMap<String, String>,
     /// Lines that are written as comments at the top of the origins file. They are not remarks.
     pub(super) comments: Vec<String>,
     /// The `FILE:LINE` of each origin that an included file defines, by its index in `origins`.
@@ -134,6 +138,12 @@ impl ConvertedOrigin {
 }
 
 impl Converted {
+    /// Returns the `FILE:LINE` of the origin at `index`, or `None` if its line refers to the first
+    /// file. Control characters in the path may be replaced with `?`.
+    pub fn location(&self, index: usize) -> Option<&str> {
+        self.locations.get(&index).map(String::as_str)
+    }
+
     pub(super) fn remark(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {
         self.remarks.push(Remark::new(line, what, help));
     }

@@ -7,13 +7,23 @@ use watchfire_config::ConfigError;
 use watchfire_config::limits::FILE_BYTES;
 
 use crate::converted::Converted;
+use crate::options::Dependency;
 
 /// The text of a proxy's configuration. Several files are concatenated, as HAProxy does.
 #[derive(Debug)]
 pub struct Input {
     pub(super) text: String,
-    /// Each file, with the number of lines before it in `text`.
+    pub(super) positions: Positions,
+}
+
+/// One numbering for the lines of several files, each of which continues after the previous one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Positions {
+    /// Each file, with the number of lines before it.
     files: Vec<(PathBuf, usize)>,
+    lines: usize,
+    bytes: u64,
+    pub(super) dependencies: Vec<Dependency>,
 }
 
 impl Input {
@@ -24,28 +34,54 @@ impl Input {
     ///
     /// A file is unreadable, there is no file, or the text exceeds [`FILE_BYTES`].
     pub fn read(paths: &[PathBuf]) -> Result<Self, ConfigError> {
-        let (mut text, mut files, mut lines) = (String::new(), Vec::new(), 0);
+        let (mut text, mut positions) = (String::new(), Positions::default());
         for path in paths {
+            let directory = path.is_dir().then(|| Dependency::new(path, None));
+            positions.dependencies.extend(directory);
             for file in list_files(path)? {
-                let budget = FILE_BYTES.saturating_sub(text.len() as u64);
-                let part = normalize(&read(&file, budget)?);
-                files.push((file, lines));
-                lines += part.matches('\n').count();
-                text.push_str(&part);
+                text.push_str(&positions.read_file(Dependency::new(&file, None))?.0);
             }
         }
-        if files.is_empty() {
+        if positions.files.is_empty() {
             return Err(ConfigError::for_file(
                 paths.first().map_or(Path::new(""), |it| it),
                 "the directory has no HAProxy configuration, whose name must end with .cfg",
                 "specify the proxy's main configuration file",
             ));
         }
-        Ok(Self { text, files })
+        Ok(Self { text, positions })
+    }
+
+    pub(super) fn from_text(path: &Path, text: &str) -> Self {
+        let (text, mut positions) = (normalize(text), Positions::default());
+        positions.append(path, &text);
+        Self { text, positions }
     }
 
     /// Returns the path of the first file.
     pub fn path(&self) -> &Path {
+        self.positions.first_file()
+    }
+}
+
+impl Positions {
+    /// Reads and records `file`. Returns its text and the number of lines before it.
+    pub(super) fn read_file(&mut self, file: Dependency) -> Result<(String, usize), ConfigError> {
+        let text = normalize(&read(&file.path, FILE_BYTES.saturating_sub(self.bytes))?);
+        let lines_before = self.append(&file.path, &text);
+        self.dependencies.push(file);
+        Ok((text, lines_before))
+    }
+
+    fn append(&mut self, path: &Path, text: &str) -> usize {
+        let lines_before = self.lines;
+        self.files.push((path.to_owned(), lines_before));
+        self.lines += text.matches('\n').count();
+        self.bytes += text.len() as u64;
+        lines_before
+    }
+
+    pub(super) fn first_file(&self) -> &Path {
         &self.files[0].0
     }
 
@@ -54,7 +90,7 @@ impl Input {
     }
 
     /// Maps a `line` of the concatenated text to a file and a line in it.
-    fn locate(&self, line: usize) -> (&Path, usize) {
+    pub(super) fn locate(&self, line: usize) -> (&Path, usize) {
         let index = self.files.partition_point(|it| it.1 < line);
         let (path, before) = &self.files[index.saturating_sub(1)];
         (path, line - before)

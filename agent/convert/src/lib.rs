@@ -17,12 +17,15 @@ mod haproxy;
 mod input;
 mod keys;
 mod nginx;
+mod options;
 mod proxy_server;
 mod remark;
 mod value;
 mod varnish;
 mod write;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use watchfire_config::{ConfigError, Source};
@@ -32,6 +35,7 @@ pub use self::converted::{
 };
 pub use self::input::Input;
 pub use self::keys::KeyValues;
+pub use self::options::{Checks, Dependency, Options};
 pub use self::proxy_server::ProxyServer;
 pub use self::remark::Remark;
 pub use self::write::file;
@@ -53,7 +57,7 @@ pub fn convert_path(program: Program, path: &Path) -> Result<Converted, ConfigEr
 ///
 /// The configuration is invalid, defines no server, or exceeds the limits of one origins file.
 pub fn convert(program: Program, source: &Source) -> Result<Converted, ConfigError> {
-    convert_text(program, source.path(), &input::normalize(source.text()))
+    Input::from_text(source.path(), source.text()).convert(program)
 }
 
 impl Input {
@@ -68,7 +72,20 @@ impl Input {
     ///
     /// Fails like [`convert`], and if several files are given for another proxy than HAProxy.
     pub fn convert(&self, program: Program) -> Result<Converted, ConfigError> {
-        if self.has_several_files() && program != Program::Haproxy {
+        self.convert_with(program, &Options::default())
+    }
+
+    /// Converts the input like [`convert`](Self::convert), but with `options`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`convert`](Self::convert).
+    pub fn convert_with(
+        &self,
+        program: Program,
+        options: &Options,
+    ) -> Result<Converted, ConfigError> {
+        if self.positions.has_several_files() && program != Program::Haproxy {
             return Err(ConfigError::for_file(
                 self.path(),
                 format!(
@@ -78,19 +95,38 @@ impl Input {
                 "specify only the main configuration file",
             ));
         }
-        let mut converted = convert_text(program, self.path(), &self.text)
-            .map_err(|error| self.locate_error(error))?;
-        self.locate_results(&mut converted);
+        let mut positions = self.positions.clone();
+        let converted = convert_text(program, &self.text, &mut positions, options);
+        let mut converted = converted.map_err(|error| positions.locate_error(error))?;
+        positions.locate_results(&mut converted);
+        converted.dependencies.splice(..0, positions.dependencies);
         Ok(converted)
     }
 }
 
 /// Converts `text`, which must be [normalized](input::normalize).
-fn convert_text(program: Program, path: &Path, text: &str) -> Result<Converted, ConfigError> {
+fn convert_text(
+    program: Program,
+    text: &str,
+    positions: &mut input::Positions,
+    options: &Options,
+) -> Result<Converted, ConfigError> {
+    let (path, used) = (
+        &positions.first_file().to_owned(),
+        RefCell::new(BTreeMap::new()),
+    );
+    let look_up = |name: &str| {
+        let value = match &options.variables {
+            Some(variables) => variables.get(name)?.clone(),
+            None => std::env::var(name).ok()?,
+        };
+        used.borrow_mut().insert(name.to_owned(), value.clone());
+        Some(value)
+    };
     let read = match program {
-        Program::Haproxy => haproxy::read(text, &|name| std::env::var(name).ok()),
-        Program::Envoy => envoy::read(text),
-        Program::Varnish => varnish::read(text).map(|mut converted| {
+        Program::Haproxy => haproxy::read(text, &look_up),
+        Program::Envoy => envoy::read(text, options.checks),
+        Program::Varnish => varnish::read(text, positions, options.checks).map(|mut converted| {
             let named = converted
                 .origins
                 .iter()
@@ -102,12 +138,13 @@ fn convert_text(program: Program, path: &Path, text: &str) -> Result<Converted, 
         }),
         Program::Nginx => nginx::read(text, path),
     };
-    let converted = read.map_err(|error| ConfigError {
+    let mut converted = read.map_err(|error| ConfigError {
         file: path.to_owned(),
         line: Some(error.line),
         what: remark::printable(&error.what),
         hint: remark::printable(&error.hint),
     })?;
+    converted.variables = used.take();
     finish::finish(converted, program, path)
 }
 

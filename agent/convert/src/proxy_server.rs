@@ -16,6 +16,10 @@ pub struct ProxyServer {
     pub origin: String,
     /// The host and the port of the proxy's own check, if the integration knows them.
     pub check: Option<(String, u16)>,
+    /// Whether the proxy needs an entry for each address of the host name to match the server.
+    pub needs_address_entries: bool,
+    /// Whether the proxy has no active check of the server, so that the origin's check is a default.
+    pub is_unchecked: bool,
     /// The reason why the integration leaves the server to the proxy even if it matches, worded to
     /// follow "because".
     pub obstacle: Option<&'static str>,

@@ -157,8 +157,9 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
     let config = reading.agent;
     let sealed = matches!(reading.keys, Some(Sealing::Sealed(_)));
     let read = reading.read.ok_or("failed to read the origins files")?;
-    if !read.held.is_empty() {
-        let errors = read.held.into_iter().flat_map(|held| held.errors).collect();
+    if !read.held.is_empty() || !reading.held.is_empty() {
+        let held = reading.held.into_iter().chain(read.held);
+        let errors = held.flat_map(|held| held.errors).collect();
         return Err(ConfigErrors(errors).into());
     }
     let [added, by_url, by_proxy] =
@@ -209,6 +210,12 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
             "the total includes {} from the last saved server lists of the followed proxies; the \
              agent starts even if a proxy is unreachable",
             count_with_noun(by_proxy, "origin")
+        );
+    }
+    if let unapplied @ 1.. = reading.unwritten.added.len() {
+        outln!(
+            "the total excludes {} of followed files that the agent has not applied yet",
+            count_with_noun(unapplied, "origin")
         );
     }
     print_probe_cost(&cost);

@@ -7,6 +7,7 @@ use clap::Args;
 use watchfire_convert::{ConvertedOrigin, Input, Program, Remark, Uncovered};
 
 use super::output::{Failure, Format, print_json};
+use crate::sources::follow::snapshot;
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -47,7 +48,7 @@ pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
             options.program.name()
         )));
     }
-    let toml = watchfire_convert::file(&converted, options.program, input.path());
+    let toml = snapshot::render(&converted, options.program, &options.file, input.path());
     if options.format.json {
         print_json(&Output {
             origins: &converted.origins,

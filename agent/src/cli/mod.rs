@@ -31,6 +31,7 @@ mod request;
 mod routing;
 mod run;
 mod serve;
+mod service_user;
 mod status;
 mod sync;
 mod table;

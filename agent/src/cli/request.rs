@@ -1,11 +1,18 @@
 //! `watchfire reload`, and the helper for all subcommands that send one request to the agent and
 //! print its one-line reply.
 
+use std::path::Path;
+
 use clap::Args;
 use watchfire_api::{AdminCall, Reload, Sentence};
+use watchfire_config::AgentConfig;
+use watchfire_convert::Program;
 
-use super::client::ClientOptions;
+use super::client::{ClientOptions, DEFAULT_CONFIG_PATH};
 use super::output::{Failure, print_json};
+use crate::sources::follow::conversion::proxy_of;
+use crate::sources::follow::load_marker_path;
+use crate::state::write_atomically;
 
 #[derive(Args)]
 #[command(after_help = "Exit status:\n  \
@@ -16,16 +23,42 @@ pub(super) struct ReloadOptions {
     /// Apply the reload even if it removes more origins than `origins.removals_max_percent` allows
     #[arg(long)]
     allow_removals: bool,
+    /// Only record that PROXY has just loaded its configuration, so that the agent applies the
+    /// followed files of that proxy; this also works while the agent is stopped
+    #[arg(long, value_name = "PROXY", conflicts_with_all = ["allow_removals", "socket"])]
+    loaded_by: Option<Program>,
     #[command(flatten)]
     client: ClientOptions,
 }
 
 pub(super) fn run_reload_command(options: &ReloadOptions) -> Result<(), Failure> {
+    if let Some(program) = options.loaded_by {
+        let done = record_load(program, options.client.agent.config.as_deref())?;
+        return print_result(&options.client, &done);
+    }
     let allow_removals = options.allow_removals;
     send_and_print_result(
         &options.client,
         &AdminCall::Reload(Reload { allow_removals }),
     )
+}
+
+/// Updates the file from which the agent with `config` learns that `program` has loaded its
+/// configuration, and returns a description of the result.
+fn record_load(program: Program, config: Option<&Path>) -> Result<String, Failure> {
+    let (proxy, name) = (proxy_of(program), program.name());
+    let agent = AgentConfig::load(config.unwrap_or(Path::new(DEFAULT_CONFIG_PATH)))?;
+    if agent.followed.iter().all(|it| it.proxy.kind != proxy) {
+        return Ok(format!("the agent follows no configuration of {name}"));
+    }
+    let marker = load_marker_path(&agent.table.path, proxy);
+    write_atomically(&marker, "").map_err(|error| {
+        format!(
+            "failed to write {}: {error}\n  help: run the command as root or as the agent's user",
+            marker.display()
+        )
+    })?;
+    Ok(format!("the agent will apply the configuration of {name}"))
 }
 
 /// Sends `call` to the agent, and prints the one-sentence reply as text or JSON.
@@ -35,6 +68,10 @@ pub(super) fn send_and_print_result(
 ) -> Result<(), Failure> {
     let answer = client.send_request(call)?;
     let Sentence { done } = serde_json::from_value(answer)?;
+    print_result(client, &done)
+}
+
+fn print_result(client: &ClientOptions, done: &str) -> Result<(), Failure> {
     if client.format.json {
         return print_json(&serde_json::json!({ "ok": done }));
     }

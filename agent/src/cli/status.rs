@@ -161,6 +161,9 @@ fn print_origin_details(status: &Status) {
             outln!("  warning: {notice}");
         }
     }
+    for warning in &status.outdated_snapshots {
+        outln!("warning: {warning}");
+    }
     // An agent of an earlier version reports only this field.
     if let (Some(it), []) = (&status.origins_remote, status.origin_sources.as_slice()) {
         print_origin_source(&it.url, it.origins, it.answered_ms);

@@ -36,7 +36,6 @@ use crate::sources::request::{ControlRequest, ReloadScope, Requests};
 use crate::state::epoch;
 use crate::state::overrides::{DecisionsFile, PersistResult};
 use crate::state::peers::Peers;
-use crate::sync_monitor::SyncMonitor;
 
 const GOSSIP_PANICKED: &str = "the gossip thread panicked\n  \
                                help: report this bug, and include the panic message from the log";
@@ -253,7 +252,7 @@ fn build_handles(
         user_agent: config.probe.user_agent.clone(),
         names: configuration.names_view(),
         reports: Arc::default(),
-        sync_monitor: SyncMonitor::default(),
+        sync_monitor: configuration.sync_monitor(),
     });
     let commands = gossip.commands.clone();
     // The ID differs on every start. The PID distinguishes two starts in the same millisecond.

@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
+use watchfire_api::Diff;
 use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, FileStamp, OriginSet, Scope};
 use watchfire_core::gate::Sealing;
 use watchfire_probe::Trust;
 
 use super::files::{HeldFile, OriginsFileReader, Read, ReadMode};
+use super::follow::snapshot::Snapshots;
 use super::registry::all_sources;
-use super::source::OriginSources;
+use super::source::{OriginSources, Refreshed};
 use crate::credentials::gossip_key;
 use crate::limits::{ORIGINS_CHANGING_POLL_INTERVAL, ORIGINS_POLL_INTERVAL};
 use crate::state::last_good::LastGood;
@@ -27,8 +29,12 @@ pub(crate) struct Reading {
     pub(crate) keys: Option<Sealing>,
     /// The trusted CA certificates, if their file was read.
     pub(crate) trust: Option<Trust>,
-    /// The key or certificate files whose current content was rejected.
+    /// The key, certificate or followed files whose current content was rejected.
     pub(crate) held: Vec<HeldFile>,
+    /// The changes of followed files that a dry run has left out of `read`.
+    pub(crate) unwritten: Diff,
+    /// One warning for each snapshot whose source has changed.
+    pub(crate) outdated_snapshots: Vec<String>,
 }
 
 /// Reads all configuration files, and tracks their state to detect changes.
@@ -37,6 +43,9 @@ pub(crate) struct Sources {
     files: OriginsFileReader,
     key: WatchedFile,
     roots: WatchedFile,
+    /// The followed files that the last read rejected.
+    held_followed: Vec<HeldFile>,
+    snapshots: Snapshots,
     /// Whether the last read failed, so that the next successful one must be reported.
     refused: bool,
     /// The time from which the delay until the next background poll is measured. A reload or diff
@@ -64,7 +73,15 @@ impl Sources {
         if is_agent {
             files.defer_unrelated_origins();
         }
+        let mode = if is_agent {
+            ReadMode::Start
+        } else {
+            ReadMode::DryRun
+        };
+        let refreshed = origin_sources.refresh(&agent, mode);
         let mut sources = Self {
+            held_followed: refreshed.held.clone(),
+            snapshots: Snapshots::default(),
             files,
             origin_sources,
             key: WatchedFile::default(),
@@ -93,8 +110,11 @@ impl Sources {
             read,
             keys,
             trust,
-            held: Vec::new(),
+            held: refreshed.held,
+            unwritten: refreshed.unwritten,
+            outdated_snapshots: Vec::new(),
         };
+        sources.snapshots.set_files(sources.files.converted_files());
         Ok((sources, reading))
     }
 
@@ -129,9 +149,13 @@ impl Sources {
             if interrupt.recv_deadline(self.last_poll + pause) != Err(RecvTimeoutError::Timeout) {
                 return None;
             }
-            let before = (self.refused, self.key.seen, self.roots.seen);
+            let state = |it: &Self| {
+                let followed = (it.held_followed.clone(), it.snapshots.warnings());
+                (it.refused, it.key.seen, it.roots.seen, followed)
+            };
+            let before = state(self);
             let result = self.read_catching_panics(agent, ReadMode::Poll);
-            let same = before == (self.refused, self.key.seen, self.roots.seen);
+            let same = before == state(self);
             let nothing =
                 |it: &Reading| it.read.is_none() && it.keys.is_none() && it.trust.is_none();
             if !(same && result.as_ref().is_ok_and(nothing)) {
@@ -190,19 +214,20 @@ impl Sources {
         mode: ReadMode,
     ) -> Result<Reading, ConfigErrors> {
         let is_requested = !matches!(mode, ReadMode::Poll | ReadMode::GeneratedFile);
+        let before = is_requested.then(|| FileStamp::read_from_path(&old.file));
         let agent = if is_requested {
-            let before = FileStamp::read_from_path(&old.file);
-            let agent = old.reload()?;
-            let read = self.files.read(&agent, mode)?;
-            if before != FileStamp::read_from_path(&old.file) {
-                return Err(changed_during_read_error(&old.file).into());
-            }
-            (agent, read)
+            old.reload()?
         } else {
-            (old.clone(), self.files.read(old, mode)?)
+            old.clone()
         };
-        let (agent, read) = agent;
-        let mut held = Vec::new();
+        let Refreshed {
+            mut held,
+            unwritten,
+        } = self.origin_sources.refresh(&agent, mode);
+        let read = self.files.read(&agent, mode)?;
+        if before.is_some_and(|it| it != FileStamp::read_from_path(&old.file)) {
+            return Err(changed_during_read_error(&old.file).into());
+        }
         let key_file = agent.gossip.key_file.as_deref();
         if mode == ReadMode::DryRun {
             let keys = gossip_key::load_key_file(key_file).map(drop).err();
@@ -220,8 +245,15 @@ impl Sources {
                 keys: None,
                 trust: None,
                 held,
+                unwritten,
+                outdated_snapshots: Vec::new(),
             });
         }
+        self.held_followed.clone_from(&held);
+        if read.is_some() {
+            self.snapshots.set_files(self.files.converted_files());
+        }
+        self.snapshots.compare_with_sources();
         let keys = self.key.reload_if_changed(key_file, is_requested, || {
             gossip_key::load_key_file(key_file)
         });
@@ -239,6 +271,8 @@ impl Sources {
             keys,
             trust,
             held,
+            unwritten,
+            outdated_snapshots: self.snapshots.warnings(),
         })
     }
 }

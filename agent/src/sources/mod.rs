@@ -1,14 +1,15 @@
 //! Where origins come from, and how a change becomes active.
 //!
 //! Every [`OriginSource`](source::OriginSource) provides origins files: the operator writes
-//! those of [`patterns`], and the agent generates those of [`remote`], [`proxy`] and [`added`].
-//! One reader, [`files`], then applies the same validation, quotas and fallback to the last valid
+//! those of [`patterns`], and the agent generates those of [`remote`], [`proxy`], [`follow`] and
+//! [`added`]. One reader, [`files`], then applies the same validation, quotas and fallback to the last valid
 //! content to all of them. To add a source, implement the trait and list it in [`all_sources`]. A
 //! source that polls a provider uses a [`poller`].
 
 mod active;
 pub(crate) mod added;
 pub(crate) mod files;
+pub(crate) mod follow;
 pub(crate) mod loader;
 mod notices;
 mod patterns;

@@ -26,6 +26,7 @@ use crate::file_list::ExaminedFiles;
 use crate::gossip::command::{Command, CommandSender};
 use crate::labels::Labels;
 use crate::limits::HEAP_TRIM_DELAYS;
+use crate::sync_monitor::SyncMonitor;
 
 /// The number of origins that a reload must examine before its memory is worth releasing.
 const HEAP_TRIM_ORIGINS: usize = 1_000;
@@ -66,6 +67,7 @@ pub(crate) struct ConfigState {
     pub(crate) table: String,
     /// The active content of the origins files that the agent generates.
     pub(crate) generated: Generated,
+    outdated_snapshots: Vec<String>,
 }
 
 impl ConfigState {
@@ -75,6 +77,9 @@ impl ConfigState {
         status.config_loaded_ms = self.loaded_ms;
         status.config_error.clone_from(&self.error);
         status.files_held = self.held.iter().map(Into::into).collect();
+        status
+            .outdated_snapshots
+            .clone_from(&self.outdated_snapshots);
         self.generated.add_to_status(status);
     }
 }
@@ -113,11 +118,13 @@ impl Configuration {
         active.set.denied = denied;
         active.set.log_denied(None, |line| tracing::warn!("{line}"));
         active.set.denied = Vec::new();
+        let all_held = [reading.held, held.clone()].concat();
         let state = ConfigState {
             loaded_ms: crate::clock::wall_ms(),
-            error: format_file_errors(&held),
+            error: format_file_errors(&all_held),
             table: agent.table.path.display().to_string(),
-            held: held.clone(),
+            held: all_held,
+            outdated_snapshots: Vec::new(),
             generated,
         };
         Self {
@@ -137,6 +144,10 @@ impl Configuration {
             usage,
             heap_trim: None,
         }
+    }
+
+    pub(crate) fn sync_monitor(&self) -> SyncMonitor {
+        self.origin_sources.sync_monitor.clone()
     }
 
     /// Returns a read-only handle to the DNS results.
@@ -364,6 +375,7 @@ impl Configuration {
             }
             state.error = format_file_errors(&held);
             state.held = held;
+            state.outdated_snapshots = reading.outdated_snapshots;
             if let Some(generated) = generated {
                 state.generated = generated;
             }
@@ -489,7 +501,11 @@ fn compute_diff(agent: &AgentConfig, active: &ActiveOrigins, reading: &Reading) 
     let change = OriginChange::between(Some(origins), &read.origins.origins);
     let set = change.names_set.iter().map(|(name, _)| name);
     let (changed, added): (Vec<_>, Vec<_>) = set.partition(|name| old.contains_key(*name));
-    let names = |names: Vec<&Arc<str>>| names.into_iter().map(ToString::to_string).collect();
+    let unwritten = &reading.unwritten;
+    let names = |names: Vec<&Arc<str>>, more: &[String]| {
+        let names = names.into_iter().map(ToString::to_string);
+        names.chain(more.iter().cloned()).collect()
+    };
     let held = reading.held.iter().chain(&read.held);
     let waiting = read.waiting.iter();
     let waiting =
@@ -501,9 +517,9 @@ fn compute_diff(agent: &AgentConfig, active: &ActiveOrigins, reading: &Reading) 
             .all(|name| !new.contains_key(name))
     );
     Diff {
-        added: names(added),
-        changed: names(changed),
-        removed: names(change.names_removed.iter().collect()),
+        added: names(added, &unwritten.added),
+        changed: names(changed, &unwritten.changed),
+        removed: names(change.names_removed.iter().collect(), &unwritten.removed),
         refused: held
             .flat_map(|held| held.errors.iter().map(ToString::to_string))
             .chain(waiting)

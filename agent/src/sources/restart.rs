@@ -8,6 +8,7 @@ pub(super) fn apply_reloadable_settings(old: &mut AgentConfig, new: AgentConfig)
     old.origins = new.origins;
     old.remote = new.remote;
     old.proxy_sources = new.proxy_sources;
+    old.followed = new.followed;
     old.watch_origins = new.watch_origins;
     old.removals_max_percent = new.removals_max_percent;
     old.defaults = new.defaults;
@@ -48,6 +49,7 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
         origins: _,
         remote: _,
         proxy_sources: _,
+        followed: _,
         quotas: _,
         watch_origins: _,
         removals_max_percent: _,

@@ -34,6 +34,7 @@ mod doctor;
 mod dual_stack;
 mod everywhere;
 mod evict;
+mod follow_file;
 mod follow_proxy;
 mod golden;
 mod herd;

@@ -27,6 +27,10 @@ const HEADER: &str = "# Written by the agent";
 /// The start of the line that holds the [`Annotations`] as JSON.
 pub(super) const ANNOTATIONS: &str = "#@ ";
 
+/// The start of the comment that identifies the proxy configuration from which an origins file was
+/// converted.
+pub const CONVERTED_FROM: &str = "# Source: ";
+
 /// The properties of a generated file that the syntax of origins files cannot express.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Annotations {

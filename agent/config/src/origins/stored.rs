@@ -14,7 +14,7 @@ use watchfire_probe_core::check::CheckPacker;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
 
 use super::file::{FileHead, FileOrigin, FileOrigins, parse_whole_file};
-use super::generated::Annotations;
+use super::generated::{Annotations, CONVERTED_FROM};
 use super::packed::PackedOrigins;
 use super::scope::{KeyList, Scope};
 use crate::compressed::Compressed;
@@ -33,6 +33,9 @@ const SEGMENT_BLOCKS: u64 = 32;
 /// The size at which a segment ends whatever its content, in bytes.
 const SEGMENT_BYTES_MAX: usize = 16 << 10;
 
+/// The number of lines at the start of a file in which [`CONVERTED_FROM`] is recognized.
+const HEAD_LINES: usize = 10;
+
 /// The text of a valid origins file and the origins that it defines.
 #[derive(Debug)]
 pub struct StoredOrigins {
@@ -47,6 +50,7 @@ pub struct StoredOrigins {
     /// would otherwise miss the CPU's cache for each segment.
     pub(super) keys: KeyList,
     pools: Option<BTreeSet<String>>,
+    converted_from: Option<Box<str>>,
     referenced: ReferencedFiles,
     pub(super) size: Size,
 }
@@ -138,6 +142,10 @@ impl StoredOrigins {
             segments: segments.into(),
             groups,
             pools,
+            converted_from: (source.text().lines().take(HEAD_LINES))
+                .find_map(|line| line.strip_prefix(CONVERTED_FROM))
+                .filter(|_| source.is_owned_by_operator())
+                .map(Box::from),
             referenced: source.referenced_files(),
             size,
         }
@@ -147,6 +155,12 @@ impl StoredOrigins {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns the text after [`CONVERTED_FROM`], if the operator's file starts with such a comment.
+    #[must_use]
+    pub fn converted_from(&self) -> Option<&str> {
+        self.converted_from.as_deref()
     }
 
     pub(super) const fn lists_pools(&self) -> bool {

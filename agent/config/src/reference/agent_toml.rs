@@ -14,11 +14,12 @@ use crate::AgentConfig;
 mod restart;
 
 /// Each section in page order, with the file and the name of the struct that parses it.
-const SECTIONS: [(&str, &str, &str); 17] = [
+const SECTIONS: [(&str, &str, &str); 18] = [
     ("node", "node.rs", "RawNode"),
     ("gossip", "gossip.rs", "RawGossip"),
     ("origins", "agent.rs", "RawOrigins"),
     ("origins.remote", "remote.rs", "RawRemote"),
+    ("origins.follow", "followed.rs", "RawFollowed"),
     ("origins.proxy", "proxy_source.rs", "RawProxySource"),
     ("probe", "probe.rs", "RawProbe"),
     ("resolver", "resolver.rs", "RawResolver"),
@@ -46,6 +47,7 @@ reports.socket = "reports.sock"
 origins.files = []
 origins.remote.url = "http://control.example/"
 origins.proxy = [{ kind = "haproxy", socket = "haproxy.sock", pool = [{ match = "*" }] }]
+origins.follow = [{ kind = "haproxy", files = ["haproxy.cfg"] }]
 tenants.NAME = {}
 events.webhook.url = "http://events.example/"
 events.nats = { servers = ["nats.example"], subject = "events" }
@@ -220,6 +222,7 @@ fn reference_page_is_current() {
         let description = entry.description;
         let section = match section {
             "origins.proxy" => "[origins.proxy]",
+            "origins.follow" => "[origins.follow]",
             table => table,
         };
         format!("## `[{section}]`\n\n{description}{need}\n\n")

@@ -93,6 +93,23 @@ impl Check {
         }
     }
 
+    /// Returns an HTTP check with only Envoy's default Host, for a cluster whose check is defined
+    /// elsewhere.
+    pub(super) fn placeholder(line: usize, cluster: &str) -> Self {
+        let mut keys = KeyValues::default();
+        if http::is_valid_host(cluster) {
+            keys.set("host", cluster);
+        }
+        Self {
+            line,
+            protocol: Protocol::Http1,
+            keys,
+            alpn: None,
+            follows_alpn: false,
+            match_criteria: None,
+        }
+    }
+
     pub(super) const fn has_host(&self) -> bool {
         !matches!(self.protocol, Protocol::Tcp | Protocol::SendExpect)
     }

@@ -10,6 +10,7 @@ use super::resources::Resources;
 use super::transport::{Binding, Transports};
 use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::{KeyValues, join};
+use crate::options::Checks;
 use crate::remark::ConvertError;
 
 /// The units of the conversion's work budget that are charged for each check of each origin.
@@ -77,6 +78,8 @@ const HEALTH_STATUSES: &[&str] = &[
 struct Cluster<'a> {
     name: &'a str,
     checks: Vec<Check>,
+    /// Whether `checks` holds only a placeholder.
+    is_unchecked: bool,
     transports: Transports,
     binding: Binding,
     /// Whether each address of a host name is a separate endpoint.
@@ -94,6 +97,7 @@ pub(super) fn convert(
     cluster: Field<'_>,
     resources: &Resources<'_>,
     budget: &Rc<Budget>,
+    mode: Checks,
     out: &mut Converted,
 ) -> Result<(), ConvertError> {
     let (general, probing) = (Scope::new(budget), Scope::new(budget));
@@ -131,12 +135,16 @@ pub(super) fn convert(
         );
     }
     let bind_config = field.get("upstream_bind_config").or(resources.bind_config);
-    let checks = checks
-        .iter()
-        .map(|it| Check::read(it.within(&probing), name));
+    let is_unchecked = mode == Checks::Replaced
+        || mode == Checks::Optional && cluster.list("health_checks").into_iter().all(is_module);
+    let checks = checks.iter().map(|it| it.within(&probing));
     let mut shared = Cluster {
         name,
-        checks: checks.collect(),
+        checks: match is_unchecked {
+            true => vec![Check::placeholder(field.line, name)],
+            false => checks.map(|it| Check::read(it, name)).collect(),
+        },
+        is_unchecked,
         transports: Transports::read(field, resources, budget, out),
         binding: (bind_config.map(|it| Binding::read(it.within(&probing)))).unwrap_or_default(),
         checks_each_address,
@@ -152,6 +160,12 @@ pub(super) fn convert(
         budget.check(member.line)?;
     }
     Ok(())
+}
+
+/// Returns whether the health check `check` is Watchfire's module.
+fn is_module(check: Field<'_>) -> bool {
+    let config = check.at(&["custom_health_check", "typed_config"]);
+    config.and_then(|it| it.text("health_checker_name")) == Some("watchfire")
 }
 
 /// Lists the endpoints of the cluster `name`, which has no health check, as not covered.
@@ -283,6 +297,7 @@ impl Cluster<'_> {
             return Ok(());
         };
         origin.off = self.off.clone().or(origin.off).or(off);
+        origin.server.is_unchecked = self.is_unchecked;
         out.add(origin)
     }
 

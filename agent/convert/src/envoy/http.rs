@@ -104,8 +104,7 @@ pub(super) fn read_grpc(grpc: Field<'_>, cluster: &str, keys: &mut KeyValues) ->
 fn read_host(check: Field<'_>, name: &'static str, cluster: &str, keys: &mut KeyValues) {
     let configured = check.text(name);
     let host = configured.unwrap_or(cluster);
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
-    if host.len() <= usize::from(u8::MAX) && host.bytes().all(is_allowed) {
+    if is_valid_host(host) {
         keys.set("host", host);
         return;
     }
@@ -292,4 +291,9 @@ fn read_matcher(matcher: Field<'_>) -> Option<String> {
         );
     }
     pattern
+}
+
+pub(super) fn is_valid_host(host: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
+    host.len() <= usize::from(u8::MAX) && host.bytes().all(is_allowed)
 }

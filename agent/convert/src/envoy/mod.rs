@@ -17,13 +17,14 @@ mod tree;
 use std::rc::Rc;
 
 use crate::converted::Converted;
+use crate::options::Checks;
 use crate::remark::ConvertError;
 use budget::Budget;
 use field::Scope;
 use resources::Resources;
 
 /// Converts a bootstrap file, an xDS resource file or a configuration dump.
-pub(super) fn read(text: &str) -> Result<Converted, ConvertError> {
+pub(super) fn read(text: &str, checks: Checks) -> Result<Converted, ConvertError> {
     let budget = Rc::new(Budget::new(text.len()));
     let document = tree::parse(text, &budget)?;
     let mut out = Converted::default();
@@ -41,7 +42,7 @@ pub(super) fn read(text: &str) -> Result<Converted, ConvertError> {
         ));
     }
     for cluster in &resources.clusters {
-        cluster::convert(*cluster, &resources, &budget, &mut out)?;
+        cluster::convert(*cluster, &resources, &budget, checks, &mut out)?;
         budget.check(cluster.line)?;
     }
     Ok(out)

@@ -39,7 +39,7 @@ fn validation(fields: &str) -> String {
 }
 
 fn convert(text: &str) -> Converted {
-    read(text).unwrap_or_else(|error| panic!("{text}: {error:?}"))
+    read(text, Checks::Required).unwrap_or_else(|error| panic!("{text}: {error:?}"))
 }
 
 /// Asserts that `text` converts without a remark to one origin with the keys in `expected`, which
@@ -399,7 +399,7 @@ fn an_unreadable_file_is_an_error_with_a_line() {
         (&"[".repeat(101), 1, "levels"),
         (&format!("- &a0 x\n{chain}"), 102, "levels"),
     ] {
-        let error = read(text).unwrap_err();
+        let error = read(text, Checks::Required).unwrap_err();
         assert!(error.what.contains(what), "{text}: {error:?}");
         assert_eq!(error.line, line, "{text}: {error:?}");
     }
@@ -418,7 +418,12 @@ fn alias_expansion_is_limited_only_where_it_is_read() {
         r#"kind="http""#,
     );
     let text = format!("{anchors}{}", http("").replace(ENDPOINT, "*a30"));
-    assert!(read(&text).unwrap_err().what.contains("times its size"));
+    assert!(
+        read(&text, Checks::Required)
+            .unwrap_err()
+            .what
+            .contains("times its size")
+    );
 }
 
 /// Returns sample Envoy clusters in which every YAML map can affect a health check.

@@ -13,6 +13,7 @@ use glob::{MatchOptions, Pattern};
 
 use super::report::Report;
 use super::syntax::{Directive, Lexer, Statement, syntax_error};
+use crate::options::Dependency;
 use crate::remark::ConvertError;
 
 /// The maximum nesting depth of blocks and included files, counted together.
@@ -67,6 +68,7 @@ pub(super) struct Files {
     /// input is not a dump.
     dumped: BTreeMap<String, usize>,
     from_disk: HashMap<PathBuf, usize>,
+    pub(super) dependencies: Vec<Dependency>,
     /// The directory that relative paths start from.
     pub(super) prefix: PathBuf,
     next_line: usize,
@@ -116,6 +118,7 @@ impl Files {
             files,
             dumped,
             from_disk: HashMap::new(),
+            dependencies: Vec::new(),
             next_line: text.lines().count() + 2,
             include_paths: 0,
             loaded_bytes: 0,
@@ -330,11 +333,13 @@ impl Files {
                 continue;
             };
             for directory in std::mem::take(&mut paths) {
+                self.record_dependency(&directory, line, None);
                 let entries = match std::fs::read_dir(directory.join(".")) {
                     Ok(entries) => entries,
                     Err(_) if follows_wildcard && !directory.is_dir() => continue,
                     Err(error) if is_absent(error.kind()) => continue,
                     Err(error) => {
+                        self.record_failure(name, &directory, line, &error);
                         found.push(Err(format!("{:?}: {error}", directory.join(component))));
                         continue;
                     }
@@ -354,9 +359,30 @@ impl Files {
         paths.sort();
         for path in paths {
             let index = self.load(&path, line);
+            let index = index.inspect_err(|error| self.record_failure(name, &path, line, error));
             found.push(index.map_err(|error| format!("{path:?}: {error}")));
         }
         found
+    }
+
+    /// Records that the directive `include name;` on `line` has failed to read `path`.
+    fn record_failure(&mut self, name: &str, path: &Path, line: usize, error: &std::io::Error) {
+        self.record_dependency(
+            path,
+            line,
+            (!is_irrelevant(name)).then(|| error.to_string()),
+        );
+    }
+
+    fn record_dependency(&mut self, path: &Path, line: usize, error: Option<String>) {
+        let index = self.files.partition_point(|file| file.first_line <= line);
+        let includer = &self.files[index.saturating_sub(1)];
+        let position = (&*includer.path, line - includer.first_line + 1);
+        let dependency = Dependency::new(path, Some(position));
+        self.dependencies.push(Dependency {
+            error,
+            ..dependency
+        });
     }
 
     /// Reads the file at `path`, unless it is already loaded, and returns its index.
@@ -375,6 +401,7 @@ impl Files {
         let text: Rc<str> = String::from_utf8_lossy(&bytes).into();
         let first_line = self.next_line;
         self.next_line += text.lines().count() + 1;
+        self.record_dependency(path, included_at, None);
         self.from_disk.insert(path.to_owned(), self.files.len());
         self.files.push(File {
             path: path.to_owned(),

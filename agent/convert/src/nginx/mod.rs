@@ -59,6 +59,7 @@ pub(super) fn read(text: &str, path: &Path) -> Result<Converted, ConvertError> {
         origin.line = line;
         converted.locations.extend(position.map(|it| (index, it)));
     }
+    converted.dependencies = files.dependencies;
     Ok(converted)
 }
 
@@ -88,14 +89,16 @@ fn convert(
             if upstream.enables_module.is_none() && !is_enabled {
                 converted.pools_without_module.push(upstream.name.into());
             }
-            if upstream.checks.is_empty() && !upstream.servers.is_empty() {
+            let is_unchecked = upstream.checks.is_empty();
+            if is_unchecked && !upstream.servers.is_empty() {
                 let check = upstream.fallback_check(report);
                 uses_fallback |= check.defect.is_none();
                 upstream.checks.push(check);
             }
             for server in &upstream.servers {
                 has_loopback |= server.is_loopback();
-                let origin = upstream.origin(server, report);
+                let mut origin = upstream.origin(server, report);
+                origin.server.is_unchecked = is_unchecked;
                 if upstream.enables_module == Some(false) {
                     converted.skip(origin.name, "the upstream has `watchfire off;`");
                     continue;

@@ -2,6 +2,7 @@
 //! becomes an origin with the backend's name.
 
 mod backend;
+mod include;
 mod probe;
 mod syntax;
 #[cfg(test)]
@@ -11,6 +12,8 @@ mod tokens;
 use std::collections::HashMap;
 
 use crate::converted::Converted;
+use crate::input::Positions;
+use crate::options::Checks;
 use crate::remark::ConvertError;
 use probe::Probe;
 use syntax::Block;
@@ -30,8 +33,13 @@ const FASTLY: &[&str] = &[
     "ssl_sni_hostname",
 ];
 
-pub(super) fn read(text: &str) -> Result<Converted, ConvertError> {
-    let tokens = tokens::read(text)?;
+pub(super) fn read(
+    text: &str,
+    positions: &mut Positions,
+    checks: Checks,
+) -> Result<Converted, ConvertError> {
+    let mut tokens = Vec::new();
+    include::expand(&tokens::read_from_line(text, 1)?, positions, 0, &mut tokens)?;
     let mut out = Converted::default();
     let declarations = syntax::parse(&tokens, &mut out)?;
     let is_fastly = declarations
@@ -58,6 +66,12 @@ pub(super) fn read(text: &str) -> Result<Converted, ConvertError> {
             continue;
         }
         let probe_name = backend.text("probe")?.unwrap_or("default");
+        if !probes.contains_key(probe_name) && attribute.is_none() && checks != Checks::Required {
+            let count = out.origins.len();
+            backend::convert(name, backend, &Probe::default(), is_fastly, &mut out)?;
+            (out.origins.iter_mut().skip(count)).for_each(|it| it.server.is_unchecked = true);
+            continue;
+        }
         if !probes.contains_key(probe_name) {
             out.skip(*name, "the backend has no probe in this file");
         }
@@ -72,12 +86,12 @@ pub(super) fn read(text: &str) -> Result<Converted, ConvertError> {
             (None, Some(attribute)) => out.remark(
                 attribute.line,
                 format!("probe {probe_name} is not declared, so no origin was created for {name}"),
-                "declare the probe in this file, because included files are not read",
+                "declare the probe, or convert the main file that includes it",
             ),
             (None, None) if backend.has_any(&["include"]) => out.remark(
                 backend.line,
                 format!("backend {name} has no probe in this file, so no origin was created"),
-                "replace its include statement with the content of the included file",
+                "make the included file readable",
             ),
             (None, None) => out.remark(
                 backend.line,

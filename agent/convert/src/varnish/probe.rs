@@ -17,6 +17,7 @@ const HEADERS_READ: usize = 64;
 
 const REQUEST_HELP: &str = "set method, path, host, headers and body by hand";
 
+#[derive(Default)]
 pub(super) struct Probe {
     pub(super) keys: KeyValues,
     /// Whether the probe only connects.

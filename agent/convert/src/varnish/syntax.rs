@@ -149,8 +149,8 @@ impl<'a> Block<'a> {
     }
 }
 
-const INCLUDE_HELP: &str = "replace the include statement with the file's content, or convert \
-                            the included file separately";
+const INCLUDE_HELP: &str = "make the file readable; a relative name starts from the main file's \
+                            directory";
 
 fn single<'a>(words: &[&'a str]) -> Option<&'a str> {
     words.first().copied().filter(|_| words.len() == 1)

@@ -12,7 +12,7 @@ fn probe(attributes: &str) -> String {
 }
 
 fn convert(text: &str) -> Converted {
-    read(text).unwrap_or_else(|error| panic!("{text}: {error:?}"))
+    read_alone(text).unwrap_or_else(|error| panic!("{text}: {error:?}"))
 }
 
 /// Asserts that `text` converts without a remark to an origin with the keys in `expected`, which
@@ -206,7 +206,7 @@ fn invalid_vcl_is_an_error_with_a_line() {
         ("probe p {}\nprobe p {}", "twice"),
         ("\nsub a { if (b) { }", "not closed"),
     ] {
-        let error = read(text).unwrap_err();
+        let error = read_alone(text).unwrap_err();
         assert!(error.what.contains(what), "{text}: {error:?}");
         assert_eq!(error.line, 2, "{text}");
     }
@@ -236,4 +236,35 @@ proptest! {
             prop_assert!(converted.origins[0].off.is_some(), "{before}");
         }
     }
+}
+
+fn read_alone(text: &str) -> Result<Converted, ConvertError> {
+    let mut input = crate::Input::from_text("/nonexistent/default.vcl".as_ref(), text);
+    read(text, &mut input.positions, Checks::Required)
+}
+
+#[test]
+fn includes_are_followed_and_keep_their_own_line_numbers() {
+    let dir = std::env::temp_dir().join(format!("watchfire-vcl-{}", std::process::id()));
+    std::fs::create_dir_all(dir.join("sites")).unwrap();
+    let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).unwrap();
+    write("main.vcl", "vcl 4.1;\ninclude +glob \"./sites/*.vcl\";\n");
+    write(
+        "sites/a.vcl",
+        "\n\nbackend a { .host = \"192.0.2.1\"; include \"probe\"; }\n",
+    );
+    write("probe", ".probe = { .url = \"/x\"; }\n");
+    let convert = || crate::convert_path(crate::Program::Varnish, &dir.join("main.vcl"));
+    let converted = convert().unwrap();
+    assert_eq!(converted.origins[0].keys.get("path"), Some(&"/x".into()));
+    assert!(converted.location(0).unwrap().ends_with("sites/a.vcl:3"));
+    assert_eq!(
+        (converted.remarks.len(), converted.dependencies.len()),
+        (0, 4)
+    );
+
+    write("probe", "\ninclude \"probe\";\n");
+    let error = convert().unwrap_err();
+    assert_eq!((&error.file, error.line), (&dir.join("probe"), Some(2)));
+    std::fs::remove_dir_all(dir).unwrap();
 }

@@ -19,12 +19,10 @@ pub(super) enum Text {
     Sign(char),
 }
 
-/// Splits the VCL source `text` into tokens. Skips comments and inline C.
-pub(super) fn read(text: &str) -> Result<Vec<Token>, ConvertError> {
-    let mut reader = Reader {
-        rest: text,
-        line: 1,
-    };
+/// Splits the VCL source `text` into tokens. Skips comments and inline C. The first line has the
+/// number `line`.
+pub(super) fn read_from_line(text: &str, line: usize) -> Result<Vec<Token>, ConvertError> {
+    let mut reader = Reader { rest: text, line };
     let mut tokens = Vec::new();
     while let Some(c) = reader.rest.chars().next() {
         let line = reader.line;
@@ -126,7 +124,7 @@ mod tests {
     #[test]
     fn words_know_their_lines_and_comments_are_none() {
         let text = "# a\n/* b\n */ probe // c\nC{ if (x) {} }C .url = {\"a\n\"b\"\"};";
-        let got = read(text).unwrap();
+        let got = read_from_line(text, 1).unwrap();
         let sign = |line, sign| Token {
             line,
             text: Text::Sign(sign),
@@ -151,7 +149,7 @@ mod tests {
     #[test]
     fn what_is_not_closed_has_its_line() {
         for text in ["\n/* a", "\n\"a", "\n\"a\nb\"", "\n{\"a", "\nC{ a"] {
-            assert_eq!(read(text).unwrap_err().line, 2, "{text}");
+            assert_eq!(read_from_line(text, 1).unwrap_err().line, 2, "{text}");
         }
     }
 }

@@ -101,6 +101,16 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
         ));
     }
     findings.extend(status.sync_processes.iter().map(diagnose_sync_process));
+    for warning in &status.outdated_snapshots {
+        let (found, next) = warning.split_once("\n  help: ").unwrap_or((warning, ""));
+        findings.push(Finding::problem("snapshot", found, next));
+    }
+    for it in status.origin_sources.iter().filter(|it| it.kind == "file") {
+        findings.push(match it.notices.as_slice() {
+            [] => Finding::ok("follow", format!("the origins follow {}", it.source)),
+            notices => Finding::advice("follow", it.source.clone(), notices.join("\n")),
+        });
+    }
     for held in &status.files_held {
         findings.push(Finding::problem(
             "files",

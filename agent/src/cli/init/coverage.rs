@@ -147,6 +147,11 @@ impl Loaded {
                 "the origin probes another port, or a host name without addresses = \"each\", so \
                  the proxy's own check decides",
             ),
+            (AddressMatch::Unknown, _)
+                if server.needs_address_entries && split_entry_name(&entry).is_none() =>
+            {
+                Some("the origin lacks addresses = \"each\"")
+            }
             _ => server.obstacle,
         };
         obstacle.map(str::to_owned)

@@ -2,6 +2,7 @@
 
 mod coverage;
 mod files;
+mod follow;
 mod proxy;
 
 use std::fmt::Write as _;
@@ -17,13 +18,14 @@ use self::files::{Entry, Outcome};
 use super::convert::print_remarks;
 use super::output::{Failure, Format, print_json};
 use super::text::{MANUAL_DIR, count_with_noun};
+use crate::sources::follow::snapshot;
 
 /// The directory from which the packaged service reads its configuration.
 const PACKAGED_DIR: &str = "/etc/watchfire";
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
-                        watchfire init --join watchfire.pop1.example.net --from \
+                        watchfire init --join watchfire.pop1.example.net --follow --from \
                         /etc/haproxy/haproxy.cfg\n\n\
                         Exit status:\n  \
                         0  the configuration is complete\n  \
@@ -49,6 +51,9 @@ pub(super) struct Options {
     /// in standard input if FILE is -; for HAProxy, also several files or a directory
     #[arg(long, value_name = "FILE", num_args = 1..)]
     from: Vec<PathBuf>,
+    /// Make the agent follow the file given with --from, instead of writing a snapshot of its checks
+    #[arg(long, requires = "from")]
+    follow: bool,
     /// Program that the file given with --from belongs to; by default, the file's content decides
     #[arg(long, requires = "from")]
     proxy: Option<Program>,
@@ -66,6 +71,8 @@ struct Report<'a> {
     files: Vec<Entry>,
     /// The number of converted origins that are not commented out.
     origins: usize,
+    /// Whether the agent follows the proxy's configuration.
+    follows: bool,
     remarks: &'a [Remark],
     warnings: Vec<String>,
     /// The lines to add to the proxy's configuration.
@@ -82,12 +89,13 @@ struct Import {
     /// The first file.
     from: PathBuf,
     converted: Converted,
+    is_snapshot: bool,
 }
 
 pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     // Convert the input first, so that an invalid input leaves no files behind.
     let import = (!options.from.is_empty()).then(|| import_proxy_config(options));
-    let import = import.transpose()?;
+    let mut import = import.transpose()?;
     let (config, origins_dir) = (
         options.dir.join("agent.toml"),
         options.dir.join("origins.d"),
@@ -95,7 +103,20 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     files::create_dir(&options.dir)?;
 
     let mut report = Report::default();
-    let agent = files::create_validated_file(&config, &render_agent_toml(options), |draft| {
+    let plan = import.as_ref().filter(|_| options.follow);
+    let plan = plan
+        .map(|it| follow::Plan::new(options, it, &config))
+        .transpose();
+    let plan = plan.unwrap_or_else(|cause| {
+        report.warnings.push(format!(
+            "the checks are written as a snapshot, because {cause}\n  \
+             help: convert the file again after each change of its servers or checks; \
+             `watchfire doctor` warns if you forget"
+        ));
+        None
+    });
+    let text = render_agent_toml(options) + plan.as_ref().map_or("", |it| &it.section);
+    let agent = files::create_validated_file(&config, &text, |draft| {
         let errors = AgentConfig::load(draft).err().map(|errors| errors.0);
         errors.into_iter().flatten().next().map_or(Ok(()), |error| {
             Err(format!(
@@ -118,11 +139,32 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     let key = files::create_gossip_key_file(&options.dir.join("pop.key"))?;
     let is_key_new = key.outcome == Outcome::Created;
     report.files = vec![agent, key, files::create_dir(&origins_dir)?];
+    let followed = plan.as_ref().and_then(|it| it.preview(&config));
+    report.follows = followed.is_some();
+    if let Some((plan, import)) = plan.zip(import.as_mut()) {
+        let snapshot = snapshot_path(import.program, &origins_dir);
+        if !report.follows {
+            report.warnings.push(format!(
+                "{} already exists, so --follow was not applied\n  \
+                 help: append these lines to that file:\n{}",
+                config.display(),
+                plan.section
+            ));
+        }
+        if snapshot.exists() {
+            report.warnings.push(format!(
+                "the origins in {} take precedence over the followed ones\n  \
+                 help: delete that file once the agent follows the proxy's configuration",
+                snapshot.display()
+            ));
+        }
+        (import.converted, import.is_snapshot) = (plan.converted, false);
+    }
     if let Some(import) = &import {
-        write_converted_origins(import, &origins_dir, &mut report)?;
+        write_converted_origins(options, import, &origins_dir, &mut report)?;
     }
     let warnings = &mut report.warnings;
-    let loaded = coverage::check_written_config(&config, None, warnings);
+    let loaded = coverage::check_written_config(&config, followed.as_deref(), warnings);
     let reached = |it: &Import| Coverage::new(it.program, &it.converted, loaded.as_ref(), warnings);
     report.coverage = import.as_ref().map(reached);
 
@@ -163,6 +205,7 @@ fn import_proxy_config(options: &Options) -> Result<Import, Failure> {
         program,
         from,
         converted,
+        is_snapshot: true,
     })
 }
 
@@ -184,7 +227,12 @@ fn render_agent_toml(options: &Options) -> String {
     )
 }
 
+fn snapshot_path(program: Program, dir: &Path) -> PathBuf {
+    dir.join(format!("{}.toml", program.name().to_lowercase()))
+}
+
 fn write_converted_origins<'a>(
+    options: &Options,
     import: &'a Import,
     dir: &Path,
     report: &mut Report<'a>,
@@ -194,12 +242,14 @@ fn write_converted_origins<'a>(
     report.own_checks = &converted.own_checks;
     report.proxy_lines = Some(proxy::proxy_config_snippet(program, converted));
     // An empty file would prevent a second run from writing the origins.
-    if converted.origins.is_empty() {
+    let active = converted.origins.iter().filter(|it| it.off.is_none());
+    if converted.origins.is_empty() || !import.is_snapshot {
+        report.origins = if report.follows { active.count() } else { 0 };
         return Ok(());
     }
     let name = program.name().to_lowercase();
-    let text = watchfire_convert::file(converted, program, &import.from);
-    let file = files::create_validated_file(&dir.join(format!("{name}.toml")), &text, |_| Ok(()))?;
+    let text = snapshot::render(converted, program, &options.from, &import.from);
+    let file = files::create_validated_file(&snapshot_path(program, dir), &text, |_| Ok(()))?;
     if file.outcome == Outcome::Kept {
         report.warnings.push(format!(
             "{} already exists, so the converted origins were not written\n  \
@@ -207,7 +257,6 @@ fn write_converted_origins<'a>(
             file.path.display()
         ));
     } else {
-        let active = converted.origins.iter().filter(|it| it.off.is_none());
         report.origins = active.count();
     }
     report.files.push(file);
@@ -226,7 +275,10 @@ fn print_report(options: &Options, report: &Report<'_>, import: Option<&Import>)
         if report.origins > 0 {
             let origins = count_with_noun(report.origins, "origin");
             let paths = Vec::from_iter(options.from.iter().map(|it| it.display().to_string()));
-            outln!("converted {origins} from {}", paths.join(", "));
+            match report.follows {
+                true => outln!("the agent will follow {}, with {origins}", paths.join(", ")),
+                false => outln!("converted {origins} from {}", paths.join(", ")),
+            }
         }
         print_remarks(&import.from, report.remarks);
         for line in proxy::describe_own_checks(import.program, report.own_checks) {
@@ -257,9 +309,16 @@ fn print_next_steps(
         format!("Start the agent with `watchfire run --config {dir}/agent.toml`.")
     });
     if let Some((import, lines)) = import.zip(report.proxy_lines.as_ref()) {
-        let (before, after) = proxy::setup_instructions(import.program);
+        let (before, after) = proxy::setup_instructions(import.program, report.follows);
         let lines: String = lines.lines().flat_map(|it| ["       ", it, "\n"]).collect();
         steps.push(format!("{before}\n\n{lines}\n   {after}"));
+    }
+    if let Some(import) = import.filter(|it| report.follows && it.program != Program::Haproxy) {
+        let program = import.program.name();
+        steps.push(format!(
+            "After each later edit, reload or restart {program} with systemctl, which notifies the \
+             agent.\n   Otherwise, run `watchfire reload` once {program} has loaded the edit."
+        ));
     }
     if is_key_new {
         let join = match options.join.as_slice() {

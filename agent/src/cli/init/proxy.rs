@@ -68,7 +68,7 @@ pub(super) fn describe_own_checks(program: Program, own_checks: &[OwnCheck]) -> 
 
 /// Returns the setup instructions for `program` that are printed before and after its
 /// [`proxy_config_snippet`].
-pub(super) fn setup_instructions(program: Program) -> (String, String) {
+pub(super) fn setup_instructions(program: Program, follows: bool) -> (String, String) {
     let envoy = format!(
         "Do not keep a second health check beside the module, because Envoy 1.40 can then \
          crash.\n   In a cluster that belongs to an aggregate cluster, or that has no panic mode \
@@ -88,6 +88,10 @@ pub(super) fn setup_instructions(program: Program) -> (String, String) {
         Program::Envoy => (
             "Install the Envoy module, and replace the health checks of each cluster like this:",
             envoy.as_str(),
+        ),
+        Program::Varnish if follows => (
+            "Install the VMOD, keep the probes, and wrap each backend of a director like this:",
+            "Then load the new VCL.",
         ),
         Program::Varnish => (
             "Install the VMOD, remove the probes, and wrap each backend of a director like this:",

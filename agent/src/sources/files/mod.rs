@@ -297,6 +297,15 @@ impl OriginsFileReader {
         (self.baseline, self.watch) = (None, None);
     }
 
+    /// Returns the active origins files that were converted from a proxy's configuration, each with
+    /// the description of that configuration.
+    pub(crate) fn converted_files(&self) -> Vec<(PathBuf, String)> {
+        let files = self.known.values().filter_map(|known| known.good.as_ref());
+        let describe =
+            |it: &Arc<StoredOrigins>| Some((it.path().into(), it.converted_from()?.into()));
+        files.filter_map(describe).collect()
+    }
+
     /// Returns whether a detected change has not been applied yet, or a directory is missing.
     pub(crate) fn has_pending_changes(&self) -> bool {
         !self.pending.is_empty() || self.has_missing_directory

@@ -151,7 +151,7 @@ fn size_before_removals(candidate: &Candidate, size: usize) -> usize {
     before.unwrap_or(size)
 }
 
-/// Keeps the pools that have left the server list of an `[[origins.proxy]]` source, if they are all
+/// Keeps the pools that have left a proxy's server list or followed configuration, if they are all
 /// of the proxy's pools or more than `origins.removals_max_percent` allows. Returns whether any
 /// removal was delayed.
 fn delay_pool_removals(
@@ -195,7 +195,8 @@ fn delay_pool_removals(
         );
         let error = ConfigError::for_file(&candidate.path, what, ALLOW_REMOVALS);
         let is_in_lost_pool = |name: &&Arc<str>| {
-            let mut pools = name.match_indices('/').map(|(at, _)| &name[..at]);
+            let pools = name.match_indices('/').map(|(at, _)| &name[..at]);
+            let mut pools = pools.chain([&***name]);
             pools.any(|pool| lost.binary_search_by(|it| it.as_str().cmp(pool)).is_ok())
         };
         let names = candidate.old.iter().flat_map(|it| &it.origins.origins);

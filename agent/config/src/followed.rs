@@ -1,0 +1,157 @@
+//! The `[[origins.follow]]` sections of `agent.toml`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use toml::{Spanned, Table};
+
+use crate::limits::PROXY_SOURCES;
+use crate::proxy_source::{PoolTemplate, parse_pool_templates};
+use crate::source::{ConfigError, Source};
+
+/// A proxy whose configuration the agent can convert.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "the variants are the programs' names")]
+#[non_exhaustive]
+pub enum Proxy {
+    Haproxy,
+    Nginx,
+    Envoy,
+    Varnish,
+}
+
+impl Proxy {
+    /// Returns the value of `kind` in `agent.toml`.
+    pub const fn key(self) -> &'static str {
+        match self {
+            Self::Haproxy => "haproxy",
+            Self::Nginx => "nginx",
+            Self::Envoy => "envoy",
+            Self::Varnish => "varnish",
+        }
+    }
+}
+
+/// The configuration of a proxy, with everything that its conversion needs.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ProxyFiles {
+    /// The proxy program.
+    pub kind: Proxy,
+    /// The absolute paths that the proxy loads, in order. There is at least one.
+    pub files: Vec<PathBuf>,
+    /// HAProxy's environment variables.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub env: BTreeMap<String, String>,
+}
+
+impl ProxyFiles {
+    /// Describes the configuration in `files`, which are resolved from the working directory.
+    pub fn new(kind: Proxy, files: &[PathBuf], env: BTreeMap<String, String>) -> Self {
+        let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+        let files = files.iter().map(absolute).collect();
+        Self { kind, files, env }
+    }
+}
+
+impl fmt::Display for ProxyFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let files = Vec::from_iter(self.files.iter().map(|it| it.to_string_lossy()));
+        write!(f, "{} in {}", self.kind.key(), files.join(", "))
+    }
+}
+
+/// The settings for following a proxy's configuration.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Followed {
+    /// The configuration to convert.
+    pub proxy: ProxyFiles,
+    /// The socket of the sync process that reports when this HAProxy has started.
+    pub socket: Option<String>,
+    /// The settings that replace converted ones. The first matching template applies.
+    pub pools: Vec<PoolTemplate>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawFollowed {
+    /// The proxy program.
+    ///
+    /// - Type: string
+    /// - Values: `"haproxy"`, `"nginx"`, `"envoy"`, `"varnish"`
+    /// - Default: required
+    /// - Example: `"nginx"`
+    kind: Proxy,
+    /// The proxy's main configuration file. For HAProxy, list each file or directory of its `-f`
+    /// options, in the same order.
+    ///
+    /// - Type: list of paths
+    /// - Default: required
+    /// - Example: `["/etc/haproxy/haproxy.cfg", "/etc/haproxy/conf.d"]`
+    files: Spanned<Vec<PathBuf>>,
+    /// The environment variables that HAProxy's configuration uses. The agent's own environment
+    /// does not apply.
+    ///
+    /// - Type: table of strings
+    /// - Default: none
+    /// - Example: `{ APP_PORT = "8080" }`
+    #[serde(default)]
+    env: BTreeMap<String, String>,
+    /// If this server runs several instances of HAProxy, the socket with which
+    /// `watchfire sync haproxy` is started for this one. Without it, a reload of any instance
+    /// applies the files.
+    ///
+    /// - Type: string
+    /// - Default: none
+    /// - Example: `"/run/haproxy/admin.sock"`
+    socket: Option<String>,
+    /// Settings per pool, which are usually written as `[[origins.follow.pool]]` tables. They have
+    /// the form of [`origins.proxy.pool`](#originsproxypool), but their keys replace the converted
+    /// ones, and a pool that matches no table keeps its converted checks. A check ignores a key that
+    /// does not apply to its kind. Each Varnish backend is a pool.
+    ///
+    /// - Type: list of tables
+    /// - Default: none
+    /// - Example: `[{ match = "shop", path = "/health" }]`
+    #[serde(default)]
+    pool: Vec<Spanned<Table>>,
+}
+
+pub(crate) fn parse_followed(
+    source: &Source,
+    base: &Path,
+    raw: &[RawFollowed],
+) -> Result<Vec<Followed>, ConfigError> {
+    let mut all: Vec<Followed> = Vec::new();
+    for raw in raw {
+        let files = Vec::from_iter(raw.files.get_ref().iter().map(|it| base.join(it)));
+        let proxy = ProxyFiles::new(raw.kind, &files, raw.env.clone());
+        let error = |what: &str, hint| Err(source.error(raw.files.span(), what, hint));
+        if files.is_empty() || files.len() > 1 && raw.kind != Proxy::Haproxy {
+            return error(
+                "origins.follow.files must have one path, or several for HAProxy",
+                "list the proxy's main configuration file",
+            );
+        }
+        if all.iter().any(|it| it.proxy.files == proxy.files) {
+            return error(
+                "two [[origins.follow]] sections have the same files",
+                "move all [[origins.follow.pool]] tables of this proxy into one section",
+            );
+        }
+        if all.len() == PROXY_SOURCES {
+            let what = format!("there are more than {PROXY_SOURCES} [[origins.follow]] sections");
+            return error(&what, "remove some of the sections");
+        }
+        all.push(Followed {
+            proxy,
+            socket: raw.socket.clone(),
+            pools: parse_pool_templates(source, base, &raw.pool, true)?,
+        });
+    }
+    Ok(all)
+}

@@ -1,0 +1,50 @@
+//! The settings of a conversion, and the files that it depends on.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// The settings of [`Input::convert_with`](crate::Input::convert_with).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// HAProxy's environment variables, or `None` to use those of this process.
+    pub variables: Option<BTreeMap<String, String>>,
+    /// The treatment of Envoy's and Varnish's checks.
+    pub checks: Checks,
+}
+
+/// Selects the servers of Envoy and Varnish that become origins without a check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Checks {
+    /// No server does.
+    #[default]
+    Required,
+    /// The endpoints of an Envoy cluster that uses Watchfire's module, and the Varnish backends
+    /// without a probe.
+    Optional,
+    /// Like `Optional`, but as if every Envoy cluster with a check used the module.
+    Replaced,
+}
+
+/// A file that a conversion has tried to read, or a directory that it has listed.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Dependency {
+    /// The path of the file or directory.
+    pub path: PathBuf,
+    /// The file and the line of the `include` directive, if there is one.
+    pub included_at: Option<(PathBuf, usize)>,
+    /// The reason why the content is missing from the conversion, if it could affect a check.
+    pub error: Option<String>,
+}
+
+impl Dependency {
+    pub(super) fn new(path: &Path, included_at: Option<(&Path, usize)>) -> Self {
+        Self {
+            path: path.to_owned(),
+            included_at: included_at.map(|(file, line)| (file.to_owned(), line)),
+            error: None,
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Replaces each `include` statement with the tokens of the files that it names.
+
+use std::path::{Path, PathBuf};
+
+use super::tokens::{self, Text, Token};
+use crate::input::Positions;
+use crate::options::Dependency;
+use crate::remark::ConvertError;
+
+/// The maximum nesting depth of included files.
+const DEPTH_MAX: usize = 64;
+/// The maximum number of included files. A file counts each time that it is included.
+const FILES_MAX: usize = 100_000;
+
+/// The directory of Varnish's default `vcl_path` that follows the one of the main file.
+const SHARED_DIRECTORY: &str = "/usr/share/varnish/vcl";
+
+/// Appends `tokens` to `into`. A statement whose file cannot be read stays, so that the parser
+/// reports it.
+pub(super) fn expand(
+    mut tokens: &[Token],
+    positions: &mut Positions,
+    depth: usize,
+    into: &mut Vec<Token>,
+) -> Result<(), ConvertError> {
+    while let [first, rest @ ..] = tokens {
+        let Some((name, is_glob, length)) = parse_statement(tokens) else {
+            into.push(first.clone());
+            tokens = rest;
+            continue;
+        };
+        let (file, line) = positions.locate(first.line);
+        let (file, mut is_complete) = (file.to_owned(), true);
+        let mut paths = vec![resolve(name, &file, positions.first_file())];
+        if is_glob {
+            let directory = paths[0].parent().map(|it| Dependency::new(it, None));
+            positions.dependencies.extend(directory);
+            let matches = glob::glob(&paths[0].to_string_lossy())
+                .into_iter()
+                .flatten();
+            let matches = Vec::from_iter(matches.flatten().take(FILES_MAX));
+            // Varnish rejects a pattern without a match.
+            paths = if matches.is_empty() { paths } else { matches };
+        }
+        for path in paths {
+            if depth >= DEPTH_MAX || positions.dependencies.len() >= FILES_MAX {
+                return Err(ConvertError::new(
+                    first.line,
+                    format!(
+                        "the VCL has more than {FILES_MAX} includes, or {DEPTH_MAX} nested ones"
+                    ),
+                    "make sure that no file includes itself",
+                ));
+            }
+            let mut dependency = Dependency::new(&path, Some((&file, line)));
+            // Opening a FIFO would block.
+            let read = match path.exists() && !path.is_file() {
+                true => Err("it is not a regular file".to_owned()),
+                false => (positions.read_file(dependency.clone())).map_err(|error| error.what),
+            };
+            match read {
+                Ok((text, lines_before)) => {
+                    let included = tokens::read_from_line(&text, lines_before + 1)?;
+                    expand(&included, positions, depth + 1, into)?;
+                }
+                Err(cause) => {
+                    (dependency.error, is_complete) = (Some(cause), false);
+                    positions.dependencies.push(dependency);
+                }
+            }
+        }
+        if !is_complete {
+            into.extend_from_slice(&tokens[..length]);
+        }
+        tokens = &tokens[length..];
+    }
+    Ok(())
+}
+
+/// Returns the file name of the `include` statement that starts `tokens`, whether the name is a
+/// pattern, and the number of the statement's tokens.
+fn parse_statement(tokens: &[Token]) -> Option<(&str, bool, usize)> {
+    let text = |index: usize| tokens.get(index).map(|it| &it.text);
+    if !matches!(text(0)?, Text::Word(word) if word == "include") {
+        return None;
+    }
+    let is_glob = *text(1)? == Text::Sign('+');
+    let name = if is_glob { 3 } else { 1 };
+    match (text(name)?, text(name + 1)?) {
+        (Text::Quoted(file), Text::Sign(';')) => Some((file, is_glob, name + 2)),
+        _ => None,
+    }
+}
+
+/// Returns the path of the file `name`, which the file `includer` includes.
+fn resolve(name: &str, includer: &Path, main: &Path) -> PathBuf {
+    if let Some(relative) = name.strip_prefix("./") {
+        return includer.with_file_name(relative);
+    }
+    let (own, shared) = (
+        main.with_file_name(name),
+        Path::new(SHARED_DIRECTORY).join(name),
+    );
+    if !own.exists() && shared.exists() {
+        shared
+    } else {
+        own
+    }
+}

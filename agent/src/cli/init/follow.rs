@@ -1,0 +1,131 @@
+//! `watchfire init --follow`: verifies that the agent can follow a proxy's configuration.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value};
+use watchfire_config::followed::{Proxy, ProxyFiles};
+use watchfire_config::generated::GeneratedFile;
+use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
+use watchfire_convert::{Checks, Converted};
+
+use super::{Import, Options, PACKAGED_DIR};
+use crate::cli::service_user;
+use crate::sources::follow::conversion::{Conversion, convert, proxy_of};
+use crate::sources::follow::{self, origins};
+
+/// The directories that the packaged unit hides from the agent.
+const HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+
+/// A configuration that the agent can follow.
+pub(super) struct Plan {
+    proxy: ProxyFiles,
+    /// The result of converting it as the agent's user.
+    pub(super) converted: Converted,
+    /// The text to append to `agent.toml`.
+    pub(super) section: String,
+}
+
+impl Plan {
+    /// Converts the input again, as the agent will.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the agent could not follow the input.
+    pub(super) fn new(options: &Options, import: &Import, config: &Path) -> Result<Self, String> {
+        let variables = import.converted.variables.clone();
+        let proxy = ProxyFiles::new(proxy_of(import.program), &options.from, variables);
+        if !follow::are_files(&options.from) || proxy.files.iter().any(|it| it.to_str().is_none()) {
+            return Err("the input is not a regular file with a UTF-8 path".to_owned());
+        }
+        let user = service_user::find(config);
+        let verify = || {
+            let converted = convert(&proxy, Checks::Optional)?;
+            let conversion = Conversion::new(&converted)?;
+            Ok((converted, conversion))
+        };
+        let (converted, conversion) =
+            service_user::run_as(user.as_ref(), verify)?.map_err(|it: ConfigError| {
+                let user = user.as_ref().map_or("of the agent", |it| &it.name);
+                format!(
+                    "the user {user} cannot convert {}: {}",
+                    it.file.display(),
+                    it.what
+                )
+            })?;
+        let paths = converted
+            .dependencies
+            .iter()
+            .flat_map(|it| it.path.canonicalize());
+        let is_hidden = |path: &PathBuf| HIDDEN_DIRS.iter().any(|it| path.starts_with(it));
+        let mut paths = paths.filter(|_| options.dir == Path::new(PACKAGED_DIR));
+        if let Some(path) = paths.find(is_hidden) {
+            return Err(format!("the agent's systemd unit hides {}", path.display()));
+        }
+        let files = Value::try_from(&proxy.files).map_err(|it| it.to_string())?;
+        let kind = proxy.kind.key();
+        let mut section = format!("\n[[origins.follow]]\nkind = \"{kind}\"\nfiles = {files}\n");
+        if !proxy.env.is_empty() {
+            let _ = writeln!(section, "env = {}", Value::from(proxy.env.clone()));
+        }
+        if proxy.kind == Proxy::Envoy {
+            for (pool, settings) in extract_checks(&proxy, &conversion)? {
+                let pattern = Value::from(glob::Pattern::escape(&pool));
+                let _ = writeln!(section, "\n[[origins.follow.pool]]\nmatch = {pattern}");
+                for (key, value) in settings {
+                    let _ = writeln!(section, "{key} = {value}");
+                }
+            }
+        }
+        Ok(Self {
+            proxy,
+            converted,
+            section,
+        })
+    }
+
+    /// Returns the origins file that an agent with `config` will generate, or `None` if it does not
+    /// follow these files.
+    pub(super) fn preview(&self, config: &Path) -> Option<String> {
+        let agent = AgentConfig::load(config).ok()?;
+        let followed = agent
+            .followed
+            .iter()
+            .find(|it| it.proxy.files == self.proxy.files)?;
+        follow::preview(&self.converted, followed, &agent.defaults).ok()
+    }
+}
+
+/// Returns the settings that preserve each Envoy cluster's check after the module has replaced it.
+fn extract_checks(
+    proxy: &ProxyFiles,
+    conversion: &Conversion,
+) -> Result<BTreeMap<String, Table>, String> {
+    let replaced = convert(proxy, Checks::Replaced).and_then(|it| Conversion::new(&it));
+    let (replaced, defaults) = (replaced.map_err(|it| it.what)?, OriginDefaults::default());
+    let file = GeneratedFile::new(&proxy.files[0], &defaults);
+    let mut pools = BTreeMap::<String, Table>::new();
+    for (server, bare) in conversion.servers.iter().zip(&replaced.servers) {
+        if !server.has_check || server.defect.is_some() {
+            continue;
+        }
+        let settings = pools.entry(server.pool.clone()).or_insert_with(|| {
+            let mut keys = server.keys.clone();
+            keys.retain(|key, value| bare.keys.get(key) != Some(value));
+            keys
+        });
+        let combined = origins::combine(bare, settings, None, &file).ok();
+        let expected = file.validate(&server.keys).ok();
+        if !combined
+            .zip(expected)
+            .is_some_and(|(a, b)| a.has_checks_of(&b))
+        {
+            let pool = &server.pool;
+            return Err(format!(
+                "one set of settings cannot express the checks of cluster {pool:?}"
+            ));
+        }
+    }
+    Ok(pools)
+}

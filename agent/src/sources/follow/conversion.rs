@@ -1,0 +1,152 @@
+//! Converts a proxy's configuration to a list of servers that can be stored and compared.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use toml::{Table, Value};
+use watchfire_config::followed::{Proxy, ProxyFiles};
+use watchfire_config::{ConfigError, is_operators_file};
+use watchfire_convert::{Checks, Converted, ConvertedOrigin, Input, Options, Program};
+
+/// The keys that a file of another user than the operator must not produce.
+const PRIVILEGED_KEYS: [&str; 3] = ["client_key", "headers_file", "mark"];
+
+/// The servers of one version of a proxy's configuration. The state directory holds the version
+/// that the proxy has loaded, as JSON.
+#[derive(Default, Deserialize, Serialize)]
+pub(crate) struct Conversion {
+    pub(crate) servers: Vec<Server>,
+    /// Every pool of the configuration, including those that have no origin.
+    pub(super) pools: BTreeSet<String>,
+    /// The tenants' files that could not be read.
+    pub(super) warnings: Vec<String>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Server {
+    pub(crate) name: String,
+    pub(crate) pool: String,
+    /// The origin keys, except for the name.
+    pub(crate) keys: Table,
+    /// Whether the proxy has its own check of this server.
+    pub(crate) has_check: bool,
+    /// The position of the server and the reason why `keys` are not faithful, if they are not.
+    pub(crate) defect: Option<String>,
+}
+
+pub(crate) fn proxy_of(program: Program) -> Proxy {
+    match program {
+        Program::Haproxy => Proxy::Haproxy,
+        Program::Nginx => Proxy::Nginx,
+        Program::Envoy => Proxy::Envoy,
+        Program::Varnish => Proxy::Varnish,
+    }
+}
+
+/// Reads and converts `proxy`, independently of this process's environment.
+pub(crate) fn convert(proxy: &ProxyFiles, checks: Checks) -> Result<Converted, ConfigError> {
+    // Opening a FIFO would block.
+    let is_special = |path: &&PathBuf| path.exists() && !path.is_file() && !path.is_dir();
+    if let Some(path) = proxy.files.iter().find(is_special) {
+        let hint = "specify the file that the proxy loads";
+        return Err(ConfigError::for_file(
+            path,
+            "the path is not a regular file",
+            hint,
+        ));
+    }
+    let all = [Program::Nginx, Program::Envoy, Program::Varnish];
+    let program = all.into_iter().find(|it| proxy_of(*it) == proxy.kind);
+    let mut options = Options::default();
+    (options.variables, options.checks) = (Some(proxy.env.clone()), checks);
+    Input::read(&proxy.files)?.convert_with(program.unwrap_or(Program::Haproxy), &options)
+}
+
+impl Conversion {
+    /// Lists the servers of `converted`, and applies the restrictions on tenants.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of the operator's files could not be included.
+    pub(crate) fn new(converted: &Converted) -> Result<Self, ConfigError> {
+        let mut conversion = Self::default();
+        // A file belongs to a tenant if another user owns it, or if a tenant's file includes it.
+        let mut tenants: HashMap<String, Option<String>> = HashMap::new();
+        for file in &converted.dependencies {
+            let (includer, line) = file.included_at.clone().unzip();
+            let inherited = includer
+                .as_deref()
+                .and_then(|it| tenants.get(&label(it))?.clone());
+            let own = || (!is_operators_file(&file.path)).then(|| label(&file.path));
+            let tenant = inherited.or_else(own);
+            if let Some((cause, includer)) = file.error.as_ref().zip(includer) {
+                let what = format!("failed to include {}: {cause}", label(&file.path));
+                let hint = "give the agent's user read access to the file";
+                if tenant.is_none() {
+                    let error = ConfigError::for_file(&includer, what, hint);
+                    return Err(ConfigError { line, ..error });
+                }
+                conversion.warnings.push(format!("{what}; {hint}"));
+            }
+            tenants.entry(label(&file.path)).or_insert(tenant);
+        }
+        let main = converted.dependencies.iter().find(|it| !it.path.is_dir());
+        let main = main.map(|it| label(&it.path)).unwrap_or_default();
+        for (index, origin) in converted.origins.iter().enumerate() {
+            let position = converted
+                .location(index)
+                .map(|it| it.replace(char::is_control, "?"));
+            let position = position.unwrap_or_else(|| format!("{main}:{}", origin.line));
+            let tenant = position.rsplit_once(':').and_then(|it| tenants.get(it.0));
+            let tenant = tenant
+                .or_else(|| tenants.get(&main))
+                .and_then(Option::as_deref);
+            let mut server = Server::new(origin, tenant);
+            server.defect = server.defect.map(|cause| format!("{position}: {cause}"));
+            conversion.pools.insert(server.pool.clone());
+            conversion.servers.push(server);
+        }
+        let pools = converted.uncovered.iter();
+        let pools = pools.filter_map(|it| it.server.split('/').next());
+        let pools = pools.filter(|it| !it.contains([':', ' ']));
+        conversion.pools.extend(pools.map(str::to_owned));
+        Ok(conversion)
+    }
+}
+
+impl Server {
+    fn new(origin: &ConvertedOrigin, tenant: Option<&str>) -> Self {
+        let mut keys = Table::try_from(&origin.keys).expect("the values are TOML");
+        if !origin.checks.is_empty() {
+            let checks = Value::try_from(&origin.checks).expect("the values are TOML");
+            keys.insert("check".to_owned(), checks);
+        }
+        let mut defect = origin.off.clone();
+        if let Some(tenant) = tenant {
+            let is_set = |key: &&str| {
+                let checks = keys.get("check").and_then(Value::as_array).into_iter();
+                keys.contains_key(*key) || checks.flatten().any(|it| it.get(*key).is_some())
+            };
+            if let Some(key) = PRIVILEGED_KEYS.into_iter().find(is_set) {
+                defect = Some(format!(
+                    "only a file of root or the agent's user can set {key}"
+                ));
+            }
+            keys.insert("tenant".to_owned(), tenant.into());
+        }
+        let pool = Some(&origin.server.pool).filter(|it| !it.is_empty());
+        Self {
+            name: origin.name.clone(),
+            pool: pool.unwrap_or(&origin.name).clone(),
+            keys,
+            has_check: !origin.server.is_unchecked,
+            defect,
+        }
+    }
+}
+
+/// Returns `path` as it appears in the location of an origin.
+fn label(path: &Path) -> String {
+    path.to_string_lossy().replace(char::is_control, "?")
+}

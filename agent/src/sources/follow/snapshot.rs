@@ -1,0 +1,174 @@
+//! Warns when the proxy configuration from which an origins file was converted has changed.
+//!
+//! A comment at the top of such a *snapshot* names the source and holds hashes of its checks.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use watchfire_config::followed::{Proxy, ProxyFiles};
+use watchfire_config::generated::CONVERTED_FROM;
+use watchfire_convert::{Checks, Converted, Program};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::conversion::{Conversion, convert, proxy_of};
+use super::version::Stamps;
+
+/// The content of the comment.
+#[derive(Deserialize, Serialize)]
+struct Record {
+    #[serde(flatten)]
+    proxy: ProxyFiles,
+    #[serde(flatten)]
+    digest: Digest,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Digest {
+    /// The hash of the servers' names and addresses.
+    servers: String,
+    /// The hash of all their keys.
+    checks: String,
+    /// The number of servers that the proxy checks itself.
+    checked: usize,
+}
+
+impl Digest {
+    fn new(conversion: &Conversion) -> Self {
+        let mut sorted = Vec::from_iter(&conversion.servers);
+        sorted.sort_by_key(|it| &it.name);
+        let (mut servers, mut checks) = (Xxh3::new(), Xxh3::new());
+        for server in &sorted {
+            let mut keys = server.keys.clone();
+            // The owner of a file can differ between servers.
+            keys.remove("tenant");
+            let address = keys.get("address").map(ToString::to_string);
+            servers
+                .update(format!("{}\n{}\n", server.name, address.unwrap_or_default()).as_bytes());
+            checks.update(format!("{keys}{}", server.defect.is_some()).as_bytes());
+        }
+        Self {
+            servers: format!("{:016x}", servers.digest()),
+            checks: format!("{:016x}", checks.digest()),
+            checked: sorted.iter().filter(|it| it.has_check).count(),
+        }
+    }
+
+    /// Returns whether `now` has other servers or checks. Replacing the proxy's checks with
+    /// Watchfire's module is no change.
+    fn differs_from(&self, now: &Self) -> bool {
+        self.servers != now.servers || self.checks != now.checks && now.checked >= self.checked
+    }
+}
+
+/// Returns the origins file for `converted`, which was read from `paths`. It names its source, unless
+/// that is a pipe.
+pub(crate) fn render(
+    converted: &Converted,
+    program: Program,
+    paths: &[PathBuf],
+    first: &Path,
+) -> String {
+    let text = watchfire_convert::file(converted, program, first);
+    let proxy = ProxyFiles::new(proxy_of(program), paths, converted.variables.clone());
+    let record = || {
+        super::are_files(paths).then_some(())?;
+        let conversion = match proxy.kind {
+            Proxy::Haproxy | Proxy::Nginx => Conversion::new(converted),
+            _ => Conversion::new(&convert(&proxy, Checks::Optional).ok()?),
+        };
+        let digest = Digest::new(&conversion.ok()?);
+        serde_json::to_string(&Record { proxy, digest }).ok()
+    };
+    match record() {
+        // JSON does not escape DEL, which a TOML comment must not contain.
+        Some(json) if !json.contains('\x7f') => {
+            text.replacen('\n', &format!("\n{CONVERTED_FROM}{json}\n"), 1)
+        }
+        _ => text,
+    }
+}
+
+struct Snapshot {
+    path: PathBuf,
+    comment: String,
+    record: Record,
+    stamps: Stamps,
+    warning: Option<String>,
+}
+
+/// The active snapshots.
+#[derive(Default)]
+pub(crate) struct Snapshots(Vec<Snapshot>);
+
+impl Snapshots {
+    /// Replaces the list with `files`, each of which has a path and the text of its comment.
+    pub(crate) fn set_files(&mut self, files: Vec<(PathBuf, String)>) {
+        let mut known = std::mem::take(&mut self.0);
+        for (path, comment) in files {
+            if let Some(index) = known
+                .iter()
+                .position(|it| it.path == path && it.comment == comment)
+            {
+                let mut snapshot = known.swap_remove(index);
+                if snapshot.warning.is_some() {
+                    snapshot.stamps = Stamps::default();
+                }
+                self.0.push(snapshot);
+            } else if let Ok(record) = serde_json::from_str::<Record>(&comment)
+                && !record.proxy.files.is_empty()
+            {
+                let (stamps, warning) = Default::default();
+                self.0.push(Snapshot {
+                    path,
+                    comment,
+                    record,
+                    stamps,
+                    warning,
+                });
+            }
+        }
+    }
+
+    /// Examines each source that has changed, and logs the new warnings.
+    pub(crate) fn compare_with_sources(&mut self) {
+        for it in &mut self.0 {
+            let (proxy, path) = (&it.record.proxy, it.path.display());
+            let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+            let is_newer = || {
+                proxy
+                    .files
+                    .iter()
+                    .any(|file| modified(file) > modified(&it.path))
+            };
+            if !it.stamps.have_changed() {
+                continue;
+            }
+            // A source that the agent's user cannot read is compared by its modification time.
+            let change = match it.stamps.convert(proxy) {
+                Ok((now, _)) => {
+                    (it.record.digest.differs_from(&Digest::new(&now))).then(String::new)
+                }
+                Err(error) => {
+                    is_newer().then(|| format!(" and cannot be compared ({})", error.what))
+                }
+            };
+            let warning = change.map(|detail| {
+                format!(
+                    "the configuration of {proxy} has changed{detail}, so the checks in {path} may \
+                     be outdated\n  help: replace that file with the output of `watchfire config \
+                     convert`, or follow the configuration with [[origins.follow]]; if the checks \
+                     should differ, delete the file's \"{}\" line",
+                    CONVERTED_FROM.trim_end()
+                )
+            });
+            if let Some(warning) = warning.as_ref().filter(|_| warning != it.warning) {
+                tracing::warn!("{warning}");
+            }
+            it.warning = warning;
+        }
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.0.iter().filter_map(|it| it.warning.clone()).collect()
+    }
+}
