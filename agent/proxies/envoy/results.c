@@ -1,6 +1,7 @@
 #include "results.h"
 
 #include "log.h"
+#include "tables.h"
 
 /* The shortest time between two flushes, each of which visits every host of every pool. */
 #define FLUSH_GAP_MIN_NS (20 * MILLISECOND_NS)
@@ -17,6 +18,9 @@ static bool is_flush_queued;
 static struct host *pacer;
 /* The time at which the timer replaces a removed pacer, or 0. */
 static uint64_t election_due_ns;
+/* The pacer visits the pools only from this time on, or if the tables have another version. */
+static uint64_t visit_at_ns;
+static uint64_t visited_version;
 
 static void set_check(struct host *host, enum check check, uint64_t now_ns) {
     host->check = check;
@@ -102,7 +106,8 @@ static void answer_held(struct pool *pool, uint64_t now_ns) {
     }
     pool->is_dirty = false;
     if (is_due) {
-        pool->refresh_at_ns = now_ns + pool->hold_ns;
+        /* Pools with the same setting are due together, so they need only one visit. */
+        pool->refresh_at_ns = (now_ns / pool->hold_ns + 1) * pool->hold_ns;
     }
     /* The usable hosts come first, so that the cluster is never empty in between. */
     for (int pass = 0; pass < 2; pass++) {
@@ -119,12 +124,24 @@ static void answer_held(struct pool *pool, uint64_t now_ns) {
     }
 }
 
+static void visit_pools(uint64_t now_ns) {
+    visit_at_ns = now_ns + SECOND_NS;
+    for (struct pool *pool = TAILQ_FIRST(&pools); pool; pool = TAILQ_NEXT(pool, link)) {
+        if (pool->hold_ns && pool->has_results) {
+            answer_held(pool, now_ns);
+            uint64_t due_ns = pool->is_dirty || pool->chunks_to_route ? 0 : pool->refresh_at_ns;
+            visit_at_ns = due_ns < visit_at_ns ? due_ns : visit_at_ns;
+        }
+    }
+}
+
 static void run_pacer(uint64_t now_ns) {
     answer(pacer, pool_decide_health(pacer), now_ns);
-    for (struct pool *pool = TAILQ_FIRST(&pools); pool; pool = TAILQ_NEXT(pool, link)) {
-        if (pool->hold_ns && pool->has_results && !is_flush_queued) {
-            answer_held(pool, now_ns);
-        }
+    uint64_t version = tables_version(now_ns);
+    if (!is_flush_queued &&
+        (now_ns >= visit_at_ns || version != visited_version || pacer->pool->is_dirty)) {
+        visited_version = version;
+        visit_pools(now_ns);
     }
     if (flush_due_ns) {
         flush(now_ns, UINT64_MAX);
@@ -163,6 +180,7 @@ void results_start_check(struct host *host, uint64_t now_ns) {
         run_pacer(now_ns);
         return;
     }
+    visit_at_ns = pool->hold_ns ? 0 : visit_at_ns;
     envoy_health health = pool_decide_health(host);
     if (may_hold && host->is_confirmed && health == host->reported) {
         set_check(host, CHECK_HELD, now_ns);
@@ -201,6 +219,7 @@ void results_add_host(const struct host *host, uint64_t now_ns) {
 }
 
 void results_remove_host(const struct host *host, uint64_t now_ns) {
+    visit_at_ns = 0;
     if (host == pacer || (election_due_ns && host->pool->count == 1)) {
         pacer = NULL;
         election_due_ns = now_ns + DEFERRAL_NS;

@@ -70,6 +70,14 @@ const watchfire_table *table_open(struct table *table, uint64_t now_ns) {
     return watchfire_lazy_table(table->handle, now_ns);
 }
 
+uint64_t tables_version(uint64_t now_ns) {
+    uint64_t sum = 0;
+    for (struct table *table = LIST_FIRST(&tables); table; table = LIST_NEXT(table, link)) {
+        sum += watchfire_version(table_open(table, now_ns), now_ns);
+    }
+    return sum;
+}
+
 void table_count_hosts(struct table *table, size_t hosts, size_t matched) {
     table->hosts += hosts;
     table->matched += matched < hosts ? matched : hosts;

@@ -16,6 +16,9 @@ void table_release(struct table *table);
 /* Returns the handle, or NULL while the table cannot be opened. */
 const watchfire_table *table_open(struct table *table, uint64_t now_ns);
 
+/* Returns a value that changes whenever a lookup in any table may have changed. */
+uint64_t tables_version(uint64_t now_ns);
+
 /* Adds the hosts of a pool to the next heartbeat for the agent of `table`. */
 void table_count_hosts(struct table *table, size_t hosts, size_t matched);
 
