@@ -2,6 +2,7 @@
 
 import abc
 import contextlib
+import json
 import math
 import os
 import subprocess
@@ -124,6 +125,24 @@ def survives_disruptions(proxy: Proxy) -> int:
             fail_over(1, "after the reloads")
         assert not load.failures, load.failures[:5]
         return load.sent
+
+
+def appears_in_doctor(proxy: Proxy, name: str) -> None:
+    """`watchfire doctor` shows how many servers the idle integration `name` matches."""
+    with shop(proxy) as (pop, named):
+
+        def shows(weight: str, start: str, end: str = "") -> bool:
+            report = json.loads(pop.command("doctor", "--json", check=False).stdout)
+            (finding,) = (it for it in report["findings"] if it["what"] == "proxy")
+            found = str(finding["found"])
+            return finding["weight"] == weight and found.startswith(start) and found.endswith(end)
+
+        assert shows("advice", "no proxy module")
+        with proxy.run(pop, list(named.values())):
+            wait_until("3 matches", lambda: shows("ok", name, "matches 3 of 3 servers"), 0.2)
+            pop.write_origins(origins_file({key: it.address for key, it in list(named.items())[1:]}))
+            pop.command("reload", "--allow-removals")
+            wait_until("2 matches", lambda: shows("advice", name, "matches 2 of 3 servers"), 0.2)
 
 
 def starts_without_a_table(proxy: Proxy) -> None:

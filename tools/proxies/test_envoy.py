@@ -111,6 +111,9 @@ class Scenarios(unittest.TestCase):
     def test_starts_without_a_table(self):
         scenarios.starts_without_a_table(GuideEnvoy())
 
+    def test_appears_in_doctor(self):
+        scenarios.appears_in_doctor(GuideEnvoy(), "Envoy (process ")
+
     def test_a_stale_down_yields(self):
         scenarios.stale_down_yields(GuideEnvoy())
 

@@ -49,6 +49,9 @@ class Scenarios(unittest.TestCase):
     def test_starts_without_a_table(self):
         scenarios.starts_without_a_table(Haproxy())
 
+    def test_appears_in_doctor(self):
+        scenarios.appears_in_doctor(Haproxy(), "the sync process for ")
+
     def test_a_stale_down_yields_with_and_without_an_own_check(self):
         scenarios.stale_down_yields(Haproxy(CHECK))
         scenarios.stale_down_yields(Haproxy())
@@ -417,7 +420,7 @@ class Reports(Case):
         with sync(self.pop, f"--reports={self.pop.reports_path}", "--panic=refused=2"):
             wait_until("the reports", collect, 0.1)
         errors = ["redirected", "rewritten", "numbered", "retried"]
-        self.assertEqual({name: reports[name] for name in errors}, dict.fromkeys(errors, {False}))
+        self.assertEqual([reports[name] for name in errors], [{False}] * 4)
         self.assertIn(False, reports["redispatched"])
         self.assertEqual(reports["refused"], {True})
 

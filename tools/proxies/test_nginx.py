@@ -120,6 +120,9 @@ class Scenarios(unittest.TestCase):
     def test_starts_without_a_table(self):
         scenarios.starts_without_a_table(nginx_proxy.create())
 
+    def test_appears_in_doctor(self):
+        scenarios.appears_in_doctor(nginx_proxy.create(), "nginx (http, ")
+
     def test_a_stale_down_yields(self):
         scenarios.stale_down_yields(nginx_proxy.create())
 

@@ -121,6 +121,9 @@ class Scenarios(unittest.TestCase):
     def test_starts_without_a_table(self):
         scenarios.starts_without_a_table(Varnish())
 
+    def test_appears_in_doctor(self):
+        scenarios.appears_in_doctor(Varnish(), "Varnish (process ")
+
     def test_a_stale_down_yields_with_and_without_a_probe(self):
         scenarios.stale_down_yields(Varnish())
         scenarios.stale_down_yields(Varnish(probe=PROBE))

@@ -259,7 +259,7 @@ fn coverage_follows_the_origins_that_are_on_disk() {
                    backend a { .host = \"192.0.2.1\"; }\nbackend b { .host = \"192.0.2.2\"; }\n";
     let haproxy = "global\n stats socket /a level admin\nbackend a\n \
                    server one 192.0.2.1:80 check\n server two 192.0.2.2:80 check\n";
-    let nginx = "watchfire; upstream a { server 192.0.2.1; server 192.0.2.2:80; }\n";
+    let nginx = "watchfire;\nupstream a {\n server 192.0.2.1;\n server 192.0.2.2:80;\n}\n";
     // The proxy's second server is edited, and `init` keeps the origins of the first run.
     for (text, new, cause) in [
         (
@@ -289,6 +289,43 @@ fn coverage_follows_the_origins_that_are_on_disk() {
         let report = serde_json::from_str(&output).expect(&output);
         assert_eq!((status, coverage(&report).0), (1, 1), "{output}");
         assert!(causes(&report).starts_with(cause), "{output}");
+    }
+}
+
+#[test]
+fn a_dns_cluster_of_envoy_is_covered_only_with_an_entry_per_address() {
+    let endpoint = |host| {
+        format!(
+            "{{endpoint: {{address: {{socket_address: {{address: {host}, port_value: 80}}}}}}}}"
+        )
+    };
+    for (hosts, cause) in [
+        (&["a.test"][..], "no origin"),
+        (&["a.test", "b.test"], "lacks addresses = each"),
+    ] {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path();
+        let envoy = format!(
+            "static_resources:\n  clusters:\n  - name: a\n    type: STRICT_DNS\n    \
+             health_checks: [{{timeout: 1s, interval: 1s, healthy_threshold: 1, \
+             unhealthy_threshold: 1, tcp_health_check: {{}}}}]\n    \
+             load_assignment: {{endpoints: [{{lb_endpoints: [{}]}}]}}\n",
+            Vec::from_iter(hosts.iter().map(endpoint)).join(", ")
+        );
+        fs::write(dir.join("input"), envoy).unwrap();
+        let (_, report) = init_from(dir, "input");
+        assert_eq!(coverage(&report), (hosts.len() as u64, vec![]));
+
+        let path = dir.join("etc/origins.d/envoy.toml");
+        let origins = fs::read_to_string(&path).unwrap();
+        fs::write(path, origins.replace("addresses = \"each\"", "")).unwrap();
+        let (_, output) = run(dir, "init --dir etc --json --from input");
+        let report = serde_json::from_str(&output).expect(&output);
+        assert_eq!(coverage(&report).0, 0, "{output}");
+        assert!(
+            causes(&report).replace('\\', "").contains(cause),
+            "{output}"
+        );
     }
 }
 
