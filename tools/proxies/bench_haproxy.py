@@ -4,16 +4,20 @@
 cpu          CPU time in steady state, paired with HAProxy's own checks at `inter 2s`
 transitions  the time to apply a simultaneous change of half of the verdicts
 reload       the time from the new worker's first response until all dead servers are down again
+reports      the time until a failing server is reported, beside backends with 404s and dead ones
 """
 
 import argparse
 import contextlib
+import http.client
 import json
 import signal
+import socket
 import statistics
 import sys
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import sandbox
@@ -66,7 +70,9 @@ class Bench:
             f"global\n maxconn 4000\n stats socket {home}/admin.sock level admin\n{DEFAULTS}"
             f"listen origins\n bind :{STABLE_PORT},:{FAILING_PORT}\n server switch 127.0.0.1:1\n"
             f" http-request return status 503 if {{ dst_port {FAILING_PORT} }} {{ path /health }}"
-            " !{ srv_is_up(switch) }\n http-request return status 200\n"
+            " !{ srv_is_up(switch) }\n"
+            + "".join(f" http-request return status {n} if {{ path /{n} }}\n" for n in (404, 502, 503))
+            + " http-request return status 200\n"
         )
         self.origins = stack.enter_context(Instance.run(home))
         interval = "5s" if backends > 10 else "100ms"
@@ -171,8 +177,83 @@ def measure_reload(bench: Bench, args: argparse.Namespace) -> Figures:
     return {"down_again_ms": times}
 
 
+def send_requests(requests: Iterable[tuple[str, str]], stop: threading.Event) -> None:
+    """Sends each path of `requests` to its backend, and repeats that until `stop` is set."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", PORT + 2)) as client:
+        while not stop.wait(0.1):
+            for backend, path in requests:
+                client.request("GET", path, headers={"Host": backend})
+                client.getresponse().read()
+
+
+@contextlib.contextmanager
+def traffic(requests: Iterable[tuple[str, str]]) -> Iterator[None]:
+    stop = threading.Event()
+    thread = threading.Thread(target=send_requests, args=(requests, stop))
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+
+
+def measure_reports(bench: Bench, args: argparse.Namespace) -> Figures:
+    """One server of a busy backend starts to fail. The unit is the interval between two polls."""
+    count, dead = args.backends, args.backends // 10
+    poll_s = max(0.5, 0.005 * (count + dead + 1))
+    lines = ["backend shop", "frontend hosts", f" bind 127.0.0.1:{PORT + 2}"]
+    lines.append(" use_backend %[req.hdr(host)]")
+    for name, address in bench.addresses.items():
+        backend, server = name.split("/")
+        if server == "s0":
+            # Only the first server receives requests, so that the failing one is known.
+            lines += [f"backend {backend}", " use-server s0 if TRUE"]
+            lines.append(" http-response redirect location / if { status 502 }")
+        lines.append(f" server {server} {address}")
+    lines += [f"backend dead{n}\n server-template s 10 127.0.0.1:1 disabled" for n in range(dead)]
+    Instance.configure(bench.pop.home, "\n".join(lines) + "\n")
+    noise = [(f"dead{n}", "/") for n in range(dead)]
+    paths = {"error_polls": "/503", "rewritten_error_polls": "/502", "only_4xx_polls": "/404"}
+    requests = {f"b{n}": ["/", "/404", "/"] for n in range(count)}
+
+    class Requests:
+        def __iter__(self) -> Iterator[tuple[str, str]]:
+            yield from noise
+            yield from ((name, path) for name in requests for path in requests[name])
+
+    figures: Figures = {name: [] for name in paths}
+    with (
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as inbox,
+        Instance.run(bench.pop.home) as haproxy,
+        sync(bench.pop, f"--reports={bench.pop.reports_path}") as process,
+        traffic(Requests()),
+    ):
+        inbox.bind(str(bench.pop.reports_path))
+        inbox.settimeout(sandbox.TIMEOUT_S)
+        time.sleep(2 * poll_s)
+        figures["sync_percent"] = [cpu_percent([process.pid], 2 * poll_s)]
+        assert len(haproxy.servers()) == SERVERS_PER_BACKEND * (count + dead)
+        for index, name in enumerate(list(paths) * args.rounds):
+            # The varying pause spreads the failures over the interval between two polls.
+            time.sleep(index * 0.37 % 1 * poll_s)
+            backend = f"b{count - 1 - index * 61 % count}"
+            requests[backend], start = [], time.monotonic()
+            with traffic([(backend, paths[name])]):
+                while f"{backend}/s0".encode() not in inbox.recv(4096):
+                    assert time.monotonic() - start < sandbox.TIMEOUT_S, "no report"
+                figures[name].append(round((time.monotonic() - start) / poll_s, 2))
+            progress(f"{name}: {figures[name][-1]}")
+    return figures
+
+
 def main() -> None:
-    measures = {"cpu": measure_cpu, "transitions": measure_transitions, "reload": measure_reload}
+    measures = {
+        "cpu": measure_cpu,
+        "transitions": measure_transitions,
+        "reload": measure_reload,
+        "reports": measure_reports,
+    }
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )

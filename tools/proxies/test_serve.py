@@ -18,7 +18,7 @@ from pop import DOWN, DRAINING, UP, Pop, origins_file
 from sandbox import TIMEOUT_S, WATCHFIRE, code_blocks, need, running, wait_until
 from scenarios import PORT, expect_only, set_health
 from serve_proxy import GUIDE_HOSTS, SERVE_PORT, Caddy, Envoy, GuideProxy, serve
-from traffic import Clients, Origin, clients
+from traffic import Clients, Origin, addresses, clients
 
 DEGRADED_STATUS = 429
 # The connection limits of a process that can open 1,024 files.
@@ -187,6 +187,56 @@ class Proxies(unittest.TestCase):
                 wait_until("the second address", lambda: resolves_to(GUIDE_HOSTS[1:2]))
                 process.kill()
                 wait_until("both addresses", lambda: resolves_to(GUIDE_HOSTS[:2]))
+
+
+@contextlib.contextmanager
+def activated(pop: Pop, *listeners: socket.socket) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs `watchfire serve` with `listeners`, which it receives as from systemd."""
+    files = [it.fileno() for it in listeners]
+    moves = " ".join(f"{3 + index}<&{file}" for index, file in enumerate(files))
+    script = f'LISTEN_PID=$$ LISTEN_FDS={len(files)} exec "$@" {moves}'
+    command = ["bash", "-c", script, "bash", WATCHFIRE, "serve", "--table", pop.table_path]
+    with subprocess.Popen(command, pass_fds=files, stderr=subprocess.PIPE) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+class SocketActivation(unittest.TestCase):
+    def test_restarts_fail_no_request(self) -> None:
+        with (
+            guide_shop() as (pop, names, origins),
+            socket.create_server(("127.0.0.1", SERVE_PORT)) as listener,
+            contextlib.ExitStack() as stack,
+        ):
+            set_health(pop, names[0], origins[0], False)
+            process = stack.enter_context(activated(pop, listener))
+            stack.enter_context(Envoy().run_alone(pop, origins))
+            with clients(PORT) as load:
+                expect_only(load, origins[1:], "at first")
+            with (
+                clients(PORT) as load,
+                clients(SERVE_PORT, keep_alive=True) as persistent,
+                clients(SERVE_PORT) as short,
+            ):
+                for _ in range(5):
+                    process.terminate()
+                    self.assertEqual(process.wait(TIMEOUT_S), 0)
+                    process = stack.enter_context(activated(pop, listener))
+                    self.assertEqual(get(f"/v1/up/{names[0]}")[0], 503)
+                    load.sample()
+            self.assertEqual((load.failures, set(load.served)), ([], addresses(origins[1:])))
+            # These clients request paths that do not exist.
+            self.assertEqual({*persistent.failures, *short.failures}, {"http/1.1 404 not found"})
+
+    def test_an_unsuitable_socket_is_an_error(self) -> None:
+        with Pop.run("", agents=1) as pop, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
+            for count, cause in ((1, b"not a valid tcp socket"), (2, b"there are 2 sockets")):
+                with activated(pop, *[datagrams] * count) as process:
+                    message = process.communicate(timeout=TIMEOUT_S)[1]
+                self.assertEqual(process.returncode, 2)
+                self.assertRegex(message, cause + rb"\s+help: .* one ListenStream=")
 
 
 class Requests(unittest.TestCase):
