@@ -7,9 +7,20 @@ import subprocess
 import tempfile
 import time
 import unittest
+from pathlib import Path
 
 import scenarios
-from envoy_proxy import HOLDING, Envoy, GuideEnvoy, assignment, build, cluster, health, listener, stat
+from envoy_proxy import (
+    HOLDING,
+    Envoy,
+    GuideEnvoy,
+    assignment,
+    build,
+    cluster,
+    health,
+    listener,
+    stat,
+)
 from pop import DOWN, DRAINING, UP, Pop, origins_file
 from sandbox import TIMEOUT_S, WATCHFIRE, code_blocks, wait_until
 from scenarios import PORT, expect_only, set_health
@@ -82,10 +93,9 @@ def add_address(test, address):
 
 
 def use_hosts_file(test, names):
-    hosts = test.enterContext(tempfile.NamedTemporaryFile("w"))
-    hosts.write("".join(f"{address} {name}\n" for address, name in names.items()))
-    hosts.flush()
-    subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
+    hosts = Path(test.enterContext(tempfile.TemporaryDirectory()), "hosts")
+    hosts.write_text("".join(f"{address} {name}\n" for address, name in names.items()))
+    subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
     test.addCleanup(subprocess.run, ["umount", "--lazy", "/etc/hosts"], check=True)
 
 

@@ -10,6 +10,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use watchfire_table::{Reader, TableVerdict};
+use watchfire_wire::Unmeasured;
 
 use super::programs::{Program, Verdicts};
 use super::world::{Recorded, World};
@@ -150,7 +151,8 @@ impl Case {
         for (name, entry) in entries.unwrap_or_default() {
             let up = match entry.verdict {
                 TableVerdict::Up => Some(true),
-                TableVerdict::Down => Some(false),
+                // A configured initial verdict is not a measurement.
+                TableVerdict::Down if entry.reason != Unmeasured::NotYet.cause() => Some(false),
                 _ => None,
             };
             if let Some(name) = String::from_utf8_lossy(&name).strip_prefix(&self.prefix) {
