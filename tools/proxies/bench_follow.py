@@ -56,8 +56,8 @@ class Origin:
         self.server = asyncio.run_coroutine_threadsafe(start, traffic.loop).result()
 
     def close(self) -> None:
-        for it in (self.server, *self.writers):
-            traffic.loop.call_soon_threadsafe(it.close)
+        for close in [self.server.close, *(it.close for it in set(self.writers))]:
+            traffic.loop.call_soon_threadsafe(close)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.writers.add(writer)

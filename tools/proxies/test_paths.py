@@ -110,6 +110,9 @@ class LocalVerdicts(PathTest):
         self.assertIn(expected, self.pop.command("why", origin.address).stdout)
         labels = f'origin="{origin.address}",source="{SOURCE}",reason="connect_timeout"'
         self.assertIn(f"watchfire_origin_local_down{{{labels}}} 1", get("/metrics")[1])
+        self.assertNotIn("watchfire_origin_verdict{", get("/metrics")[1])
+        self.assertIn('"WatchfireOriginDownLocally"', self.pop.command("why", origin.address).stdout)
+        self.assertIn(expected, self.pop.command("doctor", check=False).stdout)
         self.assertEqual(get("/reachable")[0], 200)
         self.pop.command("origin", "up", origin.address, index=1)
         self.wait_for_downs([])

@@ -144,13 +144,18 @@ pub(super) async fn explain_verdict(
     let WhyAsked { origin, at_ms } = extract_query(query)?;
     let why = handles.explain_origin(&origin).await;
     let Some(mut explanation) = why.ok_or_else(shutting_down_error)? else {
+        let request = |reply| Command::Suggest(origin.clone(), reply);
+        let similar = handles.gossip.send_and_await_reply(request).await;
+        let help = match similar.filter(|it| !it.is_empty()) {
+            Some(names) => format!("try one of these: {}", names.join(", ")),
+            None => "`watchfire table dump` lists the configured origins, and `watchfire origin \
+                     list` also shows overrides of origins that are not configured here"
+                .to_owned(),
+        };
+        let what = format!("no origin is named \"{origin}\" in this agent's configuration");
         return Err(ApiError(
             StatusCode::NOT_FOUND,
-            format!(
-                "no origin is named \"{origin}\" in this agent's configuration\n  help: `watchfire \
-                 table dump` lists the configured origins, and `watchfire origin list` also shows \
-                 overrides of origins that are not configured here"
-            ),
+            format!("{what}\n  help: {help}"),
         ));
     };
     handles.wait_for_history().await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use http::uri::Authority;
 use serde_json::json;
-use watchfire_config::{AgentConfig, USER_AGENT, user_agent};
+use watchfire_config::{AgentConfig, ConfigErrors, USER_AGENT, user_agent};
 use watchfire_host::dns::check_addresses::select_addresses;
 use watchfire_host::per_address::{entry_name, expand_templates, is_template, split_entry_name};
 use watchfire_host::{Combine, OriginChecks, Origins, Refusal};
@@ -24,6 +24,7 @@ use super::output::{Failure, Format, print_json};
 use super::target::{KindKeys, Target, parse_check_kind, path_key};
 use super::text::count_with_noun;
 use super::{everywhere, transcript};
+use crate::credentials::service_user::read_as_agent;
 use crate::sources::all_sources;
 use crate::sources::files::{OriginsFileReader, ReadMode};
 
@@ -44,8 +45,12 @@ pub(super) struct Options {
     ///
     /// KIND is any check kind, such as tcp, https, icmp, grpc or dns. For a grpc check, PATH is the
     /// service name. For a dns check, PATH is the domain name to query. An origin name is looked up
-    /// in the configuration that --config selects, which defaults to /etc/watchfire/agent.toml.
+    /// in the configuration that --config selects, which defaults to /etc/watchfire/agent.toml. If
+    /// TARGET is both a name and an address, the origin is probed, unless an option describes a check.
     target: String,
+    /// Treat TARGET as an address, even if an origin has that name
+    #[arg(long, conflicts_with_all = ["config", "everywhere"])]
+    address: bool,
     /// Treat TARGET as an origin name, and probe that origin with the settings in the agent
     /// configuration file FILE
     #[arg(
@@ -123,13 +128,29 @@ pub(super) fn run_check_command(options: &Options) -> Result<(), Failure> {
         let config = options.config.as_deref();
         return everywhere::check_from_all_members(&options.target, config, options.format);
     }
-    // A target without a port or path is an origin name, if the default configuration exists.
-    let is_name = !options.target.contains([':', '/']) && Path::new(DEFAULT_CONFIG_PATH).exists();
-    let config = options.config.as_deref();
-    if let Some(file) = config.or(is_name.then_some(Path::new(DEFAULT_CONFIG_PATH))) {
-        return check_configured_origin(&options.target, file, options.format);
+    let (name, parsed) = (&options.target, Target::parse(&options.target));
+    let default = Path::new(DEFAULT_CONFIG_PATH);
+    // A word without a port or a path can only be a name.
+    let is_address = parsed.is_ok() && name.contains([':', '/']);
+    let has_default = !matches!(default.try_exists(), Ok(false));
+    let may_be_name = has_default && !options.address && !(is_address && options.describes_check());
+    if let Some(file) = options.config.as_deref().or(may_be_name.then_some(default)) {
+        let is_ambiguous = is_address && options.config.is_none();
+        match load_origins(file) {
+            Ok((config, set)) if !is_ambiguous || find_origin(name, &set).is_some() => {
+                if is_ambiguous {
+                    errln!("note: probing the origin of this name; --address probes the address");
+                }
+                return check_configured_origin(name, &set, &config, options.format);
+            }
+            Ok(_) => {}
+            Err(_) if is_ambiguous => {
+                errln!("note: probing the address, because {DEFAULT_CONFIG_PATH} cannot be loaded");
+            }
+            Err(error) => return Err(error.into()),
+        }
     }
-    let target = Target::parse(&options.target)?;
+    let target = parsed?;
     let specs = target.resolve()?.into_iter();
     let specs = specs.map(|address| Ok(build_check_draft(options, &target, address)?.build()?));
     let specs: Vec<_> = specs.collect::<Result<_, Failure>>()?;
@@ -147,34 +168,69 @@ pub(super) fn run_check_command(options: &Options) -> Result<(), Failure> {
     result_from_passed(outcome == Outcome::Pass)
 }
 
-/// Probes the origin `name` with the settings in the agent configuration `file`. Like the agent, it
-/// does not probe addresses that the configuration denies.
-fn check_configured_origin(name: &str, file: &Path, format: Format) -> Result<(), Failure> {
+impl Options {
+    /// Returns whether an option that defines the probe differs from its default.
+    fn describes_check(&self) -> bool {
+        (self.timeout, &*self.expect) != (Duration::from_secs(2), "200-399")
+            || self.no_verify
+            || self.host.is_some()
+            || self.roots.is_some()
+            || !self.keys.is_empty()
+            || !matches!(
+                (self.method, self.backend),
+                (MethodName::Get, BackendName::Auto)
+            )
+    }
+}
+
+fn load_origins(file: &Path) -> Result<(AgentConfig, Origins), ConfigErrors> {
     let config = AgentConfig::load(file)?;
-    let read = OriginsFileReader::new(&config, all_sources(&config), None)
-        .read(&config, ReadMode::Start)?;
-    let set = read
-        .ok_or("failed to read the origins files")?
-        .origins
-        .origins;
-    let is_per_address = |checks: &&OriginChecks| is_template(&set.checks[&checks.ids()[0]]);
-    let entry = split_entry_name(name).and_then(|(origin, address)| {
-        let checks = set.names.get(origin).filter(is_per_address)?;
-        Some((origin, checks, Some(address)))
-    });
+    let mut reader = OriginsFileReader::new(&config, all_sources(&config), None);
+    let read = read_as_agent(&config, || reader.read(&config, ReadMode::Start))?;
+    Ok((
+        config,
+        read.map(|it| it.origins.origins).unwrap_or_default(),
+    ))
+}
+
+fn is_per_address(checks: &OriginChecks, set: &Origins) -> bool {
+    is_template(&set.checks[&checks.ids()[0]])
+}
+
+/// Returns the origin that `name` refers to, its checks, and the address if `name` is the entry of
+/// one address.
+fn find_origin<'a>(
+    name: &'a str,
+    set: &'a Origins,
+) -> Option<(&'a str, &'a OriginChecks, Option<SocketAddr>)> {
     let configured = set.names.get(name).map(|checks| (name, checks, None));
-    let Some((origin, checks, address)) = configured.or(entry) else {
+    configured.or_else(|| {
+        let (origin, address) = split_entry_name(name)?;
+        let checks = set.names.get(origin).filter(|it| is_per_address(it, set))?;
+        Some((origin, checks, Some(address)))
+    })
+}
+
+/// Probes the origin `name` of `set` with the settings in `config`. Like the agent, it does not
+/// probe addresses that the configuration denies.
+fn check_configured_origin(
+    name: &str,
+    set: &Origins,
+    config: &AgentConfig,
+    format: Format,
+) -> Result<(), Failure> {
+    let Some((origin, checks, address)) = find_origin(name, set) else {
         return Err(format!(
             "{} defines no origin named \"{name}\"\n  \
-             help: check the name in the origins files; to probe an address instead, pass \
-             HOST:PORT or a URL without --config",
-            file.display()
+             help: `watchfire why` suggests origins for a part of a name; to probe an address \
+             instead, pass HOST:PORT or a URL without --config",
+            config.file.display()
         )
         .into());
     };
-    let (answer, passed) = match is_per_address(&checks) {
-        true => probe_address_entries(origin, checks, address, &set, &config, format)?,
-        false => probe_origin(checks, &set, &config, format)?,
+    let (answer, passed) = match is_per_address(checks, set) {
+        true => probe_address_entries(origin, checks, address, set, config, format)?,
+        false => probe_origin(checks, set, config, format)?,
     };
     if format.json {
         print_json(&answer)?;

@@ -25,8 +25,8 @@ pub(super) enum ConfigCommand {
     /// Validate an agent configuration and its origins files, or one origins file.
     ///
     /// This subcommand performs the same validation as `watchfire run`, including tests of file
-    /// permissions and listen addresses, but it does not start an agent. Run it as the same user as
-    /// the agent. A port or table that another process is using does not count as an error.
+    /// permissions and listen addresses, but it does not start an agent. Run it as the agent's user
+    /// or as root, who reads the files as that user. A port or table that another process is using does not count as an error.
     ///
     /// If FILE is an origins file, it is validated by itself. The defaults, quotas and address
     /// restrictions in agent.toml then do not apply.

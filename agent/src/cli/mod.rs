@@ -31,7 +31,6 @@ mod request;
 mod routing;
 mod run;
 mod serve;
-mod service_user;
 mod status;
 mod sync;
 mod table;
@@ -112,9 +111,9 @@ enum CliCommand {
     Check(check::Options),
     /// Show the status of the running agent and of its POP.
     ///
-    /// The output includes the number of origins with each verdict, active overrides, configuration
-    /// errors, the members of the POP, probe latencies and event counters.
-    Status(ClientOptions),
+    /// The output begins with what needs attention, such as the origins that are Down, and names the
+    /// runbook's section for each. Without --all, it fits 24 lines of 80 columns.
+    Status(status::Options),
     /// Explain the verdict of an origin.
     ///
     /// The output shows the reason for the verdict, the definition of the check, the member that
@@ -156,7 +155,7 @@ enum CliCommand {
     /// Stop probe results from changing any verdict in the POP.
     ///
     /// Use a freeze before planned network maintenance. During a freeze, probing continues,
-    /// overrides still apply, and table entries are flagged as frozen. An origin that has no
+    /// overrides still apply, and table entries are flagged as held. An origin that has no
     /// verdict yet can still receive its first verdict. The freeze lasts until you run `watchfire
     /// unfreeze` or the duration given with --for has passed.
     Freeze(origin::Freeze),

@@ -385,7 +385,7 @@ fn sorted_entries(reader: &Reader) -> Vec<(Vec<u8>, Entry)> {
 }
 
 pub(super) fn format_entry_cells(reader: &Reader, name: &[u8], entry: &Entry) -> Vec<String> {
-    let flags = entry.flags.to_string();
+    let flags = super::text::format_flags(entry.flags);
     let verdict = if flags.is_empty() {
         entry.verdict.to_string()
     } else {

@@ -71,6 +71,10 @@ pub(super) struct KindKeys {
 }
 
 impl KindKeys {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
     /// Parses the `--key` options for the check kind `kind`. Callers put these keys before their
     /// defaults, so that they take precedence.
     pub(super) fn parse_for_kind(

@@ -131,26 +131,51 @@ pub(super) fn format_reason_suffix(why: &str) -> String {
     }
 }
 
-/// Returns a label and a sentence for each difference between this server's view and the POP's.
-/// At most `limit` origins are listed.
+/// Returns the words for `flags`. A *frozen* entry is called held, because the brake sets that flag too.
+pub(super) fn format_flags(flags: watchfire_table::Flags) -> String {
+    flags.to_string().replace("frozen", "held")
+}
+
+/// The runbook's section for a server that reaches no origin, unless other servers are known to.
+pub(super) const NO_ORIGIN_REACHABLE: &str = "No origin is reachable";
+
+/// A state that needs an operator's attention.
+pub(super) struct Problem<'a> {
+    pub(super) label: &'static str,
+    pub(super) text: String,
+    /// The section of the runbook, or an empty string.
+    pub(super) section: &'a str,
+}
+
+impl<'a> Problem<'a> {
+    pub(super) const fn new(label: &'static str, text: String, section: &'a str) -> Self {
+        Self {
+            label,
+            text,
+            section,
+        }
+    }
+}
+
+/// Returns each difference between this server's view and the POP's. At most `limit` origins are
+/// listed.
 pub(super) fn describe_local_view(
     local: &watchfire_api::LocalStatus,
     limit: usize,
-) -> Vec<(&'static str, String)> {
-    let mut lines = Vec::new();
+) -> Vec<Problem<'static>> {
+    const SECTION: &str = "WatchfireOriginDownLocally";
+    let mut problems = Vec::new();
     if !local.unreachable.is_empty() {
-        let others = if local.cut_off {
-            ", although other members do"
-        } else {
-            ""
+        let (others, section) = match local.cut_off {
+            true => (", although other members do", "WatchfireServerCutOff"),
+            false => ("", NO_ORIGIN_REACHABLE),
         };
+        let families = local.unreachable.join(" or ");
         let text = format!(
-            "this server reaches practically no {} origin{others}, so Up verdicts are not current \
-             here (see {})",
-            local.unreachable.join(" or "),
-            runbook_reference("WatchfireServerCutOff")
+            "this server reaches practically no {families} origin{others}, so Up verdicts are not \
+             current here"
         );
-        lines.push(("UNREACHABLE", text));
+        problems.push(Problem::new("UNREACHABLE", text, section));
     }
     for it in local.down.iter().take(limit) {
         let text = format!(
@@ -162,15 +187,13 @@ pub(super) fn describe_local_view(
             format_age(it.since_ms),
             it.reason
         );
-        lines.push(("LOCAL DOWN", text));
+        problems.push(Problem::new("LOCAL DOWN", text, SECTION));
     }
     if let Some(rest @ 1..) = local.down.len().checked_sub(limit) {
-        lines.push((
-            "LOCAL DOWN",
-            format!("{rest} more origins, which --json lists"),
-        ));
+        let text = format!("{rest} more, which `watchfire status --all` lists");
+        problems.push(Problem::new("LOCAL DOWN", text, SECTION));
     }
-    lines
+    problems
 }
 
 #[cfg(test)]

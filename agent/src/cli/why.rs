@@ -9,8 +9,8 @@ use super::history::{format_timestamp, format_transition, parse_time_ms};
 use super::output::{Failure, print_json};
 use super::probe_history;
 use super::text::{
-    count_with_noun, describe_local_view, format_age, format_columns, format_expiry_suffix,
-    format_reason_suffix, runbook_reference,
+    NO_ORIGIN_REACHABLE, count_with_noun, describe_local_view, format_age, format_columns,
+    format_expiry_suffix, format_reason_suffix, runbook_reference,
 };
 use crate::clock;
 
@@ -23,7 +23,7 @@ use crate::clock;
                         1  the agent has no record of the origin at the time given with --at\n  \
                         2  the request was rejected, or the agent is unreachable")]
 pub(super) struct WhyOptions {
-    /// Name of the origin, as defined in the origins file
+    /// Name of the origin; a part of a name or of an address lists the origins that contain it
     origin: String,
     /// Show the verdict at an earlier TIME, which is a UTC time of day (03:12), a timestamp
     /// (2026-01-31T03:12:00Z) or a duration before now (2h)
@@ -138,7 +138,7 @@ pub(super) fn format_explanation(why: &Why, limits: HistoryLimits) -> Vec<String
     }
     lines.extend(format_failure_reports(decides));
     lines.extend(format_timeout_advice(decides));
-    lines.push(format_runbook_field(&decides.reason));
+    lines.push(format_runbook_field(select_runbook_section(why)));
     lines.extend(probe_history::format_probe_history(decides, limits.probes));
     lines.extend(format_transitions(&why.history, limits.transitions));
     lines
@@ -179,7 +179,7 @@ fn format_headlines(why: &Why) -> Vec<String> {
         )),
     }
     let local = describe_local_view(&why.local, usize::MAX).into_iter();
-    lines.extend(local.map(|(label, text)| format_field(label, &text)));
+    lines.extend(local.map(|it| format_field(it.label, &it.text)));
     if let Some(it) = &why.frozen {
         let by = format!(
             "by {} {} ago{}{}: probe results do not change the tables",
@@ -191,12 +191,9 @@ fn format_headlines(why: &Why) -> Vec<String> {
         lines.push(format_field("FROZEN", &by));
     }
     if decides.held {
-        let held = format!(
-            "the owner is withholding new Down verdicts, because the POP's own uplink may have \
-             failed (see {})",
-            runbook_reference("WatchfireBraked")
-        );
-        lines.push(format_field("BRAKED", &held));
+        let held = "the owner is withholding new Down verdicts, because the POP's own uplink may \
+                    have failed";
+        lines.push(format_field("BRAKED", held));
     }
     lines
 }
@@ -309,6 +306,19 @@ fn format_timeout_advice(why: &CheckWhy) -> impl Iterator<Item = String> {
     labels
         .zip(lines)
         .map(|(label, line)| format_field(label, line))
+}
+
+/// Returns the section of the runbook for the state that decides the origin's entry on this server.
+fn select_runbook_section(why: &Why) -> &str {
+    let states = [
+        (why.operator.is_some(), "operator"),
+        (!why.local.down.is_empty(), "WatchfireOriginDownLocally"),
+        (why.local.cut_off, "WatchfireServerCutOff"),
+        (!why.local.unreachable.is_empty(), NO_ORIGIN_REACHABLE),
+        (why.decides.held, "WatchfireBraked"),
+    ];
+    let state = states.into_iter().find(|it| it.0);
+    state.map_or(&why.decides.reason, |it| it.1)
 }
 
 fn format_runbook_field(reason: &str) -> String {

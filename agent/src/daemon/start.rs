@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::Signal;
-use watchfire_config::{AgentConfig, ConfigErrors};
+use watchfire_config::{AgentConfig, ConfigErrors, Source};
 use watchfire_core::gate::Sealing;
 use watchfire_core::node::{Node, NodeConfig};
 use watchfire_table::{Writer as TableWriter, WriterOptions};
@@ -19,6 +19,7 @@ use super::log::{self, LogFormat};
 use super::signals::{block_thread_signals, unblock_thread_signals};
 use super::{control, load_agent_config, preflight, seeds};
 use crate::clock;
+use crate::credentials::service_user::read_as_agent;
 use crate::dns::Names;
 use crate::gossip::{ExitReason, Gossip};
 use crate::history::Recorder;
@@ -30,18 +31,18 @@ use crate::state::peers::Peers;
 use crate::state::{epoch, lock};
 
 /// Loads and validates the configuration in `file` as the agent does at startup, without side
-/// effects.
+/// effects. Root reads the files as the agent's user.
 pub(crate) fn check_config(file: &Path) -> Result<Reading, ConfigErrors> {
-    load_and_validate_config(file, |_| None).map(|(_, reading)| reading)
-}
-
-fn load_and_validate_config(
-    file: &Path,
-    kept: impl FnOnce(&AgentConfig) -> Option<LastGood>,
-) -> Result<(Sources, Reading), ConfigErrors> {
     let agent = load_agent_config(file)?;
-    let (kept, errors) = (kept(&agent), preflight::collect_errors(&agent));
-    Sources::load_initial(agent, kept, errors)
+    let mut errors = preflight::collect_errors(&agent);
+    read_as_agent(&agent, || {
+        errors.extend(Source::read(file).err());
+        let (_, mut reading) = Sources::load_initial(agent.clone(), None, errors)?;
+        if let Some(read) = &mut reading.read {
+            read.origins.warnings.retain(|it| it.applies_to(&agent));
+        }
+        Ok(reading)
+    })
 }
 
 /// The settings of an agent that come from the command line.
@@ -104,9 +105,10 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
         unblock_thread_signals(&[Signal::SIGTERM, Signal::SIGINT])?;
         log
     };
-    let kept = |agent: &AgentConfig| Some(LastGood::new(&agent.state_dir, &agent.name));
-    let began = clock::now();
-    let (sources, reading) = load_and_validate_config(file, kept)?;
+    let (began, agent) = (clock::now(), load_agent_config(file)?);
+    let kept = Some(LastGood::new(&agent.state_dir, &agent.name));
+    let errors = preflight::collect_errors(&agent);
+    let (sources, reading) = Sources::load_initial(agent, kept, errors)?;
     let config = reading.agent.clone();
     let keys = reading
         .keys

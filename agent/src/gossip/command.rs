@@ -76,6 +76,8 @@ pub(crate) enum Command {
     Evictions(oneshot::Sender<Vec<OverrideStatus>>),
     /// Requests the names of all configured origins.
     Names(oneshot::Sender<Vec<String>>),
+    /// Requests some origins whose name or address contains the text.
+    Suggest(String, oneshot::Sender<Vec<String>>),
     /// Leaves the POP gracefully and then ends the gossip thread.
     Leave,
 }

@@ -179,6 +179,7 @@ impl Executor {
                 let names = shell.host.catalogue().origin_names();
                 drop(reply.send(names.map(ToString::to_string).collect()));
             }
+            Command::Suggest(part, reply) => drop(reply.send(super::why::suggest(&part, shell))),
             Command::Query(name, reply) => self.queries.start_round(&name, reply, shell),
             Command::Leave => shell.host.handle(now, Input::Leave),
             Command::Heartbeat(reply) => drop(reply.send(shell.prober.statistics().oldest_beat())),

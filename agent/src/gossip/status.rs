@@ -10,7 +10,7 @@ use watchfire_core::node::Node;
 use watchfire_core::swim::{Member, State};
 use watchfire_host::Host;
 use watchfire_probe::{KIND_KEYS, Stats};
-use watchfire_table::FileHome;
+use watchfire_table::{Entry, FileHome};
 use watchfire_wire::{NodeId, Reason, Unmeasured};
 
 use super::members::member_statuses;
@@ -24,6 +24,8 @@ pub(crate) struct Snapshot {
     pub(crate) status: Status,
     /// The counters with their help texts, for the metrics.
     pub(crate) counters: Vec<Counter>,
+    /// The local entry and the POP's entry of each origin that is Down on this server alone.
+    pub(crate) local_entries: BTreeMap<Vec<u8>, (Entry, Entry)>,
 }
 
 /// Builds the part of the status that the gossip thread knows. The control thread adds the rest.
@@ -89,7 +91,14 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
             .map(|why| why.key().to_owned()),
         ..Status::default()
     };
-    Snapshot { status, counters }
+    let local_entries = host.publisher().local_entries();
+    let local_entries =
+        local_entries.map(|(name, local, shared)| (name.as_bytes().to_vec(), (local, shared)));
+    Snapshot {
+        status,
+        counters,
+        local_entries: local_entries.collect(),
+    }
 }
 
 /// Returns the counters of the core, the gossip sockets and the table writer.

@@ -143,6 +143,37 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
     })
 }
 
+/// Returns the first origins whose name contains `part`, or else whose address or host name does.
+pub(super) fn suggest(part: &str, shell: &Shell) -> Vec<String> {
+    const SUGGESTIONS: usize = 10;
+    let (catalogue, part) = (shell.host.catalogue(), part.to_ascii_lowercase());
+    let has_address = |name: &&Arc<str>| {
+        let ids = catalogue
+            .checks_of(name)
+            .into_iter()
+            .flat_map(OriginChecks::ids);
+        ids.filter_map(|id| catalogue.unpack_spec(*id)).any(|spec| {
+            let port = spec.target.port();
+            let named = spec.name.as_ref().map(|host| format!("{host}:{port}"));
+            named
+                .unwrap_or_else(|| spec.target.to_string())
+                .contains(&part)
+        })
+    };
+    let has_name = |name: &&Arc<str>| name.to_ascii_lowercase().contains(&part);
+    let mut found = Vec::from_iter(catalogue.origin_names().filter(has_name).take(SUGGESTIONS));
+    if found.is_empty() {
+        found.extend(
+            catalogue
+                .origin_names()
+                .filter(has_address)
+                .take(SUGGESTIONS),
+        );
+    }
+    found.sort();
+    found.into_iter().map(ToString::to_string).collect()
+}
+
 /// Returns the one of `checks` that determines the combined verdict of `name`.
 fn find_deciding_check(name: &str, checks: &[CheckWhy], shell: &Shell) -> Option<CheckWhy> {
     match shell.host.publisher().combined_verdict(name)? {

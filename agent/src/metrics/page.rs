@@ -48,7 +48,11 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn new(snapshot: Snapshot, inspector: &Inspector) -> Self {
-        let Snapshot { status, counters } = snapshot;
+        let Snapshot {
+            status,
+            counters,
+            local_entries,
+        } = snapshot;
         let (history_entries_lost, unwritten) = inspector.recorder.dropped_counts();
         let posts = inspector.recorder.delivery_queues().iter();
         let events = posts.map(|post| (post.name, post.event_counts()));
@@ -58,6 +62,7 @@ impl Page {
             timings: inspector.timings.clone(),
             origins: ExportedOrigins::from_table(
                 &inspector.table,
+                &local_entries,
                 &ExportSelector::new(inspector.node_id, &status),
                 &inspector.metrics_origins,
             ),

@@ -5,7 +5,7 @@
 //! one that decided the verdict. If no member can measure the origin, a hash of its name selects
 //! one.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use watchfire_api::Status;
 use watchfire_config::MetricsOrigins;
@@ -47,13 +47,24 @@ pub(super) struct ExportSelector<'a> {
 }
 
 impl ExportedOrigins {
-    /// Reads the origins that this member exports from the table.
+    /// Reads the origins that this member exports from the table. `local_entries` replaces each
+    /// local Down with the POP's verdict.
     pub(super) fn from_table(
         reader: &Reader,
+        local_entries: &BTreeMap<Vec<u8>, (Entry, Entry)>,
         selector: &ExportSelector<'_>,
         chosen: &MetricsOrigins,
     ) -> Self {
-        Self::from_entries(reader.entries(), selector, chosen)
+        let mut entries = reader.entries();
+        for (name, entry) in &mut entries {
+            let is_local = |it: &&(Entry, Entry)| {
+                (it.0.verdict, it.0.since_ms) == (entry.verdict, entry.since_ms)
+            };
+            if let Some((_, shared)) = local_entries.get(name).filter(is_local) {
+                *entry = *shared;
+            }
+        }
+        Self::from_entries(entries, selector, chosen)
     }
 
     fn from_entries(

@@ -16,6 +16,7 @@ mod patterns;
 mod poller;
 mod proxy;
 mod rate_caps;
+mod read;
 mod read_scheduler;
 mod registry;
 pub(crate) mod reload;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use watchfire_api::{Diff, Status};
 use watchfire_config::{AgentConfig, ConfigError, OriginSet, Skipped, StoredOrigins};
 
-use super::files::{HeldFile, ReadMode};
 use super::notices::Notices;
+use super::read::{HeldFile, ReadMode};
 use crate::sync_monitor::SyncMonitor;
 
 /// A provider of origins files. Only [`refresh`](Self::refresh) and

@@ -48,6 +48,7 @@ mod metrics;
 mod names;
 mod nginx;
 mod nginx_convert;
+mod on_call;
 mod overrides;
 mod packages;
 mod page;

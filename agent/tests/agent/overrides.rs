@@ -317,7 +317,7 @@ fn a_freeze_keeps_every_verdict_and_overrides_win_over_it() {
     assert_eq!(status["down"], 0, "status counts what the table shows");
     world.run(2, &["origin", "down", "shop-1"]);
     world.assert_propagates("shop-1", Down, Flags::FORCED);
-    assert!(world.run(0, &["status"]).contains("FROZEN by"));
+    assert!(world.run(0, &["status"]).contains("FROZEN: "));
     assert!(world.pop.agents[2].log().contains("the POP is frozen"));
     for agent in &mut world.pop.agents {
         agent.kill();

@@ -4,9 +4,11 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::Serialize;
+use watchfire_host::dns::LocalNames;
 use watchfire_probe_core::check::{CheckSpec, DEFAULT_TIMEOUT};
 
 use super::file::FileOrigins;
+use crate::AgentConfig;
 use crate::keys::Layers;
 
 /// One warning of `watchfire config check`.
@@ -21,6 +23,17 @@ pub struct ConfigWarning {
     origins: usize,
     what: String,
     help: &'static str,
+}
+
+/// The key of the warning for [`HAS_FOREIGN_OWNER`].
+const FOREIGN_OWNER: &str = "owned_by_tenant";
+
+impl ConfigWarning {
+    /// Returns whether the warning matters to `agent`, which may expect the files of tenants.
+    pub fn applies_to(&self, agent: &AgentConfig) -> bool {
+        self.key != FOREIGN_OWNER
+            || agent.quotas.is_empty() && agent.resolver.cache.local_names == LocalNames::Operator
+    }
 }
 
 impl fmt::Display for ConfigWarning {
@@ -39,6 +52,8 @@ pub(super) const LACKS_TLS_TIMEOUT: WarningFlags = 1;
 pub(super) const IGNORES_REUSE: WarningFlags = 2;
 /// A check becomes Down much sooner than it notices a recovery.
 const RECOVERS_SLOWLY: WarningFlags = 4;
+/// A host name is restricted, because another user than the operator owns the file.
+const HAS_FOREIGN_OWNER: WarningFlags = 8;
 
 /// The longest interval of a Down check that causes no warning about a slow recovery.
 const PROMPT_RECOVERY: Duration = Duration::from_secs(5);
@@ -52,6 +67,7 @@ pub(super) fn flags_of(spec: &CheckSpec, layers: &Layers<'_>) -> WarningFlags {
     u8::from(lacks_timeout) * LACKS_TLS_TIMEOUT
         + u8::from(ignores_reuse) * IGNORES_REUSE
         + u8::from(spec.fast_interval.is_some_and(falls_fast)) * RECOVERS_SLOWLY
+        + u8::from(spec.name.is_some() && !layers.is_owned_by_operator()) * HAS_FOREIGN_OWNER
 }
 
 /// Returns one warning for each cause that applies to an origin of `file`.
@@ -100,5 +116,14 @@ pub(super) fn of_file(file: &FileOrigins) -> impl Iterator<Item = ConfigWarning>
         ),
         "set down_interval = \"500ms\" beside fast_interval",
     );
-    timeout.into_iter().chain(reuse).chain(recovery)
+    let owner = warning(
+        HAS_FOREIGN_OWNER,
+        FOREIGN_OWNER,
+        format_args!(
+            "a host name that is resolved without the hosts file and the search list, because the \
+             file is owned by neither root nor the agent's user"
+        ),
+        "unless the file belongs to a tenant, run `chown root` on it; `rsync -a` keeps the owner",
+    );
+    [timeout, reuse, recovery, owner].into_iter().flatten()
 }

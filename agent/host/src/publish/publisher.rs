@@ -220,6 +220,12 @@ impl<H: Home> Publisher<H> {
         }
     }
 
+    /// Returns the name, the local entry and the POP's entry of each origin that is Down on this
+    /// server alone.
+    pub fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
+        self.writer.local_entries()
+    }
+
     fn update_local_entry(&mut self, name: &Arc<str>) {
         let down = self.catalogue.local_down_of(name, self.me);
         (self.writer).set_local_entry(name, down.map(|it| published_to_entry(it, false)));

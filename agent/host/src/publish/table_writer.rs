@@ -114,6 +114,11 @@ impl<H: Home> TableWriter<H> {
         self.table.has_other_address(name.as_bytes(), address)
     }
 
+    /// Returns the name, the local entry and the POP's entry of each origin with a local Down.
+    pub(crate) fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
+        (self.local.iter()).filter_map(|(name, (local, shared))| Some((name, *local, (*shared)?)))
+    }
+
     /// Returns whether the origin `name` is Down on this server alone.
     pub(crate) fn has_local_entry(&self, name: &str) -> bool {
         self.local.contains_key(name)

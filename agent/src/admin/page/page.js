@@ -152,7 +152,7 @@ const held = (origin) => origin.since ? span(seen.now - origin.since) : "no verd
 function flags(origin) {
   const words = [];
   if (origin.flags & FORCED) words.push("forced");
-  if (origin.flags & FROZEN) words.push("frozen");
+  if (origin.flags & FROZEN) words.push("held");
   if (origin.flags & CARRIED) words.push("carried");
   if (origin.flags & DEGRADED) words.push("degraded");
   return words.length ? " (" + words.join(", ") + ")" : "";

@@ -11,7 +11,7 @@ use watchfire_api::Status;
 use watchfire_config::AgentConfig;
 use watchfire_probe::{Backend, Conntrack, FILES_BESIDE, Options as ProbeOptions, Prober};
 
-use super::finding::Finding;
+use super::finding::{Finding, Severity};
 use super::join;
 use crate::cli::text::{MANUAL_DIR, count_with_noun};
 use crate::daemon::{check_config, nearest_existing_ancestor};
@@ -34,6 +34,9 @@ const TABLE_MIN_FREE_BYTES: u64 = 32 << 20;
 
 /// The conntrack table usage, in percent, at which `watchfire doctor` recommends a larger limit.
 const CONNTRACK_ADVICE_PERCENT: u64 = 75;
+
+/// The maximum number of warnings about origins files. `watchfire config check` lists all.
+const WARNINGS_SHOWN: usize = 5;
 
 /// Runs all diagnostic checks of this host and of the configuration file `config`. `running` is the
 /// status of the local agent, if one is running.
@@ -62,7 +65,13 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
     };
     match check_config(file) {
         Ok(reading) if reading.read.as_ref().is_none_or(|it| it.held.is_empty()) => {
-            let names = reading.read.map_or(0, |it| it.origins.origins.names.len());
+            let origins = reading.read.map(|it| it.origins).unwrap_or_default();
+            let names = origins.origins.names.len();
+            let warnings = origins.warnings.iter().take(WARNINGS_SHOWN);
+            findings.extend(warnings.map(|it| Finding {
+                weight: Severity::Advice,
+                ..config_error_finding(it.to_string().trim_start_matches("warning: "))
+            }));
             findings.push(Finding::ok(
                 "configuration",
                 format!(

@@ -6,12 +6,15 @@ use watchfire_api::{AdminCall, MemberStatus, Status, SyncStatus};
 
 use super::finding::Finding;
 use crate::cli::output::Failure;
-use crate::cli::text::{count_with_noun, runbook_reference};
+use crate::cli::text::{count_with_noun, describe_local_view, runbook_reference};
 use crate::cli::transcript::escape_for_terminal;
 
 /// The largest offset of a member's clock from the POP's median that is not reported, in
 /// milliseconds.
 const MAX_CLOCK_SKEW_MS: u64 = 1_000;
+
+/// The maximum number of local Downs that get a finding of their own.
+const LOCAL_DOWNS_SHOWN: usize = 10;
 
 /// Returns the time, in milliseconds, after which a live member that has not answered a direct ping
 /// counts as unreachable in at least one direction.
@@ -100,7 +103,43 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
              proxy's error log with the check's path, Host header and port in `watchfire why NAME`",
         ));
     }
+    for it in describe_local_view(&status.local, LOCAL_DOWNS_SHOWN) {
+        let next = format!("see {}", runbook_reference(it.section));
+        findings.push(Finding::problem("local view", it.text, next));
+    }
     findings.extend(status.sync_processes.iter().map(diagnose_sync_process));
+    findings.extend(diagnose_files(status));
+    if status.origins_forced_over_down > 0 {
+        findings.push(Finding::problem(
+            "overrides",
+            format!(
+                "proxies still use {} because of an `origin up` override",
+                count_with_noun(status.origins_forced_over_down, "failing origin")
+            ),
+            "run `watchfire origin list` to see who set the override, and `watchfire origin auto \
+             NAME` to remove it",
+        ));
+    }
+    if let Some(braked) = status.braked {
+        findings.push(Finding::problem(
+            "brake",
+            format!(
+                "the brake has been engaged for {} s and is withholding the Down verdict of {}",
+                braked.for_s,
+                count_with_noun(braked.held, "failing check")
+            ),
+            format!(
+                "check whether the POP's own uplink has failed, and see {}",
+                runbook_reference("WatchfireBraked")
+            ),
+        ));
+    }
+    findings
+}
+
+/// Returns findings about the files from which the agent's origins come.
+fn diagnose_files(status: &Status) -> Vec<Finding> {
+    let mut findings = Vec::new();
     for warning in &status.outdated_snapshots {
         let (found, next) = warning.split_once("\n  help: ").unwrap_or((warning, ""));
         findings.push(Finding::problem("snapshot", found, next));
@@ -127,31 +166,6 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
             "files",
             format!("the last reload was rejected: {error}"),
             "fix the error, then run `watchfire reload`",
-        ));
-    }
-    if status.origins_forced_over_down > 0 {
-        findings.push(Finding::problem(
-            "overrides",
-            format!(
-                "proxies still use {} because of an `origin up` override",
-                count_with_noun(status.origins_forced_over_down, "failing origin")
-            ),
-            "run `watchfire origin list` to see who set the override, and `watchfire origin auto \
-             NAME` to remove it",
-        ));
-    }
-    if let Some(braked) = status.braked {
-        findings.push(Finding::problem(
-            "brake",
-            format!(
-                "the brake has been engaged for {} s and is withholding the Down verdict of {}",
-                braked.for_s,
-                count_with_noun(braked.held, "failing check")
-            ),
-            format!(
-                "check whether the POP's own uplink has failed, and see {}",
-                runbook_reference("WatchfireBraked")
-            ),
         ));
     }
     findings

@@ -11,7 +11,7 @@ use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
 use watchfire_convert::{Checks, Converted};
 
 use super::{Import, Options, PACKAGED_DIR};
-use crate::cli::service_user;
+use crate::credentials::service_user;
 use crate::sources::follow::conversion::{Conversion, convert, proxy_of};
 use crate::sources::follow::{self, origins};
 

@@ -37,17 +37,13 @@ pub(super) fn describe_own_checks(program: Program, own_checks: &[OwnCheck]) -> 
     sorted.sort_by_key(|it| it.cause);
     let mut lines = Vec::new();
     for servers in sorted.chunk_by(|a, b| a.cause == b.cause) {
-        let (cause, remedy) = match (servers[0].cause, program) {
-            (OwnCheckCause::HostName, Program::Haproxy) => (
-                "a verdict on a host name can describe another address than HAProxy uses",
-                "set addresses = \"each\" in their origins, or follow the proxy with [[origins.proxy]]",
-            ),
-            (OwnCheckCause::HostName, _) => (
+        let (cause, remedy) = match servers[0].cause {
+            OwnCheckCause::HostName => (
                 "a verdict on a host name can describe another address than the proxy uses",
                 "keep their probes; with addresses = \"each\" in their origins, you can remove the \
                  probes if you reload the proxy whenever an address changes",
             ),
-            (OwnCheckCause::ConnectRule, _) => (
+            OwnCheckCause::ConnectRule => (
                 "a `connect` rule selects another port or address",
                 "add the same `port` or `addr` to the servers, or use `watchfire sync haproxy --origin`",
             ),

@@ -38,6 +38,7 @@ impl Filter {
             SearchTerm::VerdictOrFlag(what) => {
                 origin.verdict.as_str() == what
                     || origin.flags.to_string().split(',').any(|it| it == what)
+                    || what == "held" && origin.flags.contains(watchfire_table::Flags::FROZEN)
             }
         })
     }

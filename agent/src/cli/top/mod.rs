@@ -7,6 +7,7 @@ mod filter;
 #[cfg(test)]
 mod fixtures;
 mod model;
+mod names;
 mod origin;
 mod view;
 

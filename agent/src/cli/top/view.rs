@@ -9,7 +9,8 @@ use watchfire_api::MemberStatus;
 use watchfire_table::{Flags, TableVerdict};
 
 use super::model::{ConnectionState, Details, Focus, Model, Pane, is_member_unhealthy};
-use crate::cli::text::{count_with_noun, format_reason_suffix};
+use super::names::shorten;
+use crate::cli::text::{count_with_noun, format_flags, format_reason_suffix};
 
 /// The row limit of an inactive pane in a small window, excluding the header row. In a larger
 /// window, the limit is the window's height divided by `INACTIVE_PANE_DIVISOR`.
@@ -241,12 +242,35 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
     frame.render_widget(Line::raw(title), above);
     let visible = usize::from(area.height.max(1) - 1);
     let first = first_visible_row(model, Pane::Origins, visible);
-    let rows = model.shown.iter().skip(first).take(visible);
-    let rows = rows.filter_map(|name| {
-        let it = model.origins.get(name)?;
+    let names = Vec::from_iter(model.shown.iter().skip(first).take(visible).map(|it| &**it));
+    let origins = || names.iter().filter_map(|name| model.origins.get(*name));
+    let flags = origins().map(|it| format_flags(it.flags).len()).max();
+    let reason = origins().map(|it| it.reason.len()).max();
+    let owner = origins().map(|it| it.owner.chars().count()).max();
+    let mut columns = [
+        0,
+        10 + flags.unwrap_or(0),
+        8,
+        8,
+        reason.unwrap_or(0).max(6),
+        owner.unwrap_or(0).max(5),
+    ];
+    // Long names displace the latency and the owner, which the details show.
+    let longest = names.iter().map(|it| it.chars().count()).max().unwrap_or(0);
+    let room = |columns: &[usize]| {
+        usize::from(area.width).saturating_sub(columns.iter().sum::<usize>() + 7)
+    };
+    for optional in [3, 5] {
+        if room(&columns) < longest {
+            columns[optional] = 0;
+        }
+    }
+    columns[0] = room(&columns);
+    let rows = names.iter().filter_map(|name| {
+        let it = model.origins.get(*name)?;
         let flags = match it.flags {
             Flags::NONE => String::new(),
-            flags => format!(" {flags}"),
+            flags => format!(" {}", format_flags(flags)),
         };
         let held = match it.since_ms {
             0 => "-".to_owned(),
@@ -254,7 +278,7 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         };
         let verdict = format!("{} {}{flags}", verdict_symbol(it.verdict), it.verdict);
         Some(Row::new([
-            Cell::from(sanitize_for_terminal(name)),
+            Cell::from(sanitize_for_terminal(&shorten(name, &names, columns[0]))),
             Cell::from(verdict).style(foreground_style(verdict_color(it.verdict))),
             Cell::from(held),
             Cell::from(format_us_as_ms(u64::from(it.latency_us))),
@@ -262,14 +286,7 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
             Cell::from(sanitize_for_terminal(&it.owner)),
         ]))
     });
-    let widths = [
-        Constraint::Fill(3),
-        Constraint::Length(17),
-        Constraint::Length(11),
-        Constraint::Length(8),
-        Constraint::Fill(2),
-        Constraint::Fill(1),
-    ];
+    let widths = columns.map(to_length);
     let head = ["ORIGIN", "VERDICT", "AGE", "LATENCY", "REASON", "OWNER"];
     draw_table(
         model,
@@ -284,11 +301,15 @@ fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
     let visible = usize::from(area.height.max(1) - 1);
     let first = first_visible_row(model, Pane::Events, visible);
     let rows = model.events.iter().rev().skip(first).take(visible);
+    let names = Vec::from_iter(rows.clone().map(|it| &*it.origin));
+    let name_width = usize::from(area.width).saturating_sub(38) * 3 / 5;
     let rows = rows.map(|it| {
         let to = parse_verdict(&it.to);
         Row::new([
             Cell::from(format_time_of_day(it.since_ms)),
-            Cell::from(sanitize_for_terminal(&it.origin)),
+            Cell::from(sanitize_for_terminal(&shorten(
+                &it.origin, &names, name_width,
+            ))),
             Cell::from(format!("{} -> {} {}", it.from, verdict_symbol(to), it.to))
                 .style(foreground_style(verdict_color(to))),
             Cell::from(sanitize_for_terminal(&it.reason)),
@@ -297,7 +318,7 @@ fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
     });
     let widths = [
         Constraint::Length(11),
-        Constraint::Fill(3),
+        to_length(name_width),
         Constraint::Length(21),
         Constraint::Fill(2),
         Constraint::Fill(1),
@@ -310,6 +331,10 @@ fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         frame,
         area,
     );
+}
+
+fn to_length(columns: usize) -> Constraint {
+    Constraint::Length(u16::try_from(columns).unwrap_or(u16::MAX))
 }
 
 /// Returns the index of the first row of `pane` to draw, so that the cursor is among the `visible`

@@ -90,7 +90,7 @@ impl Page {
         let shown = &self.origins.shown;
         writer.write_labelled_gauge(
             "origin_verdict",
-            "Current verdict of an origin that is not Up or that matches `metrics.origins`, with a \
+            "The POP's verdict of an origin that is not Up or that matches `metrics.origins`, with a \
              constant value of 1. The labels are the origin's name, its verdict and the reason \
              key. Normally only the member that decided the verdict exports the series.",
             &verdict_series("origin", shown),

@@ -11,7 +11,8 @@ use watchfire_config::{
 };
 use watchfire_probe_core::check::CheckPacker;
 
-use super::content::{HeldFile, ValidContent, parse_text};
+use super::HeldFile;
+use super::content::{ValidContent, parse_text};
 
 /// The new and the last valid content of one origins file, between which a reload chooses.
 #[derive(Clone)]

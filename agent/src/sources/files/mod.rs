@@ -25,12 +25,12 @@ use watchfire_config::{
 };
 use watchfire_probe_core::check::CheckPacker;
 
-pub(crate) use self::content::HeldFile;
 use self::content::parse_text;
 use self::revise::Baseline;
 use self::select::Selection;
 use self::watch::PatternWatch;
 use self::writers::Writers;
+pub(crate) use super::read::{HeldFile, ReadMode};
 use super::source::{Generated, Listing, OriginSources};
 use crate::file_list::ExaminedFiles;
 use crate::limits::ORIGINS_FILES_POLLED;
@@ -53,24 +53,6 @@ const STABLE_AGE: Duration = Duration::from_secs(2);
 
 /// The time after which a warning is logged about a file that is still being written.
 const UNSTABLE_WARNING_DELAY: Duration = Duration::from_secs(10);
-
-/// The reason for reading the origins files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadMode {
-    /// The agent is starting, so the only previous content is the persisted last valid content.
-    Start,
-    /// The agent is polling for changes in the background.
-    Poll,
-    /// An operator requested the diff of a reload. Nothing is applied.
-    DryRun,
-    /// The agent has rewritten one of its generated files, and no full reload was requested.
-    GeneratedFile,
-    /// An operator requested a reload.
-    Reload {
-        /// Whether to apply the reload even if it exceeds `origins.removals_max_percent`.
-        allow_removals: bool,
-    },
-}
 
 /// The result of reading the origins files.
 pub(crate) struct Read {

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, Quotas, Scope, StoredOrigins};
 use watchfire_probe_core::policy::Policy;
 
+use super::HeldFile;
 use super::candidate::Candidate;
-use super::content::{HeldFile, ValidContent};
+use super::content::ValidContent;
 use super::select::{Selection, Totals, select_contents};
 use super::{FileState, OriginsFileReader, PendingChange};
 

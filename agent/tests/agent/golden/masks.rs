@@ -34,6 +34,7 @@ const BY_SUBCOMMAND: &[(&str, &[(&str, &str)])] = &[
         &[
             (r"uptime ([0-9]+m )?[0-9]+[ms]", "uptime [AGE]"),
             (r"digest [0-9a-f]{16}", "digest [DIGEST]"),
+            (r" for ([0-9]+m )?[0-9]+[ms] \[", " for [AGE] ["),
             (r"(?m)^([a-z_]+)( +[0-9]+){4}$", "$1  [N]  [N]  [N]  [N]"),
             // Only counters above zero are listed.
             (r"(?m)(^[a-z_]+ +[0-9]+\n)+", "[COUNTER]  [N]\n"),

@@ -25,6 +25,8 @@ watchfire key new pop.key
 const EXAMPLE_FILES: &str = "\
 ip address add 192.0.2.9/32 dev lo
 mkdir /var/log/watchfire
+mount -t tmpfs none /etc/nginx
+echo 'upstream shop { server 192.0.2.10; }' > /etc/nginx/nginx.conf
 umask 077
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=example \
   -keyout origins.d/probe.key -out origins.d/probe.pem
@@ -64,6 +66,9 @@ fn write_nats_credentials(file: &Path) {
 
 #[test]
 fn every_toml_example_passes_config_check() {
+    if !watchfire_testkit::has_nginx() {
+        return;
+    }
     in_sandbox(|| {
         let home = tempfile::tempdir().unwrap();
         let write = |file, text: &str| fs::write(home.path().join(file), text).unwrap();

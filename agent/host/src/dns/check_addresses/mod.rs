@@ -545,8 +545,9 @@ fn not_found_message(spec: &CheckSpec, name: &str, known: &Resolution) -> String
     let detail = match &known.unresolved_target {
         Some(target) => format!(" ({target})"),
         None if is_trusted => String::new(),
-        None => " (the hosts file and the search list apply to a tenant's origins only with \
-                 resolver.local_names = \"all\")"
+        None => " (the hosts file and the search list do not apply, because the origin has a \
+                 tenant or its file is owned by neither root nor the agent's user; change the \
+                 owner, or set resolver.local_names = \"all\")"
             .to_owned(),
     };
     format!("DNS has no address for {name}{detail}")

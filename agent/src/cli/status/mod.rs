@@ -1,0 +1,191 @@
+//! `watchfire status`: prints what needs attention, and then the state of the agent and of its POP.
+
+mod details;
+mod problems;
+
+use clap::Args;
+use watchfire_api::{AdminCall, Screen, ScreenAsked, Status};
+
+use super::client::ClientOptions;
+use super::output::{Failure, print_json};
+use super::text::{MANUAL_DIR, Problem, count_with_noun, format_columns};
+use super::transcript::escape_for_terminal;
+
+/// The size of the screen that the output fits without `--all`, excluding the shell's prompt.
+const ROWS: usize = 23;
+const COLUMNS: usize = 80;
+
+/// The number of origins, files or members that are listed for each kind of problem without `--all`.
+const LISTED: usize = 5;
+
+#[derive(Args)]
+pub(super) struct Options {
+    /// List every problem and every member, and add probe latencies and counters
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<(), Failure> {
+    let answer = client.send_request(&AdminCall::Status)?;
+    if client.format.json {
+        return print_json(&answer);
+    }
+    let status: Status = serde_json::from_value(answer)?;
+    let mut screen = Screen::default();
+    if status.down + status.unknown > 0 {
+        let answer = client.send_request(&AdminCall::Screen(ScreenAsked::default()))?;
+        screen = serde_json::from_value(answer)?;
+    }
+    let found = problems::find(&status, &screen.origins, if *all { usize::MAX } else { LISTED });
+    let problems = Vec::from_iter(found.iter().map(format_problem));
+    let mut summary = Vec::new();
+    if found.iter().any(|it| !it.section.is_empty()) {
+        summary.push(format!("The [sections] are in {MANUAL_DIR}/operations/runbook.md.\n"));
+    }
+    add_agent_summary(&status, &mut summary);
+    let mut details = details::describe(&status);
+    details.push(format_members(&status));
+    if !all {
+        outln!("{}", fit_to_screen(problems, summary, details).join("\n"));
+        return Ok(());
+    }
+    outln!("{}\n", [problems, summary, details].concat().join("\n"));
+    outln!("member ID {}\n", status.node_id);
+    print_latencies_and_counters(&status);
+    Ok(())
+}
+
+fn format_problem(problem: &Problem<'_>) -> String {
+    let mut lines = problem.text.lines().map(|it| escape_for_terminal(it.as_bytes()));
+    let mut text = format!("{}: {}", problem.label, lines.next().unwrap_or_default());
+    if !problem.section.is_empty() {
+        text += &format!(" [{}]", problem.section);
+    }
+    lines.fold(text, |text, line| text + "\n" + &line)
+}
+
+/// Returns `summary`, preceded by the `problems` and followed by the `details` that fit beside it.
+fn fit_to_screen(problems: Vec<String>, summary: Vec<String>, details: Vec<String>) -> Vec<String> {
+    let rows = |text: &String| -> usize {
+        (text.split('\n').map(|it| it.chars().count().div_ceil(COLUMNS).max(1))).sum()
+    };
+    let mut free = ROWS.saturating_sub(summary.iter().map(rows).sum::<usize>() + 1);
+    let mut is_complete = true;
+    let mut fits = |text: &String| {
+        let rest = free.checked_sub(rows(text));
+        (free, is_complete) = (rest.unwrap_or(free), is_complete && rest.is_some());
+        rest.is_some()
+    };
+    // A problem that is too long for the screen keeps the start of its first line.
+    let start = |text: &str| String::from_iter(text.chars().take_while(|it| *it != '\n').take(2 * COLUMNS));
+    let problems = problems.into_iter().filter_map(|it| [it.clone(), start(&it)].into_iter().find(&mut fits));
+    let mut lines = [problems.collect(), summary].concat();
+    lines.extend(details.into_iter().filter(fits));
+    lines.extend((!is_complete).then(|| "`watchfire status --all` shows the rest.".to_owned()));
+    lines
+}
+
+fn add_agent_summary(status: &Status, lines: &mut Vec<String>) {
+    lines.push(format!(
+        "{}{}, uptime {}, watchfire {}{}, {}",
+        status.node,
+        (status.pop.as_ref()).map_or(String::new(), |pop| format!(" in POP {pop:?}")),
+        humantime::format_duration(std::time::Duration::from_secs(status.uptime_s)),
+        status.version,
+        if status.draining { ", draining" } else { "" },
+        count_with_noun(status.members.iter().filter(|it| it.state == "alive").count(), "live member"),
+    ));
+    lines.push(format!(
+        "{} ({} up, {} down, {} unknown{}), {}, {} probed by this agent (backend: {})",
+        count_with_noun(status.origins, "origin"),
+        status.up,
+        status.down,
+        status.unknown,
+        match status.origins_draining {
+            0 => String::new(),
+            draining => format!(", {draining} draining"),
+        },
+        count_with_noun(status.checks, "check"),
+        status.checks_probed,
+        status.backend
+    ));
+}
+
+fn format_members(status: &Status) -> String {
+    let head = ["MEMBER", "ADDRESS", "STATE", "CAPACITY", "EPOCH", ""];
+    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    for member in &status.members {
+        let mut remarks = Vec::new();
+        if member.draining {
+            remarks.push("draining");
+        }
+        if member.braked {
+            remarks.push("braked");
+        }
+        if !member.prober_healthy {
+            remarks.push("cannot probe");
+        }
+        rows.push(vec![
+            member.name.clone(),
+            member.addr.clone(),
+            member.state.clone(),
+            member.capacity.to_string(),
+            member.epoch.to_string(),
+            remarks.join(", "),
+        ]);
+    }
+    format!("\n{}", format_columns(&rows).trim_end())
+}
+
+/// Prints the agent's latency percentiles and non-zero counters as two tables.
+fn print_latencies_and_counters(status: &Status) {
+    let mut rows = vec![
+        ["LATENCY", "COUNT", "P50 (us)", "P99 (us)", "MAX (us)"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    for (name, latency) in status
+        .latencies
+        .iter()
+        .filter(|(_, latency)| latency.count > 0)
+    {
+        rows.push(vec![
+            name.clone(),
+            latency.count.to_string(),
+            latency.p50_us.to_string(),
+            latency.p99_us.to_string(),
+            latency.max_us.to_string(),
+        ]);
+    }
+    if rows.len() > 1 {
+        outln!("{}", format_columns(&rows));
+    }
+    let mut rows = vec![
+        ["COUNTER", "TOTAL SINCE START-UP"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    for (name, count) in status.counters.iter().filter(|(_, count)| **count > 0) {
+        rows.push(vec![name.clone(), count.to_string()]);
+    }
+    outln!("{}", format_columns(&rows).trim_end());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_amount_of_text_fits_the_screen_and_starts_with_a_problem() {
+        for (count, length) in [(1, 5_000), (3, 70), (40, 200), (500, 10)] {
+            let texts = |letter: &str| vec![letter.repeat(length); count];
+            let lines = fit_to_screen(texts("p"), vec!["summary".to_owned()], texts("d"));
+            let rows: usize = lines.iter().map(|it| it.len().div_ceil(COLUMNS)).sum();
+            assert!(rows <= ROWS && lines[0].starts_with('p'), "{lines:?}");
+            assert!(lines.contains(&"summary".to_owned()));
+            assert_eq!(lines.last().unwrap().contains("--all"), count != 3);
+        }
+    }
+}
