@@ -16,6 +16,16 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "Origin {{ $labels.origin }} is Down in POP {{ $labels.pop }} (reason: {{ $labels.reason }})."
+      # Only its owner exports a Down origin, but every agent counts it, together with its own local Downs.
+      - alert: WatchfireOriginDownUnscraped
+        expr: |
+          min by (pop) (sum by (pop, instance) (watchfire_origins_by_verdict{verdict="down"} or -watchfire_origin_local_down))
+            > (count by (pop) (group by (pop, origin) (watchfire_origin_verdict{verdict="down"})) or 0 * count by (pop) (watchfire_checks))
+          and max by (pop) (watchfire_members{state="alive"}) > count by (pop) (watchfire_checks)
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "Origins are Down in POP {{ $labels.pop }}, and Prometheus does not scrape the agent that exports their names."
       - alert: WatchfireOriginUnknown
         expr: max by (pop, origin, reason) (watchfire_origin_verdict{verdict="unknown",reason!="denied"}) == 1
         for: 5m
@@ -33,8 +43,11 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "An override or a freeze has been active in POP {{ $labels.pop }} for more than 24 hours."
+      # A live member that is not scraped still probes, so the sum is incomplete without it.
       - alert: WatchfireCoverageLost
-        expr: sum by (pop) (watchfire_checks_probed) < max by (pop) (watchfire_checks - watchfire_checks_denied)
+        expr: |
+          sum by (pop) (watchfire_checks_probed) < max by (pop) (watchfire_checks - watchfire_checks_denied)
+          unless max by (pop) (watchfire_members{state="alive"}) > count by (pop) (watchfire_checks_probed)
         for: 1m
         labels: { severity: page }
         annotations:

@@ -42,6 +42,7 @@ tests:
     alert_rule_test:
       - { eval_time: 15m, alertname: WatchfireAgentGone, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireOriginDown, exp_alerts: [] }
+      - { eval_time: 15m, alertname: WatchfireOriginDownUnscraped, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireOriginUnknown, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireDownHidden, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireOverrideForgotten, exp_alerts: [] }
@@ -342,3 +343,40 @@ tests:
           - exp_labels: { severity: page, instance: "a:9946", pop: ams }
             exp_annotations:
               summary: "The server at a:9946 reaches no origin, although other servers in POP ams do."
+  - name: WatchfireOriginDownUnscraped
+    interval: 1m
+    input_series:
+      - { series: 'watchfire_checks{pop="missing",instance="1"}', values: "9x10" }
+      - { series: 'watchfire_members{pop="missing",instance="1",state="alive"}', values: "2x10" }
+      - { series: 'watchfire_origins_by_verdict{pop="missing",instance="1",verdict="up"}', values: "8x10" }
+      - { series: 'watchfire_origins_by_verdict{pop="missing",instance="1",verdict="down"}', values: "1x10" }
+      - { series: 'watchfire_checks{pop="exported",instance="1"}', values: "9x10" }
+      - { series: 'watchfire_members{pop="exported",instance="1",state="alive"}', values: "2x10" }
+      - { series: 'watchfire_origins_by_verdict{pop="exported",instance="1",verdict="up"}', values: "8x10" }
+      - { series: 'watchfire_origins_by_verdict{pop="exported",instance="1",verdict="down"}', values: "1x10" }
+      - { series: 'watchfire_origin_verdict{pop="exported",instance="1",origin="o",verdict="down",reason="bad_status"}', values: "1x10" }
+      - { series: 'watchfire_checks{pop="local",instance="1"}', values: "9x10" }
+      - { series: 'watchfire_members{pop="local",instance="1",state="alive"}', values: "2x10" }
+      - { series: 'watchfire_origins_by_verdict{pop="local",instance="1",verdict="up"}', values: "8x10" }
+      - { series: 'watchfire_origins_by_verdict{pop="local",instance="1",verdict="down"}', values: "1x10" }
+      - { series: 'watchfire_origin_local_down{pop="local",instance="1",origin="l"}', values: "1x10" }
+    promql_expr_test:
+      - expr: count by (alertname, pop) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="WatchfireOriginDownUnscraped",pop="missing"}', value: 1 }
+          - { labels: '{alertname="WatchfireOriginDown",pop="exported"}', value: 1 }
+          - { labels: '{alertname="WatchfireOriginDownLocally",pop="local"}', value: 1 }
+  - name: a live member that is not scraped is no loss of coverage
+    interval: 1m
+    input_series:
+      - { series: 'watchfire_checks{pop="a",instance="1"}', values: "9x10" }
+      - { series: 'watchfire_members{pop="a",instance="1",state="alive"}', values: "2x10" }
+      - { series: 'watchfire_origins_by_verdict{pop="a",instance="1",verdict="up"}', values: "9x10" }
+      - { series: 'watchfire_origins_by_verdict{pop="a",instance="1",verdict="down"}', values: "0x10" }
+      - { series: 'watchfire_checks_denied{pop="a",instance="1"}', values: "0x10" }
+      - { series: 'watchfire_checks_probed{pop="a",instance="1"}', values: "4x10" }
+    promql_expr_test:
+      - expr: count by (alertname, pop) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []

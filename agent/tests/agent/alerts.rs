@@ -70,10 +70,11 @@ impl Prometheus {
         }
     }
 
-    /// Starts Prometheus in `folder` with `config`.
+    /// Starts Prometheus in `folder` with `config`, in which its default address is replaced.
     fn run(folder: &Path, config: &str, native_histograms: bool) -> Self {
-        fs::write(folder.join("prometheus.yml"), config).unwrap();
         let address = free_addresses(1)[0];
+        let config = config.replace("localhost:9090", &address.to_string());
+        fs::write(folder.join("prometheus.yml"), config).unwrap();
         let process = Command::new("prometheus")
             .arg("--config.file=prometheus.yml")
             .arg("--storage.tsdb.path=data")
@@ -167,6 +168,17 @@ fn skew(at: SocketAddr) -> Trouble {
     let trouble = Trouble::new("skew", 2);
     for agent in &trouble.pop.agents {
         agent.write_origins(&origin("one", at, &agent.name));
+    }
+    trouble.start()
+}
+
+/// Starts two agents, of which only the unscraped one probes a failing origin.
+fn unscraped(at: SocketAddr) -> Trouble {
+    let mut trouble = Trouble::new("unscraped", 2);
+    trouble.metrics.truncate(1);
+    trouble.pop.agents[0].edit("[node]\n", "[node]\ncapacity = 0\n");
+    for agent in &trouble.pop.agents {
+        agent.write_origins(&origin("bad", at, "503"));
     }
     trouble.start()
 }
@@ -285,6 +297,7 @@ fn every_alert_fires_for_its_cause() {
         stretched.start(),
         misconfigured(at),
         skew(at),
+        unscraped(at),
         keys(),
         waits(at),
         busy.start(),

@@ -133,8 +133,10 @@ fn each_alert_fires_in_its_test_and_not_in_a_calm_pop() {
     assert!(good, "{said}");
     let (good, said) = promtool(&["test", "rules", "alerts_test.yml"], "");
     assert!(good, "{said}");
-    let (good, said) = promtool(&["test", "rules", "fleet/central-rules_test.yml"], "");
-    assert!(good, "{said}");
+    for file in ["fleet/central-rules_test.yml", "fleet/pop-rules_test.yml"] {
+        let (good, said) = promtool(&["test", "rules", file], "");
+        assert!(good, "{said}");
+    }
     let tests = fs::read_to_string(docs().join("monitoring/alerts_test.yml")).unwrap();
     for alert in alerts() {
         // Each alert has one test in which it fires and one in which it does not.
@@ -164,6 +166,7 @@ fn each_reason_and_each_alert_has_its_page() {
         .map(str::to_owned)
         .chain(alerts())
         .chain(alerts_in("monitoring/fleet/central-rules.yml"))
+        .chain(alerts_in("monitoring/fleet/pop-rules.yml"))
         .collect();
     assert_eq!(told, all);
 }

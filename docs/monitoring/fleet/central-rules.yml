@@ -1,20 +1,26 @@
 # The rules of the central Prometheus, or of the ruler of Thanos or Mimir.
 # Each rule uses the results of the rules above it, so they must stay in one group.
+# A POP can have several Prometheus servers, so the rules first reduce its series to one. They ignore
+# samples that are older than two minutes, because a dead server sends no staleness markers.
 groups:
   - name: watchfire-fleet
     rules:
       # One series for each POP that reports. The value is 1 if an origin without a series counts as
-      # Up there, and 0 if the POP holds back Down verdicts or has left origins out.
+      # Up there, and 0 if the POP holds back Down verdicts or does not report every failure.
       - record: fleet_pop:watchfire_complete
         expr: |
-          max by (fleet, pop) (pop:watchfire_held + pop:watchfire_origins_left_out) == bool 0
-          and on (fleet, pop) pop:watchfire_agents > 0
-          and on (fleet, pop) time() - timestamp(pop:watchfire_agents) < 120
+          min by (fleet, pop) (
+            pop:watchfire_held + pop:watchfire_origins_left_out
+              + (pop:watchfire_origins_unscraped or 0 * pop:watchfire_held)
+            and pop:watchfire_agents > 0
+            and time() - timestamp(pop:watchfire_agents) < 120
+          ) == bool 0
 
       - record: fleet_tenant_origin:watchfire_down_pops
         expr: |
           count by (fleet, origin, tenant) (
-            pop:watchfire_origin_not_up{verdict="down"} and on (fleet, pop) fleet_pop:watchfire_complete
+            bottomk by (fleet, pop, origin) (1, time() - timestamp(pop:watchfire_origin_not_up{verdict="down"}) < 120)
+            and on (fleet, pop) fleet_pop:watchfire_complete
           )
       # If POPs disagree about the tenant, the most frequent one applies.
       - record: fleet_origin:watchfire_down_pops
@@ -29,14 +35,15 @@ groups:
           + on (fleet) group_left () sum by (fleet) (fleet_pop:watchfire_complete)
           - on (fleet, origin) group_left () (
               count by (fleet, origin) (
-                pop:watchfire_origin_not_up and on (fleet, pop) fleet_pop:watchfire_complete == 1
+                group by (fleet, pop, origin) (time() - timestamp(pop:watchfire_origin_not_up) < 120)
+                and on (fleet, pop) fleet_pop:watchfire_complete == 1
               )
             or on (fleet, origin) 0 * fleet_origin:watchfire_down_pops
           )
       - record: fleet_pop:watchfire_origins_lost
         expr: |
           count by (fleet, pop) (
-            pop:watchfire_origin_not_up{verdict="down"}
+            group by (fleet, pop, origin) (time() - timestamp(pop:watchfire_origin_not_up{verdict="down"}) < 120)
             and on (fleet, origin) fleet_origin:watchfire_up_pops >= fleet_origin:watchfire_down_pops
           )
           and on (fleet, pop) fleet_pop:watchfire_complete
@@ -51,7 +58,7 @@ groups:
         expr: |
           fleet_pop:watchfire_origins_lost >= 5
           and on (fleet, pop)
-          fleet_pop:watchfire_origins_lost >= 0.01 * sum by (fleet, pop) (pop:watchfire_origins)
+          fleet_pop:watchfire_origins_lost >= 0.01 * sum by (fleet, pop) (max by (fleet, pop, verdict) (pop:watchfire_origins))
         for: 2m
         labels: { severity: page }
         annotations:

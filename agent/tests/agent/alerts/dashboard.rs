@@ -34,6 +34,23 @@ pub(super) fn has_data(prometheus: &Prometheus, query: &str) -> bool {
     series.any(|series| series["value"][1].as_str().is_some_and(|it| it != "NaN"))
 }
 
+/// Grafana applies a table's default unit to every column, and so formats the name 10042 as 10.0 K.
+#[test]
+fn tables_have_units_only_for_numeric_columns() {
+    for file in ["dashboard.json", "fleet/dashboard.json"] {
+        let text = fs::read_to_string(repository().join("docs/monitoring").join(file)).unwrap();
+        let dashboard: Value = serde_json::from_str(&text).unwrap();
+        let panels = dashboard["panels"].as_array().unwrap().iter();
+        for table in panels.filter(|panel| panel["type"] == "table") {
+            let config = &table["fieldConfig"];
+            assert!(config["defaults"]["unit"].is_null(), "{}", table["title"]);
+            for rule in config["overrides"].as_array().into_iter().flatten() {
+                assert_eq!(rule["matcher"]["options"], "number", "{}", table["title"]);
+            }
+        }
+    }
+}
+
 #[test]
 fn every_query_has_data_with_classic_and_with_native_histograms() {
     if !watchfire_testkit::has_program("prometheus") {

@@ -5,13 +5,14 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use serde_json::{Value, json};
 use watchfire_table::TableVerdict::Up;
 
 use super::dashboard::has_data;
 use super::{Prometheus, TIMEOUT, Trouble, origin, repository};
+use crate::support::free_addresses;
 use crate::support::origin::{Origin, Reply};
 
 const POPS: [&str; 3] = ["ams", "fra", "a\"}{{.}}\\"];
@@ -122,7 +123,7 @@ fn each_incident_gives_exactly_one_central_alert() {
     let central = Prometheus::run(folders[3].path(), &config, false);
     let start =
         |index: usize| start_pop(index, server.addr, central.address, folders[index].path());
-    let [(ams, _prometheus), (mut fra, _fra_prometheus), third] = [0, 1, 2].map(start);
+    let [(ams, ams_prometheus), (mut fra, _fra_prometheus), third] = [0, 1, 2].map(start);
     let wait_for_data =
         |query: &str| ams.pop.agents[0].wait(query, TIMEOUT, || has_data(&central, query));
     let wait_for_alerts = |expected: Value| {
@@ -138,6 +139,8 @@ fn each_incident_gives_exactly_one_central_alert() {
     for query in queries() {
         wait_for_data(&query);
     }
+    let link_works = "absent(job:watchfire_remote_write_failing)";
+    assert!(has_data(&ams_prometheus, link_works));
 
     fault.store(ORIGINS_BLOCK_FRA, Ordering::Relaxed);
     wait_for_data(&format!("fleet_pop:watchfire_origins_lost == {BLOCKED}"));
@@ -154,4 +157,29 @@ fn each_incident_gives_exactly_one_central_alert() {
         has_data(&central, ever),
         "another alert has fired in between"
     );
+}
+
+#[test]
+fn a_pop_pages_by_itself_if_its_remote_write_has_never_worked() {
+    if !watchfire_testkit::has_program("prometheus") {
+        return;
+    }
+    let is_dead = Arc::new(AtomicBool::new(false));
+    let fails = Arc::clone(&is_dead);
+    // This server is also a receiver that rejects every remote write.
+    let server = Origin::new("127.0.0.1", move |path| match path {
+        "/api/v1/write" => Reply::Status(404),
+        _ if path.starts_with("/dead/") && fails.load(Ordering::Relaxed) => Reply::Status(503),
+        _ => Reply::Status(200),
+    });
+    let pops = [server.addr, free_addresses(1)[0]].map(|receiver| {
+        let folder = tempfile::tempdir().unwrap();
+        (start_pop(0, server.addr, receiver, folder.path()), folder)
+    });
+    is_dead.store(true, Ordering::Relaxed);
+    let pages = "ALERTS{alertname='WatchfireOriginDown',remote_write='failing',alertstate='firing'} \
+                 and on (pop) ALERTS{alertname='WatchfireRemoteWriteFailing',alertstate='firing'}";
+    for ((agents, prometheus), _) in &pops {
+        agents.pop.agents[0].wait("both pages", TIMEOUT, || has_data(prometheus, pages));
+    }
 }

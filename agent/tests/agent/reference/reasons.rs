@@ -19,19 +19,19 @@ const PASSING: [Reason; 3] = [Reason::Passed, Reason::Degraded, Reason::Silent];
 
 #[test]
 fn reference_is_current() {
-    let runbook = read("docs/operations/runbook.md");
+    let runbook = read("docs/operations/runbook.md").replace('\n', " ");
     let mut page = Markdown::new("wire/src/verdict.rs", INTRODUCTION);
     let mut section = |text: &str, causes: Vec<Cause>| {
         let item = |cause: &Cause| {
             let key = cause.key();
+            let meaning = prose(&sentence(cause.words()));
             assert!(
-                runbook.contains(&format!("\n### {key}\n")),
-                "no runbook section for {key}"
+                runbook.contains(&format!(" ### {key}  {meaning} ")),
+                "the runbook needs a section {key} that starts with: {meaning}"
             );
             format!(
-                "[`{key}`](../operations/runbook.md#{key}) ({}): {}",
+                "[`{key}`](../operations/runbook.md#{key}) ({}): {meaning}",
                 cause.code(),
-                prose(&sentence(cause.words())),
             )
         };
         page.block(text);
