@@ -6,16 +6,23 @@
 //!
 //! 1. The first candidate starts at once. The second and third start as backups if there has been
 //!    no evidence for their waiting time, and pay from the backup budget until a peer has fetched
-//!    their slot. A timeout never starts any other member. Others only move up when members above
-//!    them die, leave, become unhealthy, decline the check or are known to lack it.
-//! 2. A slot whose author could not measure the check is weak. It is evidence to all members but
-//!    the first three candidates, and does not stop a member that can measure.
+//!    their verdict slot. A timeout never starts any other member. Others only move up when members
+//!    above them die, leave, become unhealthy, decline the check or are known to lack it.
+//! 2. A verdict slot whose author could not measure the check is weak. It is evidence to all
+//!    members but the first three candidates, and does not stop a member that can measure.
 //! 3. A node that becomes the first candidate while another member probes takes over only after a
 //!    delay. Otherwise, each step of a rollout would move each check.
 //! 4. If the owner is suspect, the first unsuspected candidate probes as its shadow, within the
 //!    budget, unless that candidate is late. A node that suspects most of the POP is in a minority
 //!    partition, where it ignores the positions of suspects and the budget.
-//! 5. A node stops probing when there is evidence from a higher-ranked member, and not before.
+//! 5. A node stops probing in four cases:
+//!    - It is unhealthy.
+//!    - There is evidence from an unsuspected member that ranks above it. If the node is not
+//!      eligible, evidence from any unsuspected member is sufficient.
+//!    - It is a backup or shadow, three candidates rank above it, and its verdict slot does not
+//!      win. This does not apply in a minority partition, or while members are joining and there
+//!      is no evidence.
+//!    - It is a backup or shadow, and the budget for such probes cannot pay for the next one.
 
 use core::time::Duration;
 
