@@ -102,3 +102,4 @@ fi
 /usr/include/watchfire.h
 /usr/lib64/libwatchfire_table.a
 /usr/lib64/pkgconfig/*
+%license /usr/share/licenses/libwatchfire-table-devel

@@ -38,8 +38,13 @@ def create_root(package: str) -> Path:
     """Returns a new root directory that contains only the licences of `package`."""
     root = WORK / "roots" / package
     shutil.rmtree(root, ignore_errors=True)
-    copy(root, f"usr/share/doc/{package}/", REPOSITORY, "LICENSE-*")
+    add_licences(root, f"usr/share/doc/{package}/")
     return root
+
+
+def add_licences(root: Path, directory: str) -> None:
+    for pattern in ("LICENSE-*", "agent/debian/copyright"):
+        copy(root, directory, REPOSITORY, pattern)
 
 
 def copy(root: Path, destination: str, base: Path, pattern: str) -> None:

@@ -39,7 +39,7 @@ def pack_deb(root: Path, output: Path, section: str, depends: Sequence[str], tex
 def agent_deb(build: Build, output: Path) -> None:
     root = contents.create_root("watchfire")
     contents.add_agent(root, build, generate_man_pages(build), "vendor-completions")
-    contents.copy(root, "DEBIAN/", REPOSITORY, "agent/debian/*")
+    contents.copy(root, "DEBIAN/", REPOSITORY, "agent/debian/p*")
     text = (
         "origin health checks for a POP\n One agent runs on each server. Each origin is probed by "
         "one agent, and every\n proxy reads the verdict from shared memory."
@@ -107,7 +107,8 @@ def rpms(build: Build, output: Path) -> None:
     contents.add_agent(root, build, generate_man_pages(build), "site-functions")
     contents.add_library(root, build, "usr/lib64")
     contents.add_development_files(root, build, "usr/lib64")
-    contents.copy(root, "usr/share/licenses/libwatchfire-table/", REPOSITORY, "LICENSE-*")
+    for package in ("libwatchfire-table", "libwatchfire-table-devel"):
+        contents.add_licences(root, f"usr/share/licenses/{package}/")
     macros = {
         "_topdir": WORK / "rpm",
         "_rpmdir": output,

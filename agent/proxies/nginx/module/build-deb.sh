@@ -33,7 +33,7 @@ build_package() {
   chmod 644 "$root/usr/lib/nginx/modules/$library"
   echo "load_module modules/$library;" >"$root/usr/share/nginx/modules-available/$conf"
   install -D -m 644 -t "$root/usr/share/doc/$package" "$repository"/LICENSE-{MIT,APACHE} \
-    "$repository/docs/proxies/nginx.md"
+    "$repository/agent/debian/copyright" "$repository/docs/proxies/nginx.md"
 
   # Debian's own module packages use these fragments to manage the link in modules-enabled.
   for script in postinst prerm postrm; do
