@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The parts of tools/package/trial that test the module packages, an upgrade and the playbook. That
+# The parts of tools/package/trial that test the module packages and an upgrade. That
 # script defines the variables and the helper functions.
 # shellcheck disable=SC2154
 
@@ -48,10 +48,11 @@ HAPROXY
   there systemctl daemon-reload
 }
 
-# Prints the status of each request to the port $1, until the file /root/stop exists.
+# Prints the status of each request to the port $1, until the file /root/stop exists. $2 is the number
+# of requests per second.
 send_traffic() {
-  there timeout 300 sh -c "until [ -e /root/stop ]; do
-    curl --silent --rate 200/s --output /dev/null --write-out '%{http_code}\n' 'http://127.0.0.1:$1/?[1-200]'
+  there timeout 1800 sh -c "until [ -e /root/stop ]; do
+    curl --silent --rate $2/s --output /dev/null --write-out '%{http_code}\n' 'http://127.0.0.1:$1/?[1-$2]'
   done; true"
 }
 
@@ -79,7 +80,7 @@ upgrade_from() {
   done
   pids=$(main_pids) files=$(configuration)
   for port in 8080 8081; do
-    send_traffic "$port" > "$work/statuses-$port" &
+    send_traffic "$port" 200 > "$work/statuses-$port" &
     clients+=($!)
   done
   sleep 2
@@ -107,43 +108,4 @@ upgrade_from() {
     there sh -c "dpkg --purge \$(ls /root/new | cut -d_ -f1)"
   holds "the purge keeps the configuration" test "$(configuration)" = "$files"
   holds "HAProxy starts after the purge" start_haproxy_after_reboot
-}
-
-roll_out() {
-  local switch=$first number
-  nsenter --target "$switch" --net ip link add switch up type bridge
-  for number in 1 2 3; do
-    if [ "$number" != 1 ]; then
-      boot "$number"
-      nsenter --target "$first" --net ip link set peer0 netns "$switch" name "peer$number"
-      nsenter --target "$switch" --net ip link set "peer$number" master switch up
-    else
-      nsenter --target "$switch" --net ip link set peer0 master switch
-    fi
-    echo "edge-$number ansible_host=$first" >> "$work/inventory"
-  done
-  # Stands in for ssh. Its last two arguments are the host, which is a process id, and the command.
-  cat > "$work/enter" <<'SCRIPT'
-#!/bin/bash
-exec nsenter --target "${@: -2:1}" --all --root --wd env -i PATH=/usr/sbin:/usr/bin HOME=/root sh -c "${@: -1}"
-SCRIPT
-  chmod +x "$work/enter"
-  mkdir -p "$work/packages" "$work/config/origins.d"
-  cp "$packages"/{watchfire,libwatchfire-table}_*.deb "$work/packages"
-  dpkg-deb --extract "$packages"/watchfire_*.deb "$work/files"
-  "$work/files/usr/bin/watchfire" key new "$work/config/pop.key"
-  printf '[gossip]\njoin = ["192.0.2.1"]\nkey_file = "pop.key"\n' > "$work/config/agent.toml"
-  origin shop-1 > "$work/config/origins.d/shop.toml"
-  holds "the playbook installs three servers" play
-  holds "they form one POP" has 'edge-1 .*alive' there watchfire status
-  holds "a second run succeeds" play
-  holds "and changes nothing" test "$(grep -c 'changed=0 .*failed=0' "$work/recap")" = 3
-}
-
-play() {
-  ANSIBLE_SSH_EXECUTABLE=$work/enter ANSIBLE_SSH_TRANSFER_METHOD=piped ANSIBLE_PIPELINING=true \
-    ANSIBLE_HOME=$work/ansible ansible-playbook --inventory "$work/inventory" \
-    -e "packages=$work/packages config=$work/config ansible_become=false" \
-    -e "ansible_python_interpreter=/usr/bin/python3" \
-    agent/examples/rollout.yml < /dev/null | tee "$work/recap"
 }
