@@ -32,4 +32,4 @@ macro_rules! modules {
     )*};
 }
 
-modules!(nginx haproxy agent_check envoy varnish serve each_address paths restarts follow);
+modules!(nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call);
