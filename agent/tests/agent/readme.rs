@@ -68,11 +68,11 @@ fn every_command_of_the_readme_runs_as_printed() {
         assert_eq!(
             shell.succeed("cat cargo.log"),
             "run --release -- demo\n\
+             tools/test\n\
              run --release -- run http://127.0.0.1:8000/\n\
              run --release -- status\n\
              run --release -- why http://127.0.0.1:8000/\n\
-             run --release -- top\n\
-             tools/test\n"
+             run --release -- top\n"
         );
         let report = Regex::new(r"Origins with a wrong verdict: 0\n").unwrap();
         assert!(report.is_match(&output), "{output}");

@@ -21,6 +21,23 @@
 //! assert!(first.violations.is_empty());
 //! assert_eq!(first.fingerprint, again.fingerprint, "a seed is deterministic");
 //! ```
+//!
+//! # Extend the simulator
+//!
+//! To add a fault, append it to `faults!` in `faults.rs`, and handle it in
+//! `workload/fault_phase.rs`. Implement a property of the network in `world/net.rs`, and exclude it
+//! in `is_scheduled_event`. For an event, add an `Action` to `action.rs` and execute it in
+//! `driver/actions.rs`. Record each occurrence in `world.fired`, or the run fails. The fault
+//! becomes part of `--faults all`, which changes the histories of those runs.
+//!
+//! To add an oracle, write a function in `oracle/` that calls `record_violation` if an invariant is
+//! broken. Call it from `oracle/mod.rs`, or from `send_datagram` in `driver/effects.rs` to inspect
+//! datagrams. Every oracle needs a mutation that makes it fail.
+//!
+//! To add a mutation, extend the enum, `ALL` and `as_str` in `agent/core/src/mutations.rs`, and
+//! disable the rule if `config.mutations.is_enabled` returns true for it. In `mutate.rs`, select
+//! the POP and the faults that expose the bug, and then run the `mutations` subcommand. A
+//! membership mutation also needs a test in `agent/core/src/swim/tests/mutations.rs`.
 
 #![forbid(unsafe_code)]
 

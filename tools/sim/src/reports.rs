@@ -1,4 +1,18 @@
 //! Scenarios in which the proxies send failure reports.
+//!
+//! Each proxy reports each affected origin once per second. The oracles always check the bounds on
+//! early probes and on gossip, and each scenario has a further requirement:
+//!
+//! - `single`, `single-http`: Each origin is Down in every table within 1 s of its first report.
+//!   This needs `--fast-interval-ms 200`.
+//! - `burst`: The reports trigger one probe.
+//! - `healthy`: The origin is never Down, and the triggered probes back off.
+//! - `uplink-drops`, `uplink-refuses`: No origin is Down, and no brake is released during the
+//!   outage. A later failure is detected as in `single`.
+//! - `uplink-lossy`: No origin is Down, not even locally. This needs an interval of at most 5 s.
+//! - `blocked`: The origins are Down only in the blocked servers' tables. Only the server without
+//!   an uplink is cut off.
+//! - `mass`: No brake engages, and the origins are Down in every table within 20 s.
 
 use std::fmt;
 

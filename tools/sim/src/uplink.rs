@@ -1,4 +1,16 @@
 //! Scenarios for the brake, which must distinguish an uplink outage from a mass failure of origins.
+//!
+//! The outages of `--uplink series` have these requirements:
+//!
+//! - If the uplink is dead, is slower than the timeout or drops 30 % of the packets, no origin is
+//!   Down in any table. After recovery, the probe rate stays within 1.5 times the normal rate in
+//!   every second.
+//! - If half of the members lose their uplink, no origin is Down in any table.
+//! - If a third of the origins or one whole network fails, exactly these origins are Down in every
+//!   table, within 12 s at an interval of 1 s.
+//!
+//! With `--overrides`, operators also set overrides during each outage, and one outage in twenty
+//! includes a freeze. Every table must show the latest override for each origin.
 
 use std::fmt;
 

@@ -1,5 +1,59 @@
 //! Runs the steps of a scenario. This module dispatches each action to the submodule that
 //! implements it.
+//!
+//! # Metrics
+//!
+//! Each entry names the steps and then their metrics. A propagation time ends when the last table
+//! has changed.
+//!
+//! - `wait`: `s`, `later_s`. The time since the last action; `later_s` starts at the previous
+//!   `wait` if that ended later.
+//! - `measure`: `ratio`. The received probes, divided by the scheduled probes.
+//! - `measure`, `churn`: `by_two`. The checks that several agents probed. `churn` omits edited and
+//!   failing checks, and counts probes from 1 s before to 3 s after a suspicion or a death only in
+//!   `by_two_with_takeovers`. `takeovers_s` is the total length of these periods.
+//! - `churn`: `probes_for.CAUSE`, `counted_ratio`. The increase of
+//!   `watchfire_probes_by_cause_total`, and its sum divided by the logged probes.
+//! - `churn`: `unscheduled`, `unexplained`. The logged probes from another agent than the origin's
+//!   regular prober, and those beyond that agent's count of other causes than `schedule` and
+//!   `report`.
+//! - `churn`: `duplicates_percent`. The share of the logged probes that came from a second prober,
+//!   other than in a handover or as a vote.
+//! - `measure`: `https_percent`, `ipv6_percent`. The share of the origins that received a request
+//!   over TLS, and over IPv6.
+//! - `measure`: `agents_without_io_uring`. The running agents that have no io_uring descriptor
+//!   open.
+//! - `measure`, `queries`: `delay_line_percent`, `unbound_percent`. The CPU use of the process that
+//!   delays packets, and of unbound, in percent of a core.
+//! - `kill`: `gap_s`. The time from the killed agent's last probe to another agent's first probe,
+//!   minus the interval.
+//! - `flip`, `churn`: `from_decision_ms`. The propagation time from the owner's `fall`th
+//!   consecutive failed probe. If no single agent sent all deciding probes, `churn` starts at the
+//!   origin's change.
+//! - `flip`: `from_answer_ms`. The propagation time from the last response before the first table
+//!   changed.
+//! - `flip`, `busy`: `from_change_ms`. The propagation time from the origin's failure.
+//! - `trials`: `from_request_ms`, `from_report_ms`. The propagation time from the first failed try
+//!   on any server, and on a server whose agent accepts reports.
+//! - `trials`: `probed_first`. The trials that were replaced because a regular probe failed before
+//!   any try.
+//! - `trials`: `failed_tries`, `failing_ms`. The tries that each failing origin received until 8 s
+//!   after the last trial, and their time span.
+//! - `provoke`: `late_per_5s`, `late_worst_5s`. The mean and the maximum of the owner's probes in 5
+//!   s, after the first 10 s. Each proxy sends the pool ten additional requests per second.
+//! - `provoke`: `settled_per_s`. The probe rate of all agents after the first minute.
+//! - `capture`: `tried_pairs`. The pairs of a proxy and an origin with at least one try.
+//! - `counters`: `NAME`, `NAME.min`. The increase of `watchfire_NAME_total` in the POP, and the
+//!   smallest increase on one agent.
+//! - `override`: `from_command_ms`, `ended.off_ms`. The propagation time from the start of the
+//!   command, and the error of the expiry.
+//! - `flood`: `kinds`. The number of message types that were replayed.
+//! - `flood`: `late_probes`. The probes that started more than 5 ms late. `agent_toml` must set
+//!   `metrics.listen` to `0.0.0.0:9946`.
+//! - `queries`: `per_name_and_ttl`, `foreign`. The POP's queries per name and TTL, and the queries
+//!   for names of no origin.
+//! - `run`: `false_downs`, `verdicts_lost`. The healthy origins that were Down in any table, and
+//!   the origins whose verdict disappeared. Each table is scanned at most four times per second.
 
 mod causes;
 mod churn;
