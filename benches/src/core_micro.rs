@@ -17,7 +17,7 @@ use watchfire_core::ownership::{
 };
 use watchfire_core::replica::Store;
 use watchfire_probe_core::outcome::{Outcome, Phases};
-use watchfire_probe_core::trace::{EndedProbe, Trace};
+use watchfire_probe_core::trace::{EndedProbe, ProbeHistory};
 use watchfire_wire::message::replica::{Claim, Delta, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Time, Verdict};
 
@@ -73,7 +73,7 @@ fn remembered_ns(touched: usize) -> f64 {
     const TRACED: u32 = 20_000;
     const TOGETHER: u32 = 4;
     let checks: Vec<CheckId> = (0..TRACED).map(check).collect();
-    let trace = Mutex::new(Trace::new(TRACED));
+    let trace = Mutex::new(ProbeHistory::new(TRACED));
     let mut others = vec![0_u8; touched];
     let mut probed = Vec::new();
     let mut at = Time::ZERO;

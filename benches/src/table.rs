@@ -271,7 +271,7 @@ impl Bench {
 }
 
 /// The counts from the torn-read test. `overtaken` counts the reads that returned `Lookup::Busy`.
-struct Hunt {
+struct TornReadCounts {
     reads: u64,
     overtaken: u64,
     writes: u64,
@@ -280,7 +280,7 @@ struct Hunt {
 
 /// Performs `reads` table lookups while another thread writes at full speed, and counts the torn
 /// reads. All fields of an entry are derived from one number, so a torn entry is detectable.
-fn hunt_torn(path: &Path, reads: u64) -> Result<Hunt, Box<dyn Error>> {
+fn hunt_torn(path: &Path, reads: u64) -> Result<TornReadCounts, Box<dyn Error>> {
     let mut writer = Writer::open(path, &WriterOptions::new(actor(), "bench"), monotonic_ns())?;
     for n in 0..HUNTED {
         writer.set(&name(n as usize), &entry(n))?;
@@ -320,7 +320,7 @@ fn hunt_torn(path: &Path, reads: u64) -> Result<Hunt, Box<dyn Error>> {
         ((torn, overtaken), writing.join())
     });
     let writes = writes.map_err(|_| "the writer's thread failed")??;
-    Ok(Hunt {
+    Ok(TornReadCounts {
         reads,
         overtaken: hunt.1,
         writes,

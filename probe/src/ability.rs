@@ -18,15 +18,14 @@ use crate::{host, tls_roots};
 
 /// Tests whether this host meets the prerequisites for probing a check. Results are cached, so
 /// create a new instance to detect changes to the host.
-#[doc(alias = "HostCapabilities")]
 #[derive(Debug)]
-pub struct Ability {
+pub struct HostCapabilities {
     options: Options,
     has_trusted_roots: OnceLock<bool>,
     families: OnceLock<Families>,
     /// The cached result for each socket configuration. The cache is bounded by the checks that
-    /// were tested, because callers create a new `Ability` for each set of checks.
-    socket_results: RefCell<HashMap<SocketConfig, Option<Lack>>>,
+    /// were tested, because callers create a new `HostCapabilities` for each set of checks.
+    socket_results: RefCell<HashMap<SocketConfig, Option<MissingPrerequisite>>>,
 }
 
 /// The IP address families in which this host can reach other hosts.
@@ -76,9 +75,8 @@ impl Families {
 type SocketConfig = (Option<Box<Egress>>, SocketMode, bool);
 
 /// A prerequisite for probing a check that this host does not meet.
-#[doc(alias = "MissingPrerequisite")]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lack {
+pub struct MissingPrerequisite {
     /// The reason for which a probe of the check would be reported as not measured.
     pub reason: Unmeasured,
     /// A message for the operator that states the cause and the remedy.
@@ -86,7 +84,7 @@ pub struct Lack {
     pub because: String,
 }
 
-impl Ability {
+impl HostCapabilities {
     /// Creates an instance that tests checks against this host and the prober's `options`.
     #[must_use]
     pub fn new(options: &Options) -> Self {
@@ -102,9 +100,9 @@ impl Ability {
     /// be probed.
     #[doc(alias = "missing_prerequisite")]
     #[must_use]
-    pub fn lack(&self, spec: &CheckSpec) -> Option<Lack> {
+    pub fn lack(&self, spec: &CheckSpec) -> Option<MissingPrerequisite> {
         if spec.tls.as_ref().is_some_and(|tls| tls.verify) && !self.has_trusted_roots() {
-            return Some(Lack {
+            return Some(MissingPrerequisite {
                 reason: Unmeasured::Unsupported,
                 because: "this host has no trusted CA certificates; install the ca-certificates \
                     package, set [probe] tls_roots to a CA file, or set verify = false"
@@ -114,7 +112,7 @@ impl Ability {
         let v6 = is_v6(&spec.target);
         // If a host name resolves to both families, only the reachable family is probed.
         if spec.name.is_some() && self.families().cannot_reach(spec.target.ip()) {
-            return Some(Lack {
+            return Some(MissingPrerequisite {
                 reason: Unmeasured::NetUnreachable,
                 because: format!(
                     "this host has no {} address, so it cannot reach the origin",
@@ -146,14 +144,18 @@ impl Ability {
         })
     }
 
-    fn try_open_socket(egress: Option<&Egress>, socket_mode: SocketMode, v6: bool) -> Option<Lack> {
+    fn try_open_socket(
+        egress: Option<&Egress>,
+        socket_mode: SocketMode,
+        v6: bool,
+    ) -> Option<MissingPrerequisite> {
         let family = if v6 { Domain::IPV6 } else { Domain::IPV4 };
         let (kind, protocol) = socket_type_and_protocol(socket_mode, v6);
         let kind = Type::from(kind).cloexec();
         let socket = match Socket::new(family, kind, Some(Protocol::from(protocol))) {
             Ok(socket) => socket,
             Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
-                return Some(Lack {
+                return Some(MissingPrerequisite {
                     reason: Unmeasured::Unsupported,
                     because: format!(
                         "{} is disabled on this host; enable it to probe this origin",
@@ -167,7 +169,7 @@ impl Ability {
             {
                 let allowed = std::fs::read_to_string("/proc/sys/net/ipv4/ping_group_range");
                 let allowed = allowed.unwrap_or_default();
-                return Some(Lack {
+                return Some(MissingPrerequisite {
                     reason: Unmeasured::NoPing,
                     because: format!(
                         "net.ipv4.ping_group_range is \"{}\"; use sysctl to set a range \
@@ -182,7 +184,7 @@ impl Ability {
         };
         let egress = egress?;
         let lack = |because: String| {
-            Some(Lack {
+            Some(MissingPrerequisite {
                 reason: Unmeasured::NoWay,
                 because,
             })
@@ -249,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_missing_source_address_or_interface_is_named() {
-        let ability = Ability::new(&Options::default());
+        let ability = HostCapabilities::new(&Options::default());
         let by = |egress: Egress| {
             CheckDraft {
                 egress: Some(Box::new(egress)),

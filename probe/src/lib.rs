@@ -63,7 +63,7 @@ mod tls_verify;
 mod wake;
 mod worker;
 
-pub use ability::{Ability, Families, Lack};
+pub use ability::{Families, HostCapabilities, MissingPrerequisite};
 pub use bench::{BenchError, BenchOptions, BenchProgress, BenchRate, BenchResult, bench};
 pub use clock::{is_synchronised, now, read_clock_sync};
 pub use conntrack::Conntrack;
@@ -74,11 +74,34 @@ pub use once::{OnceReport, once};
 pub use options::{Backend, Options, OptionsError, THREADS_MAX, UnknownBackend};
 pub use prober::Prober;
 pub use start::{detect_fallbacks, try_port_range};
-pub use statistics::{Ailment, Statistics};
-pub use tls_roots::{Trust, trusted};
-pub use watchfire_probe_core::crowd::Crowds;
+pub use statistics::{Statistics, ThreadFault};
+pub use tls_roots::{TrustedRoots, trusted};
+pub use watchfire_probe_core::crowd::ThrottledDestinations;
 pub use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Start};
-pub use watchfire_probe_core::trace::{Excerpt, Past, Traced};
+pub use watchfire_probe_core::trace::{CheckHistory, Excerpt, PastProbe};
 pub use watchfire_probe_core::{
     CheckDraft, CheckSpec, KIND_KEYS, Kind, Outcome, Phases, Stats, Tenant,
+};
+
+/// The former name of [`HostCapabilities`].
+#[deprecated(note = "renamed to `HostCapabilities`")]
+pub type Ability = HostCapabilities;
+
+/// The former name of [`MissingPrerequisite`].
+#[deprecated(note = "renamed to `MissingPrerequisite`")]
+pub type Lack = MissingPrerequisite;
+
+/// The former name of [`TrustedRoots`].
+#[deprecated(note = "renamed to `TrustedRoots`")]
+pub type Trust = TrustedRoots;
+
+/// `Ailment` is the former name of [`ThreadFault`]. Unlike a type alias, a re-export works for
+/// traits and for imports of variants.
+pub use self::ThreadFault as Ailment;
+
+// These are the former names of re-exported types.
+#[allow(deprecated)]
+pub use watchfire_probe_core::{
+    crowd::Crowds,
+    trace::{Past, Traced},
 };

@@ -11,7 +11,7 @@ use watchfire_probe_core::limits::TRACED_CHECKS;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::tape::Recorder;
-use watchfire_probe_core::trace::Trace;
+use watchfire_probe_core::trace::ProbeHistory;
 use watchfire_probe_core::{CheckSpec, Stats};
 use watchfire_wire::{CheckId, Time};
 
@@ -76,7 +76,7 @@ pub(crate) struct Mailbox {
     pub(crate) health: CachePadded<ThreadHealth>,
     published: Mutex<ThreadStats>,
     /// The history of recent probes. The probe thread writes to it only if the lock is free.
-    trace: Mutex<Trace>,
+    trace: Mutex<ProbeHistory>,
     /// The number of probes that were dropped from the trace because a reader held its lock too
     /// long.
     pub(crate) untraced: AtomicU64,
@@ -131,7 +131,7 @@ impl Mailbox {
             publish: AtomicU64::new(0),
             health: CachePadded::default(),
             published: Mutex::default(),
-            trace: Mutex::new(Trace::new(share)),
+            trace: Mutex::new(ProbeHistory::new(share)),
             untraced: AtomicU64::new(0),
         })
     }
@@ -157,13 +157,13 @@ impl Mailbox {
 
     /// Locks the history of recent probes. A poisoned lock is ignored, because a partial update of
     /// the history breaks no invariant.
-    pub(crate) fn lock_trace(&self) -> MutexGuard<'_, Trace> {
+    pub(crate) fn lock_trace(&self) -> MutexGuard<'_, ProbeHistory> {
         self.trace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the history of recent probes without blocking. Returns `None` if a reader holds the
     /// lock.
-    pub(crate) fn try_lock_trace(&self) -> Option<MutexGuard<'_, Trace>> {
+    pub(crate) fn try_lock_trace(&self) -> Option<MutexGuard<'_, ProbeHistory>> {
         match self.trace.try_lock() {
             Ok(trace) => Some(trace),
             Err(TryLockError::Poisoned(trace)) => Some(trace.into_inner()),

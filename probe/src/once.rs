@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crossbeam::sync::Parker;
 use watchfire_probe_core::engine::ReportKind;
-use watchfire_probe_core::tape::{Recorder, Tape};
+use watchfire_probe_core::tape::{Recorder, Transcript};
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_wire::Unmeasured;
 
@@ -27,7 +27,7 @@ pub struct OnceReport {
     pub fallback: Option<String>,
     /// The transcript of the data that the probe sent and received.
     #[doc(alias = "transcript")]
-    pub tape: Tape,
+    pub tape: Transcript,
 }
 
 /// The extra time to wait for the probe's report, in addition to twice its timeout.

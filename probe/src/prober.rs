@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
-use watchfire_probe_core::crowd::Crowds;
+use watchfire_probe_core::crowd::ThrottledDestinations;
 use watchfire_probe_core::engine::{Pacing, Report, ReportKind, Start};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::tape::Recorder;
@@ -23,7 +23,7 @@ use crate::options::{Backend, Options};
 use crate::rate_limiters::RateLimiters;
 use crate::start::{self, StartedThreads};
 use crate::statistics::Statistics;
-use crate::tls_roots::Trust;
+use crate::tls_roots::TrustedRoots;
 use crate::worker::Waker;
 
 /// A handle that owns the probe threads, sends checks to them and receives their reports.
@@ -184,11 +184,12 @@ impl Prober {
         self.thread_for_check(id).pending_commands(id).expedite = true;
     }
 
-    /// Applies the minimum probe intervals in `crowds`, which slow down the checks of destinations
-    /// where the POP's total demand exceeds a rate limit. Running checks are also affected.
+    /// Applies the minimum probe intervals in `throttled_destinations`, which slow down the checks
+    /// of destinations where the POP's total demand exceeds a rate limit. Running checks are also
+    /// affected.
     #[doc(alias = "set_destination_demand")]
-    pub fn share_out(&mut self, crowds: Arc<Crowds>) {
-        self.rate_limiters.set_min_intervals(crowds);
+    pub fn share_out(&mut self, throttled_destinations: Arc<ThrottledDestinations>) {
+        self.rate_limiters.set_min_intervals(throttled_destinations);
     }
 
     /// Sets whether a check uses its `fast_interval` while its verdict is Unknown or its last
@@ -263,7 +264,7 @@ impl Prober {
     /// Makes new TLS sessions use the CA certificates in `trust`. Takes effect with the next flush.
     /// Existing keep-alive connections are not affected.
     #[doc(alias = "set_trusted_roots")]
-    pub fn trust(&mut self, trust: &Trust) {
+    pub fn trust(&mut self, trust: &TrustedRoots) {
         for handle in &mut self.threads {
             handle.trust = Some(Arc::clone(&trust.context));
         }

@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use watchfire_probe_core::Tenant;
-use watchfire_probe_core::crowd::{Crowds, Limits};
-use watchfire_probe_core::rate::{Cap, Caps, Pace, Share};
+use watchfire_probe_core::crowd::{Limits, ThrottledDestinations};
+use watchfire_probe_core::rate::{Cap, Caps, RateLimiter, Share};
 
 use crate::limits::RATE_LIMITERS_BEFORE_SWEEP;
 use crate::options::Options;
@@ -17,7 +17,7 @@ use crate::options::Options;
 #[derive(Debug)]
 pub(crate) struct RateLimiters {
     limits: Limits,
-    crowds: Arc<Crowds>,
+    throttled_destinations: Arc<ThrottledDestinations>,
     addresses: Registry,
     prefixes: Registry,
 }
@@ -26,7 +26,7 @@ impl RateLimiters {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
             limits: options.limits(),
-            crowds: Arc::default(),
+            throttled_destinations: Arc::default(),
             addresses: Registry::default(),
             prefixes: Registry::default(),
         }
@@ -37,27 +37,28 @@ impl RateLimiters {
     pub(crate) fn caps_for(&mut self, addr: IpAddr, tenant: Tenant) -> Caps {
         let addr = addr.to_canonical();
         let prefix = self.limits.prefix(addr);
-        let crowds = &self.crowds;
+        let throttled_destinations = &self.throttled_destinations;
         Caps {
             address: self.limits.per_address.map(|rate| {
-                let gap = crowds.at_address(addr, tenant);
+                let gap = throttled_destinations.at_address(addr, tenant);
                 self.addresses.get_or_create_cap(addr, tenant, rate, gap)
             }),
             prefix: self.limits.per_prefix.map(|rate| {
-                let gap = crowds.in_prefix(prefix, tenant);
+                let gap = throttled_destinations.in_prefix(prefix, tenant);
                 self.prefixes.get_or_create_cap(prefix, tenant, rate, gap)
             }),
             tenant,
         }
     }
 
-    /// Applies the minimum probe intervals in `crowds` to both existing and future checks.
-    pub(crate) fn set_min_intervals(&mut self, crowds: Arc<Crowds>) {
+    /// Applies the minimum probe intervals in `throttled_destinations` to both existing and future
+    /// checks.
+    pub(crate) fn set_min_intervals(&mut self, throttled_destinations: Arc<ThrottledDestinations>) {
         self.addresses
-            .set_min_intervals(|addr, tenant| crowds.at_address(addr, tenant));
+            .set_min_intervals(|addr, tenant| throttled_destinations.at_address(addr, tenant));
         self.prefixes
-            .set_min_intervals(|addr, tenant| crowds.in_prefix(addr, tenant));
-        self.crowds = crowds;
+            .set_min_intervals(|addr, tenant| throttled_destinations.in_prefix(addr, tenant));
+        self.throttled_destinations = throttled_destinations;
     }
 }
 
@@ -65,7 +66,7 @@ impl RateLimiters {
 /// references, so an entry lives only as long as a check uses it.
 #[derive(Debug)]
 struct Registry {
-    paces: HashMap<IpAddr, Weak<Pace>>,
+    paces: HashMap<IpAddr, Weak<RateLimiter>>,
     shares: HashMap<(IpAddr, Tenant), Weak<Share>>,
     sweep_at: usize,
 }
@@ -99,7 +100,7 @@ impl Registry {
         let share = known.upgrade().unwrap_or_else(|| {
             let known_pace = self.paces.entry(key).or_default();
             let pace = known_pace.upgrade().unwrap_or_else(|| {
-                let pace = Arc::new(Pace::new(rate));
+                let pace = Arc::new(RateLimiter::new(rate));
                 *known_pace = Arc::downgrade(&pace);
                 pace
             });

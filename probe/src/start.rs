@@ -24,7 +24,7 @@ use crate::error::{StartError, UringError};
 use crate::limits::{FILES_BESIDE, FILES_SHARE_DIVISOR};
 use crate::mailbox::Mailbox;
 use crate::options::{Backend, Options};
-use crate::tls_roots::Trust;
+use crate::tls_roots::TrustedRoots;
 use crate::worker::{Waker, Worker};
 
 /// The running probe threads and the driver that was selected for them.
@@ -63,7 +63,7 @@ pub(crate) fn start_threads(
     }
     let now = clock::now();
     let wall_us = clock::wall_clock_us();
-    let tls = Trust::read(options)?.context;
+    let tls = TrustedRoots::read(options)?.context;
     // Shift each schedule, so that different servers and threads do not start their batches of
     // probes at the same instant.
     let own_shift_us = RandomState::new().hash_one(wall_us) % GRIDS_US[0];

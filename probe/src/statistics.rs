@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use watchfire_probe_core::Stats;
-use watchfire_probe_core::trace::Traced;
+use watchfire_probe_core::trace::CheckHistory;
 use watchfire_wire::CheckId;
 
 use crate::clock;
@@ -38,7 +38,7 @@ impl Statistics {
     /// Returns the recent probes of `check`, or `None` if no thread has probed it. Reading the
     /// trace never blocks a probe thread.
     #[must_use]
-    pub fn trace(&self, check: CheckId) -> Option<Traced> {
+    pub fn trace(&self, check: CheckId) -> Option<CheckHistory> {
         let mut each = self.mailboxes.iter();
         each.find_map(|mailbox| mailbox.lock_trace().of(check))
     }
@@ -87,16 +87,16 @@ impl Statistics {
     /// Returns the fault that prevents a probe thread from probing, or `None` if all are healthy.
     #[doc(alias = "fault")]
     #[must_use]
-    pub fn ailment(&self) -> Option<Ailment> {
+    pub fn ailment(&self) -> Option<ThreadFault> {
         let now = clock::now();
         let mut thread_health = self.thread_health();
         thread_health.find_map(|health| {
             if health.ended.load(Ordering::Relaxed) {
-                Some(Ailment::Ended)
+                Some(ThreadFault::Ended)
             } else if now.since(health.last_heartbeat()) >= STUCK_AFTER {
-                Some(Ailment::Stuck)
+                Some(ThreadFault::Stuck)
             } else if health.is_failing.load(Ordering::Relaxed) {
-                Some(Ailment::Failing)
+                Some(ThreadFault::Failing)
             } else {
                 None
             }
@@ -152,9 +152,8 @@ impl Statistics {
 }
 
 /// A fault that prevents the probe threads from probing.
-#[doc(alias = "ThreadFault")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ailment {
+pub enum ThreadFault {
     /// A probe thread has exited.
     Ended,
     /// A probe thread has not completed a loop iteration for several seconds.
@@ -163,7 +162,7 @@ pub enum Ailment {
     Failing,
 }
 
-impl Ailment {
+impl ThreadFault {
     /// Every variant of this enum.
     pub const ALL: [Self; 3] = [Self::Ended, Self::Stuck, Self::Failing];
 
@@ -178,7 +177,7 @@ impl Ailment {
     }
 }
 
-impl fmt::Display for Ailment {
+impl fmt::Display for ThreadFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Ended => "a probe thread has exited",

@@ -47,14 +47,13 @@ pub fn trusted(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Star
 }
 
 /// The trusted CA certificates, and the TLS context that was built from them.
-#[doc(alias = "TrustStore")]
 #[derive(Clone, Debug)]
-pub struct Trust {
+pub struct TrustedRoots {
     pub(crate) context: Arc<TlsContext>,
     certificates: Arc<[CertificateDer<'static>]>,
 }
 
-impl Trust {
+impl TrustedRoots {
     /// Loads the CA certificates from `options.tls_roots`, or from the system's bundle. If the
     /// system has no certificates, checks that verify certificates are not measured.
     ///

@@ -1,10 +1,10 @@
 //! Resumes OpenSSL sessions, for which the `openssl` crate offers only an unsafe function.
 
 use openssl::ssl::SslRef;
-use watchfire_probe_core::stream::tls::KeptSession;
+use watchfire_probe_core::stream::tls::ResumableSession;
 
 /// Sets the cached session `kept` on the new connection `ssl`. Returns `true` on success.
-pub(crate) fn resume_session(ssl: &mut SslRef, kept: &KeptSession) -> bool {
+pub(crate) fn resume_session(ssl: &mut SslRef, kept: &ResumableSession) -> bool {
     if !kept.is_of(ssl) {
         return false;
     }

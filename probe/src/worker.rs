@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use watchfire_probe_core::engine::{Engine, EngineConfig, Report, ReportKind, SocketAction};
 use watchfire_probe_core::limits::TRACE_WAITING;
-use watchfire_probe_core::sickness::Sickness;
+use watchfire_probe_core::sickness::ThreadHealthTracker;
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::trace::EndedProbe;
 use watchfire_wire::{Time, Unmeasured, Verdict};
@@ -42,7 +42,7 @@ pub(crate) struct Worker<'a, D> {
     served: u64,
     /// The time at which the statistics are next published.
     publish_at: Time,
-    sickness: Sickness,
+    health_tracker: ThreadHealthTracker,
     /// Finished probes that have not been written to the trace yet.
     finished_probes: Vec<EndedProbe>,
     /// The TLS context, which needs regular updates of the wall-clock time to validate
@@ -67,7 +67,7 @@ impl<'a, D: Driver> Worker<'a, D> {
             held: VecDeque::new(),
             served: 0,
             publish_at: now + PUBLISH_EVERY,
-            sickness: Sickness::new(now),
+            health_tracker: ThreadHealthTracker::new(now),
             finished_probes: Vec::new(),
             tls,
             links: LinkMonitor::default(),
@@ -280,7 +280,7 @@ impl<'a, D: Driver> Worker<'a, D> {
         self.served = ticket;
         let (local_failures, outcomes) = self.engine.take_trouble();
         let stats = self.engine.stats();
-        let is_failing = self.sickness.observe(now, local_failures, outcomes);
+        let is_failing = self.health_tracker.observe(now, local_failures, outcomes);
         self.mailbox
             .health
             .is_failing

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
-use crate::limits::{ANSWER_BYTES, PATIENCE, QUERY_ANSWER};
+use crate::limits::{ANSWER_BYTES, QUERY_ANSWER, TIMEOUT};
 use crate::request::AdminCall;
 
 /// The reason that a request to the agent failed.
@@ -53,7 +53,7 @@ pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> 
     };
     let patience = match call {
         AdminCall::Query(_) => QUERY_ANSWER,
-        _ => PATIENCE,
+        _ => TIMEOUT,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -157,11 +157,11 @@ fn to_json_value<T: Serialize>(params: &T) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{EventsQuery, WhyAsked};
+    use crate::{EventsQuery, WhyQuery};
 
     #[test]
     fn query_parameters_are_percent_encoded() {
-        let params = WhyAsked {
+        let params = WhyQuery {
             origin: "a b&at_ms=1/ä?#".to_owned(),
             at_ms: None,
         };

@@ -29,7 +29,7 @@ pub struct Record {
     /// The votes that other members cast to confirm the failure. Only the member that requested the
     /// votes includes this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub opinions: Vec<Said>,
+    pub opinions: Vec<MemberVote>,
     /// The name of the member whose proxy reported the failure and so triggered the first failed
     /// probe. Only the member that decided the verdict includes this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,7 +38,8 @@ pub struct Record {
 
 /// One member's vote in a second opinion.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Said {
+#[schema(as = Said)]
+pub struct MemberVote {
     /// The name of the member that was asked to vote.
     pub node: String,
     /// The vote: `pass`, `fail` or `silent`. A vote is `silent` if the member could not probe the

@@ -18,20 +18,48 @@ mod status;
 mod why;
 
 pub use client::{AdminError, call_agent};
-pub use events::{Flapper, Record, Said};
+pub use events::{Flapper, MemberVote, Record};
 pub use local::{LocalDown, LocalStatus};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
-pub use overrides::{Done, OverrideRequest, OverrideStatus, OverridesStatus};
+pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};
 pub use request::{
-    AdminCall, EventsAnswer, EventsQuery, Flapping, FlappingAnswer, OriginQuery, OverridesQuery,
-    Reload, Sentence, WhyAsked,
+    AdminCall, ConfirmationResponse, EventsAnswer, EventsQuery, Flapping, FlappingAnswer,
+    OriginQuery, OverridesQuery, Reload, WhyQuery,
 };
-pub use screen::{Glance, RowRef, Rows, Screen, ScreenAsked};
+pub use screen::{AgentSummary, RowRef, Rows, Screen, ScreenQuery};
 pub use status::{
     Braked, Generation, HeldStatus, IntegrationStatus, KeyStatus, KeysStatus, Latency,
     MemberStatus, NamesStatus, RemoteStatus, SourceStatus, Status, SyncStatus,
 };
 pub use why::{
-    AddressStatus, AnswerRecord, CheckWhy, NameStatus, ProbeRecord, Reported, Seen, TimeoutAdvice,
-    Triggered, Why,
+    AddressStatus, AnswerRecord, CheckWhy, MemberProbeResult, NameStatus, ProbeRecord, Reported,
+    TimeoutAdvice, Triggered, Why,
 };
+
+#[deprecated(note = "renamed to `MemberVote`")]
+#[doc(hidden)]
+pub type Said = MemberVote;
+
+#[deprecated(note = "renamed to `AgentSummary`")]
+#[doc(hidden)]
+pub type Glance = AgentSummary;
+
+#[deprecated(note = "renamed to `OverrideResponse`")]
+#[doc(hidden)]
+pub type Done = OverrideResponse;
+
+#[deprecated(note = "renamed to `ConfirmationResponse`")]
+#[doc(hidden)]
+pub type Sentence = ConfirmationResponse;
+
+#[deprecated(note = "renamed to `MemberProbeResult`")]
+#[doc(hidden)]
+pub type Seen = MemberProbeResult;
+
+#[deprecated(note = "renamed to `WhyQuery`")]
+#[doc(hidden)]
+pub type WhyAsked = WhyQuery;
+
+#[deprecated(note = "renamed to `ScreenQuery`")]
+#[doc(hidden)]
+pub type ScreenAsked = ScreenQuery;

@@ -25,7 +25,8 @@ pub struct OverrideRequest {
 
 /// The result of an accepted override request.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
-pub struct Done {
+#[schema(as = Done)]
+pub struct OverrideResponse {
     /// The operation that was applied, as given in the request.
     pub op: String,
     /// The number of names in the request. The number is 0 for a request that starts or ends a

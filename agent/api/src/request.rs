@@ -6,7 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 use crate::events::{Flapper, Record};
 use crate::origins::NewOrigin;
 use crate::overrides::OverrideRequest;
-use crate::screen::ScreenAsked;
+use crate::screen::ScreenQuery;
 
 /// A request to a running agent.
 #[derive(Clone, Debug)]
@@ -14,9 +14,9 @@ pub enum AdminCall {
     /// Returns the agent's status.
     Status,
     /// Returns the data for `watchfire top` and the status page.
-    Screen(ScreenAsked),
+    Screen(ScreenQuery),
     /// Explains an origin's verdict.
-    Why(WhyAsked),
+    Why(WhyQuery),
     /// Returns recent transitions.
     Events(EventsQuery),
     /// Returns the origins whose verdict changed more than once.
@@ -51,7 +51,7 @@ pub enum AdminCall {
 #[derive(Clone, Debug, Deserialize, IntoParams, Serialize)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub struct WhyAsked {
+pub struct WhyQuery {
     /// The origin's name.
     pub origin: String,
     /// A past time, in Unix milliseconds. If this parameter is set, the response explains the
@@ -135,7 +135,8 @@ pub struct FlappingAnswer {
 
 /// The confirmation of a successful request.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-pub struct Sentence {
+#[schema(as = Sentence)]
+pub struct ConfirmationResponse {
     /// A human-readable description of what the agent did.
     pub done: String,
 }

@@ -12,7 +12,7 @@ use crate::status::{Braked, Latency, MemberStatus};
 #[derive(Clone, Debug, Default, Deserialize, IntoParams, PartialEq, Serialize)]
 #[into_params(parameter_in = Query)]
 #[serde(default, deny_unknown_fields)]
-pub struct ScreenAsked {
+pub struct ScreenQuery {
     /// The `life` field of the previous response. Omit this parameter in the first request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub life: Option<String>,
@@ -50,7 +50,7 @@ pub struct Screen {
     /// The sequence number of the latest transition. Pass this value in the next request.
     pub last: u64,
     /// A summary of this agent and the POP.
-    pub pop: Glance,
+    pub pop: AgentSummary,
     /// The delay between the scheduled and the actual start of this agent's probes, since the agent
     /// started.
     pub lateness: Latency,
@@ -126,7 +126,8 @@ pub struct RowRef<'a> {
 
 /// A summary of this agent and the POP.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
-pub struct Glance {
+#[schema(as = Glance)]
+pub struct AgentSummary {
     /// The Watchfire version that this agent runs.
     pub version: String,
     /// This agent's member name (`node.name`).

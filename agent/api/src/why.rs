@@ -250,7 +250,8 @@ pub struct TimeoutAdvice {
 
 /// The result of one member's probe in a POP-wide probe query.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
-pub struct Seen {
+#[schema(as = Seen)]
+pub struct MemberProbeResult {
     /// The name of the member that was asked to probe the origin.
     pub member: String,
     /// The name of the probed check, or null if the origin has only one check.

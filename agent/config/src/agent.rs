@@ -8,7 +8,7 @@ use serde::Deserialize;
 use toml::Spanned;
 use watchfire_core::ownership::BrakeConfig;
 use watchfire_host::Refusal;
-use watchfire_probe::{self as probe, Ability, CheckSpec};
+use watchfire_probe::{self as probe, CheckSpec, HostCapabilities};
 use watchfire_probe_core::policy::Policy;
 
 use super::admin::{AdminTcp, RawAdmin};
@@ -298,7 +298,7 @@ impl AgentConfig {
     /// it can. The function considers the address policy, and whether this host currently supports
     /// the check's egress settings and protocol.
     pub fn refusal_checker(&self) -> impl Fn(&CheckSpec) -> Option<Refusal> {
-        let ability = Ability::new(&self.probe);
+        let ability = HostCapabilities::new(&self.probe);
         move |spec| refusal_reason(&self.policy, &ability, spec)
     }
 

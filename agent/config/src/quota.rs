@@ -156,10 +156,10 @@ pub(super) fn parse_quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, C
 
 /// The number of checks and the probe rate that each tenant currently uses.
 #[derive(Clone, Debug, Default)]
-pub struct QuotaUsage(BTreeMap<Arc<str>, Used>);
+pub struct QuotaUsage(BTreeMap<Arc<str>, TenantUsage>);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Used {
+struct TenantUsage {
     checks: u64,
     probes_per_s: f64,
 }

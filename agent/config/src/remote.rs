@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use toml::Spanned;
-use watchfire_probe::{Options, StartError, Trust};
+use watchfire_probe::{Options, StartError, TrustedRoots};
 
 use super::duration::Span;
 use super::limits::POLL_INTERVAL_MIN;
@@ -199,8 +199,8 @@ impl Remote {
     /// # Errors
     ///
     /// Fails if the certificates cannot be read.
-    pub fn load_trusted_roots(&self) -> Result<Trust, StartError> {
-        Trust::read(&Options {
+    pub fn load_trusted_roots(&self) -> Result<TrustedRoots, StartError> {
+        TrustedRoots::read(&Options {
             tls_roots: self.tls_roots.clone(),
             ..Options::default()
         })

@@ -159,7 +159,7 @@ impl Converted {
 
     /// Returns whether `line` has a remark that contains `what` and has a help text.
     #[cfg(test)]
-    pub(super) fn says(&self, line: usize, what: &str) -> bool {
+    pub(super) fn has_remark_with_help(&self, line: usize, what: &str) -> bool {
         let is_it = |it: &Remark| it.line == line && it.what.contains(what) && !it.help.is_empty();
         self.remarks.iter().any(is_it)
     }

@@ -142,8 +142,8 @@ pub struct Decided {
     pub decision: Arc<Decision>,
     /// The number of clocks on which the POP time of the override's expiry is based.
     pub clocks: usize,
-    /// The [`KeptOverrides::version`] that must be on disk for the override to survive a restart of
-    /// this agent.
+    /// The [`PersistedOverrides::version`] that must be on disk for the override to survive a
+    /// restart of this agent.
     pub version: u64,
 }
 
@@ -194,8 +194,7 @@ pub enum DecisionError {
 
 /// A snapshot of a node's overrides, which is written to disk and restored after a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(alias = "PersistedOverrides")]
-pub struct KeptOverrides {
+pub struct PersistedOverrides {
     /// A number that increases with every change. It restarts from 0 with each agent instance.
     pub version: u64,
     /// The greatest override counter (logical timestamp) that the node has seen.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, Verdict, Vote};
 
-use crate::decision::{Decision, KeptOverrides};
+use crate::decision::{Decision, PersistedOverrides};
 use crate::gate::Sealing;
 use crate::pop_clock::Wall;
 use crate::query::QueryResults;
@@ -307,7 +307,7 @@ pub enum Output {
     /// Persist this complete set of overrides before replying to any pending operator request. Pass
     /// the set to the next start in [`NodeConfig::overrides`](crate::node::NodeConfig::overrides).
     #[doc(alias = "PersistOverrides")]
-    KeepOverrides(Arc<KeptOverrides>),
+    KeepOverrides(Arc<PersistedOverrides>),
     /// The node has announced its departure, and the driver may exit.
     Left,
     /// Another running process has this node's name, and the driver must exit with an error.

@@ -6,7 +6,7 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 
 use watchfire_core::io::{ConnId, Event, Published};
-use watchfire_core::overrides::KeptOverrides;
+use watchfire_core::overrides::PersistedOverrides;
 use watchfire_core::query::QueryResults;
 use watchfire_probe_core::Tenant;
 use watchfire_probe_core::check::CheckSpec;
@@ -78,7 +78,7 @@ pub enum Effect {
     /// Persist this complete set of overrides before replying to any waiting operator, and restore
     /// it at the next start.
     #[doc(alias = "PersistOverrides")]
-    KeepOverrides(Arc<KeptOverrides>),
+    KeepOverrides(Arc<PersistedOverrides>),
     /// The agent has announced that it is leaving the POP, so the process may exit.
     Left,
     /// Another running agent has the same node name, so this process must exit with an error.

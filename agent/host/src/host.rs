@@ -20,10 +20,10 @@ use watchfire_core::ownership::is_path_probe;
 use watchfire_core::prefetch::BATCH;
 use watchfire_core::query::TooManyQueries;
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
-use watchfire_probe_core::crowd::Crowds;
+use watchfire_probe_core::crowd::ThrottledDestinations;
 use watchfire_probe_core::engine::{self, Inherited};
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
-use watchfire_table::{Home, Writer};
+use watchfire_table::{Storage, Writer};
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
 use self::convert::{inherited_from_carried, to_core_report};
@@ -43,7 +43,7 @@ use crate::publish::publisher::Publisher;
 /// The sans-IO state machine of one agent. It connects the POP core to the configured origins, the
 /// probe threads and the verdict table.
 #[derive(Debug)]
-pub struct Host<H: Home> {
+pub struct Host<H: Storage> {
     node: Box<Node>,
     publisher: Publisher<H>,
     /// Whether the probe threads can measure origins, as last reported to the POP core.
@@ -55,7 +55,7 @@ pub struct Host<H: Home> {
     out: VecDeque<Effect>,
 }
 
-impl<H: Home> Host<H> {
+impl<H: Storage> Host<H> {
     /// Creates a host that runs the core `node` and writes to `table`. `name` is the member's
     /// configured name.
     #[must_use]
@@ -308,7 +308,7 @@ impl<H: Home> Host<H> {
 
     /// Sets the minimum probe intervals that enforce the POP-wide rate limits per destination, and
     /// notifies the core of each check whose interval changes.
-    pub fn set_destination_limits(&mut self, now: Time, crowds: Arc<Crowds>) {
+    pub fn set_destination_limits(&mut self, now: Time, crowds: Arc<ThrottledDestinations>) {
         if !self.probes.set_destination_limits(crowds) {
             return;
         }

@@ -5,7 +5,7 @@
 //! The agent's gossip thread and the simulator run the same [`Host`]. It consumes the core's
 //! inputs, probe reports and origin changes, and produces [`Effect`]s that the caller must perform
 //! in order. It receives the time as an argument, and writes the table directly to its
-//! [`Home`](watchfire_table::Home).
+//! [`Storage`](watchfire_table::Storage).
 //!
 //! In this example, a single host is given an origin and requests that it be probed:
 //!
@@ -16,12 +16,12 @@
 //! use watchfire_core::node::{Node, NodeConfig};
 //! use watchfire_host::{Effect, Host, OriginChange, Origins, ProbeEffect};
 //! use watchfire_probe_core::CheckDraft;
-//! use watchfire_table::{HeapHome, Writer, WriterOptions};
+//! use watchfire_table::{HeapStorage, Writer, WriterOptions};
 //! use watchfire_wire::Time;
 //!
 //! let mut now = Time::ZERO;
 //! let node = Node::new(NodeConfig::new("edge-1".into(), "192.0.2.1:7946".parse()?), now);
-//! let table = Writer::open_in(HeapHome::new(), &WriterOptions::new(node.actor(), "edge-1"), 1)?;
+//! let table = Writer::open_in(HeapStorage::new(), &WriterOptions::new(node.actor(), "edge-1"), 1)?;
 //! let mut host = Host::new(node, "edge-1", table);
 //!
 //! let shop = Arc::new(CheckDraft::tcp("192.0.2.10:80".parse()?).build()?);

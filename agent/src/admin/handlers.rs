@@ -9,9 +9,9 @@ use axum::extract::{ConnectInfo, Query, State};
 use axum::http::StatusCode;
 use serde::Serialize;
 use watchfire_api::{
-    AddedOrigin, Diff, Done, EventsAnswer, EventsQuery, Flapping, FlappingAnswer, NewOrigin,
-    OriginQuery, OverrideRequest, OverrideStatus, OverridesQuery, Reload, Screen, ScreenAsked,
-    Seen, Sentence, Status, Why, WhyAsked,
+    AddedOrigin, ConfirmationResponse, Diff, EventsAnswer, EventsQuery, Flapping, FlappingAnswer,
+    MemberProbeResult, NewOrigin, OriginQuery, OverrideRequest, OverrideResponse, OverrideStatus,
+    OverridesQuery, Reload, Screen, ScreenQuery, Status, Why, WhyQuery,
 };
 
 use super::authorize::ApiError;
@@ -66,12 +66,12 @@ pub(super) async fn get_status(State(handles): State<Handles>) -> JsonResult<Sta
 /// response. The number of concurrent long-polling requests is limited, and the agent answers
 /// further requests immediately.
 #[utoipa::path(
-    get, path = "/v1/screen", params(ScreenAsked), operation_id = "screen",
+    get, path = "/v1/screen", params(ScreenQuery), operation_id = "screen",
     responses((status = 200, body = Screen, description = "The changes since the previous response, or the full state."))
 )]
 pub(super) async fn get_screen(
     State(handles): State<Handles>,
-    query: QueryResult<ScreenAsked>,
+    query: QueryResult<ScreenQuery>,
 ) -> JsonResult<Screen> {
     let params = extract_query(query)?;
     json_or_unavailable(handles.screens.poll_screen(&params).await)
@@ -105,43 +105,43 @@ pub(super) async fn list_added_origins(
 /// The agent persists the origin across restarts. The origin is not added to the other members.
 #[utoipa::path(
     post, path = "/v1/added", request_body = NewOrigin, operation_id = "add",
-    responses((status = 200, body = Sentence, description = "The origin was added or replaced."))
+    responses((status = 200, body = ConfirmationResponse, description = "The origin was added or replaced."))
 )]
 pub(super) async fn add_origin(
     State(handles): State<Handles>,
     body: Result<Json<NewOrigin>, JsonRejection>,
-) -> JsonResult<Sentence> {
+) -> JsonResult<ConfirmationResponse> {
     let Json(origin) = body.map_err(|rejection| bad_request(rejection.body_text()))?;
     let done = handles.added.add(origin).await;
-    done.map(|done| Json(Sentence { done }))
+    done.map(|done| Json(ConfirmationResponse { done }))
         .map_err(bad_request)
 }
 
 /// Removes an origin that was added to this agent through the admin API.
 #[utoipa::path(
     delete, path = "/v1/added", params(OriginQuery), operation_id = "remove",
-    responses((status = 200, body = Sentence, description = "The origin was removed."))
+    responses((status = 200, body = ConfirmationResponse, description = "The origin was removed."))
 )]
 pub(super) async fn remove_origin(
     State(handles): State<Handles>,
     query: QueryResult<OriginQuery>,
-) -> JsonResult<Sentence> {
+) -> JsonResult<ConfirmationResponse> {
     let OriginQuery { origin } = extract_query(query)?;
     let done = handles.added.remove(&origin).await;
-    done.map(|done| Json(Sentence { done }))
+    done.map(|done| Json(ConfirmationResponse { done }))
         .map_err(bad_request)
 }
 
 /// Explains an origin's current verdict, or its verdict at a past time.
 #[utoipa::path(
-    get, path = "/v1/why", params(WhyAsked), operation_id = "why",
+    get, path = "/v1/why", params(WhyQuery), operation_id = "why",
     responses((status = 200, body = Why, description = "The origin's verdict, its owner and its recent history."), (status = 404, description = "No origin with this name is configured on this agent."))
 )]
 pub(super) async fn explain_verdict(
     State(handles): State<Handles>,
-    query: QueryResult<WhyAsked>,
+    query: QueryResult<WhyQuery>,
 ) -> JsonResult<Why> {
-    let WhyAsked { origin, at_ms } = extract_query(query)?;
+    let WhyQuery { origin, at_ms } = extract_query(query)?;
     let why = handles.explain_origin(&origin).await;
     let Some(mut explanation) = why.ok_or_else(shutting_down_error)? else {
         let request = |reply| Command::Suggest(origin.clone(), reply);
@@ -271,12 +271,12 @@ pub(super) async fn list_evictions(
 /// sends a probe to the origin.
 #[utoipa::path(
     post, path = "/v1/query", params(OriginQuery), operation_id = "query",
-    responses((status = 200, body = Vec<Seen>, description = "One probe result for each member and check."))
+    responses((status = 200, body = Vec<MemberProbeResult>, description = "One probe result for each member and check."))
 )]
 pub(super) async fn probe_from_all_members(
     State(handles): State<Handles>,
     query: QueryResult<OriginQuery>,
-) -> JsonResult<Vec<Seen>> {
+) -> JsonResult<Vec<MemberProbeResult>> {
     let OriginQuery { origin } = extract_query(query)?;
     let seen = handles
         .gossip
@@ -292,13 +292,13 @@ pub(super) async fn probe_from_all_members(
 /// The agent persists the operation and replicates it to all other members.
 #[utoipa::path(
     post, path = "/v1/overrides", request_body = OverrideRequest, operation_id = "decide",
-    responses((status = 200, body = Done, description = "The operation was applied."))
+    responses((status = 200, body = OverrideResponse, description = "The operation was applied."))
 )]
 pub(super) async fn apply_override(
     State(handles): State<Handles>,
     ConnectInfo(peer): ConnectInfo<Caller>,
     body: Result<Json<OverrideRequest>, JsonRejection>,
-) -> JsonResult<Done> {
+) -> JsonResult<OverrideResponse> {
     let Json(request) = body.map_err(|rejection| bad_request(rejection.body_text()))?;
     let done = handles
         .overrides
@@ -325,12 +325,12 @@ pub(super) async fn get_reload_diff(State(handles): State<Handles>) -> JsonResul
 /// Reloads the agent's configuration and its origins files.
 #[utoipa::path(
     post, path = "/v1/reload", params(Reload), operation_id = "reload",
-    responses((status = 200, body = Sentence, description = "A summary of the changes that the reload made."))
+    responses((status = 200, body = ConfirmationResponse, description = "A summary of the changes that the reload made."))
 )]
 pub(super) async fn reload_config(
     State(handles): State<Handles>,
     query: QueryResult<Reload>,
-) -> JsonResult<Sentence> {
+) -> JsonResult<ConfirmationResponse> {
     let Reload { allow_removals } = extract_query(query)?;
     let request = |reply| ControlRequest::Read(ReloadScope::All { allow_removals }, reply);
     let done = handles
@@ -338,7 +338,7 @@ pub(super) async fn reload_config(
         .send_and_await_reply(request)
         .await
         .ok_or_else(shutting_down_error)?;
-    done.map(|done| Json(Sentence { done }))
+    done.map(|done| Json(ConfirmationResponse { done }))
         .map_err(bad_request)
 }
 
@@ -347,18 +347,20 @@ pub(super) async fn reload_config(
 /// The agent responds immediately, without waiting for the handover to finish.
 #[utoipa::path(
     post, path = "/v1/drain", operation_id = "drain",
-    responses((status = 200, body = Sentence, description = "The agent has started to drain."))
+    responses((status = 200, body = ConfirmationResponse, description = "The agent has started to drain."))
 )]
-pub(super) async fn start_drain(State(handles): State<Handles>) -> JsonResult<Sentence> {
+pub(super) async fn start_drain(
+    State(handles): State<Handles>,
+) -> JsonResult<ConfirmationResponse> {
     send_gossip_command(&handles, Command::Drain(true), "draining").await
 }
 
 /// Makes a draining agent accept checks again.
 #[utoipa::path(
     post, path = "/v1/undrain", operation_id = "undrain",
-    responses((status = 200, body = Sentence, description = "The agent accepts checks again."))
+    responses((status = 200, body = ConfirmationResponse, description = "The agent accepts checks again."))
 )]
-pub(super) async fn stop_drain(State(handles): State<Handles>) -> JsonResult<Sentence> {
+pub(super) async fn stop_drain(State(handles): State<Handles>) -> JsonResult<ConfirmationResponse> {
     send_gossip_command(&handles, Command::Drain(false), "no longer draining").await
 }
 
@@ -368,9 +370,9 @@ async fn send_gossip_command(
     handles: &Handles,
     command: Command,
     done: &str,
-) -> JsonResult<Sentence> {
+) -> JsonResult<ConfirmationResponse> {
     if handles.gossip.send(command).await {
-        Ok(Json(Sentence { done: done.into() }))
+        Ok(Json(ConfirmationResponse { done: done.into() }))
     } else {
         Err(shutting_down_error())
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use watchfire_api::{Done, OverrideRequest};
+use watchfire_api::{OverrideRequest, OverrideResponse};
 use watchfire_core::overrides::{Decided, DecisionRequest, Op, POP, member_key};
 
 use crate::gossip::command::{Command, CommandSender};
@@ -42,7 +42,7 @@ impl OverridesHandle {
         &self,
         input: OverrideRequest,
         user: &str,
-    ) -> Result<Done, String> {
+    ) -> Result<OverrideResponse, String> {
         let op = Op::from_word(&input.op)
             .ok_or_else(|| format!("unknown override operation \"{}\"", input.op))?;
         if input.for_ms == Some(0) {
@@ -71,7 +71,7 @@ impl OverridesHandle {
         let decided = decided.await.ok_or("the agent is shutting down")?;
         let (decided, unknown_here) = decided.map_err(|refused| refused.to_string())?;
         let warning = wait_until_persisted(self.on_disk.clone(), &decided).await;
-        Ok(Done {
+        Ok(OverrideResponse {
             op: op.as_str().to_owned(),
             names: input.names.len(),
             unknown_here,

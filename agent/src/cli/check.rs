@@ -15,7 +15,7 @@ use watchfire_host::{Combine, OriginChecks, Origins, Refusal};
 use watchfire_probe::{OnceReport, Options as ProbeOptions, Outcome, Phases, once};
 use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::keys::KeyValue;
-use watchfire_probe_core::tape::Tape;
+use watchfire_probe_core::tape::Transcript;
 use watchfire_probe_core::{CheckDraft, CheckSpec, HealthRule};
 use watchfire_wire::{CheckId, Reason};
 
@@ -449,7 +449,7 @@ fn report_not_measured(
         phases: Phases::default(),
         backend: config.probe.backend,
         fallback: None,
-        tape: Tape::default(),
+        tape: Transcript::default(),
     };
     if !format.json {
         outln!("not measured: {words}");

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use watchfire_api::{AdminCall, OriginQuery, Seen, call_agent};
+use watchfire_api::{AdminCall, MemberProbeResult, OriginQuery, call_agent};
 use watchfire_config::AgentConfig;
 
 use super::client::default_socket;
@@ -24,7 +24,7 @@ pub(super) fn check_from_all_members(
         origin: name.to_owned(),
     });
     let answer = call_agent(&socket, &call)?;
-    let seen: Vec<Seen> = serde_json::from_value(answer.clone())?;
+    let seen: Vec<MemberProbeResult> = serde_json::from_value(answer.clone())?;
     if format.json {
         print_json(&answer)?;
     } else {
@@ -39,7 +39,7 @@ pub(super) fn check_from_all_members(
     }
 }
 
-fn format_result_row(seen: &Seen) -> Vec<String> {
+fn format_result_row(seen: &MemberProbeResult) -> Vec<String> {
     let outcome = match seen.outcome.as_deref() {
         Some("pass") if seen.degraded => "degraded",
         Some("not_measured") => "not measured",

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use glob::Pattern;
 use serde_json::json;
-use watchfire_api::{AdminCall, Done, OverrideRequest, OverrideStatus, OverridesQuery};
+use watchfire_api::{AdminCall, OverrideRequest, OverrideResponse, OverrideStatus, OverridesQuery};
 use watchfire_core::limits::NAMES_PER_DECISION;
 
 use super::client::ClientOptions;
@@ -210,7 +210,7 @@ fn override_origins(
     if names.len() > 1 && !decision.yes {
         prompt_for_confirmation(&what, &names)?;
     }
-    let mut done: Vec<Done> = Vec::new();
+    let mut done: Vec<OverrideResponse> = Vec::new();
     for part in names.chunks(NAMES_PER_DECISION) {
         let part = send_override(&decision.attribution, op, part, lasts);
         let part =
@@ -365,7 +365,7 @@ pub(super) fn send_override(
     op: &str,
     names: &[String],
     lasts: Option<Duration>,
-) -> Result<Done, Failure> {
+) -> Result<OverrideResponse, Failure> {
     let for_ms = lasts.map(|lasts| u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
     if for_ms == Some(0) {
         return Err(Failure::Error(
@@ -410,7 +410,7 @@ fn print_names(names: &[String], limit: usize) {
     }
 }
 
-pub(super) fn format_override_expiry(done: &Done) -> String {
+pub(super) fn format_override_expiry(done: &OverrideResponse) -> String {
     done.until_ms.map_or_else(String::new, |ms| {
         format!(" until {}", format_expiry_time(ms))
     })
@@ -420,7 +420,7 @@ pub(super) fn format_expiry_time(ms: u64) -> String {
     clock::format_rfc3339_seconds(ms)
 }
 
-pub(super) fn print_override_warnings(done: &Done) {
+pub(super) fn print_override_warnings(done: &OverrideResponse) {
     if let Some(warning) = &done.warning {
         errln!("warning: {warning}");
     }

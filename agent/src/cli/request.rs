@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use clap::Args;
-use watchfire_api::{AdminCall, Reload, Sentence};
+use watchfire_api::{AdminCall, ConfirmationResponse, Reload};
 use watchfire_config::AgentConfig;
 use watchfire_convert::Program;
 
@@ -67,7 +67,7 @@ pub(super) fn send_and_print_result(
     call: &AdminCall,
 ) -> Result<(), Failure> {
     let answer = client.send_request(call)?;
-    let Sentence { done } = serde_json::from_value(answer)?;
+    let ConfirmationResponse { done } = serde_json::from_value(answer)?;
     print_result(client, &done)
 }
 

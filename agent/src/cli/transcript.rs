@@ -1,7 +1,7 @@
 //! Formats the data that a probe sent and received: escaped, truncated and with secrets redacted.
 
 use serde_json::{Value, json};
-use watchfire_probe_core::tape::{Cut, Tape};
+use watchfire_probe_core::tape::{Transcript, TruncatedBytes};
 use watchfire_probe_core::{Kind, ProxyHeader};
 
 use super::text::count_with_noun;
@@ -50,7 +50,7 @@ enum Direction {
 }
 
 /// Returns the probe's TLS details and redacted traffic in `tape` as JSON, for `--json`.
-pub(super) fn transcript_to_json(tape: &Tape, kind: &Kind) -> Value {
+pub(super) fn transcript_to_json(tape: &Transcript, kind: &Kind) -> Value {
     let tls = tape.tls.as_ref().map(|handshake| {
         let chain = handshake.chain.iter().map(|it| {
             json!({
@@ -68,7 +68,7 @@ pub(super) fn transcript_to_json(tape: &Tape, kind: &Kind) -> Value {
             "chain": chain.collect::<Vec<_>>(),
         })
     });
-    let cut = |cut: &Cut, direction| json!({ "head": format_captured_bytes(cut, kind, direction), "bytes": cut.bytes });
+    let cut = |cut: &TruncatedBytes, direction| json!({ "head": format_captured_bytes(cut, kind, direction), "bytes": cut.bytes });
     json!({
         "connections": tape.connections,
         "tls": tls,
@@ -78,7 +78,7 @@ pub(super) fn transcript_to_json(tape: &Tape, kind: &Kind) -> Value {
 }
 
 /// Prints the probe's TLS details and redacted traffic in `tape` as text.
-pub(super) fn print_transcript(tape: &Tape, kind: &Kind) {
+pub(super) fn print_transcript(tape: &Transcript, kind: &Kind) {
     if tape.connections > 1 {
         let again = "the probe reconnected; only the last connection is shown";
         outln!("  connections {} ({again})", tape.connections);
@@ -130,14 +130,14 @@ pub(super) fn print_transcript(tape: &Tape, kind: &Kind) {
 ///
 /// A PROXY protocol header is split off first, because its empty lines would be mistaken for the
 /// end of the HTTP headers.
-fn format_captured_bytes(cut: &Cut, kind: &Kind, direction: Direction) -> Vec<String> {
+fn format_captured_bytes(cut: &TruncatedBytes, kind: &Kind, direction: Direction) -> Vec<String> {
     let (header, rest) = match direction {
         Direction::Sent => ProxyHeader::split(&cut.head),
         Direction::Received => (None, &cut.head[..]),
     };
     let beyond = cut.bytes.saturating_sub(cut.head.len() as u64);
     let head = kind.legible(rest).into_owned();
-    let own = Cut {
+    let own = TruncatedBytes {
         bytes: head.len() as u64 + beyond,
         head,
     };
@@ -148,7 +148,7 @@ fn format_captured_bytes(cut: &Cut, kind: &Kind, direction: Direction) -> Vec<St
 
 /// Splits the protocol data in `cut` into at most [`MAX_LINES`] redacted lines, followed by
 /// `[more]` if data was omitted.
-fn format_payload_lines(cut: &Cut, http: bool, direction: Direction) -> Vec<String> {
+fn format_payload_lines(cut: &TruncatedBytes, http: bool, direction: Direction) -> Vec<String> {
     let mut in_head = http;
     let all = cut.head.split(|&byte| byte == b'\n');
     let mut shown: Vec<String> = all
@@ -236,8 +236,8 @@ pub(super) fn escape_for_terminal(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn untruncated_capture(bytes: &[u8]) -> Cut {
-        Cut {
+    fn untruncated_capture(bytes: &[u8]) -> TruncatedBytes {
+        TruncatedBytes {
             head: bytes.to_vec(),
             bytes: bytes.len() as u64,
         }

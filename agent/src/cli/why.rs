@@ -1,7 +1,7 @@
 //! `watchfire why`: explains the verdict of an origin. `watchfire top` shows the same text.
 
 use clap::Args;
-use watchfire_api::{AddressStatus, AdminCall, CheckWhy, NameStatus, Record, Why, WhyAsked};
+use watchfire_api::{AddressStatus, AdminCall, CheckWhy, NameStatus, Record, Why, WhyQuery};
 use watchfire_host::per_address::ENTRIES;
 
 use super::client::ClientOptions;
@@ -61,7 +61,7 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
             "{what}\n  help: omit --at to see the current verdict"
         )));
     }
-    let call = AdminCall::Why(WhyAsked {
+    let call = AdminCall::Why(WhyQuery {
         origin: options.origin.clone(),
         at_ms: options.at,
     });

@@ -29,7 +29,7 @@ use crate::state::names::ResolvedNamesFile;
 /// Resolves and persists the host names of an agent's origins. Dropping it ends the resolver
 /// thread.
 pub(crate) struct Names {
-    book: Arc<Mutex<CheckAddresses>>,
+    address_cache: Arc<Mutex<CheckAddresses>>,
     resolver: Resolver,
     names_file: ResolvedNamesFile,
     /// Whether the resolved addresses may differ from the persisted ones.
@@ -42,7 +42,7 @@ pub(crate) struct Names {
 /// A read-only handle to the resolved addresses of host names and to the DNS query counters.
 #[derive(Clone)]
 pub(crate) struct NamesView {
-    book: Arc<Mutex<CheckAddresses>>,
+    address_cache: Arc<Mutex<CheckAddresses>>,
     cache: Arc<SharedCache>,
 }
 
@@ -51,7 +51,7 @@ impl Names {
     pub(crate) fn start(config: &AgentConfig) -> std::io::Result<Self> {
         let (names_file, remembered) = ResolvedNamesFile::load(&config.state_dir, &config.name);
         Ok(Self {
-            book: Arc::new(Mutex::new(CheckAddresses::with_persisted_resolutions(
+            address_cache: Arc::new(Mutex::new(CheckAddresses::with_persisted_resolutions(
                 remembered,
             ))),
             resolver: Resolver::start(&config.resolver)?,
@@ -63,7 +63,7 @@ impl Names {
 
     pub(crate) fn view(&self) -> NamesView {
         NamesView {
-            book: Arc::clone(&self.book),
+            address_cache: Arc::clone(&self.address_cache),
             cache: Arc::clone(self.resolver.cache()),
         }
     }
@@ -74,21 +74,21 @@ impl Names {
         &mut self,
         previous: &Origins,
         origins: &mut Origins,
-        judge: ProbePolicy<'_>,
+        probe_policy: ProbePolicy<'_>,
     ) {
-        let mut book = lock_ignoring_poison(&self.book);
+        let mut address_cache = lock_ignoring_poison(&self.address_cache);
         let before: Vec<_> = previous
             .checks
             .values()
             .filter_map(|it| it.name.clone())
             .collect();
-        let wanted = book.replace_names(&before, origins, judge);
+        let wanted = address_cache.replace_names(&before, origins, probe_policy);
         self.is_dirty = true;
         self.resolver.cache().update(|cache| {
-            cache.replace_names(&before, &wanted, |name| book.resolution(name));
+            cache.replace_names(&before, &wanted, |name| address_cache.resolution(name));
             let now = clock::now();
             for name in wanted.keys() {
-                if let Some(demand) = book.demand_for(name) {
+                if let Some(demand) = address_cache.demand_for(name) {
                     cache.set_demand(now, name, demand);
                 }
             }
@@ -98,7 +98,7 @@ impl Names {
     /// Applies `changes`, which specify for each check whether the resolver must keep its host name
     /// resolved.
     pub(crate) fn set_demand(&self, changes: &[(CheckId, NameDemand)], origins: &Origins) {
-        let names = lock_ignoring_poison(&self.book).set_demand(changes, origins);
+        let names = lock_ignoring_poison(&self.address_cache).set_demand(changes, origins);
         self.resolver.cache().update(|cache| {
             let now = clock::now();
             for (name, demand) in &names {
@@ -112,11 +112,17 @@ impl Names {
     pub(crate) fn apply_changes(
         &mut self,
         origins: &mut Origins,
-        judge: ProbePolicy<'_>,
+        probe_policy: ProbePolicy<'_>,
     ) -> Option<OriginChange> {
         let changes = self.resolver.cache().take_changes(NAME_CHANGES_PER_TURN);
         self.is_dirty = true;
-        log_warnings(lock_ignoring_poison(&self.book).apply_name_changes(changes, origins, judge))
+        log_warnings(
+            lock_ignoring_poison(&self.address_cache).apply_name_changes(
+                changes,
+                origins,
+                probe_policy,
+            ),
+        )
     }
 
     /// Validates the resolved addresses again, because this server may have gained or lost an
@@ -125,28 +131,29 @@ impl Names {
     pub(crate) fn revalidate_egress(
         &mut self,
         origins: &mut Origins,
-        judge: ProbePolicy<'_>,
+        probe_policy: ProbePolicy<'_>,
     ) -> Option<OriginChange> {
         let here = Families::here();
         let same = std::mem::replace(&mut self.families, here) == here;
-        let mut book = lock_ignoring_poison(&self.book);
+        let mut address_cache = lock_ignoring_poison(&self.address_cache);
         log_warnings(match same {
-            true => book.reevaluate_egress_checks(origins, judge),
-            false => book.reevaluate_all_checks(origins, judge),
+            true => address_cache.reevaluate_egress_checks(origins, probe_policy),
+            false => address_cache.reevaluate_all_checks(origins, probe_policy),
         })
     }
 
     /// Persists the resolved addresses for the next start, if they may have changed.
     pub(crate) fn persist_addresses(&mut self) {
         if std::mem::take(&mut self.is_dirty) {
-            self.names_file.store(&lock_ignoring_poison(&self.book));
+            self.names_file
+                .store(&lock_ignoring_poison(&self.address_cache));
         }
     }
 }
 
 impl NamesView {
     pub(crate) fn lock_resolutions(&self) -> MutexGuard<'_, CheckAddresses> {
-        lock_ignoring_poison(&self.book)
+        lock_ignoring_poison(&self.address_cache)
     }
 
     /// Returns the counters of DNS queries and their outcomes.

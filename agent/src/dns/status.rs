@@ -12,12 +12,12 @@ use crate::clock;
 /// Returns the DNS resolution state of the host name in `spec`, or `None` if the check has no host
 /// name. The callback `last` supplies the reason key of the latest probe of each address.
 pub(crate) fn name_status(
-    book: &CheckAddresses,
+    address_cache: &CheckAddresses,
     spec: &CheckSpec,
     last: impl Fn(&CheckSpec) -> Option<String>,
 ) -> Option<NameStatus> {
     let name = spec.name.as_ref()?;
-    let known = book.resolution(name);
+    let known = address_cache.resolution(name);
     let zero_ms = clock::wall_clock_at_monotonic_zero().at_zero_ms;
     let wall = |at: Time| zero_ms.saturating_add(at.as_millis());
     let of_service = spec.service().is_some();
@@ -57,22 +57,22 @@ pub(crate) fn name_status(
 /// check that has the host name. `check` is either the check derived from it for one address, or
 /// `template` itself.
 pub(crate) fn address_entry_name_status(
-    book: &CheckAddresses,
+    address_cache: &CheckAddresses,
     template: &CheckSpec,
     check: &CheckSpec,
 ) -> Option<NameStatus> {
     let at_address = template.rebuild(template.at(check.target)).ok()?;
-    let mut status = name_status(book, &at_address, |_| None)?;
+    let mut status = name_status(address_cache, &at_address, |_| None)?;
     "each".clone_into(&mut status.counts);
     Some(status)
 }
 
 /// Summarizes the resolution state of all host names.
-pub(crate) fn summarize_names(book: &CheckAddresses) -> NamesStatus {
+pub(crate) fn summarize_names(address_cache: &CheckAddresses) -> NamesStatus {
     let mut status = NamesStatus::default();
     // Both iterators are sorted by name.
-    let mut resolutions = book.resolutions().peekable();
-    for name in book.host_names() {
+    let mut resolutions = address_cache.resolutions().peekable();
+    for name in address_cache.host_names() {
         status.names += 1;
         let known = resolutions.next_if(|(it, _)| *it == name).map(|it| it.1);
         if known.is_some_and(|known| known.is_idle) {

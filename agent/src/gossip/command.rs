@@ -8,11 +8,11 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use mio::Waker;
 use tokio::sync::oneshot;
-use watchfire_api::{Glance, OverrideStatus};
+use watchfire_api::{AgentSummary, OverrideStatus};
 use watchfire_core::gate::Sealing;
 use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest};
 use watchfire_host::{OriginChange, TriggerQuota};
-use watchfire_probe::{Crowds, Tenant, Trust};
+use watchfire_probe::{Tenant, ThrottledDestinations, TrustedRoots};
 
 use super::queries;
 use super::status::Snapshot;
@@ -25,7 +25,7 @@ pub(crate) enum Command {
     Origins(Box<OriginChange>),
     /// Sets the destinations whose checks exceed the POP's probe rate limit, so that the intervals
     /// of those checks are lengthened.
-    Crowds(Arc<Crowds>),
+    ThrottledDestinations(Arc<ThrottledDestinations>),
     /// Submits the names of origins for which the local proxy has reported failed requests.
     Failures(Vec<(Box<str>, watchfire_host::FailureKind)>),
     /// Requests whether the agent has joined the POP and has verdicts.
@@ -46,7 +46,7 @@ pub(crate) enum Command {
     /// Replaces the keys that encrypt and decrypt gossip.
     Keys(Sealing),
     /// Replaces the CA certificates that TLS checks trust.
-    Trust(Trust),
+    Trust(TrustedRoots),
     /// Starts (`true`) or stops (`false`) draining. A draining agent hands over all its checks.
     Drain(bool),
     /// Requests a snapshot of the agent's status and counters.
@@ -54,7 +54,7 @@ pub(crate) enum Command {
     /// Requests the gossip addresses of the other members that are alive.
     Peers(oneshot::Sender<Vec<SocketAddr>>),
     /// Requests the summary of the POP for the status page and `watchfire top`.
-    Summary(oneshot::Sender<Box<Glance>>),
+    Summary(oneshot::Sender<Box<AgentSummary>>),
     /// Requests the explanation of the named origin's verdict. The reply is `None` if the origin is
     /// unknown.
     Why(String, oneshot::Sender<Option<Explanation>>),

@@ -20,8 +20,8 @@ use watchfire_wire::limits::DATAGRAM_READ_BYTES;
 use super::bulk::StreamEvent;
 use super::command::Command;
 use super::datagrams::Received;
+use super::driver::{ExitReason, GossipDriver, LoopResult};
 use super::executor::Executor;
-use super::shell::{ExitReason, LoopResult, Shell};
 use crate::clock;
 use crate::limits::BULK_FRAME_BYTES;
 
@@ -39,7 +39,7 @@ const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// occurs.
 pub(super) fn run_event_loop(
     mut poll: Poll,
-    mut shell: Shell,
+    mut driver: GossipDriver,
     commands: Receiver<Command>,
 ) -> ExitReason {
     let registry = match poll.registry().try_clone() {
@@ -49,8 +49,8 @@ pub(super) fn run_event_loop(
         }
     };
     for (source, token) in [
-        (&mut shell.udp.socket as &mut dyn mio::event::Source, UDP),
-        (&mut shell.listener, LISTENER),
+        (&mut driver.udp.socket as &mut dyn mio::event::Source, UDP),
+        (&mut driver.listener, LISTENER),
     ] {
         if let Err(error) = registry.register(source, token, Interest::READABLE) {
             return ExitReason::Failed(format!(
@@ -73,7 +73,7 @@ pub(super) fn run_event_loop(
     };
     loop {
         let now = clock::now();
-        let sleep = state.poll_timeout(now, &shell);
+        let sleep = state.poll_timeout(now, &driver);
         let due = now + sleep;
         if let Err(error) = poll.poll(&mut events, Some(sleep)) {
             if error.kind() != ErrorKind::Interrupted {
@@ -87,23 +87,23 @@ pub(super) fn run_event_loop(
             match event.token() {
                 WAKER => (state.reports_unread, state.commands_unread) = (true, true),
                 UDP => state.udp_unread = true,
-                LISTENER => shell.accept_bulk_streams(&registry),
-                token => shell.streams.mark_ready(token),
+                LISTENER => driver.accept_bulk_streams(&registry),
+                token => driver.streams.mark_ready(token),
             }
         }
         // `late` is the wake-up delay, caused by CPU starvation or a long previous iteration.
         let began = clock::now();
         let late = began.since(due).max(began.since(now).saturating_sub(sleep));
         if late >= LATE {
-            shell.host.handle(began, Input::Late(late));
+            driver.host.handle(began, Input::Late(late));
         }
-        if let Err(ending) = state.run_iteration(&mut shell, &mut executor, &registry) {
+        if let Err(ending) = state.run_iteration(&mut driver, &mut executor, &registry) {
             return ending;
         }
         let took = clock::now().since(began);
-        shell.observer.record_iteration_time(took);
+        driver.observer.record_iteration_time(took);
         if took >= LATE {
-            shell.host.handle(clock::now(), Input::Late(took));
+            driver.host.handle(clock::now(), Input::Late(took));
         }
     }
 }
@@ -128,19 +128,19 @@ struct LoopState {
 }
 
 impl LoopState {
-    fn poll_timeout(&self, now: Time, shell: &Shell) -> Duration {
+    fn poll_timeout(&self, now: Time, driver: &GossipDriver) -> Duration {
         let unread = self.udp_unread
             || self.reports_unread
             || self.commands_unread
-            || shell.streams.has_pending_accepts();
+            || driver.streams.has_pending_accepts();
         if unread {
             return Duration::ZERO;
         }
-        let sleep = shell
+        let sleep = driver
             .host
             .next_timeout()
             .min(self.last_heartbeat + TABLE_HEARTBEAT_LATEST)
-            .min(self.next_bulk_work_at(shell))
+            .min(self.next_bulk_work_at(driver))
             .since(now);
         if self.unflushed {
             return sleep.min(FLUSH_RETRY_DELAY);
@@ -149,13 +149,13 @@ impl LoopState {
     }
 
     /// Returns the earliest time at which the bulk streams have work and the CPU budget allows it.
-    fn next_bulk_work_at(&self, shell: &Shell) -> Time {
-        let due = if self.arrivals.is_empty() && !shell.streams.has_unserviced_streams() {
-            shell.streams.next_deadline()
+    fn next_bulk_work_at(&self, driver: &GossipDriver) -> Time {
+        let due = if self.arrivals.is_empty() && !driver.streams.has_unserviced_streams() {
+            driver.streams.next_deadline()
         } else {
             Time::ZERO
         };
-        due.max(shell.cpu.next_bulk_time())
+        due.max(driver.cpu.next_bulk_time())
     }
 
     /// Runs one iteration of the gossip loop.
@@ -165,37 +165,37 @@ impl LoopState {
     /// polling it with cold CPU caches is expensive.
     fn run_iteration(
         &mut self,
-        shell: &mut Shell,
+        driver: &mut GossipDriver,
         executor: &mut Executor,
         registry: &Registry,
     ) -> LoopResult {
-        self.read_datagrams(shell, executor, registry)?;
-        self.fire_due_timers(shell, executor, registry)?;
-        self.read_probe_reports(shell, executor, registry)?;
-        self.read_streams(shell, executor, registry)?;
-        self.read_commands(shell, executor, registry)?;
+        self.read_datagrams(driver, executor, registry)?;
+        self.fire_due_timers(driver, executor, registry)?;
+        self.read_probe_reports(driver, executor, registry)?;
+        self.read_streams(driver, executor, registry)?;
+        self.read_commands(driver, executor, registry)?;
         let now = clock::now();
-        if shell.recorder.flush_deadline() <= now {
-            shell.recorder.flush();
+        if driver.recorder.flush_deadline() <= now {
+            driver.recorder.flush();
         }
         if now.since(self.last_heartbeat) >= TABLE_HEARTBEAT {
             self.last_heartbeat = now;
-            shell.host.write_heartbeat(clock::now_ns());
-            shell.cpu.charge_cpu_time(now, clock::thread_cpu_time());
-            if shell.streams.needs_accept_retry() {
-                shell.accept_bulk_streams(registry);
+            driver.host.write_heartbeat(clock::now_ns());
+            driver.cpu.charge_cpu_time(now, clock::thread_cpu_time());
+            if driver.streams.needs_accept_retry() {
+                driver.accept_bulk_streams(registry);
             }
-            executor.periodic_tasks.run_periodic_tasks(now, shell)?;
-            executor.execute_effects(shell, registry)?;
+            executor.periodic_tasks.run_periodic_tasks(now, driver)?;
+            executor.execute_effects(driver, registry)?;
         }
-        shell.send_name_demand(now);
-        self.unflushed = !shell.prober.flush();
+        driver.send_name_demand(now);
+        self.unflushed = !driver.prober.flush();
         Ok(())
     }
 
     fn fire_due_timers(
         &mut self,
-        shell: &mut Shell,
+        driver: &mut GossipDriver,
         executor: &mut Executor,
         registry: &Registry,
     ) -> LoopResult {
@@ -203,17 +203,17 @@ impl LoopState {
         if self.udp_unread && now.since(self.ticked) < TICK_WHILE_UNREAD {
             return Ok(());
         }
-        if shell.host.next_timeout() <= now {
+        if driver.host.next_timeout() <= now {
             self.ticked = now;
-            shell.host.handle(now, Input::Tick);
-            executor.execute_effects(shell, registry)?;
+            driver.host.handle(now, Input::Tick);
+            executor.execute_effects(driver, registry)?;
         }
         Ok(())
     }
 
     fn read_datagrams(
         &mut self,
-        shell: &mut Shell,
+        driver: &mut GossipDriver,
         executor: &mut Executor,
         registry: &Registry,
     ) -> LoopResult {
@@ -226,13 +226,13 @@ impl LoopState {
                 return Ok(());
             }
             let buffer = &mut self.buffer.as_mut_slice()[..DATAGRAM_READ_BYTES];
-            match shell.udp.receive(buffer) {
+            match driver.udp.receive(buffer) {
                 Ok(Some(Received { bytes, from, age })) => {
                     let bytes = &mut buffer[..bytes];
-                    shell
+                    driver
                         .host
                         .handle(clock::now(), Input::Datagram { from, bytes, age });
-                    executor.execute_effects(shell, registry)?;
+                    executor.execute_effects(driver, registry)?;
                 }
                 Ok(None) => {
                     self.udp_unread = false;
@@ -248,26 +248,26 @@ impl LoopState {
 
     fn read_streams(
         &mut self,
-        shell: &mut Shell,
+        driver: &mut GossipDriver,
         executor: &mut Executor,
         registry: &Registry,
     ) -> LoopResult {
-        if shell.streams.has_pending_accepts() {
-            shell.accept_bulk_streams(registry);
+        if driver.streams.has_pending_accepts() {
+            driver.accept_bulk_streams(registry);
         }
-        if self.arrivals.is_empty() && shell.streams.is_empty() {
+        if self.arrivals.is_empty() && driver.streams.is_empty() {
             return Ok(());
         }
         let began = clock::now();
-        if began < self.next_bulk_work_at(shell) {
+        if began < self.next_bulk_work_at(driver) {
             return Ok(());
         }
-        shell.cpu.record_bulk_service(began);
+        driver.cpu.record_bulk_service(began);
         // New data stays in the kernel until the backlog is processed, which applies backpressure.
         if self.arrivals.is_empty() {
             let mut read = Vec::new();
-            shell.streams.service_ready_streams(registry, &mut read);
-            shell.streams.handle_timeouts(began, registry, &mut read);
+            driver.streams.service_ready_streams(registry, &mut read);
+            driver.streams.handle_timeouts(began, registry, &mut read);
             self.arrivals = read.into();
         }
         while let Some(arrival) = self.arrivals.pop_front() {
@@ -279,18 +279,18 @@ impl LoopState {
                     let bytes = &mut self.buffer.as_mut_slice()[..frame.len()];
                     bytes.copy_from_slice(&frame);
                     let event = BulkEvent::Frame(bytes);
-                    shell.host.handle(now, Input::Bulk { conn, event });
-                    executor.execute_effects(shell, registry)?;
-                    if !shell.host.node().is_serving_stream(conn) {
-                        shell.streams.close_unanswered(conn, registry);
+                    driver.host.handle(now, Input::Bulk { conn, event });
+                    executor.execute_effects(driver, registry)?;
+                    if !driver.host.node().is_serving_stream(conn) {
+                        driver.streams.close_unanswered(conn, registry);
                     }
                 }
                 StreamEvent::Closed(conn) => {
                     let event = BulkEvent::Closed;
-                    shell.host.handle(now, Input::Bulk { conn, event });
+                    driver.host.handle(now, Input::Bulk { conn, event });
                 }
             }
-            executor.execute_effects(shell, registry)?;
+            executor.execute_effects(driver, registry)?;
             if clock::now().since(began) >= TIME_PER_TURN {
                 break;
             }
@@ -300,7 +300,7 @@ impl LoopState {
 
     fn read_probe_reports(
         &mut self,
-        shell: &mut Shell,
+        driver: &mut GossipDriver,
         executor: &mut Executor,
         registry: &Registry,
     ) -> LoopResult {
@@ -312,22 +312,22 @@ impl LoopState {
             if budget.is_exhausted(count) {
                 break;
             }
-            let Some(report) = shell.prober.poll() else {
+            let Some(report) = driver.prober.poll() else {
                 self.reports_unread = false;
                 return Ok(());
             };
             executor
                 .periodic_tasks
-                .record_skipped_probe(&report, &shell.host);
-            shell.host.handle_probe_report(clock::now(), report);
-            executor.execute_effects(shell, registry)?;
+                .record_skipped_probe(&report, &driver.host);
+            driver.host.handle_probe_report(clock::now(), report);
+            executor.execute_effects(driver, registry)?;
         }
         Ok(())
     }
 
     fn read_commands(
         &mut self,
-        shell: &mut Shell,
+        driver: &mut GossipDriver,
         executor: &mut Executor,
         registry: &Registry,
     ) -> LoopResult {
@@ -336,8 +336,8 @@ impl LoopState {
         }
         let began = clock::now();
         while let Ok(command) = self.commands.try_recv() {
-            executor.handle_command(command, shell);
-            executor.execute_effects(shell, registry)?;
+            executor.handle_command(command, driver);
+            executor.execute_effects(driver, registry)?;
             if clock::now().since(began) >= TIME_PER_TURN {
                 return Ok(());
             }

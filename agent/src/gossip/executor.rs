@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use mio::Registry;
 use smallvec::SmallVec;
-use watchfire_api::Said;
+use watchfire_api::MemberVote;
 use watchfire_core::io::{Event, Input, Published};
 use watchfire_host::{Effect, ProbeEffect};
 use watchfire_probe::{Prober, Start};
 use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
 
 use super::command::Command;
+use super::driver::{ExitReason, GossipDriver, LoopResult};
 use super::members::{alive_peer_addrs, member_name};
 use super::observer::TableChange;
 use super::periodic::PeriodicTasks;
 use super::queries::OpenQueries;
-use super::shell::{ExitReason, LoopResult, Shell};
 use super::why::explain_verdict;
 use super::{local, log, overrides, reports, status, summary};
 use crate::history::RecorderMessage;
@@ -36,36 +36,40 @@ impl Executor {
     }
 
     /// Executes the host's pending effects in order. Returns an error if the gossip loop must exit.
-    pub(super) fn execute_effects(&mut self, shell: &mut Shell, registry: &Registry) -> LoopResult {
-        while let Some(effect) = shell.host.poll_effect() {
+    pub(super) fn execute_effects(
+        &mut self,
+        driver: &mut GossipDriver,
+        registry: &Registry,
+    ) -> LoopResult {
+        while let Some(effect) = driver.host.poll_effect() {
             match effect {
-                Effect::Datagram { to, bytes } => shell.udp.send(&bytes, to),
+                Effect::Datagram { to, bytes } => driver.udp.send(&bytes, to),
                 Effect::BulkConnect { conn, to, hello } => {
                     let now = clock::now();
-                    if let Err(error) = shell.streams.connect(conn, to, &hello, registry, now) {
+                    if let Err(error) = driver.streams.connect(conn, to, &hello, registry, now) {
                         tracing::debug!(%to, %error, "failed to open a TCP connection to another member to transfer replicated state");
                         let event = watchfire_core::io::BulkEvent::Closed;
-                        shell.host.handle(now, Input::Bulk { conn, event });
+                        driver.host.handle(now, Input::Bulk { conn, event });
                     }
                 }
-                Effect::BulkSend { conn, bytes } => shell.streams.send(conn, &bytes, registry),
-                Effect::BulkClose { conn } => shell.streams.close(conn, registry),
-                Effect::Probe(what) => execute_probe_effect(&mut shell.prober, what),
+                Effect::BulkSend { conn, bytes } => driver.streams.send(conn, &bytes, registry),
+                Effect::BulkClose { conn } => driver.streams.close(conn, registry),
+                Effect::Probe(what) => execute_probe_effect(&mut driver.prober, what),
                 Effect::Queried { query, said } => {
-                    self.queries.on_query_finished(query, &said, shell);
+                    self.queries.on_query_finished(query, &said, driver);
                 }
                 Effect::Published { check, what } => {
                     let now = clock::now();
                     let wall_ms = clock::wall_ms();
-                    let catalogue = shell.host.catalogue();
-                    match shell.observer.on_published(now, wall_ms, check, what) {
+                    let catalogue = driver.host.catalogue();
+                    match driver.observer.on_published(now, wall_ms, check, what) {
                         Some(TableChange::Transition { from, what }) => {
                             let origins = catalogue.single_check_origins_of(check).into();
-                            record_transition(shell, wall_ms, check, origins, from, what);
+                            record_transition(driver, wall_ms, check, origins, from, what);
                         }
                         Some(TableChange::TookOver) => {
                             let origins = catalogue.origins_using_check(check).cloned().collect();
-                            shell
+                            driver
                                 .recorder
                                 .submit(now, RecorderMessage::TookOver(origins));
                         }
@@ -75,24 +79,24 @@ impl Executor {
                 Effect::Turned(turned) => {
                     let (check, from, what) = (turned.check, turned.from, turned.what);
                     let origins = [turned.origin].into();
-                    record_transition(shell, clock::wall_ms(), check, origins, Some(from), what);
+                    record_transition(driver, clock::wall_ms(), check, origins, Some(from), what);
                 }
                 Effect::PersistEpoch(epoch) => {
-                    shell.epoch.send_replace(epoch);
+                    driver.epoch.send_replace(epoch);
                 }
                 Effect::KeepOverrides(kept) => {
-                    shell.kept.send_replace(kept);
+                    driver.kept.send_replace(kept);
                 }
                 Effect::Left => return Err(ExitReason::Left),
                 Effect::Conflict { addr, actor } => {
                     return Err(ExitReason::Conflict(format!(
                         "another agent named \"{}\" is already running at {addr} (epoch {})",
-                        shell.name, actor.epoch
+                        driver.name, actor.epoch
                     )));
                 }
                 Effect::Event(event) => {
-                    shell.observer.on_event(clock::now(), &event);
-                    if event.evicts(&shell.name)
+                    driver.observer.on_event(clock::now(), &event);
+                    if event.evicts(&driver.name)
                         && let Event::Decided { decision, .. } = &event
                     {
                         log::log_own_eviction(decision);
@@ -100,55 +104,57 @@ impl Executor {
                     if let Event::Decided { decision, names } = &event
                         && let Some(decided) = overrides::to_history_record(decision, names)
                     {
-                        shell
+                        driver
                             .recorder
                             .submit(clock::now(), RecorderMessage::Decided(decided));
                     }
                     if let Event::Opinions(check, said) = event {
-                        record_opinions(shell, check, said);
+                        record_opinions(driver, check, said);
                     } else {
-                        log::log_event(event, &shell.host);
+                        log::log_event(event, &driver.host);
                     }
                 }
                 Effect::Trouble(trouble) => log::log_host_error(trouble),
-                Effect::Local(change) => local::record_change(shell, change),
+                Effect::Local(change) => local::record_change(driver, change),
             }
         }
         Ok(())
     }
 
     /// Executes `command` from the control thread, and sends its reply if it has one.
-    pub(super) fn handle_command(&mut self, command: Command, shell: &mut Shell) {
+    pub(super) fn handle_command(&mut self, command: Command, driver: &mut GossipDriver) {
         let now = clock::now();
         match command {
             Command::Origins(change) => {
-                let removed = shell.host.apply_origin_change(now, &change);
-                shell.observer.forget_checks(&removed);
-                log::log_truncated_origins(&shell.host.take_truncated_origins());
+                let removed = driver.host.apply_origin_change(now, &change);
+                driver.observer.forget_checks(&removed);
+                log::log_truncated_origins(&driver.host.take_truncated_origins());
             }
-            Command::Crowds(crowds) => {
-                shell.host.set_destination_limits(now, Arc::clone(&crowds));
-                shell.prober.share_out(crowds);
+            Command::ThrottledDestinations(throttled_destinations) => {
+                driver
+                    .host
+                    .set_destination_limits(now, Arc::clone(&throttled_destinations));
+                driver.prober.share_out(throttled_destinations);
             }
             Command::Failures(names) => {
                 let reports = names.iter().map(|(name, kind)| (&**name, *kind));
-                shell.host.report_failures_by_kind(now, reports);
+                driver.host.report_failures_by_kind(now, reports);
             }
-            Command::IsReady(reply) => _ = reply.send(status::is_ready(&shell.host)),
-            Command::IsCutOff(reply) => _ = reply.send(shell.host.is_cut_off(now)),
-            Command::TriggerQuotas(quotas) => shell.host.set_trigger_quotas(quotas),
-            Command::Capacity(capacity) => shell.host.handle(now, Input::Capacity(capacity)),
+            Command::IsReady(reply) => _ = reply.send(status::is_ready(&driver.host)),
+            Command::IsCutOff(reply) => _ = reply.send(driver.host.is_cut_off(now)),
+            Command::TriggerQuotas(quotas) => driver.host.set_trigger_quotas(quotas),
+            Command::Capacity(capacity) => driver.host.handle(now, Input::Capacity(capacity)),
             Command::Seeds {
                 seeds,
                 expects_peers,
             } => {
-                shell.expects_peers = expects_peers;
-                shell.host.handle(now, Input::Seeds(seeds));
+                driver.expects_peers = expects_peers;
+                driver.host.handle(now, Input::Seeds(seeds));
             }
-            Command::Keys(keys) => shell.host.handle(now, Input::Keys(keys)),
-            Command::Trust(trust) => shell.prober.trust(&trust),
+            Command::Keys(keys) => driver.host.handle(now, Input::Keys(keys)),
+            Command::Trust(trust) => driver.prober.trust(&trust),
             Command::Drain(drain) => {
-                shell.draining = drain;
+                driver.draining = drain;
                 tracing::info!(
                     "{}",
                     if drain {
@@ -157,53 +163,55 @@ impl Executor {
                         "draining has ended; this agent can own checks again"
                     }
                 );
-                shell.host.handle(now, Input::Drain(drain));
+                driver.host.handle(now, Input::Drain(drain));
             }
             Command::Decide(request, reply) => {
-                let catalogue = shell.host.catalogue();
+                let catalogue = driver.host.catalogue();
                 let unknown = request.names.iter().filter(|name| {
                     &***name != watchfire_core::overrides::POP
                         && watchfire_core::overrides::member_name_from_key(name).is_none()
                         && catalogue.checks_of(name).is_none()
                 });
                 let unknown = unknown.map(ToString::to_string).collect();
-                let decided = shell.host.submit_override(now, request);
+                let decided = driver.host.submit_override(now, request);
                 // The override applies even if the requester has stopped waiting for the reply.
                 drop(reply.send(decided.map(|decided| (decided, unknown))));
             }
             Command::Overrides(include_expired, reply) => {
-                drop(reply.send(overrides::list_overrides(&shell.host, include_expired)));
+                drop(reply.send(overrides::list_overrides(&driver.host, include_expired)));
             }
-            Command::Evictions(reply) => drop(reply.send(overrides::active_evictions(&shell.host))),
+            Command::Evictions(reply) => {
+                drop(reply.send(overrides::active_evictions(&driver.host)))
+            }
             Command::Names(reply) => {
-                let names = shell.host.catalogue().origin_names();
+                let names = driver.host.catalogue().origin_names();
                 drop(reply.send(names.map(ToString::to_string).collect()));
             }
-            Command::Suggest(part, reply) => drop(reply.send(super::why::suggest(&part, shell))),
-            Command::Query(name, reply) => self.queries.start_round(&name, reply, shell),
-            Command::Leave => shell.host.handle(now, Input::Leave),
-            Command::Heartbeat(reply) => drop(reply.send(shell.prober.statistics().oldest_beat())),
+            Command::Suggest(part, reply) => drop(reply.send(super::why::suggest(&part, driver))),
+            Command::Query(name, reply) => self.queries.start_round(&name, reply, driver),
+            Command::Leave => driver.host.handle(now, Input::Leave),
+            Command::Heartbeat(reply) => drop(reply.send(driver.prober.statistics().oldest_beat())),
             // Sending a reply fails only if the requester has stopped waiting, which is harmless.
             Command::Status(reply) => {
-                let generations = self.periodic_tasks.config_generations(shell);
-                drop(reply.send(Box::new(status::build_snapshot(shell, generations))));
+                let generations = self.periodic_tasks.config_generations(driver);
+                drop(reply.send(Box::new(status::build_snapshot(driver, generations))));
             }
-            Command::Peers(reply) => drop(reply.send(alive_peer_addrs(shell.host.node()))),
+            Command::Peers(reply) => drop(reply.send(alive_peer_addrs(driver.host.node()))),
             Command::Why(name, reply) => {
-                shell.host.request_name_resolution(now, &name);
-                drop(reply.send(explain_verdict(&name, shell)));
+                driver.host.request_name_resolution(now, &name);
+                drop(reply.send(explain_verdict(&name, driver)));
             }
             Command::RecorderBarrier(reply) => {
-                shell.recorder.submit(now, RecorderMessage::Barrier(reply))
+                driver.recorder.submit(now, RecorderMessage::Barrier(reply))
             }
-            Command::Summary(reply) => drop(reply.send(Box::new(summary::build_summary(shell)))),
+            Command::Summary(reply) => drop(reply.send(Box::new(summary::build_summary(driver)))),
         }
     }
 }
 
 /// Sends the transition of `check` to the recorder thread, unless `origins` is empty.
 fn record_transition(
-    shell: &mut Shell,
+    driver: &mut GossipDriver,
     at_ms: u64,
     check: CheckId,
     origins: SmallVec<[Arc<str>; 1]>,
@@ -213,10 +221,10 @@ fn record_transition(
     if origins.is_empty() {
         return;
     }
-    let node = shell.host.node();
+    let node = driver.host.node();
     let mine = what.owner == node.actor().node;
     let is_own_down = mine && what.verdict == Verdict::Down;
-    shell.recorder.submit(
+    driver.recorder.submit(
         clock::now(),
         RecorderMessage::Transition(history::Transition {
             at_ms,
@@ -235,9 +243,9 @@ fn record_transition(
 }
 
 /// Sends the second opinions on a failure of `check` to the recorder thread.
-fn record_opinions(shell: &mut Shell, check: CheckId, said: Vec<(NodeId, Option<Vote>)>) {
-    let node = shell.host.node();
-    let said = said.into_iter().map(|(peer, answer)| Said {
+fn record_opinions(driver: &mut GossipDriver, check: CheckId, said: Vec<(NodeId, Option<Vote>)>) {
+    let node = driver.host.node();
+    let said = said.into_iter().map(|(peer, answer)| MemberVote {
         node: member_name(node, peer),
         said: match answer {
             Some(Vote::Pass) => "pass",
@@ -246,7 +254,7 @@ fn record_opinions(shell: &mut Shell, check: CheckId, said: Vec<(NodeId, Option<
         }
         .to_owned(),
     });
-    shell.recorder.submit(
+    driver.recorder.submit(
         clock::now(),
         RecorderMessage::Opinions(Box::new((check, said.collect()))),
     );

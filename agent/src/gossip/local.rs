@@ -10,7 +10,7 @@ use watchfire_host::LocalChange;
 use watchfire_probe::CheckSpec;
 use watchfire_wire::CheckId;
 
-use super::shell::Shell;
+use super::driver::GossipDriver;
 use crate::clock;
 
 /// The source addresses from which this server probes.
@@ -61,13 +61,13 @@ fn routed_source(spec: &CheckSpec) -> std::io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-pub(super) fn record_change(shell: &mut Shell, change: LocalChange) {
-    let catalogue = shell.host.catalogue();
+pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
+    let catalogue = driver.host.catalogue();
     let origin_of = |check| catalogue.origins_using_check(check).next().map(|it| &**it);
     match change {
         LocalChange::Down(check, reason) => {
             let spec = catalogue.unpack_spec(check);
-            let source = spec.map(|it| shell.sources.find(&it)).unwrap_or_default();
+            let source = spec.map(|it| driver.sources.find(&it)).unwrap_or_default();
             tracing::warn!(
                 origin = origin_of(check),
                 source,
@@ -75,14 +75,14 @@ pub(super) fn record_change(shell: &mut Shell, change: LocalChange) {
                 "origin marked Down on this server only, because other members reach it; check \
                  the origin's allow-list and this server's route"
             );
-            shell.sources.of_downs.insert(check, source);
+            driver.sources.of_downs.insert(check, source);
         }
         LocalChange::Ended(check) => {
             tracing::info!(
                 origin = origin_of(check),
                 "origin is no longer Down on this server only"
             );
-            shell.sources.of_downs.remove(&check);
+            driver.sources.of_downs.remove(&check);
         }
         LocalChange::Unreachable([false, false]) => {
             tracing::info!("a sample of origins responds to this server again");
@@ -103,11 +103,11 @@ fn family_names(families: [bool; 2]) -> Vec<String> {
 
 /// Returns this server's own view, with at most `limit` origins that `is_wanted` selects.
 pub(super) fn describe(
-    shell: &Shell,
+    driver: &GossipDriver,
     limit: usize,
     is_wanted: impl Fn(&Arc<str>) -> bool,
 ) -> LocalStatus {
-    let (host, mut status) = (&shell.host, LocalStatus::default());
+    let (host, mut status) = (&driver.host, LocalStatus::default());
     for (check, verdict) in host.local_downs() {
         status.checks_down += 1;
         let origins = host.catalogue().origins_using_check(check);
@@ -116,10 +116,10 @@ pub(super) fn describe(
             .take(limit - status.down.len())
         {
             let mut down = LocalDown::default();
-            (down.origin, down.node) = (origin.to_string(), shell.name.clone());
+            (down.origin, down.node) = (origin.to_string(), driver.name.clone());
             let spec = host.catalogue().unpack_spec(check);
             down.address = spec.map(|it| it.target.to_string()).unwrap_or_default();
-            down.source = shell
+            down.source = driver
                 .sources
                 .of_downs
                 .get(&check)
@@ -135,8 +135,8 @@ pub(super) fn describe(
     status
 }
 
-pub(super) fn counters(shell: &Shell) -> [Counter; 3] {
-    let counts = shell.host.local_counters();
+pub(super) fn counters(driver: &GossipDriver) -> [Counter; 3] {
+    let counts = driver.host.local_counters();
     [
         Counter::new(
             "local_probes",

@@ -6,12 +6,12 @@ use watchfire_core::io::{BrakeReleaseReason, Event, Implausible};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::{Decision, Op, POP, member_name_from_key};
 use watchfire_host::{Host, TableProblem};
-use watchfire_table::FileHome;
+use watchfire_table::FileStorage;
 
 use super::members::member_name;
 
 /// Logs an event that the sans-IO protocol core has emitted.
-pub(super) fn log_event(event: Event, host: &Host<FileHome>) {
+pub(super) fn log_event(event: Event, host: &Host<FileStorage>) {
     let node = host.node();
     match event {
         Event::Joined(actor, addr) => {

@@ -7,6 +7,7 @@
 mod bulk;
 pub(crate) mod command;
 mod datagrams;
+mod driver;
 mod event_loop;
 mod executor;
 mod generations;
@@ -18,7 +19,6 @@ mod overrides;
 mod periodic;
 mod queries;
 mod reports;
-mod shell;
 mod sockets;
 pub(crate) mod status;
 mod summary;
@@ -32,7 +32,7 @@ use mio::{Poll, Waker};
 use tokio::sync::{mpsc, oneshot, watch};
 use watchfire_config::AgentConfig;
 use watchfire_core::node::Node;
-use watchfire_core::overrides::KeptOverrides;
+use watchfire_core::overrides::PersistedOverrides;
 use watchfire_host::{CpuBudget, Host, NameDemand, OriginChange};
 use watchfire_probe::{Prober, Statistics};
 use watchfire_table::Writer;
@@ -41,11 +41,11 @@ use watchfire_wire::{CheckId, NodeId, Time};
 use self::bulk::BulkStreams;
 use self::command::CommandSender;
 use self::datagrams::Datagrams;
+pub(crate) use self::driver::ExitReason;
+use self::driver::GossipDriver;
 use self::event_loop::WAKER;
 use self::observer::Observer;
 pub(crate) use self::observer::Timings;
-pub(crate) use self::shell::ExitReason;
-use self::shell::Shell;
 use crate::history::Recorder;
 use crate::history::batch::RecorderBatch;
 use crate::limits::DEMAND_BATCHES;
@@ -73,7 +73,7 @@ pub(crate) struct Gossip {
     /// The latest epoch, which the control thread must persist.
     pub(crate) epoch: watch::Receiver<u64>,
     /// The latest overrides, which the control thread must persist.
-    pub(crate) kept: watch::Receiver<Arc<KeptOverrides>>,
+    pub(crate) kept: watch::Receiver<Arc<PersistedOverrides>>,
     /// Changes in the set of checks whose host names this member must resolve.
     pub(crate) name_demand: mpsc::Receiver<Vec<(CheckId, NameDemand)>>,
     /// The statistics of the probe threads.
@@ -126,13 +126,13 @@ impl Gossip {
         let observer = Observer::new(NodeId::of_name(&config.name), timings.clone());
         let expects_peers = config.gossip.joins_others();
         let (epoch_sender, epoch) = watch::channel(0);
-        let (kept_sender, kept) = watch::channel(Arc::new(KeptOverrides::default()));
+        let (kept_sender, kept) = watch::channel(Arc::new(PersistedOverrides::default()));
         let (demand_sender, name_demand) = mpsc::channel(DEMAND_BATCHES);
         let (ending, ended) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("gossip".into())
             .spawn(move || {
-                let shell = Shell {
+                let driver = GossipDriver {
                     name,
                     started: crate::clock::now(),
                     draining: false,
@@ -151,7 +151,7 @@ impl Gossip {
                     recorder: RecorderBatch::new(recorder),
                 };
                 // Sending fails only if the control thread no longer waits for the exit reason.
-                let _ = ending.send(event_loop::run_event_loop(poll, shell, receiver));
+                let _ = ending.send(event_loop::run_event_loop(poll, driver, receiver));
             })?;
         let gossip = Self {
             commands,

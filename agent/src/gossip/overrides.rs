@@ -5,7 +5,7 @@ use std::sync::Arc;
 use watchfire_api::{OverrideStatus, OverridesStatus};
 use watchfire_core::overrides::{Decision, Op, POP, member_name_from_key};
 use watchfire_host::Host;
-use watchfire_table::FileHome;
+use watchfire_table::FileStorage;
 
 use crate::clock;
 use crate::history::DecisionRecord;
@@ -28,7 +28,7 @@ pub(super) fn describe_override(
     name: &str,
     decision: &Decision,
     in_force: bool,
-    host: &Host<FileHome>,
+    host: &Host<FileStorage>,
 ) -> OverrideStatus {
     OverrideStatus {
         name: name.to_owned(),
@@ -44,7 +44,10 @@ pub(super) fn describe_override(
 
 /// Returns the active overrides of origins and any active freeze. If `include_expired` is set, the
 /// latest override of each name is returned even if it has ended.
-pub(super) fn list_overrides(host: &Host<FileHome>, include_expired: bool) -> Vec<OverrideStatus> {
+pub(super) fn list_overrides(
+    host: &Host<FileStorage>,
+    include_expired: bool,
+) -> Vec<OverrideStatus> {
     let all = host.node().overrides().map().iter();
     all.filter(|(name, _, _)| member_name_from_key(name).is_none())
         .filter(|(_, _, in_force)| include_expired || *in_force)
@@ -52,7 +55,7 @@ pub(super) fn list_overrides(host: &Host<FileHome>, include_expired: bool) -> Ve
         .collect()
 }
 
-pub(super) fn summarize_overrides(host: &Host<FileHome>) -> OverridesStatus {
+pub(super) fn summarize_overrides(host: &Host<FileStorage>) -> OverridesStatus {
     let overrides = host.node().overrides();
     let now = clock::now();
     let mut short = OverridesStatus {
@@ -83,7 +86,7 @@ pub(super) fn summarize_overrides(host: &Host<FileHome>) -> OverridesStatus {
 }
 
 /// Returns the active evictions of members.
-pub(super) fn active_evictions(host: &Host<FileHome>) -> Vec<OverrideStatus> {
+pub(super) fn active_evictions(host: &Host<FileStorage>) -> Vec<OverrideStatus> {
     let all = host.node().overrides().map().iter();
     all.filter(|(_, decision, in_force)| *in_force && decision.op == Op::Evict)
         .filter_map(|(key, decision, _)| {
@@ -94,7 +97,7 @@ pub(super) fn active_evictions(host: &Host<FileHome>) -> Vec<OverrideStatus> {
 }
 
 /// Returns the eviction of this agent, if an operator has evicted it.
-pub(super) fn own_eviction(host: &Host<FileHome>) -> Option<OverrideStatus> {
+pub(super) fn own_eviction(host: &Host<FileStorage>) -> Option<OverrideStatus> {
     let decision = host.node().evictions().own_eviction()?;
     let own = &host.node().members().next()?.profile.name;
     Some(describe_override(own, decision, true, host))

@@ -10,13 +10,13 @@ use watchfire_core::io::Input;
 use watchfire_core::overrides::{MIN_CLOCKS, Wall};
 use watchfire_host::{Host, OverloadChange};
 use watchfire_probe::{Report, ReportKind};
-use watchfire_table::FileHome;
+use watchfire_table::FileStorage;
 use watchfire_wire::{Time, Unmeasured};
 
+use super::driver::{ExitReason, GossipDriver, LoopResult};
 use super::generations::Generations;
 use super::log;
 use super::members::living_members;
-use super::shell::{ExitReason, LoopResult, Shell};
 use crate::clock;
 use crate::limits::{DIGEST_SCAN_INTERVAL, WALL_CLOCK_CHECK_INTERVAL};
 
@@ -61,7 +61,7 @@ impl PeriodicTasks {
 
     /// Records the tenant for the next warning if `report` shows that a probe got no concurrency
     /// slot.
-    pub(super) fn record_skipped_probe(&mut self, report: &Report, host: &Host<FileHome>) {
+    pub(super) fn record_skipped_probe(&mut self, report: &Report, host: &Host<FileStorage>) {
         let ReportKind::Unmeasured { reason, .. } = report.kind else {
             return;
         };
@@ -78,16 +78,20 @@ impl PeriodicTasks {
     }
 
     /// Returns the living members, grouped by configuration digest.
-    pub(super) fn config_generations(&self, shell: &Shell) -> Vec<Generation> {
-        let digests: Vec<_> = living_members(shell.host.node())
+    pub(super) fn config_generations(&self, driver: &GossipDriver) -> Vec<Generation> {
+        let digests: Vec<_> = living_members(driver.host.node())
             .map(|it| (it.profile.name.clone(), it.profile.checks))
             .collect();
         self.generations.group_by_digest(clock::now(), &digests)
     }
 
     /// Runs the periodic tasks that are due. Returns an error if a probe thread has exited.
-    pub(super) fn run_periodic_tasks(&mut self, now: Time, shell: &mut Shell) -> LoopResult {
-        if shell.prober.statistics().has_ended() {
+    pub(super) fn run_periodic_tasks(
+        &mut self,
+        now: Time,
+        driver: &mut GossipDriver,
+    ) -> LoopResult {
+        if driver.prober.statistics().has_ended() {
             // Exit, so that other members take over the checks and the service manager restarts the
             // agent with all of its probe threads.
             return Err(ExitReason::Failed(
@@ -96,33 +100,33 @@ impl PeriodicTasks {
                     .to_owned(),
             ));
         }
-        let late = shell.prober.statistics().take_lateness();
+        let late = driver.prober.statistics().take_lateness();
         if late >= watchfire_core::limits::LATE {
-            shell.host.handle(now, Input::Late(late));
+            driver.host.handle(now, Input::Late(late));
         }
-        Self::monitor_prober_health(now, shell);
-        Self::monitor_overload(now, shell);
+        Self::monitor_prober_health(now, driver);
+        Self::monitor_overload(now, driver);
         if now >= self.next_digest_scan {
             self.next_digest_scan = now + DIGEST_SCAN_INTERVAL;
-            let living = living_members(shell.host.node());
+            let living = living_members(driver.host.node());
             self.generations
                 .record_digests(now, living.map(|it| (it.actor.node, it.profile.checks)));
         }
         if now >= self.next_wall {
             self.next_wall = now + WALL_CLOCK_CHECK_INTERVAL;
-            self.monitor_wall_clock(now, shell);
+            self.monitor_wall_clock(now, driver);
         }
         if now >= self.next_warning {
             self.next_warning = now + WARNING_INTERVAL;
-            self.log_persistent_problems(shell);
+            self.log_persistent_problems(driver);
         }
         Ok(())
     }
 
     /// Logs the problems that need an operator's attention: gossip that fails authentication,
     /// skipped probes, the eviction of this agent, and the absence of other members.
-    fn log_persistent_problems(&mut self, shell: &Shell) {
-        let node = shell.host.node();
+    fn log_persistent_problems(&mut self, driver: &GossipDriver) {
+        let node = driver.host.node();
         let forged = node.forged_frame_count();
         if forged > self.forged_seen {
             tracing::warn!(
@@ -153,7 +157,7 @@ impl PeriodicTasks {
             .filter(|member| member.state.is_living())
             .count()
             <= 1;
-        if alone && shell.expects_peers {
+        if alone && driver.expects_peers {
             tracing::warn!(
                 "no other member is reachable, so this agent probes all checks itself; check \
                  gossip.join, the key file and the firewall rules for the gossip port (UDP and \
@@ -165,14 +169,14 @@ impl PeriodicTasks {
     /// Notifies the core if the wall clock was stepped or its synchronization state changed. Also
     /// passes the clock's error to the probe threads, so that a wrong local clock does not make an
     /// origin's certificate appear expired.
-    fn monitor_wall_clock(&mut self, now: Time, shell: &mut Shell) {
+    fn monitor_wall_clock(&mut self, now: Time, driver: &mut GossipDriver) {
         let wall = clock::wall_clock_at_monotonic_zero();
         let moved = wall.at_zero_ms.abs_diff(self.wall.at_zero_ms) >= WALL_MOVED_MS;
         if moved || wall.synchronised != self.wall.synchronised {
             self.wall = wall;
-            shell.host.handle(now, Input::Wall(wall));
+            driver.host.handle(now, Input::Wall(wall));
         }
-        let pop = shell.host.node().overrides().clock();
+        let pop = driver.host.node().overrides().clock();
         // With fewer clocks, it is impossible to determine which one is wrong.
         let is_known = pop.source_clock_count() >= MIN_CLOCKS;
         let ahead_ms = if is_known {
@@ -180,15 +184,15 @@ impl PeriodicTasks {
         } else {
             0
         };
-        shell.prober.correct_clock(ahead_ms / 1_000);
+        driver.prober.correct_clock(ahead_ms / 1_000);
     }
 
     /// Passes the load of the probe threads to the core, and logs the start and the end of an
     /// overload.
-    fn monitor_overload(now: Time, shell: &mut Shell) {
-        let delay = shell.prober.statistics().schedule_delay();
-        let is_congested = shell.prober.is_congested();
-        match shell.host.observe_probe_load(now, delay, is_congested) {
+    fn monitor_overload(now: Time, driver: &mut GossipDriver) {
+        let delay = driver.prober.statistics().schedule_delay();
+        let is_congested = driver.prober.is_congested();
+        match driver.host.observe_probe_load(now, delay, is_congested) {
             Some(OverloadChange::Started(stretch)) => tracing::warn!(
                 factor = stretch.ratio(),
                 "this agent is over capacity and stretches all probe intervals; raise probe.threads \
@@ -201,9 +205,9 @@ impl PeriodicTasks {
     }
 
     /// Notifies the core, and logs it, when the probe threads lose or regain the ability to probe.
-    fn monitor_prober_health(now: Time, shell: &mut Shell) {
-        let ailment = shell.prober.statistics().ailment();
-        if shell.host.set_prober_healthy(now, ailment.is_none()) {
+    fn monitor_prober_health(now: Time, driver: &mut GossipDriver) {
+        let ailment = driver.prober.statistics().ailment();
+        if driver.host.set_prober_healthy(now, ailment.is_none()) {
             match ailment {
                 None => tracing::info!("this agent can probe again"),
                 Some(why) => tracing::warn!(

@@ -5,18 +5,18 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use watchfire_api::Seen;
+use watchfire_api::MemberProbeResult;
 use watchfire_core::query::QueryResults;
 use watchfire_host::OriginChecks;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{CheckId, NodeId, Unmeasured};
 
+use super::driver::GossipDriver;
 use super::members::member_name;
-use super::shell::Shell;
 use crate::clock;
 
 /// The channel that receives the probe results of all members, or an error message.
-pub(crate) type Reply = oneshot::Sender<Result<Vec<Seen>, String>>;
+pub(crate) type Reply = oneshot::Sender<Result<Vec<MemberProbeResult>, String>>;
 
 /// The unfinished POP-wide probe queries (`watchfire check --everywhere`), keyed by query ID. The
 /// protocol core limits their number.
@@ -33,14 +33,14 @@ struct Round {
     label: Option<Arc<str>>,
     /// The checks that have not been queried yet, with their names.
     remaining_checks: VecDeque<(CheckId, Option<Arc<str>>)>,
-    seen: Vec<Seen>,
+    seen: Vec<MemberProbeResult>,
 }
 
 impl OpenQueries {
     /// Starts asking every member to probe each check of the origin `name`. The results are sent to
     /// `reply`.
-    pub(super) fn start_round(&mut self, name: &str, reply: Reply, shell: &mut Shell) {
-        let remaining_checks = match shell.host.catalogue().checks_of(name) {
+    pub(super) fn start_round(&mut self, name: &str, reply: Reply, driver: &mut GossipDriver) {
+        let remaining_checks = match driver.host.catalogue().checks_of(name) {
             Some(OriginChecks::One(check)) => VecDeque::from([(*check, None)]),
             Some(OriginChecks::Several(several)) => {
                 let called = several.called.iter().cloned().map(Some);
@@ -58,32 +58,37 @@ impl OpenQueries {
             remaining_checks,
             seen: Vec::new(),
         };
-        self.query_next_check(round, shell);
+        self.query_next_check(round, driver);
     }
 
-    fn query_next_check(&mut self, mut round: Round, shell: &mut Shell) {
+    fn query_next_check(&mut self, mut round: Round, driver: &mut GossipDriver) {
         // Sending the reply fails only if the requester has stopped waiting, which is harmless.
         let Some((check, label)) = round.remaining_checks.pop_front() else {
             return drop(round.reply.send(Ok(round.seen)));
         };
-        let winner = shell.host.node().published_verdict(check);
+        let winner = driver.host.node().published_verdict(check);
         round.owner = winner.map(|winner| winner.owner);
         round.label = label;
-        match shell.host.start_pop_query(clock::now(), check) {
+        match driver.host.start_pop_query(clock::now(), check) {
             Ok(query) => drop(self.0.insert(query, round)),
             Err(why) => drop(round.reply.send(Err(why.to_string()))),
         }
     }
 
     /// Stores the results of the finished `query`, then queries the next check or sends the reply.
-    pub(super) fn on_query_finished(&mut self, query: u64, said: &QueryResults, shell: &mut Shell) {
+    pub(super) fn on_query_finished(
+        &mut self,
+        query: u64,
+        said: &QueryResults,
+        driver: &mut GossipDriver,
+    ) {
         let Some(mut round) = self.0.remove(&query) else {
             return;
         };
-        let node = shell.host.node();
+        let node = driver.host.node();
         let mut seen: Vec<_> = said
             .iter()
-            .map(|&(id, summary)| Seen {
+            .map(|&(id, summary)| MemberProbeResult {
                 check: round.label.as_ref().map(ToString::to_string),
                 decides: round.owner == Some(id),
                 ..describe_probe_result(member_name(node, id), summary)
@@ -91,11 +96,11 @@ impl OpenQueries {
             .collect();
         seen.sort_by(|a, b| a.member.cmp(&b.member));
         round.seen.extend(seen);
-        self.query_next_check(round, shell);
+        self.query_next_check(round, driver);
     }
 }
 
-fn describe_probe_result(member: String, summary: Option<ProbeSummary>) -> Seen {
+fn describe_probe_result(member: String, summary: Option<ProbeSummary>) -> MemberProbeResult {
     let outcome = summary.map(|summary| summary.cause.outcome_key());
     let because = match summary {
         None => {
@@ -108,7 +113,7 @@ fn describe_probe_result(member: String, summary: Option<ProbeSummary>) -> Seen 
         }
         Some(summary) => summary.cause.words(),
     };
-    Seen {
+    MemberProbeResult {
         member,
         check: None,
         outcome: outcome.map(str::to_owned),

@@ -3,7 +3,7 @@
 use watchfire_api::{Reported, Triggered};
 use watchfire_core::node::Node;
 use watchfire_host::Host;
-use watchfire_table::FileHome;
+use watchfire_table::FileStorage;
 use watchfire_wire::{CheckId, Time, Verdict};
 
 use super::members::member_name;
@@ -51,7 +51,7 @@ pub(super) fn reporter_of_failure(node: &Node, check: CheckId) -> Option<String>
 }
 
 /// Returns the origins that the local proxy keeps reporting although their checks pass.
-pub(super) fn origins_reported_while_up(host: &Host<FileHome>) -> Vec<String> {
+pub(super) fn origins_reported_while_up(host: &Host<FileStorage>) -> Vec<String> {
     let node = host.node();
     let checks = node
         .reports()

@@ -10,11 +10,11 @@ use watchfire_core::node::Node;
 use watchfire_core::swim::{Member, State};
 use watchfire_host::Host;
 use watchfire_probe::{KIND_KEYS, Stats};
-use watchfire_table::{Entry, FileHome};
+use watchfire_table::{Entry, FileStorage};
 use watchfire_wire::{NodeId, Reason, Unmeasured};
 
+use super::driver::GossipDriver;
 use super::members::member_statuses;
-use super::shell::Shell;
 use super::{local, overrides, reports};
 use crate::clock;
 use crate::limits::ORIGIN_SERIES;
@@ -29,14 +29,14 @@ pub(crate) struct Snapshot {
 }
 
 /// Builds the part of the status that the gossip thread knows. The control thread adds the rest.
-pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) -> Snapshot {
-    let stats = shell.prober.statistics().sum();
-    let mut counters = collect_counters(shell);
-    counters.extend((shell.host).count_probes_by_cause(stats.by_reason.iter().sum()));
+pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generation>) -> Snapshot {
+    let stats = driver.prober.statistics().sum();
+    let mut counters = collect_counters(driver);
+    counters.extend((driver.host).count_probes_by_cause(stats.by_reason.iter().sum()));
     let by_name = counters
         .iter()
         .map(|counter| (counter.name.to_owned(), counter.count));
-    let host = &shell.host;
+    let host = &driver.host;
     let (node, catalogue, tally) = (
         host.node(),
         host.catalogue(),
@@ -45,11 +45,11 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
     let (certificates, certificates_left_out) = earliest_certificate_expiries(host);
     let status = Status {
         version: crate::version::VERSION.to_owned(),
-        node: shell.name.clone(),
-        node_id: NodeId::of_name(&shell.name).to_string(),
+        node: driver.name.clone(),
+        node_id: NodeId::of_name(&driver.name).to_string(),
         epoch: node.actor().epoch,
-        uptime_s: shell.uptime_s(),
-        draining: shell.draining,
+        uptime_s: driver.uptime_s(),
+        draining: driver.draining,
         braked: brake_status(node),
         members: member_statuses(node),
         origins: catalogue.origin_count(),
@@ -62,7 +62,7 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
         origins_draining: tally.draining,
         origins_forced: tally.forced,
         origins_forced_over_down: tally.forced_over_down,
-        joins_others: shell.expects_peers,
+        joins_others: driver.expects_peers,
         references: catalogue
             .reference_names()
             .map(ToString::to_string)
@@ -76,15 +76,15 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
         places_waiting: stats.waiting,
         interval_stretch_percent: host.probes().stretch().percent(),
         gossip_cpu_us: u64::try_from(clock::thread_cpu_time().as_micros()).unwrap_or(u64::MAX),
-        backend: shell.prober.backend().to_string(),
+        backend: driver.prober.backend().to_string(),
         reported_while_up: reports::origins_reported_while_up(host),
-        local: local::describe(shell, ORIGIN_SERIES, |_| true),
+        local: local::describe(driver, ORIGIN_SERIES, |_| true),
         counters: by_name.collect(),
         generations,
         keys: key_status(node.keys(), node.members()),
         certificates,
         certificates_left_out,
-        prober_ailment: shell
+        prober_ailment: driver
             .prober
             .statistics()
             .ailment()
@@ -102,47 +102,47 @@ pub(super) fn build_snapshot(shell: &mut Shell, generations: Vec<Generation>) ->
 }
 
 /// Returns the counters of the core, the gossip sockets and the table writer.
-fn collect_counters(shell: &Shell) -> Vec<Counter> {
-    let mut counted = shell.host.node().counters_with_help();
+fn collect_counters(driver: &GossipDriver) -> Vec<Counter> {
+    let mut counted = driver.host.node().counters_with_help();
     counted.extend([
         Counter::new(
             "datagrams_unsent",
             "Gossip datagrams that could not be sent, for example because the socket's send \
              buffer was full.",
-            shell.udp.unsent,
+            driver.udp.unsent,
         ),
         Counter::new(
             "bulk_refused",
             "TCP connections for bulk replication transfers that were refused because a \
              connection limit was reached or the request was not valid.",
-            shell.streams.refused,
+            driver.streams.refused,
         ),
         Counter::new(
             "bulk_paced",
             "Times that bulk replication transfers were delayed because the gossip thread had \
              used up its CPU budget.",
-            shell.cpu.throttled_count(),
+            driver.cpu.throttled_count(),
         ),
         Counter::new(
             "table_writes_failed",
             "Failed writes to the shared-memory table. After a failed write, the table keeps its \
              previous content.",
-            shell.host.publisher().failed_write_count(),
+            driver.host.publisher().failed_write_count(),
         ),
     ]);
-    counted.extend(local::counters(shell));
+    counted.extend(local::counters(driver));
     counted
 }
 
 /// Returns whether the agent has joined the POP and, if it has origins, a verdict on one of them.
-pub(super) fn is_ready(host: &Host<FileHome>) -> bool {
+pub(super) fn is_ready(host: &Host<FileStorage>) -> bool {
     let origins = host.catalogue().origin_count();
     host.node().is_ready() && (origins == 0 || host.publisher().verdict_counts().unknown < origins)
 }
 
 /// Returns the earliest certificate expiry times of the origins that this agent probes, in Unix
 /// milliseconds by origin name, and the number of checks that were omitted.
-fn earliest_certificate_expiries(host: &Host<FileHome>) -> (BTreeMap<String, u64>, usize) {
+fn earliest_certificate_expiries(host: &Host<FileStorage>) -> (BTreeMap<String, u64>, usize) {
     let (soonest, all) = host.probes().earliest_certificate_expiries(ORIGIN_SERIES);
     let left_out = all - soonest.len();
     let mut ends = BTreeMap::new();

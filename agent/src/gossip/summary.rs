@@ -3,13 +3,13 @@
 //! The summary is small enough to request every second. It contains no verdicts, because those are
 //! read from the table.
 
-use watchfire_api::{Glance, OverrideStatus};
+use watchfire_api::{AgentSummary, OverrideStatus};
 use watchfire_core::overrides::member_name_from_key;
 
+use super::driver::GossipDriver;
 use super::members::member_statuses;
 use super::overrides;
 use super::overrides::describe_override;
-use super::shell::Shell;
 use super::status::brake_status;
 use crate::limits::SUMMARY_OVERRIDES;
 
@@ -17,32 +17,32 @@ use crate::limits::SUMMARY_OVERRIDES;
 const SUMMARY_LOCAL_DOWNS: usize = 20;
 
 /// Builds the current summary of the POP.
-pub(super) fn build_summary(shell: &Shell) -> Glance {
-    let node = shell.host.node();
-    Glance {
+pub(super) fn build_summary(driver: &GossipDriver) -> AgentSummary {
+    let node = driver.host.node();
+    AgentSummary {
         version: crate::version::VERSION.to_owned(),
-        node: shell.name.clone(),
-        uptime_s: shell.uptime_s(),
-        draining: shell.draining,
+        node: driver.name.clone(),
+        uptime_s: driver.uptime_s(),
+        draining: driver.draining,
         braked: brake_status(node),
-        prober_ailment: shell
+        prober_ailment: driver
             .prober
             .statistics()
             .ailment()
             .map(|why| why.key().to_owned()),
-        checks: shell.host.catalogue().check_count(),
+        checks: driver.host.catalogue().check_count(),
         members: member_statuses(node),
-        evictions: overrides::active_evictions(&shell.host),
-        evicted: overrides::own_eviction(&shell.host),
-        overrides: overrides::summarize_overrides(&shell.host),
-        given: newest_origin_overrides(shell),
-        local: super::local::describe(shell, SUMMARY_LOCAL_DOWNS, |_| true),
+        evictions: overrides::active_evictions(&driver.host),
+        evicted: overrides::own_eviction(&driver.host),
+        overrides: overrides::summarize_overrides(&driver.host),
+        given: newest_origin_overrides(driver),
+        local: super::local::describe(driver, SUMMARY_LOCAL_DOWNS, |_| true),
     }
 }
 
 /// Returns the most recent active overrides of origins, newest first.
-fn newest_origin_overrides(shell: &Shell) -> Vec<OverrideStatus> {
-    let all = shell.host.node().overrides().map().iter();
+fn newest_origin_overrides(driver: &GossipDriver) -> Vec<OverrideStatus> {
+    let all = driver.host.node().overrides().map().iter();
     let mut given: Vec<_> = all
         .filter(|(name, _, in_force)| {
             *in_force && !name.is_empty() && member_name_from_key(name).is_none()
@@ -53,6 +53,6 @@ fn newest_origin_overrides(shell: &Shell) -> Vec<OverrideStatus> {
     given
         .iter()
         .take(SUMMARY_OVERRIDES)
-        .map(|(_, name, decision)| describe_override(name, decision, true, &shell.host))
+        .map(|(_, name, decision)| describe_override(name, decision, true, &driver.host))
         .collect()
 }

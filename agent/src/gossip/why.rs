@@ -10,10 +10,10 @@ use watchfire_probe::CheckSpec;
 use watchfire_table::Entry;
 use watchfire_wire::{Cause, CheckId, Unmeasured, Verdict};
 
+use super::driver::GossipDriver;
 use super::members::member_name;
 use super::overrides::{describe_override, describe_past_override};
 use super::reports;
-use super::shell::Shell;
 use crate::history::DecisionHistory;
 
 /// The gossip thread's explanation of a verdict, with the data that the admin API needs to add the
@@ -80,8 +80,8 @@ pub(crate) fn rewind_explanation(
 }
 
 /// Explains the verdict of the origin `name`. Returns `None` if no origin has this name.
-pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> {
-    let host = &shell.host;
+pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Explanation> {
+    let host = &driver.host;
     let checks = host.catalogue().checks_of(name)?;
     let (mut all, mut specs, mut awaits_name) = (Vec::new(), HashMap::new(), false);
     for &id in checks.ids() {
@@ -89,7 +89,7 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
         let spec = &substitute.or_else(|| host.catalogue().unpack_spec(id))?;
         awaits_name |= !spec.has_address() && host.catalogue().refusal(id).is_none();
         specs.insert(id.to_string(), Arc::clone(spec));
-        all.push(explain_check(name, id, spec, shell)?);
+        all.push(explain_check(name, id, spec, driver)?);
     }
     let (decides, combine) = match checks {
         OriginChecks::One(_) => (all.pop()?, None),
@@ -97,14 +97,14 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
             for (check, called) in all.iter_mut().zip(&several.called) {
                 check.called = Some(called.to_string());
             }
-            let decides = find_deciding_check(name, &all, shell)?;
+            let decides = find_deciding_check(name, &all, driver)?;
             let entries: Vec<_> = host.catalogue().address_entries_of(name).collect();
             if !entries.is_empty() {
                 // One row per address, so that `combine` applies to the rows.
                 let rows = entries.iter().zip(all.chunks(all.len() / entries.len()));
                 let rows = rows.map(|(entry, checks)| match checks {
                     [check] => Some(check.clone()),
-                    _ => find_deciding_check(entry, checks, shell),
+                    _ => find_deciding_check(entry, checks, driver),
                 });
                 all = rows.collect::<Option<_>>()?;
             }
@@ -132,7 +132,7 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
         frozen: frozen.map(|it| describe_override("", it, true, host)),
         told_by: None,
         history: Vec::new(),
-        local: super::local::describe(shell, checks.ids().len(), |it| **it == *name),
+        local: super::local::describe(driver, checks.ids().len(), |it| **it == *name),
     };
     Some(Explanation {
         why,
@@ -144,9 +144,9 @@ pub(super) fn explain_verdict(name: &str, shell: &Shell) -> Option<Explanation> 
 }
 
 /// Returns the first origins whose name contains `part`, or else whose address or host name does.
-pub(super) fn suggest(part: &str, shell: &Shell) -> Vec<String> {
+pub(super) fn suggest(part: &str, driver: &GossipDriver) -> Vec<String> {
     const SUGGESTIONS: usize = 10;
-    let (catalogue, part) = (shell.host.catalogue(), part.to_ascii_lowercase());
+    let (catalogue, part) = (driver.host.catalogue(), part.to_ascii_lowercase());
     let has_address = |name: &&Arc<str>| {
         let ids = catalogue
             .checks_of(name)
@@ -175,8 +175,8 @@ pub(super) fn suggest(part: &str, shell: &Shell) -> Vec<String> {
 }
 
 /// Returns the one of `checks` that determines the combined verdict of `name`.
-fn find_deciding_check(name: &str, checks: &[CheckWhy], shell: &Shell) -> Option<CheckWhy> {
-    match shell.host.publisher().combined_verdict(name)? {
+fn find_deciding_check(name: &str, checks: &[CheckWhy], driver: &GossipDriver) -> Option<CheckWhy> {
+    match driver.host.publisher().combined_verdict(name)? {
         CombinedVerdict::Is(index, _) => checks.get(index).cloned(),
         CombinedVerdict::NotYet => explain_pending_verdict(checks),
     }
@@ -198,17 +198,22 @@ fn explain_pending_verdict(all: &[CheckWhy]) -> Option<CheckWhy> {
 
 /// Returns the table entry that the origin `name` carries over from before its check restarted or
 /// changed. Returns `None` for an origin with several checks.
-fn carried_entry(name: &str, shell: &Shell) -> Option<Entry> {
+fn carried_entry(name: &str, driver: &GossipDriver) -> Option<Entry> {
     let one = matches!(
-        shell.host.catalogue().checks_of(name)?,
+        driver.host.catalogue().checks_of(name)?,
         OriginChecks::One(_)
     );
-    shell.host.publisher().carried_entry(name).filter(|_| one)
+    driver.host.publisher().carried_entry(name).filter(|_| one)
 }
 
-fn explain_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) -> Option<CheckWhy> {
-    let node = shell.host.node();
-    let catalogue = shell.host.catalogue();
+fn explain_check(
+    name: &str,
+    check: CheckId,
+    spec: &CheckSpec,
+    driver: &GossipDriver,
+) -> Option<CheckWhy> {
+    let node = driver.host.node();
+    let catalogue = driver.host.catalogue();
     let published = node.published_verdict(check);
     let winner = published.or(catalogue.published_verdict(check));
     let refusal = catalogue.refusal(check);
@@ -225,7 +230,7 @@ fn explain_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) ->
         (None, None) => Unmeasured::NotYet.cause(),
     };
     let undecided = winner.is_none_or(|winner| winner.is_undecided());
-    let carried = carried_entry(name, shell).filter(|_| undecided);
+    let carried = carried_entry(name, driver).filter(|_| undecided);
     let reason = carried.map_or(reason, |entry| entry.reason);
     // An origin and its address entries always have the same checks.
     let origin = catalogue
@@ -270,7 +275,7 @@ fn explain_check(name: &str, check: CheckId, spec: &CheckSpec, shell: &Shell) ->
         owner: winner.map_or_else(String::new, |winner| member_name(node, winner.owner)),
         probed_here: node.is_probing(check),
         held: winner.is_some_and(|winner| winner.frozen),
-        certificate_ends_ms: shell
+        certificate_ends_ms: driver
             .host
             .probes()
             .certificate_expiry(check)

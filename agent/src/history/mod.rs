@@ -27,7 +27,7 @@ use crossbeam::channel::{Receiver, Sender, at, bounded, never, unbounded};
 use crossbeam::select;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
-use watchfire_api::{Record, Said};
+use watchfire_api::{MemberVote, Record};
 use watchfire_config::AgentConfig;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
@@ -60,7 +60,7 @@ pub(crate) enum RecorderMessage {
     /// An operator made an override, on this agent or on another member.
     Decided(DecisionRecord),
     /// A round of second opinions on a check has finished.
-    Opinions(Box<(CheckId, Vec<Said>)>),
+    Opinions(Box<(CheckId, Vec<MemberVote>)>),
     /// Requests a reply once all earlier messages have been recorded in the journal.
     Barrier(oneshot::Sender<()>),
 }
@@ -237,7 +237,7 @@ struct RecorderWorker {
     /// delay its propagation.
     urgent: bool,
     /// The latest second opinions on each check, kept until the check's next transition.
-    opinions: HashMap<CheckId, Vec<Said>>,
+    opinions: HashMap<CheckId, Vec<MemberVote>>,
     deliveries: Deliveries,
     /// The current minute, and the number of other members' first Up verdicts in it.
     first_verdicts: (u64, u32),

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt::Write;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-use watchfire_api::{Record, Said};
+use watchfire_api::{MemberVote, Record};
 use watchfire_wire::{Cause, CheckId, Verdict};
 
 /// The compact form of a [`Record`], without the origin's name.
@@ -27,7 +27,7 @@ pub(super) struct PackedRecord {
 #[derive(Debug)]
 struct Authors {
     owner: Box<str>,
-    opinions: Box<[Said]>,
+    opinions: Box<[MemberVote]>,
     reported_by: Option<String>,
 }
 
@@ -138,7 +138,7 @@ mod tests {
                 reason: reason.into(),
                 owner: "edge-1".into(),
                 latency_us: 12,
-                opinions: vec![Said {
+                opinions: vec![MemberVote {
                     node: "edge-2".into(),
                     said: "fail".into(),
                 }],

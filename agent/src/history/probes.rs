@@ -1,13 +1,13 @@
 //! Converts the probe threads' traces of recent probes to API records with wall-clock times.
 
 use watchfire_api::{AnswerRecord, ProbeRecord};
-use watchfire_probe::Traced;
+use watchfire_probe::CheckHistory;
 use watchfire_wire::Time;
 
 /// Converts `traced` to API records of a check's recent probes, oldest first, and of the responses
 /// that changed its verdict. `zero_ms` is the Unix time in milliseconds at monotonic time zero.
 pub(crate) fn trace_to_api_records(
-    traced: Traced,
+    traced: CheckHistory,
     zero_ms: u64,
 ) -> (Vec<ProbeRecord>, Vec<AnswerRecord>) {
     let wall_ms = |at: Time| zero_ms + at.as_millis();

@@ -11,7 +11,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use watchfire_api::Status;
 use watchfire_core::counters::Counter;
-use watchfire_probe::{Ailment, Stats};
+use watchfire_probe::{Stats, ThreadFault};
 
 use super::series::{ExportSelector, ExportedOrigins};
 use super::writer::{
@@ -179,7 +179,7 @@ impl Page {
                 usize::from(status.prober_ailment.is_none()),
             ),
         ])?;
-        let ailments = Ailment::ALL.map(|why| {
+        let ailments = ThreadFault::ALL.map(|why| {
             let is = status.prober_ailment.as_deref() == Some(why.key());
             (why.key(), usize::from(is))
         });

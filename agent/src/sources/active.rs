@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use watchfire_config::{OriginSet, Scope, merge};
 use watchfire_host::{OriginChange, Origins};
-use watchfire_probe::{Crowds, Tenant};
+use watchfire_probe::{Tenant, ThrottledDestinations};
 use watchfire_probe_core::crowd::{Demand, Limits};
 
 use crate::file_list::{ExaminedFiles, FileList};
@@ -135,7 +135,7 @@ impl ActiveOrigins {
     }
 
     /// Returns the destinations whose checks exceed `limits`.
-    pub(super) fn rate_limited_destinations(&self, limits: &Limits) -> Crowds {
+    pub(super) fn rate_limited_destinations(&self, limits: &Limits) -> ThrottledDestinations {
         let variable = self.set.origins.destination_demands();
         let fixed = self.fixed.iter().flat_map(|(&(tenant, interval), it)| {
             it.addresses.iter().map(move |&addr| Demand {
@@ -144,7 +144,7 @@ impl ActiveOrigins {
                 interval,
             })
         });
-        Crowds::of(fixed.chain(variable.iter().copied()), limits)
+        ThrottledDestinations::of(fixed.chain(variable.iter().copied()), limits)
     }
 
     /// Returns every tenant that can appear in the result of `rate_limited_destinations`. A tenant

@@ -9,7 +9,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError};
 use watchfire_api::Diff;
 use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, FileStamp, OriginSet, Scope};
 use watchfire_core::gate::Sealing;
-use watchfire_probe::Trust;
+use watchfire_probe::TrustedRoots;
 
 use super::files::{HeldFile, OriginsFileReader, Read, ReadMode};
 use super::follow::snapshot::Snapshots;
@@ -28,7 +28,7 @@ pub(crate) struct Reading {
     /// The gossip keys, if the key file was read.
     pub(crate) keys: Option<Sealing>,
     /// The trusted CA certificates, if their file was read.
-    pub(crate) trust: Option<Trust>,
+    pub(crate) trust: Option<TrustedRoots>,
     /// The key, certificate or followed files whose current content was rejected.
     pub(crate) held: Vec<HeldFile>,
     /// The changes of followed files that a dry run has left out of `read`.
@@ -92,7 +92,7 @@ impl Sources {
         sources.key.record_stamp(agent.gossip.key_file.as_deref());
         sources
             .roots
-            .record_stamp(Trust::file(&agent.probe).as_deref());
+            .record_stamp(TrustedRoots::file(&agent.probe).as_deref());
         let keys = gossip_key::load_key_file(agent.gossip.key_file.as_deref());
         let trust = load_trusted_roots(&agent);
         let read = sources.files.read(&agent, ReadMode::Start);
@@ -258,7 +258,7 @@ impl Sources {
             gossip_key::load_key_file(key_file)
         });
         held.extend(self.key.held.clone());
-        let roots = Trust::file(&agent.probe);
+        let roots = TrustedRoots::file(&agent.probe);
         let trust = self
             .roots
             .reload_if_changed(roots.as_deref(), is_requested, || {
@@ -285,8 +285,8 @@ fn changed_during_read_error(file: &Path) -> ConfigError {
     )
 }
 
-fn load_trusted_roots(agent: &AgentConfig) -> Result<Trust, ConfigError> {
-    Trust::read(&agent.probe).map_err(|error| {
+fn load_trusted_roots(agent: &AgentConfig) -> Result<TrustedRoots, ConfigError> {
+    TrustedRoots::read(&agent.probe).map_err(|error| {
         ConfigError::for_file(
             &agent.file,
             error.to_string(),

@@ -6,14 +6,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_probe::{Crowds, Tenant};
+use watchfire_probe::{Tenant, ThrottledDestinations};
 
 use crate::limits::RATE_LIMIT_WARNINGS_MAX;
 
-/// Returns a warning for each destination and tenant whose checks the rate limits in `crowds` slow
-/// down, with the longest interval first.
+/// Returns a warning for each destination and tenant whose checks the rate limits in
+/// `throttled_destinations` slow down, with the longest interval first.
 pub(super) fn format_warnings<'a>(
-    crowds: &Crowds,
+    throttled_destinations: &ThrottledDestinations,
     tenants: impl Iterator<Item = &'a Arc<str>>,
 ) -> Vec<String> {
     let names: BTreeSet<&Arc<str>> = tenants.collect();
@@ -21,7 +21,7 @@ pub(super) fn format_warnings<'a>(
         .into_iter()
         .map(|name| (Tenant::of(name), name))
         .collect();
-    let mut all: Vec<_> = crowds.all().collect();
+    let mut all: Vec<_> = throttled_destinations.all().collect();
     all.sort_by_key(|&(addr, tenant, gap)| (Reverse(gap), addr, tenant));
     let more = all.len().saturating_sub(RATE_LIMIT_WARNINGS_MAX);
     let one = |(addr, tenant, gap): (IpAddr, Tenant, Duration)| {

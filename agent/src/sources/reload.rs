@@ -11,7 +11,7 @@ use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, QuotaUsage, Scope};
 use watchfire_core::gate::Sealing;
 use watchfire_host::limits::CHANGES_PER_TURN;
 use watchfire_host::{NameDemand, OriginChange, Origins};
-use watchfire_probe::{Crowds, Trust, heap};
+use watchfire_probe::{ThrottledDestinations, TrustedRoots, heap};
 use watchfire_wire::CheckId;
 
 use super::active::ActiveOrigins;
@@ -36,7 +36,7 @@ pub(crate) struct Configuration {
     agent: AgentConfig,
     active: ActiveOrigins,
     keys: Option<Sealing>,
-    trust: Option<Trust>,
+    trust: Option<TrustedRoots>,
     state: watch::Sender<ConfigState>,
     readings: ReadScheduler,
     /// The error of the last read, if the read was rejected as a whole.
@@ -47,8 +47,9 @@ pub(crate) struct Configuration {
     labels: Labels,
     origin_sources: OriginSources,
     /// The destinations whose checks exceed the POP's probe rate limit.
-    crowds: Arc<Crowds>,
-    /// Whether resolved addresses or the limits have changed since `crowds` was computed.
+    throttled_destinations: Arc<ThrottledDestinations>,
+    /// Whether resolved addresses or the limits have changed since `throttled_destinations` was
+    /// computed.
     addresses_changed: bool,
     usage: QuotaUsage,
     heap_trim: Option<JoinHandle<()>>,
@@ -139,7 +140,7 @@ impl Configuration {
             held_origins: held,
             names,
             labels,
-            crowds: Arc::default(),
+            throttled_destinations: Arc::default(),
             addresses_changed: false,
             usage,
             heap_trim: None,
@@ -186,18 +187,20 @@ impl Configuration {
     /// logs it and sends it to the gossip thread.
     pub(crate) async fn update_rate_limits(&mut self, gossip: &CommandSender) {
         self.addresses_changed = false;
-        let crowds = self
+        let throttled_destinations = self
             .active
             .rate_limited_destinations(&self.agent.probe.limits());
-        if crowds == *self.crowds {
+        if throttled_destinations == *self.throttled_destinations {
             return;
         }
-        for line in rate_caps::format_warnings(&crowds, self.active.tenants()) {
+        for line in rate_caps::format_warnings(&throttled_destinations, self.active.tenants()) {
             tracing::warn!("{line}");
         }
-        self.crowds = Arc::new(crowds);
-        let crowds = Arc::clone(&self.crowds);
-        gossip.send(Command::Crowds(crowds)).await;
+        self.throttled_destinations = Arc::new(throttled_destinations);
+        let throttled_destinations = Arc::clone(&self.throttled_destinations);
+        gossip
+            .send(Command::ThrottledDestinations(throttled_destinations))
+            .await;
     }
 
     /// Sends the tenants' quotas for triggered probes to the gossip thread. An agent without a
@@ -468,7 +471,7 @@ impl Configuration {
         gossip.send(Command::Keys(keys)).await;
     }
 
-    async fn apply_trusted_roots(&mut self, trust: Option<Trust>, gossip: &CommandSender) {
+    async fn apply_trusted_roots(&mut self, trust: Option<TrustedRoots>, gossip: &CommandSender) {
         let Some(trust) = trust else { return };
         if self.trust.as_ref().is_some_and(|old| old.is_same(&trust)) {
             return;

@@ -41,10 +41,11 @@ impl ResolvedNamesFile {
         (kept, remembered)
     }
 
-    /// Persists the resolved addresses in `book`, if they differ from the last written content.
-    pub(crate) fn store(&mut self, book: &CheckAddresses) {
+    /// Persists the resolved addresses in `address_cache`, if they differ from the last written
+    /// content.
+    pub(crate) fn store(&mut self, address_cache: &CheckAddresses) {
         let mut text = String::new();
-        let resolutions = book
+        let resolutions = address_cache
             .resolutions()
             .filter(|(_, it)| !it.addresses.is_empty());
         for (name, known) in resolutions {

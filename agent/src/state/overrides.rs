@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
-use watchfire_core::overrides::{Decision, DecisionId, KeptOverrides, Op};
+use watchfire_core::overrides::{Decision, DecisionId, Op, PersistedOverrides};
 use watchfire_wire::message::overrides as wire;
 use watchfire_wire::{Actor, NodeId};
 
@@ -64,16 +64,16 @@ impl DecisionsFile {
     /// Loads the overrides that the previous run persisted. If that fails, logs the error and
     /// returns none, because other members still have them. An invalid file is renamed to
     /// `.overrides.bad`.
-    pub(crate) fn load(&self) -> KeptOverrides {
+    pub(crate) fn load(&self) -> PersistedOverrides {
         let text = match fs::read(&self.path) {
             // Invalid UTF-8 is left to the JSON parser.
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return KeptOverrides::default();
+                return PersistedOverrides::default();
             }
             Err(error) => {
                 self.log_load_failure(&error.to_string());
-                return KeptOverrides::default();
+                return PersistedOverrides::default();
             }
         };
         match parse_overrides(&text) {
@@ -86,13 +86,13 @@ impl DecisionsFile {
                     "{error}; the file was renamed to {}",
                     aside.display()
                 ));
-                KeptOverrides::default()
+                PersistedOverrides::default()
             }
         }
     }
 
     /// Atomically replaces the file with the overrides in `kept`, and returns the result.
-    pub(crate) fn store(&mut self, kept: &KeptOverrides) -> PersistResult {
+    pub(crate) fn store(&mut self, kept: &PersistedOverrides) -> PersistResult {
         let error = self.try_store(kept).err().map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| !self.has_logged_failure) {
             tracing::error!(
@@ -108,7 +108,7 @@ impl DecisionsFile {
         }
     }
 
-    fn try_store(&self, kept: &KeptOverrides) -> io::Result<()> {
+    fn try_store(&self, kept: &PersistedOverrides) -> io::Result<()> {
         write_atomically(&self.path, serde_json::to_vec(&to_file_content(kept))?)?;
         // Sync the directory, so that the rename survives a power failure.
         fs::File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()
@@ -123,7 +123,7 @@ impl DecisionsFile {
     }
 }
 
-fn to_file_content(kept: &KeptOverrides) -> Content {
+fn to_file_content(kept: &PersistedOverrides) -> Content {
     let row = |(decision, names): &(Arc<Decision>, Vec<Arc<str>>)| Row {
         counter: decision.id.counter,
         node: decision.id.by.node.0,
@@ -143,7 +143,7 @@ fn to_file_content(kept: &KeptOverrides) -> Content {
     }
 }
 
-fn parse_overrides(text: &str) -> Result<KeptOverrides, String> {
+fn parse_overrides(text: &str) -> Result<PersistedOverrides, String> {
     let content: Content = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if content.version != VERSION {
         return Err(format!(
@@ -151,9 +151,9 @@ fn parse_overrides(text: &str) -> Result<KeptOverrides, String> {
             content.version
         ));
     }
-    let mut kept = KeptOverrides {
+    let mut kept = PersistedOverrides {
         counter: content.counter,
-        ..KeptOverrides::default()
+        ..PersistedOverrides::default()
     };
     for row in content.decisions {
         let wire_decision = wire::Decision {
@@ -190,7 +190,7 @@ fn parse_overrides(text: &str) -> Result<KeptOverrides, String> {
 mod tests {
     use super::*;
 
-    fn sample_overrides() -> KeptOverrides {
+    fn sample_overrides() -> PersistedOverrides {
         let decision = Decision {
             id: DecisionId {
                 counter: 7,
@@ -206,7 +206,7 @@ mod tests {
             who: "root@a".into(),
             why: "a \"reason\"".into(),
         };
-        KeptOverrides {
+        PersistedOverrides {
             version: 1,
             counter: 9,
             decisions: vec![(Arc::new(decision), vec!["".into(), "shöp".into()])],
@@ -217,7 +217,7 @@ mod tests {
     fn stored_overrides_are_loaded_again() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = DecisionsFile::new(&dir.path().join("state"), "a");
-        assert_eq!(file.load(), KeptOverrides::default());
+        assert_eq!(file.load(), PersistedOverrides::default());
         let stored = file.store(&sample_overrides());
         assert_eq!((stored.version, stored.error), (1, None));
         let loaded = file.load();
@@ -231,7 +231,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let file = DecisionsFile::new(dir.path(), "a");
             fs::write(dir.path().join("a.overrides"), broken).unwrap();
-            assert_eq!(file.load(), KeptOverrides::default());
+            assert_eq!(file.load(), PersistedOverrides::default());
             assert!(dir.path().join("a.overrides.bad").exists());
         }
     }

@@ -17,15 +17,14 @@ use nix::sys::statfs::{Statfs, TMPFS_MAGIC, fstatfs, statfs};
 use nix::unistd::geteuid;
 
 use crate::error::TableError;
-use crate::home::Home;
+use crate::home::Storage;
 use crate::layout::{self, LayoutError, WORD};
 use crate::mapping::Mapping;
 
 /// Stores a table in a file, and holds an exclusive `flock` on `PATH.lock` for the lifetime of the
 /// writer. The kernel releases the lock when the process exits for any reason.
-#[doc(alias = "FileStorage")]
 #[derive(Debug)]
-pub struct FileHome {
+pub struct FileStorage {
     path: PathBuf,
     mode: u32,
     group: Option<u32>,
@@ -64,7 +63,7 @@ struct Lock {
     id: FileId,
 }
 
-impl FileHome {
+impl FileStorage {
     /// Takes the writer's lock for the table at `path`. Table files get the given `mode` and
     /// `group`.
     ///
@@ -222,7 +221,7 @@ impl Lock {
     }
 }
 
-impl Home for FileHome {
+impl Storage for FileStorage {
     type Region = Mapping;
 
     fn current(&mut self) -> Result<Option<Mapping>, TableError> {
@@ -487,3 +486,7 @@ fn path_with_suffix(path: &Path, suffix: &str) -> PathBuf {
 fn errno_of(error: &std::io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }
+
+/// The former name of [`FileStorage`].
+#[deprecated(note = "renamed to `FileStorage`")]
+pub type FileHome = FileStorage;

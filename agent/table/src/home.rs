@@ -10,8 +10,7 @@ use crate::sync::AtomicU64;
 use crate::view::{Lookup, View};
 
 /// A storage backend that holds one published table at a time, and allocates its replacement.
-#[doc(alias = "Storage")]
-pub trait Home {
+pub trait Storage {
     /// The memory of one table, as a slice of atomic words.
     type Region: Deref<Target = [AtomicU64]>;
 
@@ -62,9 +61,8 @@ pub trait Home {
 }
 
 /// Stores a table on the heap, for the simulator and for tests. Clones share the same table.
-#[doc(alias = "HeapStorage")]
 #[derive(Clone, Debug)]
-pub struct HeapHome {
+pub struct HeapStorage {
     current: Arc<Mutex<Option<HeapRegion>>>,
     path: PathBuf,
     seeds: u64,
@@ -73,7 +71,7 @@ pub struct HeapHome {
 /// The memory of a table that is stored on the heap.
 pub type HeapRegion = Arc<[AtomicU64]>;
 
-impl HeapHome {
+impl HeapStorage {
     /// Creates a storage that holds no table yet.
     #[must_use]
     pub fn new() -> Self {
@@ -92,13 +90,13 @@ impl HeapHome {
     }
 }
 
-impl Default for HeapHome {
+impl Default for HeapStorage {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Home for HeapHome {
+impl Storage for HeapStorage {
     type Region = HeapRegion;
 
     fn current(&mut self) -> Result<Option<HeapRegion>, TableError> {
@@ -137,10 +135,10 @@ impl Home for HeapHome {
     }
 }
 
-/// A reader for a table that is stored in a [`HeapHome`].
+/// A reader for a table that is stored in a [`HeapStorage`].
 #[derive(Debug)]
 pub struct HeapReader {
-    home: HeapHome,
+    home: HeapStorage,
     region: HeapRegion,
 }
 
@@ -149,7 +147,7 @@ impl HeapReader {
     ///
     /// # Errors
     /// Fails if `home` holds no table, or if the table's header is invalid.
-    pub fn open(home: &HeapHome) -> Result<Self, TableError> {
+    pub fn open(home: &HeapStorage) -> Result<Self, TableError> {
         let region = home.current_region().ok_or_else(|| TableError::Missing {
             path: home.path.clone(),
         })?;
@@ -186,3 +184,11 @@ impl HeapReader {
         View::new(&self.region).expect("the header was validated in `open` or written by a writer")
     }
 }
+
+/// The former name of [`HeapStorage`].
+#[deprecated(note = "renamed to `HeapStorage`")]
+pub type HeapHome = HeapStorage;
+
+/// `Home` is the former name of [`Storage`]. Unlike a type alias, a re-export works for traits and
+/// for imports of variants.
+pub use self::Storage as Home;

@@ -134,9 +134,9 @@ pub use self::{
     entry::{Entry, Flags, TableVerdict},
     error::TableError,
     extension::ExtensionState,
-    file::FileHome,
+    file::FileStorage,
     heartbeat::ReaderHeartbeat,
-    home::{HeapHome, HeapReader, Home},
+    home::{HeapReader, HeapStorage, Storage},
     lazy::LazyReader,
     notice::Notice,
     pop_state::{Condition, PopState},
@@ -161,3 +161,11 @@ pub fn monotonic_ns() -> u64 {
     })
 }
 pub use watchfire_wire::Cause;
+
+// These are the former names of the storage types.
+#[cfg(not(loom))]
+#[allow(deprecated)]
+pub use self::{
+    file::FileHome,
+    home::{HeapHome, Home},
+};

@@ -13,8 +13,8 @@ use crate::content::{Content, InsertError};
 use crate::entry::Entry;
 use crate::error::TableError;
 use crate::extension::{Extension, ExtensionState};
-use crate::file::{self, FileHome};
-use crate::home::Home;
+use crate::file::{self, FileStorage};
+use crate::home::Storage;
 use crate::layout::{
     self, Geometry, H_ADOPTED, H_BOOT, H_EPOCH, H_HEARTBEAT, H_MOVED, H_NODE, H_PID, H_POP, H_RATE,
     H_STALE_AFTER, H_VERSION, H_WRITES, PREVIOUS_VERSION,
@@ -67,7 +67,7 @@ impl WriterOptions {
 
 /// The handle that writes a verdict table. Each table has at most one writer at a time.
 #[derive(Debug)]
-pub struct Writer<H: Home = FileHome> {
+pub struct Writer<H: Storage = FileStorage> {
     home: H,
     content: Content<H::Region>,
     options: WriterOptions,
@@ -89,7 +89,7 @@ pub struct Writer<H: Home = FileHome> {
     notice: Option<Notice>,
 }
 
-impl Writer<FileHome> {
+impl Writer<FileStorage> {
     /// Creates the table at `path`, or adopts an existing table and keeps its verdicts. A damaged
     /// table is renamed and replaced, which produces a [notice](Self::take_notice).
     ///
@@ -97,7 +97,7 @@ impl Writer<FileHome> {
     /// Fails if another writer is running, if the file is not a table of a supported layout, or if
     /// the filesystem is read-only, full or not memory-backed. An existing file is left unchanged.
     pub fn open(path: &Path, options: &WriterOptions, now_ns: u64) -> Result<Self, TableError> {
-        let home = FileHome::lock(path, options.mode, options.group, options.any_filesystem)
+        let home = FileStorage::lock(path, options.mode, options.group, options.any_filesystem)
             .map_err(|error| match error {
                 TableError::SecondWriter { path, .. } => TableError::SecondWriter {
                     pid: read_writer_pid(&path),
@@ -109,7 +109,7 @@ impl Writer<FileHome> {
     }
 }
 
-impl<H: Home> Writer<H> {
+impl<H: Storage> Writer<H> {
     /// Creates or adopts a table like [`Writer::open`], in the storage `home`.
     ///
     /// # Errors

@@ -111,13 +111,13 @@ impl Prometheus {
 }
 
 /// A POP with a provoked fault, and its label in Prometheus.
-struct Trouble {
+struct FaultyPop {
     label: &'static str,
     pop: Pop,
     metrics: Vec<SocketAddr>,
 }
 
-impl Trouble {
+impl FaultyPop {
     fn new(label: &'static str, agents: usize) -> Self {
         let pop = Pop::new(agents);
         let metrics = pop.agents.iter().map(|agent| agent.serve_metrics(""));
@@ -144,8 +144,8 @@ fn origin(name: &str, address: impl std::fmt::Display, path: &str) -> String {
 
 /// Starts an agent with a failing origin, an overridden failing origin, an unresolvable origin, an
 /// unreachable webhook and an invalid origins file.
-fn misconfigured(at: SocketAddr) -> Trouble {
-    let trouble = Trouble::new("sorrow", 1);
+fn misconfigured(at: SocketAddr) -> FaultyPop {
+    let trouble = FaultyPop::new("sorrow", 1);
     let agent = &trouble.pop.agents[0];
     agent.edit("[\"origins.toml\"]", "[\"origins.toml\", \"broken.toml\"]");
     agent.edit(
@@ -164,8 +164,8 @@ fn misconfigured(at: SocketAddr) -> Trouble {
 }
 
 /// Starts two agents with different origins.
-fn skew(at: SocketAddr) -> Trouble {
-    let trouble = Trouble::new("skew", 2);
+fn skew(at: SocketAddr) -> FaultyPop {
+    let trouble = FaultyPop::new("skew", 2);
     for agent in &trouble.pop.agents {
         agent.write_origins(&origin("one", at, &agent.name));
     }
@@ -173,8 +173,8 @@ fn skew(at: SocketAddr) -> Trouble {
 }
 
 /// Starts two agents, of which only the unscraped one probes a failing origin.
-fn unscraped(at: SocketAddr) -> Trouble {
-    let mut trouble = Trouble::new("unscraped", 2);
+fn unscraped(at: SocketAddr) -> FaultyPop {
+    let mut trouble = FaultyPop::new("unscraped", 2);
     trouble.metrics.truncate(1);
     trouble.pop.agents[0].edit("[node]\n", "[node]\ncapacity = 0\n");
     for agent in &trouble.pop.agents {
@@ -184,8 +184,8 @@ fn unscraped(at: SocketAddr) -> Trouble {
 }
 
 /// Starts three agents with different keys, two of which have the same key id.
-fn keys() -> Trouble {
-    let trouble = Trouble::new("keys", 3);
+fn keys() -> FaultyPop {
+    let trouble = FaultyPop::new("keys", 3);
     for (agent, id) in trouble.pop.agents.iter().zip(["1", "2", "1"]) {
         agent.edit("../pop.key", "own.key");
         let file = agent.home.join("own.key");
@@ -195,8 +195,8 @@ fn keys() -> Trouble {
 }
 
 /// Starts an agent that waits for an absent member and therefore probes nothing.
-fn waits(at: SocketAddr) -> Trouble {
-    let trouble = Trouble::new("waits", 1);
+fn waits(at: SocketAddr) -> FaultyPop {
+    let trouble = FaultyPop::new("waits", 1);
     let agent = &trouble.pop.agents[0];
     agent.edit(
         "join = [",
@@ -208,8 +208,8 @@ fn waits(at: SocketAddr) -> Trouble {
 }
 
 /// Starts a POP with 40 origins in 40 networks, which the test can make unresponsive.
-fn dark(port: u16) -> Trouble {
-    let trouble = Trouble::new("dark", 1);
+fn dark(port: u16) -> FaultyPop {
+    let trouble = FaultyPop::new("dark", 1);
     let all = (0..40).map(|n| origin(&format!("o{n}"), format!("127.50.{n}.1:{port}"), "dark"));
     trouble.pop.agents[0].write_origins(&all.collect::<String>());
     trouble.start()
@@ -217,8 +217,8 @@ fn dark(port: u16) -> Trouble {
 
 /// Starts two agents with `count` origins, which the test can make ignore the first agent. That
 /// agent owns no check, so only a report makes it probe.
-fn blocked(label: &'static str, port: u16, count: usize) -> Trouble {
-    let trouble = Trouble::new(label, 2);
+fn blocked(label: &'static str, port: u16, count: usize) -> FaultyPop {
+    let trouble = FaultyPop::new(label, 2);
     let at = |n| format!("127.52.{n}.1:{port}");
     let all: String = (0..count)
         .map(|n| origin(&format!("o{n}"), at(n), "blocked"))
@@ -238,8 +238,8 @@ fn blocked(label: &'static str, port: u16, count: usize) -> Trouble {
 }
 
 /// Starts two agents, of which one has a small table and a blocked log.
-fn small(at: SocketAddr) -> Trouble {
-    let mut trouble = Trouble::new("small", 2);
+fn small(at: SocketAddr) -> FaultyPop {
+    let mut trouble = FaultyPop::new("small", 2);
     let agent = &mut trouble.pop.agents[1];
     agent.edit("[node]\n", "[node]\ncapacity = 0\n");
     agent.edit(
@@ -288,10 +288,10 @@ fn every_alert_fires_for_its_cause() {
     let port = server.addr.port();
     let at = SocketAddr::from(([127, 0, 0, 1], port));
     let (dark, small) = (dark(port), small(at));
-    let busy = Trouble::new("busy", 1);
+    let busy = FaultyPop::new("busy", 1);
     busy.pop.agents[0].write_origins(&origin("slow", at, "hang"));
-    let hung = Trouble::new("hung", 2);
-    let stretched = Trouble::new("stretched", 1);
+    let hung = FaultyPop::new("hung", 2);
+    let stretched = FaultyPop::new("stretched", 1);
     crate::capacity::exceed_capacity(&stretched.pop.agents);
     let mut all = vec![
         stretched.start(),

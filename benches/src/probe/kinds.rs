@@ -139,7 +139,7 @@ fn check(
     addr: SocketAddr,
     keys: Vec<(&'static str, KeyValue)>,
 ) -> Result<CheckDraft, Box<dyn Error>> {
-    let mut keys = Given(keys);
+    let mut keys = GivenKeys(keys);
     let read = Kind::read(kind, &mut keys, &addr).ok_or("no such kind")?;
     let (kind, in_tls) = read?;
     let options = TlsOptions::read(&mut keys)?;
@@ -159,9 +159,9 @@ fn check(
     }
 }
 
-struct Given(Vec<(&'static str, KeyValue)>);
+struct GivenKeys(Vec<(&'static str, KeyValue)>);
 
-impl Keys for Given {
+impl Keys for GivenKeys {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)

@@ -12,7 +12,7 @@ use watchfire_probe_core::TcpSpec;
 use watchfire_probe_core::check::HealthRule;
 
 /// The measured scheduling delay and evenness of probe starts.
-pub(super) struct Punctuality {
+pub(super) struct SchedulingAccuracy {
     /// The figures that the probe engine reported itself.
     pub(super) result: BenchResult,
     /// The ratio of the highest connection rate in any 100 ms bucket to the mean rate, according to
@@ -27,7 +27,7 @@ pub(super) fn at_rate(
     core: Option<usize>,
     rate_per_s: u32,
     duration: Duration,
-) -> Result<Punctuality, Box<dyn Error>> {
+) -> Result<SchedulingAccuracy, Box<dyn Error>> {
     let over = AtomicBool::new(false);
     let (result, buckets) = std::thread::scope(|scope| {
         let counting = scope.spawn(|| count_starts(&over));
@@ -37,14 +37,14 @@ pub(super) fn at_rate(
         (result, counting.join())
     });
     let buckets = buckets.map_err(|_| "the counting thread failed")??;
-    Ok(Punctuality {
+    Ok(SchedulingAccuracy {
         result: result?,
         busiest_vs_mean: busiest(&buckets),
     })
 }
 
 /// The results of alternating runs with 100,000 checks and with 1,000 checks.
-pub(super) struct ManyAndFew {
+pub(super) struct ScaleComparison {
     /// The CPU time per probe in each run with 100,000 checks, in microseconds.
     pub(super) many: Vec<f64>,
     /// The CPU time per probe in each run with 1,000 checks, in microseconds.
@@ -59,7 +59,7 @@ pub(super) fn many_against_few(
     targets: &[SocketAddrV4],
     core: Option<usize>,
     rounds: usize,
-) -> Result<ManyAndFew, Box<dyn Error>> {
+) -> Result<ScaleComparison, Box<dyn Error>> {
     // Both runs use the same addresses, so that the kernel's caches do not affect the comparison.
     let targets = &targets[..targets.len().min(FEW)];
     let (mut many, mut few) = (Vec::new(), Vec::new());
@@ -80,7 +80,7 @@ pub(super) fn many_against_few(
         rss_bytes = rss_bytes.max(result.rss_bytes);
         many.push(result.cpu_us_per_probe);
     }
-    Ok(ManyAndFew {
+    Ok(ScaleComparison {
         many,
         few,
         rss_bytes,

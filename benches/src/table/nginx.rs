@@ -11,7 +11,7 @@ use std::time::Duration;
 use watchfire_testkit::{ProxyProcess, free_port, nginx_lua_config};
 
 /// How long nginx may take to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The cost of a lookup in an nginx worker, excluding the overhead of the loop and of fetching the
 /// name.
@@ -176,7 +176,7 @@ pub(crate) fn shared_dict(
 /// Sends one HTTP request to nginx on `port`, and returns the response body.
 fn ask(port: u16) -> std::io::Result<String> {
     let mut socket = TcpStream::connect(("127.0.0.1", port))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     let mut answer = String::new();
     socket.read_to_string(&mut answer)?;

@@ -56,9 +56,8 @@ pub struct Demand {
 }
 
 /// The minimum probe interval for each tenant at each destination whose demand exceeds its limit.
-#[doc(alias = "ThrottledDestinations")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Crowds {
+pub struct ThrottledDestinations {
     limits: Limits,
     addresses: MinIntervals,
     prefixes: MinIntervals,
@@ -66,7 +65,7 @@ pub struct Crowds {
 
 type MinIntervals = HashMap<(IpAddr, Tenant), Duration>;
 
-impl Crowds {
+impl ThrottledDestinations {
     /// Computes the minimum intervals from the demands of all configured checks.
     #[doc(alias = "from_demands")]
     #[must_use]
@@ -209,6 +208,10 @@ fn max_min_share(mut capacity: f64, mut rates: Vec<f64>) -> f64 {
     f64::INFINITY
 }
 
+/// The former name of [`ThrottledDestinations`].
+#[deprecated(note = "renamed to `ThrottledDestinations`")]
+pub type Crowds = ThrottledDestinations;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -229,8 +232,12 @@ mod tests {
         (0..count).map(one).collect()
     }
 
-    fn min_interval_for(crowds: &Crowds, of: &str, host: u8) -> Duration {
-        crowds.gap([192, 0, 2, host].into(), Tenant::of(of))
+    fn min_interval_for(
+        throttled_destinations: &ThrottledDestinations,
+        of: &str,
+        host: u8,
+    ) -> Duration {
+        throttled_destinations.gap([192, 0, 2, host].into(), Tenant::of(of))
     }
 
     #[test]
@@ -240,7 +247,7 @@ mod tests {
             make_demands(50, "b", 1, 100),
         ]
         .concat();
-        assert!(Crowds::of(all.iter().copied(), &LIMITS).is_empty());
+        assert!(ThrottledDestinations::of(all.iter().copied(), &LIMITS).is_empty());
     }
 
     #[test]
@@ -254,12 +261,18 @@ mod tests {
             per_prefix: None,
             ..LIMITS
         };
-        let crowds = Crowds::of(all.concat().into_iter(), &limits);
-        assert_eq!(min_interval_for(&crowds, "little", 1), Duration::ZERO);
-        assert_eq!(min_interval_for(&crowds, "much", 2), Duration::ZERO);
+        let throttled_destinations = ThrottledDestinations::of(all.concat().into_iter(), &limits);
+        assert_eq!(
+            min_interval_for(&throttled_destinations, "little", 1),
+            Duration::ZERO
+        );
+        assert_eq!(
+            min_interval_for(&throttled_destinations, "much", 2),
+            Duration::ZERO
+        );
         // The 200 checks share 995 probes per second.
         assert_eq!(
-            min_interval_for(&crowds, "much", 1),
+            min_interval_for(&throttled_destinations, "much", 1),
             Duration::from_millis(202)
         );
     }
@@ -271,10 +284,10 @@ mod tests {
             make_demands(100, "a", 1, 1_000),
         ]
         .concat();
-        let crowds = Crowds::of(all.into_iter(), &LIMITS);
+        let throttled_destinations = ThrottledDestinations::of(all.into_iter(), &LIMITS);
         // The minimum interval slows down the 10 ms checks, but not the 1 s checks.
         assert_eq!(
-            min_interval_for(&crowds, "a", 1),
+            min_interval_for(&throttled_destinations, "a", 1),
             Duration::from_millis(112)
         );
     }
@@ -282,17 +295,20 @@ mod tests {
     #[test]
     fn the_prefix_limit_applies_independently() {
         let hosts = (0..20).flat_map(|host| make_demands(9, "a", host, 10));
-        let crowds = Crowds::of(hosts.clone(), &LIMITS);
+        let throttled_destinations = ThrottledDestinations::of(hosts.clone(), &LIMITS);
         assert_eq!(
-            crowds.at_address([192, 0, 2, 1].into(), Tenant::of("a")),
+            throttled_destinations.at_address([192, 0, 2, 1].into(), Tenant::of("a")),
             Duration::ZERO
         );
         // The 180 checks share 10,000 probes per second.
-        assert_eq!(min_interval_for(&crowds, "a", 1), Duration::from_millis(18));
+        assert_eq!(
+            min_interval_for(&throttled_destinations, "a", 1),
+            Duration::from_millis(18)
+        );
         let none = Limits {
             per_prefix: None,
             ..LIMITS
         };
-        assert!(Crowds::of(hosts, &none).is_empty());
+        assert!(ThrottledDestinations::of(hosts, &none).is_empty());
     }
 }

@@ -49,7 +49,7 @@ impl ProbeStep {
 
 /// The party that is responsible for an error, with the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Blame {
+pub(crate) enum ErrorSource {
     /// The origin or the network path to it caused the error, so the probe fails.
     Origin(Reason),
     /// This host caused the error, so the probe is not measured.
@@ -58,31 +58,35 @@ pub(crate) enum Blame {
 
 /// Classifies a positive error number (`errno`) that ended a probe at `step`.
 #[must_use]
-pub(crate) const fn classify_errno(step: ProbeStep, errno: i32) -> Blame {
+pub(crate) const fn classify_errno(step: ProbeStep, errno: i32) -> ErrorSource {
     match errno {
-        libc::EMFILE | libc::ENFILE => Blame::Local(Unmeasured::OutOfFiles),
+        libc::EMFILE | libc::ENFILE => ErrorSource::Local(Unmeasured::OutOfFiles),
         // EADDRINUSE: the chosen source address and port are taken.
-        libc::EADDRNOTAVAIL | libc::EADDRINUSE => Blame::Local(Unmeasured::OutOfPorts),
+        libc::EADDRNOTAVAIL | libc::EADDRINUSE => ErrorSource::Local(Unmeasured::OutOfPorts),
         // `connect` returns EAGAIN if the routing tables are full.
-        libc::ENOBUFS | libc::EAGAIN => Blame::Local(Unmeasured::OutOfBuffers),
+        libc::ENOBUFS | libc::EAGAIN => ErrorSource::Local(Unmeasured::OutOfBuffers),
         // io_uring returns EBUSY if the ring has no room for another operation.
-        libc::EBUSY => Blame::Local(Unmeasured::RingFull),
-        libc::ENOMEM => Blame::Local(Unmeasured::OutOfMemory),
+        libc::EBUSY => ErrorSource::Local(Unmeasured::RingFull),
+        libc::ENOMEM => ErrorSource::Local(Unmeasured::OutOfMemory),
         // A local firewall rule rejected the outgoing packet.
-        libc::EPERM => Blame::Local(Unmeasured::NotPermitted),
-        libc::ENETDOWN | libc::ENODEV => Blame::Local(Unmeasured::NetDown),
+        libc::EPERM => ErrorSource::Local(Unmeasured::NotPermitted),
+        libc::ENETDOWN | libc::ENODEV => ErrorSource::Local(Unmeasured::NetDown),
         libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ESOCKTNOSUPPORT | libc::ENOSYS => {
-            Blame::Local(Unmeasured::Unsupported)
+            ErrorSource::Local(Unmeasured::Unsupported)
         }
         // No packet leaves this host before the connect, so every error is local.
         _ if matches!(step, ProbeStep::Open) => match errno {
-            libc::EACCES => Blame::Local(Unmeasured::NotPermitted),
-            libc::ENETUNREACH | libc::EHOSTUNREACH => Blame::Local(Unmeasured::NetUnreachable),
-            libc::EOPNOTSUPP | libc::ENOPROTOOPT => Blame::Local(Unmeasured::Unsupported),
-            _ => Blame::Local(Unmeasured::Internal),
+            libc::EACCES => ErrorSource::Local(Unmeasured::NotPermitted),
+            libc::ENETUNREACH | libc::EHOSTUNREACH => {
+                ErrorSource::Local(Unmeasured::NetUnreachable)
+            }
+            libc::EOPNOTSUPP | libc::ENOPROTOOPT => ErrorSource::Local(Unmeasured::Unsupported),
+            _ => ErrorSource::Local(Unmeasured::Internal),
         },
-        libc::ECONNREFUSED => Blame::Origin(Reason::ConnectRefused),
-        libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED => Blame::Origin(step.reset_reason()),
+        libc::ECONNREFUSED => ErrorSource::Origin(Reason::ConnectRefused),
+        libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED => {
+            ErrorSource::Origin(step.reset_reason())
+        }
         // The kernel maps ICMP errors from the path to the origin to these numbers. If local
         // routing returns the same numbers, the driver reports `During::Route`, which the arm for
         // `Open` handles.
@@ -94,26 +98,28 @@ pub(crate) const fn classify_errno(step: ProbeStep, errno: i32) -> Blame {
         | libc::ENOPROTOOPT
         | libc::EOPNOTSUPP
         | libc::EPROTO
-        | libc::EMSGSIZE => Blame::Origin(Reason::HostUnreachable),
+        | libc::EMSGSIZE => ErrorSource::Origin(Reason::HostUnreachable),
         // The kernel gave up retransmitting before the probe's timeout expired.
-        libc::ETIMEDOUT => Blame::Origin(step.timeout_reason()),
-        _ => Blame::Local(Unmeasured::Internal),
+        libc::ETIMEDOUT => ErrorSource::Origin(step.timeout_reason()),
+        _ => ErrorSource::Local(Unmeasured::Internal),
     }
 }
 
 /// Classifies an `errno` that ended a datagram probe at `step`. The socket receives every ICMP
 /// error (`IP_RECVERR`), and has no connection that could be refused or reset.
 #[must_use]
-pub(crate) const fn classify_datagram_errno(step: ProbeStep, errno: i32) -> Blame {
+pub(crate) const fn classify_datagram_errno(step: ProbeStep, errno: i32) -> ErrorSource {
     match errno {
         // No ephemeral port was available.
-        libc::EAGAIN if matches!(step, ProbeStep::Open) => Blame::Local(Unmeasured::OutOfPorts),
-        libc::EMSGSIZE => Blame::Local(Unmeasured::TooLong),
+        libc::EAGAIN if matches!(step, ProbeStep::Open) => {
+            ErrorSource::Local(Unmeasured::OutOfPorts)
+        }
+        libc::EMSGSIZE => ErrorSource::Local(Unmeasured::TooLong),
         libc::ECONNREFUSED if !matches!(step, ProbeStep::Open) => {
-            Blame::Origin(Reason::PortUnreachable)
+            ErrorSource::Origin(Reason::PortUnreachable)
         }
         libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED | libc::ETIMEDOUT => {
-            Blame::Local(Unmeasured::Internal)
+            ErrorSource::Local(Unmeasured::Internal)
         }
         _ => classify_errno(step, errno),
     }
@@ -154,7 +160,7 @@ mod tests {
     fn only_known_errnos_are_blamed_on_the_origin() {
         for step in STEPS {
             for errno in -4_096..4_096 {
-                let origin = matches!(classify_errno(step, errno), Blame::Origin(_));
+                let origin = matches!(classify_errno(step, errno), ErrorSource::Origin(_));
                 let wanted = step != ProbeStep::Open && ORIGIN_ERRNOS.contains(&errno);
                 assert_eq!(origin, wanted, "{step:?} errno {errno}");
             }
@@ -175,7 +181,7 @@ mod tests {
                 (libc::ENETDOWN, Unmeasured::NetDown),
                 (libc::EBADF, Unmeasured::Internal),
             ] {
-                assert_eq!(classify_errno(step, errno), Blame::Local(unmeasured));
+                assert_eq!(classify_errno(step, errno), ErrorSource::Local(unmeasured));
             }
         }
         for (errno, unmeasured) in [
@@ -186,7 +192,7 @@ mod tests {
         ] {
             assert_eq!(
                 classify_errno(ProbeStep::Open, errno),
-                Blame::Local(unmeasured)
+                ErrorSource::Local(unmeasured)
             );
         }
     }
@@ -206,13 +212,13 @@ mod tests {
         };
         for step in STEPS {
             for errno in -4_096..4_096 {
-                let origin = matches!(classify_datagram_errno(step, errno), Blame::Origin(_));
+                let origin = matches!(classify_datagram_errno(step, errno), ErrorSource::Origin(_));
                 let wanted = step != ProbeStep::Open && icmp(errno);
                 assert_eq!(origin, wanted, "{step:?} errno {errno}");
             }
         }
         let refused = classify_datagram_errno(ProbeStep::FirstByte, libc::ECONNREFUSED);
-        assert_eq!(refused, Blame::Origin(Reason::PortUnreachable));
+        assert_eq!(refused, ErrorSource::Origin(Reason::PortUnreachable));
     }
 
     #[test]
@@ -220,17 +226,23 @@ mod tests {
         let reset = |step| classify_errno(step, libc::ECONNRESET);
         assert_eq!(
             reset(ProbeStep::Connect),
-            Blame::Origin(Reason::ConnectReset)
+            ErrorSource::Origin(Reason::ConnectReset)
         );
-        assert_eq!(reset(ProbeStep::Tls), Blame::Origin(Reason::TlsHandshake));
-        assert_eq!(reset(ProbeStep::Send), Blame::Origin(Reason::SendReset));
+        assert_eq!(
+            reset(ProbeStep::Tls),
+            ErrorSource::Origin(Reason::TlsHandshake)
+        );
+        assert_eq!(
+            reset(ProbeStep::Send),
+            ErrorSource::Origin(Reason::SendReset)
+        );
         assert_eq!(
             reset(ProbeStep::FirstByte),
-            Blame::Origin(Reason::ReceiveReset)
+            ErrorSource::Origin(Reason::ReceiveReset)
         );
         assert_eq!(
             reset(ProbeStep::RestOfResponse),
-            Blame::Origin(Reason::ReceiveReset)
+            ErrorSource::Origin(Reason::ReceiveReset)
         );
         assert_eq!(
             ProbeStep::RestOfResponse.timeout_reason(),

@@ -1,6 +1,6 @@
 //! Limits the probes per second to one destination, so that tenants cannot use the POP to flood it.
 //!
-//! All checks of a destination share one [`Pace`] across all threads. Its state is an atomic
+//! All checks of a destination share one [`RateLimiter`] across all threads. Its state is an atomic
 //! timestamp, which is accessed only if a limit is configured.
 //!
 //! The rate is divided by max-min fairness: tenants have equal shares, and each tenant's share is
@@ -18,9 +18,8 @@ use crate::tenant::Tenant;
 
 /// A rate limiter for one destination that allows a short burst. It uses the generic cell rate
 /// algorithm (GCRA), whose state is the time at which the full burst is available again.
-#[doc(alias = "RateLimiter")]
 #[derive(Debug)]
-pub struct Pace {
+pub struct RateLimiter {
     refilled_at_us: AtomicU64,
     cost_us: u64,
     /// The number of tenants that have a check at this destination.
@@ -31,7 +30,7 @@ pub struct Pace {
 /// together.
 const BURST_US: u64 = 100_000;
 
-impl Pace {
+impl RateLimiter {
     /// Creates a limiter for `per_second` probes per second. Zero is treated as one.
     #[must_use]
     pub fn new(per_second: u32) -> Self {
@@ -79,10 +78,10 @@ enum Priority {
     Excess,
 }
 
-/// One tenant's share of a destination's rate limit ([`Pace`]).
+/// One tenant's share of a destination's rate limit ([`RateLimiter`]).
 #[derive(Debug)]
 pub struct Share {
-    pace: Arc<Pace>,
+    pace: Arc<RateLimiter>,
     refilled_at_us: AtomicU64,
     /// The rate limiter state (a GCRA timestamp) for only those probes of the tenant that were
     /// within their own check's fair share.
@@ -90,14 +89,14 @@ pub struct Share {
     /// The number of the tenant's checks at this destination.
     checks: AtomicU32,
     /// The minimum probe interval of the tenant's checks at this destination, in microseconds, as
-    /// computed by [`Crowds`](crate::crowd::Crowds).
+    /// computed by [`ThrottledDestinations`](crate::crowd::ThrottledDestinations).
     gap_us: AtomicU64,
 }
 
 impl Share {
     /// Creates a share of `pace` that has no checks yet.
     #[must_use]
-    pub const fn new(pace: Arc<Pace>) -> Self {
+    pub const fn new(pace: Arc<RateLimiter>) -> Self {
         Self {
             pace,
             refilled_at_us: AtomicU64::new(0),
@@ -116,7 +115,7 @@ impl Share {
 
     /// Returns the destination's rate limiter.
     #[must_use]
-    pub const fn pace(&self) -> &Arc<Pace> {
+    pub const fn pace(&self) -> &Arc<RateLimiter> {
         &self.pace
     }
 }
@@ -301,11 +300,15 @@ impl Caps {
     }
 }
 
+/// The former name of [`RateLimiter`].
+#[deprecated(note = "renamed to `RateLimiter`")]
+pub type Pace = RateLimiter;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn make_share(pace: &Arc<Pace>) -> Arc<Share> {
+    fn make_share(pace: &Arc<RateLimiter>) -> Arc<Share> {
         Arc::new(Share::new(Arc::clone(pace)))
     }
 
@@ -317,7 +320,7 @@ mod tests {
     }
 
     fn make_sole_cap(per_second: u32) -> Cap {
-        Cap::new(make_share(&Arc::new(Pace::new(per_second))))
+        Cap::new(make_share(&Arc::new(RateLimiter::new(per_second))))
     }
 
     fn count_admitted(caps: &mut Caps, from_ms: u64, until_ms: u64, each_us: u64) -> usize {
@@ -350,7 +353,7 @@ mod tests {
 
     #[test]
     fn a_refusal_by_the_prefix_refunds_the_address() {
-        let pace = Arc::new(Pace::new(1_000));
+        let pace = Arc::new(RateLimiter::new(1_000));
         let part = make_share(&pace);
         let mut both = Caps {
             prefix: Some(make_sole_cap(10)),
@@ -368,7 +371,7 @@ mod tests {
     #[test]
     fn heavy_users_do_not_starve_light_users() {
         for own in [false, true] {
-            let pace = Arc::new(Pace::new(1_000));
+            let pace = Arc::new(RateLimiter::new(1_000));
             let hostile = make_share(&pace);
             let victim = if own {
                 Arc::clone(&hostile)
@@ -400,7 +403,7 @@ mod tests {
     /// batches of 16.
     #[test]
     fn synchronized_checks_leave_room_for_another_tenant() {
-        let pace = Arc::new(Pace::new(1_000));
+        let pace = Arc::new(RateLimiter::new(1_000));
         let (much, little) = (make_share(&pace), make_share(&pace));
         let mut much: Vec<Caps> = (0..300).map(|_| make_caps(&much)).collect();
         let mut little: Vec<Caps> = (0..200).map(|_| make_caps(&little)).collect();
@@ -423,7 +426,7 @@ mod tests {
 
     #[test]
     fn two_heavy_tenants_get_about_half_each() {
-        let pace = Arc::new(Pace::new(1_000));
+        let pace = Arc::new(RateLimiter::new(1_000));
         let (one, other) = (make_share(&pace), make_share(&pace));
         let mut one: Vec<Caps> = (0..100).map(|_| make_caps(&one)).collect();
         let mut other: Vec<Caps> = (0..10).map(|_| make_caps(&other)).collect();
@@ -443,7 +446,7 @@ mod tests {
 
     #[test]
     fn dropped_caps_release_their_share() {
-        let pace = Arc::new(Pace::new(1_000));
+        let pace = Arc::new(RateLimiter::new(1_000));
         let (one, other) = (make_share(&pace), make_share(&pace));
         let kept = make_caps(&one);
         drop((kept.clone(), make_caps(&other)));

@@ -14,6 +14,9 @@ use std::sync::{Mutex, PoisonError};
 #[derive(Default)]
 pub struct Shelf<T>(Mutex<T>);
 
+// The definition keeps its name, because the released signature of `Recorder` contains it.
+pub(crate) use Shelf as ThreadCell;
+
 impl<T> Shelf<T> {
     /// Calls `access` with exclusive access to the value, and returns its result.
     pub fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {

@@ -6,13 +6,12 @@ use crate::stream::tls::SessionInfo;
 
 /// The recording of one probe. If the probe restarted on a new connection, only the data of the
 /// last connection is included.
-#[doc(alias = "Transcript")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tape {
+pub struct Transcript {
     /// The data that was sent, before TLS encryption.
-    pub sent: Cut,
+    pub sent: TruncatedBytes,
     /// The data that was received, after TLS decryption.
-    pub received: Cut,
+    pub received: TruncatedBytes,
     /// The details of the TLS handshake, if there was one.
     pub tls: Option<SessionInfo>,
     /// The number of connections that the probe established.
@@ -20,16 +19,15 @@ pub struct Tape {
 }
 
 /// The first bytes of a stream, and its total length.
-#[doc(alias = "TruncatedBytes")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cut {
+pub struct TruncatedBytes {
     /// The first bytes of the stream, up to [`TAPE_BYTES`].
     pub head: Vec<u8>,
     /// The total length of the stream, in bytes.
     pub bytes: u64,
 }
 
-impl Cut {
+impl TruncatedBytes {
     fn append(&mut self, bytes: &[u8]) {
         let room = TAPE_BYTES - self.head.len();
         self.head.extend_from_slice(&bytes[..room.min(bytes.len())]);
@@ -37,8 +35,8 @@ impl Cut {
     }
 }
 
-/// A shared [`Tape`] that an engine writes to.
-pub type Recorder = Shelf<Tape>;
+/// A shared [`Transcript`] that an engine writes to.
+pub type Recorder = Shelf<Transcript>;
 
 /// Counts a new connection and discards the data that was recorded for the previous one.
 pub(crate) fn record_connection(recorder: &Recorder) {
@@ -47,10 +45,10 @@ pub(crate) fn record_connection(recorder: &Recorder) {
         // Keep the certificates that one TLS library rejected until the other library reports its
         // own.
         let tls = tape.tls.take();
-        *tape = Tape {
+        *tape = Transcript {
             connections,
             tls,
-            ..Tape::default()
+            ..Transcript::default()
         };
     });
 }
@@ -66,6 +64,14 @@ pub(crate) fn record_received(recorder: &Recorder, bytes: &[u8]) {
 pub(crate) fn record_handshake(recorder: &Recorder, info: SessionInfo) {
     recorder.with(|tape| tape.tls = Some(info));
 }
+
+/// The former name of [`Transcript`].
+#[deprecated(note = "renamed to `Transcript`")]
+pub type Tape = Transcript;
+
+/// The former name of [`TruncatedBytes`].
+#[deprecated(note = "renamed to `TruncatedBytes`")]
+pub type Cut = TruncatedBytes;
 
 #[cfg(test)]
 mod tests {

@@ -12,9 +12,8 @@ use crate::limits::{UNHEALTHY_MIN_OUTCOMES, UNHEALTHY_RETRY_DELAY, UNHEALTHY_RET
 use crate::outcome::Outcome;
 
 /// Tracks whether one probe thread is healthy.
-#[doc(alias = "ThreadHealth")]
 #[derive(Clone, Copy, Debug)]
-pub struct Sickness {
+pub struct ThreadHealthTracker {
     is_unhealthy: bool,
     /// If the thread is unhealthy, the time at which it was last observed to fail. Otherwise, the
     /// time at which it became healthy.
@@ -26,7 +25,7 @@ pub struct Sickness {
     was_unhealthy: bool,
 }
 
-impl Sickness {
+impl ThreadHealthTracker {
     /// Creates a tracker in the healthy state.
     #[must_use]
     pub const fn new(now: Time) -> Self {
@@ -96,6 +95,10 @@ pub const fn is_ours(outcome: Outcome) -> bool {
     )
 }
 
+/// The former name of [`ThreadHealthTracker`].
+#[deprecated(note = "renamed to `ThreadHealthTracker`")]
+pub type Sickness = ThreadHealthTracker;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,7 +111,7 @@ mod tests {
     /// A simulated thread that reports its outcomes once a second.
     struct Thread {
         now: Time,
-        sickness: Sickness,
+        sickness: ThreadHealthTracker,
     }
 
     impl Thread {
@@ -116,7 +119,7 @@ mod tests {
             let now = Time(7_000_000);
             Self {
                 now,
-                sickness: Sickness::new(now),
+                sickness: ThreadHealthTracker::new(now),
             }
         }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::common::namespace::{FarHost, in_namespace, nft, run};
 use crate::common::openssl::text;
 use crate::common::{Bench, backends, check_of, options};
-use watchfire_probe::{Ability, Backend, CheckDraft, Outcome};
+use watchfire_probe::{Backend, CheckDraft, HostCapabilities, Outcome};
 use watchfire_probe_core::Egress;
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_testkit::Running;
@@ -331,7 +331,7 @@ fn echoes_want_a_right(backend: Backend) {
     for addr in ["127.0.0.1:0", "[::1]:0"] {
         let spec = probe("icmp", addr.parse().expect("an address"), Vec::new());
         assert_eq!(bench.ask(&spec).0, ours(Unmeasured::NoPing), "{backend}");
-        let lack = Ability::new(&options(backend)).lack(&spec.clone().build().unwrap());
+        let lack = HostCapabilities::new(&options(backend)).lack(&spec.clone().build().unwrap());
         let lack = lack.expect("it is known");
         assert_eq!(lack.reason, Unmeasured::NoPing);
         assert!(

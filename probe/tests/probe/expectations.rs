@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::common::openssl::{Given, text};
+use crate::common::openssl::{GivenKeys, text};
 use crate::common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Inherited, Kind, Outcome, ReportKind, Start};
 use watchfire_probe_core::HealthRule;
@@ -40,7 +40,7 @@ fn table(name: &str, value: KeyValue) -> KeyValue {
 }
 
 fn http(addr: SocketAddr, keys: &[(&'static str, KeyValue)]) -> CheckDraft {
-    let read = Kind::read("http", &mut Given(keys.to_vec()), &addr);
+    let read = Kind::read("http", &mut GivenKeys(keys.to_vec()), &addr);
     let (kind, _) = read.expect("a kind").expect("good keys");
 
     CheckDraft {

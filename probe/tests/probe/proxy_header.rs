@@ -6,7 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use crate::common::openssl::Given;
+use crate::common::openssl::GivenKeys;
 use crate::common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Outcome};
 use watchfire_probe_core::keys::KeyValue;
@@ -161,7 +161,7 @@ fn an_origin_that_speaks_first_hears_the_header_first() {
         step("send", "QUIT\r\n"),
         step("expect", "221"),
     ]);
-    let read = Kind::read("send-expect", &mut Given(vec![("steps", steps)]), &addr);
+    let read = Kind::read("send-expect", &mut GivenKeys(vec![("steps", steps)]), &addr);
     let (kind, _) = read.expect("a kind").expect("steps");
     for backend in backends() {
         let mut bench = Bench::new(options(backend));

@@ -7,7 +7,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::common::openssl::{Given, text};
+use crate::common::openssl::{GivenKeys, text};
 use crate::common::servers::{self, Server};
 use crate::common::{Bench, backends, options};
 use watchfire_probe::{CheckDraft, Kind, Outcome};
@@ -21,7 +21,7 @@ const PROBES: usize = 30;
 const SMTP_PROBES: usize = 6;
 
 fn check(name: &'static str, addr: SocketAddr) -> CheckDraft {
-    let mut keys = Given(vec![("recipe", text(name))]);
+    let mut keys = GivenKeys(vec![("recipe", text(name))]);
     let read = Kind::read("send-expect", &mut keys, &addr);
     let (kind, _) = read.expect("a kind").expect("a recipe");
 

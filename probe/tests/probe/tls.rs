@@ -9,7 +9,7 @@ use crate::common::{Bench, UNHURRIED, backends, check_of, options, trusting};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
-use watchfire_probe::{CheckDraft, Kind, Outcome, Start, Trust};
+use watchfire_probe::{CheckDraft, Kind, Outcome, Start, TrustedRoots};
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::{KIND_KEYS, TlsSpec};
 use watchfire_wire::Reason;
@@ -116,20 +116,20 @@ fn trust_changes_while_probes_run() {
     for backend in backends() {
         std::fs::write(roots.path(), ours.cert.pem()).unwrap();
         let options = trusting(backend, roots.path());
-        let before = Trust::read(&options).unwrap();
+        let before = TrustedRoots::read(&options).unwrap();
         let mut bench = Bench::new(options.clone());
         let unknown = Outcome::Fail(Reason::TlsUnknownIssuer);
         assert_eq!(bench.ask(&spec).0, unknown, "{backend}");
         let both = format!("{}{}", ours.cert.pem(), other.cert.pem());
         std::fs::write(roots.path(), both).unwrap();
-        let after = Trust::read(&options).unwrap();
+        let after = TrustedRoots::read(&options).unwrap();
         assert!(!after.is_same(&before) && after.count() == 2);
         bench.prober.trust(&after);
         assert_eq!(bench.ask(&spec).0, Outcome::Pass, "{backend}");
         bench.prober.trust(&before);
         assert_eq!(bench.ask(&spec).0, unknown, "{backend}");
         std::fs::write(roots.path(), "no certificate\n").unwrap();
-        assert!(Trust::read(&options).is_err());
+        assert!(TrustedRoots::read(&options).is_err());
     }
 }
 

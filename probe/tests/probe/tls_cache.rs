@@ -7,7 +7,7 @@ use crate::common::nginx::Nginx;
 use crate::common::openssl::{create_authorities, file, https};
 use crate::common::{Bench, trusting};
 use tempfile::TempDir;
-use watchfire_probe::{Backend, Outcome, Trust};
+use watchfire_probe::{Backend, Outcome, TrustedRoots};
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::Reason;
 
@@ -80,7 +80,7 @@ fn a_cached_chain_fails_for_another_name_or_trust_store() {
     assert_eq!(warm.probe("origin.test", &[]), [Outcome::Pass; 3]);
 
     let file = warm.dir.path().join("two-ca.pem");
-    let other_roots = Trust::read(&trusting(Backend::Epoll, &file)).unwrap();
+    let other_roots = TrustedRoots::read(&trusting(Backend::Epoll, &file)).unwrap();
     warm.bench.prober.trust(&other_roots);
     assert_eq!(warm.probe("origin.test", &[]), unknown_issuer);
 }

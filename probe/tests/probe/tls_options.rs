@@ -3,7 +3,7 @@
 //! alone are the broad one's).
 
 use crate::common::nginx::Nginx;
-use crate::common::openssl::{BROAD, Given, Server, create_authorities, file, https, text};
+use crate::common::openssl::{BROAD, GivenKeys, Server, create_authorities, file, https, text};
 use crate::common::{Bench, backends, options};
 use watchfire_probe::Outcome;
 use watchfire_probe_core::keys::KeyValue;
@@ -169,14 +169,14 @@ fn versions_below_the_least_are_refused_and_protocols_are_offered() {
 fn a_key_of_another_certificate_is_refused_when_it_is_read() {
     let dir = create_authorities(&["one", "two"]);
     let dir = dir.path();
-    let mut keys = Given(vec![
+    let mut keys = GivenKeys(vec![
         ("client_certificate", file(dir, "one.pem")),
         ("client_key", file(dir, "two.key")),
     ]);
     let error = TlsOptions::read(&mut keys).expect_err("they do not belong together");
     assert_eq!(error.key, "client_key");
     assert!(error.to_string().contains("does not match"), "{error}");
-    let mut swapped = Given(vec![
+    let mut swapped = GivenKeys(vec![
         ("client_certificate", file(dir, "one.key")),
         ("client_key", file(dir, "one.pem")),
     ]);

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::common::nginx::Nginx;
 use crate::common::openssl::{authority, file, https};
 use crate::common::{Bench, UNHURRIED, backends, trusting};
-use watchfire_probe::{CheckDraft, ReportKind, Start, Trust};
+use watchfire_probe::{CheckDraft, ReportKind, Start, TrustedRoots};
 use watchfire_probe_core::Kind;
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::{First, Time};
@@ -144,7 +144,7 @@ fn after_a_fail_or_another_trust_the_certificate_is_looked_at_again() {
                 seen[from..].iter().filter(|it| it[0] == "r").count()
             };
             assert!(resumed(before, LOOK) > 0, "{backend}, {name}");
-            bench.prober.trust(&Trust::read(&roots).unwrap());
+            bench.prober.trust(&TrustedRoots::read(&roots).unwrap());
             let told = nginx.log(place).len();
             bench.prober.flush();
             let seen = nginx.log_beyond(place, told + LOOK);

@@ -11,13 +11,13 @@ use watchfire_probe_core::{CheckDraft, CheckSpec, Egress, Kind, ProxyHeader, Tls
 use crate::{origin, reports, resolver};
 
 /// A function that processes one fuzz input, and panics if an invariant is violated.
-type Take = Box<dyn Fn(&[u8])>;
+type InputHandler = Box<dyn Fn(&[u8])>;
 
 /// A fuzz target: its name, its seed corpus and the function under test.
 pub(crate) struct FuzzTarget {
     pub(crate) name: &'static str,
     pub(crate) corpus: &'static [&'static [u8]],
-    pub(crate) take: Take,
+    pub(crate) take: InputHandler,
 }
 
 const HTTP: &[&[u8]] = &[

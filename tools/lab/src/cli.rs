@@ -32,7 +32,7 @@ use crate::soak;
 )]
 struct Cli {
     #[command(subcommand)]
-    verb: LabSubcommand,
+    subcommand: LabSubcommand,
 }
 
 #[derive(Subcommand)]
@@ -123,7 +123,7 @@ struct Common {
 
 /// Parses the command line, runs the subcommand, and returns the exit status.
 pub(crate) fn main() -> ExitCode {
-    let done = match Cli::parse().verb {
+    let done = match Cli::parse().subcommand {
         LabSubcommand::Run(options) => run_named_scenarios(&options),
         LabSubcommand::Ci(common) => run_ci_scenarios(&common),
         LabSubcommand::Soak {

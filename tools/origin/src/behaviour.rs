@@ -9,7 +9,7 @@ use crate::fault::{ExchangeStage, OriginFault};
 
 /// The action on a connection after the origin has sent its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum After {
+pub(crate) enum AfterResponse {
     /// Wait for the next request.
     Keep,
     /// Close the connection gracefully.
@@ -26,7 +26,7 @@ pub(crate) enum After {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Behaviour {
     /// The action that ends a connection immediately after `accept`, if any.
-    pub(crate) at_accept: Option<After>,
+    pub(crate) at_accept: Option<AfterResponse>,
     /// The delay between a request and the first byte of its response.
     pub(crate) delay_ms: u32,
     /// The delay between consecutive response bytes. Zero sends all bytes at once.
@@ -36,7 +36,7 @@ pub(crate) struct Behaviour {
     /// The length of the response head in `bytes`. A `HEAD` request receives only this part.
     pub(crate) head_len: usize,
     /// The action on the connection after the response has been sent.
-    pub(crate) then: After,
+    pub(crate) then: AfterResponse,
     /// The number of responses after which the connection is closed. Zero means no limit.
     pub(crate) responses_max: u32,
 }
@@ -53,13 +53,13 @@ impl Behaviour {
         match fault {
             OriginFault::Refuse | OriginFault::Blackhole => healthy,
             OriginFault::Hang => Self {
-                then: After::Hang,
+                then: AfterResponse::Hang,
                 ..Self::silent()
             },
-            OriginFault::Reset(phase) => healthy.cut(phase, After::Reset),
-            OriginFault::Close(phase) => healthy.cut(phase, After::Close),
+            OriginFault::Reset(phase) => healthy.cut(phase, AfterResponse::Reset),
+            OriginFault::Close(phase) => healthy.cut(phase, AfterResponse::Close),
             OriginFault::HalfClose => Self {
-                then: After::HalfClose,
+                then: AfterResponse::HalfClose,
                 ..Self::silent()
             },
             OriginFault::SlowFirstByte(ms) => Self {
@@ -78,7 +78,7 @@ impl Behaviour {
                 Self::answering(status_head(200, body.len()), &body)
             }
             OriginFault::Junk => Self {
-                then: After::Close,
+                then: AfterResponse::Close,
                 ..Self::answering(JUNK.to_vec(), b"")
             },
             OriginFault::Informational => {
@@ -91,7 +91,7 @@ impl Behaviour {
                 b"2\r\nok\r\n1;x=y\r\n\n\r\n0\r\n\r\n",
             ),
             OriginFault::BadChunked => Self {
-                then: After::Close,
+                then: AfterResponse::Close,
                 ..Self::answering(CHUNKED_HEAD.to_vec(), b"2\r\nok\r\nzz\r\n\r\n0\r\n\r\n")
             },
             OriginFault::CloseAfter(requests) => Self {
@@ -111,7 +111,7 @@ impl Behaviour {
             every_ms: 0,
             bytes,
             head_len,
-            then: After::Keep,
+            then: AfterResponse::Keep,
             responses_max: 0,
         }
     }
@@ -121,7 +121,7 @@ impl Behaviour {
     }
 
     /// Truncates the response at `phase`, and sets `then` as the action that follows it.
-    fn cut(mut self, phase: ExchangeStage, then: After) -> Self {
+    fn cut(mut self, phase: ExchangeStage, then: AfterResponse) -> Self {
         let keep = match phase {
             ExchangeStage::Accept => {
                 self.at_accept = Some(then);
@@ -254,7 +254,10 @@ mod tests {
         assert!(!head.bytes.is_empty() && head.bytes.len() < whole.head_len);
         let body = Behaviour::of(Some(OriginFault::Close(ExchangeStage::Body)));
         assert!(body.bytes.len() > whole.head_len && body.bytes.len() < whole.bytes.len());
-        assert_eq!((head.then, body.then), (After::Reset, After::Close));
+        assert_eq!(
+            (head.then, body.then),
+            (AfterResponse::Reset, AfterResponse::Close)
+        );
     }
 
     #[test]

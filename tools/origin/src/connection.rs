@@ -11,7 +11,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use socket2::SockRef;
 
-use crate::behaviour::{After, Behaviour, Behaviours};
+use crate::behaviour::{AfterResponse, Behaviour, Behaviours};
 use crate::counts::Counters;
 use crate::hits::{AgentCache, Hit, NOBODY, UserAgents, now_us};
 use crate::limits::REQUEST_BYTES_MAX;
@@ -21,7 +21,7 @@ use crate::request::RequestHead;
 
 /// The state that all connections of one worker thread share.
 #[derive(Debug)]
-pub(crate) struct Surroundings {
+pub(crate) struct WorkerContext {
     pub(crate) registry: Registry,
     pub(crate) behaviours: Arc<Behaviours>,
     pub(crate) counters: Arc<Counters>,
@@ -38,7 +38,7 @@ pub(crate) struct Surroundings {
 
 /// Whether a connection remains open after `Connection::advance`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ConnectionStatus {
     Open,
     Closed,
 }
@@ -56,11 +56,11 @@ pub(crate) struct Connection {
     hit: Option<(u64, u32)>,
     /// Received bytes that have not yet been parsed as a request.
     input: Vec<u8>,
-    doing: Doing,
+    doing: ConnectionPhase,
 }
 
 #[derive(Debug)]
-enum Doing {
+enum ConnectionPhase {
     Reading,
     Answering {
         behaviour: Arc<Behaviour>,
@@ -89,7 +89,12 @@ enum Advance {
 impl Connection {
     /// Wraps a newly accepted socket. No I/O occurs before the first call of
     /// [`Connection::advance`].
-    pub(crate) fn new(socket: TcpStream, token: Token, origin: u32, around: &Surroundings) -> Self {
+    pub(crate) fn new(
+        socket: TcpStream,
+        token: Token,
+        origin: u32,
+        around: &WorkerContext,
+    ) -> Self {
         let seen_us = if around.record { now_us() } else { 0 };
         Self {
             socket,
@@ -100,8 +105,8 @@ impl Connection {
             hit: Some((seen_us, NOBODY)),
             input: Vec::new(),
             doing: match around.kind {
-                OriginKind::Http => Doing::Reading,
-                OriginKind::Tcp => Doing::Parked,
+                OriginKind::Http => ConnectionPhase::Reading,
+                OriginKind::Tcp => ConnectionPhase::Parked,
             },
         }
     }
@@ -114,14 +119,14 @@ impl Connection {
     /// Returns the time at which a delayed response continues, or `None` if no delay is pending.
     pub(crate) const fn due_us(&self) -> Option<u64> {
         match self.doing {
-            Doing::Answering { due_us, .. } if due_us > 0 => Some(due_us),
+            ConnectionPhase::Answering { due_us, .. } if due_us > 0 => Some(due_us),
             _ => None,
         }
     }
 
-    /// Closes the connection immediately, with a TCP reset if `how` is `After::Reset`.
-    pub(crate) fn end(mut self, how: After, around: &mut Surroundings) {
-        if how == After::Reset {
+    /// Closes the connection immediately, with a TCP reset if `how` is `AfterResponse::Reset`.
+    pub(crate) fn end(mut self, how: AfterResponse, around: &mut WorkerContext) {
+        if how == AfterResponse::Reset {
             self.reset(around);
         }
         self.end_hit(around);
@@ -139,17 +144,23 @@ impl Connection {
     }
 
     /// Reads requests and sends responses until the connection would block or must be closed.
-    pub(crate) fn advance(&mut self, around: &mut Surroundings, scratch: &mut [u8]) -> Fate {
+    pub(crate) fn advance(
+        &mut self,
+        around: &mut WorkerContext,
+        scratch: &mut [u8],
+    ) -> ConnectionStatus {
         loop {
             let step = match &self.doing {
-                Doing::Reading => self.read_request(around, scratch),
-                Doing::Answering { due_us, .. } if *due_us > around.now_us => self.wait(scratch),
-                Doing::Answering { .. } => self.answer(around),
-                Doing::Parked => self.wait(scratch),
+                ConnectionPhase::Reading => self.read_request(around, scratch),
+                ConnectionPhase::Answering { due_us, .. } if *due_us > around.now_us => {
+                    self.wait(scratch)
+                }
+                ConnectionPhase::Answering { .. } => self.answer(around),
+                ConnectionPhase::Parked => self.wait(scratch),
             };
             match step {
                 Advance::Again => {}
-                Advance::Blocked if self.registered => return Fate::Open,
+                Advance::Blocked if self.registered => return ConnectionStatus::Open,
                 Advance::Blocked => {
                     // Registration reports any readiness that arose after the failed attempt, so
                     // edge triggering loses no event.
@@ -160,20 +171,20 @@ impl Connection {
                         .is_ok()
                     {
                         self.registered = true;
-                        return Fate::Open;
+                        return ConnectionStatus::Open;
                     }
                     self.end_hit(around);
-                    return Fate::Closed;
+                    return ConnectionStatus::Closed;
                 }
                 Advance::Over => {
                     self.end_hit(around);
-                    return Fate::Closed;
+                    return ConnectionStatus::Closed;
                 }
             }
         }
     }
 
-    fn read_request(&mut self, around: &mut Surroundings, scratch: &mut [u8]) -> Advance {
+    fn read_request(&mut self, around: &mut WorkerContext, scratch: &mut [u8]) -> Advance {
         if !self.input.is_empty() {
             let input = core::mem::take(&mut self.input);
             if self.take_request(&input, around) {
@@ -199,7 +210,7 @@ impl Connection {
 
     /// Starts the response to the request at the start of `bytes`, and buffers the bytes after that
     /// request. Returns `false` if the request is incomplete.
-    fn take_request(&mut self, bytes: &[u8], around: &mut Surroundings) -> bool {
+    fn take_request(&mut self, bytes: &[u8], around: &mut WorkerContext) -> bool {
         let Some(request) = RequestHead::parse(bytes) else {
             return false;
         };
@@ -213,7 +224,7 @@ impl Connection {
         self.input.extend_from_slice(&bytes[request.len..]);
         around.counters.requests.add(1);
         let behaviour = Arc::clone(around.behaviours.get(self.origin));
-        self.doing = Doing::Answering {
+        self.doing = ConnectionPhase::Answering {
             len: if request.is_head {
                 behaviour.head_len
             } else {
@@ -229,8 +240,8 @@ impl Connection {
 
     /// Sends the response bytes that are due. After the last byte, applies the behaviour's final
     /// action.
-    fn answer(&mut self, around: &mut Surroundings) -> Advance {
-        let Doing::Answering {
+    fn answer(&mut self, around: &mut WorkerContext) -> Advance {
+        let ConnectionPhase::Answering {
             behaviour,
             len,
             sent,
@@ -257,30 +268,32 @@ impl Connection {
             }
         }
         let then = match behaviour.then {
-            After::Keep if *last || self.served + 1 == behaviour.responses_max => After::Close,
+            AfterResponse::Keep if *last || self.served + 1 == behaviour.responses_max => {
+                AfterResponse::Close
+            }
             then => then,
         };
         self.served += 1;
         match then {
-            After::Keep => {
+            AfterResponse::Keep => {
                 self.end_hit(around);
-                self.doing = Doing::Reading;
+                self.doing = ConnectionPhase::Reading;
                 Advance::Again
             }
-            After::Close => Advance::Over,
-            After::Reset => {
+            AfterResponse::Close => Advance::Over,
+            AfterResponse::Reset => {
                 self.reset(around);
                 Advance::Over
             }
-            After::HalfClose => {
-                self.doing = Doing::Parked;
+            AfterResponse::HalfClose => {
+                self.doing = ConnectionPhase::Parked;
                 match self.socket.shutdown(Shutdown::Write) {
                     Ok(()) => Advance::Again,
                     Err(_) => Advance::Over,
                 }
             }
-            After::Hang => {
-                self.doing = Doing::Parked;
+            AfterResponse::Hang => {
+                self.doing = ConnectionPhase::Parked;
                 Advance::Again
             }
         }
@@ -297,7 +310,7 @@ impl Connection {
     }
 
     /// Sets `SO_LINGER` to zero, so that closing the socket sends a TCP reset.
-    fn reset(&mut self, around: &Surroundings) {
+    fn reset(&mut self, around: &WorkerContext) {
         if SockRef::from(&self.socket)
             .set_linger(Some(Duration::ZERO))
             .is_ok()
@@ -306,7 +319,7 @@ impl Connection {
         }
     }
 
-    fn end_hit(&mut self, around: &mut Surroundings) {
+    fn end_hit(&mut self, around: &mut WorkerContext) {
         if let Some((at_us, who)) = self.hit.take()
             && around.record
         {

@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use thiserror::Error;
 
 use crate::behaviour::Behaviours;
-use crate::connection::Surroundings;
+use crate::connection::WorkerContext;
 use crate::counts::{Counters, Counts};
 use crate::fault::{FaultError, OriginFault};
 use crate::hits::{AgentCache, Hit, HitLog, UserAgents};
@@ -206,7 +206,7 @@ impl Farm {
         let (orders, receiver) = channel();
         let counters = Arc::new(Counters::default());
         self.counters.push(Arc::clone(&counters));
-        let around = Surroundings {
+        let around = WorkerContext {
             registry: poll.registry().try_clone()?,
             behaviours: Arc::clone(&self.current()),
             counters,

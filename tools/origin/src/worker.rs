@@ -12,8 +12,8 @@ use std::time::Duration;
 use mio::event::Event;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::behaviour::{After, Behaviours};
-use crate::connection::{Connection, Fate, Surroundings};
+use crate::behaviour::{AfterResponse, Behaviours};
+use crate::connection::{Connection, ConnectionStatus, WorkerContext};
 use crate::fault::OriginFault;
 use crate::hits::{HitLog, now_us};
 use crate::limits::{
@@ -35,7 +35,7 @@ pub(crate) const WAKE: Token = Token(usize::MAX - 1);
 pub(crate) struct FarmWorker {
     pub(crate) poll: Poll,
     pub(crate) listeners: Vec<Listener>,
-    pub(crate) around: Surroundings,
+    pub(crate) around: WorkerContext,
     pub(crate) orders: Receiver<WorkerOrder>,
     pub(crate) log: Arc<HitLog>,
     pub(crate) first: Ipv4Addr,
@@ -71,7 +71,7 @@ impl FarmWorker {
     pub(crate) fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_PER_TURN);
         loop {
-            match self.poll.poll(&mut events, self.patience()) {
+            match self.poll.poll(&mut events, self.poll_timeout()) {
                 Ok(()) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(_) => return,
@@ -96,7 +96,7 @@ impl FarmWorker {
     }
 
     /// Returns the timeout for the next poll, or `None` to wait indefinitely.
-    fn patience(&self) -> Option<Duration> {
+    fn poll_timeout(&self) -> Option<Duration> {
         if self.starved {
             return Some(STARVED_RETRY);
         }
@@ -165,8 +165,11 @@ impl FarmWorker {
         let connection = Connection::new(stream, token, origin, &self.around);
         let at_accept = match self.around.behaviours.fault(origin) {
             // The kernel accepted this connection just before the fault was set.
-            Some(OriginFault::Refuse) => Some(After::Reset),
-            Some(OriginFault::Blackhole) => connection.set_deaf(true).err().map(|_| After::Reset),
+            Some(OriginFault::Refuse) => Some(AfterResponse::Reset),
+            Some(OriginFault::Blackhole) => connection
+                .set_deaf(true)
+                .err()
+                .map(|_| AfterResponse::Reset),
             Some(_) => self.around.behaviours.get(origin).at_accept,
             None => None,
         };
@@ -186,11 +189,11 @@ impl FarmWorker {
         };
         let before = connection.due_us();
         match connection.advance(&mut self.around, &mut self.scratch) {
-            Fate::Closed => {
+            ConnectionStatus::Closed => {
                 self.connections.slots[slot] = None;
                 self.connections.free.push(slot);
             }
-            Fate::Open => {
+            ConnectionStatus::Open => {
                 if let Some(due_us) = connection.due_us()
                     && before != Some(due_us)
                 {
@@ -292,7 +295,7 @@ impl FarmWorker {
                 let gone = self.connections.slots[slot]
                     .take()
                     .expect("it was there just now");
-                gone.end(After::Reset, &mut self.around);
+                gone.end(AfterResponse::Reset, &mut self.around);
                 self.connections.free.push(slot);
             }
             _ => {}

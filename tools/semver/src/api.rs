@@ -6,14 +6,18 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use public_api::{Builder, PublicItem};
-use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
+use public_api::{Builder, PublicApi, PublicItem};
+use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, Type, VariantKind};
 
 /// The public items of a library.
 #[derive(Debug)]
 pub(crate) struct Api {
     items: Vec<Offer>,
+    renames: Renames,
 }
+
+/// Maps the former path of each renamed type or trait, which is now an alias, to its current path.
+pub(crate) type Renames = HashMap<String, String>;
 
 /// A public item, whose signature is rendered as one line of Rust.
 #[derive(Debug)]
@@ -57,7 +61,18 @@ impl Api {
         });
         Ok(Self {
             items: items.collect(),
+            renames: find_renames(&api, &documented),
         })
+    }
+
+    /// Returns the types and traits of this library that have an alias in the same module.
+    pub(crate) const fn renames(&self) -> &Renames {
+        &self.renames
+    }
+
+    /// Adds the renames of other libraries, whose types may appear in this library's signatures.
+    pub(crate) fn add_renames(&mut self, renames: Renames) {
+        self.renames.extend(renames);
     }
 
     /// Returns the breaking changes against the items in the file `list`. If there are none and
@@ -79,12 +94,21 @@ impl Api {
             .iter()
             .filter_map(|&line| Some((path(line)?, line)))
             .collect();
-        let gone = promised.lines().filter(|line| !offered.contains(line));
-        let gone = gone.map(|line| Break::Gone {
+        let renamed: Vec<String> = promised
+            .lines()
+            .map(|line| apply_renames(line, &self.renames))
+            .collect();
+        let gone = promised.lines().zip(&renamed).filter(|(line, renamed)| {
+            !offered.contains(line) && !offered.contains(renamed.as_str())
+        });
+        let gone = gone.map(|(line, _)| Break::Gone {
             was: line.to_owned(),
             now: path(line).and_then(|path| by_path.get(path).map(|&now| now.to_owned())),
         });
-        let promised: HashSet<&str> = promised.lines().collect();
+        let promised: HashSet<&str> = promised
+            .lines()
+            .chain(renamed.iter().map(String::as_str))
+            .collect();
         let unforeseen = self.items.iter().filter(|item| {
             let whole = item.completes.as_deref();
             !promised.contains(&*item.line) && whole.is_some_and(|whole| promised.contains(whole))
@@ -163,6 +187,56 @@ fn completes(part: &Item, whole: &Item) -> bool {
     }
 }
 
+/// Returns the aliases that can replace a type or trait of the same module in all user code. A
+/// re-export always can. A type alias can only replace a struct with named fields, because it
+/// provides neither a tuple constructor nor imports of variants.
+fn find_renames(api: &PublicApi, documented: &Crate) -> Renames {
+    let paths: HashSet<(Id, String)> = api
+        .items()
+        .filter_map(|item| Some((item.id(), path(&item.to_string())?.to_owned())))
+        .collect();
+    let find_rename = |(id, former): &(Id, String)| {
+        let item = documented.index.get(id)?;
+        let target = match &item.inner {
+            ItemEnum::Struct(_) | ItemEnum::Enum(_) | ItemEnum::Trait(_) => item,
+            ItemEnum::TypeAlias(alias) if alias.generics.params.is_empty() => {
+                let Type::ResolvedPath(target) = &alias.type_ else {
+                    return None;
+                };
+                documented.index.get(&target.id).filter(|target| {
+                    matches!(&target.inner, ItemEnum::Struct(found)
+                        if matches!(found.kind, StructKind::Plain { .. }) && found.generics.params.is_empty())
+                })?
+            }
+            _ => return None,
+        };
+        let (module, _) = former.rsplit_once("::")?;
+        let current = format!("{module}::{}", target.name.as_ref()?);
+        (current != *former && paths.contains(&(target.id, current.clone())))
+            .then(|| (former.clone(), current))
+    };
+    paths.iter().filter_map(find_rename).collect()
+}
+
+/// Returns the signature `line` with the current path of each renamed type or trait.
+fn apply_renames(line: &str, renames: &Renames) -> String {
+    let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
+    let mut line = line.to_owned();
+    for (former, current) in renames {
+        let starts: Vec<usize> = line
+            .rmatch_indices(former.as_str())
+            .map(|(start, _)| start)
+            .collect();
+        for start in starts {
+            let end = start + former.len();
+            if !line[..start].ends_with(is_in_name) && !line[end..].starts_with(is_in_name) {
+                line.replace_range(start..end, current);
+            }
+        }
+    }
+    line
+}
+
 /// Returns the path of the item whose signature is `line`, or `None` for an `impl` line.
 fn path(line: &str) -> Option<&str> {
     let word = line.split(' ').find(|word| word.contains("::"))?;
@@ -232,6 +306,44 @@ mod tests {
             "  new, and missing in what users wrote: pub fn ours::h::T::duty(&self)",
         ];
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn a_rename_passes_only_with_an_equivalent_alias() {
+        let old = "pub struct Old { pub a: u8 } pub fn free(_: Old) {}";
+        let compatible = breaks([
+            (
+                old,
+                "pub struct New { pub a: u8 } pub type Old = New; pub fn free(_: New) {}",
+            ),
+            (
+                "pub enum Old { A }",
+                "pub enum New { A } pub use self::New as Old;",
+            ),
+        ]);
+        assert_eq!(compatible, Vec::<String>::new());
+
+        let found = breaks([
+            (old, "pub struct New { pub a: u8 } pub fn free(_: New) {}"),
+            (
+                old,
+                "pub struct New { pub a: u8, pub b: u8 } pub type Old = New; pub fn free(_: New) {}",
+            ),
+            (
+                "pub enum Old { A }",
+                "pub enum New { A } pub type Old = New;",
+            ),
+        ]);
+        for expected in [
+            "  gone: pub struct ours::a::Old",
+            "  new, and missing in what users wrote: pub ours::b::New::b: u8",
+            "  gone: pub ours::c::Old::A",
+        ] {
+            assert!(
+                found.iter().any(|line| line == expected),
+                "{expected} is not in {found:?}"
+            );
+        }
     }
 
     #[test]

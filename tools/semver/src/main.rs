@@ -11,7 +11,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 
-use api::Api;
+use api::{Api, Renames};
 
 /// The package name and directory of each library that has a stable public API.
 const LIBRARIES: [(&str, &str); 4] = [
@@ -38,9 +38,13 @@ fn main() -> Result<ExitCode> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let documented = document(&root)?;
     let mut sound = true;
+    // Each library follows the libraries whose types it uses.
+    let mut renames = Renames::new();
     for (name, folder) in LIBRARIES {
-        let api = Api::read(&documented.join(name.replace('-', "_") + ".json"))
-            .with_context(|| format!("what rustdoc says of {name}"))?;
+        let mut api = Api::read(&documented.join(name.replace('-', "_") + ".json"))
+            .with_context(|| format!("failed to read the rustdoc JSON of {name}"))?;
+        api.add_renames(renames);
+        renames = api.renames().clone();
         let breaks = api.check(&root.join(folder).join("public-api.txt"), options.record)?;
         println!("{name}: breaking changes: {}", breaks.len());
         for change in &breaks {

@@ -14,13 +14,13 @@ pub use watchfire_core::mutations::Mutation;
 use watchfire_core::mutations::Mutations;
 use watchfire_core::node::{Node, NodeConfig};
 use watchfire_core::overrides::{
-    Decided, Decision, DecisionError, DecisionRequest, KeptOverrides, POP,
+    Decided, Decision, DecisionError, DecisionRequest, POP, PersistedOverrides,
 };
 use watchfire_core::swim::State;
 use watchfire_host::{Effect, Host, OriginChange, TriggerQuota};
 use watchfire_probe_core::Tenant;
 use watchfire_probe_core::engine::Report;
-use watchfire_table::{Condition, Entry, HeapHome, HeapReader, Writer, WriterOptions};
+use watchfire_table::{Condition, Entry, HeapReader, HeapStorage, Writer, WriterOptions};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
 use watchfire_wire::{Actor, Time};
 
@@ -36,13 +36,13 @@ pub struct AgentConfig {
     /// The epoch in the state directory, or 0 if none is stored.
     pub persisted_epoch: u64,
     /// The overrides in the state directory.
-    pub overrides: KeptOverrides,
+    pub overrides: PersistedOverrides,
     /// The wall-clock time at which the monotonic clock was zero, in Unix milliseconds.
     pub wall_at_zero_ms: u64,
     /// The addresses of the members through which the agent joins the POP.
     pub seeds: Vec<SocketAddr>,
     /// The storage for the table. The agent adopts the entries that a previous instance left there.
-    pub table: HeapHome,
+    pub table: HeapStorage,
     /// The capacity of the table, in origin names.
     pub names: usize,
     /// The seed of the agent's random number generator.
@@ -92,8 +92,8 @@ fn enable_mutation(mutation: Mutation) -> Mutations {
 /// table on the heap instead of in shared memory.
 #[derive(Debug)]
 pub struct Agent {
-    host: Host<HeapHome>,
-    table: HeapHome,
+    host: Host<HeapStorage>,
+    table: HeapStorage,
 }
 
 impl Agent {

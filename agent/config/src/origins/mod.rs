@@ -36,7 +36,7 @@ pub use stored::StoredOrigins;
 use warnings::ConfigWarning;
 use watchfire_host::per_address::split_entry_name;
 use watchfire_host::{Origins, Refusal};
-use watchfire_probe::Ability;
+use watchfire_probe::HostCapabilities;
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::engine::SocketMode;
 use watchfire_probe_core::policy::Policy;
@@ -94,18 +94,18 @@ const DENIED_LOGGED_MAX: usize = 10;
 
 impl OriginSet {
     /// Evaluates again whether this host can probe the checks that have egress settings or use
-    /// ICMP. `judge` returns the reason why a check cannot be probed. Returns the updated origins
-    /// and log lines about the changes, or `None` if nothing has changed.
+    /// ICMP. `find_refusal` returns the reason why a check cannot be probed. Returns the updated
+    /// origins and log lines about the changes, or `None` if nothing has changed.
     pub fn reevaluate_refusals(
         &self,
-        judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
+        find_refusal: &dyn Fn(&CheckSpec) -> Option<Refusal>,
     ) -> Option<(Origins, Vec<String>)> {
         if self.host_dependent.is_empty() {
             return None;
         }
         let mut refused = self.origins.refused.clone();
         for id in &self.host_dependent {
-            match judge(&self.origins.checks[id]) {
+            match find_refusal(&self.origins.checks[id]) {
                 Some(refusal) => refused.insert(*id, refusal),
                 None => refused.remove(id),
             };
@@ -269,7 +269,8 @@ pub struct Conflict {
     pub errors: Box<[ConfigError; 2]>,
 }
 
-/// Merges the origins of `files`. `judge` returns the reason why this agent cannot probe a check.
+/// Merges the origins of `files`. `find_refusal` returns the reason why this agent cannot probe a
+/// check.
 ///
 /// # Errors
 ///
@@ -277,7 +278,7 @@ pub struct Conflict {
 /// are too many origins.
 pub fn merge(
     files: &[&FileOrigins],
-    judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
+    find_refusal: &dyn Fn(&CheckSpec) -> Option<Refusal>,
 ) -> Result<OriginSet, Conflict> {
     let mut set = OriginSet::default();
     let mut places = NameIndex::with_capacity(files.iter().map(|file| file.origins.len()).sum());
@@ -334,7 +335,7 @@ pub fn merge(
         |spec: &CheckSpec| spec.egress.is_some() || spec.socket_mode() == SocketMode::Echo;
     let host_dependent = checks.filter(|(_, spec)| depends_on_host(spec) && spec.name.is_none());
     set.host_dependent = host_dependent.map(|(id, _)| *id).collect();
-    record_denied_origins(&mut set, judge, places);
+    record_denied_origins(&mut set, find_refusal, places);
     let shadowed = derived::add_groups(&mut set.origins, files);
     set.shadowed.extend(shadowed);
     Ok(set)
@@ -425,7 +426,7 @@ fn build_origins(all: &[&FileOrigin]) -> Origins {
 /// Returns `None` if it can.
 pub(crate) fn refusal_reason(
     policy: &Policy,
-    ability: &Ability,
+    ability: &HostCapabilities,
     spec: &CheckSpec,
 ) -> Option<Refusal> {
     if !spec.has_address() && spec.name.is_some() {
@@ -449,12 +450,12 @@ pub(crate) fn refusal_reason(
 /// because one tenant's origin must not prevent all other origins from loading.
 fn record_denied_origins(
     set: &mut OriginSet,
-    judge: &dyn Fn(&CheckSpec) -> Option<Refusal>,
+    find_refusal: &dyn Fn(&CheckSpec) -> Option<Refusal>,
     place: impl Fn(&Arc<str>) -> (PathBuf, usize),
 ) {
     let origins = &mut set.origins;
     for (id, spec) in &origins.checks {
-        if let Some(refusal) = judge(spec) {
+        if let Some(refusal) = find_refusal(spec) {
             origins.refused.insert(*id, refusal);
         }
     }

@@ -114,7 +114,7 @@ fn a_new_host_is_down_until_it_passes() {
     }
     for (rise, fall) in [(33, 33), (0, 3), (3, 0), (300, 1)] {
         let converted = convert(&with(rise, fall));
-        assert!(converted.says(CHECK_LINE, "before it has passed a probe"));
+        assert!(converted.has_remark_with_help(CHECK_LINE, "before it has passed a probe"));
         assert_eq!(converted.origins[0].keys.shown(&["window"]), "no window");
     }
 }
@@ -289,7 +289,7 @@ fn a_harmless_difference_has_a_remark() {
     ] {
         let converted = convert(&text);
         assert!(
-            converted.says(line, what),
+            converted.has_remark_with_help(line, what),
             "{text}: {:?}",
             converted.remarks
         );
@@ -346,7 +346,7 @@ fn a_check_that_would_give_wrong_verdicts_is_commented_out() {
     ] {
         let converted = convert(&text);
         assert!(
-            converted.says(line, what),
+            converted.has_remark_with_help(line, what),
             "{text}: {:?}",
             converted.remarks
         );
@@ -378,7 +378,7 @@ fn a_missing_origin_has_a_remark() {
     ] {
         let converted = convert(&text);
         assert!(
-            converted.says(line, what),
+            converted.has_remark_with_help(line, what),
             "{text}: {:?}",
             converted.remarks
         );
@@ -486,7 +486,7 @@ proptest! {
             let before = format!("{before}{}", "\n      ".repeat(breaks));
             let converted = convert(&format!("{before} {name}: {value},{after}"));
             let line = before.matches('\n').count() + 1;
-            prop_assert!(converted.says(line, &name), "{before}: {:?}", converted.remarks);
+            prop_assert!(converted.has_remark_with_help(line, &name), "{before}: {:?}", converted.remarks);
             // Only the maps that group endpoints cannot change a verdict.
             let is_group = ["assignment: {", "endpoints: [{"].iter().any(|it| before.trim_end().ends_with(it));
             prop_assert!(is_group || converted.origins[0].off.is_some(), "{before}");

@@ -1,7 +1,7 @@
 //! Conditional blocks: `.if`, `.elif`, `.else` and `.endif` (configuration manual, section 2.4).
 //!
 //! Some conditions depend on HAProxy's build or environment. Their result is assumed, and it
-//! carries a [`Doubt`] that becomes a remark if a line in the block affects a check.
+//! carries a [`Uncertainty`] that becomes a remark if a line in the block affects a check.
 
 use super::findings::Findings;
 use super::lexer::Line;
@@ -17,7 +17,7 @@ const CONDITION_DEPTH: usize = 64;
 
 /// The reason why the converter had to assume the result of an `.if` or `.elif` condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Doubt {
+pub(super) struct Uncertainty {
     cause: Cause,
     /// The line of the condition.
     line: usize,
@@ -29,7 +29,7 @@ enum Cause {
     NotEvaluated,
 }
 
-impl Doubt {
+impl Uncertainty {
     /// Adds a remark to `findings` that a health check depends on a condition with an assumed
     /// result.
     pub(super) fn record(self, findings: &mut Findings) {
@@ -54,14 +54,17 @@ impl Doubt {
 
 /// The result of an `.if` or `.elif` condition, with the reason why it is uncertain, if it is.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Truth {
+pub(super) struct ConditionResult {
     pub(super) value: bool,
-    pub(super) doubt: Option<Doubt>,
+    pub(super) uncertainty: Option<Uncertainty>,
 }
 
-impl Truth {
+impl ConditionResult {
     const fn certain(value: bool) -> Self {
-        Self { value, doubt: None }
+        Self {
+            value,
+            uncertainty: None,
+        }
     }
 
     const fn not(self) -> Self {
@@ -72,13 +75,13 @@ impl Truth {
     }
 
     fn and(self, other: Self) -> Self {
-        let is_certainly_false = |it: Self| !it.value && it.doubt.is_none();
+        let is_certainly_false = |it: Self| !it.value && it.uncertainty.is_none();
         if is_certainly_false(self) || is_certainly_false(other) {
             return Self::certain(false);
         }
         Self {
             value: self.value && other.value,
-            doubt: self.doubt.max(other.doubt),
+            uncertainty: self.uncertainty.max(other.uncertainty),
         }
     }
 
@@ -94,15 +97,17 @@ pub(super) struct Blocks(Vec<Block>);
 struct Block {
     line: usize,
     /// Whether the current branch of this `.if` block is taken.
-    current: Truth,
+    current: ConditionResult,
     /// Whether a later `.elif` or `.else` branch of this block can still be taken.
-    remaining: Truth,
+    remaining: ConditionResult,
 }
 
 impl Blocks {
     /// Returns whether all enclosing conditional branches of the current line are taken.
-    pub(super) fn current(&self) -> Truth {
-        self.0.last().map_or(Truth::certain(true), |it| it.current)
+    pub(super) fn current(&self) -> ConditionResult {
+        self.0
+            .last()
+            .map_or(ConditionResult::certain(true), |it| it.current)
     }
 
     /// Updates the open blocks if `line` is a conditional directive such as `.if`. Returns whether
@@ -128,7 +133,7 @@ impl Blocks {
         };
         let condition = match directive {
             ".if" | ".elif" => evaluate(line, variables),
-            _ => Truth::certain(true),
+            _ => ConditionResult::certain(true),
         };
         block.current = block.remaining.and(condition);
         block.remaining = block.remaining.and(condition.not());
@@ -146,7 +151,7 @@ impl Blocks {
     }
 }
 
-fn evaluate(line: &Line, variables: &Variables<'_>) -> Truth {
+fn evaluate(line: &Line, variables: &Variables<'_>) -> ConditionResult {
     let words: Vec<_> = line.words[1..].iter().map(|word| word.text()).collect();
     let text = words.join(" ");
     let mut parser = Parser {
@@ -155,7 +160,7 @@ fn evaluate(line: &Line, variables: &Variables<'_>) -> Truth {
         variables,
     };
     let parsed = match parser.rest {
-        "" => Some(Truth::certain(false)),
+        "" => Some(ConditionResult::certain(false)),
         _ => parser.disjunction(0),
     };
     let is_valid = parser.rest.is_empty() && line.error.is_none();
@@ -163,9 +168,12 @@ fn evaluate(line: &Line, variables: &Variables<'_>) -> Truth {
         return parser.assume(true, Cause::NotEvaluated);
     };
     let has_unset = line.words.iter().any(|word| word.unset.is_some());
-    let unset = parser.assume(true, Cause::UnsetVariable).doubt;
-    Truth {
-        doubt: truth.doubt.max(line.doubt).max(unset.filter(|_| has_unset)),
+    let unset = parser.assume(true, Cause::UnsetVariable).uncertainty;
+    ConditionResult {
+        uncertainty: truth
+            .uncertainty
+            .max(line.uncertainty)
+            .max(unset.filter(|_| has_unset)),
         ..truth
     }
 }
@@ -177,8 +185,8 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn disjunction(&mut self, depth: usize) -> Option<Truth> {
-        let mut any = Truth::certain(false);
+    fn disjunction(&mut self, depth: usize) -> Option<ConditionResult> {
+        let mut any = ConditionResult::certain(false);
         loop {
             let mut all = self.term(depth)?;
             while self.skip("&&") {
@@ -191,7 +199,7 @@ impl Parser<'_> {
         }
     }
 
-    fn term(&mut self, depth: usize) -> Option<Truth> {
+    fn term(&mut self, depth: usize) -> Option<ConditionResult> {
         if depth > CONDITION_DEPTH {
             return None;
         }
@@ -206,14 +214,14 @@ impl Parser<'_> {
         let (name, rest) = self.rest.split_at(end);
         let Some(rest) = rest.strip_prefix('(') else {
             self.rest = rest.trim_start();
-            return Some(Truth::certain(name.parse::<i64>().ok()? != 0));
+            return Some(ConditionResult::certain(name.parse::<i64>().ok()? != 0));
         };
         let (arguments, rest) = rest.split_once(')')?;
         self.rest = rest.trim_start();
         self.predicate(name, arguments)
     }
 
-    fn predicate(&self, name: &str, arguments: &str) -> Option<Truth> {
+    fn predicate(&self, name: &str, arguments: &str) -> Option<ConditionResult> {
         let pair = || {
             let (first, second) = arguments.split_once(',')?;
             let quotes = ['"', '\''];
@@ -221,41 +229,43 @@ impl Parser<'_> {
         };
         Some(match name {
             "defined" => match self.variables.get(arguments) {
-                Some(_) => Truth {
+                Some(_) => ConditionResult {
                     value: true,
-                    doubt: self.variables.doubt(arguments),
+                    uncertainty: self.variables.uncertainty(arguments),
                 },
                 None => self.assume(false, Cause::UnsetVariable),
             },
-            "streq" => Truth::certain(pair().map(|(a, b)| a == b)?),
-            "strneq" => Truth::certain(pair().map(|(a, b)| a != b)?),
-            "strstr" => Truth::certain(pair().map(|(a, b)| a.contains(b))?),
+            "streq" => ConditionResult::certain(pair().map(|(a, b)| a == b)?),
+            "strneq" => ConditionResult::certain(pair().map(|(a, b)| a != b)?),
+            "strstr" => ConditionResult::certain(pair().map(|(a, b)| a.contains(b))?),
             "version_atleast" => self.version_at_least(&version(arguments)),
             "version_before" => self.version_at_least(&version(arguments)).not(),
             // Every packaged HAProxy has these features.
-            "feature" if ["OPENSSL", "THREAD"].contains(&arguments) => Truth::certain(true),
+            "feature" if ["OPENSSL", "THREAD"].contains(&arguments) => {
+                ConditionResult::certain(true)
+            }
             _ => self.assume(true, Cause::NotEvaluated),
         })
     }
 
-    fn version_at_least(&self, required: &[u32]) -> Truth {
+    fn version_at_least(&self, required: &[u32]) -> ConditionResult {
         let actual = self.variables.get(VERSION_VARIABLE).map(|it| version(&it));
         match actual {
             // `3.2` does not determine whether the version is at least `3.2.5`.
             Some(actual) if actual == required || !required.starts_with(&actual) => {
-                Truth::certain(*actual >= *required)
+                ConditionResult::certain(*actual >= *required)
             }
             // Conditional blocks exist since version 2.4.
-            _ if *required <= [2, 4][..] => Truth::certain(true),
+            _ if *required <= [2, 4][..] => ConditionResult::certain(true),
             _ => self.assume(true, Cause::NotEvaluated),
         }
     }
 
-    const fn assume(&self, value: bool, cause: Cause) -> Truth {
+    const fn assume(&self, value: bool, cause: Cause) -> ConditionResult {
         let line = self.line;
-        Truth {
+        ConditionResult {
             value,
-            doubt: Some(Doubt { cause, line }),
+            uncertainty: Some(Uncertainty { cause, line }),
         }
     }
 

@@ -83,8 +83,8 @@ impl Findings {
         skip: usize,
         reader: impl FnOnce(&mut Words<'a>, &mut Self) -> Result<T, Remark>,
     ) -> Option<T> {
-        if let Some(doubt) = line.doubt {
-            doubt.record(self);
+        if let Some(uncertainty) = line.uncertainty {
+            uncertainty.record(self);
         }
         if let Some(error) = &line.error {
             self.block(error.clone());

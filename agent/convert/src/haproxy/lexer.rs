@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use super::conditions::{Blocks, Doubt};
+use super::conditions::{Blocks, Uncertainty};
 use super::keywords::is_section;
 use super::variables::{Env, Variables};
 use crate::remark::{ConvertError, Remark};
@@ -45,7 +45,7 @@ pub(super) struct Line {
     /// The syntax error that ended the line early. It matters only if the line affects a check.
     pub(super) error: Option<Remark>,
     /// The uncertain `.if` or `.elif` condition that this line depends on, if there is one.
-    pub(super) doubt: Option<Doubt>,
+    pub(super) uncertainty: Option<Uncertainty>,
     /// Whether the line is in a conditional branch that the converter assumed is not taken.
     pub(super) is_skipped: bool,
 }
@@ -82,10 +82,10 @@ pub(super) fn read(
         }
         let branch = blocks.current();
         line.is_skipped = !branch.value;
-        if line.is_skipped && branch.doubt.is_none() {
+        if line.is_skipped && branch.uncertainty.is_none() {
             continue;
         }
-        line.doubt = line.doubt.max(branch.doubt);
+        line.uncertainty = line.uncertainty.max(branch.uncertainty);
         variables.apply(&line);
         if is_section(line.word(0)) && !line.is_skipped {
             variables.enter_section(line.word(line.words.len().min(2) - 1));
@@ -189,7 +189,7 @@ impl Lexer<'_> {
                 _ => lexer.push(byte),
             }
         }
-        self.line.doubt = self.line.doubt.max(lexer.line.doubt);
+        self.line.uncertainty = self.line.uncertainty.max(lexer.line.uncertainty);
         lexer.word
     }
 
@@ -233,7 +233,7 @@ impl Lexer<'_> {
             let help = "add the closing brace";
             return Err(self.error("the brace of a variable is not closed", help));
         }
-        self.line.doubt = self.line.doubt.max(self.variables.doubt(&name));
+        self.line.uncertainty = self.line.uncertainty.max(self.variables.uncertainty(&name));
         let value = match name.as_str() {
             ".LINE" => Some(self.line.number.to_string()),
             _ => self.variables.get(&name).or(default),

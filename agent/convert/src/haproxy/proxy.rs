@@ -81,8 +81,8 @@ impl ProxyBuilder {
             return;
         }
         let is_server = matches!(line.word(0), "server" | "server-template");
-        if let Some(doubt) = line.doubt.filter(|_| line.is_skipped) {
-            return doubt.record(match is_server {
+        if let Some(uncertainty) = line.uncertainty.filter(|_| line.is_skipped) {
+            return uncertainty.record(match is_server {
                 true => general,
                 false => &mut self.proxy.findings,
             });

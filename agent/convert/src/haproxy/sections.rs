@@ -89,12 +89,13 @@ impl Reader {
             return;
         }
         let config = &mut self.config;
-        if let Some((section, doubt)) = self.skipped_section.as_deref().zip(line.doubt) {
+        if let Some((section, uncertainty)) = self.skipped_section.as_deref().zip(line.uncertainty)
+        {
             return match section {
                 "global" => config.read_global(&line),
                 _ if is_unrelated(&line) => {}
-                "defaults" => doubt.record(&mut config.findings),
-                "backend" | "listen" | "healthcheck" => doubt.record(&mut config.general),
+                "defaults" => uncertainty.record(&mut config.findings),
+                "backend" | "listen" | "healthcheck" => uncertainty.record(&mut config.general),
                 _ => {}
             };
         }
@@ -222,8 +223,8 @@ impl Config {
             || directive.starts_with("ssl-default-server-");
         if is_tls {
             let mut findings = std::mem::take(&mut self.global.tls.findings);
-            match line.doubt.filter(|_| line.is_skipped) {
-                Some(doubt) => doubt.record(&mut findings),
+            match line.uncertainty.filter(|_| line.is_skipped) {
+                Some(uncertainty) => uncertainty.record(&mut findings),
                 None => {
                     findings.read(line, 1, |words, findings| {
                         // `Tls` records its own findings, so it borrows the list for this line.

@@ -174,7 +174,7 @@ fn every_difference_has_a_remark_and_wrong_checks_are_commented_out() {
             Some(true) => "off",
             Some(false) => "on",
         };
-        let has_remark = converted.says(line.parse().unwrap(), what);
+        let has_remark = converted.has_remark_with_help(line.parse().unwrap(), what);
         assert!(actual == state && has_remark, "{row}: {converted:#?}");
     }
 }
@@ -196,7 +196,7 @@ fn the_rules_of_a_section_replace_those_of_its_defaults() {
     );
     let expected = ["a/s path=/h expect=204", "b/s path=/x expect=200-399"];
     assert_eq!(summary(&converted, &["path", "expect"]), expected);
-    assert!(converted.says(10, "send no request"));
+    assert!(converted.has_remark_with_help(10, "send no request"));
 }
 
 #[test]
@@ -379,7 +379,7 @@ proptest! {
         let (before, after) = COMPLETE.split_at(*position.get(&positions));
         let converted = convert(&format!("{before}{unknown}{after}").replace('|', ""));
         let line = before.matches('\n').count() + 1;
-        prop_assert!(converted.says(line, ""), "line {line}: {:?}", converted.remarks);
+        prop_assert!(converted.has_remark_with_help(line, ""), "line {line}: {:?}", converted.remarks);
         prop_assert!(converted.origins.iter().any(|origin| origin.off.is_some()));
     }
 
@@ -397,6 +397,6 @@ proptest! {
         prop_assume!(!unknown.contains("default-server") || has_server || index <= 8);
         lines.insert(index, &unknown);
         let converted = convert(&lines.join("\n"));
-        prop_assert!(converted.says(index + 1, ""), "line {}: {:?}", index + 1, converted.remarks);
+        prop_assert!(converted.has_remark_with_help(index + 1, ""), "line {}: {:?}", index + 1, converted.remarks);
     }
 }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::HashMap;
 
-use super::conditions::Doubt;
+use super::conditions::Uncertainty;
 use super::lexer::Line;
 use crate::remark::ConvertError;
 
@@ -21,7 +21,7 @@ pub(super) struct Variables<'a> {
     /// has no value, and holds the name of the unset variable that is the cause.
     changed: HashMap<String, Result<String, String>>,
     /// The variables that are changed under an `.if` condition whose result is uncertain.
-    doubts: HashMap<String, Doubt>,
+    doubts: HashMap<String, Uncertainty>,
     /// Whether `resetenv` has removed the environment.
     is_reset: bool,
     expanded_bytes: Cell<usize>,
@@ -61,7 +61,7 @@ impl<'a> Variables<'a> {
         }
     }
 
-    pub(super) fn doubt(&self, name: &str) -> Option<Doubt> {
+    pub(super) fn uncertainty(&self, name: &str) -> Option<Uncertainty> {
         self.doubts.get(name).copied()
     }
 
@@ -80,8 +80,9 @@ impl<'a> Variables<'a> {
             _ => return,
         };
         let names = names.iter().map(|name| name.keyword().to_owned());
-        if let Some(doubt) = line.doubt {
-            self.doubts.extend(names.clone().map(|name| (name, doubt)));
+        if let Some(uncertainty) = line.uncertainty {
+            self.doubts
+                .extend(names.clone().map(|name| (name, uncertainty)));
         }
         if line.is_skipped {
             return;

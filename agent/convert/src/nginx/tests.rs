@@ -41,7 +41,11 @@ fn assert_exact(converted: &Converted, expected: &str) {
 
 #[track_caller]
 fn assert_rejected(converted: &Converted, line: usize, what: &str) {
-    assert!(converted.says(line, what), "{:?}", converted.remarks);
+    assert!(
+        converted.has_remark_with_help(line, what),
+        "{:?}",
+        converted.remarks
+    );
     assert!(converted.origins.iter().all(|it| it.off.is_some()));
 }
 
@@ -107,7 +111,11 @@ fn a_server_that_cannot_be_probed_costs_only_itself() {
     );
     assert_eq!(names(&converted), ["u/192.0.2.1:1"]);
     for (what, line) in ["Unix", "no port", "invalid", "wildcard"].iter().zip(2..) {
-        assert!(converted.says(line, what), "{:?}", converted.remarks);
+        assert!(
+            converted.has_remark_with_help(line, what),
+            "{:?}",
+            converted.remarks
+        );
     }
 }
 
@@ -117,7 +125,10 @@ fn a_misplaced_server_or_a_foreign_check_is_reported() {
         "upstream a { server a; } gzip on upstream b {\nserver b; }\n\
          server { location / { upstream_probe p; } }",
     );
-    assert!(converted.says(2, "not in an upstream") && converted.says(3, "upstream_probe"));
+    assert!(
+        converted.has_remark_with_help(2, "not in an upstream")
+            && converted.has_remark_with_help(3, "upstream_probe")
+    );
 }
 
 #[test]
@@ -134,7 +145,7 @@ fn the_fallback_check_cannot_fail_on_a_healthy_server() {
 #[test]
 fn other_sources_of_addresses_are_reported() {
     let resolved = convert("upstream u { server a resolve; }\nresolver 192.0.2.53;");
-    assert!(resolved.says(2, "resolver"));
+    assert!(resolved.has_remark_with_help(2, "resolver"));
     assert_exact(
         &convert("upstream u { server a; } resolver 192.0.2.53;"),
         "",
@@ -143,9 +154,12 @@ fn other_sources_of_addresses_are_reported() {
         "# configuration file ./n.conf:\nupstream u { state s; }\n\n\
          # configuration file .//s:\nserver a;",
     );
-    assert!(names(&state) == ["u/a"] && state.says(2, "state file"));
+    assert!(names(&state) == ["u/a"] && state.has_remark_with_help(2, "state file"));
     let direct = convert("server {\nlocation / { proxy_pass http://a:81; } }");
-    assert!(direct.says(2, "upstream block") && direct.uncovered[0].server == "http://a:81");
+    assert!(
+        direct.has_remark_with_help(2, "upstream block")
+            && direct.uncovered[0].server == "http://a:81"
+    );
 }
 
 #[test]
@@ -200,8 +214,8 @@ fn a_dump_is_assembled_from_its_sections() {
     );
     assert_eq!(names(&converted), ["a/a", "b/b:1"]);
     assert_keys(&converted, "kind = 'http'");
-    assert!(converted.says(9, "/n/conf.d/a.conf:3: the directive \"odd\""));
-    assert!(converted.says(18, "/n/stray:1: no include"));
+    assert!(converted.has_remark_with_help(9, "/n/conf.d/a.conf:3: the directive \"odd\""));
+    assert!(converted.has_remark_with_help(18, "/n/stray:1: no include"));
     assert_eq!(converted.remarks.len(), 2);
 }
 
@@ -310,7 +324,10 @@ fn every_distinct_check_of_an_upstream_must_pass() {
             r#"address="192.0.2.1:81" path="/b""#
         ]
     );
-    assert!(plus("proxy_pass http://$a; health_check;", "").says(2, "health_check is not"));
+    assert!(
+        plus("proxy_pass http://$a; health_check;", "")
+            .has_remark_with_help(2, "health_check is not")
+    );
 }
 
 #[test]
@@ -353,8 +370,8 @@ fn tengine_checks_are_converted() {
     assert_exact(&tengine("check type=mysql;"), "recipe = 'mysql'");
     assert_exact(&tengine("check type=ajp;"), "kind = 'send-expect'");
     assert_keys(&tengine("check type=ssl_hello;"), "kind = 'tls'");
-    assert!(tengine("server a; check port=81;").says(2, "its own port"));
-    assert!(tengine("check rise=1; check_http_send a;").says(2, "type=http"));
+    assert!(tengine("server a; check port=81;").has_remark_with_help(2, "its own port"));
+    assert!(tengine("check rise=1; check_http_send a;").has_remark_with_help(2, "type=http"));
     assert_rejected(&tengine("check type=fastcgi;"), 2, "fastcgi");
     assert_rejected(&tengine("check interval=3s;"), 2, "interval=3s");
 }
@@ -420,7 +437,7 @@ proptest! {
         }
         lines.insert(index + 1, format!("{word}{}", [";", "=1;", ";", " a b;", " { a; }"][form]));
         let converted = convert(&lines.join("\n"));
-        prop_assert!(converted.says(index + 2, &word), "{lines:#?}\n{:?}", converted.remarks);
+        prop_assert!(converted.has_remark_with_help(index + 2, &word), "{lines:#?}\n{:?}", converted.remarks);
     }
 
     #[test]

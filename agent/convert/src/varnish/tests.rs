@@ -134,7 +134,7 @@ fn a_missing_origin_has_a_remark() {
     ] {
         let converted = convert(text);
         assert!(
-            converted.says(line, what),
+            converted.has_remark_with_help(line, what),
             "{text}: {:?}",
             converted.remarks
         );
@@ -186,7 +186,11 @@ fn a_difference_has_a_remark_and_disables_a_wrong_check() {
         (backend(r#".port = "gopher"; .probe = {}"#), "port", true),
     ] {
         let converted = convert(&text);
-        assert!(converted.says(2, what), "{text}: {:?}", converted.remarks);
+        assert!(
+            converted.has_remark_with_help(2, what),
+            "{text}: {:?}",
+            converted.remarks
+        );
         assert_eq!(converted.origins[0].off.is_some(), is_off, "{text}");
     }
 }
@@ -232,7 +236,7 @@ proptest! {
             let (before, after) = sample.split_at(at + 1);
             let converted = convert(&format!("{before}.{name} = {value};\n{after}"));
             let line = before.lines().count() + 1;
-            prop_assert!(converted.says(line, &name), "{before}: {:?}", converted.remarks);
+            prop_assert!(converted.has_remark_with_help(line, &name), "{before}: {:?}", converted.remarks);
             prop_assert!(converted.origins[0].off.is_some(), "{before}");
         }
     }

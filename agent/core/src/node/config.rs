@@ -7,7 +7,7 @@ use watchfire_wire::limits::DATAGRAM_BYTES;
 
 use crate::gate::Sealing;
 use crate::mutations::Mutations;
-use crate::overrides::KeptOverrides;
+use crate::overrides::PersistedOverrides;
 use crate::ownership::OwnershipConfig;
 use crate::replica::ReplicaConfig;
 use crate::swim::SwimConfig;
@@ -28,7 +28,7 @@ pub struct NodeConfig {
     /// Whether a time service, such as NTP, keeps the wall clock synchronized.
     pub wall_synchronised: bool,
     /// The overrides that the previous instance persisted.
-    pub overrides: KeptOverrides,
+    pub overrides: PersistedOverrides,
     /// The addresses through which the node joins. Without any, it is alone until others join it.
     pub seeds: Vec<SocketAddr>,
     /// Whether more seed addresses will arrive in an `Input::Seeds`. Until then, a node without
@@ -116,7 +116,7 @@ impl NodeConfig {
             persisted_epoch: 0,
             wall_at_zero_ms: 0,
             wall_synchronised: true,
-            overrides: KeptOverrides::default(),
+            overrides: PersistedOverrides::default(),
             seeds: Vec::new(),
             awaits_seeds: false,
             capacity: 100,

@@ -46,7 +46,9 @@ use crate::gate::{Gate, Sealing};
 use crate::io::{CheckMeta, ConnId, Input, Output, Published, Report, ReportKind};
 use crate::limits;
 use crate::mutations::Mutation;
-use crate::overrides::{Decided, DecisionError, DecisionRequest, KeptOverrides, Overrides, Wall};
+use crate::overrides::{
+    Decided, DecisionError, DecisionRequest, Overrides, PersistedOverrides, Wall,
+};
 use crate::ownership::{Ownership, OwnershipCounters, Stretch};
 use crate::query::{PopQueries, TooManyQueries};
 use crate::replica::{self, Replicator, Store};
@@ -145,7 +147,7 @@ impl Node {
         };
         let mut kept = core::mem::take(&mut config.overrides);
         if config.mutations.is_enabled(Mutation::OverrideLostAtRestart) {
-            kept = KeptOverrides::default();
+            kept = PersistedOverrides::default();
         }
         let overrides = Overrides::new(
             &kept,

@@ -9,8 +9,8 @@ use watchfire_wire::message::overrides::{
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::{
-    Decided, Decision, DecisionError, DecisionRequest, KeptOverrides, MIN_CLOCKS, Map, MergeResult,
-    OutgoingMessage, Overrides, PopClock, Wall, member_name_from_key,
+    Decided, Decision, DecisionError, DecisionRequest, MIN_CLOCKS, Map, MergeResult,
+    OutgoingMessage, Overrides, PersistedOverrides, PopClock, Wall, member_name_from_key,
 };
 use crate::io::Output;
 use crate::limits::OVERRIDE_BUCKETS;
@@ -46,7 +46,7 @@ impl Overrides {
     #[deprecated(note = "renamed to `snapshot_for_disk`")]
     #[doc(hidden)]
     #[must_use]
-    pub fn kept(&self) -> KeptOverrides {
+    pub fn kept(&self) -> PersistedOverrides {
         self.snapshot_for_disk()
     }
 

@@ -32,7 +32,7 @@ pub use self::push::OutgoingMessage;
 use self::repair::Repair;
 use crate::budget::Class;
 pub use crate::decision::{
-    Decided, Decision, DecisionError, DecisionId, DecisionRequest, KeptOverrides, Op, POP,
+    Decided, Decision, DecisionError, DecisionId, DecisionRequest, Op, POP, PersistedOverrides,
     member_key, member_name_from_key,
 };
 use crate::io::{Event, Output};
@@ -106,7 +106,7 @@ impl Overrides {
     /// the node's `own` wall clock.
     #[must_use]
     pub fn new(
-        kept: &KeptOverrides,
+        kept: &PersistedOverrides,
         own: Wall,
         datagram_bytes: usize,
         mutations: Mutations,
@@ -182,13 +182,13 @@ impl Overrides {
 
     /// Returns a snapshot of the overrides for writing to disk.
     #[must_use]
-    pub fn snapshot_for_disk(&self) -> KeptOverrides {
+    pub fn snapshot_for_disk(&self) -> PersistedOverrides {
         let mut by_decision: BTreeMap<&Arc<Decision>, Vec<Arc<str>>> = BTreeMap::new();
         for (name, decision, _) in self.map.iter() {
             let names = by_decision.entry(decision).or_default();
             names.push(Arc::clone(name));
         }
-        KeptOverrides {
+        PersistedOverrides {
             version: self.version,
             counter: self.map.max_counter(),
             decisions: by_decision
@@ -603,3 +603,7 @@ fn truncate_to_printable(text: &str, max_bytes: usize) -> String {
     }
     printed
 }
+
+#[deprecated(note = "renamed to `PersistedOverrides`")]
+#[doc(hidden)]
+pub type KeptOverrides = PersistedOverrides;

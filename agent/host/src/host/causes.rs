@@ -5,7 +5,7 @@ use watchfire_core::ownership::is_path_probe;
 use watchfire_core::query::QUERY_FLAG;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
-use watchfire_table::Home;
+use watchfire_table::Storage;
 
 use super::Host;
 use crate::local::ASK_FLAG;
@@ -57,7 +57,7 @@ impl CauseCounts {
     }
 }
 
-impl<H: Home> Host<H> {
+impl<H: Storage> Host<H> {
     /// Returns the number of probes for each cause. The probe threads report few regular probes, so
     /// those are the remainder of `measured`, the number of all probes that passed or failed.
     pub fn count_probes_by_cause(&mut self, measured: u64) -> Vec<Counter> {

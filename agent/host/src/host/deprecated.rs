@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use watchfire_core::overrides::{Decided, Decision, DecisionError, DecisionRequest};
 use watchfire_core::query::TooManyQueries;
-use watchfire_probe_core::crowd::Crowds;
+use watchfire_probe_core::crowd::ThrottledDestinations;
 use watchfire_probe_core::engine::Report;
-use watchfire_table::Home;
+use watchfire_table::Storage;
 use watchfire_wire::{CheckId, Time};
 
 use super::Host;
 use crate::origins::change::OriginChange;
 
-impl<H: Home> Host<H> {
+impl<H: Storage> Host<H> {
     #[deprecated(note = "renamed to `handle_probe_report`")]
     #[doc(hidden)]
     pub fn report(&mut self, now: Time, report: Report) {
@@ -33,7 +33,7 @@ impl<H: Home> Host<H> {
 
     #[deprecated(note = "renamed to `set_destination_limits`")]
     #[doc(hidden)]
-    pub fn share_out(&mut self, now: Time, crowds: Arc<Crowds>) {
+    pub fn share_out(&mut self, now: Time, crowds: Arc<ThrottledDestinations>) {
         self.set_destination_limits(now, crowds);
     }
 

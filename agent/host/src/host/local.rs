@@ -8,12 +8,12 @@ use watchfire_core::node::Node;
 use watchfire_core::ownership::{Clearance, PathState, Stretch};
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
-use watchfire_table::Home;
+use watchfire_table::Storage;
 use watchfire_wire::{CheckId, Reason, Time, Unmeasured, Verdict};
 
 use super::Host;
 use crate::effect::Effect;
-use crate::local::checks::{Decision, Pace, Step};
+use crate::local::checks::{Decision, ProbeSettings, Step};
 use crate::local::{FailureKind, LocalChange, LocalView};
 
 /// The time beyond a probe's timeouts after which its result counts as lost.
@@ -31,7 +31,7 @@ pub struct LocalCounters {
     pub limited: u64,
 }
 
-impl<H: Home> Host<H> {
+impl<H: Storage> Host<H> {
     /// Enables or disables local Down verdicts. They are enabled by default.
     pub fn set_local_verdicts(&mut self, now: Time, is_enabled: bool) {
         self.local.is_disabled = !is_enabled;
@@ -78,7 +78,7 @@ impl<H: Home> Host<H> {
             && !self.local.unreachable[self.family_of(check)]
         {
             let catalogue = self.publisher.catalogue();
-            let pace = || Some(Pace::of(&*catalogue.unpack_spec(check)?));
+            let pace = || Some(ProbeSettings::of(&*catalogue.unpack_spec(check)?));
             self.local.checks.on_report(now, check, kind, pace);
         }
     }
@@ -92,7 +92,9 @@ impl<H: Home> Host<H> {
                 .is_some_and(|shown| shown.verdict == Verdict::Up)
             && let Some(spec) = self.catalogue().unpack_spec(check)
         {
-            self.local.checks.on_overruled(now, check, Pace::of(&spec));
+            self.local
+                .checks
+                .on_overruled(now, check, ProbeSettings::of(&spec));
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use watchfire_core::io::Input;
 use watchfire_probe_core::Tenant;
-use watchfire_table::Home;
+use watchfire_table::Storage;
 use watchfire_wire::{CheckId, Time};
 
 use super::Host;
@@ -14,7 +14,7 @@ use crate::limits::CHECKS_PER_REPORT;
 use crate::local::FailureKind;
 use crate::probing::trigger_quota::TriggerQuota;
 
-impl<H: Home> Host<H> {
+impl<H: Storage> Host<H> {
     /// Handles the local proxy's reports of failed requests to the origins in `names`. A name that
     /// is no longer configured is ignored.
     pub fn report_failures<'a>(&mut self, now: Time, names: impl IntoIterator<Item = &'a str>) {

@@ -2,7 +2,7 @@
 
 use watchfire_core::node::NodeConfig;
 use watchfire_probe_core::CheckDraft;
-use watchfire_table::{HeapHome, HeapReader, TableVerdict, WriterOptions};
+use watchfire_table::{HeapReader, HeapStorage, TableVerdict, WriterOptions};
 use watchfire_wire::Reason;
 
 use super::*;
@@ -15,7 +15,7 @@ fn a_single_host_probes_its_origins_and_publishes_their_verdicts() {
         NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into()),
         Time::ZERO,
     );
-    let home = HeapHome::new();
+    let home = HeapStorage::new();
     let options = WriterOptions::new(node.actor(), "me");
     let table = Writer::open_in(home.clone(), &options, 1).unwrap();
     let mut host = Host::new(node, "me", table);
@@ -89,7 +89,7 @@ fn only_a_change_of_prober_health_reaches_the_core() {
         Time::ZERO,
     );
     let options = WriterOptions::new(node.actor(), "me");
-    let table = Writer::open_in(HeapHome::new(), &options, 1).unwrap();
+    let table = Writer::open_in(HeapStorage::new(), &options, 1).unwrap();
     let mut host = Host::new(node, "me", table);
     assert!(!host.set_prober_healthy(Time::ZERO, true));
     assert!(host.set_prober_healthy(Time::ZERO, false));

@@ -32,14 +32,14 @@ const RETRY: Duration = Duration::from_millis(250);
 
 /// The settings of a check that determine its local probes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pace {
+pub(crate) struct ProbeSettings {
     fall: u8,
     rise: u8,
     fast: Duration,
     down: Duration,
 }
 
-impl Pace {
+impl ProbeSettings {
     pub(crate) fn of(spec: &CheckSpec) -> Self {
         let (rise, fall) = match spec.rule {
             HealthRule::RiseFall { rise, fall } => (rise, fall),
@@ -99,7 +99,7 @@ struct Backoff {
 #[derive(Debug)]
 struct LocalCheck {
     state: State,
-    pace: Pace,
+    pace: ProbeSettings,
     /// The start of the probe that is in flight.
     started_at: Option<Time>,
     due: Time,
@@ -163,7 +163,7 @@ impl LocalChecks {
         now: Time,
         id: CheckId,
         kind: FailureKind,
-        pace: impl FnOnce() -> Option<Pace>,
+        pace: impl FnOnce() -> Option<ProbeSettings>,
     ) {
         let kind = match self.mutations.is_enabled(Mutation::ErrorsDelayLocalProbes) {
             true => FailureKind::Response,
@@ -187,7 +187,7 @@ impl LocalChecks {
     }
 
     /// Records that other members reach the origin of `id`, which has failed `fall` times here.
-    pub(crate) fn on_overruled(&mut self, now: Time, id: CheckId, pace: Pace) {
+    pub(crate) fn on_overruled(&mut self, now: Time, id: CheckId, pace: ProbeSettings) {
         let has_room = self.failing < LOCAL_CHECKS_FAILING;
         self.limited += u64::from(!has_room);
         let Some(mut check) = self.take_or_create(now, id, LOCAL_CHECKS, || Some(pace)) else {
@@ -325,7 +325,7 @@ impl LocalChecks {
         now: Time,
         id: CheckId,
         limit: usize,
-        pace: impl FnOnce() -> Option<Pace>,
+        pace: impl FnOnce() -> Option<ProbeSettings>,
     ) -> Option<LocalCheck> {
         if let Some(check) = self.take(id) {
             return Some(check);
@@ -420,7 +420,7 @@ mod tests {
     use super::*;
 
     const ID: CheckId = CheckId([1; 16]);
-    const PACE: Pace = Pace {
+    const PACE: ProbeSettings = ProbeSettings {
         fall: 3,
         rise: 2,
         fast: Duration::from_secs(1),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use watchfire_core::io::Published;
-use watchfire_probe_core::crowd::{Crowds, Limits};
+use watchfire_probe_core::crowd::{Limits, ThrottledDestinations};
 use watchfire_wire::CheckId;
 
 use super::catalogue::Catalogue;
@@ -95,7 +95,7 @@ impl Origins {
     #[deprecated(note = "renamed to `destination_limits`")]
     #[doc(hidden)]
     #[must_use]
-    pub fn crowds(&self, limits: &Limits) -> Crowds {
+    pub fn crowds(&self, limits: &Limits) -> ThrottledDestinations {
         self.destination_limits(limits)
     }
 }

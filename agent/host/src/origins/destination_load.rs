@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_probe_core::crowd::{Crowds, Demand, Limits};
+use watchfire_probe_core::crowd::{Demand, Limits, ThrottledDestinations};
 use watchfire_probe_core::{CheckSpec, Tenant};
 
 use super::change::{Origins, Refusal};
@@ -26,8 +26,8 @@ impl Origins {
     /// Members that configure the same addresses get the same result. A member resolves only some
     /// host names, so it extrapolates from those to the others.
     #[must_use]
-    pub fn destination_limits(&self, limits: &Limits) -> Crowds {
-        Crowds::of(self.destination_demands().into_iter(), limits)
+    pub fn destination_limits(&self, limits: &Limits) -> ThrottledDestinations {
+        ThrottledDestinations::of(self.destination_demands().into_iter(), limits)
     }
 
     /// Returns the load that each check puts on its destinations, which is the input of
@@ -118,7 +118,11 @@ fn shortest_interval(spec: &CheckSpec) -> Duration {
 
 /// Returns the probe interval of `spec`, lengthened as far as the destination rate limits in
 /// `crowds` require.
-pub(crate) fn rate_limited_interval(spec: &CheckSpec, tenant: Tenant, crowds: &Crowds) -> Duration {
+pub(crate) fn rate_limited_interval(
+    spec: &CheckSpec,
+    tenant: Tenant,
+    crowds: &ThrottledDestinations,
+) -> Duration {
     let gaps = probed_ips(spec).map(|addr| crowds.gap(addr, tenant));
     gaps.fold(spec.interval, Duration::max)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_core::ownership::Stretch;
-use watchfire_probe_core::crowd::Crowds;
+use watchfire_probe_core::crowd::ThrottledDestinations;
 use watchfire_probe_core::engine::Report;
 use watchfire_probe_core::{CheckSpec, Tenant};
 use watchfire_wire::{CheckId, Time};
@@ -27,7 +27,7 @@ pub struct Probes {
     failovers: Failovers,
     multi_address: MultiAddressChecks,
     certificates: CertificateExpiries,
-    crowds: Arc<Crowds>,
+    throttled_destinations: Arc<ThrottledDestinations>,
     pub(crate) overload: OverloadMeter,
     pub(crate) trigger_quotas: TriggerQuotas,
 }
@@ -138,9 +138,13 @@ impl Probes {
 
     /// Replaces the minimum probe intervals that enforce the rate limits per destination. Returns
     /// whether they changed.
-    pub(crate) fn set_destination_limits(&mut self, crowds: Arc<Crowds>) -> bool {
-        let before = std::mem::replace(&mut self.crowds, crowds);
-        before != self.crowds && !(before.is_empty() && self.crowds.is_empty())
+    pub(crate) fn set_destination_limits(
+        &mut self,
+        throttled_destinations: Arc<ThrottledDestinations>,
+    ) -> bool {
+        let before = std::mem::replace(&mut self.throttled_destinations, throttled_destinations);
+        before != self.throttled_destinations
+            && !(before.is_empty() && self.throttled_destinations.is_empty())
     }
 
     /// Returns the probe interval of `spec` under the rate limits per destination. Calls `tenant`
@@ -150,9 +154,9 @@ impl Probes {
         spec: &CheckSpec,
         tenant: impl FnOnce() -> Tenant,
     ) -> Duration {
-        if self.crowds.is_empty() {
+        if self.throttled_destinations.is_empty() {
             return spec.interval;
         }
-        rate_limited_interval(spec, tenant(), &self.crowds)
+        rate_limited_interval(spec, tenant(), &self.throttled_destinations)
     }
 }

@@ -1,6 +1,6 @@
 //! Deprecated aliases for the released names of this module.
 
-use watchfire_table::{Entry, Home};
+use watchfire_table::{Entry, Storage};
 
 use super::publisher::Publisher;
 use super::verdict_counts::VerdictCounts;
@@ -10,7 +10,7 @@ use crate::origins::combine::CombinedVerdict;
 #[doc(hidden)]
 pub type Tally = VerdictCounts;
 
-impl<H: Home> Publisher<H> {
+impl<H: Storage> Publisher<H> {
     #[deprecated(note = "renamed to `verdict_counts`")]
     #[doc(hidden)]
     #[must_use]

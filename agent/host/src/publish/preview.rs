@@ -1,6 +1,6 @@
 //! Predicts the table of an agent that is not running.
 
-use watchfire_table::{HeapHome, HeapReader, TableError, Writer, WriterOptions};
+use watchfire_table::{HeapReader, HeapStorage, TableError, Writer, WriterOptions};
 use watchfire_wire::{Actor, NodeId};
 
 use super::publisher::Publisher;
@@ -13,7 +13,7 @@ use crate::origins::change::{OriginChange, Origins};
 /// Fails if the table cannot be created.
 pub fn preview_table(origins: &Origins) -> Result<HeapReader, TableError> {
     const NAME: &str = "preview";
-    let (node, home) = (NodeId::of_name(NAME), HeapHome::new());
+    let (node, home) = (NodeId::of_name(NAME), HeapStorage::new());
     let (epoch, boot) = (1, 1);
     let options = WriterOptions::new(Actor { node, epoch, boot }, NAME);
     let mut publisher = Publisher::new(Writer::open_in(home.clone(), &options, 0)?, NAME);

@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use watchfire_core::io::{Carried, Output, Published};
 use watchfire_core::overrides::{Decision, POP};
 use watchfire_core::prefetch::{BATCH, prefetch};
-use watchfire_table::{Entry, Home, TableVerdict, Writer};
+use watchfire_table::{Entry, Storage, TableVerdict, Writer};
 use watchfire_wire::{CheckId, NodeId, Unmeasured, Verdict};
 
 use super::entries::{
@@ -34,7 +34,7 @@ use crate::origins::group;
 /// Keeps the shared-memory verdict table in sync with the configured origins, the verdicts of their
 /// checks and the active overrides.
 #[derive(Debug)]
-pub struct Publisher<H: Home> {
+pub struct Publisher<H: Storage> {
     pub(crate) writer: TableWriter<H>,
     catalogue: Catalogue,
     me: NodeId,
@@ -51,7 +51,7 @@ pub struct Publisher<H: Home> {
     throttled: BTreeSet<CheckId>,
 }
 
-impl<H: Home> Publisher<H> {
+impl<H: Storage> Publisher<H> {
     /// Creates a publisher that writes to `table` on behalf of the member called `name`.
     pub(crate) fn new(table: Writer<H>, name: &str) -> Self {
         let me = NodeId::of_name(name);
@@ -551,7 +551,7 @@ fn is_awaiting_address(refusal: &Refusal) -> bool {
 
 /// Returns the verdict transition that writing `entry` would cause for the origin `name`. Returns
 /// `None` if the verdict is unchanged or was Unknown.
-fn detect_transition<H: Home>(
+fn detect_transition<H: Storage>(
     writer: &TableWriter<H>,
     name: &Arc<str>,
     check: CheckId,

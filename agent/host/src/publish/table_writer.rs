@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use watchfire_core::overrides::Decision;
 use watchfire_table::{
-    Entry, Flags, Home, Notice, ProbedAddress, TableError, TableVerdict, Writer,
+    Entry, Flags, Notice, ProbedAddress, Storage, TableError, TableVerdict, Writer,
 };
 use watchfire_wire::{NodeId, Unmeasured};
 
@@ -17,7 +17,7 @@ use crate::effect::TableProblem;
 
 /// Wraps the table's [`Writer`]. It applies overrides and the freeze to each entry, and queues the
 /// entries for which the table has no room.
-pub(crate) struct TableWriter<H: Home> {
+pub(crate) struct TableWriter<H: Storage> {
     table: Writer<H>,
     overrides: ActiveOverrides,
     conditions: PopConditions,
@@ -33,7 +33,7 @@ pub(crate) struct TableWriter<H: Home> {
     problems: Vec<TableProblem>,
 }
 
-impl<H: Home> fmt::Debug for TableWriter<H> {
+impl<H: Storage> fmt::Debug for TableWriter<H> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TableWriter")
             .field("overrides", &self.overrides)
@@ -41,7 +41,7 @@ impl<H: Home> fmt::Debug for TableWriter<H> {
     }
 }
 
-impl<H: Home> TableWriter<H> {
+impl<H: Storage> TableWriter<H> {
     pub(crate) fn new(table: Writer<H>) -> Self {
         Self {
             table,
@@ -270,7 +270,7 @@ impl<H: Home> TableWriter<H> {
 }
 
 /// Writes `entry` to `table`, together with the origin's address if that is in `pending`.
-fn write_with_address<H: Home>(
+fn write_with_address<H: Storage>(
     table: &mut Writer<H>,
     pending: &mut BTreeMap<Box<[u8]>, ProbedAddress>,
     name: &[u8],

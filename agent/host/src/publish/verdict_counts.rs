@@ -1,6 +1,6 @@
 //! Counts origins by verdict.
 
-use watchfire_table::{Home, TableVerdict};
+use watchfire_table::{Storage, TableVerdict};
 use watchfire_wire::NodeId;
 
 use super::overrides::forced_verdict;
@@ -30,7 +30,7 @@ pub struct VerdictCounts {
 impl VerdictCounts {
     /// Counts the origins in `catalogue` by verdict, taking the overrides and the freeze in
     /// `writer` into account.
-    pub(crate) fn count_origins<H: Home>(
+    pub(crate) fn count_origins<H: Storage>(
         catalogue: &Catalogue,
         writer: &TableWriter<H>,
         me: NodeId,
@@ -88,7 +88,7 @@ impl VerdictCounts {
 
 /// Returns the verdict of the origin `name`, ignoring overrides. A verdict that the table still
 /// carries from before a reload or restart takes precedence over the verdict of the checks.
-fn verdict_without_override<H: Home>(
+fn verdict_without_override<H: Storage>(
     catalogue: &Catalogue,
     writer: &TableWriter<H>,
     me: NodeId,

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
-use watchfire_api::{Glance, Latency, Rows, Screen, ScreenAsked};
+use watchfire_api::{AgentSummary, Latency, Rows, Screen, ScreenQuery};
 use watchfire_table::{Entry, Reader};
 
 use self::mirror::TableMirror;
@@ -35,7 +35,7 @@ pub(crate) struct ScreenService {
     inspector: Arc<Inspector>,
     long_poll_slots: Semaphore,
     state: Mutex<MirrorState>,
-    pop_summary: tokio::sync::Mutex<Option<(Instant, Arc<Glance>)>>,
+    pop_summary: tokio::sync::Mutex<Option<(Instant, Arc<AgentSummary>)>>,
 }
 
 /// The table mirror, and the state that determines when it is refreshed or freed.
@@ -69,7 +69,7 @@ impl ScreenService {
     ///
     /// If `request.follow` is set and a long-polling slot is free, waits up to [`LONG_POLL_TIMEOUT`] for
     /// a change.
-    pub(crate) async fn poll_screen(self: &Arc<Self>, request: &ScreenAsked) -> Option<Screen> {
+    pub(crate) async fn poll_screen(self: &Arc<Self>, request: &ScreenQuery) -> Option<Screen> {
         let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let permit = self
             .long_poll_slots
@@ -134,7 +134,7 @@ impl ScreenService {
         state.mirror.apply_scan(table.entries());
     }
 
-    fn has_changes_for(&self, request: &ScreenAsked) -> bool {
+    fn has_changes_for(&self, request: &ScreenQuery) -> bool {
         self.lock_state().mirror.version() != request.version
             || self
                 .inspector
@@ -146,7 +146,7 @@ impl ScreenService {
 
     /// Returns the gossip thread's summary of the POP, which is cached for [`SUMMARY_REFRESH_INTERVAL`].
     /// Returns `None` if the agent is shutting down.
-    async fn cached_pop_summary(&self) -> Option<Arc<Glance>> {
+    async fn cached_pop_summary(&self) -> Option<Arc<AgentSummary>> {
         // The lock is held during the query, so that concurrent requests share one reply.
         let mut cached = self.pop_summary.lock().await;
         if let Some((at, pop_summary)) = &*cached
@@ -154,7 +154,7 @@ impl ScreenService {
         {
             return Some(Arc::clone(pop_summary));
         }
-        let pop_summary: Arc<Glance> = self
+        let pop_summary: Arc<AgentSummary> = self
             .gossip
             .send_and_await_reply(Command::Summary)
             .await?
@@ -187,7 +187,7 @@ fn spawn_idle_cleanup(screens: Arc<ScreenService>) {
 impl MirrorState {
     fn build_screen(
         &self,
-        request: &ScreenAsked,
+        request: &ScreenQuery,
         is_same_instance: bool,
         inspector: &Inspector,
     ) -> Screen {

@@ -4,7 +4,7 @@ mod details;
 mod problems;
 
 use clap::Args;
-use watchfire_api::{AdminCall, Screen, ScreenAsked, Status};
+use watchfire_api::{AdminCall, Screen, ScreenQuery, Status};
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
@@ -35,14 +35,20 @@ pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<()
     let status: Status = serde_json::from_value(answer)?;
     let mut screen = Screen::default();
     if status.down + status.unknown > 0 {
-        let answer = client.send_request(&AdminCall::Screen(ScreenAsked::default()))?;
+        let answer = client.send_request(&AdminCall::Screen(ScreenQuery::default()))?;
         screen = serde_json::from_value(answer)?;
     }
-    let found = problems::find(&status, &screen.origins, if *all { usize::MAX } else { LISTED });
+    let found = problems::find(
+        &status,
+        &screen.origins,
+        if *all { usize::MAX } else { LISTED },
+    );
     let problems = Vec::from_iter(found.iter().map(format_problem));
     let mut summary = Vec::new();
     if found.iter().any(|it| !it.section.is_empty()) {
-        summary.push(format!("The [sections] are in {MANUAL_DIR}/operations/runbook.md.\n"));
+        summary.push(format!(
+            "The [sections] are in {MANUAL_DIR}/operations/runbook.md.\n"
+        ));
     }
     add_agent_summary(&status, &mut summary);
     let mut details = details::describe(&status);
@@ -58,7 +64,10 @@ pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<()
 }
 
 fn format_problem(problem: &Problem<'_>) -> String {
-    let mut lines = problem.text.lines().map(|it| escape_for_terminal(it.as_bytes()));
+    let mut lines = problem
+        .text
+        .lines()
+        .map(|it| escape_for_terminal(it.as_bytes()));
     let mut text = format!("{}: {}", problem.label, lines.next().unwrap_or_default());
     if !problem.section.is_empty() {
         text += &format!(" [{}]", problem.section);
@@ -69,7 +78,10 @@ fn format_problem(problem: &Problem<'_>) -> String {
 /// Returns `summary`, preceded by the `problems` and followed by the `details` that fit beside it.
 fn fit_to_screen(problems: Vec<String>, summary: Vec<String>, details: Vec<String>) -> Vec<String> {
     let rows = |text: &String| -> usize {
-        (text.split('\n').map(|it| it.chars().count().div_ceil(COLUMNS).max(1))).sum()
+        (text
+            .split('\n')
+            .map(|it| it.chars().count().div_ceil(COLUMNS).max(1)))
+        .sum()
     };
     let mut free = ROWS.saturating_sub(summary.iter().map(rows).sum::<usize>() + 1);
     let mut is_complete = true;
@@ -79,8 +91,11 @@ fn fit_to_screen(problems: Vec<String>, summary: Vec<String>, details: Vec<Strin
         rest.is_some()
     };
     // A problem that is too long for the screen keeps the start of its first line.
-    let start = |text: &str| String::from_iter(text.chars().take_while(|it| *it != '\n').take(2 * COLUMNS));
-    let problems = problems.into_iter().filter_map(|it| [it.clone(), start(&it)].into_iter().find(&mut fits));
+    let start =
+        |text: &str| String::from_iter(text.chars().take_while(|it| *it != '\n').take(2 * COLUMNS));
+    let problems = problems
+        .into_iter()
+        .filter_map(|it| [it.clone(), start(&it)].into_iter().find(&mut fits));
     let mut lines = [problems.collect(), summary].concat();
     lines.extend(details.into_iter().filter(fits));
     lines.extend((!is_complete).then(|| "`watchfire status --all` shows the rest.".to_owned()));
@@ -95,7 +110,14 @@ fn add_agent_summary(status: &Status, lines: &mut Vec<String>) {
         humantime::format_duration(std::time::Duration::from_secs(status.uptime_s)),
         status.version,
         if status.draining { ", draining" } else { "" },
-        count_with_noun(status.members.iter().filter(|it| it.state == "alive").count(), "live member"),
+        count_with_noun(
+            status
+                .members
+                .iter()
+                .filter(|it| it.state == "alive")
+                .count(),
+            "live member"
+        ),
     ));
     lines.push(format!(
         "{} ({} up, {} down, {} unknown{}), {}, {} probed by this agent (backend: {})",

@@ -1,6 +1,6 @@
 //! Test fixtures for `watchfire top`: agent responses and key presses.
 
-use watchfire_api::{Glance, MemberStatus, Record, Rows, Screen};
+use watchfire_api::{AgentSummary, MemberStatus, Record, Rows, Screen};
 use watchfire_table::TableVerdict;
 
 use super::model::{KeyPress, Model, UiEvent, update_model};
@@ -35,14 +35,14 @@ pub(super) fn screen_response(version: u64, rows: &[(&str, TableVerdict, &str)])
         origins,
         fresh: true,
         now_ms: 61_000,
-        pop: Glance {
+        pop: AgentSummary {
             node: "edge-1".into(),
             checks: 3,
             members: vec![
                 member_status("edge-1", "alive"),
                 member_status("edge-2", "suspect"),
             ],
-            ..Glance::default()
+            ..AgentSummary::default()
         },
         ..Screen::default()
     }

@@ -22,7 +22,7 @@ use nix::sys::signal::{SigSet, Signal};
 use ratatui::backend::{Backend as _, TestBackend};
 use ratatui::crossterm::event::{self, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::{DefaultTerminal, Terminal};
-use watchfire_api::{AdminCall, Screen, ScreenAsked, Why, WhyAsked};
+use watchfire_api::{AdminCall, Screen, ScreenQuery, Why, WhyQuery};
 
 use self::model::{KeyPress, Model, UiAction, UiEvent, update_model};
 use self::view::draw_screen;
@@ -87,7 +87,7 @@ pub(super) fn run_top_command(options: &Options) -> Result<(), Failure> {
     let socket = options.client.agent.resolve_socket_path()?;
     if options.client.format.json {
         let answer =
-            watchfire_api::call_agent(&socket, &AdminCall::Screen(ScreenAsked::default()))?;
+            watchfire_api::call_agent(&socket, &AdminCall::Screen(ScreenQuery::default()))?;
         return print_json(&answer);
     }
     let is_screen = io::stdout().is_terminal() && std::env::var("TERM").as_deref() != Ok("dumb");
@@ -163,7 +163,7 @@ fn run_event_loop(
 
 /// Fetches the agent's current state and prints one screen as plain text.
 fn print_one_frame(socket: &Path) -> Result<(), Failure> {
-    let answer = watchfire_api::call_agent(socket, &AdminCall::Screen(ScreenAsked::default()))?;
+    let answer = watchfire_api::call_agent(socket, &AdminCall::Screen(ScreenQuery::default()))?;
     let screen: Screen = serde_json::from_value(answer)?;
     let (model, _) = update_model(Model::default(), UiEvent::Screen(Box::new(screen)));
     let (width, height) = match io::stdout().is_terminal() {
@@ -184,9 +184,9 @@ fn print_one_frame(socket: &Path) -> Result<(), Failure> {
 /// Long-polls the agent for changes and sends each response or error to the main loop, until the
 /// channel is closed.
 fn poll_agent_updates(socket: &Path, sender: &Sender<LoopEvent>) {
-    let mut request = ScreenAsked {
+    let mut request = ScreenQuery {
         follow: true,
-        ..ScreenAsked::default()
+        ..ScreenQuery::default()
     };
     loop {
         let answer = watchfire_api::call_agent(socket, &AdminCall::Screen(request.clone()));
@@ -222,7 +222,7 @@ fn spawn_details_request(
     sender: &Sender<LoopEvent>,
 ) -> io::Result<()> {
     spawn_detached_thread("story", sender, move |sender| {
-        let request = WhyAsked {
+        let request = WhyQuery {
             origin: name.clone(),
             at_ms: None,
         };

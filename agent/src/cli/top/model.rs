@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use watchfire_api::{Glance, Latency, MemberStatus, Record, Screen};
+use watchfire_api::{AgentSummary, Latency, MemberStatus, Record, Screen};
 
 use super::filter::Filter;
 use super::origin::OriginDetail;
@@ -104,7 +104,7 @@ pub(super) struct Details {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     pub(super) link: ConnectionState,
-    pub(super) pop: Glance,
+    pub(super) pop: AgentSummary,
     pub(super) lateness: Latency,
     pub(super) now_ms: u64,
     pub(super) fresh: bool,
@@ -234,7 +234,7 @@ impl Model {
 
     /// Replaces the POP summary with `pop`, and keeps the cursor on the same member. Unhealthy
     /// members are sorted first, because the pane shows only a few rows.
-    fn update_members(&mut self, mut pop: Glance) {
+    fn update_members(&mut self, mut pop: AgentSummary) {
         pop.members
             .sort_by_key(|member| !is_member_unhealthy(member));
         let at = self.pop.members.get(self.cursor);

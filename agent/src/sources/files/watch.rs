@@ -24,12 +24,12 @@ const LOCAL_FILE_SYSTEMS: [FsType; 5] = [
 /// A watch on the directories of the patterns in `origins.files`.
 pub(super) struct PatternWatch {
     inotify: Inotify,
-    folders: Vec<Folder>,
+    folders: Vec<WatchedDirectory>,
     patterns: Vec<String>,
     expires_at: Instant,
 }
 
-struct Folder {
+struct WatchedDirectory {
     path: PathBuf,
     names: glob::Pattern,
     watch: WatchDescriptor,
@@ -53,12 +53,14 @@ impl PatternWatch {
             let path = pattern.parent()?.to_owned();
             let (folder, identity) = (path.join("."), identify(&path)?);
             let file_system = statfs::statfs(&folder).ok()?.filesystem_type();
-            LOCAL_FILE_SYSTEMS.contains(&file_system).then_some(Folder {
-                names: glob::Pattern::new(pattern.file_name()?.to_str()?).ok()?,
-                watch: inotify.add_watch(&folder, events).ok()?,
-                path,
-                identity,
-            })
+            LOCAL_FILE_SYSTEMS
+                .contains(&file_system)
+                .then_some(WatchedDirectory {
+                    names: glob::Pattern::new(pattern.file_name()?.to_str()?).ok()?,
+                    watch: inotify.add_watch(&folder, events).ok()?,
+                    path,
+                    identity,
+                })
         };
         Some(Self {
             folders: agent.origins.iter().map(watch).collect::<Option<_>>()?,
@@ -71,7 +73,7 @@ impl PatternWatch {
     /// Returns the matching paths that have had an event since the last call, or `None` if the caller
     /// must examine all files.
     pub(super) fn take_touched(&self, agent: &AgentConfig) -> Option<Vec<PathBuf>> {
-        let is_swapped = |it: &Folder| identify(&it.path) != Some(it.identity);
+        let is_swapped = |it: &WatchedDirectory| identify(&it.path) != Some(it.identity);
         if Instant::now() >= self.expires_at
             || self.patterns != agent.origins
             || self.folders.iter().any(is_swapped)
@@ -83,7 +85,7 @@ impl PatternWatch {
             for event in events {
                 // An event without a name is an overflow of the queue, or concerns a directory.
                 let name = event.name.filter(|_| touched.len() < EVENTS_PER_POLL)?;
-                let matches = |it: &&Folder| {
+                let matches = |it: &&WatchedDirectory| {
                     it.watch == event.wd && it.names.matches(&name.to_string_lossy())
                 };
                 touched.extend(

@@ -6,7 +6,7 @@ use crate::common::{numbered_entry, tmpfs_dir, writer_options};
 use proptest::prelude::*;
 use watchfire_table::limits::{NAME_BYTES, OWNERS};
 use watchfire_table::{
-    Entry, HeapHome, HeapReader, Home, Lookup, Reader, Stat, Verification, Writer,
+    Entry, HeapReader, HeapStorage, Lookup, Reader, Stat, Storage, Verification, Writer,
 };
 use watchfire_wire::NodeId;
 
@@ -14,18 +14,18 @@ use watchfire_wire::NodeId;
 type LookupFn = Box<dyn FnMut(&[u8], u64) -> Lookup>;
 
 /// A storage backend on which a test can open writers and readers.
-trait Storage {
-    type Home: Home;
-    fn open_writer(&self, capacity: usize, now_ns: u64) -> Writer<Self::Home>;
+trait Backend {
+    type Storage: Storage;
+    fn open_writer(&self, capacity: usize, now_ns: u64) -> Writer<Self::Storage>;
     /// Opens a reader on the current table.
     fn open_reader(&self) -> LookupFn;
 }
 
-struct Heap(HeapHome);
+struct Heap(HeapStorage);
 
-impl Storage for Heap {
-    type Home = HeapHome;
-    fn open_writer(&self, capacity: usize, now_ns: u64) -> Writer<HeapHome> {
+impl Backend for Heap {
+    type Storage = HeapStorage;
+    fn open_writer(&self, capacity: usize, now_ns: u64) -> Writer<HeapStorage> {
         Writer::open_in(self.0.clone(), &writer_options(capacity), now_ns)
             .expect("the heap has room")
     }
@@ -37,8 +37,8 @@ impl Storage for Heap {
 
 struct Files(tempfile::TempDir);
 
-impl Storage for Files {
-    type Home = watchfire_table::FileHome;
+impl Backend for Files {
+    type Storage = watchfire_table::FileStorage;
     fn open_writer(&self, capacity: usize, now_ns: u64) -> Writer {
         Writer::open(
             &self.0.path().join("table"),
@@ -76,7 +76,7 @@ test_both_storages! {
     refused_names_change_nothing
 }
 
-fn names_of_any_bytes_are_distinguished(storage: &impl Storage) {
+fn names_of_any_bytes_are_distinguished(storage: &impl Backend) {
     let mut writer = storage.open_writer(4_096, 1);
     let mut names: Vec<Vec<u8>> = Vec::new();
     for length in [1, 2, 7, 8, 9, 15, 16, 71, 72, 73, 80, 254, NAME_BYTES] {
@@ -110,7 +110,7 @@ fn names_of_any_bytes_are_distinguished(storage: &impl Storage) {
     );
 }
 
-fn removed_names_are_gone_and_come_back(storage: &impl Storage) {
+fn removed_names_are_gone_and_come_back(storage: &impl Backend) {
     let mut writer = storage.open_writer(64, 1);
     let mut get = storage.open_reader();
     writer.set(b"a", &numbered_entry(1)).expect("it fits");
@@ -128,7 +128,7 @@ fn removed_names_are_gone_and_come_back(storage: &impl Storage) {
     assert_eq!(writer.len(), 2);
 }
 
-fn entries_stay_readable_during_growth(storage: &impl Storage) {
+fn entries_stay_readable_during_growth(storage: &impl Backend) {
     let mut writer = storage.open_writer(64, 1);
     let mut get = storage.open_reader();
     let name = |n: u64| match n % 3 {
@@ -158,7 +158,7 @@ fn entries_stay_readable_during_growth(storage: &impl Storage) {
     assert_eq!((stat.live, stat.used), (3_000, 3_000));
 }
 
-fn churn_keeps_the_file_size_bounded(storage: &impl Storage) {
+fn churn_keeps_the_file_size_bounded(storage: &impl Backend) {
     let mut writer = storage.open_writer(256, 1);
     let file_bytes = |writer: &Writer<_>| Stat::of(&writer.view(), 0).file_bytes;
     let before = file_bytes(&writer);
@@ -176,7 +176,7 @@ fn churn_keeps_the_file_size_bounded(storage: &impl Storage) {
     assert!(writer.view().generation() > 50);
 }
 
-fn an_adopted_table_keeps_its_verdicts(storage: &impl Storage) {
+fn an_adopted_table_keeps_its_verdicts(storage: &impl Backend) {
     let mut writer = storage.open_writer(64, 1);
     for n in 0..50_u64 {
         writer
@@ -208,7 +208,7 @@ fn an_adopted_table_keeps_its_verdicts(storage: &impl Storage) {
     assert_eq!(writer.len(), 49);
 }
 
-fn more_owners_than_fit_are_compacted(storage: &impl Storage) {
+fn more_owners_than_fit_are_compacted(storage: &impl Backend) {
     let mut writer = storage.open_writer(64, 1);
     let mut get = storage.open_reader();
     for n in 1..=3 * OWNERS as u64 {
@@ -233,7 +233,7 @@ fn more_owners_than_fit_are_compacted(storage: &impl Storage) {
     assert_eq!(view.owner_name(NodeId(1), &mut name), None);
 }
 
-fn freshness_is_the_heartbeats_age(storage: &impl Storage) {
+fn freshness_is_the_heartbeats_age(storage: &impl Backend) {
     const S: u64 = 1_000_000_000;
     let mut writer = storage.open_writer(64, 100 * S);
     let mut get = storage.open_reader();
@@ -252,7 +252,7 @@ fn freshness_is_the_heartbeats_age(storage: &impl Storage) {
     assert_eq!(fresh(7 * S), (false, u64::MAX));
 }
 
-fn refused_names_change_nothing(storage: &impl Storage) {
+fn refused_names_change_nothing(storage: &impl Backend) {
     let mut writer = storage.open_writer(64, 1);
     assert!(writer.set(b"", &numbered_entry(1)).is_err());
     assert!(
@@ -285,7 +285,7 @@ proptest! {
     /// After any sequence of operations, a table has the same contents as a `HashMap`.
     #[test]
     fn a_table_is_a_map(steps in prop::collection::vec(step_strategy(), 1..400)) {
-        let storage = Heap(HeapHome::new());
+        let storage = Heap(HeapStorage::new());
         let mut writer = storage.open_writer(64, 1);
         let mut get = storage.open_reader();
         let mut model: HashMap<Vec<u8>, Entry> = HashMap::new();

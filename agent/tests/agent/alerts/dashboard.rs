@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 use watchfire_table::TableVerdict::{Down, Up};
 
-use super::{Prometheus, TIMEOUT, Trouble, origin, repository};
+use super::{FaultyPop, Prometheus, TIMEOUT, origin, repository};
 use crate::support::origin::{Origin, Reply};
 
 /// Enough origins for each agent to own some.
@@ -62,7 +62,7 @@ fn every_query_has_data_with_classic_and_with_native_histograms() {
         "/failing" if is_failing.load(Ordering::Relaxed) => Reply::Status(503),
         _ => Reply::Status(200),
     });
-    let agents = Trouble::new("ams", 2);
+    let agents = FaultyPop::new("ams", 2);
     let healthy = (0..ORIGINS).map(|n| origin(&format!("o{n}"), server.addr, &n.to_string()));
     let healthy: String = healthy.collect();
     for agent in &agents.pop.agents {

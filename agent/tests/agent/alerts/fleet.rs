@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use watchfire_table::TableVerdict::Up;
 
 use super::dashboard::has_data;
-use super::{Prometheus, TIMEOUT, Trouble, origin, repository};
+use super::{FaultyPop, Prometheus, TIMEOUT, origin, repository};
 use crate::support::free_addresses;
 use crate::support::origin::{Origin, Reply};
 
@@ -39,14 +39,14 @@ fn start_pop(
     server: SocketAddr,
     central: SocketAddr,
     folder: &Path,
-) -> (Trouble, Prometheus) {
+) -> (FaultyPop, Prometheus) {
     let at = |name: &str, class: &str| origin(name, server, &format!("{class}/{index}/{name}"));
     let dead = at("NAME", "dead").replacen("\"NAME\"", &json!(DEAD).to_string(), 1);
     let mut origins = format!("{dead}tenant = {}\n", json!(TENANT));
     origins.extend((0..BLOCKED).map(|n| at(&format!("b{n}"), "blocked")));
     origins.extend((0..HEALTHY).map(|n| at(&format!("h{n}"), "healthy")));
     let origins = origins.replace("300ms", "1s").replace("150ms", "5s");
-    let agents = Trouble::new(POPS[index], 2);
+    let agents = FaultyPop::new(POPS[index], 2);
     for agent in &agents.pop.agents {
         agent.write_origins(&origins);
     }

@@ -11,7 +11,7 @@ use watchfire_wire::Unmeasured;
 use super::boundary::During;
 use super::nonces::Nonces;
 use crate::check::CheckSpec;
-use crate::errno::{Blame, ProbeStep, classify_datagram_errno, classify_errno};
+use crate::errno::{ErrorSource, ProbeStep, classify_datagram_errno, classify_errno};
 use crate::kind::ProbeParams;
 use crate::socket_mode::SocketMode;
 
@@ -27,9 +27,16 @@ impl SocketMode {
     }
 
     /// Classifies an `errno` that ended a probe at `step` as an origin failure or a local error.
-    pub(super) const fn classify_error(self, during: During, step: ProbeStep, errno: i32) -> Blame {
+    pub(super) const fn classify_error(
+        self,
+        during: During,
+        step: ProbeStep,
+        errno: i32,
+    ) -> ErrorSource {
         match (self, during) {
-            (Self::Echo, During::Open) if errno == libc::EACCES => Blame::Local(Unmeasured::NoPing),
+            (Self::Echo, During::Open) if errno == libc::EACCES => {
+                ErrorSource::Local(Unmeasured::NoPing)
+            }
             // Connecting a datagram socket sends no packet.
             (Self::Udp | Self::Echo, During::Connect) => {
                 classify_datagram_errno(ProbeStep::Open, errno)

@@ -283,8 +283,8 @@ impl Engine {
     }
 
     /// Returns and resets the number of local errors and the total number of outcomes, as input for
-    /// [`Sickness`](crate::sickness::Sickness). The first number is zero unless the errors affect
-    /// most tenants.
+    /// [`ThreadHealthTracker`](crate::sickness::ThreadHealthTracker). The first number is zero
+    /// unless the errors affect most tenants.
     #[doc(alias = "take_local_error_counts")]
     pub fn take_trouble(&mut self) -> (u64, u64) {
         self.dispatcher.slots.shares.take_local_error_counts()

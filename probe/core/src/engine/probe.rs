@@ -13,7 +13,7 @@ use super::flight::{Flight, Stage};
 use super::report_queue::ReportQueue;
 use super::response_tap::ResponseTap;
 use super::sessions::Sessions;
-use crate::errno::{Blame, ProbeStep};
+use crate::errno::{ErrorSource, ProbeStep};
 use crate::kind::{Next, Transport};
 use crate::limits::{CHRONIC_GRACE_FACTOR, DATAGRAMS, GRACE_FACTOR};
 use crate::outcome::{Outcome, Phases};
@@ -134,7 +134,7 @@ impl Probe<'_> {
         let step = failed_step(during, false, false);
         let fault = self.flight.socket_mode.classify_error(during, step, errno);
         match &self.entry.spec.egress {
-            _ if fault == Blame::Local(Unmeasured::NoPing) => outcome_for_blame(fault),
+            _ if fault == ErrorSource::Local(Unmeasured::NoPing) => outcome_for_blame(fault),
             Some(_) if is_egress_unavailable(during, errno) => {
                 Outcome::NotMeasured(Unmeasured::NoWay)
             }
@@ -341,11 +341,11 @@ impl Probe<'_> {
         let fault = self.flight.socket_mode.classify_error(during, step, errno);
         let reset = matches!(
             fault,
-            Blame::Origin(Reason::SendReset | Reason::ReceiveReset)
+            ErrorSource::Origin(Reason::SendReset | Reason::ReceiveReset)
         );
         if self.flight.reused && !begun && reset {
             ProbeAction::Reopen
-        } else if is_tls && matches!(fault, Blame::Origin(_)) && self.can_retry_handshake() {
+        } else if is_tls && matches!(fault, ErrorSource::Origin(_)) && self.can_retry_handshake() {
             self.retry_handshake()
         } else {
             let partial = self.partial_result().filter(|_| reset);
@@ -568,10 +568,10 @@ const fn is_egress_unavailable(during: During, errno: i32) -> bool {
         )
 }
 
-const fn outcome_for_blame(fault: Blame) -> Outcome {
+const fn outcome_for_blame(fault: ErrorSource) -> Outcome {
     match fault {
-        Blame::Origin(reason) => Outcome::Fail(reason),
-        Blame::Local(unmeasured) => Outcome::NotMeasured(unmeasured),
+        ErrorSource::Origin(reason) => Outcome::Fail(reason),
+        ErrorSource::Local(unmeasured) => Outcome::NotMeasured(unmeasured),
     }
 }
 

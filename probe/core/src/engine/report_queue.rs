@@ -11,7 +11,7 @@ use super::report::Report;
 use crate::health::Transition;
 use crate::outcome::{Outcome, Phases};
 use crate::tape::Recorder;
-use crate::trace::{Deciding, EndedProbe, redact_head};
+use crate::trace::{EndedProbe, TransitionDetails, redact_head};
 
 /// The output that the engine's caller has not collected yet.
 #[derive(Debug, Default)]
@@ -75,7 +75,7 @@ impl ReportQueue {
         };
         let fails = matches!(last.outcome, Outcome::Fail(_));
         let tls = flight.tls.as_ref().filter(|_| fails);
-        last.turned = Some(Box::new(Deciding {
+        last.turned = Some(Box::new(TransitionDetails {
             to: transition.to,
             answer: redact_head(&entry.spec.kind.legible(&flight.response_head)),
             tls: tls.and_then(|session| session.error_message()),

@@ -54,7 +54,7 @@ macro_rules! kinds {
         };
 
         /// The static properties of every kind, in registry order.
-        pub const KINDS: &[About] = &[$(About {
+        pub const KINDS: &[KindInfo] = &[$(KindInfo {
             names: <$module::Spec as CheckKind>::NAMES,
             keys: <$module::Spec as CheckKind>::KEYS,
             carries_bytes: <$module::Spec as CheckKind>::CARRIES_BYTES,
@@ -315,9 +315,8 @@ const fn first_key_index(index: usize) -> usize {
 }
 
 /// The static properties of a check kind.
-#[doc(alias = "KindInfo")]
 #[derive(Clone, Copy, Debug)]
-pub struct About {
+pub struct KindInfo {
     /// The plain name of the kind, followed by its TLS name if it supports TLS.
     pub names: &'static [&'static str],
     /// The configuration keys that the kind accepts, in groups.
@@ -406,3 +405,7 @@ impl Kind {
         matches!(self.transport(false), Transport::Stream { keep: true, .. })
     }
 }
+
+/// The former name of [`KindInfo`].
+#[deprecated(note = "renamed to `KindInfo`")]
+pub type About = KindInfo;

@@ -32,13 +32,12 @@ pub struct EndedProbe {
     /// The timings of the probe.
     pub phases: Phases,
     /// The response, if the probe changed the check's verdict.
-    pub turned: Option<Box<Deciding>>,
+    pub turned: Option<Box<TransitionDetails>>,
 }
 
 /// The response of a probe that changed a verdict.
-#[doc(alias = "TransitionDetails")]
 #[derive(Debug, PartialEq, Eq)]
-pub struct Deciding {
+pub struct TransitionDetails {
     /// The new verdict, before any second opinion.
     pub to: Verdict,
     /// The escaped first lines of the response, with secrets redacted. Empty if nothing was
@@ -49,9 +48,8 @@ pub struct Deciding {
 }
 
 /// The recent probes of each check on one probe thread.
-#[doc(alias = "ProbeHistory")]
 #[derive(Debug, Default)]
-pub struct Trace {
+pub struct ProbeHistory {
     /// The total capacity of all checks' ring buffers, in probe records.
     cells: usize,
     /// The ring buffer of each check's recent probes, indexed by the check's index in the engine.
@@ -75,9 +73,8 @@ struct Ring {
 }
 
 /// One probe in the history. Its times are accurate to 1 %.
-#[doc(alias = "ProbeRecord")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Past {
+pub struct PastProbe {
     /// The time at which the probe ended.
     pub at: Time,
     /// The reason for the probe's outcome.
@@ -103,17 +100,16 @@ pub struct Excerpt {
 }
 
 /// The history of one check.
-#[doc(alias = "CheckHistory")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Traced {
+pub struct CheckHistory {
     /// The recent probes, oldest first.
-    pub probes: Vec<Past>,
+    pub probes: Vec<PastProbe>,
     /// For each verdict, the latest response that changed the check to that verdict, oldest first.
     /// The response that caused the initial Up is not stored.
     pub answers: Vec<Excerpt>,
 }
 
-impl Trace {
+impl ProbeHistory {
     /// Creates an empty history for up to `max_checks` checks. The probes of checks with a higher
     /// index are not recorded.
     #[must_use]
@@ -186,7 +182,7 @@ impl Trace {
         ring.last = at;
     }
 
-    fn store_excerpt(&mut self, check: CheckId, at: Time, cause: Cause, turned: Deciding) {
+    fn store_excerpt(&mut self, check: CheckId, at: Time, cause: Cause, turned: TransitionDetails) {
         let same = |it: &Excerpt| it.check == check && it.to == turned.to;
         if let Some(before) = self.answers.iter().position(same) {
             self.answers.remove(before);
@@ -206,12 +202,12 @@ impl Trace {
     /// Returns the history of `check`, or `None` if none of its probes is recorded.
     #[doc(alias = "get")]
     #[must_use]
-    pub fn of(&self, check: CheckId) -> Option<Traced> {
+    pub fn of(&self, check: CheckId) -> Option<CheckHistory> {
         let place = *self.index_by_check.get(&check)? as usize;
         let ring = &self.rings[place];
         let cells = &ring.cells;
         let mut at = ring.last;
-        let mut probes: Vec<Past> = (1..=usize::from(ring.count))
+        let mut probes: Vec<PastProbe> = (1..=usize::from(ring.count))
             .map(|back| {
                 let which = (usize::from(ring.next) + cells.len() - back) % cells.len();
                 let ProbeFacts {
@@ -219,14 +215,14 @@ impl Trace {
                     cause,
                     phases,
                 } = cells[which].unpack();
-                let past = Past { at, cause, phases };
+                let past = PastProbe { at, cause, phases };
                 at = Time(at.0.saturating_sub(ago_ms.saturating_mul(1_000)));
                 past
             })
             .collect();
         probes.reverse();
         let answers = self.answers.iter().filter(|it| it.check == check);
-        Some(Traced {
+        Some(CheckHistory {
             probes,
             answers: answers.cloned().collect(),
         })
@@ -283,6 +279,22 @@ impl Ring {
 
 const _: () = assert!(TRACED_PROBES <= u8::MAX as usize);
 
+/// The former name of [`TransitionDetails`].
+#[deprecated(note = "renamed to `TransitionDetails`")]
+pub type Deciding = TransitionDetails;
+
+/// The former name of [`ProbeHistory`].
+#[deprecated(note = "renamed to `ProbeHistory`")]
+pub type Trace = ProbeHistory;
+
+/// The former name of [`CheckHistory`].
+#[deprecated(note = "renamed to `CheckHistory`")]
+pub type Traced = CheckHistory;
+
+/// The former name of [`PastProbe`].
+#[deprecated(note = "renamed to `PastProbe`")]
+pub type Past = PastProbe;
+
 #[cfg(test)]
 mod tests {
     use watchfire_wire::Reason;
@@ -310,7 +322,7 @@ mod tests {
 
     #[test]
     fn recent_probes_are_returned_in_order_with_their_times() {
-        let mut trace = Trace::new(100);
+        let mut trace = ProbeHistory::new(100);
         for n in 0..200_u64 {
             let outcome = match n % 2 {
                 0 => Outcome::Pass,
@@ -324,7 +336,7 @@ mod tests {
                 Outcome::Pass,
             ));
         }
-        let Traced { probes, answers } = trace.of(check_id(7)).unwrap();
+        let CheckHistory { probes, answers } = trace.of(check_id(7)).unwrap();
         assert_eq!((probes.len(), answers.len()), (TRACED_PROBES, 0));
         assert_eq!(probes[63].at, Time(204_000_000));
         for (n, probe) in probes.iter().enumerate() {
@@ -341,7 +353,7 @@ mod tests {
     #[test]
     fn a_short_history_grows_at_the_first_failure_and_keeps_its_order() {
         for passes in [0, 3, TRACED_PASSES, TRACED_PASSES + 5] {
-            let mut trace = Trace::new(TRACED_CHECKS);
+            let mut trace = ProbeHistory::new(TRACED_CHECKS);
             let total = passes + 40;
             for n in 0..total {
                 let outcome = if n == passes {
@@ -368,7 +380,7 @@ mod tests {
 
     #[test]
     fn indexes_are_reused_and_those_beyond_the_limit_are_ignored() {
-        let mut trace = Trace::new(20);
+        let mut trace = ProbeHistory::new(20);
         trace.record(ended_probe(3, check_id(1), 10, Outcome::Pass));
         trace.record(ended_probe(3, check_id(2), 20, Outcome::Pass));
         assert!(trace.of(check_id(1)).is_none());
@@ -383,11 +395,11 @@ mod tests {
 
     #[test]
     fn twenty_thousand_checks_stay_within_the_memory_budget() {
-        let mut trace = Trace::new(TRACED_CHECKS);
+        let mut trace = ProbeHistory::new(TRACED_CHECKS);
         for n in 0..20_000 {
             for at in 0..2 {
                 let mut it = ended_probe(n, check_id(n), at, Outcome::Fail(Reason::BadStatus));
-                it.turned = Some(Box::new(Deciding {
+                it.turned = Some(Box::new(TransitionDetails {
                     to: Verdict::Up,
                     answer: "x".repeat(TRACED_TEXT_BYTES),
                     tls: None,
@@ -402,13 +414,13 @@ mod tests {
 
     #[test]
     fn the_latest_response_for_each_verdict_is_stored() {
-        let mut trace = Trace::new(20);
+        let mut trace = ProbeHistory::new(20);
         for (at, to) in [Verdict::Up, Verdict::Down, Verdict::Up, Verdict::Down]
             .into_iter()
             .enumerate()
         {
             let mut it = ended_probe(0, check_id(0), at as u64, Outcome::Pass);
-            it.turned = Some(Box::new(Deciding {
+            it.turned = Some(Box::new(TransitionDetails {
                 to,
                 answer: format!("{at}\n"),
                 tls: None,

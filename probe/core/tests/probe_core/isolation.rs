@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::world::{Net, SECOND, World};
 use watchfire_probe_core::engine::{ReportKind, Start};
-use watchfire_probe_core::rate::{Cap, Caps, Pace, Share};
+use watchfire_probe_core::rate::{Cap, Caps, RateLimiter, Share};
 use watchfire_probe_core::{CheckDraft, Tenant};
 use watchfire_wire::{CheckId, Unmeasured, Verdict};
 
@@ -47,9 +47,12 @@ fn start_check(world: &mut World, tenant: &str, draft: CheckDraft, cap: Option<C
 
 /// Measures the well-behaved tenant, `warm_up` after `abuse` has started its checks. `abuse`
 /// receives the rate limit of the first address.
-fn measure(warm_up: Duration, abuse: impl FnOnce(&mut World, Arc<Pace>)) -> (Figures, World) {
+fn measure(
+    warm_up: Duration,
+    abuse: impl FnOnce(&mut World, Arc<RateLimiter>),
+) -> (Figures, World) {
     let mut world = World::new(8_192);
-    let pace = Arc::new(Pace::new(ADDRESS_RATE));
+    let pace = Arc::new(RateLimiter::new(ADDRESS_RATE));
     let share = Arc::new(Share::new(Arc::clone(&pace)));
     let start = |index| {
         let cap = (index == 0).then(|| Cap::new(Arc::clone(&share)));

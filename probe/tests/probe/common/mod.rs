@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use openssl::Given;
+use openssl::GivenKeys;
 use watchfire_origin::{Farm, FarmOptions};
 use watchfire_probe::{
     Backend, CheckDraft, Kind, Options, Outcome, Phases, Prober, Report, ReportKind, Start, Stats,
@@ -46,7 +46,7 @@ pub(crate) fn check_of(
     addr: SocketAddr,
     keys: Vec<(&'static str, KeyValue)>,
 ) -> CheckDraft {
-    let mut keys = Given(keys);
+    let mut keys = GivenKeys(keys);
     let read = Kind::read(name, &mut keys, &addr).expect("a kind");
     let (kind, in_tls) = read.expect("good keys");
     let verify = keys.0.iter().any(|(key, _)| *key == "ca_file");

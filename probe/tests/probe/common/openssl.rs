@@ -133,9 +133,9 @@ pub(crate) fn authority(dir: &Path, name: &str) {
 }
 
 /// Keys as a configuration gives them.
-pub(crate) struct Given(pub(crate) Vec<(&'static str, KeyValue)>);
+pub(crate) struct GivenKeys(pub(crate) Vec<(&'static str, KeyValue)>);
 
-impl Keys for Given {
+impl Keys for GivenKeys {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.swap_remove(at).1)
@@ -152,7 +152,7 @@ pub(crate) fn file(dir: &Path, name: &str) -> KeyValue {
 
 /// A check of this server with these keys, which verifies `origin.test`.
 pub(crate) fn https(addr: SocketAddr, keys: Vec<(&'static str, KeyValue)>) -> CheckDraft {
-    let options = TlsOptions::read(&mut Given(keys)).expect("good keys");
+    let options = TlsOptions::read(&mut GivenKeys(keys)).expect("good keys");
     CheckDraft {
         interval: Duration::from_secs(5),
         timeout: Duration::from_secs(5),

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn ask(address: SocketAddr) -> String {
     let mut client = TcpStream::connect(address).unwrap();
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client
         .write_all(b"GET / HTTP/1.0\r\nUser-Agent: by hand\r\n\r\n")
         .unwrap();
@@ -78,7 +78,7 @@ fn a_farm_is_told_what_to_do_and_keeps_its_log() {
     );
 
     let mut control = UnixStream::connect(&socket).unwrap();
-    control.set_read_timeout(Some(PATIENCE)).unwrap();
+    control.set_read_timeout(Some(TIMEOUT)).unwrap();
     control.write_all(b"clear all\n").unwrap();
     let mut said = String::new();
     BufReader::new(&control).read_line(&mut said).unwrap();

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use watchfire_origin::{Farm, FarmOptions, Hit, Listen, limits, now_us};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn ask_as(address: SocketAddr, agent: &str) {
-    let mut client = TcpStream::connect_timeout(&address, PATIENCE).unwrap();
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut client = TcpStream::connect_timeout(&address, TIMEOUT).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(
         client,
         "GET / HTTP/1.1\r\nUser-Agent: {agent}\r\nConnection: close\r\n\r\n"
@@ -25,7 +25,7 @@ fn ask_as(address: SocketAddr, agent: &str) {
 fn wait_for_hits(farm: &Farm, count: usize) -> Vec<Hit> {
     let began = Instant::now();
     let mut hits = Vec::new();
-    while hits.len() < count && began.elapsed() < PATIENCE {
+    while hits.len() < count && began.elapsed() < TIMEOUT {
         farm.take_hits(&mut hits);
         std::thread::sleep(Duration::from_millis(2));
     }
@@ -67,7 +67,7 @@ fn an_address_beyond_the_last_origin_has_nobody() {
     let farm = Farm::start(options).unwrap();
     let beyond = SocketAddr::from((Ipv4Addr::new(127, 20, 0, 4), farm.address(0).port()));
     let mut client = TcpStream::connect(beyond).unwrap();
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(client.read(&mut [0; 8]).unwrap(), 0);
     assert_eq!(farm.counts().turned_away, 1);
 }
@@ -159,7 +159,7 @@ fn a_stopped_farm_is_gone() {
         let address = farm.address(1);
         ask_as(address, "x");
         farm.stop();
-        let error = TcpStream::connect_timeout(&address, PATIENCE).unwrap_err();
+        let error = TcpStream::connect_timeout(&address, TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     }
 }
@@ -179,6 +179,6 @@ fn shared_sockets_answer_on_the_loopback_device_alone() {
     };
     let farm = Farm::start(options).unwrap();
     let outer = SocketAddr::from((own, farm.address(0).port()));
-    let error = TcpStream::connect_timeout(&outer, PATIENCE).unwrap_err();
+    let error = TcpStream::connect_timeout(&outer, TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
 }

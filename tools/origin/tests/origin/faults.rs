@@ -8,18 +8,18 @@ use watchfire_origin::{
     ExchangeStage, Farm, FarmError, FarmOptions, Listen, OriginFault, OriginKind,
 };
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST: &[u8] = b"GET /health HTTP/1.1\r\nHost: test\r\nUser-Agent: plain\r\n\r\n";
 
 /// The result of a request: the received bytes, how the connection ended, and the duration.
 #[derive(Debug)]
-struct Seen {
+struct RequestResult {
     bytes: Vec<u8>,
     end: Result<(), ErrorKind>,
     took: Duration,
 }
 
-impl Seen {
+impl RequestResult {
     fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes).into_owned()
     }
@@ -49,7 +49,7 @@ fn farms(fault: OriginFault) -> Vec<Farm> {
 
 /// Sends one request on a new connection, and reads until the connection ends or times out. `close`
 /// adds a `Connection: close` header.
-fn ask(address: SocketAddr, close: bool) -> Seen {
+fn ask(address: SocketAddr, close: bool) -> RequestResult {
     let began = Instant::now();
     let request = if close {
         REQUEST
@@ -64,29 +64,29 @@ fn ask(address: SocketAddr, close: bool) -> Seen {
     };
     let mut bytes = Vec::new();
     // A reset immediately after `accept` may already make the connect call fail.
-    let end = TcpStream::connect_timeout(&address, PATIENCE)
+    let end = TcpStream::connect_timeout(&address, TIMEOUT)
         .and_then(|mut client| {
-            client.set_read_timeout(Some(PATIENCE))?;
+            client.set_read_timeout(Some(TIMEOUT))?;
             client.write_all(&request)?;
             client.read_to_end(&mut bytes).map(|_| ())
         })
         .map_err(|error| error.kind());
-    Seen {
+    RequestResult {
         bytes,
         end,
         took: began.elapsed(),
     }
 }
 
-fn connect_error(address: SocketAddr, patience: Duration) -> ErrorKind {
-    TcpStream::connect_timeout(&address, patience)
+fn connect_error(address: SocketAddr, timeout: Duration) -> ErrorKind {
+    TcpStream::connect_timeout(&address, timeout)
         .unwrap_err()
         .kind()
 }
 
 /// Sends a request on `client`, and reads until the response ends with `what`.
 fn ask_on(client: &mut TcpStream, what: &[u8]) {
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client.write_all(REQUEST).unwrap();
     let mut bytes = Vec::new();
     let mut buffer = [0; 4_096];
@@ -125,7 +125,7 @@ fn requests_in_pieces_in_pairs_and_for_the_head_are_understood() {
     client
         .write_all(b"HEAD / HTTP/1.1\r\n\r\nGET / HTTP/1.0\r\n\r\n")
         .unwrap();
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut text = String::new();
     client.read_to_string(&mut text).unwrap();
     assert_eq!(text.matches("HTTP/1.1 200 OK").count(), 3);
@@ -147,11 +147,11 @@ fn refuse_is_refused_resets_the_living_and_heals() {
     ask_on(&mut kept, b"ok\n");
     farm.set_fault(3..5, OriginFault::Refuse).unwrap();
     assert_eq!(
-        connect_error(farm.address(3), PATIENCE),
+        connect_error(farm.address(3), TIMEOUT),
         ErrorKind::ConnectionRefused
     );
     assert_eq!(
-        connect_error(farm.address(4), PATIENCE),
+        connect_error(farm.address(4), TIMEOUT),
         ErrorKind::ConnectionRefused
     );
     let reset = kept.read(&mut [0; 8]).unwrap_err().kind();
@@ -191,7 +191,7 @@ fn blackhole_answers_no_syn_swallows_the_living_and_heals() {
         assert!(ask(farm.address(4), true).text().ends_with("ok\n"));
         farm.clear_fault(3..4).unwrap();
         assert!(ask(farm.address(3), true).text().ends_with("ok\n"));
-        kept.set_read_timeout(Some(PATIENCE)).unwrap();
+        kept.set_read_timeout(Some(TIMEOUT)).unwrap();
         assert!(
             kept.read(&mut [0; 8]).unwrap() > 0,
             "the request sent again is answered"
@@ -205,7 +205,7 @@ fn hang_reads_and_never_answers() {
         let mut client = TcpStream::connect(farm.address(3)).unwrap();
         client.write_all(REQUEST).unwrap();
         let began = Instant::now();
-        while farm.counts().requests < 2 && began.elapsed() < PATIENCE {
+        while farm.counts().requests < 2 && began.elapsed() < TIMEOUT {
             std::thread::sleep(Duration::from_millis(5));
         }
         client
@@ -255,12 +255,12 @@ fn early_closes_come_at_their_phase() {
     }
     for farm in farms(OriginFault::Close(ExchangeStage::Accept)) {
         let mut client = TcpStream::connect(farm.address(3)).unwrap();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
         assert_eq!(client.read(&mut [0; 8]).unwrap(), 0);
     }
 }
 
-fn check_cut(phase: ExchangeStage, least: &str, seen: &Seen) {
+fn check_cut(phase: ExchangeStage, least: &str, seen: &RequestResult) {
     let text = seen.text();
     assert!(text.contains(least), "{phase:?}: {text:?}");
     match phase {
@@ -274,7 +274,7 @@ fn check_cut(phase: ExchangeStage, least: &str, seen: &Seen) {
 fn half_close_ends_one_direction_only() {
     for farm in farms(OriginFault::HalfClose) {
         let mut client = TcpStream::connect(farm.address(3)).unwrap();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
         client.write_all(REQUEST).unwrap();
         assert_eq!(client.read(&mut [0; 8]).unwrap(), 0);
         // A closed socket would answer the second of these with a reset.
@@ -318,12 +318,12 @@ fn a_client_that_leaves_a_slow_answer_frees_it() {
     client.write_all(REQUEST).unwrap();
     let began = Instant::now();
     while farm.counts().requests == 0 {
-        assert!(began.elapsed() < PATIENCE, "the farm read no request");
+        assert!(began.elapsed() < TIMEOUT, "the farm read no request");
         std::thread::sleep(Duration::from_millis(5));
     }
     client.shutdown(Shutdown::Both).unwrap();
     let mut hits = Vec::new();
-    while hits.is_empty() && began.elapsed() < PATIENCE {
+    while hits.is_empty() && began.elapsed() < TIMEOUT {
         farm.take_hits(&mut hits);
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -417,7 +417,7 @@ fn a_tcp_farm_accepts_and_says_nothing() {
     let reset = TcpStream::connect(farm.address(0)).and_then(|mut it| it.read(&mut [0; 8]));
     assert_eq!(reset.unwrap_err().kind(), ErrorKind::ConnectionReset);
     assert_eq!(
-        connect_error(farm.address(1), PATIENCE),
+        connect_error(farm.address(1), TIMEOUT),
         ErrorKind::ConnectionRefused
     );
     let mut quiet = TcpStream::connect(farm.address(2)).unwrap();

@@ -41,13 +41,13 @@ pub fn member_factory(n: usize) -> impl Fn(usize, usize, SeededRng) -> Watchfire
             addr: host_addr(me),
             boot: rng.bits(),
             persisted_epoch: 0,
-            overrides: watchfire_core::overrides::KeptOverrides::default(),
+            overrides: watchfire_core::overrides::PersistedOverrides::default(),
             wall_at_zero_ms: WALL_AT_ZERO_MS,
             seeds: (0..n.min(JOIN_SEEDS))
                 .filter(|&i| i != me)
                 .map(host_addr)
                 .collect(),
-            table: watchfire_table::HeapHome::new(),
+            table: watchfire_table::HeapStorage::new(),
             names: 1,
             rng_seed: rng.seed_bytes(),
             sealed: false,

@@ -10,7 +10,7 @@ use watchfire_probe_core::engine::{
 };
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::schedule::Schedule;
-use watchfire_probe_core::sickness::Sickness;
+use watchfire_probe_core::sickness::ThreadHealthTracker;
 use watchfire_wire::{CheckId, First, Time};
 
 /// The longest time for which a probe thread sleeps. The value matches the production probe thread,
@@ -41,7 +41,7 @@ pub(crate) struct ProbeThread {
     pub(crate) armed: Time,
     pub(crate) slept: bool,
     publish_at: Time,
-    pub(crate) sickness: Sickness,
+    pub(crate) health_tracker: ThreadHealthTracker,
     pub(crate) prober_unhealthy: bool,
     pub(crate) last_iteration: Time,
     pub(crate) late: Duration,
@@ -113,7 +113,7 @@ impl ProbeThread {
             armed: Time::NEVER,
             slept: true,
             publish_at: now + PUBLISH_EVERY,
-            sickness: Sickness::new(now),
+            health_tracker: ThreadHealthTracker::new(now),
             prober_unhealthy: false,
             last_iteration: now,
             late: Duration::ZERO,
@@ -227,7 +227,7 @@ impl ProbeThread {
         }
         self.publish_at = now + PUBLISH_EVERY;
         let (ours, outcomes) = self.engine.take_trouble();
-        self.prober_unhealthy = self.sickness.observe(now, ours, outcomes);
+        self.prober_unhealthy = self.health_tracker.observe(now, ours, outcomes);
         self.unmeasured += ours;
     }
 }

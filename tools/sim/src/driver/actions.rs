@@ -127,7 +127,7 @@ fn restart_all_agents(world: &mut World) {
         process::kill_agent(world, host);
         command::start_agent(world, host);
     }
-    world.oracles.calm_since_us = world.now_us;
+    world.oracles.steady_since_us = world.now_us;
     world.oracles.began_us = world.now_us;
     world.oracles.coverage.reset_all_deadlines(world.now_us);
 }

@@ -100,7 +100,7 @@ fn transmit_datagram(world: &mut World, host: usize, to: usize, bytes: Vec<u8>) 
 /// member attacks and shortly afterwards, honest members may miss probes and have incorrect views.
 pub(crate) fn restart_grace_periods(world: &mut World) {
     world.oracles.coverage.reset_all_deadlines(world.now_us);
-    world.oracles.calm_since_us = world.now_us;
+    world.oracles.steady_since_us = world.now_us;
     world.healed_us = world.now_us;
     world.oracles.spreading.clear();
 }

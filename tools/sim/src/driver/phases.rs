@@ -25,7 +25,7 @@ pub(crate) fn enter_phase(world: &mut World, phase: Phase) {
                 command::start_agent(world, host);
             }
             world.net.set_recording(false);
-            world.oracles.calm_since_us = world.now_us;
+            world.oracles.steady_since_us = world.now_us;
             world.oracles.coverage.reset_all_deadlines(world.now_us);
         }
         Phase::Quiet => {
@@ -36,7 +36,7 @@ pub(crate) fn enter_phase(world: &mut World, phase: Phase) {
         Phase::Mass => reset_traffic(world),
         Phase::Rest => {
             world.net.impairment = Impairment::default();
-            world.oracles.calm_since_us = world.now_us;
+            world.oracles.steady_since_us = world.now_us;
         }
         Phase::End => oracle::run_final_checks(world),
         Phase::Turmoil | Phase::Single | Phase::Crash | Phase::Restart => {}

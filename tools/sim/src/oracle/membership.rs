@@ -41,13 +41,13 @@ pub(crate) fn on_death(world: &mut World, observer: usize, dead: Actor) {
     check_death_after_stall(world, observer, subject, is_running);
     // A paused, slow or unreachable member may be declared dead. A member that was itself paused
     // may also be wrong and spread its error.
-    let calm_since_us = world.last_disturbance_us() + limits::HEALTHY_AFTER_US;
+    let steady_since_us = world.last_disturbance_us() + limits::HEALTHY_AFTER_US;
     // An evicted member receives no replies, so it is right to declare the others dead.
     let receives_replies = !world.is_liar(observer);
     if receives_replies
         && is_running
         && world.net.is_fully_connected()
-        && calm_since_us < world.now_us
+        && steady_since_us < world.now_us
     {
         world.measures.false_positives += 1;
         world.record_violation(Some(observer), "membership", || {

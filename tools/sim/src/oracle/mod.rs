@@ -39,7 +39,7 @@ pub(crate) fn run_periodic_checks(world: &mut World) {
         convergence::check_equal_claims(world);
         convergence::check_equal_winners(world);
     }
-    let calm_us = world.now_us - world.oracles.calm_since_us;
+    let calm_us = world.now_us - world.oracles.steady_since_us;
     if world.phase == Phase::Rest && calm_us > limits::CONVERGENCE_BOUND_US {
         coverage::check_single_prober(world);
     }

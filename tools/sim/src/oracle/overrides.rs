@@ -28,7 +28,7 @@ pub(crate) fn check_overrides(world: &mut World) {
     let now_us = world.now_us;
     let since = |us: u64| now_us.saturating_sub(us);
     let calm = world.phase != Phase::Turmoil
-        && since(world.oracles.calm_since_us) > GRACE_US
+        && since(world.oracles.steady_since_us) > GRACE_US
         && world.net.is_fully_connected()
         && since(world.healed_us) > GRACE_US;
     if !world.options.overrides || !calm {

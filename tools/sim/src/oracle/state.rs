@@ -39,7 +39,7 @@ pub(crate) struct Oracles {
     pub(crate) overrides: SubmittedOverrides,
     /// The time at which the last scheduled fault ended. Network impairments such as packet loss
     /// may continue after it.
-    pub(crate) calm_since_us: u64,
+    pub(crate) steady_since_us: u64,
     /// The last time at which all agents started at once.
     pub(crate) began_us: u64,
     pub(crate) sweeps: u64,
@@ -80,7 +80,7 @@ impl Oracles {
             local: super::local::LocalMemory::default(),
             changed_us: vec![0; options.checks],
             overrides: SubmittedOverrides::default(),
-            calm_since_us: 0,
+            steady_since_us: 0,
             began_us: 0,
             sweeps: 0,
             written_before: 0,

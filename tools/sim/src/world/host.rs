@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use watchfire_core::io::Published;
-use watchfire_core::overrides::KeptOverrides;
-use watchfire_table::HeapHome;
+use watchfire_core::overrides::PersistedOverrides;
+use watchfire_table::HeapStorage;
 use watchfire_testkit::SeededRng;
 
 use crate::agent::Agent;
@@ -46,7 +46,7 @@ pub(crate) struct SimHost {
     /// The checks whose last reported probe failed.
     pub(crate) failed: BTreeSet<u32>,
     pub(crate) disk_epoch: u64,
-    pub(crate) disk_overrides: Arc<KeptOverrides>,
+    pub(crate) disk_overrides: Arc<PersistedOverrides>,
     pub(crate) capacity: u16,
     /// The last time at which any member declared this host dead.
     pub(crate) died_us: u64,
@@ -66,7 +66,7 @@ pub(crate) struct SimHost {
     /// The gossip thread of the process, if CPU time is simulated.
     pub(crate) gossip: Option<Box<GossipThread>>,
     /// The storage for the table, which outlives the process.
-    pub(crate) table_storage: HeapHome,
+    pub(crate) table_storage: HeapStorage,
     /// The value of `boots` when an agent on this host last received its initial origins. It
     /// differs from `boots` until the current process is configured.
     pub(crate) configured_boot: u32,
@@ -141,7 +141,7 @@ impl SimHost {
             bytes_sent: 0,
             packets_sent: 0,
             gossip: None,
-            table_storage: HeapHome::new(),
+            table_storage: HeapStorage::new(),
             configured_boot: 0,
             slowness: 1.0,
             resolver: (options.by_name).then(|| Box::new(HostResolver::new(options, rng))),

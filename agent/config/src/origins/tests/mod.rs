@@ -37,7 +37,7 @@ fn load_text(text: &str) -> Result<OriginSet, ConfigError> {
 
 /// Returns a function that refuses checks according to `policy`, with the default probe options.
 fn policy_filter(policy: &Policy) -> impl Fn(&CheckSpec) -> Option<Refusal> {
-    let ability = Ability::new(&watchfire_probe::Options::default());
+    let ability = HostCapabilities::new(&watchfire_probe::Options::default());
     move |spec| refusal_reason(policy, &ability, spec)
 }
 

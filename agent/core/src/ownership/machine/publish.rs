@@ -40,12 +40,12 @@ impl Reconciler<'_, '_> {
         let check = &mut self.checks[ix];
         // The next owner writes its first slot only after a probe of its own.
         let grace = config.unknown_after + timeout_excess(check.meta.timeout);
-        let deserted = check.update_expiry(now, is_held, grace);
-        if let Some(until) = deserted.filter(|&until| until > now) {
+        let expires_at = check.update_expiry(now, is_held, grace);
+        if let Some(until) = expires_at.filter(|&until| until > now) {
             self.timers.set_deadline(now, ix, until);
         }
         // The verdict expires once no member has probed the check for the grace period.
-        let effective = effective.filter(|_| deserted.is_none_or(|until| until > now));
+        let effective = effective.filter(|_| expires_at.is_none_or(|until| until > now));
         let what = effective.map(|authored| {
             let value = authored.slot.value;
             Published {

@@ -261,7 +261,7 @@ impl Reconciler<'_, '_> {
 
     fn start_probing(&mut self, ix: CheckIx, slots: &SlotView, basis: Basis, overlap: bool) {
         let view = self.check_view(ix, slots);
-        let (timing, deserted) = (
+        let (timing, was_abandoned) = (
             view.first_probe_timing(basis, overlap),
             view.was_abandoned(),
         );
@@ -271,7 +271,7 @@ impl Reconciler<'_, '_> {
             Basis::Shadow => counters.shadows += 1,
             Basis::Backup => counters.backups += 1,
             Basis::Owner if overlap => counters.overlaps += 1,
-            Basis::Owner => counters.takeovers += u64::from(deserted),
+            Basis::Owner => counters.takeovers += u64::from(was_abandoned),
         }
         self.checks.change_role(ix, |check| {
             (self.assignments).start_probing(self.ctx, check, slots.winner, basis, timing);

@@ -187,7 +187,7 @@ impl Paths {
     /// Returns whether the path of `family` is dark, and the other family is no alternative.
     pub(crate) fn is_all_dark(&self, family: usize) -> bool {
         let has_other =
-            |silence: &sampler::Silence| silence.panel.other.origins >= PATH_ORIGINS_MIN;
+            |silence: &sampler::FailedPathTest| silence.panel.other.origins >= PATH_ORIGINS_MIN;
         self.states[family].is_dark()
             && (self.states[1 - family].is_dark()
                 || !self.samplers[family]

@@ -21,7 +21,7 @@ const FIRST_VOTES: usize = 3;
 
 /// The result of a test in which too few origins responded.
 #[derive(Clone, Debug)]
-pub(super) struct Silence {
+pub(super) struct FailedPathTest {
     pub(super) panel: Panel,
     /// Whether the origins were silent, and not only the reference addresses.
     pub(super) is_dark: bool,
@@ -38,7 +38,7 @@ pub(super) struct Sampler {
     /// The start of the last test with a finding, and of the last one that had repeats.
     pub(super) tested_at: Option<Time>,
     pub(super) repeated_at: Option<Time>,
-    pub(super) silence: Option<Silence>,
+    pub(super) silence: Option<FailedPathTest>,
     /// The highest number of lost repeats, which halves with each test, and the time of its expiry.
     pub(super) loss: Option<(u8, Time)>,
     /// Whether a test is wanted, and if so whether it needs repeats.
@@ -231,7 +231,7 @@ impl Sampler {
             (self.silence, self.retest_gap) = (None, Duration::ZERO);
             return;
         }
-        self.silence = Some(Silence {
+        self.silence = Some(FailedPathTest {
             panel: test.panel.clone(),
             is_dark: !test.reaches_origins(),
             expires_at: now + PATH_FINDING_LASTS,

@@ -34,7 +34,7 @@ pub(crate) struct AddressProof {
 
 /// A joining node that has passed validation and may be admitted.
 #[derive(Clone, Copy)]
-pub(crate) struct Newcomer<'a> {
+pub(crate) struct JoiningNode<'a> {
     /// The rumor in which the joiner announces its own profile.
     pub(crate) alive_rumor: &'a ArchivedRumor,
     welcome: Welcome,
@@ -73,7 +73,7 @@ impl Admission {
         sender: Actor,
         proof: AddressProof,
         rumors: &'a [ArchivedRumor],
-    ) -> Option<Newcomer<'a>> {
+    ) -> Option<JoiningNode<'a>> {
         let window = token_window_index(outbox.ctx.now);
         let is_token_valid = [window, window.saturating_sub(1)]
             .into_iter()
@@ -117,7 +117,7 @@ impl Admission {
             outbox.ctx.shared.counters.crowded += 1;
             return None;
         }
-        Some(Newcomer {
+        Some(JoiningNode {
             alive_rumor,
             welcome,
         })
@@ -139,7 +139,7 @@ impl Admission {
     }
 }
 
-impl Newcomer<'_> {
+impl JoiningNode<'_> {
     /// Sends the list of living members to the newcomer, in several datagrams if necessary. If the
     /// send budget truncates the list, the newcomer learns the rest by comparing views.
     pub(crate) fn send_welcome(self, outbox: &mut Outbox<'_>) {
@@ -169,7 +169,7 @@ impl Welcome {
         self,
         outbox: &mut Outbox<'_>,
         rumors: Vec<Rumor>,
-    ) -> Option<Newcomer<'a>> {
+    ) -> Option<JoiningNode<'a>> {
         outbox.ctx.shared.counters.joins_deferred += 1;
         outbox.ctx.out.push(self.into_output(rumors));
         None

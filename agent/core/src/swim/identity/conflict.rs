@@ -16,13 +16,13 @@ use crate::swim::outbox::Outbox;
 /// The state for resolving conflicts with other processes that use this node's name.
 #[derive(Clone, Debug)]
 pub(crate) struct NameConflicts {
-    inquiry: Option<Inquiry>,
+    inquiry: Option<ConflictTest>,
     cooldown: Cooldown,
 }
 
 /// A series of pings that tests whether a process with this node's name runs at another address.
 #[derive(Clone, Debug)]
-struct Inquiry {
+struct ConflictTest {
     holder: Actor,
     addr: SocketAddr,
     seq: u32,
@@ -64,7 +64,7 @@ impl NameConflicts {
             return;
         }
         self.cooldown.start(now, INQUIRY_GAP);
-        self.inquiry = Some(Inquiry {
+        self.inquiry = Some(ConflictTest {
             holder,
             addr,
             seq: outbox.ctx.shared.next_ping_seq(),
@@ -125,7 +125,7 @@ impl NameConflicts {
         outbox.send_rumor(Class::Retry, inquiry.addr, alive_rumor);
         if is_lower {
             let shared = &mut *outbox.ctx.shared;
-            self.inquiry = Some(Inquiry {
+            self.inquiry = Some(ConflictTest {
                 holder: sender,
                 addr: inquiry.addr,
                 seq: shared.next_ping_seq(),

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use watchfire_table::{Flags, Home, ProbedAddress, TableVerdict};
+use watchfire_table::{Flags, ProbedAddress, Storage, TableVerdict};
 use watchfire_wire::{CheckId, Verdict};
 
 use super::Publisher;
 use crate::origins::combine::OriginChecks;
 use crate::origins::per_address::is_template;
 
-impl<H: Home> Publisher<H> {
+impl<H: Storage> Publisher<H> {
     /// Records whether the verdict of the check `id` is current, and updates its origins' entries.
     pub(crate) fn set_check_current(&mut self, id: CheckId, is_current: bool, wall_ms: u64) {
         let has_changed = match is_current {

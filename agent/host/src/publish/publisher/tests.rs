@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use watchfire_core::overrides::Op;
 use watchfire_probe_core::CheckDraft;
 use watchfire_probe_core::check::{CheckSpec, HealthRule};
-use watchfire_table::{Flags, HeapHome, HeapReader, Server, WriterOptions};
+use watchfire_table::{Flags, HeapReader, HeapStorage, Server, WriterOptions};
 use watchfire_wire::{Actor, Reason};
 
 use super::*;
@@ -17,8 +17,8 @@ use crate::publish::overrides::tests::override_with_op;
 const OTHER: NodeId = NodeId(2);
 
 struct Fixture {
-    home: HeapHome,
-    publisher: Publisher<HeapHome>,
+    home: HeapStorage,
+    publisher: Publisher<HeapStorage>,
     origins: Option<Origins>,
 }
 
@@ -31,7 +31,7 @@ fn add_tcp_check(checks: &mut BTreeMap<CheckId, Arc<CheckSpec>>, port: u16) -> C
     id
 }
 
-fn open_publisher(home: &HeapHome) -> Publisher<HeapHome> {
+fn open_publisher(home: &HeapStorage) -> Publisher<HeapStorage> {
     let actor = Actor {
         node: NodeId::of_name("me"),
         epoch: 1,
@@ -43,7 +43,7 @@ fn open_publisher(home: &HeapHome) -> Publisher<HeapHome> {
 
 impl Fixture {
     fn new() -> Self {
-        let home = HeapHome::new();
+        let home = HeapStorage::new();
         let publisher = open_publisher(&home);
         Self {
             home,

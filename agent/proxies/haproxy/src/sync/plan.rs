@@ -26,7 +26,7 @@ pub(super) struct Command {
 
 /// The reason why Watchfire cannot change the state of an HAProxy server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Obstacle {
+enum BlockReason {
     /// The name is invalid, or the backend has two servers of this name.
     Name,
     /// The backend has the keyword `disabled`.
@@ -45,7 +45,7 @@ struct ServerState {
     is_claimed: bool,
     /// The server's keywords, or `None` until they have been read.
     keywords: Option<Keywords>,
-    obstacle: Option<Obstacle>,
+    obstacle: Option<BlockReason>,
     exception: Option<Exception>,
     is_in_panic: bool,
     has_stale_down: bool,
@@ -53,7 +53,7 @@ struct ServerState {
 
 impl ServerState {
     fn accepts_commands(self) -> bool {
-        matches!(self.obstacle, None | Some(Obstacle::Rejected(_)))
+        matches!(self.obstacle, None | Some(BlockReason::Rejected(_)))
             && !self.keywords.is_some_and(|it| it.is_tracking)
     }
 }
@@ -111,8 +111,8 @@ impl Planner {
         self.servers = servers;
         for state in &mut self.states {
             state.obstacle.take_if(|obstacle| match obstacle {
-                Obstacle::Name | Obstacle::Disabled => false,
-                Obstacle::Rejected(loads) | Obstacle::Unresponsive(loads) => {
+                BlockReason::Name | BlockReason::Disabled => false,
+                BlockReason::Rejected(loads) | BlockReason::Unresponsive(loads) => {
                     *loads -= 1;
                     *loads == 0 || is_new_process
                 }
@@ -130,9 +130,9 @@ impl Planner {
         for (server, state) in self.servers.iter().zip(&mut self.states) {
             let found = keywords.get(&server.id).copied();
             state.keywords = Some(found.unwrap_or_default());
-            state.obstacle.take_if(|it| *it == Obstacle::Disabled);
+            state.obstacle.take_if(|it| *it == BlockReason::Disabled);
             if found.is_none() && !server.is_malformed {
-                state.obstacle.get_or_insert(Obstacle::Disabled);
+                state.obstacle.get_or_insert(BlockReason::Disabled);
             }
         }
     }
@@ -170,9 +170,9 @@ impl Planner {
         let duplicates: HashSet<_> = ids.filter(|id| !seen.insert(*id)).collect();
         let state_of = |server: &Server| {
             let mut state = known.get(&server.id).copied().unwrap_or_default();
-            state.obstacle.take_if(|it| *it == Obstacle::Name);
+            state.obstacle.take_if(|it| *it == BlockReason::Name);
             if !server.has_valid_name() || duplicates.contains(&server.id) {
-                state.obstacle = Some(Obstacle::Name);
+                state.obstacle = Some(BlockReason::Name);
             }
             state
         };
@@ -263,8 +263,8 @@ impl Planner {
         let state = &mut self.states[command.index];
         if !response.trim().is_empty() {
             state.obstacle = Some(match state.obstacle {
-                None => Obstacle::Rejected(REJECTED_RECONCILIATIONS),
-                Some(_) => Obstacle::Unresponsive(REJECTED_RECONCILIATIONS),
+                None => BlockReason::Rejected(REJECTED_RECONCILIATIONS),
+                Some(_) => BlockReason::Unresponsive(REJECTED_RECONCILIATIONS),
             });
             return Outcome::Rejected;
         }
@@ -292,7 +292,7 @@ impl Planner {
     /// Returns the servers that are left to HAProxy because of `exception`.
     pub(super) fn server_ids_with(&self, exception: Exception) -> Vec<&str> {
         self.ids_where(|server, state| {
-            let is_idle = server.is_empty_slot() || state.obstacle == Some(Obstacle::Disabled);
+            let is_idle = server.is_empty_slot() || state.obstacle == Some(BlockReason::Disabled);
             state.exception == Some(exception) && !is_idle
         })
     }
@@ -302,7 +302,7 @@ impl Planner {
     pub(super) fn count_matches(&self) -> (usize, usize) {
         let counted = self.entries().filter(|(server, state)| {
             let is_tracking = state.keywords.is_some_and(|it| it.is_tracking);
-            !server.is_empty_slot() && !is_tracking && state.obstacle != Some(Obstacle::Disabled)
+            !server.is_empty_slot() && !is_tracking && state.obstacle != Some(BlockReason::Disabled)
         });
         counted.fold((0, 0), |(all, matched), (_, state)| {
             (all + 1, matched + usize::from(state.exception.is_none()))
@@ -365,7 +365,7 @@ fn classify(server: &Server, state: &mut ServerState, found: Option<Found>, rule
     state.exception = match found {
         _ if server.is_malformed => Some(Exception::Malformed),
         None => Some(Exception::Unmatched),
-        Some(_) if state.obstacle == Some(Obstacle::Name) => Some(Exception::Uncontrollable),
+        Some(_) if state.obstacle == Some(BlockReason::Name) => Some(Exception::Uncontrollable),
         Some(found) => Exception::of(server, keywords, found.address),
     };
     let stays_out = server.health != Health::Up && !needs_health_restored(server, state);
@@ -409,7 +409,7 @@ fn plan_health_change(
 fn plan_release(server: &Server, state: &mut ServerState) -> [Option<Action>; 2] {
     let enables = server.check == Check::Disabled && is_managed_by_watchfire(server, state);
     let restores = needs_health_restored(server, state);
-    if !enables && !restores && !matches!(state.obstacle, Some(Obstacle::Unresponsive(_))) {
+    if !enables && !restores && !matches!(state.obstacle, Some(BlockReason::Unresponsive(_))) {
         state.is_claimed = false;
     }
     [

@@ -107,8 +107,8 @@ fn start(
         all.refused.extend(change.refused);
     });
     let counts = (active.origin_count, active.check_count);
-    let crowds = active.rate_limited_destinations(limits);
-    (errors, shadowed, all, counts, crowds)
+    let throttled_destinations = active.rate_limited_destinations(limits);
+    (errors, shadowed, all, counts, throttled_destinations)
 }
 
 proptest! {

@@ -41,26 +41,25 @@ pub struct Extra {
     /// The rules that the response body must all satisfy.
     pub expect_body: Vec<BodyRule>,
     /// The conditions under which a passing origin is degraded.
-    pub degraded: Signs,
+    pub degraded: ResponseConditions,
     /// The time to the first byte above which a passing origin is degraded.
     pub degraded_after: Option<Duration>,
     /// The conditions that mark the origin Down immediately, regardless of `fall`.
-    pub down_at_once: Signs,
+    pub down_at_once: ResponseConditions,
     /// Whether to close with FIN, for origins that treat a TCP reset as an error.
     pub close_fin: bool,
 }
 
 /// Conditions on the status and headers of a response. One matching condition is enough.
-#[doc(alias = "Conditions")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Signs {
+pub struct ResponseConditions {
     /// The status codes that match.
     pub status: Option<StatusSet>,
     /// The header rules, of which any one may match.
     pub headers: Vec<HeaderRule>,
 }
 
-impl Signs {
+impl ResponseConditions {
     fn from_keys(
         keys: &mut dyn Keys,
         status: &'static str,
@@ -116,9 +115,13 @@ impl Extra {
             headers,
             expect_headers: HeaderRule::from_keys(keys, "expect_headers")?,
             expect_body: BodyRule::from_keys(keys)?,
-            degraded: Signs::from_keys(keys, "degraded_status", "degraded_headers")?,
+            degraded: ResponseConditions::from_keys(keys, "degraded_status", "degraded_headers")?,
             degraded_after: keys::duration(keys, "degraded_after")?,
-            down_at_once: Signs::from_keys(keys, "down_at_once_status", "down_at_once_headers")?,
+            down_at_once: ResponseConditions::from_keys(
+                keys,
+                "down_at_once_status",
+                "down_at_once_headers",
+            )?,
             close_fin: read_close_fin(keys)?,
         };
         Ok((extra != Self::default()).then(|| Box::new(extra)))

@@ -5,7 +5,7 @@ use core::time::Duration;
 use watchfire_wire::Reason;
 
 use super::coding::Codings;
-use super::extra::{Extra, Signs};
+use super::extra::{Extra, ResponseConditions};
 use super::spec::Spec;
 
 /// Evaluates the head of a response while it is parsed.
@@ -90,7 +90,7 @@ impl HeadMatcher for RuleMatcher<'_> {
                 self.seen.expected |= 1 << index;
             }
         }
-        let header_matches = |signs: &Signs| {
+        let header_matches = |signs: &ResponseConditions| {
             signs
                 .headers
                 .iter()
@@ -112,7 +112,7 @@ impl HeadMatcher for RuleMatcher<'_> {
     }
 
     fn evaluate_status(&mut self, status: u16) -> Result<(), Reason> {
-        let status_matches = |signs: &Signs| {
+        let status_matches = |signs: &ResponseConditions| {
             signs
                 .status
                 .as_ref()

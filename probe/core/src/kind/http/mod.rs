@@ -19,7 +19,7 @@ use core::net::SocketAddr;
 
 pub(crate) use content::BodyPrefix;
 pub(crate) use exchange::HttpExchange;
-pub use extra::{Extra, Signs};
+pub use extra::{Extra, ResponseConditions};
 pub(crate) use extra::{KEYS as EXTRA_KEYS, read_close_fin, read_headers, validate_headers};
 pub(crate) use host::{host_header_for, strip_port, validate_host};
 pub(crate) use matcher::{
@@ -193,6 +193,10 @@ fn validate_path(path: &str, method: Method) -> Result<(), KeyError> {
     }
     Ok(())
 }
+
+/// The former name of [`ResponseConditions`].
+#[deprecated(note = "renamed to `ResponseConditions`")]
+pub type Signs = ResponseConditions;
 
 #[cfg(test)]
 mod tests {

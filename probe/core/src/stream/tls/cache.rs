@@ -11,7 +11,7 @@ use openssl::x509::X509;
 use super::handshake::TlsLibrary;
 use super::validity::Validity;
 use crate::limits::{TLS_PARSED_INTERMEDIATES, TLS_VERIFIED_CHAINS};
-use crate::shelf::Shelf;
+use crate::shelf::ThreadCell;
 
 /// A BLAKE3 digest.
 pub(super) type Digest = [u8; 32];
@@ -59,10 +59,10 @@ impl Inputs<'_> {
 /// A cache of successful certificate chain verifications, and of parsed intermediate certificates.
 #[derive(Debug, Default)]
 pub(super) struct ChainCache {
-    verified: Shelf<DigestMap<Validity, TLS_VERIFIED_CHAINS>>,
-    intermediates: Shelf<DigestMap<X509, TLS_PARSED_INTERMEDIATES>>,
+    verified: ThreadCell<DigestMap<Validity, TLS_VERIFIED_CHAINS>>,
+    intermediates: ThreadCell<DigestMap<X509, TLS_PARSED_INTERMEDIATES>>,
     #[cfg(test)]
-    misses: Shelf<u32>,
+    misses: ThreadCell<u32>,
 }
 
 impl ChainCache {

@@ -42,7 +42,7 @@ use watchfire_wire::Unmeasured;
 pub(crate) use self::client::TlsClient;
 pub(crate) use self::handshake::{StreamState, TlsLibrary};
 pub(crate) use self::memory::TlsMemory;
-pub use self::openssl_backend::{KeptSession, Resume};
+pub use self::openssl_backend::{ResumableSession, Resume};
 pub(crate) use self::opportunistic::OpportunisticTls;
 pub use self::options::{CLIENT_KEY, FILE_KEYS, TlsOptions};
 pub use self::session_info::{Certificate, SessionInfo};
@@ -292,3 +292,7 @@ impl fmt::Debug for Session {
             .finish_non_exhaustive()
     }
 }
+
+/// The former name of [`ResumableSession`].
+#[deprecated(note = "renamed to `ResumableSession`")]
+pub type KeptSession = ResumableSession;

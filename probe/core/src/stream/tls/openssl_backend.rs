@@ -28,7 +28,7 @@ use super::validity::not_after_s;
 use super::verify_hook::{CachedVerification, InstallVerifier};
 use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
-use crate::shelf::Shelf;
+use crate::shelf::ThreadCell;
 
 /// The OpenSSL state that all probe threads share.
 #[derive(Debug, Default)]
@@ -41,16 +41,15 @@ pub(super) struct OpensslContext {
 
 /// Sets a stored session on a new connection of the same context, and returns `true` on success.
 /// The OpenSSL function for this is unsafe, so the implementation is outside this crate.
-pub type Resume = fn(&mut SslRef, &KeptSession) -> bool;
+pub type Resume = fn(&mut SslRef, &ResumableSession) -> bool;
 
 /// An OpenSSL session that can be resumed, with the context that created it.
-#[doc(alias = "StoredSession")]
-pub struct KeptSession {
+pub struct ResumableSession {
     session: SslSession,
     context: SslContext,
 }
 
-impl KeptSession {
+impl ResumableSession {
     /// Returns the stored OpenSSL session.
     #[must_use]
     pub fn session(&self) -> &SslSessionRef {
@@ -66,7 +65,7 @@ impl KeptSession {
 }
 
 /// The cell that stores the latest session of one check.
-type SessionCell = Shelf<Option<KeptSession>>;
+type SessionCell = ThreadCell<Option<ResumableSession>>;
 
 /// The OpenSSL state of one check.
 #[derive(Debug)]
@@ -74,7 +73,7 @@ pub(super) struct OpensslState {
     /// The cell for the latest session, or `None` if the check does not resume sessions.
     last: Option<Arc<SessionCell>>,
     /// The cell for a chain that fails verification, or `None` unless the probe is being displayed.
-    rejected_chain: Option<Arc<Shelf<Vec<Certificate>>>>,
+    rejected_chain: Option<Arc<ThreadCell<Vec<Certificate>>>>,
 }
 
 /// A parsed client certificate chain and its private key.
@@ -156,7 +155,7 @@ fn context_builder() -> Result<SslContextBuilder, ErrorStack> {
     builder.set_new_session_callback(|ssl, session| {
         if let Some(last) = session_cell_index().and_then(|index| ssl.ex_data(index)) {
             let context = ssl.ssl_context().to_owned();
-            last.with(|last| *last = Some(KeptSession { session, context }));
+            last.with(|last| *last = Some(ResumableSession { session, context }));
         }
     });
     Ok(builder)
@@ -263,7 +262,7 @@ pub(super) struct OpensslConnection {
     any_name: bool,
     is_established: bool,
     offered: bool,
-    rejected_chain: Option<Arc<Shelf<Vec<Certificate>>>>,
+    rejected_chain: Option<Arc<ThreadCell<Vec<Certificate>>>>,
     failed: Option<Failure>,
 }
 

@@ -28,7 +28,7 @@ use super::trust::{TrustStore, WallClock};
 use super::validity::Validity;
 use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
-use crate::shelf::Shelf;
+use crate::shelf::ThreadCell;
 
 /// Returns the crypto provider for all rustls handshakes.
 ///
@@ -62,7 +62,7 @@ pub(super) fn connect(
 ) -> Result<RustlsConnection, Outcome> {
     let store = store.get_or_insert_with(|| {
         Arc::new(SessionStore {
-            last: Shelf::default(),
+            last: ThreadCell::default(),
             stores_sessions: start.stores_sessions,
         })
     });
@@ -102,7 +102,7 @@ pub(super) fn connect(
 /// that group first avoids a `HelloRetryRequest`, even if the check does not resume sessions.
 #[derive(Debug)]
 pub(super) struct SessionStore {
-    last: Shelf<StoredSession>,
+    last: ThreadCell<StoredSession>,
     stores_sessions: bool,
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use watchfire_probe_core::CheckDraft;
 use watchfire_probe_core::engine::{Inherited, Start};
-use watchfire_probe_core::rate::{Cap, Caps, Pace, Share};
+use watchfire_probe_core::rate::{Cap, Caps, RateLimiter, Share};
 use watchfire_wire::{CheckId, Verdict};
 
 use crate::world::{Net, SECOND, World, tcp_check};
@@ -73,7 +73,7 @@ fn a_failure_continues_at_the_fast_interval() {
 fn a_request_beyond_a_rate_cap_or_without_a_slot_is_ignored() {
     for (slots, per_second, started) in [(4, 1_000_000, 4), (64, 200, 5)] {
         let mut world = World::new(slots);
-        let share = Arc::new(Share::new(Arc::new(Pace::new(per_second))));
+        let share = Arc::new(Share::new(Arc::new(RateLimiter::new(per_second))));
         for n in 0..20 {
             let caps = Caps {
                 address: Some(Cap::new(Arc::clone(&share))),

@@ -15,7 +15,7 @@ use watchfire_probe_core::engine::{
     Completion, During, Engine, EngineConfig, Inherited, Pacing, Report, ReportKind, Slot,
     SocketAction, Start,
 };
-use watchfire_probe_core::rate::{Cap, Caps, Pace, Share};
+use watchfire_probe_core::rate::{Cap, Caps, RateLimiter, Share};
 use watchfire_probe_core::{CheckDraft, Kind, Schedule, Tenant};
 use watchfire_wire::{CheckId, Time, Verdict};
 
@@ -120,7 +120,7 @@ impl World {
     /// Starts 100 checks with a 1 s interval at one address that is limited to 20 probes per
     /// second.
     pub fn start_rate_limited_checks(&mut self, inherit: Option<Inherited>) {
-        let share = Arc::new(Share::new(Arc::new(Pace::new(20))));
+        let share = Arc::new(Share::new(Arc::new(RateLimiter::new(20))));
         let caps = Caps {
             address: Some(Cap::new(share)),
             ..Caps::default()

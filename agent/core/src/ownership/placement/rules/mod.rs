@@ -281,10 +281,10 @@ fn decide_while_probing(facts: &Facts, probing: &Probing) -> RoleChange {
     // This node is not needed if three candidates rank above it and its slot does not win. But
     // members that have just joined may not be ready to probe, so while members are joining, a node
     // that has started keeps paying until another member's slot appears.
-    let just_came = facts.evidence == Evidence::None && facts.settled_at > now;
+    let awaits_joining_members = facts.evidence == Evidence::None && facts.settled_at > now;
     if facts.position >= RANKS_WITHOUT_EVIDENCE
         && !mine
-        && !just_came
+        && !awaits_joining_members
         && !facts.cut_off
         && !facts.has_bug(Mutation::EveryRankProbesWithoutEvidence)
         && !facts.has_bug(Mutation::WeakSlotOpensTheDoor)

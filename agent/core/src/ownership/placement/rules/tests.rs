@@ -4,7 +4,7 @@ use super::*;
 
 const NOW: Time = Time::from_millis(100_000);
 const LONG_AGO: Time = Time::from_millis(1_000);
-const PATIENCE: Duration = Duration::from_millis(800);
+const TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Returns the facts of a low-ranked node for a check that a higher-ranked member probes.
 fn default_facts() -> Facts {
@@ -23,7 +23,7 @@ fn default_facts() -> Facts {
         cut_off: false,
         settled_at: Time::ZERO,
         first_probe_delay: Duration::ZERO,
-        rank_delay: PATIENCE,
+        rank_delay: TIMEOUT,
         afforded_at: NOW,
         start_afforded_at: NOW,
         interval: Duration::from_secs(5),

@@ -3,7 +3,7 @@
 use watchfire_core::io::{Input, Published};
 use watchfire_core::node::{Node, NodeConfig};
 use watchfire_probe_core::{CheckDraft, HostName};
-use watchfire_table::{HeapHome, TableVerdict, Writer, WriterOptions};
+use watchfire_table::{HeapStorage, TableVerdict, Writer, WriterOptions};
 use watchfire_wire::{NodeId, Reason, Time, Verdict};
 
 use super::*;
@@ -59,11 +59,14 @@ fn add_fixed_address_origin(origins: &mut Origins, name: &str, octet: u8) {
     origins.checks.insert(spec.id(), Arc::new(spec));
 }
 
-fn new_node_and_table() -> (Node, Writer<HeapHome>) {
+fn new_node_and_table() -> (Node, Writer<HeapStorage>) {
     let config = NodeConfig::new("me".into(), ([127, 0, 0, 1], 7_946).into());
     let node = Node::new(config, Time::ZERO);
     let options = WriterOptions::new(node.actor(), "me");
-    (node, Writer::open_in(HeapHome::new(), &options, 1).unwrap())
+    (
+        node,
+        Writer::open_in(HeapStorage::new(), &options, 1).unwrap(),
+    )
 }
 
 /// Builds the test configuration numbered `case`. Also returns the table names that it must
@@ -181,7 +184,7 @@ fn add_group(origins: &mut Origins) {
     origins.names.insert("shop".into(), checks);
 }
 
-fn publish_verdict(publisher: &mut Publisher<HeapHome>, id: CheckId, verdict: Verdict) {
+fn publish_verdict(publisher: &mut Publisher<HeapStorage>, id: CheckId, verdict: Verdict) {
     let what = Published {
         verdict,
         reason: Reason::Passed.cause(),
@@ -235,7 +238,7 @@ fn a_large_group_is_recomputed_once_for_many_changes() {
     for id in origins.checks.keys() {
         publish_verdict(&mut publisher, *id, Verdict::Down);
     }
-    let shown = |it: &Publisher<HeapHome>| it.writer.table_entry("shop").unwrap().verdict;
+    let shown = |it: &Publisher<HeapStorage>| it.writer.table_entry("shop").unwrap().verdict;
     assert_eq!(shown(&publisher), TableVerdict::Unknown);
     publisher.write_heartbeat(1);
     assert_eq!(shown(&publisher), TableVerdict::Down);

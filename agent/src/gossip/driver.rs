@@ -5,10 +5,10 @@ use std::sync::Arc;
 use mio::Registry;
 use mio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use watchfire_core::overrides::KeptOverrides;
+use watchfire_core::overrides::PersistedOverrides;
 use watchfire_host::{CpuBudget, Host, NameDemand};
 use watchfire_probe::Prober;
-use watchfire_table::FileHome;
+use watchfire_table::FileStorage;
 use watchfire_wire::{CheckId, Time};
 
 use super::bulk::BulkStreams;
@@ -35,7 +35,7 @@ pub(super) type LoopResult = Result<(), ExitReason>;
 
 /// The state of the gossip thread: the sans-IO `Host`, and the sockets and channels that perform
 /// its I/O.
-pub(super) struct Shell {
+pub(super) struct GossipDriver {
     pub(super) name: String,
     pub(super) started: Time,
     /// Whether this agent is draining, that is, handing over all its checks.
@@ -45,10 +45,10 @@ pub(super) struct Shell {
     pub(super) streams: BulkStreams,
     pub(super) cpu: CpuBudget,
     pub(super) prober: Prober,
-    pub(super) host: Host<FileHome>,
+    pub(super) host: Host<FileStorage>,
     pub(super) sources: super::local::SourceAddresses,
     pub(super) epoch: watch::Sender<u64>,
-    pub(super) kept: watch::Sender<Arc<KeptOverrides>>,
+    pub(super) kept: watch::Sender<Arc<PersistedOverrides>>,
     pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,
     /// Whether `gossip.join` refers to any agent other than this one.
     pub(super) expects_peers: bool,
@@ -56,7 +56,7 @@ pub(super) struct Shell {
     pub(super) recorder: RecorderBatch,
 }
 
-impl Shell {
+impl GossipDriver {
     /// Returns the number of seconds since the gossip thread started.
     pub(super) fn uptime_s(&self) -> u64 {
         clock::now().since(self.started).as_secs()
