@@ -19,8 +19,11 @@ groups:
       - record: fleet_tenant_origin:watchfire_down_pops
         expr: |
           count by (fleet, origin, tenant) (
-            bottomk by (fleet, pop, origin) (1, time() - timestamp(pop:watchfire_origin_not_up{verdict="down"}) < 120)
-            and on (fleet, pop) fleet_pop:watchfire_complete
+            topk by (fleet, pop, origin) (1,
+              pop:watchfire_origin_not_up{verdict="down"}
+              and ignoring (origin, tenant, verdict, reason)
+              (time() - timestamp(pop:watchfire_agents) < 120 and on (fleet, pop) fleet_pop:watchfire_complete)
+            )
           )
       # If POPs disagree about the tenant, the most frequent one applies.
       - record: fleet_origin:watchfire_down_pops
@@ -35,16 +38,22 @@ groups:
           + on (fleet) group_left () sum by (fleet) (fleet_pop:watchfire_complete)
           - on (fleet, origin) group_left () (
               count by (fleet, origin) (
-                group by (fleet, pop, origin) (time() - timestamp(pop:watchfire_origin_not_up) < 120)
-                and on (fleet, pop) fleet_pop:watchfire_complete == 1
+                group by (fleet, pop, origin) (
+                  pop:watchfire_origin_not_up
+                  and ignoring (origin, tenant, verdict, reason)
+                  (time() - timestamp(pop:watchfire_agents) < 120 and on (fleet, pop) fleet_pop:watchfire_complete == 1)
+                )
               )
             or on (fleet, origin) 0 * fleet_origin:watchfire_down_pops
           )
       - record: fleet_pop:watchfire_origins_lost
         expr: |
           count by (fleet, pop) (
-            group by (fleet, pop, origin) (time() - timestamp(pop:watchfire_origin_not_up{verdict="down"}) < 120)
-            and on (fleet, origin) fleet_origin:watchfire_up_pops >= fleet_origin:watchfire_down_pops
+            group by (fleet, pop, origin) (
+              pop:watchfire_origin_not_up{verdict="down"}
+              and on (fleet, origin) fleet_origin:watchfire_up_pops >= fleet_origin:watchfire_down_pops
+              and ignoring (origin, tenant, verdict, reason) time() - timestamp(pop:watchfire_agents) < 120
+            )
           )
           and on (fleet, pop) fleet_pop:watchfire_complete
 
