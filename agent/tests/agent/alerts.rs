@@ -79,6 +79,7 @@ impl Prometheus {
             .arg("--config.file=prometheus.yml")
             .arg("--storage.tsdb.path=data")
             .arg("--web.enable-remote-write-receiver")
+            .arg("--storage.remote.flush-deadline=1s")
             .args(native_histograms.then_some("--enable-feature=native-histograms"))
             .arg(format!("--web.listen-address={address}"))
             .current_dir(folder)
