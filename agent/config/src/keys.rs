@@ -47,6 +47,11 @@ impl OriginDefaults {
         by: None,
     };
 
+    /// Returns whether the defaults have a value for `key`.
+    pub fn sets(&self, key: &str) -> bool {
+        self.keys.has(key)
+    }
+
     /// Marks the defaults as defined in the agent configuration at `file`.
     pub(super) fn with_agent_file(self, file: &Path) -> Self {
         let by = Some(file.to_owned());

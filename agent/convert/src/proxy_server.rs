@@ -20,6 +20,8 @@ pub struct ProxyServer {
     pub needs_address_entries: bool,
     /// Whether the proxy has no active check of the server, so that the origin's check is a default.
     pub is_unchecked: bool,
+    /// Whether the configuration takes the server out of service.
+    pub is_disabled: bool,
     /// The reason why the integration leaves the server to the proxy even if it matches, worded to
     /// follow "because".
     pub obstacle: Option<&'static str>,

@@ -47,7 +47,14 @@ pub(super) fn run_reload_command(options: &ReloadOptions) -> Result<(), Failure>
 /// configuration, and returns a description of the result.
 fn record_load(program: Program, config: Option<&Path>) -> Result<String, Failure> {
     let (proxy, name) = (proxy_of(program), program.name());
-    let agent = AgentConfig::load(config.unwrap_or(Path::new(DEFAULT_CONFIG_PATH)))?;
+    let default = Path::new(DEFAULT_CONFIG_PATH);
+    // The drop-ins also run on a server whose agent is not set up yet.
+    if config.is_none() && matches!(default.try_exists(), Ok(false)) {
+        return Ok(format!(
+            "{DEFAULT_CONFIG_PATH} does not exist, so nothing is followed"
+        ));
+    }
+    let agent = AgentConfig::load(config.unwrap_or(default))?;
     if agent.followed.iter().all(|it| it.proxy.kind != proxy) {
         return Ok(format!("the agent follows no configuration of {name}"));
     }

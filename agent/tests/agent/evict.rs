@@ -76,7 +76,10 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
     });
     assert!(pop.agents[2].log().contains(why));
     let status = pop.agents[2].cli_ok(&["status"]);
-    assert!(status.contains("EVICTED: the other members ignore this agent"), "{status}");
+    assert!(
+        status.contains("EVICTED: the other members ignore this agent"),
+        "{status}"
+    );
     let dropped = |at: usize| pop.agents[at].status()["counters"]["datagrams_of_evicted"].as_u64();
     pop.agents[0].wait("what it sends is dropped", TIMEOUT, || {
         (0..2).any(|at| dropped(at).unwrap() > 0)

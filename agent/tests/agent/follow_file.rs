@@ -45,7 +45,9 @@ fn wait_for_names(agent: &Agent, names: &[&str]) {
 }
 
 fn wait_for_status(agent: &Agent, text: &str) {
-    agent.wait(text, TIMEOUT, || agent.text(&["status"]).contains(text));
+    agent.wait(text, TIMEOUT, || {
+        agent.text(&["status", "--all"]).contains(text)
+    });
 }
 
 /// Returns the origins file that the agent has generated.
@@ -225,16 +227,61 @@ fn an_include_of_another_user_is_a_tenant() {
     chown(agent.home.join("tenant.cfg"), Some(NOBODY), None).unwrap();
     agent.start();
     wait_for_names(agent, &["own/a", "theirs/a"]);
-    wait_for_status(
-        agent,
-        "only a file of root or the agent's user can set client_key",
-    );
+    wait_for_status(agent, "its servers cannot use client_key");
     let text = generated(agent);
     let (own, theirs) = text.split_once("theirs/a").unwrap();
     assert!(
         !own.contains("tenant =") && theirs.contains("tenant.cfg\""),
         "{text}"
     );
+}
+
+#[test]
+fn a_tenants_server_inherits_no_secret() {
+    if !watchfire_testkit::has_root("change the owner of a file") {
+        return;
+    }
+    for keys in [
+        "pool = [{ match = \"*\", path = \"/\", headers_file = \"secret\" }]",
+        "pool = [{ match = \"*\", path = \"/\" }]\n[defaults]\nheaders_file = \"secret\"",
+    ] {
+        let mut pop = follow(
+            "nginx",
+            &(upstream("own", "") + "include tenant.conf;\n"),
+            keys,
+        );
+        let agent = &mut pop.agents[0];
+        crate::support::write_secret(&agent.home.join("secret"), "Authorization: secret\n");
+        write(agent, "tenant.conf", &upstream("theirs", ""));
+        chown(agent.home.join("tenant.conf"), Some(NOBODY), None).unwrap();
+        agent.start();
+        wait_for_status(agent, "its servers cannot use headers_file");
+        wait_for_names(agent, &["own/127.0.0.2:9"]);
+    }
+}
+
+#[test]
+fn a_disabled_server_is_not_checked_and_a_snapshot_can_replace_the_section() {
+    let servers = |state: &str| upstream("a", &format!("server 127.0.0.3:9 {state};"));
+    let mut pop = follow(
+        "nginx",
+        &servers(""),
+        "pool = [{ match = \"a\", window = 3, threshold = 2 }]",
+    );
+    let agent = &mut pop.agents[0];
+    agent.start();
+    wait_for_names(agent, &["a/127.0.0.2:9", "a/127.0.0.3:9"]);
+    write(agent, "proxy.conf", &servers("down"));
+    agent.reload();
+    wait_for_names(agent, &["a/127.0.0.2:9"]);
+    assert_eq!(agent.status()["origin_sources"][0]["skipped"], 0);
+
+    let config = fs::read_to_string(agent.config()).unwrap();
+    let start = config.find("[[origins.follow]]").unwrap();
+    let end = config.find("}]\n").unwrap() + 3;
+    agent.edit(&config[start..end], "files = [\"origins.toml\"]\n");
+    agent.write_origins("[[origin]]\nname = \"a/127.0.0.2:9\"\naddress = \"127.0.0.2:9\"\n");
+    agent.cli_ok(&["reload"]);
 }
 
 #[test]

@@ -301,14 +301,17 @@ impl Cluster<'_> {
         out.add(origin)
     }
 
-    /// Comments out the origin `name` if the configuration takes its endpoint out of service.
-    fn report_status(&self, member: Field<'_>, status: Option<&str>, name: &str) {
+    /// Comments out the origin `name` if the configuration takes its endpoint out of service, and
+    /// returns whether it does.
+    fn report_status(&self, member: Field<'_>, status: Option<&str>, name: &str) -> bool {
         // Envoy's own failed check is no reason to stop checking the endpoint.
         let status = status.filter(|it| !self.has_live_status || *it == "DRAINING");
         if let Some(status @ ("UNHEALTHY" | "DRAINING" | "TIMEOUT")) = status {
             let help = "uncomment the origin when the endpoint returns to service";
             member.disable(format!("{name} has health_status {status}"), help);
+            return true;
         }
+        false
     }
 
     fn read_endpoint(
@@ -349,7 +352,7 @@ impl Cluster<'_> {
             );
             return None;
         }
-        self.report_status(member, status, &name);
+        let is_disabled = self.report_status(member, status, &name);
         let (target, target_port) = check_address.unwrap_or((host, port));
         let target_port = check_port.unwrap_or(target_port);
         let target_ip = target.parse::<IpAddr>().ok();
@@ -372,6 +375,7 @@ impl Cluster<'_> {
             server: crate::ProxyServer::new(self.name, &server_name, host, Some(port)),
         };
         origin.server.needs_address_entries = ip.is_none() && self.checks_each_address;
+        origin.server.is_disabled = is_disabled;
         origin.keys.set("address", join(target, target_port));
         if is_per_address {
             origin.keys.set("addresses", "each");

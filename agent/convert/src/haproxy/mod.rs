@@ -261,6 +261,7 @@ fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServ
     let (check_host, addr_port) = (settings.addr.as_deref()).map_or((host, None), address::split);
     let check_port = settings.port.or(addr_port).or(port);
     ProxyServer {
+        is_disabled: proxy.disabled || settings.disabled,
         check: check_port.map(|port| (check_host.to_owned(), port)),
         obstacle: match (settings.has_agent_check, settings.observes) {
             (true, _) => Some("the sync process does not change a server with `agent-check`"),

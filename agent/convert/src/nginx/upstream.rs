@@ -43,6 +43,7 @@ pub(super) struct Upstream<'a> {
 
 pub(super) struct Server<'a> {
     name: &'a str,
+    is_down: bool,
     origin_name: String,
     pub(super) line: usize,
     target: Target<'a>,
@@ -192,6 +193,7 @@ impl<'a> Upstream<'a> {
             Target::Host(host, port) => ProxyServer::new(self.name, server.name, host, Some(*port)),
             Target::Srv(service) => ProxyServer::new(self.name, server.name, service, Some(0)),
         };
+        described.is_disabled = server.is_down;
         if server.origin_name != format!("{}/{}", self.name, server.name) {
             described.origin.clone_from(&server.origin_name);
         }
@@ -245,6 +247,7 @@ impl<'a> Server<'a> {
         };
         Some(Self {
             name: text,
+            is_down,
             origin_name,
             line,
             target,

@@ -196,7 +196,11 @@ pub(super) fn check_written_config(
         set = read.origins;
     }
     if let Some(text) = followed {
-        let source = Source::from_text(config, text.to_owned()).ok()?;
+        let source = Source::from_text(
+            &config.with_file_name("(followed origins)"),
+            text.to_owned(),
+        )
+        .ok()?;
         let file = watchfire_config::parse(&source, &agent.defaults).ok()?;
         let mut part = watchfire_config::merge(&[&file], &agent.refusal_checker()).ok()?;
         // An origins file takes precedence over a generated origin.

@@ -119,7 +119,7 @@ fn extract_checks(
         let expected = file.validate(&server.keys).ok();
         if !combined
             .zip(expected)
-            .is_some_and(|(a, b)| a.has_checks_of(&b))
+            .is_some_and(|(a, b)| a.1.has_checks_of(&b))
         {
             let pool = &server.pool;
             return Err(format!(

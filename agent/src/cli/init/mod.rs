@@ -141,6 +141,9 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     report.files = vec![agent, key, files::create_dir(&origins_dir)?];
     let followed = plan.as_ref().and_then(|it| it.preview(&config));
     report.follows = followed.is_some();
+    report.origins = followed
+        .as_ref()
+        .map_or(0, |it| it.matches("\n[[origin]]\n").count());
     if let Some((plan, import)) = plan.zip(import.as_mut()) {
         let snapshot = snapshot_path(import.program, &origins_dir);
         if !report.follows {
@@ -244,7 +247,6 @@ fn write_converted_origins<'a>(
     // An empty file would prevent a second run from writing the origins.
     let active = converted.origins.iter().filter(|it| it.off.is_none());
     if converted.origins.is_empty() || !import.is_snapshot {
-        report.origins = if report.follows { active.count() } else { 0 };
         return Ok(());
     }
     let name = program.name().to_lowercase();

@@ -156,7 +156,7 @@ fn size_before_removals(candidate: &Candidate, size: usize) -> usize {
 /// removal was delayed.
 fn delay_pool_removals(
     candidates: &mut [Candidate],
-    _: &OriginSet,
+    set: &OriginSet,
     _: usize,
     agent: &AgentConfig,
 ) -> bool {
@@ -180,7 +180,15 @@ fn delay_pool_removals(
             .iter()
             .filter_map(|it| pool_names(it.selected_content())))
         .collect();
-        let is_lost = |pool: &&String| successors.iter().all(|it| !it.contains(*pool));
+        // A pool is not lost if other files define all of its origins.
+        let names = candidate.old.iter().flat_map(|it| &it.origins.origins);
+        let missing = names
+            .map(|it| &it.name)
+            .filter(|it| !set.origins.names.contains_key(*it));
+        let incomplete: HashSet<_> = missing.flat_map(|it| possible_pools(it)).collect();
+        let is_lost = |pool: &&String| {
+            incomplete.contains(pool.as_str()) && successors.iter().all(|it| !it.contains(*pool))
+        };
         let lost: Vec<_> = old.iter().filter(is_lost).collect();
         let percent = usize::from(agent.removals_max_percent);
         let had = size_before_removals(candidate, old.len());
@@ -195,9 +203,8 @@ fn delay_pool_removals(
         );
         let error = ConfigError::for_file(&candidate.path, what, ALLOW_REMOVALS);
         let is_in_lost_pool = |name: &&Arc<str>| {
-            let pools = name.match_indices('/').map(|(at, _)| &name[..at]);
-            let mut pools = pools.chain([&***name]);
-            pools.any(|pool| lost.binary_search_by(|it| it.as_str().cmp(pool)).is_ok())
+            possible_pools(name)
+                .any(|pool| lost.binary_search_by(|it| it.as_str().cmp(pool)).is_ok())
         };
         let names = candidate.old.iter().flat_map(|it| &it.origins.origins);
         let kept: Vec<_> = (names.map(|it| &it.name).filter(is_in_lost_pool).cloned()).collect();
@@ -206,6 +213,11 @@ fn delay_pool_removals(
         held = true;
     }
     held
+}
+
+/// Returns the names of the pools to which the origin `name` can belong.
+fn possible_pools(name: &str) -> impl Iterator<Item = &str> {
+    (name.match_indices('/').map(|(at, _)| &name[..at])).chain([name])
 }
 
 /// Delays removals that are probably accidental. Returns whether it delayed any.

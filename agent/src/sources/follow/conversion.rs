@@ -9,9 +9,6 @@ use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_config::{ConfigError, is_operators_file};
 use watchfire_convert::{Checks, Converted, ConvertedOrigin, Input, Options, Program};
 
-/// The keys that a file of another user than the operator must not produce.
-const PRIVILEGED_KEYS: [&str; 3] = ["client_key", "headers_file", "mark"];
-
 /// The servers of one version of a proxy's configuration. The state directory holds the version
 /// that the proxy has loaded, as JSON.
 #[derive(Default, Deserialize, Serialize)]
@@ -64,7 +61,7 @@ pub(crate) fn convert(proxy: &ProxyFiles, checks: Checks) -> Result<Converted, C
 }
 
 impl Conversion {
-    /// Lists the servers of `converted`, and applies the restrictions on tenants.
+    /// Lists the servers of `converted`, each with the tenant that defines it, if any.
     ///
     /// # Errors
     ///
@@ -105,7 +102,9 @@ impl Conversion {
             let mut server = Server::new(origin, tenant);
             server.defect = server.defect.map(|cause| format!("{position}: {cause}"));
             conversion.pools.insert(server.pool.clone());
-            conversion.servers.push(server);
+            if !origin.server.is_disabled {
+                conversion.servers.push(server);
+            }
         }
         let pools = converted.uncovered.iter();
         let pools = pools.filter_map(|it| it.server.split('/').next());
@@ -122,26 +121,14 @@ impl Server {
             let checks = Value::try_from(&origin.checks).expect("the values are TOML");
             keys.insert("check".to_owned(), checks);
         }
-        let mut defect = origin.off.clone();
-        if let Some(tenant) = tenant {
-            let is_set = |key: &&str| {
-                let checks = keys.get("check").and_then(Value::as_array).into_iter();
-                keys.contains_key(*key) || checks.flatten().any(|it| it.get(*key).is_some())
-            };
-            if let Some(key) = PRIVILEGED_KEYS.into_iter().find(is_set) {
-                defect = Some(format!(
-                    "only a file of root or the agent's user can set {key}"
-                ));
-            }
-            keys.insert("tenant".to_owned(), tenant.into());
-        }
+        keys.extend(tenant.map(|it| ("tenant".to_owned(), it.into())));
         let pool = Some(&origin.server.pool).filter(|it| !it.is_empty());
         Self {
             name: origin.name.clone(),
             pool: pool.unwrap_or(&origin.name).clone(),
             keys,
             has_check: !origin.server.is_unchecked,
-            defect,
+            defect: origin.off.clone(),
         }
     }
 }

@@ -77,6 +77,12 @@ impl Follower {
         !self.loaded_file.exists() || is_reload && (!is_reported || self.held.is_some())
     }
 
+    /// Deletes the saved conversion, so that it cannot apply if the section returns.
+    pub(super) fn discard(&self) {
+        // The file is absent if no version was ever valid.
+        let _ = std::fs::remove_file(&self.loaded_file);
+    }
+
     /// Adds the changes that a reload would make to `refreshed`.
     pub(super) fn plan(
         &self,
@@ -172,6 +178,7 @@ impl Follower {
         let before = self.held.take();
         let since_ms = before.as_ref().map_or_else(wall_ms, |it| it.since_ms);
         self.held = error.map(|error| self.to_held(error, since_ms));
+        self.is_staged &= self.held.is_none();
         if let Some(held) = &self.held
             && before.is_none_or(|it| it.errors != held.errors)
         {

@@ -115,6 +115,8 @@ impl OriginSource for FollowedFiles {
     fn refresh(&self, agent: &AgentConfig, mode: ReadMode, refreshed: &mut Refreshed) {
         let (mut followers, paths) = (lock(&self.followers), self.generated_files(agent));
         if mode != ReadMode::DryRun {
+            let removed = followers.iter().filter(|(path, _)| !paths.contains(path));
+            removed.for_each(|(_, follower)| follower.discard());
             followers.retain(|path, _| paths.contains(path));
         }
         for (path, followed) in paths.into_iter().zip(&agent.followed) {

@@ -12,6 +12,12 @@ use watchfire_config::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
 use super::conversion::{Conversion, Server};
 use crate::sources::notices::Notices;
 
+/// The keys that refer to secrets, which a tenant's server must not inherit.
+const SECRET_KEYS: [&str; 2] = ["client_key", "headers_file"];
+
+/// The two sets of keys that define when a verdict changes, which exclude each other.
+const RULES: [&[&str]; 2] = [&["rise", "fall"], &["window", "threshold", "initial"]];
+
 /// Returns the text of the origins file at `path` for `conversion`. The file's present content
 /// supplies the last check of a server that has neither a usable conversion nor its own check.
 pub(super) fn render(
@@ -34,52 +40,47 @@ pub(super) fn render(
             continue;
         }
         let (settings, port) = template.map_or((&no_keys, None), |it| (it.keys(), it.port));
-        let lacks_check = !server.has_check
-            && followed.proxy.kind != Proxy::Nginx
-            && !["kind", "path", "check"]
-                .iter()
-                .any(|it| settings.contains_key(*it));
-        let origin = match &server.defect {
+        let (kind, pool) = (followed.proxy.kind, &server.pool);
+        let defines_check = ["kind", "path", "check"]
+            .iter()
+            .any(|it| settings.contains_key(*it));
+        let combined = match &server.defect {
             Some(defect) => Err(defect.clone()),
-            None if lacks_check => Err(format!(
-                "neither the proxy nor [[origins.follow.pool]] defines a check for {:?}",
-                server.pool
+            None if !server.has_check && kind != Proxy::Nginx && !defines_check => Err(format!(
+                "neither the proxy nor [[origins.follow.pool]] defines a check for {pool:?}"
             )),
             None => combine(server, settings, port, &file).map_err(|it| it.what),
         };
-        let Err(cause) = origin.and_then(|it| file.insert(&server.name, it)) else {
+        if let Ok((keys, _)) = &combined {
+            warn_about_settings(server, kind, settings, keys, &mut notices);
+        }
+        let insert = |file: &mut GeneratedFile<'_>, (keys, origin): (Table, ValidOrigin)| {
+            restrict_tenant(server, &keys, &origin, defaults)?;
+            file.insert(&server.name, origin)
+        };
+        let Err(cause) = combined.and_then(|it| insert(&mut file, it)) else {
             continue;
         };
-        let kept = (!server.has_check)
-            .then(|| last.get(&server.name))
-            .flatten();
-        let kept = kept.and_then(|keys| {
-            let mut keys = keys.clone();
-            keys.retain(|key, _| !["addresses", "tenant"].contains(&key));
+        let kept = (!server.has_check).then(|| last.get(&server.name));
+        let kept = kept.flatten().and_then(|last| {
+            let mut keys = last.clone();
+            keys.remove("addresses");
             let current = server.keys.clone().into_iter();
             keys.extend(current.filter(|it| ["address", "addresses", "tenant"].contains(&&*it.0)));
             replace_port(&mut keys, port);
-            // A server that has moved to a tenant's file must not take the operator's secrets along.
-            let has_moved = keys.get("tenant") != last[&server.name].get("tenant");
-            file.validate(&keys).ok().filter(|_| !has_moved)
+            file.validate(&keys).ok().map(|origin| (keys, origin))
         });
-        let outcome = match kept.map(|it| file.insert(&server.name, it)) {
+        let outcome = match kept.map(|it| insert(&mut file, it)) {
             Some(Ok(())) => "the server keeps its last check",
             _ if server.has_check => "the proxy's own check applies",
             _ => "the server is not checked",
         };
         notices.record_skipped_target(&server.name, &cause, outcome);
     }
-    let unused = followed
-        .pools
-        .iter()
-        .zip(is_used)
-        .filter(|it| !it.1 && !it.0.skip);
-    for (template, _) in unused {
-        let pattern = template.patterns[0].as_str();
-        notices.record_warning(&format!(
-            "the settings for the pool {pattern:?} apply to no server"
-        ));
+    let templates = followed.pools.iter().zip(is_used);
+    for (template, _) in templates.filter(|(it, is_used)| !is_used && !it.skip) {
+        let pool = template.patterns[0].as_str();
+        notices.record_warning(&format!("the settings for {pool:?} apply to no server"));
     }
     (conversion.warnings.iter()).for_each(|it| notices.record_warning(it));
     // A pool whose servers have returned to the proxy's own check does not count as removed.
@@ -87,31 +88,93 @@ pub(super) fn render(
     (file.render(&followed.proxy.to_string()), notices)
 }
 
-/// Returns the origin of `server`, in which `settings` and `port` replace the converted values.
+/// Warns if `settings` have another effect on `server` than the operator probably expects. `keys` is
+/// the result of combining the two.
+fn warn_about_settings(
+    server: &Server,
+    proxy: Proxy,
+    settings: &Table,
+    keys: &Table,
+    notices: &mut Notices,
+) {
+    let pool = &server.pool;
+    for (key, value) in settings {
+        if !keys.contains_key(key) {
+            notices.record_warning(&format!(
+                "{key} does not apply to the checks of {pool:?}; also set kind, or narrow the pattern"
+            ));
+        }
+        let differs = server.keys.get(key).is_some_and(|it| it != value);
+        if differs && proxy == Proxy::Envoy && server.has_check {
+            notices.record_warning(&format!(
+                "Envoy's own check of {pool:?} has another {key} than [[origins.follow.pool]], \
+                 whose value applies"
+            ));
+        }
+    }
+}
+
+/// Fails if `server` belongs to a tenant, and its `origin` would use a packet mark or a secret.
+fn restrict_tenant(
+    server: &Server,
+    keys: &Table,
+    origin: &ValidOrigin,
+    defaults: &OriginDefaults,
+) -> Result<(), String> {
+    let Some(file) = server.keys.get("tenant") else {
+        return Ok(());
+    };
+    let checks = keys.get("check").and_then(Value::as_array);
+    let is_set = |key: &&str| {
+        keys.contains_key(*key)
+            || checks
+                .into_iter()
+                .flatten()
+                .any(|it| it.get(*key).is_some())
+    };
+    let is_inherited =
+        |key: &&str| defaults.sets(key) && (origin.kind != "tcp" || checks.is_some());
+    let own = SECRET_KEYS.into_iter().chain(["mark"]).find(is_set);
+    match own.or_else(|| SECRET_KEYS.into_iter().find(is_inherited)) {
+        Some(key) => Err(format!(
+            "{file} is owned by neither root nor the agent's user, so its servers cannot use {key}"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns the keys and the origin of `server`, in which `settings` and `port` replace the converted
+/// values.
 pub(crate) fn combine(
     server: &Server,
     settings: &Table,
     port: Option<u16>,
     file: &GeneratedFile<'_>,
-) -> Result<ValidOrigin, InvalidOrigin> {
+) -> Result<(Table, ValidOrigin), InvalidOrigin> {
     let mut keys = server.keys.clone();
     // A path turns the default TCP check into an HTTP check.
     if !server.has_check && settings.contains_key("path") && keys.get("kind") == Some(&"tcp".into())
     {
         keys.insert("kind".to_owned(), "http".into());
     }
+    for (chosen, other) in [(RULES[0], RULES[1]), (RULES[1], RULES[0])] {
+        if chosen.iter().any(|it| settings.contains_key(*it)) {
+            keys.retain(|key, _| !other.contains(&key));
+        }
+    }
     keys.extend(settings.clone());
+    // A tenant chooses the names of its pools, and must not choose its quota with them.
+    if let Some(tenant) = server.keys.get("tenant") {
+        keys.insert("tenant".to_owned(), tenant.clone());
+    }
     replace_port(&mut keys, port);
     loop {
         match file.validate(&keys) {
             Err(error) if error.is_inapplicable_key() => {
-                error
-                    .key
-                    .as_ref()
-                    .and_then(|key| keys.remove(key))
-                    .ok_or(error)?;
+                let removed = error.key.as_ref().and_then(|key| keys.remove(key));
+                removed.ok_or(error)?;
             }
-            result => return result,
+            result => return result.map(|origin| (keys, origin)),
         }
     }
 }
