@@ -222,7 +222,15 @@ fn an_include_of_another_user_is_a_tenant() {
     let mut pop = follow("haproxy", &backend("own", ""), "");
     let agent = &mut pop.agents[0];
     agent.edit("[\"proxy.conf\"]", "[\"proxy.conf\", \"tenant.cfg\"]");
-    let secret = " server b 127.0.0.3:9 check ssl verify none crt /etc/ssl/private/key.pem";
+    let script = "umask 077; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+                  -subj /CN=operator -keyout key -out certificate; cat key certificate > key.pem";
+    let mut shell = std::process::Command::new("sh");
+    watchfire_testkit::run_ok(shell.args(["-ec", script]).current_dir(&agent.home));
+    let key = agent.home.join("key.pem");
+    let secret = &format!(
+        " server b 127.0.0.3:9 check ssl verify none crt {}",
+        key.display()
+    );
     write(agent, "tenant.cfg", &backend("theirs", secret));
     chown(agent.home.join("tenant.cfg"), Some(NOBODY), None).unwrap();
     agent.start();

@@ -159,6 +159,14 @@ impl Case {
                 ours.insert(self.ours.label_ports(name), up);
             }
         }
+        // A server with a host name follows the entry of its address.
+        for (name, up) in ours.clone() {
+            let server = name.rsplit_once('/').map(|it| it.0);
+            if let Some(server) = server.filter(|it| theirs.contains_key(*it)) {
+                ours.remove(&name);
+                ours.insert(server.to_owned(), up);
+            }
+        }
         (theirs.is_empty() || theirs != ours)
             .then(|| format!("verdicts\n    program: {theirs:?}\n    agent:   {ours:?}"))
     }
