@@ -495,9 +495,14 @@ impl<H: Storage> Host<H> {
                 Effect::Probe(self.one_off_probe_command(check, ask)?)
             }
             Output::Publish { check, what } => {
+                // The table must not show Up between a local Down and a shared one.
+                let is_up = what.is_some_and(|it| it.verdict == Verdict::Up);
+                if is_up {
+                    self.observe_shared_verdict(now, check, true);
+                }
                 let effect = self.publish_verdict(check, what, wall_ms);
-                if what.is_none_or(|it| it.verdict != Verdict::Up) {
-                    self.cancel_local_check(now, check);
+                if !is_up {
+                    self.observe_shared_verdict(now, check, false);
                 }
                 effect
             }

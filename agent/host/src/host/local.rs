@@ -127,6 +127,16 @@ impl<H: Storage> Host<H> {
         self.update_throttling(now, check, false);
     }
 
+    /// Stops or resumes the local check of `check`, whose shared verdict has changed.
+    pub(super) fn observe_shared_verdict(&mut self, now: Time, check: CheckId, is_up: bool) {
+        if let Some(reason) = self.local.checks.on_shared_verdict(now, check, is_up) {
+            self.set_local_down(now, check, reason);
+        }
+        if !is_up {
+            (self.publisher).set_check_throttled(check, false, self.wall_ms(now));
+        }
+    }
+
     /// Leaves `check` to the proxy's own check from the time that a limit `has_denied` one of its
     /// local probes until its local check is idle.
     fn update_throttling(&mut self, now: Time, check: CheckId, has_denied: bool) {

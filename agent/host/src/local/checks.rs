@@ -86,7 +86,19 @@ enum State {
     Deciding(Decision),
     Down {
         passes: u8,
+        reason: Reason,
     },
+    /// The check was Down here before the shared verdict was, and waits for that to become Up.
+    Suspended(Reason),
+}
+
+impl State {
+    const fn down_reason(self) -> Option<Reason> {
+        match self {
+            Self::Down { reason, .. } => Some(reason),
+            _ => None,
+        }
+    }
 }
 
 /// The delay before a report of one kind may cause another probe.
@@ -203,7 +215,31 @@ impl LocalChecks {
 
     /// Stops the local check `id`. Returns whether it was Down.
     pub(crate) fn cancel(&mut self, id: CheckId) -> bool {
-        (self.take(id)).is_some_and(|it| matches!(it.state, State::Down { .. }))
+        (self.take(id)).is_some_and(|it| it.state.down_reason().is_some())
+    }
+
+    /// Handles a shared verdict of `id`, and returns a change like [`on_result`](Self::on_result).
+    /// Any verdict but Up stops the local check. A local Down returns with the next Up until one
+    /// probe passes, because the origin may still block this server.
+    pub(crate) fn on_shared_verdict(
+        &mut self,
+        now: Time,
+        id: CheckId,
+        is_up: bool,
+    ) -> Option<Option<Reason>> {
+        let mut check = self.take(id)?;
+        let (before, passes) = (check.state, check.pace.rise.saturating_sub(1));
+        (check.state, check.due) = match (before, is_up) {
+            (State::Suspended(reason), true) => (State::Down { passes, reason }, now),
+            (State::Down { reason, .. }, false) => (State::Suspended(reason), check.expires_at()),
+            (State::Suspended(_), false) | (_, true) => (before, check.due),
+            (_, false) => return None,
+        };
+        check.started_at = check.started_at.filter(|_| is_up);
+        let change = (check.state.down_reason() != before.down_reason())
+            .then_some(check.state.down_reason());
+        self.insert(id, check);
+        change
     }
 
     /// Returns the next check whose timer has expired. The caller must then call
@@ -215,9 +251,7 @@ impl LocalChecks {
             let check = &self.all[&id];
             match check.state {
                 _ if check.is_idle() => _ = self.take(id),
-                _ if check.is_outdated(now) => {
-                    return Some((id, Step::Cancel));
-                }
+                _ if check.expires_at() <= now => return Some((id, Step::Cancel)),
                 State::Passing(_) => return Some((id, Step::First)),
                 State::Deciding(decision) => return Some((id, Step::Decide(decision))),
                 _ => return Some((id, Step::Probe)),
@@ -276,16 +310,15 @@ impl LocalChecks {
         }
         let mut change = None;
         match (check.state, outcome) {
-            (State::Down { passes }, Outcome::Pass) if passes + 1 >= pace.rise => {
+            (State::Down { passes, .. }, Outcome::Pass) if passes + 1 >= pace.rise => {
                 return Some(None);
             }
-            (State::Down { passes }, Outcome::Pass) => {
-                check.state = State::Down { passes: passes + 1 };
-                check.due = started_at + pace.fast;
-            }
-            (State::Down { .. }, _) => {
-                check.state = State::Down { passes: 0 };
-                check.due = started_at + pace.down;
+            (State::Down { passes, reason }, _) => {
+                let (passes, gap) = match outcome {
+                    Outcome::Pass => (passes + 1, pace.fast),
+                    _ => (0, pace.down),
+                };
+                (check.state, check.due) = (State::Down { passes, reason }, started_at + gap);
             }
             (State::Deciding(decision), Outcome::Fail(reason)) => {
                 let decision = Decision { reason, ..decision };
@@ -296,7 +329,8 @@ impl LocalChecks {
                     self.defer(now, id, clearance);
                     return None;
                 }
-                (check.state, check.due) = (State::Down { passes: 0 }, started_at + pace.down);
+                check.state = State::Down { passes: 0, reason };
+                check.due = started_at + pace.down;
                 if self.mutations.is_enabled(Mutation::LocalDownNeverEnds) {
                     check.due = Time::NEVER;
                 }
@@ -374,8 +408,9 @@ impl LocalCheck {
             && self.due == Time::NEVER
     }
 
-    fn is_outdated(&self, now: Time) -> bool {
-        now.since(self.measured_at) > self.pace.down.max(self.pace.fast) + LOCAL_UNMEASURED_MAX
+    /// Returns the time at which the check ends unless a probe passes or fails.
+    fn expires_at(&self) -> Time {
+        self.measured_at + self.pace.down.max(self.pace.fast) + LOCAL_UNMEASURED_MAX
     }
 
     /// Returns the time of the next probe or, for an idle check, of its removal.
@@ -498,8 +533,25 @@ mod tests {
             checks.poll_due(now) == Some((ID, Step::Cancel))
                 || checks.try_start_probe(now, ID, || false)
         });
-        assert_eq!(cancelled_s, Some(9 + LOCAL_UNMEASURED_MAX.as_secs()));
+        assert_eq!(cancelled_s, Some(8 + LOCAL_UNMEASURED_MAX.as_secs()));
         assert!(checks.cancel(ID));
+    }
+
+    #[test]
+    fn a_local_down_returns_after_a_shared_down_until_one_probe_passes() {
+        let (down, at) = (Some(Reason::ConnectRefused), Time::from_millis);
+        for (outcome, probes, changes) in [
+            (REFUSED, vec![30, 35], vec![]),
+            (Outcome::Pass, vec![30], vec![None]),
+        ] {
+            let checks = &mut LocalChecks::default();
+            run(checks, 0..4, &[FailureKind::Connection], REFUSED);
+            assert_eq!(checks.on_shared_verdict(at(4_000), ID, true), None);
+            assert_eq!(checks.on_shared_verdict(at(4_000), ID, false), Some(None));
+            assert_eq!(run(checks, 4..30, &[], REFUSED), (vec![], vec![]));
+            assert_eq!(checks.on_shared_verdict(at(30_000), ID, true), Some(down));
+            assert_eq!(run(checks, 30..40, &[], outcome), (probes, changes));
+        }
     }
 
     #[test]

@@ -70,9 +70,13 @@ pub(crate) fn plan_run(options: &Options, rng: &mut SeededRng) -> Plan {
 
 fn plan_startup(options: &Options, rng: &mut SeededRng, plan: &mut Plan) -> u64 {
     plan.push((0, Action::Phase(Phase::Settle)));
+    let mut has_late_host = false;
     for host in 0..options.nodes {
         let at_us = rng.below(500_000);
-        if options.faults.contains(Fault::LateConfig) && rng.chance(0.5) {
+        // An enabled fault must occur in every run.
+        let is_last_chance = host + 1 == options.nodes && !has_late_host;
+        if options.faults.contains(Fault::LateConfig) && (rng.chance(0.5) || is_last_chance) {
+            has_late_host = true;
             let late = sample_checks(rng, options.checks, 0.5);
             plan.push((
                 at_us,

@@ -114,6 +114,7 @@ impl RareState {
             until: None,
             times: 0,
             was_late: false,
+            was_overruled: false,
         },
         carried: None,
         outdated: None,
@@ -215,6 +216,8 @@ pub(crate) struct Backoff {
     times: u8,
     /// Whether the check was given up only because of a brief overload.
     was_late: bool,
+    /// Whether peers reached the origin while it failed here, and no probe has passed here since.
+    pub(crate) was_overruled: bool,
 }
 
 impl Check {

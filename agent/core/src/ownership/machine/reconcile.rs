@@ -80,6 +80,7 @@ impl Reconciler<'_, '_> {
         let (current, good) = (check.generation == report.generation, !check.is_down());
         let (interval, timeout) = (check.meta.interval, check.meta.timeout);
         let family = family_of(check.meta.network);
+        let was_overruled = check.rare_state().backoff.was_overruled;
         let Some(probing) = check.probing_mut().filter(|_| current) else {
             self.ctx.counters.stale_reports += 1;
             self.assignments.count_stale_probe(report);
@@ -97,6 +98,18 @@ impl Reconciler<'_, '_> {
             } => {
                 self.assignments
                     .count_probe(self.ctx, report.check, probing);
+                // An origin that still blocks this node stays with the member that measures it.
+                let has_failed = (verdict == Verdict::Down) == (contrary == 0);
+                if was_overruled
+                    && has_failed
+                    && self.slot_view(ix).is_measured_by_other(self.ctx.local_id())
+                {
+                    return self.on_overruled(ix, 1);
+                }
+                let check = &mut self.checks[ix];
+                let Some(probing) = check.probing_mut() else {
+                    return;
+                };
                 let took = Duration::from_micros(latency_us.into());
                 let before = probing.streak;
                 probing.streak = Streak::after_probe(before, now, reason, took);
@@ -548,7 +561,8 @@ impl Reconciler<'_, '_> {
             .saturating_mul(before)
             .min(config.retry_max);
         check.update_rare_state(|rare| {
-            (rare.backoff).start(now + turn, retry, config.retry_max, brief)
+            (rare.backoff).start(now + turn, retry, config.retry_max, brief);
+            rare.backoff.was_overruled = dissented > 0;
         });
         let id = check.id;
         let priority = self.roster.ranks.score(self.ctx.local_id(), id);

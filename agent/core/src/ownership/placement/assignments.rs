@@ -98,7 +98,7 @@ impl Assignments {
         ctx.out.push_back(Output::Start {
             check: check.id,
             generation: check.generation,
-            inherit: winner.and_then(inherited_state),
+            inherit: winner.and_then(|winner| inherited_state(winner, timing)),
             first,
         });
     }
@@ -233,15 +233,16 @@ impl Assignments {
 }
 
 /// Returns the state from which a check's new owner continues: the verdict in `authored`, and the
-/// number of consecutive results that contradicted it.
-fn inherited_state(authored: AuthoredSlot) -> Option<Inherit> {
+/// number of consecutive results that contradicted it. A catch-up probe replaces the last of those,
+/// because two results from one interval would change the verdict too early.
+fn inherited_state(authored: AuthoredSlot, timing: FirstProbe) -> Option<Inherit> {
     let value = authored.slot.value;
     // A Down that is not current needs `fall` failures again.
     let is_expired = value.verdict == Verdict::Down && is_unconfirmed(authored);
     (value.verdict != Verdict::Unknown && !is_expired).then_some(Inherit {
         verdict: value.verdict,
         contrary: if authored.slot.hold.is_released() {
-            value.contrary
+            (value.contrary).saturating_sub(u8::from(timing == FirstProbe::CatchUp))
         } else {
             0
         },
