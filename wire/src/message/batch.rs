@@ -3,7 +3,6 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::replica::{ArchivedDelta, ArchivedSlot, Delta};
-use super::swim::{Rumor, rumor_bytes};
 use super::{DecodeError, EncodeError, serialize_into_frame, validate_archived};
 use crate::frame::{FrameBuf, OVERHEAD_BYTES, Unsealed};
 use crate::ids::{Actor, NodeId};
@@ -58,6 +57,40 @@ impl RecentHead {
     }
 }
 
+/// A member's new digest of checks, which is the only change of its profile since its last incarnation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChecksUpdate {
+    /// The member whose checks have changed.
+    pub node: NodeId,
+    /// The new value of [`Profile::checks`](super::swim::Profile::checks).
+    pub checks: u64,
+    /// The incarnation that has this digest.
+    pub incarnation: u32,
+    /// The low bits of the epoch and the boot ID, which tell the member's instances apart.
+    instance: u32,
+}
+
+impl ChecksUpdate {
+    /// Creates the update with which `actor` starts `incarnation`.
+    #[must_use]
+    pub const fn new(actor: Actor, incarnation: u32, checks: u64) -> Self {
+        Self {
+            node: actor.node,
+            checks,
+            incarnation,
+            instance: (actor.epoch ^ actor.boot) as u32,
+        }
+    }
+
+    /// Returns whether this update directly follows `incarnation` of `actor`.
+    #[must_use]
+    pub fn follows(&self, actor: Actor, incarnation: u32) -> bool {
+        (incarnation.checked_add(1))
+            .is_some_and(|next| *self == Self::new(actor, next, self.checks))
+    }
+}
+
 /// Deltas that the receiver applies if they continue its copies of the logs. It does not reply.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -71,12 +104,12 @@ pub struct BatchPacket {
     pub deltas: Vec<Delta>,
     /// The heads of earlier batches, which reveal to the receiver that it has missed one.
     pub heads: Vec<RecentHead>,
-    /// The profiles of members whose checks have changed. They travel like deltas, and not as gossip.
-    pub rumors: Vec<Rumor>,
+    /// The new digests of members whose checks have changed. They travel like deltas, and not as gossip.
+    pub digests: Vec<ChecksUpdate>,
 }
 
 impl BatchPacket {
-    /// The maximum size of a frame without deltas, heads and rumors, in bytes.
+    /// The maximum size of a frame without deltas, heads and digests, in bytes.
     const EMPTY_BYTES: usize = OVERHEAD_BYTES + size_of::<ArchivedBatchPacket>() + BUFFER_ALIGN;
 
     /// Creates an empty submission.
@@ -87,7 +120,7 @@ impl BatchPacket {
             route: None,
             deltas: Vec::new(),
             heads: Vec::new(),
-            rumors: Vec::new(),
+            digests: Vec::new(),
         }
     }
 
@@ -98,12 +131,12 @@ impl BatchPacket {
             / size_of::<ArchivedSlot>()
     }
 
-    /// Distributes `deltas` and then `rumors` over submissions whose frames have at most `max_bytes`.
+    /// Distributes `deltas` and then `digests` over submissions whose frames have at most `max_bytes`.
     #[must_use]
     pub fn pack(
         from: Actor,
         deltas: Vec<Delta>,
-        rumors: Vec<Rumor>,
+        digests: Vec<ChecksUpdate>,
         max_bytes: usize,
     ) -> Vec<Self> {
         let mut packets: Vec<Self> = Vec::new();
@@ -117,9 +150,9 @@ impl BatchPacket {
             let last = make_room(&mut packets, delta_bytes(&delta));
             packets[last].deltas.push(delta);
         }
-        for rumor in rumors {
-            let last = make_room(&mut packets, rumor_bytes(&rumor));
-            packets[last].rumors.push(rumor);
+        for digest in digests {
+            let last = make_room(&mut packets, size_of::<ArchivedChecksUpdate>());
+            packets[last].digests.push(digest);
         }
         packets
     }
@@ -131,11 +164,8 @@ impl BatchPacket {
     }
 
     fn bytes_without_heads(&self) -> usize {
-        let deltas = self.deltas.iter().map(delta_bytes);
-        Self::EMPTY_BYTES
-            + deltas
-                .chain(self.rumors.iter().map(rumor_bytes))
-                .sum::<usize>()
+        let deltas: usize = self.deltas.iter().map(delta_bytes).sum();
+        Self::EMPTY_BYTES + deltas + self.digests.len() * size_of::<ArchivedChecksUpdate>()
     }
 
     /// Writes the packet into `frame`, like [`encode`](super::encode).
@@ -166,6 +196,17 @@ const fn delta_bytes(delta: &Delta) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_digest_follows_only_the_previous_incarnation_of_its_instance() {
+        let (node, epoch, boot) = (NodeId(1), 2, 4);
+        let actor = Actor { node, epoch, boot };
+        let update = ChecksUpdate::new(actor, 5, 6);
+        assert!(update.follows(actor, 4));
+        assert!(!update.follows(actor, 3) && !update.follows(actor, 5));
+        assert!(!update.follows(Actor { epoch: 3, ..actor }, 4));
+        assert_eq!(size_of::<ArchivedChecksUpdate>(), 24);
+    }
 
     /// A change of these bytes would break a POP that mixes versions.
     #[test]

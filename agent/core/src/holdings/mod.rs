@@ -279,7 +279,8 @@ impl Holdings {
         }
         self.enforce_prefix_limit();
         self.advertise_at = self.advertise_at.min(now + self.config.gather);
-        self.recount_differing_members();
+        let own = self.own.hash();
+        self.set_differing_members(self.members.values().filter(|&&hash| hash != own).count());
         self.schedule_unknown_set_queries(now);
     }
 
@@ -296,14 +297,15 @@ impl Holdings {
         if before == hash {
             return;
         }
-        self.recount_differing_members();
+        let differs = |hash: Option<u64>| usize::from(hash.is_some_and(|it| it != self.own.hash()));
+        self.set_differing_members(self.differing_members + differs(hash) - differs(before));
         let Some(hash) = hash else { return };
         // A new member without checks changes no ranking. A member that loses all of its checks can
         // change the ranking of every check.
         self.all_moved |= hash == 0 && before.is_some();
         if self.known.contains_key(&hash) {
             self.moved.insert(hash);
-        } else {
+        } else if hash != self.own.hash() && !self.asked.contains_key(&hash) {
             self.schedule_unknown_set_queries(now);
         }
     }
@@ -510,9 +512,7 @@ impl Holdings {
         }
     }
 
-    fn recount_differing_members(&mut self) {
-        let own = self.own.hash();
-        let differing_members = self.members.values().filter(|&&hash| hash != own).count();
+    fn set_differing_members(&mut self, differing_members: usize) {
         let before = core::mem::replace(&mut self.differing_members, differing_members);
         self.became_identical = differing_members == 0 && (self.became_identical || before > 0);
     }

@@ -26,6 +26,7 @@ impl Node {
         self.swim.set_send_allowance(spare);
         self.swim.set_overload_level(self.load.lateness_level(now));
         self.replicator.set_send_budget(spare);
+        self.replicator.set_late(self.load.is_behind_schedule(now));
         self.swim
             .set_pop_time(now, self.overrides.clock().now_ms(now));
         let pop_ms = self.overrides.clock().now_or_local_ms(now);
@@ -266,10 +267,10 @@ impl Node {
         profile.keys = self.transport.gate.keys().key_ids();
         if self.phase == Phase::Ready
             && self.replicator.uses_batches(now)
-            && let Some(rumor) =
+            && let Some(digest) =
                 (self.swim).set_checks_for_broadcast(now, &profile, &mut self.swim_out)
         {
-            self.replicator.broadcast_rumor(now, rumor);
+            self.replicator.broadcast_digest(now, digest);
         }
         self.swim
             .set_profile(now, profile.clone(), &mut self.swim_out);

@@ -172,7 +172,7 @@ impl Node {
             && self.accept_member_packet(Actor::from(&archived.from), from)
             && let Ok(packet) = rkyv::deserialize::<BatchPacket, Failure>(archived)
         {
-            (self.swim).handle_broadcast_rumors(now, from, &archived.rumors, &mut self.swim_out);
+            (self.swim).handle_broadcast_digests(now, &packet.digests, &mut self.swim_out);
             (self.replicator).handle_batch(now, packet, &mut self.replica_out);
         }
     }

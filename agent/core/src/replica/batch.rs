@@ -8,9 +8,8 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-use watchfire_wire::message::batch::{BatchPacket, RecentHead, Route};
+use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate, RecentHead, Route};
 use watchfire_wire::message::replica::Head;
-use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::context::Ctx;
@@ -25,9 +24,11 @@ pub(super) struct Broadcast {
     pub(super) is_supported: bool,
     /// The time until which the next batch is expected. It has passed during a mass event.
     pub(super) flowing_until: Time,
+    /// Whether this node is overloaded. The collector then probably is too, and needs more time.
+    pub(super) is_late: bool,
     pub(super) outbox: Vec<(SocketAddr, BatchPacket)>,
     pending: BTreeMap<Actor, Update>,
-    rumors: Vec<Rumor>,
+    digests: Vec<ChecksUpdate>,
     /// The heads of the recent batches, newest first, each with the time at which it expires.
     recent: VecDeque<(Time, Head)>,
     /// The time of the last batch, the collector that it named, and the end of the wait for it.
@@ -47,9 +48,17 @@ struct Update {
 }
 
 impl Broadcast {
+    fn extend_if_late(&self, wait: Duration) -> Duration {
+        wait * if self.is_late {
+            limits::BATCH_LATE_FACTOR
+        } else {
+            1
+        }
+    }
+
     /// Queues the slots of `actor` above `above`.
     pub(super) fn queue_update(&mut self, now: Time, actor: Actor, above: u64) {
-        let (submitted, expires) = (0, now + BATCH_MEMORY);
+        let (submitted, expires) = (0, now + self.extend_if_late(BATCH_MEMORY));
         let new = Update {
             above,
             submitted,
@@ -59,16 +68,16 @@ impl Broadcast {
         (update.above, self.due) = (update.above.min(above), now);
     }
 
-    /// Queues `rumor`, which is sent only once. A comparison of member lists repairs its loss.
-    pub(super) fn queue_rumor(&mut self, now: Time, rumor: Rumor) {
-        self.rumors.truncate(watchfire_wire::limits::MEMBERS);
-        self.rumors.push(rumor);
+    /// Queues `digest`, which is sent only once. A comparison of member lists repairs its loss.
+    pub(super) fn queue_digest(&mut self, now: Time, digest: ChecksUpdate) {
+        self.digests.truncate(watchfire_wire::limits::MEMBERS);
+        self.digests.push(digest);
         self.due = now;
     }
 
     /// Returns the time at which updates must be sent next, or [`Time::NEVER`] if none is queued.
     pub(super) fn next_timeout(&self) -> Time {
-        match self.pending.is_empty() && self.rumors.is_empty() {
+        match self.pending.is_empty() && self.digests.is_empty() {
             true => Time::NEVER,
             false => self.due.max(self.paused_until),
         }
@@ -106,7 +115,7 @@ impl Ctx<'_> {
         let batch_at = last.map_or(now, |(at, ..)| at + self.batch_interval());
         let collector = last.and_then(|(_, collector, _)| self.find_live_peer(collector));
         if self.peers.is_empty() {
-            self.broadcast.rumors.clear();
+            self.broadcast.digests.clear();
             return self.broadcast.pending.clear();
         } else if collector.is_none() && now < batch_at {
             return self.broadcast.due = batch_at;
@@ -136,11 +145,11 @@ impl Ctx<'_> {
         };
         let state = &mut *self.broadcast;
         (state.due, state.paused_until) = (last.map_or(now, |(.., timeout)| timeout), now + pause);
-        let mut rumors = core::mem::take(&mut state.rumors);
-        rumors.retain(|_| state.is_supported);
+        let mut digests = core::mem::take(&mut state.digests);
+        digests.retain(|_| state.is_supported);
         // No author must always lose its turn in a backlog.
         self.rng.shuffle(&mut deltas);
-        let packets = BatchPacket::pack(me, deltas, rumors, bytes);
+        let packets = BatchPacket::pack(me, deltas, digests, bytes);
         match collector.filter(|_| packets.len() <= BATCH_DATAGRAMS) {
             Some(peer) => {
                 (state.outbox).extend(packets.into_iter().map(|packet| (peer.addr, packet)))
@@ -160,7 +169,7 @@ impl Ctx<'_> {
             (route.is_mass_event, packets) = (true, vec![BatchPacket::new(me)]);
         }
         let later = packets.split_off(packets.len().min(BATCH_DATAGRAMS));
-        (self.broadcast.rumors).extend(later.into_iter().flat_map(|packet| packet.rumors));
+        (self.broadcast.digests).extend(later.into_iter().flat_map(|packet| packet.digests));
         // Other authors submit again what this batch omits.
         self.broadcast.pending.retain(|actor, _| *actor == me);
         for packet in packets {
@@ -175,9 +184,10 @@ impl Ctx<'_> {
         let (now, me) = (self.now, self.store.local_actor());
         let jitter = self.config.echo_spacing / 64 * self.rng.random_below(64) as u32;
         let state = &mut *self.broadcast;
-        state.last = Some((now, route.collector, now + BATCH_TIMEOUT + jitter));
+        let timeout = now + state.extend_if_late(BATCH_TIMEOUT);
+        state.last = Some((now, route.collector, timeout + state.extend_if_late(jitter)));
         // A further datagram of this batch may still contain a submitted delta.
-        (state.due, state.flowing_until) = (now + self.config.notify_spacing, now + BATCH_TIMEOUT);
+        (state.due, state.flowing_until) = (now + self.config.notify_spacing, timeout);
         (state.pending.values_mut()).for_each(|update| update.submitted = 0);
         if route.is_mass_event {
             (state.flowing_until, state.pending) = (now, BTreeMap::new());

@@ -8,9 +8,8 @@ use core::net::SocketAddr;
 
 use rkyv::Archived;
 use rkyv::rancor::Failure;
-use watchfire_wire::message::batch::BatchPacket;
+use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate};
 use watchfire_wire::message::replica::{ArchivedReplica, Claim, Cover, Floor, Head};
-use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::batch::Broadcast;
@@ -137,14 +136,19 @@ impl Replicator {
         self.broadcast.is_supported = is_supported;
     }
 
+    /// Sets whether this node is overloaded.
+    pub(crate) const fn set_late(&mut self, is_late: bool) {
+        self.broadcast.is_late = is_late;
+    }
+
     /// Returns whether this node's updates travel in batches.
     pub(crate) fn uses_batches(&mut self, now: Time) -> bool {
         self.split_borrow(now, &mut Vec::new()).0.uses_batches()
     }
 
-    /// Queues `rumor` for the next batch.
-    pub(crate) fn broadcast_rumor(&mut self, now: Time, rumor: Rumor) {
-        self.broadcast.queue_rumor(now, rumor);
+    /// Queues `digest` for the next batch.
+    pub(crate) fn broadcast_digest(&mut self, now: Time, digest: ChecksUpdate) {
+        self.broadcast.queue_digest(now, digest);
     }
 
     /// Removes and returns the batches and submissions that this node must send.

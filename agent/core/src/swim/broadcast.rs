@@ -3,23 +3,21 @@
 //! One edit changes every member's profile. Gossip sends each of those rumors up to twelve times per
 //! member, whereas a batch sends it once. A comparison of views repairs a lost batch.
 
-use core::net::SocketAddr;
-
 use watchfire_wire::Time;
-use watchfire_wire::message::swim::{ArchivedRumor, Profile, Rumor};
+use watchfire_wire::message::batch::ChecksUpdate;
+use watchfire_wire::message::swim::Profile;
 
-use super::members::apply::Delivery;
-use super::{Membership, Output};
+use super::{Membership, Output, State};
 
 impl Membership {
-    /// Sets this node's profile if only its digest of checks differs, and returns the rumor that the
+    /// Sets this node's profile if only its digest of checks differs, and returns the update that the
     /// caller must broadcast. Changes nothing and returns `None` otherwise.
     pub(crate) fn set_checks_for_broadcast(
         &mut self,
         now: Time,
         profile: &Profile,
         out: &mut Vec<Output>,
-    ) -> Option<Rumor> {
+    ) -> Option<ChecksUpdate> {
         let (old, checks) = (self.profile(), profile.checks);
         if old.checks == checks
             || *profile
@@ -38,22 +36,32 @@ impl Membership {
         self.set_profile(now, profile.clone(), out);
         self.router.dissemination.withdraw(me);
         self.router.dissemination.expect_differing_views(now);
-        Some(self.router.local.alive_rumor())
+        Some(ChecksUpdate::new(self.actor(), self.incarnation(), checks))
     }
 
-    /// Applies the `rumors` of a batch from the member at `from`, without gossiping them.
-    pub(crate) fn handle_broadcast_rumors(
+    /// Applies the `digests` of a batch, without gossiping them. A digest is skipped unless the rest
+    /// of the profile is known, and a suspicion can raise an incarnation without bringing its profile.
+    pub(crate) fn handle_broadcast_digests(
         &mut self,
         now: Time,
-        from: SocketAddr,
-        rumors: &[ArchivedRumor],
+        digests: &[ChecksUpdate],
         out: &mut Vec<Output>,
     ) {
-        if !rumors.is_empty() && !self.has_stopped() {
-            self.detect_late_wakeup(now);
-            self.router.dissemination.expect_differing_views(now);
-            (self.router).apply_rumors(now, Some(from), rumors, Delivery::MemberList, out);
-            self.flush_and_reschedule(now, out);
+        if digests.is_empty() || self.has_stopped() {
+            return;
+        }
+        self.router.dissemination.expect_differing_views(now);
+        for update in digests.iter().filter(|it| it.incarnation < u32::MAX) {
+            let (members, rng) = (&mut self.router.members, &mut self.router.shared.rng);
+            if let Some(known) = members.get(update.node)
+                && known.state == State::Alive
+                && update.follows(known.actor, known.incarnation)
+            {
+                let mut member = known.clone();
+                (member.incarnation, member.profile.checks) = (update.incarnation, update.checks);
+                out.push(Output::ProfileChanged(member.actor));
+                members.upsert(member, rng);
+            }
         }
     }
 }

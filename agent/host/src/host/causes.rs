@@ -14,7 +14,7 @@ use crate::origins::addresses::failover::SWEEP;
 const HELP: &str = "Probes that passed or failed, by their `cause`: `schedule` (the owner's regular \
     probes), `first` (the first probe of a check without a verdict), `handover` (the first probe after \
     taking a check over, or one that ended after giving it up), `backup` (the owner sent no verdict in time), `shadow` (the owner is \
-    suspect), `report` (a failure report brought the probe forward), `vote`, `path_sample`, `local` \
+    suspect, or has not taken the check back yet), `report` (a failure report brought the probe forward), `vote`, `path_sample`, `local` \
     (a proxy on this server reported a failure), `failover` (another address of a host name) or \
     `query` (an operator's request).";
 

@@ -135,6 +135,8 @@ pub(crate) struct OriginsFileReader {
     index: FileIndex,
     /// The known files that are rejected, or that can change without an inotify event.
     unwatched: BTreeSet<PathBuf>,
+    /// The source of each known file that was converted from a proxy's configuration.
+    converted: BTreeMap<PathBuf, String>,
     pending: BTreeMap<PathBuf, PendingChange>,
     writers: Writers,
     skipped: Vec<Skipped>,
@@ -179,6 +181,7 @@ impl OriginsFileReader {
             known,
             index,
             unwatched: BTreeSet::new(),
+            converted: BTreeMap::new(),
             pending: BTreeMap::new(),
             writers: Writers::new(),
             skipped: Vec::new(),
@@ -282,10 +285,7 @@ impl OriginsFileReader {
     /// Returns the active origins files that were converted from a proxy's configuration, each with
     /// the description of that configuration.
     pub(crate) fn converted_files(&self) -> Vec<(PathBuf, String)> {
-        let files = self.known.values().filter_map(|known| known.good.as_ref());
-        let describe =
-            |it: &Arc<StoredOrigins>| Some((it.path().into(), it.converted_from()?.into()));
-        files.filter_map(describe).collect()
+        self.converted.clone().into_iter().collect()
     }
 
     /// Returns whether a detected change has not been applied yet, or a directory is missing.

@@ -236,6 +236,10 @@ impl OriginsFileReader {
             let active = (candidate.selected_content()).map(|good| Arc::clone(&good.stored));
             self.index.replace(before.good.as_ref(), active.as_ref());
             self.unwatched.remove(path);
+            match active.as_ref().and_then(|it| it.converted_from()) {
+                Some(source) => self.converted.insert(path.clone(), source.into()),
+                None => self.converted.remove(path),
+            };
             if let Some(last_good) = &mut self.last_good {
                 match (&active, &before.good) {
                     (Some(new), Some(old)) if new.has_text_of(old) => {}

@@ -33,6 +33,9 @@ pub struct Checks {
     free: Vec<CheckIx>,
     /// The checks that this node probes. In a large POP, they are about 1% of all checks.
     probed: BTreeSet<CheckIx>,
+    /// One bit for each check whose last standby state was not idle. Few checks have it, and a scan
+    /// of all checks would cost milliseconds.
+    waiting: Vec<u64>,
     /// The checks of reference addresses, which show whether the POP's uplink works.
     references: Vec<CheckIx>,
     /// The number of checks that have no published verdict.
@@ -134,6 +137,27 @@ impl Checks {
         } else {
             self.probed.remove(&ix);
         }
+    }
+
+    /// Sets the state of the check at `ix`, which this node does not probe.
+    pub(crate) fn set_standby(&mut self, ix: CheckIx, standby: Standby) {
+        self[ix].role = Role::Standby(standby);
+        let (word, bit) = (ix as usize / 64, ix % 64);
+        compact::extend_to_len(&mut self.waiting, word + 1, 0);
+        self.waiting[word] &= !(1 << bit);
+        self.waiting[word] |= u64::from(standby != Standby::Idle) << bit;
+    }
+
+    /// Returns the checks that this node may have to take over, and whose state satisfies `is_selected`.
+    pub(crate) fn waiting_checks(
+        &self,
+        is_selected: fn(Standby) -> bool,
+    ) -> impl Iterator<Item = CheckIx> {
+        let words = (0..).zip(&self.waiting).filter(|(_, bits)| **bits != 0);
+        let marked = words.flat_map(|(word, bits): (CheckIx, _)| {
+            (0..64).filter_map(move |bit| (bits >> bit & 1 == 1).then_some(64 * word + bit))
+        });
+        marked.filter(move |&ix| matches!(self[ix].role, Role::Standby(it) if is_selected(it)))
     }
 
     /// Returns all indices that were ever allocated, including free ones.

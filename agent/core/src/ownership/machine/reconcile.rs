@@ -13,7 +13,7 @@ use crate::limits::{LATE, LATE_HOLD};
 use crate::mutations::Mutation;
 use crate::ownership::brake::Brake;
 use crate::ownership::checks::{
-    Backoff, Basis, CheckIx, Checks, Measured, Role, Streak, UnmeasuredStreak,
+    Backoff, Basis, CheckIx, Checks, Measured, Streak, UnmeasuredStreak,
 };
 use crate::ownership::context::Ctx;
 use crate::ownership::path::{Paths, family_of};
@@ -83,7 +83,9 @@ impl Reconciler<'_, '_> {
         let was_overruled = check.rare_state().backoff.was_overruled;
         let Some(probing) = check.probing_mut().filter(|_| current) else {
             self.ctx.counters.stale_reports += 1;
-            self.assignments.count_stale_probe(report);
+            if current {
+                self.assignments.count_stale_probe(report);
+            }
             return;
         };
         probing.deadline_extended = false;
@@ -243,7 +245,7 @@ impl Reconciler<'_, '_> {
             let check = &mut self.checks[ix];
             match decide_role(&facts, &check.role, self.ctx.config) {
                 RoleChange::Wait { standby, until } => {
-                    check.role = Role::Standby(standby);
+                    self.checks.set_standby(ix, standby);
                     self.timers.set_deadline(self.ctx.now, ix, until);
                     return slots.winner;
                 }
@@ -258,6 +260,9 @@ impl Reconciler<'_, '_> {
                 RoleChange::Continue { basis, pays, until } => {
                     self.assignments
                         .keep_probing(self.ctx.now, check, basis, pays);
+                    if let Some(probing) = check.probing_mut().filter(|_| facts.position == 0) {
+                        probing.started_as = Basis::Owner;
+                    }
                     self.write_slot_if_needed(ix, &slots);
                     self.review_down_if_due(ix);
                     self.set_timer(ix, until);

@@ -7,7 +7,7 @@ use watchfire_wire::{Actor, CheckId, NodeId, Time};
 use super::members::{Candidacy, Candidates, MemberChanges};
 use super::ranks::Ranks;
 use crate::holdings::{Holdings, HoldingsConfig};
-use crate::ownership::checks::{CheckIx, Checks, Role, Standby};
+use crate::ownership::checks::{CheckIx, Checks, Standby};
 use crate::ownership::config::OwnershipConfig;
 use crate::ownership::context::Ctx;
 use crate::replica::Store;
@@ -89,9 +89,7 @@ impl Roster {
         // After a departure, this node may have to start an unprobed check without ranking first,
         // because the members above it may not have that check configured.
         if changes.has_departure {
-            affected.extend(standby_checks(checks, |standby| {
-                matches!(standby, Standby::LostAt(_))
-            }));
+            affected.extend(checks.waiting_checks(|standby| matches!(standby, Standby::LostAt(_))));
         }
         affected.sort_unstable();
         affected.dedup();
@@ -194,9 +192,8 @@ impl Roster {
     pub(crate) fn take_checks_to_rerank(&mut self, checks: &Checks) -> Vec<CheckIx> {
         let mut moved = Vec::new();
         if self.holdings.take_became_identical() {
-            moved.extend(standby_checks(checks, |standby| {
-                matches!(standby, Standby::FirstSince(_))
-            }));
+            moved
+                .extend(checks.waiting_checks(|standby| matches!(standby, Standby::FirstSince(_))));
         }
         match self.holdings.take_checks_to_rerank() {
             Some(ids) => moved.extend(ids.into_iter().filter_map(|id| checks.index_of(id))),
@@ -279,11 +276,4 @@ impl Roster {
         }
         found
     }
-}
-
-/// Returns the checks that this node does not probe and whose standby state satisfies `f`.
-fn standby_checks(checks: &Checks, f: impl Fn(&Standby) -> bool) -> impl Iterator<Item = CheckIx> {
-    let waits = move |role: &Role| matches!(role, Role::Standby(standby) if f(standby));
-    let waiting = checks.iter().filter(move |check| waits(&check.role));
-    waiting.map(|check| check.ix)
 }

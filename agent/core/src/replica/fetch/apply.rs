@@ -42,8 +42,8 @@ impl Fetcher {
         }
         match packet.route {
             Some(route) => ctx.forward_batch(route, packet),
-            None => (packet.rumors.into_iter())
-                .for_each(|rumor| ctx.broadcast.queue_rumor(ctx.now, rumor)),
+            None => (packet.digests.into_iter())
+                .for_each(|digest| ctx.broadcast.queue_digest(ctx.now, digest)),
         }
         self.send_pending_pulls(ctx);
     }
