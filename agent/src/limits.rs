@@ -211,7 +211,7 @@ pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// failure.
 pub(crate) const DELIVERY_RETRY: Duration = Duration::from_millis(250);
 
-/// Maximum backoff between attempts to deliver events.
+/// Maximum backoff between attempts to deliver events, before a jitter of up to 50% is applied.
 pub(crate) const DELIVERY_RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum delay that the agent accepts from an HTTP `Retry-After` header. A longer delay is

@@ -73,7 +73,9 @@ impl SyncMonitor {
             .values()
             .filter(|(it, at)| !it.has_stopped && at.elapsed() <= SYNC_SILENCE);
         let selected = running.filter(|(it, _)| socket.is_none_or(|socket| socket == it.socket));
-        selected.filter_map(|(it, _)| it.haproxy_start_ms).max()
+        // A start in the future would make every later edit count as loaded.
+        let starts = selected.filter_map(|(it, _)| it.haproxy_start_ms);
+        starts.filter(|&ms| ms <= crate::clock::wall_ms()).max()
     }
 
     pub(crate) fn statuses(&self) -> Vec<SyncStatus> {
@@ -177,6 +179,16 @@ mod tests {
         }
         assert_eq!(states(later), ["working"; SYNC_PROCESSES]);
         assert!(states(later + SYNC_MEMORY).is_empty());
+    }
+
+    #[test]
+    fn a_start_in_the_future_is_no_load() {
+        let monitor = SyncMonitor::default();
+        for (socket, start_ms) in [("/a", 7), ("/b", u64::MAX)] {
+            let text = format!("running\n{socket}\n\n{start_ms}");
+            monitor.record(text.as_bytes(), Instant::now());
+        }
+        assert_eq!(monitor.haproxy_start_ms(None), Some(7));
     }
 
     #[test]

@@ -186,9 +186,9 @@ pub(crate) const BATCH_DATAGRAMS: usize = 6;
 /// The takeover of a crashed member's checks must fit, because rounds delay every other verdict.
 pub(crate) const BATCH_BACKLOG: usize = 8 * BATCH_DATAGRAMS;
 
-/// Factor by which an overloaded agent waits longer for a collector. If all authors gave up on a slow
+/// Number of further timeouts for which an overloaded agent awaits a collector. If all authors gave up on a slow
 /// collector, their own batches would add to the overload.
-pub(crate) const BATCH_LATE_FACTOR: u32 = 3;
+pub(crate) const BATCH_LATE_WAITS: u32 = 2;
 
 /// Time without a batch after which an author stops waiting for the collector, and sends one itself.
 pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_millis(220);

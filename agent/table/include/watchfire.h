@@ -186,7 +186,7 @@ typedef struct watchfire_name {
 typedef struct watchfire_rule {
     uint32_t at_least;     /* minimum number of usable origins */
     uint8_t share_percent; /* minimum percentage of usable origins */
-    uint8_t when_stale;    /* WATCHFIRE_STATIC or WATCHFIRE_OPEN */
+    uint8_t when_stale;    /* WATCHFIRE_STATIC, _OPEN or _LAST_RESORT */
     uint16_t reserved;     /* must be zero */
 } watchfire_rule;
 

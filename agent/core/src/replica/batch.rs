@@ -24,8 +24,8 @@ pub(super) struct Broadcast {
     pub(super) is_supported: bool,
     /// The time until which the next batch is expected. It has passed during a mass event.
     pub(super) flowing_until: Time,
-    /// Whether this node is overloaded. The collector then probably is too, and needs more time.
-    pub(super) is_late: bool,
+    /// The multiple of each wait that is added while this node, and probably the collector, is overloaded.
+    pub(super) extra_waits: u32,
     pub(super) outbox: Vec<(SocketAddr, BatchPacket)>,
     pending: BTreeMap<Actor, Update>,
     digests: Vec<ChecksUpdate>,
@@ -48,17 +48,9 @@ struct Update {
 }
 
 impl Broadcast {
-    fn extend_if_late(&self, wait: Duration) -> Duration {
-        wait * if self.is_late {
-            limits::BATCH_LATE_FACTOR
-        } else {
-            1
-        }
-    }
-
     /// Queues the slots of `actor` above `above`.
     pub(super) fn queue_update(&mut self, now: Time, actor: Actor, above: u64) {
-        let (submitted, expires) = (0, now + self.extend_if_late(BATCH_MEMORY));
+        let (submitted, expires) = (0, now + BATCH_MEMORY * (1 + self.extra_waits));
         let new = Update {
             above,
             submitted,
@@ -183,9 +175,9 @@ impl Ctx<'_> {
     pub(super) fn forward_batch(&mut self, mut route: Route, mut packet: BatchPacket) {
         let (now, me) = (self.now, self.store.local_actor());
         let jitter = self.config.echo_spacing / 64 * self.rng.random_below(64) as u32;
-        let state = &mut *self.broadcast;
-        let timeout = now + state.extend_if_late(BATCH_TIMEOUT);
-        state.last = Some((now, route.collector, timeout + state.extend_if_late(jitter)));
+        let (factor, state) = (1 + self.broadcast.extra_waits, &mut *self.broadcast);
+        let timeout = now + BATCH_TIMEOUT * factor;
+        state.last = Some((now, route.collector, timeout + jitter * factor));
         // A further datagram of this batch may still contain a submitted delta.
         (state.due, state.flowing_until) = (now + self.config.notify_spacing, timeout);
         (state.pending.values_mut()).for_each(|update| update.submitted = 0);

@@ -138,7 +138,7 @@ impl Replicator {
 
     /// Sets whether this node is overloaded.
     pub(crate) const fn set_late(&mut self, is_late: bool) {
-        self.broadcast.is_late = is_late;
+        self.broadcast.extra_waits = is_late as u32 * limits::BATCH_LATE_WAITS;
     }
 
     /// Returns whether this node's updates travel in batches.

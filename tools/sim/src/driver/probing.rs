@@ -87,7 +87,7 @@ pub(crate) fn simulate_probe(world: &mut World, host: usize, check: u32) -> (Sim
     match world.origins.health(check) {
         OriginHealth::Good => {
             // Lose no probes while a host is blind. Its second opinions must be reliable, because
-            // only three peers vote.
+            // only two peers vote.
             let may_lose_probe = world.options.faults.contains(Fault::LostProbe)
                 && !world.hosts.iter().any(|host| host.blind);
             if may_lose_probe && world.phase < Phase::Rest && world.rng.chance(LOST_PROBES) {

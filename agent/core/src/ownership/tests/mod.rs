@@ -4,6 +4,7 @@ mod joining;
 mod long_timeouts;
 mod overload;
 mod path;
+mod successors;
 mod timing;
 
 use core::time::Duration;

@@ -1,6 +1,6 @@
 //! Decides which commands bring HAProxy's servers into line with the table. This module does no IO.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 use super::limits::REJECTED_RECONCILIATIONS;
 use super::servers::{Check, Health, Server};
@@ -165,13 +165,11 @@ impl Planner {
         let known: HashMap<_, _> = (self.inherited.iter().map(|id| (id, inherited)))
             .chain(self.entries().map(|(server, state)| (&server.id, state)))
             .collect();
-        let mut seen = HashSet::with_capacity(servers.len());
-        let ids = servers.iter().map(|server| &server.id);
-        let duplicates: HashSet<_> = ids.filter(|id| !seen.insert(*id)).collect();
+        let unaddressable = super::servers::unaddressable_ids(servers);
         let state_of = |server: &Server| {
             let mut state = known.get(&server.id).copied().unwrap_or_default();
             state.obstacle.take_if(|it| *it == BlockReason::Name);
-            if !server.has_valid_name() || duplicates.contains(&server.id) {
+            if unaddressable.contains(server.id.as_str()) {
                 state.obstacle = Some(BlockReason::Name);
             }
             state

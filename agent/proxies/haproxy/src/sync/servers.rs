@@ -1,5 +1,6 @@
 //! Parses the response to `show servers state`.
 
+use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
 
 use super::error::SocketError;
@@ -213,6 +214,13 @@ fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
         has_check_result: status? >= STATUS_CHECKED,
         has_agent_check: agent? & CHECK_ENABLED != 0,
     })
+}
+
+/// Returns the IDs of the `servers` that no command can address, because they are invalid or ambiguous.
+pub(super) fn unaddressable_ids(servers: &[Server]) -> HashSet<&str> {
+    let mut seen = HashSet::with_capacity(servers.len());
+    let found = (servers.iter()).filter(|&it| !it.has_valid_name() || !seen.insert(it.id.as_str()));
+    found.map(|it| it.id.as_str()).collect()
 }
 
 /// Parses `rows`, whose fields are the required ones of [`COLUMNS`].

@@ -156,7 +156,7 @@ fn build_report(
     keywords: &HashMap<String, Keywords>,
     find: impl Fn(&Server) -> Option<(String, Found)>,
 ) -> Report {
-    let mut report = Report::default();
+    let (mut report, unaddressable) = (Report::default(), servers::unaddressable_ids(servers));
     for server in servers.iter().filter(|server| !server.is_empty_slot()) {
         report.servers += 1;
         let Some((
@@ -172,7 +172,11 @@ fn build_report(
             continue;
         };
         let keywords = keywords.get(&server.id).copied().unwrap_or_default();
-        if let Some(exception) = Exception::of(server, keywords, address) {
+        let exception = match unaddressable.contains(server.id.as_str()) {
+            true => Some(Exception::Uncontrollable),
+            false => Exception::of(server, keywords, address),
+        };
+        if let Some(exception) = exception {
             let (cause, description) = exception.key_and_description();
             let server = server.id.clone();
             (report.left_to_haproxy).push(LeftServer {
@@ -249,6 +253,8 @@ mod tests {
             "maintenance up 192.0.2.1 0 1 1 15 14 0 80",
             "b unmatched 192.0.2.1 2 0 1 15 6 0 80",
             "b slot - 0 32 1 1 14 0 80",
+            "twice unknown 192.0.2.1 2 0 1 15 6 0 80",
+            "twice unknown 192.0.2.1 2 0 1 15 6 0 80",
         ]);
         let report = build_report(&servers, &HashMap::new(), |server| {
             let mut verdicts = (0..4).filter_map(TableVerdict::from_code);
@@ -273,7 +279,15 @@ mod tests {
         });
         let listed: Vec<_> = report.disagreements.iter().map(|it| &it.server).collect();
         assert_eq!(listed, ["differs/down", "differs/up"]);
-        assert_eq!((report.servers, report.compared), (8, 3));
+        assert_eq!((report.servers, report.compared), (10, 3));
+        let left = report
+            .left_to_haproxy
+            .iter()
+            .map(|it| (&*it.server, it.cause));
+        assert_eq!(
+            Vec::from_iter(left),
+            [("twice/unknown", "uncontrollable"); 2]
+        );
         assert_eq!(report.unmatched, ["b/unmatched"]);
     }
 
