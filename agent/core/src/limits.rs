@@ -190,11 +190,11 @@ pub(crate) const BATCH_BACKLOG: usize = 8 * BATCH_DATAGRAMS;
 /// collector, their own batches would add to the overload.
 pub(crate) const BATCH_LATE_WAITS: u32 = 2;
 
-/// Time without a batch after which an author stops waiting for the collector, and sends one itself.
+/// Time after a submission at which an author stops waiting for the collector, and sends a batch itself.
 pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_millis(220);
 
-/// Time for which batches repeat the head of a delta, and for which an author submits a delta again.
-/// After that, a digest comparison finds the update.
+/// Time for which batches repeat the head of a delta, for which an author submits a delta again, and
+/// for which a collector keeps its role. After that, a digest comparison finds the update.
 pub(crate) const BATCH_MEMORY: Duration = Duration::from_secs(1);
 
 /// Maximum number of heads that an agent remembers for repetition. The oldest head is dropped first.

@@ -26,7 +26,8 @@ impl Node {
         self.swim.set_send_allowance(spare);
         self.swim.set_overload_level(self.load.lateness_level(now));
         self.replicator.set_send_budget(spare);
-        self.replicator.set_late(self.load.is_behind_schedule(now));
+        self.replicator.broadcast.extra_waits =
+            u32::from(self.load.is_behind_schedule(now)) * limits::BATCH_LATE_WAITS;
         self.swim
             .set_pop_time(now, self.overrides.clock().now_ms(now));
         let pop_ms = self.overrides.clock().now_or_local_ms(now);
@@ -169,7 +170,7 @@ impl Node {
     }
 
     fn send_batches(&mut self, now: Time) {
-        for (to, packet) in self.replicator.take_batches() {
+        for (to, packet) in core::mem::take(&mut self.replicator.broadcast.outbox) {
             self.transport.send_batch(now, to, &packet, &mut self.out);
         }
     }
@@ -270,7 +271,7 @@ impl Node {
             && let Some(digest) =
                 (self.swim).set_checks_for_broadcast(now, &profile, &mut self.swim_out)
         {
-            self.replicator.broadcast_digest(now, digest);
+            self.replicator.broadcast.queue_digest(now, digest);
         }
         self.swim
             .set_profile(now, profile.clone(), &mut self.swim_out);
@@ -458,7 +459,7 @@ impl Node {
             self.replicator.set_peers(peers);
             let protocol = self.swim.negotiated_protocol();
             self.transport.gate.set_protocol(protocol);
-            (self.replicator).set_batches_supported(protocol >= PROTOCOL_BATCHES);
+            self.replicator.broadcast.is_supported = protocol >= PROTOCOL_BATCHES;
         }
     }
 

@@ -19,20 +19,23 @@ use crate::limits::{self, BATCH_DATAGRAMS, BATCH_MEMORY, BATCH_TIMEOUT};
 
 /// The updates that this node must send to the POP, and what it knows of the recent batches.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Broadcast {
-    /// Whether every live member accepts batches.
-    pub(super) is_supported: bool,
+pub(crate) struct Broadcast {
+    /// Whether every live member accepts batches. Until then, updates are only announced.
+    pub(crate) is_supported: bool,
     /// The time until which the next batch is expected. It has passed during a mass event.
     pub(super) flowing_until: Time,
     /// The multiple of each wait that is added while this node, and probably the collector, is overloaded.
-    pub(super) extra_waits: u32,
-    pub(super) outbox: Vec<(SocketAddr, BatchPacket)>,
+    pub(crate) extra_waits: u32,
+    /// The batches and submissions that the node must send.
+    pub(crate) outbox: Vec<(SocketAddr, BatchPacket)>,
     pending: BTreeMap<Actor, Update>,
     digests: Vec<ChecksUpdate>,
     /// The heads of the recent batches, newest first, each with the time at which it expires.
     recent: VecDeque<(Time, Head)>,
-    /// The time of the last batch, the collector that it named, and the end of the wait for it.
-    last: Option<(Time, NodeId, Time)>,
+    /// The time of the last batch, and the collector that it named.
+    last: Option<(Time, NodeId)>,
+    /// The time of the first submission since that batch, and this node's wait for the next one.
+    submission: Option<(Time, Duration)>,
     /// The time at which `pending` must be handled next, and the earliest time that pacing allows.
     due: Time,
     paused_until: Time,
@@ -51,17 +54,16 @@ impl Broadcast {
     /// Queues the slots of `actor` above `above`.
     pub(super) fn queue_update(&mut self, now: Time, actor: Actor, above: u64) {
         let (submitted, expires) = (0, now + BATCH_MEMORY * (1 + self.extra_waits));
-        let new = Update {
+        let update = self.pending.entry(actor).or_insert(Update {
             above,
             submitted,
             expires,
-        };
-        let update = self.pending.entry(actor).or_insert(new);
+        });
         (update.above, self.due) = (update.above.min(above), now);
     }
 
     /// Queues `digest`, which is sent only once. A comparison of member lists repairs its loss.
-    pub(super) fn queue_digest(&mut self, now: Time, digest: ChecksUpdate) {
+    pub(crate) fn queue_digest(&mut self, now: Time, digest: ChecksUpdate) {
         self.digests.truncate(watchfire_wire::limits::MEMBERS);
         self.digests.push(digest);
         self.due = now;
@@ -73,6 +75,12 @@ impl Broadcast {
             true => Time::NEVER,
             false => self.due.max(self.paused_until),
         }
+    }
+
+    /// Returns whether a recent batch has carried a log up to `head`.
+    pub(super) fn was_sent(&self, now: Time, head: Head) -> bool {
+        (self.recent.iter())
+            .any(|(expires, old)| now < *expires && old.actor == head.actor && old.seq >= head.seq)
     }
 
     /// Records `head` for repetition in later batches.
@@ -103,9 +111,14 @@ impl Ctx<'_> {
         if now < self.broadcast.next_timeout() {
             return;
         }
-        let last = self.broadcast.last.filter(|(.., timeout)| now < *timeout);
-        let batch_at = last.map_or(now, |(at, ..)| at + self.batch_interval());
-        let collector = last.and_then(|(_, collector, _)| self.find_live_peer(collector));
+        let (state, factor) = (&*self.broadcast, 1 + self.broadcast.extra_waits);
+        let jitter = config.echo_spacing / 64 * self.rng.random_below(64) as u32;
+        let (since, wait) = state.submission.unwrap_or((now, BATCH_TIMEOUT + jitter));
+        let timeout = since + wait * factor;
+        let is_valid = |(at, _): &(Time, _)| now < timeout && since < *at + BATCH_MEMORY * factor;
+        let last = state.last.filter(is_valid);
+        let batch_at = last.map_or(now, |(at, _)| at + self.batch_interval());
+        let collector = last.and_then(|(_, collector)| self.find_live_peer(collector));
         if self.peers.is_empty() {
             self.broadcast.digests.clear();
             return self.broadcast.pending.clear();
@@ -136,13 +149,14 @@ impl Ctx<'_> {
             false => config.notify_spacing * (1 + 2 * self.budget_used_tenths()),
         };
         let state = &mut *self.broadcast;
-        (state.due, state.paused_until) = (last.map_or(now, |(.., timeout)| timeout), now + pause);
+        (state.due, state.paused_until) = (last.map_or(now, |_| timeout), now + pause);
+        state.submission = Some((since, wait));
         let mut digests = core::mem::take(&mut state.digests);
         digests.retain(|_| state.is_supported);
         // No author must always lose its turn in a backlog.
         self.rng.shuffle(&mut deltas);
         let packets = BatchPacket::pack(me, deltas, digests, bytes);
-        match collector.filter(|_| packets.len() <= BATCH_DATAGRAMS) {
+        match collector.filter(|_| packets.len() <= limits::BATCH_BACKLOG) {
             Some(peer) => {
                 (state.outbox).extend(packets.into_iter().map(|packet| (peer.addr, packet)))
             }
@@ -174,12 +188,11 @@ impl Ctx<'_> {
     /// of the datagram is filled with the recent heads that this node can supply.
     pub(super) fn forward_batch(&mut self, mut route: Route, mut packet: BatchPacket) {
         let (now, me) = (self.now, self.store.local_actor());
-        let jitter = self.config.echo_spacing / 64 * self.rng.random_below(64) as u32;
-        let (factor, state) = (1 + self.broadcast.extra_waits, &mut *self.broadcast);
-        let timeout = now + BATCH_TIMEOUT * factor;
-        state.last = Some((now, route.collector, timeout + jitter * factor));
+        let state = &mut *self.broadcast;
+        (state.last, state.submission) = (Some((now, route.collector)), None);
+        state.flowing_until = now + BATCH_TIMEOUT * (1 + state.extra_waits);
         // A further datagram of this batch may still contain a submitted delta.
-        (state.due, state.flowing_until) = (now + self.config.notify_spacing, timeout);
+        state.due = now + self.config.notify_spacing;
         (state.pending.values_mut()).for_each(|update| update.submitted = 0);
         if route.is_mass_event {
             (state.flowing_until, state.pending) = (now, BTreeMap::new());

@@ -86,7 +86,7 @@ impl Comparison {
 
     /// Returns whether no digest has matched for too long to blame updates that are in flight.
     fn is_lasting(&self, ctx: &Ctx<'_>) -> bool {
-        let period = ctx.config.sync_spacing * 5;
+        let period = ctx.config.sync_spacing * 5 * (1 + ctx.broadcast.extra_waits);
         ctx.now.since(self.matched_at) >= period && self.has_not_started_within(ctx.now, period)
     }
 

@@ -4,11 +4,9 @@
 //! [`Replica`](watchfire_wire::message::replica::Replica) messages. The ownership module decides
 //! what to write and when.
 
-use core::net::SocketAddr;
-
 use rkyv::Archived;
 use rkyv::rancor::Failure;
-use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate};
+use watchfire_wire::message::batch::BatchPacket;
 use watchfire_wire::message::replica::{ArchivedReplica, Claim, Cover, Floor, Head};
 use watchfire_wire::{Actor, NodeId, Time};
 
@@ -37,7 +35,7 @@ pub struct Replicator {
     peers: Vec<Peer>,
     /// The remaining send budget.
     spare: Allowance,
-    broadcast: Broadcast,
+    pub(crate) broadcast: Broadcast,
     /// The head of this node's log when it was last queued for the peers.
     own_head: Head,
     rounds: PullRounds,
@@ -131,29 +129,9 @@ impl Replicator {
         self.peers = peers;
     }
 
-    /// Sets whether every live member accepts batches. Until then, updates are only announced.
-    pub(crate) const fn set_batches_supported(&mut self, is_supported: bool) {
-        self.broadcast.is_supported = is_supported;
-    }
-
-    /// Sets whether this node is overloaded.
-    pub(crate) const fn set_late(&mut self, is_late: bool) {
-        self.broadcast.extra_waits = is_late as u32 * limits::BATCH_LATE_WAITS;
-    }
-
     /// Returns whether this node's updates travel in batches.
     pub(crate) fn uses_batches(&mut self, now: Time) -> bool {
         self.split_borrow(now, &mut Vec::new()).0.uses_batches()
-    }
-
-    /// Queues `digest` for the next batch.
-    pub(crate) fn broadcast_digest(&mut self, now: Time, digest: ChecksUpdate) {
-        self.broadcast.queue_digest(now, digest);
-    }
-
-    /// Removes and returns the batches and submissions that this node must send.
-    pub(crate) fn take_batches(&mut self) -> Vec<(SocketAddr, BatchPacket)> {
-        core::mem::take(&mut self.broadcast.outbox)
     }
 
     /// Handles a batch or a submission from a live member.

@@ -22,7 +22,7 @@ impl Fetcher {
             let is_accepted = !self.suspensions.is_suspended(actor);
             match is_accepted.then(|| self.apply_received_delta(ctx, delta, relays)) {
                 Some(Applied::Gap) => self.queue_missing_update(ctx, head, source, relays, false),
-                Some(Applied::Known) if relays => {
+                Some(Applied::Known) if relays && !ctx.broadcast.was_sent(ctx.now, head) => {
                     ctx.broadcast.queue_update(ctx.now, actor, delta.lo)
                 }
                 _ => {}
@@ -40,6 +40,9 @@ impl Fetcher {
                 self.queue_missing_update(ctx, head, source, false, false);
             }
         }
+        // A batch can overtake an earlier one, which then needs no pull.
+        (self.pulls.wanted)
+            .retain(|&actor, want| want.repair || ctx.store.claim_for_actor(actor).seq < want.seq);
         match packet.route {
             Some(route) => ctx.forward_batch(route, packet),
             None => (packet.digests.into_iter())
