@@ -186,6 +186,9 @@ pub(crate) const BATCH_DATAGRAMS: usize = 6;
 /// The takeover of a crashed member's checks must fit, because rounds delay every other verdict.
 pub(crate) const BATCH_BACKLOG: usize = 8 * BATCH_DATAGRAMS;
 
+/// Maximum number of changed verdicts in that backlog. More of them indicate a mass failure.
+pub(crate) const BATCH_BACKLOG_CHANGES: usize = 110;
+
 /// Number of further timeouts for which an overloaded agent awaits a collector. If all authors gave up on a slow
 /// collector, their own batches would add to the overload.
 pub(crate) const BATCH_LATE_WAITS: u32 = 2;

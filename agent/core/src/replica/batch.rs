@@ -53,11 +53,10 @@ struct Update {
 impl Broadcast {
     /// Queues the slots of `actor` above `above`.
     pub(super) fn queue_update(&mut self, now: Time, actor: Actor, above: u64) {
-        let (submitted, expires) = (0, now + BATCH_MEMORY * (1 + self.extra_waits));
         let update = self.pending.entry(actor).or_insert(Update {
             above,
-            submitted,
-            expires,
+            submitted: 0,
+            expires: now + BATCH_MEMORY * (1 + self.extra_waits),
         });
         (update.above, self.due) = (update.above.min(above), now);
     }
@@ -79,16 +78,15 @@ impl Broadcast {
 
     /// Returns whether a recent batch has carried a log up to `head`.
     pub(super) fn was_sent(&self, now: Time, head: Head) -> bool {
-        (self.recent.iter())
-            .any(|(expires, old)| now < *expires && old.actor == head.actor && old.seq >= head.seq)
+        let covers = |old: &Head| old.actor == head.actor && old.seq >= head.seq;
+        self.recent.iter().any(|it| now < it.0 && covers(&it.1))
     }
 
     /// Records `head` for repetition in later batches.
     pub(super) fn remember_head(&mut self, now: Time, head: Head) {
-        let recent = &mut self.recent;
-        recent.retain(|(expires, old)| old.actor != head.actor && now < *expires);
-        recent.truncate(limits::BATCH_HEADS - 1);
-        recent.push_front((now + BATCH_MEMORY, head));
+        (self.recent).retain(|(expires, old)| old.actor != head.actor && now < *expires);
+        self.recent.truncate(limits::BATCH_HEADS - 1);
+        self.recent.push_front((now + BATCH_MEMORY, head));
     }
 }
 
@@ -156,10 +154,8 @@ impl Ctx<'_> {
         // No author must always lose its turn in a backlog.
         self.rng.shuffle(&mut deltas);
         let packets = BatchPacket::pack(me, deltas, digests, bytes);
-        match collector.filter(|_| packets.len() <= limits::BATCH_BACKLOG) {
-            Some(peer) => {
-                (state.outbox).extend(packets.into_iter().map(|packet| (peer.addr, packet)))
-            }
+        match collector.filter(|_| !needs_rounds(&packets)) {
+            Some(peer) => (state.outbox).extend(packets.into_iter().map(|it| (peer.addr, it))),
             None => self.start_batch(packets),
         }
     }
@@ -171,7 +167,7 @@ impl Ctx<'_> {
         let successor = peers.partition_point(|peer| peer.actor.node < me.node);
         let next = successor + peers.len() * 3 / 8 + self.rng.random_below(2);
         let mut route = Route::new(me.node, peers[next % peers.len()].actor.node);
-        if packets.len() > limits::BATCH_BACKLOG {
+        if needs_rounds(&packets) {
             (route.is_mass_event, packets) = (true, vec![BatchPacket::new(me)]);
         }
         let later = packets.split_off(packets.len().min(BATCH_DATAGRAMS));
@@ -187,8 +183,7 @@ impl Ctx<'_> {
     /// Records a batch that this node has applied, and sends it to this node's children. The rest
     /// of the datagram is filled with the recent heads that this node can supply.
     pub(super) fn forward_batch(&mut self, mut route: Route, mut packet: BatchPacket) {
-        let (now, me) = (self.now, self.store.local_actor());
-        let state = &mut *self.broadcast;
+        let (now, me, state) = (self.now, self.store.local_actor(), &mut *self.broadcast);
         (state.last, state.submission) = (Some((now, route.collector)), None);
         state.flowing_until = now + BATCH_TIMEOUT * (1 + state.extra_waits);
         // A further datagram of this batch may still contain a submitted delta.
@@ -230,4 +225,12 @@ impl Ctx<'_> {
             }
         }
     }
+}
+
+/// Returns whether pull rounds would spread `packets` sooner than batches.
+fn needs_rounds(packets: &[BatchPacket]) -> bool {
+    let deltas = packets.iter().flat_map(|packet| &packet.deltas);
+    let slots = deltas.flat_map(|delta| delta.slots.iter().map(|slot| (delta.actor, slot)));
+    let changes = slots.filter(|(author, slot)| slot.value.confirmed_by == author.node);
+    packets.len() > limits::BATCH_BACKLOG || changes.count() > limits::BATCH_BACKLOG_CHANGES
 }

@@ -377,19 +377,18 @@ impl Pulls {
     /// Updates the missing updates after the reply to pull `id` was applied. Removes those that
     /// `store` now has, and those that repeated replies did not contain.
     pub(super) fn on_reply_applied(&mut self, id: u64, store: &Store) {
-        self.wanted.retain(|&actor, want| {
-            if want.pull_id == Some(id) {
-                want.pull_id = None;
-                // The reply is complete, so a repair is done. If the peer announced a head and did
-                // not deliver it, the log is below the peer's floor.
-                want.repair = false;
-                want.failures += 1;
-            }
-            let held = store
-                .log_seq_and_digest(actor)
-                .is_some_and(|(seq, _)| seq >= want.seq);
-            (!held || want.repair) && want.failures < MAX_UNDELIVERED
-        });
+        for want in self.wanted.values_mut().filter(|it| it.pull_id == Some(id)) {
+            // The reply is complete, so a repair is done. If the peer announced a head and did
+            // not deliver it, the log is below the peer's floor.
+            (want.pull_id, want.repair, want.failures) = (None, false, want.failures + 1);
+        }
+        self.wanted.retain(|_, it| it.failures < MAX_UNDELIVERED);
+        self.forget_held_updates(store);
+    }
+
+    pub(super) fn forget_held_updates(&mut self, store: &Store) {
+        let held_seq = |actor| store.log_seq_and_digest(actor).map(|(seq, _)| seq);
+        (self.wanted).retain(|&actor, want| want.repair || held_seq(actor) < Some(want.seq));
     }
 
     /// Stops waiting for pull `id`, but keeps it open for a late reply. If that makes more than

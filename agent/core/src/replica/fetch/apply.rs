@@ -18,8 +18,7 @@ impl Fetcher {
         let (source, relays) = (packet.from.node, packet.route.is_none());
         for delta in packet.deltas.iter().filter(|delta| !delta.snapshot) {
             let (actor, seq) = (delta.actor, delta.hi);
-            let head = Head { actor, seq };
-            let is_accepted = !self.suspensions.is_suspended(actor);
+            let (head, is_accepted) = (Head { actor, seq }, !self.suspensions.is_suspended(actor));
             match is_accepted.then(|| self.apply_received_delta(ctx, delta, relays)) {
                 Some(Applied::Gap) => self.queue_missing_update(ctx, head, source, relays, false),
                 Some(Applied::Known) if relays && !ctx.broadcast.was_sent(ctx.now, head) => {
@@ -41,8 +40,7 @@ impl Fetcher {
             }
         }
         // A batch can overtake an earlier one, which then needs no pull.
-        (self.pulls.wanted)
-            .retain(|&actor, want| want.repair || ctx.store.claim_for_actor(actor).seq < want.seq);
+        self.pulls.forget_held_updates(ctx.store);
         match packet.route {
             Some(route) => ctx.forward_batch(route, packet),
             None => (packet.digests.into_iter())
