@@ -239,7 +239,7 @@ impl Store {
     }
 
     /// Records that this node's own log has been sent to a peer up to the sequence number `own`.
-    pub(super) fn record_own_seq_sent(&mut self, own: u64) {
+    pub(crate) fn record_own_seq_sent(&mut self, own: u64) {
         self.own_seq_sent = self.own_seq_sent.max(own);
     }
 

@@ -1,0 +1,103 @@
+//! Tests what a member inherits, keeps and counts when a check changes its prober.
+
+use super::*;
+use crate::fixtures::up_slot;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+impl Bench {
+    /// Applies a winning slot of member 2 for check `n`. `term` must grow with each call.
+    fn apply_winning_slot(&mut self, n: u32, term: u64, hold: Hold, contrary: u8) {
+        let mut slot = up_slot(check_id(n), term, NodeId(2));
+        (slot.term, slot.hold, slot.value.contrary) = (term, hold, contrary);
+        let _ = self.store.apply_delta(&Delta {
+            actor: actor(2),
+            lo: 0,
+            hi: term,
+            trim: 0,
+            snapshot: true,
+            slots: vec![slot],
+        });
+        self.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check_id(n)]));
+    }
+
+    fn set_peer_suspect(&mut self, suspect: bool) {
+        let view = healthy_member(2, self.advertised_hash());
+        self.set_view(Candidacy { suspect, ..view });
+        self.advance(SECOND / 4);
+    }
+
+    /// Returns node 1 of 2 as the shadow of a check whose owner is suspect, and that check.
+    fn with_shadow() -> (Self, u32) {
+        let mut bench = Self::new(2, 8);
+        let other = (0..8).find(|&n| !bench.is_probing(n)).unwrap();
+        bench.apply_winning_slot(other, 1, Hold::Live, 0);
+        for own in bench.probed_numbers(8) {
+            bench.report_verdict(own, Verdict::Up);
+        }
+        // The shadow budget needs time to fill.
+        bench.advance(10 * SECOND);
+        bench.set_peer_suspect(true);
+        assert!(bench.is_probing(other));
+        (bench, other)
+    }
+
+    fn shadow_probes(&self) -> u64 {
+        self.ownership.unscheduled_probe_counts()[3]
+    }
+}
+
+#[test]
+fn an_overruled_member_takes_its_check_back_only_with_a_passed_probe() {
+    let failure = Reason::BadStatus.cause();
+    for (reason, contrary, hold) in [(failure, 1, Hold::Declined), (Cause::PASSED, 0, Hold::Live)] {
+        let mut bench = Bench::new(2, 8);
+        let own = bench.probed_numbers(8)[0];
+        bench.report_verdict(own, Verdict::Up);
+        bench.report_result(own, Verdict::Down, failure, 0);
+        bench.with_context(|ownership, ctx| {
+            let question = ownership.take_vote_requests()[&NodeId(2)][0];
+            let (ask, check, answer) = (question.ask, question.check, Vote::Pass);
+            ownership.on_vote_received(ctx, NodeId(2), Opinion { ask, check, answer });
+        });
+        bench.apply_winning_slot(own, 9, Hold::Live, 0);
+        assert!(!bench.is_probing(own));
+        bench.advance(31 * SECOND);
+        assert!(bench.is_probing(own));
+        bench.report_result(own, Verdict::Up, reason, contrary);
+        assert_eq!(bench.own_slot(own), Some((Verdict::Up, hold)));
+        assert_eq!(bench.is_probing(own), hold == Hold::Live);
+    }
+}
+
+#[test]
+fn a_catch_up_probe_replaces_the_last_inherited_failure() {
+    let mut bench = Bench::new_joining(2, 8);
+    let own = Bench::new(2, 8).probed_numbers(8)[0];
+    bench.apply_winning_slot(own, 1, Hold::Released, 2);
+    bench.with_context(Ownership::set_ready);
+    let inherited = bench.out.iter().find_map(|output| match output {
+        Output::Start { check, inherit, .. } if *check == check_id(own) => *inherit,
+        _ => None,
+    });
+    assert_eq!(inherited.map(|state| state.contrary), Some(1));
+}
+
+#[test]
+fn a_shadows_probes_are_counted_until_the_owner_has_taken_the_check_back() {
+    let (mut bench, other) = Bench::with_shadow();
+    bench.report_verdict(other, Verdict::Up);
+    bench.store.record_own_seq_sent(u64::MAX);
+    bench.set_peer_suspect(false);
+    bench.report_verdict(other, Verdict::Up);
+    bench.report_verdict(other, Verdict::Up);
+    assert_eq!(bench.shadow_probes(), 3);
+}
+
+#[test]
+fn a_cancelled_first_probe_is_counted() {
+    let (mut bench, other) = Bench::with_shadow();
+    bench.set_peer_suspect(false);
+    assert!(!bench.is_probing(other));
+    assert_eq!(bench.shadow_probes(), 1);
+}
