@@ -4,18 +4,19 @@
 //! instance, and its *head* is its latest sequence number. A *pull* requests missing slots, which
 //! arrive in *deltas*. The *send budget* is the token bucket that limits gossip datagrams.
 
+mod datagrams;
 mod deprecated;
 
+pub use self::datagrams::{
+    claims_per_pull, heads_per_notify, prefixes_per_part, questions_per_datagram, slots_per_part,
+};
 pub use self::deprecated::*;
 
 use core::time::Duration;
 
 use watchfire_wire::limits::{BUFFER_ALIGN, MEMBERS};
 use watchfire_wire::message;
-use watchfire_wire::message::replica::{
-    ArchivedClaim, ArchivedDelta, ArchivedFloor, ArchivedHead, ArchivedQuestion, ArchivedReplica,
-    ArchivedSlot,
-};
+use watchfire_wire::message::replica::{ArchivedDelta, ArchivedReplica, ArchivedSlot};
 
 /// Maximum number of replication logs that an agent stores, including those of former agent
 /// instances. At the limit, new logs are rejected and counted until old ones are garbage-collected.
@@ -106,41 +107,6 @@ pub const DELTA_BYTES: usize = size_of::<ArchivedDelta>();
 /// bytes.
 pub const PACKET_BYTES: usize =
     message::PACKET_BYTES + size_of::<ArchivedReplica>() + 2 * BUFFER_ALIGN;
-
-/// Returns how many version vector entries (claims) fit in a replication request of
-/// `datagram_bytes`.
-#[must_use]
-pub const fn claims_per_pull(datagram_bytes: usize) -> usize {
-    let floors = FLOORS_PER_PULL * size_of::<ArchivedFloor>();
-    items_per_datagram(
-        datagram_bytes.saturating_sub(floors),
-        size_of::<ArchivedClaim>(),
-    )
-}
-
-/// Returns how many verdict records (slots) of one log fit in a replication reply datagram of
-/// `datagram_bytes`.
-#[must_use]
-pub const fn slots_per_part(datagram_bytes: usize) -> usize {
-    items_per_datagram(datagram_bytes.saturating_sub(DELTA_BYTES), SLOT_BYTES)
-}
-
-/// Returns how many log heads (latest sequence numbers) fit in a notification of `datagram_bytes`.
-#[must_use]
-pub const fn heads_per_notify(datagram_bytes: usize) -> usize {
-    items_per_datagram(datagram_bytes, size_of::<ArchivedHead>())
-}
-
-/// Returns how many second-opinion requests or votes fit in a datagram of `datagram_bytes`.
-#[must_use]
-pub const fn questions_per_datagram(datagram_bytes: usize) -> usize {
-    items_per_datagram(datagram_bytes, size_of::<ArchivedQuestion>())
-}
-
-const fn items_per_datagram(datagram_bytes: usize, each_bytes: usize) -> usize {
-    let count = datagram_bytes.saturating_sub(PACKET_BYTES) / each_bytes;
-    if count == 0 { 1 } else { count }
-}
 
 /// Maximum number of verdict records in one frame of a TCP replication stream. Further records go
 /// in the next frame.
@@ -247,12 +213,6 @@ pub const SET_ANSWERS_PER_S: u32 = 50;
 
 /// Burst size of the [`SET_ANSWERS_PER_S`] rate limit, in requests.
 pub const SET_ANSWERS_BURST: u32 = 100;
-
-/// Returns how many check id prefixes fit in a reply datagram of `datagram_bytes`.
-#[must_use]
-pub const fn prefixes_per_part(datagram_bytes: usize) -> usize {
-    items_per_datagram(datagram_bytes, size_of::<u64>())
-}
 
 /// Maximum number of top-ranked members that may probe a check while no member is known to probe
 /// it. A lower-ranked member moves up only when one of them dies, leaves, declines or lacks the
