@@ -39,8 +39,8 @@ impl Membership {
         Some(ChecksUpdate::new(self.actor(), self.incarnation(), checks))
     }
 
-    /// Applies the `digests` of a batch, without gossiping them. A digest is skipped unless the rest
-    /// of the profile is known, and a suspicion can raise an incarnation without bringing its profile.
+    /// Applies the `digests` of a batch, without gossiping them. Only alive members are updated,
+    /// because a suspicion can raise an incarnation without bringing its profile.
     pub(crate) fn handle_broadcast_digests(
         &mut self,
         now: Time,

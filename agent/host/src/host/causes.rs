@@ -11,7 +11,7 @@ use super::Host;
 use crate::local::ASK_FLAG;
 use crate::origins::addresses::failover::SWEEP;
 
-const HELP: &str = "Probes that passed or failed, by their `cause`: `schedule` (the owner's regular \
+const HELP: &str = "Probes that passed or failed, and cancelled first probes, by their `cause`: `schedule` (the owner's regular \
     probes), `first` (the first probe of a check without a verdict), `handover` (the first probe after \
     taking a check over, or one that ended after giving it up), `backup` (the owner sent no verdict in time), `shadow` (the owner is \
     suspect, or has not taken the check back yet), `report` (a failure report brought the probe forward), `vote`, `path_sample`, `local` \

@@ -168,23 +168,23 @@ impl Assignments {
 
     /// Counts the probe of `check` that has just ended, unless it was a regular probe of the owner.
     pub(crate) fn count_probe(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: &Probing) {
-        if matches!(self.count_cause(ctx, check, probing), Some(2 | 3)) {
+        self.count_cause(ctx, check, probing);
+        if probing.started_as != Basis::Owner || probing.basis != Basis::Owner {
             // The probe threads would not report the next result if it were unchanged.
             ctx.out.push_back(Output::Attend { check });
         }
     }
 
-    /// Counts one probe by its cause, and returns the index of its counter.
-    fn count_cause(&mut self, ctx: &Ctx<'_>, check: CheckId, probing: &Probing) -> Option<usize> {
+    /// Counts one probe by its cause, unless that is the schedule.
+    fn count_cause(&mut self, ctx: &Ctx<'_>, check: CheckId, probing: &Probing) {
         let cause = match (probing.started_as, probing.basis) {
             (Basis::Shadow, _) => 3,
             (Basis::Backup, _) | (_, Basis::Backup | Basis::Shadow) => 2,
             _ if probing.measured.is_none() => usize::from(ctx.store.winning_slot(check).is_some()),
             _ if probing.expedited_until >= Some(ctx.now) => 4,
-            _ => return None,
+            _ => return,
         };
         self.unscheduled_probes[cause] += 1;
-        Some(cause)
     }
 
     /// Counts a probe that ended after this node had handed its check over.
