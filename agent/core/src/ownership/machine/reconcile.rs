@@ -80,7 +80,6 @@ impl Reconciler<'_, '_> {
         let (current, good) = (check.generation == report.generation, !check.is_down());
         let (interval, timeout) = (check.meta.interval, check.meta.timeout);
         let family = family_of(check.meta.network);
-        let was_overruled = check.rare_state().backoff.was_overruled;
         let Some(probing) = check.probing_mut().filter(|_| current) else {
             self.ctx.counters.stale_reports += 1;
             if current {
@@ -100,18 +99,6 @@ impl Reconciler<'_, '_> {
             } => {
                 self.assignments
                     .count_probe(self.ctx, report.check, probing);
-                // An origin that still blocks this node stays with the member that measures it.
-                let has_failed = (verdict == Verdict::Down) == (contrary == 0);
-                if was_overruled
-                    && has_failed
-                    && self.slot_view(ix).is_measured_by_other(self.ctx.local_id())
-                {
-                    return self.on_overruled(ix, 1);
-                }
-                let check = &mut self.checks[ix];
-                let Some(probing) = check.probing_mut() else {
-                    return;
-                };
                 let took = Duration::from_micros(latency_us.into());
                 let before = probing.streak;
                 probing.streak = Streak::after_probe(before, now, reason, took);
@@ -131,7 +118,9 @@ impl Reconciler<'_, '_> {
                 });
                 if verdict != Verdict::Down {
                     probing.confirmed = None;
-                    check.update_rare_state(|rare| rare.backoff = Backoff::default());
+                    if contrary == 0 || !check.rare_state().backoff.was_overruled {
+                        check.update_rare_state(|rare| rare.backoff = Backoff::default());
+                    }
                     self.opinions.rounds.cancel_round(ix);
                 }
                 if before.is_none() && is_falling {
@@ -312,6 +301,8 @@ impl Reconciler<'_, '_> {
         let me = self.ctx.store.local_actor();
         let check = &mut self.checks[ix];
         let (id, carried) = (check.id, check.rare_state().carried);
+        let is_retry =
+            check.rare_state().backoff.was_overruled && slots.is_measured_by_other(me.node);
         let Some(probing) = check.probing_mut() else {
             return;
         };
@@ -331,6 +322,7 @@ impl Reconciler<'_, '_> {
                 .is_some_and(|authored| authored.actor == me),
             own: own.map(|slot| AuthoredSlot { actor: me, slot }),
             fresh: probing.fresh || self.ctx.config.mutations.is_enabled(Mutation::WriteOnPull),
+            is_retry,
         };
         let votes = match decide_write(&measured, &known) {
             WriteDecision::Nothing => {
@@ -340,6 +332,7 @@ impl Reconciler<'_, '_> {
                 probing.fresh &= measured.verdict != Verdict::Down;
                 return;
             }
+            WriteDecision::Decline => return self.on_overruled(ix, 1),
             WriteDecision::Restart => return self.restart_probing(ix),
             WriteDecision::Later => return Assignments::request_next_result(self.ctx, check),
             WriteDecision::Verdict => (0, 0),

@@ -18,6 +18,8 @@ pub(crate) struct WriteFacts {
     pub(crate) own: Option<AuthoredSlot>,
     /// Whether the last probe result has not been written to the replication log yet.
     pub(crate) fresh: bool,
+    /// Whether this node was overruled, and is taking the check back from a member that measures it.
+    pub(crate) is_retry: bool,
 }
 
 /// The author and the wall-clock time of a new verdict record.
@@ -32,6 +34,8 @@ pub(crate) struct Stamp {
 pub(crate) enum WriteDecision {
     /// No write is needed, because this node's record is up to date and takes precedence.
     Nothing,
+    /// The check is declined again, because its origin still blocks this node.
+    Decline,
     /// Probing must restart without a write, because the last result contradicts the local verdict.
     Restart,
     /// A write is needed, but must wait for the next result.
@@ -46,6 +50,14 @@ pub(crate) enum WriteDecision {
 /// this node's record takes precedence, is not released, comes from a measurement, and has the same
 /// verdict and degraded state. A result that confirms the verdict also removes the record's mark.
 pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDecision {
+    if known.is_retry && known.pop_verdict == Verdict::Up {
+        // The origin may still block this node, so only a passed probe takes the check back.
+        match (measured.verdict, measured.contrary) {
+            (Verdict::Down, 0) => return WriteDecision::Decline,
+            (Verdict::Up, 1..) => return WriteDecision::Later,
+            _ => {}
+        }
+    }
     let same = known.own.is_some_and(|authored| {
         authored.slot.hold == Hold::Live
             && authored.slot.value.verdict == measured.verdict
@@ -186,6 +198,7 @@ mod tests {
                 own_wins: written.is_some(),
                 own: written.map(own_slot),
                 fresh: true,
+                is_retry: false,
             };
             let what = format!("{measured:?}, {pop_verdict:?}, {written:?}");
             assert_eq!(decide_write(&measured, &known), expected, "{what}");

@@ -50,7 +50,11 @@ impl Bench {
 #[test]
 fn an_overruled_member_takes_its_check_back_only_with_a_passed_probe() {
     let failure = Reason::BadStatus.cause();
-    for (reason, contrary, hold) in [(failure, 1, Hold::Declined), (Cause::PASSED, 0, Hold::Live)] {
+    let endings = [
+        (Verdict::Down, failure, Hold::Declined),
+        (Verdict::Up, Cause::PASSED, Hold::Live),
+    ];
+    for (verdict, reason, hold) in endings {
         let mut bench = Bench::new(2, 8);
         let own = bench.probed_numbers(8)[0];
         bench.report_verdict(own, Verdict::Up);
@@ -64,7 +68,11 @@ fn an_overruled_member_takes_its_check_back_only_with_a_passed_probe() {
         assert!(!bench.is_probing(own));
         bench.advance(31 * SECOND);
         assert!(bench.is_probing(own));
-        bench.report_result(own, Verdict::Up, reason, contrary);
+        // One lost probe neither takes the check back nor extends the decline.
+        bench.report_result(own, Verdict::Up, failure, 1);
+        assert_eq!(bench.own_slot(own), Some((Verdict::Up, Hold::Declined)));
+        assert!(bench.is_probing(own));
+        bench.report_result(own, verdict, reason, 0);
         assert_eq!(bench.own_slot(own), Some((Verdict::Up, hold)));
         assert_eq!(bench.is_probing(own), hold == Hold::Live);
     }
@@ -100,4 +108,25 @@ fn a_cancelled_first_probe_is_counted() {
     bench.set_peer_suspect(false);
     assert!(!bench.is_probing(other));
     assert_eq!(bench.shadow_probes(), 1);
+}
+
+#[test]
+fn a_low_rank_shadows_a_suspect_owner_only_if_the_ranks_between_lack_the_check() {
+    for others_have_checks in [true, false] {
+        let mut bench = Bench::new(8, 64);
+        let is_low = |&n: &u32| {
+            let ix = bench.ownership.checks().index_of(check_id(n)).unwrap();
+            let ranks = bench.ownership.ranks();
+            ranks.ranked_nodes(ix)[0] == NodeId(2) && !ranks.is_in_top_ranks(ix, NodeId(1))
+        };
+        let check = (0..64).find(is_low).unwrap();
+        bench.apply_winning_slot(check, 1, Hold::Live, 0);
+        for node in (3..=8).filter(|_| !others_have_checks) {
+            bench.set_view(healthy_member(node, 0));
+        }
+        bench.advance(10 * SECOND);
+        assert!(!bench.is_probing(check));
+        bench.set_peer_suspect(true);
+        assert_eq!(bench.is_probing(check), !others_have_checks);
+    }
 }
