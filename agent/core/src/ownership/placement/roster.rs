@@ -7,6 +7,7 @@ use watchfire_wire::{Actor, CheckId, NodeId, Time};
 use super::members::{Candidacy, Candidates, MemberChanges};
 use super::ranks::Ranks;
 use crate::holdings::{Holdings, HoldingsConfig};
+use crate::limits::RANKS_WITHOUT_EVIDENCE;
 use crate::ownership::checks::{CheckIx, Checks, Standby};
 use crate::ownership::config::OwnershipConfig;
 use crate::ownership::context::Ctx;
@@ -175,15 +176,23 @@ impl Roster {
         actor: Actor,
         affected: &mut Vec<CheckIx>,
     ) {
-        // If sets of checks differ or most members are suspect, any member may become a shadow.
-        let all = !self.holdings.are_all_sets_identical()
-            || 2 * self.members.suspect_count() > self.members.live_count();
+        // If most members are suspect, any member may become a shadow.
+        let all = 2 * self.members.suspect_count() > self.members.live_count();
+        // A member also moves up if the members above it lack the check.
+        let has_moved_up = |ix: CheckIx| {
+            let has_check = |node| self.holdings.may_have_check(node, checks[ix].id);
+            let above =
+                || (self.ranks).count_ranked_above(ix, self.me, RANKS_WITHOUT_EVIDENCE, has_check);
+            !self.holdings.are_all_sets_identical() && above() < RANKS_WITHOUT_EVIDENCE
+        };
         let live = store
             .slots_by_actor(actor)
             .filter(|slot| slot.hold == Hold::Live);
         let known = live.filter_map(|slot| checks.index_of(slot.check));
         affected.extend(known.filter(|&ix| {
-            all || checks[ix].is_probed() || self.ranks.is_in_top_ranks(ix, self.me)
+            all || checks[ix].is_probed()
+                || self.ranks.is_in_top_ranks(ix, self.me)
+                || has_moved_up(ix)
         }));
     }
 
