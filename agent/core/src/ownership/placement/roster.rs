@@ -59,6 +59,7 @@ impl Roster {
 
     /// Applies the pending membership changes if they are due, and returns the resulting work.
     pub(crate) fn apply_changes(&mut self, ctx: &mut Ctx<'_>, checks: &Checks) -> Option<Affected> {
+        let was_cut_off = self.is_cut_off(ctx.load.late);
         let changes = self.members.take_changes(ctx.now, ctx.config)?;
         let mut gone = Vec::new();
         for &(node, before, view) in &changes.members {
@@ -79,6 +80,10 @@ impl Roster {
             ctx.store.set_view_weight(node, weight.into());
         }
         let mut affected = self.checks_with_changed_evidence(ctx.store, checks, &changes);
+        // In a minority partition, this node also shadows the members that it suspected earlier.
+        if !was_cut_off && self.is_cut_off(ctx.load.late) {
+            affected.extend(checks.indices());
+        }
         // A change of ranks requires action only if this node now ranks first for the check, or if
         // it probes the check and may have to hand it over.
         let me = self.me;
@@ -177,7 +182,7 @@ impl Roster {
         affected: &mut Vec<CheckIx>,
     ) {
         // If most members are suspect, any member may become a shadow.
-        let all = 2 * self.members.suspect_count() > self.members.live_count();
+        let all = self.members.suspects_most();
         // A member also moves up if the members above it lack the check.
         let has_moved_up = |ix: CheckIx| {
             let has_check = |node| self.holdings.may_have_check(node, checks[ix].id);

@@ -130,3 +130,26 @@ fn a_low_rank_shadows_a_suspect_owner_only_if_the_ranks_between_lack_the_check()
         assert_eq!(bench.is_probing(check), !others_have_checks);
     }
 }
+
+#[test]
+fn a_member_that_suspects_most_peers_also_shadows_its_first_suspect() {
+    let mut bench = Bench::new(4, 64);
+    let order = [2, 3, 4, 1].map(NodeId);
+    let is_last = |&n: &u32| {
+        let ix = bench.ownership.checks().index_of(check_id(n)).unwrap();
+        bench.ownership.ranks().ranked_nodes(ix) == order
+    };
+    let check = (0..64).find(is_last).unwrap();
+    bench.apply_winning_slot(check, 1, Hold::Live, 0);
+    bench.set_peer_suspect(true);
+    assert!(!bench.is_probing(check));
+    for node in [3, 4] {
+        let view = healthy_member(node, bench.advertised_hash());
+        bench.set_view(Candidacy {
+            suspect: true,
+            ..view
+        });
+    }
+    bench.advance(SECOND / 4);
+    assert!(bench.is_probing(check));
+}
