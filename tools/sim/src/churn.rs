@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use watchfire_testkit::SeededRng;
 
@@ -83,6 +84,11 @@ impl Churn {
         let mut rng = SeededRng::new(seed).fork(3);
         let spec = Arc::clone(&world.catalog.specs[0]);
         world.catalog.specs.fill(spec);
+        // A very large POP joins slowly, and an agent that stops waiting would probe every check.
+        let patience = Duration::from_secs(self.nodes as u64 / 32);
+        world.script.configure = Some(Box::new(move |config| {
+            config.join_patience = config.join_patience.max(patience);
+        }));
         for host in 0..self.nodes {
             world.hosts[host].config[checks..].fill(false);
             command::start_agent(&mut world, host);

@@ -92,6 +92,7 @@ pub(crate) fn simulate_probe(world: &mut World, host: usize, check: u32) -> (Sim
                 && !world.hosts.iter().any(|host| host.blind);
             if may_lose_probe && world.phase < Phase::Rest && world.rng.chance(LOST_PROBES) {
                 world.fired.record(Fault::LostProbe);
+                (world.oracles.local).record_lost_probe(host, check, world.now_us);
                 return (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us);
             }
             (SimOutcome::Pass, took_us)

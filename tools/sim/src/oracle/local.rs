@@ -27,6 +27,20 @@ pub(crate) struct LocalMemory {
     probes: BTreeMap<(usize, u32), (u64, usize)>,
     /// The number of local probes that each host had sent when it was last inspected.
     counted: BTreeMap<usize, u64>,
+    /// For each host and check, the start times of the probes that the network has lost.
+    lost_us: BTreeMap<(usize, u32), Vec<u64>>,
+}
+
+impl LocalMemory {
+    pub(crate) fn record_lost_probe(&mut self, host: usize, check: u32, now_us: u64) {
+        self.lost_us.entry((host, check)).or_default().push(now_us);
+    }
+
+    /// Returns whether the network has lost the `FALL` probes and the deciding probe of a local Down.
+    fn has_lost_all_probes(&self, host: usize, check: u32, since_us: u64) -> bool {
+        let lost_us = self.lost_us.get(&(host, check)).into_iter().flatten();
+        lost_us.filter(|&&at_us| at_us >= since_us).count() > FALL
+    }
 }
 
 /// Checks that a local Down has a cause in the world.
@@ -40,6 +54,7 @@ pub(crate) fn on_change(world: &mut World, host: usize, change: LocalChange) {
     let it = &world.hosts[host];
     let has_cause = world.oracles.local.blocked.contains(&(host, check))
         || world.origins.was_unhealthy_since(check, since_us)
+        || (world.oracles.local).has_lost_all_probes(host, check, since_us)
         || it.blind
         || it.unblinded_us > since_us;
     if !has_cause {
