@@ -150,4 +150,4 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "The agent at {{ $labels.instance }} has had undelivered events for more than 10 minutes (destination: {{ $labels.to }})."
+          summary: "The agent at {{ $labels.instance }} has had undelivered events for 15 minutes (destination: {{ $labels.to }})."

@@ -290,7 +290,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, to: nats, instance: "a:9946", job: watchfire, pop: ams }
             exp_annotations:
-              summary: "The agent at a:9946 has had undelivered events for more than 10 minutes (destination: nats)."
+              summary: "The agent at a:9946 has had undelivered events for 15 minutes (destination: nats)."
   - name: WatchfireDownHidden
     interval: 1m
     input_series:
