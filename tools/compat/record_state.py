@@ -36,6 +36,7 @@ defaults = { interval = "1s", timeout = "1s", rise = 1, fall = 1 }
 files = ["origins.toml"]
 remote = { url = "http://127.0.0.1:8080/origins" }
 proxy = [{ kind = "haproxy", socket = "haproxy.sock", pool = [{ match = "*" }] }]
+follow = [{ kind = "haproxy", files = ["loaded.cfg"] }]
 """
 
 PEER = """\
@@ -77,6 +78,7 @@ OPERATIONS = [
 def operate(program: Program) -> None:
     for name in ("shop", "named", "forced", "drained", "expired", "remote", "followed/one"):
         wait_for_verdict(program, name, "up")
+    wait_for_verdict(program, "loaded/one", "up")
     for status, verdict in ((503, "down"), (200, "up")):
         Handler.statuses["/shop"] = status
         wait_for_verdict(program, "shop", verdict)
@@ -102,6 +104,7 @@ def main() -> None:
     for name, text in (("agent.toml", AGENT), ("peer.toml", PEER), ("origins.toml", ORIGINS)):
         write(name, text)
     write("haproxy.cfg", HAPROXY)
+    write("loaded.cfg", "backend loaded\n    server one 127.0.0.1:8080 check inter 1s\n")
     subprocess.run(["/usr/sbin/haproxy", "-D", "-q", "-f", "haproxy.cfg"], check=True)
     os.environ.update(
         LD_PRELOAD=str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),

@@ -141,6 +141,12 @@ fn assert_state_is_found(release: &str, assert_more: impl FnOnce()) {
     assert!(copied.unwrap().success());
     std::env::set_current_dir(HOME).unwrap();
     fs::write("origins.toml", "this is not TOML\n").unwrap();
+    // Since release 0.3.0, the configuration follows this file. No proxy has loaded this edit.
+    fs::write(
+        "loaded.cfg",
+        "backend loaded\n server two 127.0.0.1:8080 check\n",
+    )
+    .unwrap();
     Origin::on("0.0.0.0:8080", |path| match path {
         "/origins" => Reply::Status(503),
         _ => Reply::Status(200),
@@ -198,4 +204,19 @@ fn the_state_of_c03d2fea_is_found() {
 #[test]
 fn the_state_of_84f3b957_is_found() {
     watchfire_testkit::in_sandbox(|| assert_state_is_found("84f3b957", assert_files_since_0_1_1));
+}
+
+#[test]
+fn the_state_of_0_3_0_is_found() {
+    watchfire_testkit::in_sandbox(|| {
+        assert_state_is_found("0.3.0", || {
+            wait_for_verdict("loaded/one", "up");
+            // The source has this time only if the saved conversion was readable.
+            let status = query("status");
+            let mut sources = status["origin_sources"].as_array().unwrap().iter();
+            let followed = sources.find(|it| it["kind"] == "file").unwrap();
+            assert!(followed["answered_ms"].is_u64(), "{followed}");
+            assert_files_since_0_1_1();
+        });
+    });
 }

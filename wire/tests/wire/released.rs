@@ -13,6 +13,9 @@ use core::net::SocketAddr;
 
 use watchfire_wire::frame::{FrameBuf, Seal};
 use watchfire_wire::limits::DATAGRAM_BYTES;
+use watchfire_wire::message::batch::{
+    BatchPacket, ChecksUpdate, PROTOCOL_BATCHES, RecentHead, Route,
+};
 use watchfire_wire::message::overrides::{Decision, Op, OverridesBody};
 use watchfire_wire::message::replica::{
     Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeSummary, Question, Replica,
@@ -317,7 +320,30 @@ fn encode_all_samples() -> Vec<String> {
     let report = report.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
     let report = report.seal(PROTOCOL_REPORTS, Seal::Checksum, &[1; 24]);
     let report = format_line("report", report);
-    bodies.map(line).chain([report]).collect()
+    let batch = sample_batch().encode(DATAGRAM_BYTES, &mut frame);
+    let batch = batch.expect("it fits");
+    let batch = format_line(
+        "batch",
+        batch.seal(PROTOCOL_BATCHES, Seal::Checksum, &[1; 24]),
+    );
+    bodies.map(line).chain([report, batch]).collect()
+}
+
+fn sample_batch() -> BatchPacket {
+    let mut route = Route::new(NodeId(2), NodeId(3));
+    (route.hops, route.is_mass_event) = (4, true);
+    let mut batch = BatchPacket::new(sample_actor(1));
+    batch.route = Some(route);
+    batch.deltas = sample_replica_messages()
+        .into_iter()
+        .find_map(|message| match message {
+            Replica::Part { deltas, .. } => Some(deltas),
+            _ => None,
+        })
+        .expect("the samples include a reply");
+    batch.heads = vec![RecentHead::new(NodeId(5), 6)];
+    batch.digests = vec![ChecksUpdate::new(sample_actor(7), 8, 9)];
+    batch
 }
 
 fn format_line(name: &str, frame: &[u8]) -> String {
