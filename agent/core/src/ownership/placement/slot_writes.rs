@@ -213,6 +213,15 @@ mod tests {
                 expected
             };
             assert_eq!(decide_write(&measured, &used), later, "{what}, used");
+            let retry = WriteFacts {
+                is_retry: true,
+                ..known
+            };
+            let retried = match (pop_verdict, expected) {
+                (Up, WriteDecision::Down) => WriteDecision::Decline,
+                _ => expected,
+            };
+            assert_eq!(decide_write(&measured, &retry), retried, "{what}, retry");
         }
     }
 }
