@@ -12,6 +12,7 @@ use watchfire_wire::{Actor, CheckId, Time};
 use super::Node;
 use crate::mutations::Mutations;
 use crate::ownership::{Clearance, PathState};
+use crate::swim::limits::ISOLATION_LINGER;
 
 impl Node {
     /// Returns the state of this node's path to the origins, for IPv4 and for IPv6.
@@ -21,9 +22,14 @@ impl Node {
     }
 
     /// Returns whether the path can be ruled out as the cause of a failure of `check` that ended at
-    /// `since`. If no test has started since then, one starts at the next timeout. Packet loss can
-    /// explain the failure only if it `is_timeout`.
+    /// `since`. If no test has started since then, one starts at the next timeout. Packet loss or
+    /// a network stall can explain the failure only if it `is_timeout`.
     pub fn clear_failure(&mut self, check: CheckId, since: Time, is_timeout: bool) -> Clearance {
+        // A test can pass between two stalls, so the silence in gossip is the better evidence.
+        let silence = self.swim.last_isolation(since);
+        if is_timeout && silence.is_some_and(|(ended, _)| since.since(ended) < ISOLATION_LINGER) {
+            return Clearance::Denied;
+        }
         self.ownership.clear_failure(check, since, is_timeout)
     }
 

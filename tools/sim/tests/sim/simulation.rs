@@ -56,6 +56,17 @@ fn a_blind_member_does_not_confirm_the_failure_of_a_stalled_owner() {
 }
 
 #[test]
+fn a_stall_of_the_network_causes_no_local_down() {
+    let options = Options {
+        nodes: 24,
+        checks: 200,
+        faults: FaultSet::ALL,
+        ..Options::default()
+    };
+    assert_no_violations(options, 7_100_092);
+}
+
+#[test]
 fn threads_do_not_change_a_history() {
     let options = small_pop_options();
     let alone: Vec<u64> = run::run_seeds(options, 0..3, 1, &|_| true)

@@ -23,7 +23,7 @@ pub enum Clearance {
     Granted,
     /// A test is needed, and has been requested.
     Pending,
-    /// The path is silent or loses packets.
+    /// The path is silent, loses packets or has stalled.
     Denied,
 }
 
