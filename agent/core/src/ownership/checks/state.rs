@@ -173,7 +173,7 @@ pub(crate) struct Probing {
     pub(crate) confirmed: Option<(u8, u8)>,
     /// The time at which this node became overloaded, if that overload delays a Down verdict.
     pub(crate) held_since: Option<Time>,
-    /// The time at which to re-evaluate a Down verdict that waits for a test of the path.
+    /// The time at which to re-evaluate a Down that waits for a test of the path or for the owner.
     pub(crate) waits_until: Option<Time>,
     /// The time of the next review of a Down verdict, and the request number of the last one.
     pub(crate) review: Option<(Time, u64)>,

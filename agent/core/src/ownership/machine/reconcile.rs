@@ -301,13 +301,14 @@ impl Reconciler<'_, '_> {
         let me = self.ctx.store.local_actor();
         let check = &mut self.checks[ix];
         let (id, carried) = (check.id, check.rare_state().carried);
+        let owner_needs = check.meta.interval + self.ctx.config.opinion_bound;
         let is_retry =
             check.rare_state().backoff.was_overruled && slots.is_measured_by_other(me.node);
         let Some(probing) = check.probing_mut() else {
             return;
         };
         let held_since = probing.held_since.take();
-        probing.waits_until = None;
+        let waited_until = probing.waits_until.take();
         let Some(measured) = probing.measured else {
             return;
         };
@@ -332,7 +333,15 @@ impl Reconciler<'_, '_> {
                 probing.fresh &= measured.verdict != Verdict::Down;
                 return;
             }
-            WriteDecision::Decline => return self.on_overruled(ix, 1),
+            WriteDecision::Decline => {
+                // If the origin has failed for all members, the owner's Down is about to arrive.
+                let until = waited_until.unwrap_or(self.ctx.now + owner_needs);
+                if until <= self.ctx.now {
+                    return self.on_overruled(ix, 1);
+                }
+                probing.waits_until = Some(until);
+                return;
+            }
             WriteDecision::Restart => return self.restart_probing(ix),
             WriteDecision::Later => return Assignments::request_next_result(self.ctx, check),
             WriteDecision::Verdict => (0, 0),

@@ -73,6 +73,9 @@ fn an_overruled_member_takes_its_check_back_only_with_a_passed_probe() {
         assert_eq!(bench.own_slot(own), Some((Verdict::Up, Hold::Declined)));
         assert!(bench.is_probing(own));
         bench.report_result(own, verdict, reason, 0);
+        // A failure for all members would become the owner's Down in this time.
+        assert!(bench.is_probing(own));
+        bench.advance(3 * SECOND + SECOND / 4);
         assert_eq!(bench.own_slot(own), Some((Verdict::Up, hold)));
         assert_eq!(bench.is_probing(own), hold == Hold::Live);
     }
