@@ -82,7 +82,19 @@ impl Api {
             .with_context(|| format!("failed to read {}", list.display()))?;
         let breaks = self.breaks(&promised);
         if record && breaks.is_empty() {
-            fs::write(list, self.to_string())?;
+            // A renamed item keeps its released line, so the list only grows.
+            let offered = self.to_string();
+            let mut lines: Vec<&str> = promised.lines().collect();
+            let mut next = 0;
+            for line in offered.lines() {
+                if let Some(index) = lines.iter().position(|&listed| listed == line) {
+                    next = index;
+                } else {
+                    lines.insert(next, line);
+                }
+                next += 1;
+            }
+            fs::write(list, lines.join("\n") + "\n")?;
         }
         Ok(breaks)
     }
@@ -306,6 +318,22 @@ mod tests {
             "  new, and missing in what users wrote: pub fn ours::h::T::duty(&self)",
         ];
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn recording_keeps_the_lines_of_a_renamed_type() {
+        let released = api(["pub struct Old { pub a: u8 }"].into_iter()).to_string();
+        let list = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(&list, &released).expect("room for a file");
+        let renamed = api(["pub struct New { pub a: u8 } pub type Old = New;"].into_iter());
+        for _ in 0..2 {
+            assert_eq!(renamed.check(list.path(), true).expect("a list"), []);
+            let recorded = fs::read_to_string(&list).expect("a list");
+            for line in released.lines().chain(["pub struct ours::a::New"]) {
+                let count = recorded.lines().filter(|&it| it == line).count();
+                assert_eq!(count, 1, "{line}");
+            }
+        }
     }
 
     #[test]
