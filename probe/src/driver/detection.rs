@@ -71,6 +71,12 @@ pub(crate) fn detect_ring_features(features: &mut Features, mut ring: IoUring) {
             .then_some(())
             .ok_or_else(|| "the kernel lacks IORING_FEAT_MIN_TIMEOUT, from Linux 6.12".to_owned())
     });
+    features.detect(Feature::NoIowait, || {
+        let is_present = ring.params().is_feature_no_iowait();
+        is_present
+            .then_some(())
+            .ok_or_else(|| "the kernel lacks IORING_FEAT_NO_IOWAIT, from Linux 6.15".to_owned())
+    });
     features.detect(Feature::DirectDescriptors, || {
         create_direct_socket(&mut ring)
             .map_err(|error| format!("IORING_OP_SOCKET failed: {error}"))?;

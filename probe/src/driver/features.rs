@@ -22,6 +22,8 @@ pub(crate) enum Feature {
     RingPingOptions,
     /// `io_uring` supports a minimum wait time, during which completions accumulate.
     BatchWait,
+    /// A thread can wait in `io_uring` without the kernel counting that time as I/O wait.
+    NoIowait,
     /// `connect(AF_UNSPEC)` resets a TCP socket, which can then connect again.
     SocketReuse,
     /// `IP_LOCAL_PORT_RANGE` restricts the local port of a socket.
@@ -29,12 +31,13 @@ pub(crate) enum Feature {
 }
 
 impl Feature {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::DirectDescriptors,
         Self::RingSocketOptions,
         Self::RingBind,
         Self::RingPingOptions,
         Self::BatchWait,
+        Self::NoIowait,
         Self::SocketReuse,
         Self::PortRange,
     ];
@@ -46,6 +49,7 @@ impl Feature {
             Self::RingBind => "ring-bind",
             Self::RingPingOptions => "ring-ping-options",
             Self::BatchWait => "batch-wait",
+            Self::NoIowait => "no-iowait",
             Self::SocketReuse => "socket-reuse",
             Self::PortRange => "port-range",
         }
@@ -59,6 +63,7 @@ impl Feature {
             Self::RingBind => "sockets with a source address are set up by system calls",
             Self::RingPingOptions => "ping sockets are set up by system calls",
             Self::BatchWait => "completions are batched with a second wait",
+            Self::NoIowait => "the kernel may report the idle time of probe threads as iowait",
             Self::SocketReuse => "each connection uses a new socket",
             Self::PortRange => "the agent selects the local port of probes that need a port range",
         }
@@ -67,7 +72,7 @@ impl Feature {
 
 /// A kernel feature that the probe threads cannot use, and what they do instead.
 ///
-/// A fallback costs CPU time but does not change the result of any check.
+/// A fallback can cost CPU time, but does not change the result of any check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Fallback {

@@ -83,7 +83,7 @@ impl<'a> UringDriver<'a> {
     ) -> Self {
         let (submitter, queue, completions) = ring.split();
         let mut driver = Self {
-            queue: Submissions::new(submitter, queue),
+            queue: Submissions::new(submitter, queue, plans.features()),
             completions,
             memory: SlotMemory::new(slots, RECEIVE_BYTES),
             plans,

@@ -3,20 +3,38 @@
 use core::time::Duration;
 use std::io;
 
-use io_uring::{SubmissionQueue, Submitter, squeue, types};
+use io_uring::{EnterFlags, SubmissionQueue, Submitter, squeue, types};
+
+use super::features::{Feature, Features};
 
 /// The submission queue of a ring, together with the handle that submits it to the kernel.
 pub(super) struct Submissions<'a> {
     submitter: Submitter<'a>,
     queue: SubmissionQueue<'a>,
+    /// The flags that every wait passes to `io_uring_enter`.
+    wait_flags: EnterFlags,
 }
 
 impl<'a> Submissions<'a> {
-    pub(super) fn new(mut submitter: Submitter<'a>, queue: SubmissionQueue<'a>) -> Self {
+    pub(super) fn new(
+        mut submitter: Submitter<'a>,
+        queue: SubmissionQueue<'a>,
+        features: &Features,
+    ) -> Self {
         // Registering is only an optimization, which saves a descriptor lookup per
         // `io_uring_enter`.
         let _ = submitter.register_ring_fd();
-        Self { submitter, queue }
+        // Otherwise, monitoring tools show an idle probe thread as a CPU that waits for a disk.
+        let mut wait_flags = EnterFlags::EXT_ARG;
+        wait_flags.set(
+            EnterFlags::NO_IOWAIT,
+            features.is_available(Feature::NoIowait),
+        );
+        Self {
+            submitter,
+            queue,
+            wait_flags,
+        }
     }
 
     /// Makes room for `entries` entries plus `spare` unused ones, by submitting the queue if
@@ -58,14 +76,15 @@ impl<'a> Submissions<'a> {
             return Ok(());
         }
         let spec = types::Timespec::from(timeout);
-        let args = types::SubmitArgs::new().timespec(&spec);
-        let entered = match gather {
-            Some(gather) => {
-                let args = args.min_wait_usec(gather.subsec_micros());
-                self.submitter.submit_with_args(want, &args)
-            }
-            None => self.submitter.submit_with_args(want, &args),
-        };
+        let args = (types::SubmitArgs::new().timespec(&spec))
+            .min_wait_usec(gather.map_or(0, |gather| gather.subsec_micros()));
+        let mut flags = self.wait_flags;
+        let reaps = want > 0 || self.queue.taskrun() || self.queue.cq_overflow();
+        flags.set(EnterFlags::GETEVENTS, reaps);
+        let count = |entries: usize| u32::try_from(entries).expect("a ring is small");
+        let (queued, want) = (count(self.queue.len()), count(want));
+        // SAFETY: `SubmitArgs` is the argument that `EXT_ARG` requires, and `spec` outlives the call.
+        let entered = unsafe { (self.submitter).enter(queued, want, flags.bits(), Some(&args)) };
         self.queue.sync();
         match entered {
             Ok(_) => Ok(()),

@@ -12,8 +12,8 @@ const INSIDE: &str = "WATCHFIRE_TEST_NAMESPACE";
 pub(crate) const DISABLE_FEATURES: &str = "WATCHFIRE_DISABLE_FEATURES";
 
 /// The features that Linux 6.1 lacks.
-pub(crate) const MISSING_IN_6_1: &str =
-    "direct-descriptors,ring-socket-options,ring-bind,ring-ping-options,batch-wait,port-range";
+pub(crate) const MISSING_IN_6_1: &str = "direct-descriptors,ring-socket-options,ring-bind,\
+    ring-ping-options,batch-wait,no-iowait,port-range";
 
 /// Runs `play` in a new network namespace, once as this kernel is and once as on Linux 6.1.
 pub(crate) fn in_namespace(play: fn()) {
