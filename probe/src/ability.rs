@@ -138,9 +138,10 @@ impl HostCapabilities {
     /// Returns whether any trusted CA certificate is available for TLS verification.
     fn has_trusted_roots(&self) -> bool {
         *self.has_trusted_roots.get_or_init(|| {
-            // An unreadable CA file is reported elsewhere, because it prevents the prober from
+            // An unusable `tls_roots` is reported elsewhere, because it prevents the prober from
             // starting.
-            tls_roots::load_roots(&self.options).map_or(true, |roots| !roots.is_empty())
+            self.options.tls_roots.is_some()
+                || tls_roots::trusted(None).is_ok_and(|roots| !roots.is_empty())
         })
     }
 

@@ -21,11 +21,6 @@ const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// Loads the trusted CA certificates from `options.tls_roots`, or from the system's bundle.
-pub(crate) fn load_roots(options: &Options) -> Result<Vec<CertificateDer<'static>>, StartError> {
-    trusted(options.tls_roots.as_deref())
-}
-
 /// Loads the trusted CA certificates from `file`, or from the system's bundle if `file` is `None`.
 /// Returns an empty list if the system has no usable bundle.
 ///
@@ -61,7 +56,7 @@ impl TrustedRoots {
     ///
     /// Fails if `options.tls_roots` cannot be read or contains no usable certificate.
     pub fn read(options: &Options) -> Result<Self, StartError> {
-        let certificates: Arc<[_]> = load_roots(options)?.into();
+        let certificates: Arc<[_]> = trusted(options.tls_roots.as_deref())?.into();
         let context = TlsContext::new(
             Arc::clone(&certificates),
             clock::wall_clock_us() / 1_000_000,
