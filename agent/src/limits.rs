@@ -180,7 +180,7 @@ pub(crate) const FIRST_VERDICTS_PER_MINUTE: u32 = 1_000;
 
 /// Time for which a transition decided by another member is batched. The history recorder receives it
 /// at the gossip thread's next wake-up after that.
-pub(crate) const RECORDER_BATCH_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const RECORDER_BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// Maximum time that an admin API request waits for the history recorder to catch up with the
 /// table. After that, the response contains the history recorded so far.

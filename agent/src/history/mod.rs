@@ -21,9 +21,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crossbeam::channel::{Receiver, Sender, at, bounded, never, unbounded};
+use crossbeam::channel::{Receiver, Sender, after, bounded, never, unbounded};
 use crossbeam::select;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -45,7 +45,7 @@ use crate::limits::{
     TRANSITIONS,
 };
 
-/// The interval at which buffered lines are written or retried, and the log summary is emitted.
+/// The interval at which failed writes are retried, and the log summary is emitted.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A message to the recorder thread.
@@ -159,7 +159,6 @@ impl Recorder {
             }),
             node: node.to_owned(),
             log_limiter: LogLimiter::default(),
-            urgent: false,
             opinions: HashMap::new(),
             deliveries: Deliveries::default(),
             first_verdicts: (0, 0),
@@ -232,10 +231,6 @@ struct RecorderWorker {
     history: RotatingFile,
     events: Option<(RotatingFile, bool)>,
     log_limiter: LogLimiter,
-    /// Whether buffered records must be flushed immediately. A transition that another member
-    /// decided and that goes only to the history file is flushed later, so that the write does not
-    /// delay its propagation.
-    urgent: bool,
     /// The latest second opinions on each check, kept until the check's next transition.
     opinions: HashMap<CheckId, Vec<MemberVote>>,
     deliveries: Deliveries,
@@ -263,13 +258,12 @@ impl RecorderWorker {
     }
 
     fn run(&mut self, receiver: &Receiver<RecorderMessage>, quits: &Receiver<()>) {
-        let mut due: Option<Instant> = None;
         loop {
             // Set no timer when there is nothing to flush, so that an idle agent does not wake up.
             let again = if self.is_flushed() {
                 never()
             } else {
-                at(*due.get_or_insert_with(|| Instant::now() + FLUSH_INTERVAL))
+                after(FLUSH_INTERVAL)
             };
             let mut last = false;
             select! {
@@ -283,8 +277,7 @@ impl RecorderWorker {
             while let Ok(message) = receiver.try_recv() {
                 self.handle_message(message);
             }
-            let is_due = due.take_if(|due| *due <= Instant::now()).is_some();
-            if std::mem::take(&mut self.urgent) || is_due || last {
+            if !self.is_flushed() {
                 self.flush();
             }
             if last {
@@ -306,8 +299,6 @@ impl RecorderWorker {
     }
 
     fn handle_message(&mut self, message: RecorderMessage) {
-        let all = self.events.as_ref().is_some_and(|(_, all)| *all);
-        self.urgent |= all || !message.is_remote_transition();
         match message {
             RecorderMessage::Opinions(opinions) => {
                 let (check, said) = *opinions;
