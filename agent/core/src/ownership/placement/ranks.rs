@@ -102,8 +102,15 @@ impl Ranks {
             self.nodes[usize::from(at)] = node;
         }
         self.capacities = self.nodes.iter().map(|it| u64::from(it.capacity)).sum();
+        // A departure changes the top ranks of few checks, and this test skips the others quickly.
+        let is_unaffected = |top: &TopRanks| {
+            come.is_empty()
+                && usize::from(top.len) >= MIN_CACHED_RANKS
+                && !gone.iter().any(|node| top.nodes.contains(node))
+        };
         for at in 0..self.checks.len() {
-            if self.checks[at].used && self.update_top_ranks(at, &gone, &come) {
+            let top = &self.checks[at];
+            if top.used && !is_unaffected(top) && self.update_top_ranks(at, &gone, &come) {
                 moved(to_check_index(at), self.cached_first_node(at));
             }
         }

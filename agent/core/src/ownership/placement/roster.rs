@@ -11,6 +11,7 @@ use crate::limits::RANKS_WITHOUT_EVIDENCE;
 use crate::ownership::checks::{CheckIx, Checks, Standby};
 use crate::ownership::config::OwnershipConfig;
 use crate::ownership::context::Ctx;
+use crate::prefetch::BATCH;
 use crate::replica::Store;
 
 /// The members, their ranks for each check, and the checks that each member has configured.
@@ -193,12 +194,16 @@ impl Roster {
         let live = store
             .slots_by_actor(actor)
             .filter(|slot| slot.hold == Hold::Live);
-        let known = live.filter_map(|slot| checks.index_of(slot.check));
-        affected.extend(known.filter(|&ix| {
-            all || checks[ix].is_probed()
-                || self.ranks.is_in_top_ranks(ix, self.me)
-                || has_moved_up(ix)
-        }));
+        let ids: Vec<CheckId> = live.map(|slot| slot.check).collect();
+        for batch in checks.indices_of(&ids).chunks(BATCH) {
+            checks.prefetch(batch);
+            self.ranks.prefetch(batch);
+            affected.extend(batch.iter().filter(|&&ix| {
+                all || checks[ix].is_probed()
+                    || self.ranks.is_in_top_ranks(ix, self.me)
+                    || has_moved_up(ix)
+            }));
+        }
     }
 
     /// Returns the checks whose owner may change: first those whose handover waited for a
