@@ -324,6 +324,7 @@ impl Ownership {
 
     /// Re-evaluates the owner and verdict of `checks` after their replicated records have changed.
     pub fn on_slots_changed(&mut self, ctx: &mut Ctx<'_>, checks: &[CheckId]) {
+        self.shedder.record_peer_declines(ctx, checks);
         self.reconcile_or_defer(ctx, self.checks.indices_of(checks));
     }
 

@@ -186,7 +186,9 @@ impl Reconciler<'_, '_> {
     /// Gives up one check that another member could probe, if this node is persistently overloaded.
     pub(super) fn shed_check_if_late(&mut self) {
         let (now, load) = (self.ctx.now, self.ctx.load);
-        if !self.shedder.should_shed(now, load, self.ctx.config) {
+        if !self.shedder.should_shed(now, load, self.ctx.config)
+            || (self.shedder).is_overload_pop_wide(load, &self.roster.members)
+        {
             return;
         }
         let many = self.checks.indices().end;

@@ -1,10 +1,14 @@
 //! Paces the rate at which an overloaded (late) node gives up checks to other members.
 
-use watchfire_wire::Time;
+use std::collections::BTreeMap;
 
+use watchfire_wire::message::replica::Hold;
+use watchfire_wire::{CheckId, NodeId, Time};
+
+use super::members::Candidates;
 use crate::ownership::checks::CheckIx;
 use crate::ownership::config::OwnershipConfig;
-use crate::ownership::context::Load;
+use crate::ownership::context::{Ctx, Load};
 
 /// Tracks how long this node has been overloaded, and when it may give up another check.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +19,8 @@ pub(crate) struct LoadShedder {
     give_up_at: Time,
     /// The index after which the search for the next check to shed starts.
     last: CheckIx,
+    /// The time at which each other member last declined a check while this node was overloaded.
+    peer_declines: BTreeMap<NodeId, Time>,
 }
 
 impl LoadShedder {
@@ -34,6 +40,28 @@ impl LoadShedder {
     pub(crate) fn should_shed(&mut self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
         self.persistent_from = self.persistent_from(now, load, config);
         self.is_persistent(now, load, config) && self.try_give_up(now, load.late, config)
+    }
+
+    /// Records the other members that have just declined one of the `changed` checks.
+    pub(crate) fn record_peer_declines(&mut self, ctx: &Ctx<'_>, changed: &[CheckId]) {
+        if !ctx.load.late {
+            return;
+        }
+        let winners = (changed.iter()).filter_map(|&check| ctx.store.winning_slot(check));
+        for winner in winners.filter(|winner| winner.slot.hold == Hold::Declined) {
+            if winner.actor.node != ctx.local_id() {
+                self.peer_declines.insert(winner.actor.node, ctx.now);
+            }
+        }
+    }
+
+    /// Returns whether most other members have declined a check during this node's overload. They
+    /// are then probably overloaded too, and the handovers of shedding would prolong that.
+    pub(crate) fn is_overload_pop_wide(&mut self, load: Load, members: &Candidates) -> bool {
+        self.peer_declines.retain(|&peer, at| {
+            *at >= load.behind_since && members.get(peer).is_some_and(|view| view.living)
+        });
+        2 * self.peer_declines.len() > members.live_count().saturating_sub(1)
     }
 
     /// Returns the time from which the current overload counts as persistent, or `None` without

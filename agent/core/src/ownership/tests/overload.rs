@@ -71,3 +71,44 @@ fn overload_does_not_hold_the_down_of_an_origin_that_responded_or_refused() {
         assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
     }
 }
+
+#[test]
+fn shedding_stops_while_most_members_are_overloaded() {
+    let mut bench = Bench::new(4, 400);
+    for n in bench.probed_numbers(400) {
+        bench.report_verdict(n, Verdict::Up);
+    }
+    let mine = check_id(bench.probed_numbers(400)[0]);
+    let template = bench.store.find_slot(actor(1), mine).expect("a slot");
+    let foreign: Vec<u32> = (0..400).filter(|&n| !bench.is_probing(n)).collect();
+    let decline = |bench: &mut Bench, node: u64| {
+        let check = check_id(foreign[usize::try_from(node).unwrap()]);
+        bench.store.apply_delta(&Delta {
+            actor: actor(node),
+            lo: 0,
+            hi: 1,
+            trim: 0,
+            snapshot: true,
+            slots: vec![Slot {
+                check,
+                seq: 1,
+                hold: Hold::Declined,
+                ..template
+            }],
+        });
+        bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check]));
+    };
+    let sheds_within = |bench: &mut Bench, seconds: u32| {
+        let before = bench.counters.given_away;
+        bench.with_context(Ownership::tick);
+        bench.advance(seconds * SECOND);
+        bench.counters.given_away > before
+    };
+    bench.late_since = Some(bench.now);
+    decline(&mut bench, 2);
+    assert!(sheds_within(&mut bench, 35), "one of three peers");
+    decline(&mut bench, 3);
+    assert!(!sheds_within(&mut bench, 10), "two of three peers");
+    bench.late_since = Some(bench.now);
+    assert!(sheds_within(&mut bench, 35), "a new overload");
+}
