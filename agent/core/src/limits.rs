@@ -70,8 +70,9 @@ pub const PARTS: usize = 6;
 pub const STREAM_TENTHS: u32 = 8;
 
 /// Maximum number of replication logs that an agent fetches individually. If more logs have
-/// updates, or the send budget is below [`STREAM_TENTHS`], the agent fetches all logs together in
-/// batched rounds.
+/// updates, the agent fetches all logs together in batched rounds. It also does so if the send
+/// budget is below [`STREAM_TENTHS`], unless batches are arriving: membership rumors can drain the
+/// budget, and rounds would then add load to a POP that is already overloaded.
 pub const MASS_HEADS: usize = 32;
 
 /// Duration of a batched replication round for each doubling of the POP's size. With 168 members, a

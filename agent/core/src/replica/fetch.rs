@@ -230,7 +230,7 @@ impl Fetcher {
             return;
         }
         if self.pulls.wanted.len() > limits::MASS_HEADS
-            || ctx.budget_level_tenths() < limits::STREAM_TENTHS
+            || ctx.budget_level_tenths() < limits::STREAM_TENTHS && !ctx.are_batches_flowing()
         {
             ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
