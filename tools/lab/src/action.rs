@@ -214,6 +214,8 @@ const fn default_times() -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Until {
+    /// Every running agent has loaded all origins, according to its status.
+    Loaded,
     /// Every running agent has seen every running agent join.
     Joined,
     /// Every running agent has reloaded its configuration since the last action.

@@ -22,8 +22,10 @@ pub(super) fn wait_for_condition(
     within: Length,
 ) -> Result<()> {
     let last_action_at = lab.last_action_at;
+    let mut loading = lab.agents.running_indices();
     let since = lab.wait_until(within.0, |lab| {
         let since = match until {
+            Until::Loaded => all_loaded_at(lab, &mut loading),
             Until::Joined => all_joined_since(lab),
             Until::Reloaded => all_reloaded_since(lab),
             Until::Calm => converged_since(lab),
@@ -97,6 +99,16 @@ fn record_peak_probe_rate(lab: &mut Lab, name: &str, last_action_at: Micros) -> 
     let worst = seconds.into_iter().max().unwrap_or(0) as f64 / calm;
     lab.record_metric(name, "worst_second_after_ten", worst);
     Ok(())
+}
+
+/// Removes the last agent from `loading` if it has loaded all origins, and returns the current time
+/// once none is left. One query per call keeps the load of the queries low.
+fn all_loaded_at(lab: &Lab, loading: &mut Vec<usize>) -> Option<Micros> {
+    loading.pop_if(|agent| {
+        let status = lab.agents.query_json(*agent, "status");
+        status.is_ok_and(|status| status["checks"].as_u64() >= Some(lab.scenario.pop.checks as u64))
+    });
+    loading.is_empty().then(clock::now)
 }
 
 /// Returns the time since which every running agent has seen every other join, or `None` if one has
