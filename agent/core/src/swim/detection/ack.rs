@@ -33,10 +33,9 @@ pub(crate) fn answer_ping(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Act
     let is_known_addr = member.addr == from;
     let is_answered = match (compare_instances(sender, member.actor), member.state) {
         (Ordering::Equal, State::Alive | State::Suspect) => true,
-        (Ordering::Equal, State::Left) => false,
         // The sender is listed as dead, or is a newer instance that has not been announced yet.
         (Ordering::Equal, State::Dead) | (Ordering::Greater, _) => is_known_addr,
-        (Ordering::Less, _) => {
+        (Ordering::Equal, State::Left) | (Ordering::Less, _) => {
             outbox.ctx.shared.counters.non_member_messages += 1;
             return notify_superseded_instance(outbox, from, sender);
         }
@@ -63,9 +62,9 @@ pub(crate) fn answer_ping(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Act
     outbox.send_with_rumors(Class::Ack, from, body, first);
 }
 
-/// Sends the record of a node's newer instance to `sender`, which is an older one. The sender may
-/// be a process with a stale epoch, which it must raise to be accepted. Sends nothing unless `from`
-/// is the known address of one of the two instances.
+/// Sends a node's record to `sender`, which is an older instance or is listed as having left. If
+/// the sender is still running, it must raise its epoch to be accepted. Sends nothing unless `from`
+/// is the known address of the sender or of the recorded instance.
 fn notify_superseded_instance(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Actor) {
     let Some(member) = outbox.members.get(sender.node) else {
         return;
