@@ -110,6 +110,7 @@ impl ThreadHealth {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ThreadStats {
     pub(crate) stats: Stats,
+    pub(crate) cancelled_probes: u64,
     /// The CPU time that the thread has used, in microseconds.
     pub(crate) cpu_us: u64,
     /// The number of the last publication request that the thread has served.

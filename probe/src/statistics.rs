@@ -54,6 +54,14 @@ impl Statistics {
         })
     }
 
+    /// Returns the number of probes that were in flight when their check was stopped. Such a probe
+    /// has no outcome, although it may have reached its origin.
+    #[must_use]
+    pub fn cancelled_probes(&self) -> u64 {
+        let each = self.mailboxes.iter();
+        each.map(|it| it.lock_stats().cancelled_probes).sum()
+    }
+
     /// Returns the total CPU time of the probe threads, in microseconds.
     #[must_use]
     pub fn cpu_us(&self) -> u64 {

@@ -185,7 +185,11 @@ impl<'a, D: Driver> Worker<'a, D> {
                 }
                 ThreadCommand::Record(recorder) => self.engine.record(recorder),
                 ThreadCommand::Retarget { id, spec, caps } => self.engine.retarget(id, &spec, caps),
-                ThreadCommand::Stop(id) => self.engine.stop(id),
+                ThreadCommand::Stop(id) => {
+                    // The stop would discard the report of a probe that has just ended.
+                    self.send_reports();
+                    self.engine.stop(id);
+                }
                 ThreadCommand::ReportNextOutcome(id) => self.engine.attend(id),
                 ThreadCommand::Expedite(id) => self.engine.expedite(id, now),
                 ThreadCommand::ProbeOnce {
@@ -287,6 +291,7 @@ impl<'a, D: Driver> Worker<'a, D> {
             .store(is_failing, Ordering::Relaxed);
         let mut published = self.mailbox.lock_stats();
         stats.move_into(&mut published.stats);
+        published.cancelled_probes = self.engine.cancelled_probes();
         published.cpu_us = clock::thread_cpu_us();
         published.ticket = ticket;
     }

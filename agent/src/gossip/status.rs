@@ -32,7 +32,8 @@ pub(crate) struct Snapshot {
 pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generation>) -> Snapshot {
     let stats = driver.prober.statistics().sum();
     let mut counters = collect_counters(driver);
-    counters.extend((driver.host).count_probes_by_cause(stats.by_reason.iter().sum()));
+    let cancelled = driver.prober.statistics().cancelled_probes();
+    counters.extend((driver.host).count_probes_by_cause(stats.measured(), cancelled));
     let by_name = counters
         .iter()
         .map(|counter| (counter.name.to_owned(), counter.count));

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{Pop, farm_origins, scrape, start_farm};
+use crate::support::{Pop, farm_origins, origin_toml, scrape, start_farm};
 use watchfire_origin::OriginFault;
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_testkit::has_program;
@@ -149,6 +150,25 @@ fn each_alert_fires_in_its_test_and_not_in_a_calm_pop() {
             "{alert}"
         );
     }
+}
+
+#[test]
+fn a_probe_that_reached_its_origin_is_counted_although_it_was_cancelled() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let keys = "kind = \"http\"\ninterval = \"1s\"\ntimeout = \"30s\"";
+    let mut pop = Pop::new(1);
+    pop.start_with(&origin_toml("silent", listener.local_addr().unwrap(), keys));
+    let (agent, mut connection) = (&pop.agents[0], None);
+    agent.wait("a probe", TIMEOUT, || {
+        connection = listener.accept().ok();
+        connection.is_some()
+    });
+    assert_eq!(agent.counter("probes_for_cancelled"), 0);
+    pop.reload_with(&origin_toml("silent", "127.0.0.1:1", "kind = \"tcp\""));
+    agent.wait("the count", TIMEOUT, || {
+        agent.counter("probes_for_cancelled") == 1
+    });
 }
 
 #[test]

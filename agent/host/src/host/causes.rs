@@ -11,15 +11,15 @@ use super::Host;
 use crate::local::ASK_FLAG;
 use crate::origins::addresses::failover::SWEEP;
 
-const HELP: &str = "Probes that passed or failed, and cancelled first probes, by their `cause`: `schedule` (the owner's regular \
+const HELP: &str = "Probes that passed, failed or were cancelled, by their `cause`: `schedule` (the owner's regular \
     probes), `first` (the first probe of a check without a verdict), `handover` (the first probe after \
     taking a check over, or one that ended after giving it up), `backup` (the owner sent no verdict in time), `shadow` (the owner is \
     suspect, or has not taken the check back yet), `report` (a failure report brought the probe forward), `vote`, `path_sample`, `local` \
-    (a proxy on this server reported a failure), `failover` (another address of a host name) or \
-    `query` (an operator's request).";
+    (a proxy on this server reported a failure), `failover` (another address of a host name), \
+    `query` (an operator's request) or `cancelled` (in flight when this agent stopped probing the check).";
 
 /// The counters' names. The part after `probes_for_` is the value of the label.
-const NAMES: [&str; 11] = [
+const NAMES: [&str; 12] = [
     "probes_for_first",
     "probes_for_handover",
     "probes_for_backup",
@@ -31,9 +31,10 @@ const NAMES: [&str; 11] = [
     "probes_for_failover",
     "probes_for_query",
     "probes_for_schedule",
+    "probes_for_cancelled",
 ];
 
-/// The counts of the last six of [`NAMES`]. The core counts the others.
+/// The counts from `vote` to `schedule` in [`NAMES`]. The core and the probe threads count the others.
 #[derive(Debug, Default)]
 pub(super) struct CauseCounts {
     one_off: [u64; 5],
@@ -60,11 +61,11 @@ impl CauseCounts {
 impl<H: Storage> Host<H> {
     /// Returns the number of probes for each cause. The probe threads report few regular probes, so
     /// those are the remainder of `measured`, the number of all probes that passed or failed.
-    pub fn count_probes_by_cause(&mut self, measured: u64) -> Vec<Counter> {
+    pub fn count_probes_by_cause(&mut self, measured: u64, cancelled: u64) -> Vec<Counter> {
         let mut counts = [self.node.unscheduled_probe_counts(), self.causes.one_off].concat();
         let scheduled = measured.saturating_sub(counts.iter().sum());
         self.causes.scheduled = self.causes.scheduled.max(scheduled);
-        counts.push(self.causes.scheduled);
+        counts.extend([self.causes.scheduled, cancelled]);
         let counter = |(name, count): (&'static str, u64)| Counter {
             family: Some(MetricFamily {
                 name: "probes_by_cause",

@@ -108,11 +108,11 @@ impl Dispatcher {
     }
 
     /// Stops the check at `index` and cancels its probe and idle connection. The entry is released
-    /// once no slot or queue refers to it.
-    pub(super) fn stop_check(&mut self, index: u32) {
+    /// once no slot or queue refers to it. Returns whether a probe was in flight.
+    pub(super) fn stop_check(&mut self, index: u32) -> bool {
         let entry = &mut self.entries[index];
         if entry.flags.contains(CheckFlags::STOPPED) {
-            return;
+            return false;
         }
         entry.flags.set(CheckFlags::STOPPED);
         let flight = core::mem::replace(&mut entry.flight, NONE);
@@ -128,13 +128,15 @@ impl Dispatcher {
             self.pending_opinions -= 1;
         }
         self.timetable.cancel_timer(index);
-        if flight != NONE && self.slots[flight].is_in_progress() {
+        let is_in_flight = flight != NONE && self.slots[flight].is_in_progress();
+        if is_in_flight {
             self.slots.cancel_operation(flight);
         }
         if let Some(parked) = self.slots.unpark_connection(entry) {
             self.slots.cancel_operation(parked);
         }
         self.release_if_idle(index);
+        is_in_flight
     }
 
     /// Cancels all pending second-opinion probes.

@@ -64,6 +64,7 @@ pub struct Engine {
     /// The index of each running check in the dispatcher's entries.
     index: HashMap<CheckId, u32>,
     dispatcher: Dispatcher,
+    cancelled_probes: u64,
 }
 
 /// Methods for managing checks and reading their results.
@@ -75,6 +76,7 @@ impl Engine {
             user_agent: core::mem::take(&mut config.user_agent),
             index: HashMap::new(),
             dispatcher: Dispatcher::new(config, now),
+            cancelled_probes: 0,
         }
     }
 
@@ -148,8 +150,14 @@ impl Engine {
                 timetable, entries, ..
             } = &mut self.dispatcher;
             timetable.remove_check_rate(&entries[index].spec);
-            self.dispatcher.stop_check(index);
+            self.cancelled_probes += u64::from(self.dispatcher.stop_check(index));
         }
+    }
+
+    /// Returns the number of probes that were in flight when their check was stopped.
+    #[must_use]
+    pub const fn cancelled_probes(&self) -> u64 {
+        self.cancelled_probes
     }
 
     /// Starts a graceful shutdown by stopping every check and resetting every connection. The

@@ -150,8 +150,6 @@ pub(crate) struct Probing {
     pub(crate) basis: Basis,
     /// The basis on which probing started, until this node ranks first. It is the probes' cause.
     pub(crate) started_as: Basis,
-    /// The latest time for the start of the first probe.
-    pub(crate) first_probe_at: Time,
     /// The time up to which probes have been charged to the rate limit for backup or shadow probes.
     pub(crate) paid_until: Time,
     /// The deadline for the probe thread to report a result.
@@ -349,16 +347,10 @@ impl Check {
 }
 
 impl Probing {
-    pub(crate) fn new(
-        basis: Basis,
-        paid_until: Time,
-        first_probe_at: Time,
-        outcome_due: Time,
-    ) -> Self {
+    pub(crate) fn new(basis: Basis, paid_until: Time, outcome_due: Time) -> Self {
         Self {
             basis,
             started_as: basis,
-            first_probe_at,
             paid_until,
             outcome_due,
             deadline_extended: false,

@@ -82,9 +82,7 @@ impl Reconciler<'_, '_> {
         let family = family_of(check.meta.network);
         let Some(probing) = check.probing_mut().filter(|_| current) else {
             self.ctx.counters.stale_reports += 1;
-            if current {
-                self.assignments.count_stale_probe(report);
-            }
+            self.assignments.count_stale_probe(report);
             return;
         };
         probing.deadline_extended = false;

@@ -92,12 +92,7 @@ impl Assignments {
             First::Phase { .. } | First::AfterPhase(_) => now + meta.interval,
         };
         let outcome_due = latest + meta.timeout + ctx.config.outcome_slack;
-        check.role = Role::Probing(Box::new(Probing::new(
-            basis,
-            now + paid_for,
-            latest,
-            outcome_due,
-        )));
+        check.role = Role::Probing(Box::new(Probing::new(basis, now + paid_for, outcome_due)));
         check.update_rare_state(|rare| rare.backoff.end(now));
         check.generation = check.generation.wrapping_add(1);
         ctx.out.push_back(Output::Start {
@@ -147,11 +142,6 @@ impl Assignments {
         check.role = Role::Standby(Standby::Idle);
         self.send_stop(ctx, check, probing.basis);
         ctx.counters.stops += 1;
-        // The first probe may have reached the origin, although the stop discards its result.
-        if probing.measured.is_none() && probing.first_probe_at <= ctx.now {
-            self.count_cause(ctx, check.id, &probing);
-            check.generation = check.generation.wrapping_add(1);
-        }
         let contrary = probing.measured.map_or(0, |measured| measured.contrary);
         let successor = match release {
             Release::To(successor) => Some(successor),
@@ -168,15 +158,10 @@ impl Assignments {
 
     /// Counts the probe of `check` that has just ended, unless it was a regular probe of the owner.
     pub(crate) fn count_probe(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: &Probing) {
-        self.count_cause(ctx, check, probing);
         if probing.started_as != Basis::Owner || probing.basis != Basis::Owner {
             // The probe threads would not report the next result if it were unchanged.
             ctx.out.push_back(Output::Attend { check });
         }
-    }
-
-    /// Counts one probe by its cause, unless that is the schedule.
-    fn count_cause(&mut self, ctx: &Ctx<'_>, check: CheckId, probing: &Probing) {
         let cause = match (probing.started_as, probing.basis) {
             (Basis::Shadow, _) => 3,
             (Basis::Backup, _) | (_, Basis::Backup | Basis::Shadow) => 2,

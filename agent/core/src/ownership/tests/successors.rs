@@ -106,11 +106,14 @@ fn a_shadows_probes_are_counted_until_the_owner_has_taken_the_check_back() {
 }
 
 #[test]
-fn a_cancelled_first_probe_is_counted() {
+fn a_result_that_arrives_after_the_stop_is_counted_as_a_handover() {
     let (mut bench, other) = Bench::with_shadow();
     bench.set_peer_suspect(false);
     assert!(!bench.is_probing(other));
-    assert_eq!(bench.shadow_probes(), 1);
+    let handovers = bench.ownership.unscheduled_probe_counts()[1];
+    bench.report_verdict(other, Verdict::Up);
+    assert_eq!(bench.ownership.unscheduled_probe_counts()[1], handovers + 1);
+    assert_eq!(bench.shadow_probes(), 0);
 }
 
 #[test]

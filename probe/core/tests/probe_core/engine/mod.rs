@@ -372,6 +372,26 @@ fn a_silent_keep_alive_connection_is_not_a_failure() {
 }
 
 #[test]
+fn a_stop_counts_the_probe_that_it_cancels() {
+    let mut world = World::new(16);
+    let [idle, busy] = [1, 2].map(|n| world.start_check(&http_check(n), None));
+    world.run_for(SECOND * 3);
+    while world.engine.slots_in_use() > 0 {
+        world.run_for(Duration::from_micros(100));
+    }
+    world.engine.stop(idle);
+    assert_eq!(world.engine.cancelled_probes(), 0);
+    while world.engine.slots_in_use() == 0 {
+        world.run_for(Duration::from_micros(100));
+    }
+    world.engine.stop(busy);
+    world.run_for(SECOND * 3);
+    assert_eq!(world.engine.cancelled_probes(), 1);
+    let stats = world.engine.stats();
+    assert_eq!(stats.started, stats.measured() + 1);
+}
+
+#[test]
 fn the_history_has_every_probe_and_the_responses_of_transitions() {
     let mut world = World::new(16);
     world.engine.tell_of_probes();

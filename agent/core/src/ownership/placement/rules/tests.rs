@@ -57,12 +57,7 @@ fn first_role(at: Time) -> Role {
 }
 
 fn probing_role(basis: Basis, paid_until: Time) -> Role {
-    Role::Probing(Box::new(Probing::new(
-        basis,
-        paid_until,
-        Time::ZERO,
-        Time::NEVER,
-    )))
+    Role::Probing(Box::new(Probing::new(basis, paid_until, Time::NEVER)))
 }
 
 /// A [`RoleChange`] without the details that the tests ignore.
