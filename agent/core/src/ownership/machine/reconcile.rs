@@ -73,6 +73,7 @@ impl Reconciler<'_, '_> {
     /// Records the probe result in `report`, unless it is stale, and reconciles its check.
     pub(super) fn on_probe_report(&mut self, report: &Report) {
         let Some(ix) = self.checks.index_of(report.check) else {
+            self.assignments.count_stale_probe(report);
             return;
         };
         let now = self.ctx.now;

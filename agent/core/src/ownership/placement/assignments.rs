@@ -172,7 +172,7 @@ impl Assignments {
         self.unscheduled_probes[cause] += 1;
     }
 
-    /// Counts a probe that ended after this node had handed its check over.
+    /// Counts a probe that ended after this node had handed over or removed its check.
     pub(crate) fn count_stale_probe(&mut self, report: &Report) {
         self.unscheduled_probes[1] += u64::from(matches!(report.kind, ReportKind::Measured { .. }));
     }

@@ -117,6 +117,26 @@ fn a_result_that_arrives_after_the_stop_is_counted_as_a_handover() {
 }
 
 #[test]
+fn a_result_that_arrives_after_the_removal_of_its_check_is_counted_as_a_handover() {
+    let mut bench = Bench::new(1, 1);
+    let report = Report {
+        check: check_id(0),
+        generation: 1,
+        kind: ReportKind::Measured {
+            verdict: Verdict::Up,
+            reason: Cause::PASSED,
+            contrary: 0,
+            latency_us: 100,
+        },
+    };
+    bench.with_context(|ownership, ctx| {
+        ownership.update_checks(ctx, &[], &[report.check]);
+        ownership.on_probe_report(ctx, &report);
+    });
+    assert_eq!(bench.ownership.unscheduled_probe_counts(), [0, 1, 0, 0, 0]);
+}
+
+#[test]
 fn a_low_rank_shadows_a_suspect_owner_only_if_the_ranks_between_lack_the_check() {
     for others_have_checks in [true, false] {
         let mut bench = Bench::new(8, 64);
