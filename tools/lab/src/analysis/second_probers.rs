@@ -3,6 +3,9 @@
 use super::probes::LoggedProbe;
 use crate::clock::Micros;
 
+/// The most probes that a voter or a shadow sends between two probes of the regular prober.
+const INTERPOSED_MAX: usize = 2;
+
 /// Returns the probes of one origin that need another cause than the schedule. Each comes with whether
 /// it is a duplicate, which means that the origin kept its regular prober. `probes` is sorted by time.
 pub(crate) fn find_unscheduled(
@@ -15,9 +18,12 @@ pub(crate) fn find_unscheduled(
         if *regular.get_or_insert(probe.agent) == probe.agent {
             continue;
         }
-        let mut next = probes[index..]
-            .iter()
-            .take_while(|next| next.at < probe.at + window);
+        // After more probes, this agent has taken over, and the previous prober can only be voting.
+        let mut interposed = 0;
+        let mut next = probes[index..].iter().take_while(|next| {
+            interposed += usize::from(next.agent == probe.agent);
+            next.at < probe.at + window && interposed <= INTERPOSED_MAX
+        });
         if next.any(|next| Some(next.agent) == regular) {
             found.push((*probe, true));
             continue;
@@ -66,5 +72,13 @@ mod tests {
         assert_eq!(classify(&[(0, 1), (1, 2), (10, 1)]), [(1, true)]);
         let both = [(0, 1), (1, 2), (10, 1), (11, 2), (20, 1)];
         assert_eq!(classify(&both), [(1, true), (11, true)]);
+    }
+
+    #[test]
+    fn a_vote_of_the_previous_prober_does_not_make_the_new_owner_a_second_prober() {
+        let voted = [(0, 1), (1, 2), (5, 2), (6, 2), (7, 2), (8, 1), (15, 2)];
+        assert_eq!(classify(&voted), [(1, false), (8, true)]);
+        let shadowed = [(0, 1), (1, 2), (9, 2), (10, 1), (20, 1)];
+        assert_eq!(classify(&shadowed), [(1, true), (9, true)]);
     }
 }
