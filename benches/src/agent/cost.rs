@@ -27,6 +27,7 @@ pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Re
             Kind::Tcp => (HIGH_RATE, 0.45),
             _ => (HTTP_RATE, 0.55),
         };
+        let rate = testbed.options.scale_rate(rate);
         let mut backends = [("io_uring", target, Vec::new()), ("epoll", 0.8, Vec::new())];
         let mut haproxy = Vec::new();
         for _ in 0..testbed.options.rounds {

@@ -29,10 +29,10 @@ pub(super) fn compare(testbed: &Testbed, report: &mut Report) -> Result<()> {
     let kinds = testbed.options.kinds.iter();
     for &kind in kinds.filter(|it| **it != Kind::Tcp) {
         // The origins' core limits the rate of handshakes, and Envoy limits the others.
-        let checks = match kind {
+        let checks = testbed.options.scale_rate(match kind {
             Kind::Https | Kind::HttpsFull => 800,
             _ => 2_000,
-        };
+        });
         let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
         let (config, load) = (AgentConfig::new(testbed), (checks, testbed.window()));
         let (mut agent, mut envoy) = (Vec::new(), Vec::new());

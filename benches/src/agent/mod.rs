@@ -59,6 +59,9 @@ struct Options {
     /// Probes per second in pop-rate; the default is one agent's share in a typical POP
     #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
+    /// Percentage of the usual rates in cost and envoy; lower it if the machine cannot sustain them
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rate_percent: u32,
     /// Number of paired runs; the report shows their medians
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
@@ -132,6 +135,11 @@ impl Options {
     /// Returns the selected kinds that HAProxy and `watchfire bench probe` also run.
     fn basic_kinds(&self) -> impl Iterator<Item = Kind> {
         self.kinds.iter().copied().filter(|it| it.basic().is_some())
+    }
+
+    /// Returns the rate at which a comparison with a peer runs instead of `usual`.
+    const fn scale_rate(&self, usual: u32) -> u32 {
+        usual * self.rate_percent / 100
     }
 
     fn includes(&self, part: Part) -> bool {
