@@ -71,7 +71,7 @@ class Bench:
             f"listen origins\n bind :{STABLE_PORT},:{FAILING_PORT}\n server switch 127.0.0.1:1\n"
             f" http-request return status 503 if {{ dst_port {FAILING_PORT} }} {{ path /health }}"
             " !{ srv_is_up(switch) }\n"
-            + "".join(f" http-request return status {n} if {{ path /{n} }}\n" for n in (404, 502, 503))
+            + "".join(f" http-request return status {n} if {{ path /e{n} }}\n" for n in (404, 502, 503))
             + " http-request return status 200\n"
         )
         self.origins = stack.enter_context(Instance.run(home))
@@ -214,8 +214,8 @@ def measure_reports(bench: Bench, args: argparse.Namespace) -> Figures:
     lines += [f"backend dead{n}\n server-template s 10 127.0.0.1:1 disabled" for n in range(dead)]
     Instance.configure(bench.pop.home, "\n".join(lines) + "\n")
     noise = [(f"dead{n}", "/") for n in range(dead)]
-    paths = {"error_polls": "/503", "rewritten_error_polls": "/502", "only_4xx_polls": "/404"}
-    requests = {f"b{n}": ["/", "/404", "/"] for n in range(count)}
+    paths = {"error_polls": "/e503", "rewritten_error_polls": "/e502", "only_4xx_polls": "/e404"}
+    requests = {f"b{n}": ["/", "/e404", "/"] for n in range(count)}
 
     class Requests:
         def __iter__(self) -> Iterator[tuple[str, str]]:
