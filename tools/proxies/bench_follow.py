@@ -202,7 +202,7 @@ class Varnish(Site):
         self.run_drop_in("ExecStartPost")
 
     def reload(self) -> None:
-        self.varnish.use(self.file.read_text())
+        self.varnish.use(self.file.read_text(), probed="s[0-9]")
         self.run_drop_in()
 
 
@@ -276,6 +276,7 @@ def play(proxy: str, uses_watchfire: bool, staged_s: float, measured_s: float) -
     return {
         "requests": load.sent,
         "failed": len(load.failures),
+        "errors": sorted(set(load.failures)),
         "origins_used": used,
         "staged_verdicts": staged_verdicts,
         "early_probes": early_probes,

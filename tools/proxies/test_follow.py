@@ -14,7 +14,7 @@ class Follow(unittest.TestCase):
         self.assertEqual(result["early_probes"], 0)
         self.assertEqual(result["paths"], paths)
         self.assertEqual(result["origins_used"], [f"10.20.0.{it}:8080" for it in (1, 2, 4, 5)])
-        self.assertEqual(result["failed"], 0)
+        self.assertEqual(result["failed"], 0, result["errors"])
         self.assertGreater(result["probes_per_interval"], 0)
 
     def test_haproxy(self):

@@ -163,11 +163,18 @@ class Varnish(scenarios.Proxy):
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
-    def use(self, vcl: str) -> None:
-        """Activates `vcl` and discards the previous VCL."""
+    def use(self, vcl: str, probed: str = "") -> None:
+        """Activates `vcl` and discards the previous VCL.
+
+        Varnish considers a new backend with a probe sick until that probe has passed. The activation
+        therefore waits for the backends that match the pattern `probed`, like `varnishreload -w`.
+        """
         self.loads += 1
         previous, self.active = self.active, f"reload{self.loads}"
         self.admin("vcl.load", self.active, self.write(self.active, vcl))
+        if probed:
+            pattern = f"{self.active}.{probed}"
+            wait_until("the first probes", lambda: "sick" not in self.admin("backend.list", pattern))
         self.admin("vcl.use", self.active)
         self.admin("vcl.discard", previous)
 
