@@ -50,6 +50,14 @@ impl Api {
             .map(|item| (item.id(), item.to_string()))
             .collect();
         let items = api.items().filter(|item| is_promised(item, &documented));
+        let literals = api.items().filter_map(|item| {
+            let is_listed = allows_literals(documented.index.get(&item.id())?)
+                && is_promised(item, &documented);
+            is_listed.then(|| Offer {
+                line: format!("literal of {item}"),
+                completes: None,
+            })
+        });
         let items = items.map(|item| Offer {
             line: item.to_string(),
             completes: item
@@ -60,7 +68,7 @@ impl Api {
                 .map(|parent| lines[&parent].clone()),
         });
         Ok(Self {
-            items: items.collect(),
+            items: items.chain(literals).collect(),
             renames: find_renames(&api, &documented),
         })
     }
@@ -151,18 +159,17 @@ impl fmt::Display for Break {
     }
 }
 
-/// Substrings that exclude an item's signature from the compatibility check. The items that rkyv
-/// derives are covered by `wire/tests/wire/released.rs` instead.
-const UNPROMISED: [&str; 8] = [
+/// Substrings that exclude an item's signature from the compatibility check.
+const UNPROMISED: [&str; 5] = [
     "impl !",
     "::Freeze for",
     "Unpin for",
     "UnwindSafe for",
     "::StructuralPartialEq for",
-    "rkyv::",
-    "Archived",
-    "Resolver",
 ];
+
+/// Substrings of the items that rkyv derives, which `wire/tests/wire/released.rs` covers instead.
+const DERIVED_BY_RKYV: [&str; 3] = ["rkyv::", "Archived", "Resolver"];
 
 /// Returns whether `item` belongs in `public-api.txt`. The members of a trait implementation are
 /// omitted, because the `impl` line implies them.
@@ -171,7 +178,16 @@ fn is_promised(item: &PublicItem, documented: &Crate) -> bool {
         matches!(&documented.index[&parent].inner, ItemEnum::Impl(found) if found.trait_.is_some())
     });
     let line = item.to_string();
-    !of_trait && !UNPROMISED.iter().any(|part| line.contains(part))
+    let contains_any = |parts: &[&str]| parts.iter().any(|part| line.contains(part));
+    let is_derived = line.contains("watchfire_wire::") && contains_any(&DERIVED_BY_RKYV);
+    !of_trait && !is_derived && !contains_any(&UNPROMISED)
+}
+
+/// Returns whether users can write a literal of the struct `item`, which a new private field breaks.
+fn allows_literals(item: &Item) -> bool {
+    !item.attrs.contains(&Attribute::NonExhaustive)
+        && matches!(&item.inner, ItemEnum::Struct(found)
+            if matches!(found.kind, StructKind::Plain { has_stripped_fields: false, .. }))
 }
 
 /// Returns whether adding `part` to the type or trait `whole` is a breaking change, because users
@@ -254,7 +270,7 @@ fn path(line: &str) -> Option<&str> {
     let word = line.split(' ').find(|word| word.contains("::"))?;
     let end = word.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
     let path = word[..end.unwrap_or(word.len())].trim_end_matches(':');
-    (!line.starts_with("impl")).then_some(path)
+    (!line.starts_with("impl") && !line.starts_with("literal")).then_some(path)
 }
 
 #[cfg(test)]
@@ -273,7 +289,7 @@ mod tests {
         let source = folder.path().join("lib.rs");
         fs::write(&source, modules.collect::<String>()).expect("room for a file");
         let rustdoc = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/rustdoc"))
-            .args(["-Zunstable-options", "--output-format", "json"])
+            .args(crate::RUSTDOC_FLAGS.split(' '))
             .args(["--edition", "2024", "--crate-name", "ours", "--out-dir"])
             .args([folder.path(), &source])
             .status();
@@ -305,6 +321,11 @@ mod tests {
                 "pub enum E { A { a: u8, b: u8 } }",
             ),
             ("pub trait T {}", "pub trait T { fn duty(&self); }"),
+            (
+                "pub struct S { pub a: u8 }",
+                "pub struct S { pub a: u8, b: u8 }",
+            ),
+            ("#[doc(hidden)] #[deprecated] pub fn alias() {}", ""),
         ]);
         let expected = [
             "  gone: pub fn ours::a::free()",
@@ -312,6 +333,8 @@ mod tests {
             "  gone: impl core::clone::Clone for ours::c::S",
             "  gone: impl core::marker::Send for ours::d::S",
             "  gone: impl core::marker::Sync for ours::d::S",
+            "  gone: pub fn ours::j::alias()",
+            "  gone: literal of pub struct ours::i::S",
             "  new, and missing in what users wrote: pub ours::e::S::b: u8",
             "  new, and missing in what users wrote: pub ours::f::E::B",
             "  new, and missing in what users wrote: pub ours::g::E::A::b: u8",

@@ -13,13 +13,24 @@ use clap::Parser;
 
 use api::{Api, Renames};
 
-/// The package name and directory of each library that has a stable public API.
-const LIBRARIES: [(&str, &str); 4] = [
+/// The package name and directory of each library that has a stable public API. The compatibility
+/// gate covers the C library.
+const LIBRARIES: [(&str, &str); 11] = [
     ("watchfire-wire", "wire"),
     ("watchfire-probe-core", "probe/core"),
     ("watchfire-probe", "probe"),
     ("watchfire-table", "agent/table"),
+    ("watchfire-core", "agent/core"),
+    ("watchfire-host", "agent/host"),
+    ("watchfire-config", "agent/config"),
+    ("watchfire-api", "agent/api"),
+    ("watchfire-haproxy", "agent/proxies/haproxy"),
+    ("watchfire-serve", "agent/proxies/http"),
+    ("watchfire-convert", "agent/convert"),
 ];
+
+/// The deprecated aliases are hidden from the documentation, but they are released items.
+const RUSTDOC_FLAGS: &str = "-Zunstable-options --output-format json --document-hidden-items";
 
 const HELP: &str = "\
 help: a released item cannot be removed or changed. Restore it, add the new form beside it,
@@ -62,13 +73,13 @@ fn main() -> Result<ExitCode> {
 fn document(root: &Path) -> Result<PathBuf> {
     let mut cargo = Command::new("cargo");
     cargo.args(["doc", "--quiet", "--locked", "--no-deps", "--lib"]);
-    for (name, _) in LIBRARIES {
-        cargo.args(["-p", name]);
-    }
+    // This selection has the features of the lints, so no dependency is compiled again.
+    cargo.args(["--workspace", "--exclude", "watchfire-table-c"]);
+    cargo.args(["--example", "agentcheck"]);
     let status = cargo
         .current_dir(root)
         .env("RUSTDOC", root.join("tools/semver/rustdoc"))
-        .env("RUSTDOCFLAGS", "-Zunstable-options --output-format json")
+        .env("RUSTDOCFLAGS", RUSTDOC_FLAGS)
         .status()?;
     ensure!(status.success(), "the libraries cannot be documented");
     // This program runs from a profile directory inside the same target directory.

@@ -1,7 +1,8 @@
 //! Tests that this build's readers and writers accept the tables that the releases wrote.
 //!
-//! Each record holds a table's non-zero words with their offsets. `released.txt` has layout 2, and
-//! `released_extension.txt` also has its extension. To record a new format, run
+//! Each record holds a table's non-zero words with their offsets. `released.txt` has layout 2,
+//! `released_extension.txt` also has its extension, and `released_current.txt` also marks an entry as
+//! not current. To record a new format, run
 //! `WATCHFIRE_RECORD=FILE cargo test -p watchfire-table --test table released::` in the release.
 
 use std::fs;
@@ -57,6 +58,7 @@ fn record_table(file: &Path) {
         let written = writer.set_with_address(name.as_bytes(), &entry, PROBED);
         written.expect("it fits");
     }
+    writer.set_current(b"origin-6", false);
     drop(writer);
     let bytes = fs::read(path).expect("it was written");
     let words = bytes.chunks_exact(8);
@@ -99,6 +101,22 @@ fn a_table_of_the_last_release_is_read_and_adopted() {
     if let Some(file) = std::env::var_os("WATCHFIRE_RECORD") {
         return record_table(Path::new(&file));
     }
+    let record = include_str!("../released_current.txt");
+    assert_read_and_adopted(record, AddressMatch::Other);
+    let (_folder, path) = temp_table();
+    restore_table(record, &path);
+    let reader = Reader::open(&path).expect("this build reads it");
+    for (name, is_unverified) in [("origin-6", true), ("origin-3", false)] {
+        let matched = reader.match_server(&Server::new(b"", name.as_bytes(), b""), 1);
+        assert_eq!(
+            matched.map(|found| found.is_unverified),
+            Some(is_unverified)
+        );
+    }
+}
+
+#[test]
+fn a_table_with_the_first_extension_is_read_and_adopted() {
     assert_read_and_adopted(
         include_str!("../released_extension.txt"),
         AddressMatch::Other,
