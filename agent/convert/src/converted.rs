@@ -49,7 +49,8 @@ pub struct Converted {
     pub pools_without_module: Vec<String>,
     /// The files and directories of the input. A file precedes those that it includes.
     pub dependencies: Vec<super::Dependency>,
-    /// The environment variables that the input uses, with their values.
+    /// The environment variables that the input uses, with their values. Of this process's own
+    /// variables, only those that affect a server or its check are included.
     pub variables: BTreeMap<String, String>,
     /// Lines that are written as comments at the top of the origins file. They are not remarks.
     pub(super) comments: Vec<String>,

@@ -144,7 +144,11 @@ fn convert_text(
         what: remark::printable(&error.what),
         hint: remark::printable(&error.hint),
     })?;
-    converted.variables = used.take();
+    let mut variables = used.take();
+    if options.variables.is_none() {
+        haproxy::relevance::retain_relevant(&mut variables, text, &converted);
+    }
+    converted.variables = variables;
     finish::finish(converted, program, path)
 }
 

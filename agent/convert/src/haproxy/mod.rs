@@ -18,6 +18,7 @@ mod keywords;
 mod lexer;
 mod plan;
 mod proxy;
+pub(super) mod relevance;
 mod sections;
 mod server;
 mod tcp_check;
