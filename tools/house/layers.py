@@ -45,7 +45,8 @@ MODULES = {
     ],
     "agent/src/": [
         "clock file_list gossip_port limits unix_socket version",
-        "credentials http_client labels state sync_monitor",
+        "state",
+        "credentials http_client labels sync_monitor",
         "demo dns history",
         "gossip",
         "reports sources",

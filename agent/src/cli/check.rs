@@ -186,7 +186,11 @@ impl Options {
 fn load_origins(file: &Path) -> Result<(AgentConfig, Origins), ConfigErrors> {
     let config = AgentConfig::load(file)?;
     let mut reader = OriginsFileReader::new(&config, all_sources(&config), None);
-    let read = read_as_agent(&config, || reader.read(&config, ReadMode::Start))?;
+    let read = read_as_agent(
+        &config,
+        || reader.read(&config, ReadMode::Start),
+        |_| Vec::new(),
+    )?;
     Ok((
         config,
         read.map(|it| it.origins.origins).unwrap_or_default(),

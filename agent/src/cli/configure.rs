@@ -26,7 +26,8 @@ pub(super) enum ConfigCommand {
     ///
     /// This subcommand performs the same validation as `watchfire run`, including tests of file
     /// permissions and listen addresses, but it does not start an agent. Run it as the agent's user
-    /// or as root, who reads the files as that user. A port or table that another process is using does not count as an error.
+    /// or as root, who reads the files as that user. Only the files in a private staging directory are
+    /// read as root. A port or table that another process is using does not count as an error.
     ///
     /// If FILE is an origins file, it is validated by itself. The defaults, quotas and address
     /// restrictions in agent.toml then do not apply.

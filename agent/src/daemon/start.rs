@@ -35,14 +35,15 @@ use crate::state::{epoch, lock};
 pub(crate) fn check_config(file: &Path) -> Result<Reading, ConfigErrors> {
     let agent = load_agent_config(file)?;
     let mut errors = preflight::collect_errors(&agent);
-    read_as_agent(&agent, || {
+    let read = || {
         errors.extend(Source::read(file).err());
         let (_, mut reading) = Sources::load_initial(agent.clone(), None, errors)?;
         if let Some(read) = &mut reading.read {
             read.origins.warnings.retain(|it| it.applies_to(&agent));
         }
         Ok(reading)
-    })
+    };
+    read_as_agent(&agent, read, Reading::files)
 }
 
 /// The settings of an agent that come from the command line.

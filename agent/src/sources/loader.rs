@@ -37,6 +37,24 @@ pub(crate) struct Reading {
     pub(crate) outdated_snapshots: Vec<String>,
 }
 
+impl Reading {
+    /// Returns the files that the configuration names, directly or through an origins file.
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
+        let mut files = Vec::from_iter(self.agent.gossip.key_file.clone());
+        files.extend(TrustedRoots::file(&self.agent.probe));
+        for followed in &self.agent.followed {
+            files.extend_from_slice(&followed.proxy.files);
+        }
+        for (path, content) in self.read.iter().flat_map(|read| &read.files.files) {
+            let referenced = content
+                .iter()
+                .flat_map(|file| file.referenced_files().paths());
+            files.extend(referenced.chain([&**path]).map(Path::to_owned));
+        }
+        files
+    }
+}
+
 /// Reads all configuration files, and tracks their state to detect changes.
 pub(crate) struct Sources {
     origin_sources: OriginSources,

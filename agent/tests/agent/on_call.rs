@@ -140,3 +140,36 @@ fn config_check_reads_as_the_agents_user_and_names_a_foreign_owner() {
         text(&output)
     );
 }
+
+#[test]
+fn config_check_accepts_a_private_staging_directory() {
+    if !has_root("act as another user") {
+        return;
+    }
+    let home = tempfile::tempdir_in("/dev/shm").unwrap();
+    let path = |name: &str| home.path().join(name);
+    let set_mode = |name, mode| fs::set_permissions(path(name), fs::Permissions::from_mode(mode));
+    for (directory, mode) in [("", 0o755), ("state", 0o700), ("stage", 0o700)] {
+        fs::create_dir_all(path(directory)).unwrap();
+        set_mode(directory, mode).unwrap();
+    }
+    chown(path("state"), Some(NOBODY), None).unwrap();
+    let config = "node.state_dir = '../state'\ngossip.bind = '127.0.0.1:7946'\n\
+                  table.path = '../table'\norigins.files = ['staged.toml', '../installed.toml']\n";
+    fs::write(path("stage/agent.toml"), config).unwrap();
+    fs::write(path("stage/staged.toml"), origin("shop", "192.0.2.1:80")).unwrap();
+    fs::write(path("installed.toml"), origin("blog", "192.0.2.2:80")).unwrap();
+    for (mode, status, expected) in [
+        (0o644, 0, "were read as root"),
+        (0o600, 2, "installed.toml: failed to read"),
+    ] {
+        set_mode("installed.toml", mode).unwrap();
+        let output = watchfire(&[
+            "config",
+            "check",
+            path("stage/agent.toml").to_str().unwrap(),
+        ]);
+        assert_eq!(output.status.code(), Some(status), "{}", text(&output));
+        assert!(text(&output).contains(expected), "{}", text(&output));
+    }
+}

@@ -18,10 +18,8 @@ use self::files::{Entry, Outcome};
 use super::convert::print_remarks;
 use super::output::{Failure, Format, print_json};
 use super::text::{MANUAL_DIR, count_with_noun};
+use crate::credentials::service_user::PACKAGED_DIR;
 use crate::sources::follow::snapshot;
-
-/// The directory from which the packaged service reads its configuration.
-const PACKAGED_DIR: &str = "/etc/watchfire";
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
