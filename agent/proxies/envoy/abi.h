@@ -18,6 +18,7 @@ typedef struct {
 
 typedef enum { ENVOY_UNHEALTHY = 0, ENVOY_DEGRADED = 1, ENVOY_HEALTHY = 2 } envoy_health;
 typedef enum { ENVOY_INFO = 2, ENVOY_WARNING = 3, ENVOY_ERROR = 4 } envoy_log_level;
+typedef enum { ENVOY_RESPONSE_CODE = 15 } envoy_attribute;
 
 /* The response flags UT, UR, UF, UC and UPE of Envoy's access log. */
 #define ENVOY_UPSTREAM_TIMEOUT 0x4u
@@ -55,7 +56,9 @@ void envoy_dynamic_module_callback_health_checker_scheduler_report(void *schedul
                                                                    envoy_health health);
 void envoy_dynamic_module_callback_health_checker_scheduler_delete(void *scheduler);
 uint64_t envoy_dynamic_module_callback_access_logger_get_response_flags(void *envoy_logger);
-uint32_t envoy_dynamic_module_callback_access_logger_get_response_code(void *envoy_logger);
+bool envoy_dynamic_module_callback_access_logger_get_attribute_int(void *envoy_logger,
+                                                                   envoy_attribute attribute,
+                                                                   uint64_t *value);
 bool envoy_dynamic_module_callback_access_logger_get_upstream_cluster(void *envoy_logger,
                                                                       envoy_buffer *name);
 bool envoy_dynamic_module_callback_access_logger_get_upstream_remote_address(void *envoy_logger,

@@ -33,7 +33,10 @@ static uint32_t filter[FILTER_SLOTS];
 
 bool logger_queue_failure(void *envoy_logger) {
     uint64_t flags = envoy_dynamic_module_callback_access_logger_get_response_flags(envoy_logger);
-    uint32_t status = envoy_dynamic_module_callback_access_logger_get_response_code(envoy_logger);
+    /* A try without a response has no status. */
+    uint64_t status = 0;
+    envoy_dynamic_module_callback_access_logger_get_attribute_int(envoy_logger, ENVOY_RESPONSE_CODE,
+                                                                  &status);
     envoy_buffer cluster, ip;
     uint32_t port;
     if (!(flags & FAILURE_FLAGS || status == 403 || (status >= 502 && status <= 504)) ||

@@ -79,9 +79,11 @@ uint64_t envoy_dynamic_module_callback_access_logger_get_response_flags(void *en
     return ENVOY_UPSTREAM_CONNECT_FAILURE;
 }
 
-uint32_t envoy_dynamic_module_callback_access_logger_get_response_code(void *envoy_logger) {
-    (void)envoy_logger;
-    return 0;
+bool envoy_dynamic_module_callback_access_logger_get_attribute_int(void *envoy_logger,
+                                                                   envoy_attribute attribute,
+                                                                   uint64_t *value) {
+    (void)envoy_logger, (void)attribute, (void)value;
+    return false;
 }
 
 bool envoy_dynamic_module_callback_access_logger_get_upstream_cluster(void *envoy_logger,
