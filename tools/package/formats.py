@@ -12,6 +12,8 @@ from shell import REPOSITORY, VERSION, WORK, BuildError, run
 DEBIAN_VERSION = f"{VERSION}-1"
 LIBC = f"libc6 (>= {GLIBC[0]}.{GLIBC[1]})"
 LIBRARY = f"libwatchfire-table (>= {VERSION})"
+# The command prefix that selects the proxies of Debian 13 instead of the host's.
+DEBIAN_13 = (REPOSITORY / "tools/proxies/debian-13",)
 
 
 def generate_man_pages(native: Build) -> Path:
@@ -21,12 +23,14 @@ def generate_man_pages(native: Build) -> Path:
     return directory
 
 
-def pack_deb(root: Path, output: Path, section: str, depends: Sequence[str], text: str) -> None:
+def pack_deb(
+    root: Path, output: Path, section: str, depends: Sequence[str], text: str, suffix: str = ""
+) -> None:
     """Packs `root`, whose name is that of the package. `text` is the summary and the description."""
     size_kib = run("du", "-sk", root).split()[0]
     (root / "DEBIAN").mkdir(exist_ok=True)
     (root / "DEBIAN/control").write_text(
-        f"Package: {root.name}\nVersion: {DEBIAN_VERSION}\nArchitecture: amd64\n"
+        f"Package: {root.name}\nVersion: {DEBIAN_VERSION}{suffix}\nArchitecture: amd64\n"
         "Maintainer: The Watchfire authors <watchfire@example.invalid>\n"
         f"Installed-Size: {size_kib}\nDepends: {', '.join(depends)}\n"
         f"Section: {section}\nPriority: optional\nDescription: {text}\n"
@@ -61,14 +65,14 @@ def library_debs(build: Build, output: Path) -> None:
     pack_deb(root, output, "libdevel", [f"libwatchfire-table (= {DEBIAN_VERSION})"], text)
 
 
-def nginx_debs(build: Build, output: Path) -> None:
+def nginx_debs(build: Build, output: Path, prefix: Sequence[Path] = ()) -> None:
     script = REPOSITORY / "agent/proxies/nginx/module/build-deb.sh"
-    packages = run(script, WORK / "nginx", env={"WATCHFIRE_LIBRARY_DIR": str(build.directory)})
+    packages = run(*prefix, script, WORK / "nginx", env={"WATCHFIRE_LIBRARY_DIR": str(build.directory)})
     for package in packages.splitlines():
         shutil.copy(package, output)
 
 
-def make_module(build: Build, proxy: str, output_variable: str) -> Path:
+def make_module(build: Build, proxy: str, output_variable: str, prefix: Sequence[Path] = ()) -> Path:
     directory = WORK / proxy
     flags = {
         "WATCHFIRE_CFLAGS": "-I../../table/include",
@@ -77,7 +81,7 @@ def make_module(build: Build, proxy: str, output_variable: str) -> Path:
         "LDFLAGS": "-Wl,-z,relro -Wl,-z,now",
     }
     source = REPOSITORY / "agent/proxies" / proxy
-    run("make", "--always-make", "-C", source, f"{output_variable}={directory}", env=flags)
+    run(*prefix, "make", "--always-make", "-C", source, f"{output_variable}={directory}", env=flags)
     return directory
 
 
@@ -89,17 +93,33 @@ def envoy_deb(build: Build, output: Path) -> None:
     pack_deb(root, output, "httpd", [LIBC, LIBRARY, "libjansson4"], text)
 
 
-def varnish_deb(build: Build, output: Path) -> None:
+def varnish_deb(build: Build, output: Path, prefix: Sequence[Path] = ()) -> None:
     root = contents.create_root("varnish-vmod-watchfire")
-    module = make_module(build, "varnish", "BUILD_DIR") / "libvmod_watchfire.so"
+    module = make_module(build, "varnish", "BUILD_DIR", prefix) / "libvmod_watchfire.so"
     directory = run("pkg-config", "--variable=vmoddir", "varnishapi").strip().lstrip("/")
     contents.copy_stripped(build, module, root / directory / module.name)
     contents.copy(root, "DEBIAN/", REPOSITORY, "agent/proxies/varnish/postinst")
-    abi = re.search(r"varnishabi-strict-\w+", run("dpkg-query", "-Wf", "${Provides}", "varnish"))
+    if prefix:
+        provides = run(*prefix, "sh", "-c", 'dpkg-deb -f "$DEBIAN_ROOT"/apt/archives/varnish_*.deb Provides')
+    else:
+        provides = run("dpkg-query", "-Wf", "${Provides}", "varnish")
+    abi = re.search(r"varnishabi-strict-\w+", provides)
     if not abi:
         raise BuildError("the package varnish declares no ABI; install Debian's own package")
     text = "Watchfire health verdicts for Varnish\n A VMOD that marks backends sick."
-    pack_deb(root, output, "httpd", [LIBC, "libgcc-s1", abi[0], "watchfire"], text)
+    # A build for a newer Varnish has a higher version, so apt upgrades both together.
+    suffix = "+varnish" + run(*prefix, "pkg-config", "--modversion", "varnishapi").strip()
+    pack_deb(root, output, "httpd", [LIBC, "libgcc-s1", abi[0], "watchfire"], text, suffix)
+
+
+def debian_13_debs(build: Build, output: Path) -> None:
+    """Writes a complete set of packages to debian-13/. Only the nginx and Varnish modules differ."""
+    directory = output / "debian-13"
+    directory.mkdir()
+    nginx_debs(build, directory, DEBIAN_13)
+    varnish_deb(build, directory, DEBIAN_13)
+    for package in output.glob(f"*_{DEBIAN_VERSION}_*.deb"):
+        (directory / package.name).hardlink_to(package)
 
 
 def rpms(build: Build, output: Path) -> None:

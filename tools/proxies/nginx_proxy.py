@@ -1,20 +1,19 @@
 """Builds the nginx modules and runs a real nginx with them.
 
 The default is Debian's nginx. To use another one, set NGINX_BINARY to a program that was built with
-`--with-compat --with-stream`, and NGINX_SOURCE to its source directory. NGINX_BUILD_DIR keeps the
-modules between runs, and NGINX_MODULES_DIR names a finished build.
+`--with-compat --with-stream`, and NGINX_SOURCE to its source directory. NGINX_BUILD_DIR replaces the
+build directory that all suites share, and NGINX_MODULES_DIR names a finished build.
 """
 
-import atexit
 import contextlib
+import fcntl
 import functools
 import http.client
 import json
 import os
-import shutil
 import signal
 import subprocess
-import tempfile
+import zlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -22,6 +21,7 @@ from typing import Any
 from pop import Pop
 from sandbox import (
     LIBRARY_DIR,
+    REPOSITORY,
     SOURCE_DIR,
     TIMEOUT_S,
     is_listening,
@@ -58,15 +58,15 @@ def build() -> Path:
         return Path(os.environ["NGINX_MODULES_DIR"])
     if not SOURCE:
         need("/usr/share/nginx/src/conf_flags", "apt-get install nginx-dev")
-    if "NGINX_BUILD_DIR" in os.environ:
-        output = Path(os.environ["NGINX_BUILD_DIR"]).resolve()
-    else:
-        output = Path(tempfile.mkdtemp())
-        atexit.register(shutil.rmtree, output)
-    run_script("build.sh", output, *([SOURCE] if SOURCE else []))
-    link = output / "libwatchfire_table.so.0"
-    link.unlink(missing_ok=True)
-    link.symlink_to((LIBRARY_DIR / "libwatchfire_table.so").resolve())
+    inputs = (SOURCE, SOURCE_DIR, LIBRARY_DIR, *map(os.environ.get, ("DEBIAN_ROOT", "CC", "CFLAGS")))
+    shared = REPOSITORY / f"target/nginx-modules/{zlib.crc32(repr(inputs).encode()):08x}"
+    output = Path(os.environ.get("NGINX_BUILD_DIR", shared)).resolve()
+    output.mkdir(parents=True, exist_ok=True)
+    with (output / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        run_script("build.sh", output, *([SOURCE] if SOURCE else []))
+        (output / "link").symlink_to((LIBRARY_DIR / "libwatchfire_table.so").resolve())
+        (output / "link").replace(output / "libwatchfire_table.so.0")
     return output
 
 
@@ -101,7 +101,7 @@ class Server:
         named_table = f'watchfire_table "{table}";' if table else ""
         if stream:
             if not SOURCE:
-                debian = "/usr/lib/nginx/modules/ngx_stream_module.so"
+                debian = os.environ.get("DEBIAN_ROOT", "") + "/usr/lib/nginx/modules/ngx_stream_module.so"
                 modules.append(Path(need(debian, "apt-get install libnginx-mod-stream")))
             modules.append(build() / "ngx_stream_watchfire_module.so")
             stream = f"stream {{ {named_table}\n{stream} }}\n"

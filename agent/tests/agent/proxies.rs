@@ -7,29 +7,41 @@ use watchfire_testkit::can_sandbox;
 
 use crate::support::WATCHFIRE;
 
-fn run(module: &str) {
+/// Runs `command` in `tools/proxies`.
+fn run(command: &[&str]) {
     if !can_sandbox() {
         return;
     }
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/proxies/run.py");
-    let status = Command::new("python3")
-        .arg("-B")
-        .arg(script)
-        .args(["test", module])
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/proxies");
+    let status = Command::new(directory.join(command[0]))
+        .args(&command[1..])
+        .current_dir(directory)
+        .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("WATCHFIRE", WATCHFIRE)
         .env("WATCHFIRE_LIBRARY_DIR", crate::library::build_library_dir())
         .status()
         .unwrap();
-    assert!(status.success(), "{module} failed");
+    assert!(status.success(), "{command:?} failed");
 }
 
+/// Defines one test for each Python module, which runs behind the command `$prefix`.
 macro_rules! modules {
-    ($($name:ident)*) => {$(
+    ($prefix:expr => $($name:ident)*) => {$(
         #[test]
         fn $name() {
-            run(concat!("test_", stringify!($name)));
+            let command = ["./run.py", "test", concat!("test_", stringify!($name))];
+            crate::proxies::run(&[&$prefix[..], &command].concat());
         }
     )*};
 }
 
-modules!(nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call);
+modules!([] => nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call);
+
+mod debian_13 {
+    modules!(["debian-13"] => nginx haproxy agent_check varnish each_address restarts follow);
+}
+
+#[test]
+fn newer_nginx() {
+    run(&["newer-nginx"]);
+}

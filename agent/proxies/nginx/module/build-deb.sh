@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the Debian packages libnginx-mod-http-watchfire and libnginx-mod-stream-watchfire for the
-# nginx version of the installed nginx-dev.
+# nginx version of the installed nginx-dev, or of the one that is unpacked in DEBIAN_ROOT.
 set -euo pipefail
 umask 022
 
@@ -14,7 +14,7 @@ repository=$(realpath "$module/../../../..")
 output=$(realpath -m "$1")
 "$module/build.sh" "$output" >/dev/null
 
-abi=$(sed -n 's/^nginx:abi=//p' /usr/share/nginx/src/debian/libnginx-mod.abisubstvars)
+abi=$(sed -n 's/^nginx:abi=//p' "${DEBIAN_ROOT:-}/usr/share/nginx/src/debian/libnginx-mod.abisubstvars")
 release=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' "$repository/agent/Cargo.toml")
 # A rebuild for a newer nginx has a higher version, so apt upgrades both together.
 version=$release-1+nginx$(tr - . <<<"${abi#nginx-abi-}")
@@ -39,7 +39,7 @@ build_package() {
   for script in postinst prerm postrm; do
     {
       printf '#!/bin/sh\nset -e\n'
-      sed "s/#NAMES#/$conf:$2-$conf/" "/usr/share/debhelper/autoscripts/$script-nginx"
+      sed "s/#NAMES#/$conf:$2-$conf/" "${DEBIAN_ROOT:-}/usr/share/debhelper/autoscripts/$script-nginx"
     } >"$root/DEBIAN/$script"
     chmod 755 "$root/DEBIAN/$script"
   done

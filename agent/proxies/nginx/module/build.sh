@@ -5,6 +5,7 @@ set -euo pipefail
 usage="usage: $0 OUTPUT_DIR [NGINX_SOURCE_DIR [CONFIGURE_ARGUMENT...]]
 
 Without NGINX_SOURCE_DIR, the modules are built for Debian's nginx, from the package nginx-dev.
+If that package is unpacked instead of installed, set DEBIAN_ROOT to its directory.
 The configure arguments default to --with-compat. If libwatchfire_table.so is not installed, set
 WATCHFIRE_LIBRARY_DIR to its directory."
 
@@ -21,10 +22,10 @@ esac
 module=$(dirname "$(realpath "$0")")
 output=$(realpath -m "$1")
 if [ $# -eq 1 ]; then
-  nginx=/usr/share/nginx/src
-  [ -f $nginx/conf_flags ] || fail "$nginx is missing; install nginx-dev, or specify NGINX_SOURCE_DIR"
+  nginx=${DEBIAN_ROOT:-}/usr/share/nginx/src
+  [ -f "$nginx/conf_flags" ] || fail "$nginx is missing; install nginx-dev, or specify NGINX_SOURCE_DIR"
   # shellcheck source=/dev/null
-  . $nginx/conf_flags
+  . "$nginx/conf_flags"
   arguments=("${NGX_CONF_FLAGS[@]}")
 else
   nginx=$(realpath -m "$2")
@@ -72,5 +73,5 @@ cd "$work"
 modules=(objs/ngx_{http,stream}_watchfire_module.so)
 make --silent -f objs/Makefile CC="${CC:-cc} -Wall -Wextra -Werror" "${modules[@]}"
 # Unlike cp, install replaces the file, so a running nginx keeps its mapping intact.
-install -m 644 "${modules[@]}" "$output"
+install --compare -m 644 "${modules[@]}" "$output"
 printf '%s\n' "$output"/ngx_{http,stream}_watchfire_module.so
