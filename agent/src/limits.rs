@@ -390,3 +390,10 @@ pub(crate) const SYNC_MEMORY: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of `watchfire sync` processes that the agent monitors. At the limit, the process
 /// with the oldest heartbeat is forgotten.
 pub(crate) const SYNC_PROCESSES: usize = 32;
+
+/// Maximum number of links from trusted integrations, and separately from other users. At the limit,
+/// the oldest link of that class is closed.
+pub(crate) const LINKS: usize = 64;
+
+/// Maximum size of the reports of one integration, in bytes. A message that exceeds it is rejected.
+pub(crate) const LINK_STATE_BYTES: usize = 128 << 20;

@@ -20,6 +20,7 @@ mod history;
 mod http_client;
 mod labels;
 mod limits;
+mod links;
 mod metrics;
 mod reports;
 mod sources;

@@ -15,6 +15,7 @@ use watchfire_haproxy::sync::limits::HEARTBEAT_BYTES;
 use watchfire_table::ReaderHeartbeat;
 
 use crate::limits::{SYNC_MEMORY, SYNC_PROCESSES, SYNC_SILENCE};
+use crate::links::Links;
 use crate::unix_socket::{BindError, SocketFile, SocketSpec};
 
 /// The last heartbeat of each sender and the time of its arrival, by the sender's name.
@@ -28,7 +29,10 @@ struct Senders {
 
 /// The known sync processes and readers of the table. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct SyncMonitor(Arc<Mutex<Senders>>);
+pub(crate) struct SyncMonitor {
+    senders: Arc<Mutex<Senders>>,
+    pub(crate) links: Links,
+}
 
 fn insert<T>(known: &mut Heartbeats<T>, name: String, heartbeat: T, now: Instant) {
     known.insert(name, (heartbeat, now));
@@ -45,11 +49,15 @@ impl SyncMonitor {
             insert(&mut self.lock().processes, it.socket.clone(), it, now);
         } else if let Some(it) = ReaderHeartbeat::parse(datagram) {
             insert(&mut self.lock().readers, it.name.clone(), it, now);
+        } else {
+            self.links.count_rejection();
         }
     }
 
     pub(crate) fn integrations(&self) -> Vec<IntegrationStatus> {
-        self.integrations_at(Instant::now())
+        let mut statuses = self.integrations_at(Instant::now());
+        self.links.add_to_statuses(&mut statuses);
+        statuses
     }
 
     fn integrations_at(&self, now: Instant) -> Vec<IntegrationStatus> {
@@ -103,7 +111,7 @@ impl SyncMonitor {
     }
 
     fn lock(&self) -> MutexGuard<'_, Senders> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -118,14 +126,12 @@ impl SyncSocket {
     /// Binds the socket for every user that can read `table`. A failure is only logged, because
     /// verdicts do not depend on the socket.
     pub(crate) fn start(table: &TableConfig, monitor: &SyncMonitor) -> Option<Self> {
-        let spec = SocketSpec {
-            name: "heartbeat socket",
-            key: "table.path",
-            path: heartbeat::socket_path(&table.path),
-            kind: Type::DGRAM,
-            group: table.group.clone(),
-            mode: 0o600 | table.mode & 0o044 | (table.mode & 0o044) >> 1,
-        };
+        let spec = SocketSpec::for_readers(
+            "heartbeat socket",
+            heartbeat::socket_path(&table.path),
+            Type::DGRAM,
+            table,
+        );
         let log = |error: &_| tracing::warn!("`watchfire sync` is not monitored: {error}");
         Self::bind(spec, monitor).inspect_err(log).ok()
     }

@@ -50,6 +50,23 @@ pub(crate) struct SocketFile {
 }
 
 impl SocketSpec {
+    /// Describes a socket to which every user that can read `table` may write.
+    pub(crate) fn for_readers(
+        name: &'static str,
+        path: PathBuf,
+        kind: Type,
+        table: &watchfire_config::TableConfig,
+    ) -> Self {
+        Self {
+            name,
+            key: "table.path",
+            path,
+            kind,
+            group: table.group.clone(),
+            mode: 0o600 | table.mode & 0o044 | (table.mode & 0o044) >> 1,
+        }
+    }
+
     /// Binds a non-blocking socket, after removing the socket that a dead agent left at the path.
     pub(crate) fn bind(self) -> Result<(Socket, SocketFile), BindError> {
         self.remove_stale_socket()?;

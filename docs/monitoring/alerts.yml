@@ -76,6 +76,12 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "The sync process at {{ $labels.instance }} no longer applies verdicts to the HAProxy at {{ $labels.socket }}."
+      - alert: WatchfireCheckDisputed
+        expr: watchfire_servers_disputed > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} contradicts the verdicts of {{ $value }} servers, and runs its own checks."
       - alert: WatchfireProberUnhealthy
         expr: max by (pop, instance, cause) (watchfire_prober_unhealthy) == 1
         for: 2m

@@ -51,6 +51,7 @@ tests:
       - { eval_time: 15m, alertname: WatchfireMembersMissing, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireTableStale, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireSyncFailing, exp_alerts: [] }
+      - { eval_time: 15m, alertname: WatchfireCheckDisputed, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireProberUnhealthy, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireProbesLate, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireIntervalsStretched, exp_alerts: [] }
@@ -166,6 +167,17 @@ tests:
         exp_alerts:
           - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "page", "socket": "/run/admin.sock"}
             exp_annotations: { summary: "The sync process at a:9946 no longer applies verdicts to the HAProxy at /run/admin.sock." }
+  - name: WatchfireCheckDisputed
+    interval: 1m
+    input_series:
+      - series: 'watchfire_servers_disputed{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "2x30"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: WatchfireCheckDisputed
+        exp_alerts:
+          - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket"}
+            exp_annotations: { summary: "The proxy at a:9946 contradicts the verdicts of 2 servers, and runs its own checks." }
   - name: WatchfireProberUnhealthy
     interval: 1m
     input_series:

@@ -46,6 +46,7 @@ MODULES = {
     "agent/src/": [
         "clock file_list gossip_port limits unix_socket version",
         "state",
+        "links",
         "credentials http_client labels sync_monitor",
         "demo dns history",
         "gossip",

@@ -20,7 +20,7 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import sandbox
 
@@ -36,10 +36,10 @@ import traffic
 from faults import FAULTS, SHORT, Fault, World
 from pop import NOT_IN_TABLE, UNKNOWN, Pop, origins_file
 from sandbox import wait_until
+from traffic import Response, request
 
 SERVERS = 3
 RATE = 30
-CLIENT_TIMEOUT_S = 5
 SLOW_S = 0.9
 # The lengths of the phases. The fault lasts for its detection time and then for SETTLED_S.
 WARM_UP_S, HEALTHY_S, SETTLED_S, RECOVERY_S = 5, 4, 8, 8
@@ -52,25 +52,6 @@ fall = 3
 degraded_status = "202"
 """
 LONG_INTERVAL = 'interval = "30s"\nfast_interval = "200ms"\ndown_interval = "500ms"\n'
-
-
-class Response(NamedTuple):
-    """The outcome of a request. `origin` is empty unless the status was 200."""
-
-    origin: str
-    seconds: float
-
-
-async def request(port: int, number: int) -> Response:
-    began, origin = time.monotonic(), ""
-    with contextlib.suppress(*traffic.ERRORS, TimeoutError):
-        async with asyncio.timeout(CLIENT_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            with contextlib.closing(writer):
-                writer.write(f"GET /{number} HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n".encode())
-                head, _, body = (await reader.read()).decode().partition("\r\n\r\n")
-                origin = body if head[9:12] == "200" else ""
-    return Response(origin, time.monotonic() - began)
 
 
 async def send_requests(ports: Sequence[int], start: float, seconds: int) -> list[list[Response]]:

@@ -9,8 +9,10 @@ import struct
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 REQUEST_TIMEOUT_S = 10
+CLIENT_TIMEOUT_S = 5
 ERRORS = (OSError, EOFError, ValueError, asyncio.LimitOverrunError)
 
 loop = asyncio.new_event_loop()
@@ -30,6 +32,8 @@ class Origin:
         self.status = 200
         self.client_status = 200
         self.hangs = False
+        # Returns the status for a probe's lowercase request head, or None to use `status`.
+        self.answer_probe: Callable[[bytes], int | None] = lambda head: None
         # The source addresses whose probes and requests receive the status 403.
         self.denied: set[str] = set()
         # The number of probes for each path, including its query.
@@ -63,7 +67,7 @@ class Origin:
                     self.last_request_ns = time.monotonic_ns()
                 while self.hangs:
                     await asyncio.sleep(0.05)
-                status = self.status if is_probe else self.client_status
+                status = (self.answer_probe(head) or self.status) if is_probe else self.client_status
                 if self.denied and writer.get_extra_info("peername")[0] in self.denied:
                     status = 403
                 length = len(self.address)
@@ -71,6 +75,25 @@ class Origin:
                 writer.write(response.encode())
                 if b"connection: close" in head or b" http/1.0\r\n" in head:
                     return
+
+
+class Response(NamedTuple):
+    """The outcome of a request. `origin` is empty unless the status was 200."""
+
+    origin: str
+    seconds: float
+
+
+async def request(port: int, number: int) -> Response:
+    began, origin = time.monotonic(), ""
+    with contextlib.suppress(*ERRORS, TimeoutError):
+        async with asyncio.timeout(CLIENT_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            with contextlib.closing(writer):
+                writer.write(f"GET /{number} HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n".encode())
+                head, _, body = (await reader.read()).decode().partition("\r\n\r\n")
+                origin = body if head[9:12] == "200" else ""
+    return Response(origin, time.monotonic() - began)
 
 
 class Clients:

@@ -28,12 +28,12 @@ pub use request::{
 };
 pub use screen::{AgentSummary, RowRef, Rows, Screen, ScreenQuery};
 pub use status::{
-    Braked, Generation, HeldStatus, IntegrationStatus, KeyStatus, KeysStatus, Latency,
+    Braked, Dispute, Generation, HeldStatus, IntegrationStatus, KeyStatus, KeysStatus, Latency,
     MemberStatus, NamesStatus, RemoteStatus, SourceStatus, Status, SyncStatus,
 };
 pub use why::{
     AddressStatus, AnswerRecord, CheckWhy, MemberProbeResult, NameStatus, ProbeRecord, Reported,
-    TimeoutAdvice, Triggered, Why,
+    TimeoutAdvice, Triggered, Why, WhyDetails,
 };
 
 #[deprecated(note = "renamed to `MemberVote`")]

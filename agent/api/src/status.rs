@@ -194,6 +194,26 @@ pub struct IntegrationStatus {
     pub matched: usize,
     /// The reason why the integration has no fresh table, or null.
     pub problem: Option<String>,
+    /// The servers whose own check contradicts their verdict.
+    #[serde(default)]
+    pub disputes: Vec<Dispute>,
+    /// The ID of the integration's user if the agent does not accept its reports, or else null.
+    #[serde(default)]
+    pub untrusted_user: Option<u32>,
+}
+
+/// A lasting difference between a converted check and the proxy's own check.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Dispute {
+    /// The proxy's name for the server.
+    pub server: String,
+    /// The table entry that the server matches.
+    pub origin: String,
+    /// The result of the proxy's own check.
+    pub proxy: String,
+    /// Watchfire's verdict and its reason.
+    pub watchfire: String,
 }
 
 /// The state of a `watchfire sync` process, which applies the verdicts to a proxy.

@@ -280,3 +280,24 @@ pub struct MemberProbeResult {
     /// True if this member owns the check, so that its probes determine the POP's verdict.
     pub decides: bool,
 }
+
+/// The complete response of `GET /v1/why`.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct WhyDetails {
+    /// The verdict and its history.
+    #[serde(flatten)]
+    pub why: Why,
+    /// The servers of this origin whose own check contradicts the verdict.
+    #[serde(default)]
+    pub disputes: Vec<crate::Dispute>,
+}
+
+impl From<Why> for WhyDetails {
+    fn from(why: Why) -> Self {
+        Self {
+            why,
+            disputes: Vec::new(),
+        }
+    }
+}

@@ -24,6 +24,23 @@ pub enum Proxy {
 }
 
 impl Proxy {
+    /// Returns the proxy whose [`key`](Self::key) is `key`.
+    pub fn from_key(key: &str) -> Option<Self> {
+        [Self::Haproxy, Self::Nginx, Self::Envoy, Self::Varnish]
+            .into_iter()
+            .find(|proxy| proxy.key() == key)
+    }
+
+    /// Returns the user as whom the packaged integration reports to the agent.
+    pub const fn usual_user(self) -> &'static str {
+        match self {
+            Self::Haproxy => "watchfire-sync",
+            Self::Nginx => "root",
+            Self::Envoy => "envoy",
+            Self::Varnish => "vcache",
+        }
+    }
+
     /// Returns the value of `kind` in `agent.toml`.
     pub const fn key(self) -> &'static str {
         match self {
@@ -72,6 +89,8 @@ pub struct Followed {
     pub proxy: ProxyFiles,
     /// The socket of the sync process that reports when this HAProxy has started.
     pub socket: Option<String>,
+    /// The user as whom the integration runs, if it is not the [usual one](Proxy::usual_user).
+    pub user: Option<String>,
     /// The settings that replace converted ones. The first matching template applies.
     pub pools: Vec<PoolTemplate>,
 }
@@ -109,6 +128,14 @@ pub(crate) struct RawFollowed {
     /// - Default: none
     /// - Example: `"/run/haproxy/admin.sock"`
     socket: Option<String>,
+    /// The name or ID of the user as whom the proxy's integration runs. The agent accepts reports of
+    /// loads only from this user, from root and from its own user. nginx reports as the user of its
+    /// master process.
+    ///
+    /// - Type: string
+    /// - Default: `"watchfire-sync"` for HAProxy, `"envoy"` for Envoy, and `"vcache"` for Varnish
+    /// - Example: `"proxy"`
+    user: Option<String>,
     /// Settings per pool, which are usually written as `[[origins.follow.pool]]` tables. They have
     /// the form of [`origins.proxy.pool`](#originsproxypool), but their keys replace the converted
     /// ones, and a pool that matches no table keeps its converted checks. A check ignores a key that
@@ -150,6 +177,7 @@ pub(crate) fn parse_followed(
         all.push(Followed {
             proxy,
             socket: raw.socket.clone(),
+            user: raw.user.clone(),
             pools: parse_pool_templates(source, base, &raw.pool, true)?,
         });
     }

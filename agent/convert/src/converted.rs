@@ -52,6 +52,10 @@ pub struct Converted {
     /// The environment variables that the input uses, with their values. Of this process's own
     /// variables, only those that affect a server or its check are included.
     pub variables: BTreeMap<String, String>,
+    /// The values that the running proxy's variables have if the conversion's environment was right.
+    pub expected_variables: BTreeMap<String, Option<String>>,
+    /// Whether the proxy reads this input only when it starts, like Envoy's bootstrap file.
+    pub is_bootstrap: bool,
     /// Lines that are written as comments at the top of the origins file. They are not remarks.
     pub(super) comments: Vec<String>,
     /// The `FILE:LINE` of each origin that an included file defines, by its index in `origins`.

@@ -34,12 +34,30 @@ impl Input {
     ///
     /// A file is unreadable, there is no file, or the text exceeds [`FILE_BYTES`].
     pub fn read(paths: &[PathBuf]) -> Result<Self, ConfigError> {
+        Self::read_without(paths, &[])
+    }
+
+    /// Reads `paths` like [`read`](Self::read), but omits the files that have caused the `errors`.
+    /// Each becomes a dependency with that error.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`read`](Self::read).
+    pub fn read_without(paths: &[PathBuf], errors: &[ConfigError]) -> Result<Self, ConfigError> {
         let (mut text, mut positions) = (String::new(), Positions::default());
         for path in paths {
             let directory = path.is_dir().then(|| Dependency::new(path, None));
             positions.dependencies.extend(directory);
             for file in list_files(path)? {
-                text.push_str(&positions.read_file(Dependency::new(&file, None))?.0);
+                let mut dependency = Dependency::new(&file, None);
+                dependency.error = errors
+                    .iter()
+                    .find(|error| error.file == file)
+                    .map(|error| error.what.clone());
+                match dependency.error {
+                    Some(_) => positions.dependencies.push(dependency),
+                    None => text.push_str(&positions.read_file(dependency)?.0),
+                }
             }
         }
         if positions.files.is_empty() {

@@ -149,6 +149,10 @@ fn convert_text(
         haproxy::relevance::retain_relevant(&mut variables, text, &converted);
     }
     converted.variables = variables;
+    converted.is_bootstrap = program == Program::Envoy
+        && ["static_resources", "staticResources"]
+            .iter()
+            .any(|key| text.contains(key));
     finish::finish(converted, program, path)
 }
 

@@ -27,6 +27,8 @@ pub struct ProxyServer {
     pub obstacle: Option<&'static str>,
     /// Whether the server belongs to an HAProxy that has no Unix socket with `level admin`.
     pub lacks_socket: bool,
+    /// The environment variables that affect the check, and were assumed not to be set.
+    pub guessed_variables: Vec<String>,
 }
 
 impl ProxyServer {

@@ -16,6 +16,7 @@
 #include "log.h"
 #include "logger.h"
 #include "results.h"
+#include "tables.h"
 
 /* Guards every pool and table, and `wakes_at_ns`. */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
@@ -23,14 +24,19 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static sem_t wakeups;
 static uint64_t wakes_at_ns = UINT64_MAX;
 
+static uint64_t earlier(uint64_t a_ns, uint64_t b_ns) {
+    return a_ns < b_ns ? a_ns : b_ns;
+}
+
 static void *run_thread(void *unused) {
     for (;;) {
         pthread_mutex_lock(&lock);
         results_run_timer(watchfire_now_ns());
         bool has_reported = logger_send_report();
         uint64_t heartbeat_ns = pools_send_heartbeats(watchfire_now_ns());
-        uint64_t results_ns = results_timer_due_ns();
-        uint64_t due_ns = wakes_at_ns = results_ns < heartbeat_ns ? results_ns : heartbeat_ns;
+        tables_poll_links(watchfire_now_ns());
+        uint64_t work_ns = earlier(results_timer_due_ns(), tables_links_due_ns());
+        uint64_t due_ns = wakes_at_ns = earlier(work_ns, heartbeat_ns);
         pthread_mutex_unlock(&lock);
         struct timespec due = {(time_t)(due_ns / SECOND_NS), (long)(due_ns % SECOND_NS)};
         if (!has_reported) {
@@ -42,7 +48,7 @@ static void *run_thread(void *unused) {
 
 /* Releases the lock, and wakes the thread if it would otherwise be late. */
 static void unlock_and_reschedule(void) {
-    uint64_t due_ns = results_timer_due_ns();
+    uint64_t due_ns = earlier(results_timer_due_ns(), tables_links_due_ns());
     if (due_ns < wakes_at_ns) {
         wakes_at_ns = due_ns;
         sem_post(&wakeups);
@@ -84,13 +90,20 @@ void *envoy_dynamic_module_on_health_checker_config_new(void *envoy_config, envo
     (void)name;
     pthread_mutex_lock(&lock);
     struct pool *pool = start_thread() ? pool_new(json) : NULL;
-    pthread_mutex_unlock(&lock);
+    if (pool) {
+        tables_record_load();
+    }
+    unlock_and_reschedule();
     return pool;
 }
 
 void envoy_dynamic_module_on_health_checker_config_destroy(void *config) {
     pthread_mutex_lock(&lock);
-    pool_free(config);
+    struct pool *pool = config;
+    if (!pool->successors && !pool->predecessors) {
+        tables_record_load();
+    }
+    pool_free(pool);
     pthread_mutex_unlock(&lock);
 }
 
@@ -107,6 +120,7 @@ void *envoy_dynamic_module_on_health_checker_session_new(void *config, void *env
 void envoy_dynamic_module_on_health_checker_session_on_interval(void *session, void *envoy_session) {
     (void)envoy_session;
     pthread_mutex_lock(&lock);
+    tables_record_check();
     results_start_check(session, watchfire_now_ns());
     unlock_and_reschedule();
 }

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/queue.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "log.h"
@@ -17,6 +18,7 @@ struct table {
     LIST_ENTRY(table) link;
     size_t references;
     watchfire_lazy *handle;
+    watchfire_link *agent;
     /* The entries of origins with a host name, by CLUSTER/ADDRESS:PORT. The origins themselves
      * have the key CLUSTER/:PORT. */
     json_t *by_address;
@@ -28,6 +30,16 @@ struct table {
 };
 
 static LIST_HEAD(table_list, table) tables = LIST_HEAD_INITIALIZER(tables);
+
+#define LINK_IDLE_NS UINT64_C(500000000)
+#define LINK_BUSY_NS UINT64_C(10000000)
+
+static char integration_name[WATCHFIRE_NAME_BYTES];
+/* The Unix times at which Envoy first and last created or removed a cluster. */
+static uint64_t first_load_ms, last_load_ms;
+/* Whether Envoy has started a check. It starts none if it only validates or rejects its bootstrap. */
+static bool is_serving;
+static uint64_t links_due_ns;
 
 static void log_attempt(void *path, const char *error) {
     if (error) {
@@ -51,6 +63,8 @@ struct table *table_acquire(const char *path) {
         }
         memcpy(table->path, path, path_bytes);
         table->handle = watchfire_lazy_new(path, log_attempt, table->path);
+        snprintf(integration_name, sizeof integration_name, "Envoy (process %d)", (int)getpid());
+        table->agent = watchfire_link_new(table->handle, "envoy", integration_name, "");
         LIST_INSERT_HEAD(&tables, table, link);
     }
     table->references++;
@@ -60,6 +74,7 @@ struct table *table_acquire(const char *path) {
 void table_release(struct table *table) {
     if (--table->references == 0) {
         LIST_REMOVE(table, link);
+        watchfire_link_free(table->agent);
         watchfire_lazy_free(table->handle);
         json_decref(table->by_address);
         free(table);
@@ -83,11 +98,38 @@ void table_count_hosts(struct table *table, size_t hosts, size_t matched) {
     table->matched += matched < hosts ? matched : hosts;
 }
 
-void tables_send_heartbeats(uint64_t now_ns) {
-    char name[WATCHFIRE_NAME_BYTES];
-    snprintf(name, sizeof name, "Envoy (process %d)", (int)getpid());
+void tables_record_load(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    last_load_ms = (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
+    first_load_ms = first_load_ms ? first_load_ms : last_load_ms;
+    /* One report covers all clusters of an update. */
+    links_due_ns = watchfire_now_ns() + LINK_BUSY_NS;
+}
+
+void tables_record_check(void) {
+    is_serving = true;
+}
+
+uint64_t tables_links_due_ns(void) {
+    return is_serving ? links_due_ns : UINT64_MAX;
+}
+
+void tables_poll_links(uint64_t now_ns) {
+    if (now_ns < tables_links_due_ns()) {
+        return;
+    }
+    bool is_busy = false;
     for (struct table *table = LIST_FIRST(&tables); table; table = LIST_NEXT(table, link)) {
-        watchfire_lazy_heartbeat(table->handle, name, table->hosts, table->matched, now_ns);
+        watchfire_link_report_load(table->agent, first_load_ms, last_load_ms, now_ns);
+        is_busy |= watchfire_link_poll(table->agent, now_ns);
+    }
+    links_due_ns = now_ns + (is_busy ? LINK_BUSY_NS : LINK_IDLE_NS);
+}
+
+void tables_send_heartbeats(uint64_t now_ns) {
+    for (struct table *table = LIST_FIRST(&tables); table; table = LIST_NEXT(table, link)) {
+        watchfire_lazy_heartbeat(table->handle, integration_name, table->hosts, table->matched, now_ns);
         table->hosts = table->matched = 0;
     }
 }

@@ -22,6 +22,14 @@ uint64_t tables_version(uint64_t now_ns);
 /* Adds the hosts of a pool to the next heartbeat for the agent of `table`. */
 void table_count_hosts(struct table *table, size_t hosts, size_t matched);
 
+/* Records that Envoy has created or removed a cluster, so that the agent applies its files. */
+void tables_record_load(void);
+void tables_record_check(void);
+
+/* Exchanges messages with each table's agent, once tables_links_due_ns has passed. */
+void tables_poll_links(uint64_t now_ns);
+uint64_t tables_links_due_ns(void);
+
 /* Sends a heartbeat with the counted hosts to the agent of each table, and resets the counts. */
 void tables_send_heartbeats(uint64_t now_ns);
 

@@ -11,8 +11,9 @@ use serde::Serialize;
 use watchfire_api::{
     AddedOrigin, ConfirmationResponse, Diff, EventsAnswer, EventsQuery, Flapping, FlappingAnswer,
     MemberProbeResult, NewOrigin, OriginQuery, OverrideRequest, OverrideResponse, OverrideStatus,
-    OverridesQuery, Reload, Screen, ScreenQuery, Status, Why, WhyQuery,
+    OverridesQuery, Reload, Screen, ScreenQuery, Status, WhyDetails, WhyQuery,
 };
+use watchfire_table::EntryName;
 
 use super::authorize::ApiError;
 use super::connection_limits::Caller;
@@ -135,12 +136,12 @@ pub(super) async fn remove_origin(
 /// Explains an origin's current verdict, or its verdict at a past time.
 #[utoipa::path(
     get, path = "/v1/why", params(WhyQuery), operation_id = "why",
-    responses((status = 200, body = Why, description = "The origin's verdict, its owner and its recent history."), (status = 404, description = "No origin with this name is configured on this agent."))
+    responses((status = 200, body = WhyDetails, description = "The origin's verdict, its owner and its recent history."), (status = 404, description = "No origin with this name is configured on this agent."))
 )]
 pub(super) async fn explain_verdict(
     State(handles): State<Handles>,
     query: QueryResult<WhyQuery>,
-) -> JsonResult<Why> {
+) -> JsonResult<WhyDetails> {
     let WhyQuery { origin, at_ms } = extract_query(query)?;
     let why = handles.explain_origin(&origin).await;
     let Some(mut explanation) = why.ok_or_else(shutting_down_error)? else {
@@ -177,7 +178,17 @@ pub(super) async fn explain_verdict(
         .borrow()
         .generated
         .source_label_for(configured);
-    Ok(Json(why))
+    let mut details = WhyDetails::from(why);
+    let integrations = handles.inspector.sync_monitor.integrations().into_iter();
+    details.disputes = integrations
+        .flat_map(|integration| integration.disputes)
+        .collect();
+    details.disputes.retain(|dispute| {
+        let is_entry =
+            EntryName::parse(&dispute.origin).is_some_and(|entry| entry.origin == origin);
+        at_ms.is_none() && (dispute.origin == origin || is_entry)
+    });
+    Ok(Json(details))
 }
 
 /// Lists recent transitions, including the transitions that other members decided.

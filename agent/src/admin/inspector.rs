@@ -134,7 +134,12 @@ impl Inspector {
 
     /// Adds the counters of the failure reports socket to `snapshot`.
     pub(crate) fn add_report_counters(&self, snapshot: &mut Snapshot) {
-        for counter in self.reports.snapshot() {
+        let rejected = watchfire_core::counters::Counter::new(
+            "integration_messages_rejected",
+            "Messages from proxy integrations that were malformed, too large or from an untrusted user.",
+            self.sync_monitor.links.rejected_messages(),
+        );
+        for counter in self.reports.snapshot().chain([rejected]) {
             let counters = &mut snapshot.status.counters;
             counters.insert(counter.name.to_owned(), counter.count);
             snapshot.counters.push(counter);

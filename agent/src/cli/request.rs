@@ -24,7 +24,8 @@ pub(super) struct ReloadOptions {
     #[arg(long)]
     allow_removals: bool,
     /// Only record that PROXY has just loaded its configuration, so that the agent applies the
-    /// followed files of that proxy; this also works while the agent is stopped
+    /// followed files of that proxy; this also works while the agent is stopped, and has no effect if
+    /// the integration reports loads itself
     #[arg(long, value_name = "PROXY", conflicts_with_all = ["allow_removals", "socket"])]
     loaded_by: Option<Program>,
     #[command(flatten)]

@@ -157,6 +157,25 @@ impl<'a> Problem<'a> {
     }
 }
 
+/// Returns both results of `dispute`, and the remedy.
+pub(super) fn describe_dispute(dispute: &watchfire_api::Dispute) -> (String, String) {
+    let watchfire_api::Dispute {
+        server,
+        origin,
+        proxy,
+        watchfire,
+        ..
+    } = dispute;
+    (
+        format!(
+            "the proxy's own check of {server} {proxy}, but the verdict is {watchfire}; the proxy decides"
+        ),
+        format!(
+            "compare the output of `watchfire check {origin}` with the proxy's check, and correct the difference"
+        ),
+    )
+}
+
 /// Returns each difference between this server's view and the POP's. At most `limit` origins are
 /// listed.
 pub(super) fn describe_local_view(

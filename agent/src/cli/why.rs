@@ -1,7 +1,9 @@
 //! `watchfire why`: explains the verdict of an origin. `watchfire top` shows the same text.
 
 use clap::Args;
-use watchfire_api::{AddressStatus, AdminCall, CheckWhy, NameStatus, Record, Why, WhyQuery};
+use watchfire_api::{
+    AddressStatus, AdminCall, CheckWhy, NameStatus, Record, Why, WhyDetails, WhyQuery,
+};
 use watchfire_host::per_address::ENTRIES;
 
 use super::client::ClientOptions;
@@ -66,19 +68,20 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
         at_ms: options.at,
     });
     let answer = options.client.send_request(&call)?;
-    let why: Why = serde_json::from_value(answer.clone())?;
+    let details: WhyDetails = serde_json::from_value(answer.clone())?;
+    let why = &details.why;
     let has_record = options.at.is_none() || !why.history.is_empty();
     if options.client.format.json {
         print_json(&answer)?;
     } else {
         let lines = match options.at {
-            Some(at_ms) if has_record => format_past_explanation(&why, at_ms),
+            Some(at_ms) if has_record => format_past_explanation(why, at_ms),
             Some(at_ms) => vec![format!(
                 "this agent has no recorded verdict for {} at or before {}",
                 why.origin,
                 format_timestamp(at_ms)
             )],
-            None => format_explanation(&why, HistoryLimits::PAGE),
+            None => format_details(&details, HistoryLimits::PAGE),
         };
         for line in lines {
             outln!("{line}");
@@ -93,7 +96,16 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
 
 /// Returns the lines that explain an origin's current verdict, with as much history as `limits`
 /// allows.
-pub(super) fn format_explanation(why: &Why, limits: HistoryLimits) -> Vec<String> {
+pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec<String> {
+    let mut lines = format_explanation(&details.why, limits);
+    for dispute in &details.disputes {
+        let (text, remedy) = super::text::describe_dispute(dispute);
+        lines.extend([format!("DISPUTED: {text}"), format!("  help: {remedy}")]);
+    }
+    lines
+}
+
+fn format_explanation(why: &Why, limits: HistoryLimits) -> Vec<String> {
     let mut lines = format_headlines(why);
     let decides = &why.decides;
     let since = match decides.since_ms {

@@ -23,6 +23,7 @@ use crate::credentials::service_user::read_as_agent;
 use crate::dns::Names;
 use crate::gossip::{ExitReason, Gossip};
 use crate::history::Recorder;
+use crate::links::LinkServer;
 use crate::sources::loader::{Reading, Sources};
 use crate::sources::reload::Configuration;
 use crate::state::last_good::LastGood;
@@ -122,6 +123,9 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     block_thread_signals(&[Signal::SIGTERM, Signal::SIGINT])?;
     // The table comes last: a start that fails leaves nothing behind.
     let listeners = Listeners::bind(&config)?;
+    // An integration takes a table without this socket for that of an older agent.
+    let _links = LinkServer::start(&config, &sources.origin_sources().sync_monitor.links)
+        .inspect_err(|error| tracing::error!("the proxies cannot report their loads: {error}"));
     let actor = node.actor();
     let (recorder, _recording) = Recorder::start(&config)?;
     let names = Names::start(&config)?;

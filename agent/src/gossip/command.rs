@@ -1,6 +1,6 @@
 //! Defines the commands that the control thread sends to the gossip thread, and their queue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,9 @@ use crate::limits::COMMANDS;
 pub(crate) enum Command {
     /// Applies a change of the configured origins.
     Origins(Box<OriginChange>),
+    /// Sets the origins for which the proxy may have loaded another check. The reply proves that the
+    /// table has all earlier changes.
+    Unconfirmed(BTreeSet<Arc<str>>, oneshot::Sender<()>),
     /// Sets the destinations whose checks exceed the POP's probe rate limit, so that the intervals
     /// of those checks are lengthened.
     ThrottledDestinations(Arc<ThrottledDestinations>),

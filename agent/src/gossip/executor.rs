@@ -136,6 +136,10 @@ impl Executor {
                     .set_destination_limits(now, Arc::clone(&throttled_destinations));
                 driver.prober.share_out(throttled_destinations);
             }
+            Command::Unconfirmed(origins, reply) => {
+                driver.host.set_unconfirmed_origins(origins);
+                let _ = reply.send(());
+            }
             Command::Failures(names) => {
                 let reports = names.iter().map(|(name, kind)| (&**name, *kind));
                 driver.host.report_failures_by_kind(now, reports);

@@ -149,6 +149,11 @@ impl Page {
                 usize::from(status.draining),
             ),
             (
+                "servers_disputed",
+                "Servers of the local proxies whose own check contradicts the converted check's verdict.",
+                status.integrations.iter().map(|integration| integration.disputes.len()).sum(),
+            ),
+            (
                 "config_refused",
                 "1 if the agent rejected all or part of the last configuration reload, otherwise \
                  0.",

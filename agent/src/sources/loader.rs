@@ -5,12 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use crossbeam::channel::{Receiver, RecvTimeoutError};
+use crossbeam::channel::{Receiver, at, never, select_biased};
 use watchfire_api::Diff;
 use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, FileStamp, OriginSet, Scope};
 use watchfire_core::gate::Sealing;
 use watchfire_probe::TrustedRoots;
 
+use super::briefing::Briefing;
 use super::files::{HeldFile, OriginsFileReader, Read, ReadMode};
 use super::follow::snapshot::Snapshots;
 use super::registry::all_sources;
@@ -35,6 +36,7 @@ pub(crate) struct Reading {
     pub(crate) unwritten: Diff,
     /// One warning for each snapshot whose source has changed.
     pub(crate) outdated_snapshots: Vec<String>,
+    pub(super) briefing: Briefing,
 }
 
 impl Reading {
@@ -64,8 +66,11 @@ pub(crate) struct Sources {
     /// The followed files that the last read rejected.
     held_followed: Vec<HeldFile>,
     snapshots: Snapshots,
+    briefing: Briefing,
     /// Whether the last read failed, so that the next successful one must be reported.
     refused: bool,
+    /// Whether a read has failed since a followed file was rewritten, so that its load is not applied.
+    has_unread_file: bool,
     /// The time from which the delay until the next background poll is measured. A reload or diff
     /// resets this time only if it found a file that was still changing.
     last_poll: Instant,
@@ -100,11 +105,13 @@ impl Sources {
         let mut sources = Self {
             held_followed: refreshed.held.clone(),
             snapshots: Snapshots::default(),
+            briefing: Briefing::default(),
             files,
             origin_sources,
             key: WatchedFile::default(),
             roots: WatchedFile::default(),
             refused: false,
+            has_unread_file: false,
             last_poll: Instant::now(),
         };
         sources.key.record_stamp(agent.gossip.key_file.as_deref());
@@ -123,7 +130,9 @@ impl Sources {
             errors.extend(held.flat_map(|held| held.errors.clone()));
             return Err(ConfigErrors(errors));
         }
+        sources.update_briefing(&refreshed, read.as_ref());
         let reading = Reading {
+            briefing: sources.briefing.clone(),
             agent,
             read,
             keys,
@@ -132,8 +141,22 @@ impl Sources {
             unwritten: refreshed.unwritten,
             outdated_snapshots: Vec::new(),
         };
-        sources.snapshots.set_files(sources.files.converted_files());
         Ok((sources, reading))
+    }
+
+    fn update_briefing(&mut self, refreshed: &Refreshed, read: Option<&Read>) {
+        if let Some(read) = read {
+            self.snapshots.set_files(self.files.converted_files());
+            self.briefing
+                .record_read(&read.held, &read.origins.shadowed);
+        }
+        self.briefing.files = self
+            .snapshots
+            .unedited()
+            .chain(&refreshed.converted)
+            .cloned()
+            .collect();
+        self.briefing.loads.clone_from(&refreshed.loads);
     }
 
     /// Passes the origins that are not in `scope`, the scope of the initial read, to `apply`.
@@ -164,15 +187,26 @@ impl Sources {
             } else {
                 ORIGINS_POLL_INTERVAL
             };
-            if interrupt.recv_deadline(self.last_poll + pause) != Err(RecvTimeoutError::Timeout) {
-                return None;
-            }
+            let timer = if agent.watch_origins {
+                at(self.last_poll + pause)
+            } else {
+                never()
+            };
+            let mode = select_biased! {
+                recv(interrupt) -> _ => return None,
+                recv(timer) -> _ => ReadMode::Poll,
+                recv(self.origin_sources.sync_monitor.links.load_events) -> _ => ReadMode::Load,
+            };
             let state = |it: &Self| {
-                let followed = (it.held_followed.clone(), it.snapshots.warnings());
+                let followed = (
+                    it.held_followed.clone(),
+                    it.snapshots.warnings(),
+                    it.briefing.clone(),
+                );
                 (it.refused, it.key.seen, it.roots.seen, followed)
             };
             let before = state(self);
-            let result = self.read_catching_panics(agent, ReadMode::Poll);
+            let result = self.read_catching_panics(agent, mode);
             let same = before == state(self);
             let nothing =
                 |it: &Reading| it.read.is_none() && it.keys.is_none() && it.trust.is_none();
@@ -231,18 +265,34 @@ impl Sources {
         old: &AgentConfig,
         mode: ReadMode,
     ) -> Result<Reading, ConfigErrors> {
-        let is_requested = !matches!(mode, ReadMode::Poll | ReadMode::GeneratedFile);
+        let is_requested = !matches!(
+            mode,
+            ReadMode::Poll | ReadMode::Load | ReadMode::GeneratedFile
+        );
         let before = is_requested.then(|| FileStamp::read_from_path(&old.file));
         let agent = if is_requested {
             old.reload()?
         } else {
             old.clone()
         };
+        let refreshed = self.origin_sources.refresh(&agent, mode);
+        self.has_unread_file |= refreshed.has_written;
+        let read = match mode {
+            ReadMode::Poll | ReadMode::Load if refreshed.has_written => {
+                self.files.read(&agent, ReadMode::GeneratedFile)?
+            }
+            ReadMode::Load => None,
+            _ => self.files.read(&agent, mode)?,
+        };
+        self.has_unread_file &= read.is_none() || mode == ReadMode::DryRun;
+        if mode != ReadMode::DryRun && !self.has_unread_file {
+            self.update_briefing(&refreshed, read.as_ref());
+        }
         let Refreshed {
             mut held,
             unwritten,
-        } = self.origin_sources.refresh(&agent, mode);
-        let read = self.files.read(&agent, mode)?;
+            ..
+        } = refreshed;
         if before.is_some_and(|it| it != FileStamp::read_from_path(&old.file)) {
             return Err(changed_during_read_error(&old.file).into());
         }
@@ -261,6 +311,7 @@ impl Sources {
                 agent,
                 read,
                 keys: None,
+                briefing: Briefing::default(),
                 trust: None,
                 held,
                 unwritten,
@@ -268,9 +319,6 @@ impl Sources {
             });
         }
         self.held_followed.clone_from(&held);
-        if read.is_some() {
-            self.snapshots.set_files(self.files.converted_files());
-        }
         self.snapshots.compare_with_sources();
         let keys = self.key.reload_if_changed(key_file, is_requested, || {
             gossip_key::load_key_file(key_file)
@@ -291,6 +339,7 @@ impl Sources {
             held,
             unwritten,
             outdated_snapshots: self.snapshots.warnings(),
+            briefing: self.briefing.clone(),
         })
     }
 }

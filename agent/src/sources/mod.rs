@@ -8,6 +8,8 @@
 
 mod active;
 pub(crate) mod added;
+mod briefing;
+mod diff;
 pub(crate) mod files;
 pub(crate) mod follow;
 pub(crate) mod loader;

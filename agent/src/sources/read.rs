@@ -12,6 +12,8 @@ pub(crate) enum ReadMode {
     Start,
     /// The agent is polling for changes in the background.
     Poll,
+    /// A proxy has reported a load. The origins files are read only if a followed one changes.
+    Load,
     /// An operator requested the diff of a reload. Nothing is applied.
     DryRun,
     /// The agent has rewritten one of its generated files, and no full reload was requested.
@@ -32,6 +34,17 @@ pub(crate) struct HeldFile {
     pub(crate) since_ms: u64,
     /// Whether the file's last valid content is active instead.
     pub(crate) has_last_good: bool,
+}
+
+impl HeldFile {
+    /// The end of the error of a file whose other changes are active.
+    pub(super) const ONLY_REMOVALS: &str = "; only the removals are delayed";
+
+    pub(super) fn only_delays_removals(&self) -> bool {
+        self.errors
+            .iter()
+            .all(|error| error.what.ends_with(Self::ONLY_REMOVALS))
+    }
 }
 
 impl From<&HeldFile> for HeldStatus {

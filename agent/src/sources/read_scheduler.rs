@@ -97,7 +97,7 @@ impl ReadScheduler {
             self.spawn_read(combined_read_mode(&requests), requests, agent);
         } else if !self.plans.is_empty() {
             self.spawn_read(ReadMode::DryRun, Vec::new(), agent);
-        } else if agent.watch_origins {
+        } else {
             self.spawn_read(ReadMode::Poll, Vec::new(), agent);
         }
     }

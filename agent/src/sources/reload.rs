@@ -1,12 +1,13 @@
 //! Holds the active configuration and applies reloads to it. Each file is applied completely or
 //! not at all, independently of the other files.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
-use watchfire_api::{Diff, Status};
+use watchfire_api::Status;
 use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, QuotaUsage, Scope};
 use watchfire_core::gate::Sealing;
 use watchfire_host::limits::CHANGES_PER_TURN;
@@ -15,6 +16,8 @@ use watchfire_probe::{ThrottledDestinations, TrustedRoots, heap};
 use watchfire_wire::CheckId;
 
 use super::active::ActiveOrigins;
+use super::briefing::Briefing;
+use super::diff::compute_diff;
 use super::files::{HeldFile, ReadMode};
 use super::loader::{Reading, Sources};
 use super::read_scheduler::{FinishedRead, ReadScheduler};
@@ -52,6 +55,7 @@ pub(crate) struct Configuration {
     /// computed.
     addresses_changed: bool,
     usage: QuotaUsage,
+    briefing: Briefing,
     heap_trim: Option<JoinHandle<()>>,
 }
 
@@ -144,6 +148,7 @@ impl Configuration {
             addresses_changed: false,
             usage,
             heap_trim: None,
+            briefing: reading.briefing,
         }
     }
 
@@ -235,8 +240,26 @@ impl Configuration {
     pub(crate) async fn start_watching(&mut self, gossip: &CommandSender) {
         self.update_rate_limits(gossip).await;
         self.send_trigger_quotas(gossip).await;
+        self.confirm_checks(self.publish_checks(), gossip).await;
         self.release_free_memory();
         self.readings.start_next_read(&self.agent);
+    }
+
+    /// Sends the converted checks to the integrations, and returns the unconfirmed origins.
+    fn publish_checks(&self) -> BTreeSet<Arc<str>> {
+        let (message, unconfirmed) = self.briefing.render();
+        self.sync_monitor().links.publish_checks(message);
+        unconfirmed
+    }
+
+    /// Notifies the integrations as soon as the table agrees with the published checks.
+    async fn confirm_checks(&self, unconfirmed: BTreeSet<Arc<str>>, gossip: &CommandSender) {
+        gossip
+            .send_and_await_reply(|reply| Command::Unconfirmed(unconfirmed, reply))
+            .await;
+        self.sync_monitor()
+            .links
+            .publish_applied(&self.briefing.loads);
     }
 
     /// Validates the checks again, because this server may have gained or lost an address or
@@ -357,6 +380,9 @@ impl Configuration {
         let mut waiting = Vec::new();
         let mut summary = None;
         let mut held = reading.held;
+        let has_new_checks =
+            std::mem::replace(&mut self.briefing, reading.briefing) != self.briefing;
+        let unconfirmed = has_new_checks.then(|| self.publish_checks());
         if let Some(read) = reading.read {
             waiting = read.waiting;
             generated = Some(read.generated);
@@ -366,6 +392,9 @@ impl Configuration {
                 self.apply_origins((read.origins, read.scope), read.files, gossip)
                     .await,
             );
+        }
+        if let Some(unconfirmed) = unconfirmed {
+            self.confirm_checks(unconfirmed, gossip).await;
         }
         if took {
             self.send_trigger_quotas(gossip).await;
@@ -491,46 +520,6 @@ impl Configuration {
         self.origin_sources.reconfigure(&agent);
         self.addresses_changed |= agent.probe.limits() != self.agent.probe.limits();
         restart::apply_reloadable_settings(&mut self.agent, agent);
-    }
-}
-
-/// Returns the changes that applying `reading` would make to the `active` origins.
-fn compute_diff(agent: &AgentConfig, active: &ActiveOrigins, reading: &Reading) -> Diff {
-    let Some(read) = &reading.read else {
-        return Diff::default();
-    };
-    let origins = &active.select(&read.scope, &read.files).origins;
-    let (old, new) = (&origins.names, &read.origins.origins.names);
-    let change = OriginChange::between(Some(origins), &read.origins.origins);
-    let set = change.names_set.iter().map(|(name, _)| name);
-    let (changed, added): (Vec<_>, Vec<_>) = set.partition(|name| old.contains_key(*name));
-    let unwritten = &reading.unwritten;
-    let names = |names: Vec<&Arc<str>>, more: &[String]| {
-        let names = names.into_iter().map(ToString::to_string);
-        names.chain(more.iter().cloned()).collect()
-    };
-    let held = reading.held.iter().chain(&read.held);
-    let waiting = read.waiting.iter();
-    let waiting =
-        waiting.map(|file| format!("{}: the file is still being written", file.display()));
-    debug_assert!(
-        change
-            .names_removed
-            .iter()
-            .all(|name| !new.contains_key(name))
-    );
-    Diff {
-        added: names(added, &unwritten.added),
-        changed: names(changed, &unwritten.changed),
-        removed: names(change.names_removed.iter().collect(), &unwritten.removed),
-        refused: held
-            .flat_map(|held| held.errors.iter().map(ToString::to_string))
-            .chain(waiting)
-            .collect(),
-        after_restart: restart::keys_needing_restart(agent, &reading.agent)
-            .into_iter()
-            .map(str::to_owned)
-            .collect(),
     }
 }
 

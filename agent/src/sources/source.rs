@@ -7,6 +7,7 @@ use std::sync::Arc;
 use watchfire_api::{Diff, Status};
 use watchfire_config::{AgentConfig, ConfigError, OriginSet, Skipped, StoredOrigins};
 
+use super::briefing::ConvertedFile;
 use super::notices::Notices;
 use super::read::{HeldFile, ReadMode};
 use crate::sync_monitor::SyncMonitor;
@@ -67,6 +68,11 @@ pub(crate) struct Refreshed {
     pub(crate) held: Vec<HeldFile>,
     /// The changes that a dry run has not written.
     pub(crate) unwritten: Diff,
+    pub(crate) converted: Vec<Arc<ConvertedFile>>,
+    /// The start of each reported load that the files account for.
+    pub(crate) loads: Vec<u64>,
+    /// Whether a file was rewritten, which must be read without delay.
+    pub(crate) has_written: bool,
 }
 
 /// The paths of the origins files that all sources provide, and the problems in listing them.
@@ -103,6 +109,7 @@ impl OriginSources {
     }
 
     pub(super) fn reconfigure(&self, agent: &AgentConfig) {
+        self.sync_monitor.links.configure(agent);
         for source in &self.all {
             if let Err(error) = source.configure(agent) {
                 tracing::error!(

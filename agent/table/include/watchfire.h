@@ -363,6 +363,33 @@ int watchfire_report(const watchfire_reporter *reporter, const void *name,
 int watchfire_report_connect_failure(const watchfire_reporter *reporter,
                                      const void *name, size_t name_bytes);
 
+/* The connection through which an integration reports what its proxy has loaded.
+ * It repeats the reports after a restart of the agent. No function blocks, and
+ * the calls for one link must not overlap. The agent accepts reports only from
+ * root, its own user and the `user` in [[origins.follow]]. */
+typedef struct watchfire_link watchfire_link;
+
+/* Creates a link to the agent of `lazy`, which may be freed first. `proxy` is the
+ * `kind` in [[origins.follow]], and `name` is the name in the heartbeats.
+ * `instance` is HAProxy's socket or nginx's main file, and otherwise "". */
+watchfire_link *watchfire_link_new(const watchfire_lazy *lazy, const char *proxy,
+                                   const char *name, const char *instance);
+
+/* Reports that the proxy runs a configuration that it read between two Unix times. */
+void watchfire_link_report_load(watchfire_link *link, uint64_t began_ms,
+                                uint64_t ended_ms, uint64_t now_ns);
+
+/* Makes the reports immutable. A forked child can then deliver them with the
+ * caller's authority. Returns 0 or a negative errno. */
+int watchfire_link_seal(watchfire_link *link);
+
+/* Connects if necessary, and exchanges pending messages. Call it at least once a
+ * second. Returns 1 if another call should follow within a few milliseconds. */
+int watchfire_link_poll(watchfire_link *link, uint64_t now_ns);
+
+/* Closes and frees a link, which may be NULL. */
+void watchfire_link_free(watchfire_link *link);
+
 #ifdef __cplusplus
 }
 #endif

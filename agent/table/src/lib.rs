@@ -54,6 +54,8 @@
 //! | [`reader`], `lazy` | the handles that a proxy uses |
 //! | [`rule`] | decides whether to use an origin or a pool |
 //! | [`report`], `heartbeat` | report failed requests and the reader's state to the agent |
+//! | [`link`] | exchanges the proxy's loads and converted checks with the agent |
+//! | [`arbiter`] | decides between a verdict and the proxy's own check |
 //! | [`entry`] | the data stored for one origin |
 //! | [`pop_state`] | whether the POP is braked or frozen |
 //! | [`answer`] | the lookup result for C, whose functions are in `c/` |
@@ -86,9 +88,13 @@ pub mod agentcheck;
 #[cfg(not(loom))]
 pub mod answer;
 #[cfg(not(loom))]
+pub mod arbiter;
+#[cfg(not(loom))]
 mod content;
 #[cfg(not(loom))]
 pub mod entry;
+#[cfg(not(loom))]
+mod entry_name;
 #[cfg(not(loom))]
 pub mod error;
 #[cfg(not(loom))]
@@ -105,6 +111,8 @@ pub mod layout;
 mod lazy;
 #[cfg(not(loom))]
 pub mod limits;
+#[cfg(not(loom))]
+pub mod link;
 #[cfg(not(loom))]
 mod mapping;
 #[cfg(not(loom))]
@@ -132,6 +140,7 @@ pub mod writer;
 pub use self::{
     address::{AddressMatch, ProbedAddress},
     entry::{Entry, Flags, TableVerdict},
+    entry_name::EntryName,
     error::TableError,
     extension::ExtensionState,
     file::FileStorage,

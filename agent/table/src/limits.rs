@@ -84,3 +84,16 @@ const _: () = assert!(PROBE_LIMIT <= 2 * CAPACITY_MIN);
 /// Minimum time between two attempts of a proxy to open a missing or unreadable table, in
 /// nanoseconds. The proxy uses every origin until an attempt succeeds.
 pub const OPEN_RETRY_NS: u64 = 500_000_000;
+
+/// Maximum size of a message between an integration and its agent, in bytes. The receiver rejects a
+/// larger one, and closes the connection.
+pub const LINK_MESSAGE_BYTES: usize = 64 << 20;
+
+/// The time for which verdicts apply after a proxy's reload, while the agent verifies the new checks.
+pub(crate) const LOAD_GRACE_NS: u64 = 3_000_000_000;
+
+/// The addition to that time for each converted check.
+pub(crate) const LOAD_GRACE_PER_CHECK_NS: u64 = 200_000;
+
+/// The gaps between the proxy's own checks of a pool that Watchfire has emptied. The last one repeats.
+pub(crate) const VERIFICATION_GAPS_MS: [u64; 4] = [10_000, 40_000, 160_000, 300_000];

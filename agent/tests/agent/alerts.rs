@@ -20,6 +20,8 @@ use crate::support::program::Running;
 use crate::support::{Agent, Pop, WATCHFIRE, free_addresses, watchfire, write_secret};
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use watchfire_table::TableVerdict::Up;
+use watchfire_table::link::Link;
+use watchfire_table::{LazyReader, monotonic_ns};
 use watchfire_testkit::{has_program, has_root};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -313,7 +315,10 @@ fn every_alert_fires_for_its_cause() {
     let table = all[1].pop.agents[0].home.join("table");
     let mut sync = Command::new(WATCHFIRE);
     sync.args(["sync", "haproxy", "/nonexistent.sock", "--table"]);
-    let _sync = Running(sync.arg(table).spawn().unwrap());
+    let _sync = Running(sync.arg(&table).spawn().unwrap());
+    let reader = LazyReader::new(&table);
+    let mut link = Link::new(&table, "haproxy", "objector", "");
+    link.report_disputes([["shop/s1", "o0", "passes", "down"].map(String::from)]);
 
     let folder = tempfile::tempdir().unwrap();
     let targets = all.iter().flat_map(|it| {
@@ -357,6 +362,8 @@ fn every_alert_fires_for_its_cause() {
             all[busy].pop.agents[0].kill();
         }
         assert!(Instant::now() < deadline, "{missing:?} did not fire");
+        link.poll(monotonic_ns());
+        reader.send_heartbeat("objector", 1, 1, monotonic_ns());
         for reporter in reporters {
             all[reporter].pop.agents[0].cli(&["origin", "report", "o0"]);
         }

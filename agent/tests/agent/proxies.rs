@@ -35,10 +35,17 @@ macro_rules! modules {
     )*};
 }
 
-modules!([] => nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call);
+modules!([] => nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call authority);
 
 mod debian_13 {
-    modules!(["debian-13"] => nginx haproxy agent_check varnish each_address restarts follow);
+    modules!(["debian-13"] => nginx haproxy agent_check varnish each_address restarts follow authority);
+}
+
+#[test]
+fn operator_day() {
+    if watchfire_testkit::has_root("act as other users") {
+        run(&["operator_day.py", "--no-shorten"]);
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! The agent derives origin names from the server lists of running proxies, and from the target
 //! groups of a service discovery response. These names have the lowest precedence. If such a name
-//! is in use, only that name is omitted, and no file is rejected.
+//! is in use by the operator, only that name is omitted, and no file is rejected.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -37,6 +37,8 @@ pub(super) fn shadowed_servers<'a>(files: &[&'a FileOrigins]) -> HashSet<(usize,
         return shadowed;
     }
     let explicit = explicit.iter().flat_map(|(_, file)| &file.origins);
+    // A tenant's definition conflicts with the generated one instead, and its file is rejected.
+    let explicit = explicit.filter(|origin| !origin.is_in_tenant_file());
     let mut known: HashMap<&str, &FileOrigin> = explicit.map(|it| (&*it.name, it)).collect();
     for (index, file) in followed {
         for origin in &file.origins {

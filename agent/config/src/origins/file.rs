@@ -72,6 +72,11 @@ pub struct FileOrigin {
 }
 
 impl FileOrigin {
+    /// Returns whether the origin's file belongs neither to root nor to the agent's user.
+    pub const fn is_in_tenant_file(&self) -> bool {
+        self.warnings & super::warnings::IS_IN_TENANT_FILE != 0
+    }
+
     /// Returns the definitions of the origin's checks.
     pub const fn specs(&self) -> &[Arc<CheckSpec>] {
         &self.specs

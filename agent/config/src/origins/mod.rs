@@ -25,7 +25,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use derived::ShadowedName;
+pub use derived::ShadowedName;
 pub use expand::expand;
 use file::conflicting_definition_error;
 pub use file::{FileOrigin, FileOrigins, is_origins_file, parse};
@@ -318,7 +318,9 @@ pub fn merge(
         set.files.push(file.path.clone());
         set.warnings.extend(warnings::of_file(file));
     }
-    if all.iter().any(|entry| entry.is_per_address())
+    if all
+        .iter()
+        .any(|entry| entry.is_per_address() || entry.is_in_tenant_file())
         && let Some(conflict) = find_reserved_name_conflict(&all, &places, files)
     {
         return Err(conflict);
@@ -365,7 +367,15 @@ fn find_reserved_name_conflict(
 ) -> Option<Conflict> {
     all.iter().find_map(|entry| {
         let (origin, _) = split_entry_name(&entry.name)?;
-        let expanding = *places.get(origin).filter(|(_, it)| it.is_per_address())?;
+        let expanding = *places.get(origin)?;
+        // A proxy prefers ORIGIN/ADDRESS, so that name would replace the operator's origin.
+        let cause = match expanding.1 {
+            parent if parent.is_per_address() => "addresses = \"each\"",
+            parent if entry.is_in_tenant_file() && !parent.is_in_tenant_file() => {
+                "an origin of the operator"
+            }
+            _ => return None,
+        };
         let mut both = [places[&*entry.name], expanding];
         both.sort_by_key(|(file, it)| std::cmp::Reverse((*file, it.line)));
         let error = |here: (usize, &FileOrigin), there: (usize, &FileOrigin)| ConfigError {
@@ -373,8 +383,8 @@ fn find_reserved_name_conflict(
             ..ConfigError::for_file(
                 &files[here.0].path,
                 format!(
-                    "origin \"{}\" conflicts with origin \"{}\" in {}:{}, because addresses = \
-                     \"each\" reserves all names of the form \"{origin}/ADDRESS:PORT\"",
+                    "origin \"{}\" conflicts with origin \"{}\" in {}:{}, because {cause} \
+                     reserves all names of the form \"{origin}/ADDRESS:PORT\"",
                     here.1.name,
                     there.1.name,
                     files[there.0].path.display(),

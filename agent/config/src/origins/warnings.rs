@@ -54,6 +54,8 @@ pub(super) const IGNORES_REUSE: WarningFlags = 2;
 const RECOVERS_SLOWLY: WarningFlags = 4;
 /// A host name is restricted, because another user than the operator owns the file.
 const HAS_FOREIGN_OWNER: WarningFlags = 8;
+/// The origin is in a tenant's file. This flag causes no warning.
+pub(super) const IS_IN_TENANT_FILE: WarningFlags = 16;
 
 /// The longest interval of a Down check that causes no warning about a slow recovery.
 const PROMPT_RECOVERY: Duration = Duration::from_secs(5);
@@ -68,6 +70,7 @@ pub(super) fn flags_of(spec: &CheckSpec, layers: &Layers<'_>) -> WarningFlags {
         + u8::from(ignores_reuse) * IGNORES_REUSE
         + u8::from(spec.fast_interval.is_some_and(falls_fast)) * RECOVERS_SLOWLY
         + u8::from(spec.name.is_some() && !layers.is_owned_by_operator()) * HAS_FOREIGN_OWNER
+        + u8::from(!layers.is_owned_by_operator()) * IS_IN_TENANT_FILE
 }
 
 /// Returns one warning for each cause that applies to an origin of `file`.

@@ -5,7 +5,7 @@
 
 use super::findings::Findings;
 use super::lexer::Line;
-use super::variables::Variables;
+use super::variables::{Guesses, Variables};
 use crate::remark::{ConvertError, Remark};
 
 /// The environment variable that specifies HAProxy's version, such as `3.2`. HAProxy sets the same
@@ -21,6 +21,7 @@ pub(super) struct Uncertainty {
     cause: Cause,
     /// The line of the condition.
     line: usize,
+    pub(super) guesses: Guesses,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +34,7 @@ impl Uncertainty {
     /// Adds a remark to `findings` that a health check depends on a condition with an assumed
     /// result.
     pub(super) fn record(self, findings: &mut Findings) {
+        findings.guesses |= self.guesses;
         match self.cause {
             Cause::UnsetVariable => findings.warn(Remark::new(
                 self.line,
@@ -100,6 +102,8 @@ struct Block {
     current: ConditionResult,
     /// Whether a later `.elif` or `.else` branch of this block can still be taken.
     remaining: ConditionResult,
+    /// The guesses in the conditions of this block so far, and in those of the enclosing blocks.
+    guesses: Guesses,
 }
 
 impl Blocks {
@@ -108,6 +112,10 @@ impl Blocks {
         self.0
             .last()
             .map_or(ConditionResult::certain(true), |it| it.current)
+    }
+
+    pub(super) fn guesses(&self) -> Guesses {
+        self.0.last().map_or(0, |block| block.guesses)
     }
 
     /// Updates the open blocks if `line` is a conditional directive such as `.if`. Returns whether
@@ -123,6 +131,7 @@ impl Blocks {
                 line: line.number,
                 current: self.current(),
                 remaining: self.current(),
+                guesses: self.guesses(),
             }),
             ".elif" | ".else" | ".endif" => {}
             _ => return Ok([".diag", ".notice", ".warning", ".alert"].contains(&directive)),
@@ -135,6 +144,10 @@ impl Blocks {
             ".if" | ".elif" => evaluate(line, variables),
             _ => ConditionResult::certain(true),
         };
+        block.guesses |= line
+            .words
+            .iter()
+            .fold(variables.take_guesses(), |all, word| all | word.guesses);
         block.current = block.remaining.and(condition);
         block.remaining = block.remaining.and(condition.not());
         if directive == ".endif" {
@@ -167,7 +180,10 @@ fn evaluate(line: &Line, variables: &Variables<'_>) -> ConditionResult {
     let Some(truth) = parsed.filter(|_| is_valid) else {
         return parser.assume(true, Cause::NotEvaluated);
     };
-    let has_unset = line.words.iter().any(|word| word.unset.is_some());
+    let has_unset = line
+        .words
+        .iter()
+        .any(|word| word.unset.is_some() || word.guesses != 0);
     let unset = parser.assume(true, Cause::UnsetVariable).uncertainty;
     ConditionResult {
         uncertainty: truth
@@ -265,7 +281,11 @@ impl Parser<'_> {
         let line = self.line;
         ConditionResult {
             value,
-            uncertainty: Some(Uncertainty { cause, line }),
+            uncertainty: Some(Uncertainty {
+                cause,
+                line,
+                guesses: 0,
+            }),
         }
     }
 

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::lexer::{Line, Word};
+use super::variables::Guesses;
 use crate::converted::Converted;
 use crate::remark::Remark;
 
@@ -24,6 +25,7 @@ pub(super) struct Findings {
     /// The first remark about a difference that could cause wrong verdicts. If it is set, the
     /// affected origins are commented out.
     blocker: Option<Rc<Remark>>,
+    pub(super) guesses: Guesses,
 }
 
 struct Node {
@@ -94,8 +96,15 @@ impl Findings {
             at: skip.min(line.words.len()),
             rejected: Vec::new(),
             unexpanded: None,
+            guesses: line
+                .words
+                .iter()
+                .take(skip)
+                .fold(0, |all, word| all | word.guesses),
         };
         let result = reader(&mut words, self);
+        // An empty default ends the line, but a value would not.
+        self.guesses |= words.guesses | line.words.get(words.at).map_or(0, |word| word.guesses);
         if result.is_ok() {
             words.rejected.extend(&line.words[words.at..]);
         }
@@ -136,6 +145,8 @@ pub(super) struct Words<'a> {
     rejected: Vec<&'a Word>,
     /// A consumed value that contains an unquoted `${...}`, which HAProxy uses literally.
     unexpanded: Option<&'a Word>,
+    /// The guesses in the consumed words that can affect the check.
+    guesses: Guesses,
 }
 
 impl<'a> Words<'a> {
@@ -166,15 +177,14 @@ impl<'a> Words<'a> {
     /// Consumes the next word. The caller must call [`Self::reject`] if it is not a known keyword.
     pub(super) fn keyword(&mut self) -> Option<&'a str> {
         let word = self.peek()?;
+        self.guesses |= self.line.words[self.at].guesses;
         self.at += 1;
         Some(word)
     }
 
     /// Consumes the next word if it is `keyword`.
     pub(super) fn accept(&mut self, keyword: &str) -> bool {
-        let is_next = self.peek() == Some(keyword);
-        self.at += usize::from(is_next);
-        is_next
+        self.peek() == Some(keyword) && self.keyword().is_some()
     }
 
     /// Marks the word that was consumed last as not understood.
@@ -224,6 +234,7 @@ impl<'a> Words<'a> {
     pub(super) fn address(&mut self, after: &str) -> Result<Rc<str>, Remark> {
         let word = self.next_word(after)?;
         let word = self.expanded(word.as_address.as_deref().unwrap_or(word))?;
+        self.guesses |= word.guesses;
         self.limited(&word.text(), after)
     }
 

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use super::conditions::{Blocks, Uncertainty};
 use super::keywords::is_section;
-use super::variables::{Env, Variables};
+use super::variables::{Env, Environment, Guesses, Variables};
 use crate::remark::{ConvertError, Remark};
 
 /// One word of a line.
@@ -17,6 +17,7 @@ pub(super) struct Word {
     /// The word with its unquoted variables expanded, if it has any. HAProxy expands them only in
     /// addresses.
     pub(super) as_address: Option<Box<Self>>,
+    pub(super) guesses: Guesses,
 }
 
 impl Word {
@@ -48,6 +49,8 @@ pub(super) struct Line {
     pub(super) uncertainty: Option<Uncertainty>,
     /// Whether the line is in a conditional branch that the converter assumed is not taken.
     pub(super) is_skipped: bool,
+    /// The guesses on which the enclosing conditions depend.
+    pub(super) guesses: Guesses,
 }
 
 impl Line {
@@ -71,7 +74,7 @@ pub(super) fn read(
     text: &str,
     env: Env<'_>,
     mut accept: impl FnMut(Line),
-) -> Result<(), ConvertError> {
+) -> Result<Environment, ConvertError> {
     let mut variables = Variables::new(env);
     let mut blocks = Blocks::default();
     for (index, text) in text.lines().enumerate() {
@@ -86,13 +89,18 @@ pub(super) fn read(
             continue;
         }
         line.uncertainty = line.uncertainty.max(branch.uncertainty);
+        line.guesses = blocks.guesses();
+        if let Some(uncertainty) = &mut line.uncertainty {
+            uncertainty.guesses |= line.guesses;
+        }
         variables.apply(&line);
+        variables.take_guesses();
         if is_section(line.word(0)) && !line.is_skipped {
             variables.enter_section(line.word(line.words.len().min(2) - 1));
         }
         accept(line);
     }
-    blocks.finish()
+    blocks.finish().map(|()| variables.finish())
 }
 
 fn split(text: &str, number: usize, variables: &Variables<'_>) -> Line {
@@ -239,6 +247,7 @@ impl Lexer<'_> {
             _ => self.variables.get(&name).or(default),
         };
         let word = self.word.get_or_insert_default();
+        word.guesses |= self.variables.take_guesses();
         let Some(value) = value else {
             word.unset = Some(self.variables.missing(name));
             return Ok(());
@@ -352,7 +361,7 @@ mod tests {
     #[test]
     fn a_variable_that_doubles_on_each_line_reaches_the_limit() {
         let text = format!("setenv A a\n{}", "setenv A \"$A$A\"\n".repeat(64));
-        let error = read(&text, &|_| None, drop).unwrap_err();
+        let error = read(&text, &|_| None, drop).err().unwrap();
         assert!(error.what.contains("variables expand"), "{error:?}");
     }
 }

@@ -26,7 +26,7 @@ mod tcp_check;
 mod tests;
 mod variables;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
 use self::check::CheckedServer;
@@ -77,6 +77,7 @@ pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> 
         converter.out.comments.extend(comment.map(str::to_owned));
     }
     converter.out.origins.sort_by_key(|origin| origin.line);
+    converter.report_guesses();
     Ok(converter.out)
 }
 
@@ -95,6 +96,33 @@ impl Converter<'_> {
         let suffix = if server.slots.is_some() { "*" } else { "" };
         self.out
             .skip(full_name(proxy, &server.name) + suffix, cause);
+    }
+
+    /// Warns once about each unset variable on which an active origin depends, and records the values
+    /// that a running HAProxy must have.
+    fn report_guesses(&mut self) {
+        let mut lines = BTreeMap::new();
+        for origin in self
+            .out
+            .origins
+            .iter()
+            .filter(|origin| origin.off.is_none())
+        {
+            for name in &origin.server.guessed_variables {
+                lines.entry(name).or_insert(origin.line);
+            }
+        }
+        let mut values = self.config.environment.values.clone();
+        values.retain(|name, _| lines.contains_key(name) || (self.env)(name).is_some());
+        self.out.expected_variables = values;
+        self.out.remarks.extend(lines.into_iter().map(|(name, line)| Remark::new(
+            line,
+            format!("this server's check assumes that the environment variable {name} is not set"),
+            format!(
+                "if HAProxy runs with the variable, repeat the command with {name}=VALUE in its \
+                 environment, or add the variable to `env` in [[origins.follow]]"
+            ),
+        )));
     }
 
     fn skip_unchecked(&mut self, proxy: &Proxy, server: &Server) {
@@ -144,7 +172,7 @@ impl Converter<'_> {
                 return Ok(());
             }
         };
-        let described = describe_server(config, proxy, server);
+        let mut described = describe_server(config, proxy, server);
         let has_server_addresses = check_each_address(&described, &mut checks);
         self.sni_depends_on_version |= checked.sni_depends_on_version;
         let mut scopes = vec![&plan.findings, &section.findings, &checked.findings];
@@ -159,6 +187,9 @@ impl Converter<'_> {
             scopes.extend(resolvers.and_then(|name| config.resolvers.get(name)));
         }
         let off = self.report(proxy, server, &scopes);
+        scopes.extend([&settings.findings, &proxy.findings, &config.findings]);
+        let guesses = scopes.iter().fold(0, |all, scope| all | scope.guesses);
+        described.guessed_variables = config.environment.names_in(guesses).cloned().collect();
         let mut add = |name: String, server_name: &str| {
             let fill = |keys: &KeyValues| match plan.uses_names {
                 true => format::fill_names(keys, &proxy.name, server_name),

@@ -8,7 +8,7 @@ use super::keywords::{is_section, is_unrelated, mentions_checks, unrelated_serve
 use super::lexer::{self, Line};
 use super::proxy::{Proxy, ProxyBuilder};
 use super::server::{Server, Tls, read_verify};
-use super::variables::Env;
+use super::variables::{Env, Environment};
 use crate::remark::{ConvertError, Remark};
 
 /// The parts of a configuration that affect health checks.
@@ -24,6 +24,7 @@ pub(super) struct Config {
     pub(super) findings: Findings,
     /// The conversion remarks that affect no specific origin. They are always reported.
     pub(super) general: Findings,
+    pub(super) environment: Environment,
 }
 
 /// The settings of the `global` section.
@@ -69,7 +70,7 @@ pub(super) fn read(text: &str, env: Env<'_>) -> Result<Config, ConvertError> {
         named_defaults: HashMap::new(),
         skipped_section: None,
     };
-    lexer::read(text, env, |line| reader.read(line))?;
+    reader.config.environment = lexer::read(text, env, |line| reader.read(line))?;
     reader.finish_section();
     Ok(reader.config)
 }

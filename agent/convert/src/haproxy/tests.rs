@@ -400,3 +400,38 @@ proptest! {
         prop_assert!(converted.has_remark_with_help(index + 1, ""), "line {}: {:?}", index + 1, converted.remarks);
     }
 }
+
+#[test]
+fn a_default_that_affects_a_check_is_a_guess() {
+    for (lines, is_guess) in [
+        ("option httpchk GET \"${X-/health}\"", true),
+        ("default-server inter 1s \"${X-}\"", true),
+        ("option httpchk GET \"${PRESET}\"", true),
+        ("option httpchk GET \"${COPY}\"", true),
+        (".if streq(\"${X-a}\",b)\noption httpchk\n.endif", true),
+        (".if !defined(X)\noption httpchk\n.endif", true),
+        ("default-server weight \"${X-1}\"", false),
+        ("http-request set-header A \"${X-1}\"", false),
+        ("option httpchk GET \"${KNOWN-/health}\"", false),
+    ] {
+        let text = format!(
+            "global\npresetenv PRESET /a\nsetenv COPY \"${{X-/b}}\"\nbackend shop\n{lines}\n\
+             server a 192.0.2.1:80 check\nbackend other\nserver b 192.0.2.2:80 check\n"
+        );
+        let converted = super::read(&text, &|name| (name == "KNOWN").then(|| "/c".into())).unwrap();
+        let counts = converted
+            .origins
+            .iter()
+            .map(|origin| origin.server.guessed_variables.len());
+        assert_eq!(
+            Vec::from_iter(counts),
+            [usize::from(is_guess), 0],
+            "{lines}"
+        );
+        let warns = converted
+            .remarks
+            .iter()
+            .any(|remark| remark.what.contains("assumes"));
+        assert_eq!(warns, is_guess, "{lines}");
+    }
+}

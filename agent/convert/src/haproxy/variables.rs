@@ -1,9 +1,9 @@
 //! Environment variables, and the directives that change them (configuration manual, section 3.1).
 
-use std::cell::Cell;
-use std::collections::HashMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap};
 
-use super::conditions::Uncertainty;
+use super::conditions::{Uncertainty, VERSION_VARIABLE};
 use super::lexer::Line;
 use crate::remark::ConvertError;
 
@@ -13,6 +13,37 @@ const EXPANSION_BYTES: usize = 16 << 20;
 
 /// A function that looks up an environment variable by name.
 pub(super) type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// A set of variables that were assumed to be unset, as bits that index [`Environment::unset`]. The
+/// last bit stands for all further variables.
+pub(super) type Guesses = u128;
+
+/// The environment that a conversion has assumed.
+#[derive(Default)]
+pub(super) struct Environment {
+    /// The variables that were not set, in the order of their first use.
+    unset: Vec<String>,
+    /// The value of each variable that was looked up, after the configuration's own directives.
+    pub(super) values: BTreeMap<String, Option<String>>,
+}
+
+impl Environment {
+    pub(super) fn names_in(&self, guesses: Guesses) -> impl Iterator<Item = &String> {
+        let names = self
+            .unset
+            .iter()
+            .enumerate()
+            .take_while(move |_| guesses != 0);
+        names.filter_map(move |(index, name)| (guesses & guess_at(index) != 0).then_some(name))
+    }
+}
+
+fn guess_at(index: usize) -> Guesses {
+    1 << index.min(Guesses::BITS as usize - 1)
+}
+
+/// Maximum number of unset variables that are tracked. Each origin lists those that it depends on.
+const UNSET_VARIABLES: usize = 256;
 
 /// The environment variables as HAProxy would see them at the current line of the configuration.
 pub(super) struct Variables<'a> {
@@ -25,6 +56,11 @@ pub(super) struct Variables<'a> {
     /// Whether `resetenv` has removed the environment.
     is_reset: bool,
     expanded_bytes: Cell<usize>,
+    environment: RefCell<Environment>,
+    /// The guesses on which each variable's value depends.
+    guesses: RefCell<HashMap<String, Guesses>>,
+    /// The guesses of all lookups since the last call of `take_guesses`.
+    used: Cell<Guesses>,
 }
 
 impl<'a> Variables<'a> {
@@ -35,6 +71,9 @@ impl<'a> Variables<'a> {
             doubts: HashMap::new(),
             is_reset: false,
             expanded_bytes: Cell::new(0),
+            environment: RefCell::default(),
+            guesses: RefCell::default(),
+            used: Cell::new(0),
         }
     }
 
@@ -43,13 +82,56 @@ impl<'a> Variables<'a> {
             return None;
         }
         let value = match self.changed.get(name) {
-            Some(value) => value.as_ref().ok()?.clone(),
+            Some(value) => value.clone().ok(),
             None if self.is_reset => return None,
-            None => (self.env)(name)?,
+            None => self.look_up(name),
         };
+        let guesses = self.guesses.borrow().get(name).copied();
+        self.used.set(self.used.get() | guesses.unwrap_or(0));
+        let value = value?;
         self.expanded_bytes
             .set(self.expanded_bytes.get() + value.len());
         Some(value)
+    }
+
+    fn look_up(&self, name: &str) -> Option<String> {
+        let value = (self.env)(name);
+        let mut environment = self.environment.borrow_mut();
+        // HAProxy defines these variables itself.
+        if name == VERSION_VARIABLE || name.starts_with('.') {
+            return value;
+        }
+        if environment
+            .values
+            .insert(name.to_owned(), value.clone())
+            .is_none()
+            && value.is_none()
+        {
+            self.guesses
+                .borrow_mut()
+                .insert(name.to_owned(), guess_at(environment.unset.len()));
+            if environment.unset.len() < UNSET_VARIABLES {
+                environment.unset.push(name.to_owned());
+            }
+        }
+        value
+    }
+
+    pub(super) fn take_guesses(&self) -> Guesses {
+        self.used.take()
+    }
+
+    pub(super) fn finish(self) -> Environment {
+        let mut environment = self.environment.into_inner();
+        for (name, value) in &mut environment.values {
+            if self.is_reset || self.changed.contains_key(name) {
+                *value = self
+                    .changed
+                    .get(name)
+                    .and_then(|changed| changed.clone().ok());
+            }
+        }
+        environment
     }
 
     /// Returns the name of the unset variable that causes `name` to have no value. The result is
@@ -83,6 +165,11 @@ impl<'a> Variables<'a> {
         if let Some(uncertainty) = line.uncertainty {
             self.doubts
                 .extend(names.clone().map(|name| (name, uncertainty)));
+        }
+        let of_words = line.words.iter().fold(0, |all, word| all | word.guesses);
+        let guesses = self.take_guesses() | of_words | line.guesses;
+        for name in names.clone() {
+            *self.guesses.get_mut().entry(name).or_default() |= guesses;
         }
         if line.is_skipped {
             return;

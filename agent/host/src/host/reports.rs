@@ -1,7 +1,8 @@
 //! Maps a proxy's failure reports to checks, and applies the tenants' quotas to the probes that the
 //! reports trigger.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use watchfire_core::io::Input;
 use watchfire_probe_core::Tenant;
@@ -39,6 +40,12 @@ impl<H: Storage> Host<H> {
             }
         }
         self.handle(now, Input::Failures(&checks));
+    }
+
+    /// Sets the `origins` for which the local proxy may have loaded another check. Their entries are
+    /// not current.
+    pub fn set_unconfirmed_origins(&mut self, origins: BTreeSet<Arc<str>>) {
+        self.publisher.set_unconfirmed(origins);
     }
 
     /// Sets each tenant's quota for probes that failure reports trigger. A tenant that is not

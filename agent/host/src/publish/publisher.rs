@@ -49,6 +49,8 @@ pub struct Publisher<H: Storage> {
     unverified: BTreeSet<CheckId>,
     /// The checks whose local probes a limit delays.
     throttled: BTreeSet<CheckId>,
+    /// The origins for which the proxy may have loaded another check.
+    unconfirmed: BTreeSet<Arc<str>>,
 }
 
 impl<H: Storage> Publisher<H> {
@@ -64,6 +66,7 @@ impl<H: Storage> Publisher<H> {
             deferred: BTreeMap::new(),
             unverified: BTreeSet::new(),
             throttled: BTreeSet::new(),
+            unconfirmed: BTreeSet::new(),
         };
         publisher.writer.register_node_name(me, name);
         publisher

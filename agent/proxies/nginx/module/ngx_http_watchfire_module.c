@@ -192,7 +192,7 @@ ngx_module_t ngx_http_watchfire_module = {
     commands,
     NGX_HTTP_MODULE,
     NULL, /* init_master */
-    NULL, /* init_module */
+    init_module,
     init_process,
     NULL, /* init_thread */
     NULL, /* exit_thread */

@@ -66,7 +66,7 @@ ngx_module_t ngx_stream_watchfire_module = {
     commands,
     NGX_STREAM_MODULE,
     NULL, /* init_master */
-    NULL, /* init_module */
+    init_module,
     init_process,
     NULL, /* init_thread */
     NULL, /* exit_thread */

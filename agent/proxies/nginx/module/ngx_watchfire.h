@@ -131,6 +131,9 @@ struct ngx_watchfire_s {
     watchfire_tracker *tracker;
     ngx_str_t path;
     watchfire_lazy *lazy;
+    watchfire_link *link; /* NULL in all workers except the first */
+    uint64_t created_ms; /* the Unix time at which the master began to parse this block */
+    char name[WATCHFIRE_NAME_BYTES]; /* identifies this block to the agent */
     const watchfire_table *table;          /* NULL until it can be opened */
     char error[NGX_WATCHFIRE_ERROR_BYTES]; /* why the table is NULL */
     const ngx_watchfire_protocol_t *protocol;
@@ -155,6 +158,13 @@ extern ngx_watchfire_t *ngx_stream_watchfire_worker;
 
 /* Both modules contain the following functions, so neither exports them. */
 #pragma GCC visibility push(hidden)
+
+/* ngx_watchfire_link.c */
+
+uint64_t ngx_watchfire_wall_ms(void);
+/* Prepares the report of this load, in the master. */
+ngx_int_t ngx_watchfire_record_load(ngx_watchfire_t *module, ngx_cycle_t *cycle);
+void ngx_watchfire_close_link(void *module);
 
 /* ngx_watchfire_config.c */
 

@@ -28,6 +28,7 @@ ngx_watchfire_create(ngx_conf_t *cf, const ngx_watchfire_protocol_t *protocol)
         return NULL;
     }
     module->protocol = protocol;
+    module->created_ms = ngx_watchfire_wall_ms();
     module->reports.socket = -1;
     return module;
 }

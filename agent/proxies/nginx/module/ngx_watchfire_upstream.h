@@ -352,6 +352,18 @@ install_hooks(ngx_conf_t *cf)
 }
 
 static ngx_int_t
+init_module(ngx_cycle_t *cycle)
+{
+    ngx_watchfire_t *module =
+        PROTOCOL(cycle_get_module_main_conf)(cycle, PROTOCOL(watchfire_module));
+
+    if (module == NULL || module->upstreams.nelts == 0 || ngx_test_config) {
+        return NGX_OK;
+    }
+    return ngx_watchfire_record_load(module, cycle);
+}
+
+static ngx_int_t
 init_process(ngx_cycle_t *cycle)
 {
     ngx_watchfire_t *module =

@@ -182,15 +182,12 @@ send_heartbeat(const ngx_watchfire_t *module)
 {
     ngx_watchfire_upstream_t *const *upstreams = module->upstreams.elts;
     size_t servers = 0, matched = 0;
-    u_char name[WATCHFIRE_NAME_BYTES];
 
     for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
         servers += upstreams[i]->scanned_servers;
         matched += upstreams[i]->matched_servers;
     }
-    *ngx_snprintf(name, sizeof(name) - 1, "nginx (%s, %V)", module->protocol->name,
-                  &ngx_cycle->conf_file) = '\0';
-    watchfire_lazy_heartbeat(module->lazy, (char *) name, servers, matched, watchfire_now_ns());
+    watchfire_lazy_heartbeat(module->lazy, module->name, servers, matched, watchfire_now_ns());
 }
 
 static void
@@ -200,6 +197,11 @@ on_timer(ngx_event_t *timer)
     ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
 
     ngx_add_timer(timer, TIMER_PERIOD_MS);
+    if (!is_logging_worker()) {
+        ngx_watchfire_close_link(module);
+    } else if (module->link != NULL) {
+        watchfire_link_poll(module->link, watchfire_now_ns());
+    }
     module->table = watchfire_lazy_table(module->lazy, watchfire_now_ns());
     if (module->table == NULL) {
         if (is_logging_worker()) {

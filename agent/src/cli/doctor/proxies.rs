@@ -3,8 +3,11 @@
 use watchfire_api::IntegrationStatus;
 
 use super::finding::Finding;
-use crate::cli::text::{MANUAL_DIR, count_with_noun};
+use crate::cli::text::{MANUAL_DIR, count_with_noun, describe_dispute};
 use crate::cli::transcript::escape_for_terminal;
+
+/// The maximum number of disputes that are listed for one integration.
+const DISPUTES_LISTED: usize = 10;
 
 pub(super) fn diagnose_integrations(integrations: &[IntegrationStatus]) -> Vec<Finding> {
     if integrations.is_empty() {
@@ -15,7 +18,27 @@ pub(super) fn diagnose_integrations(integrations: &[IntegrationStatus]) -> Vec<F
              read the table",
         )];
     }
-    integrations.iter().map(diagnose_integration).collect()
+    let mut findings = Vec::new();
+    for integration in integrations {
+        findings.push(diagnose_integration(integration));
+        let disputes = integration
+            .disputes
+            .iter()
+            .take(DISPUTES_LISTED)
+            .map(describe_dispute);
+        findings.extend(disputes.map(|(text, remedy)| Finding::problem("proxy", text, remedy)));
+        if let Some(user) = integration.untrusted_user {
+            let name = escape_for_terminal(integration.name.as_bytes());
+            let found =
+                format!("{name} runs as user {user}, whose reports the agent does not accept");
+            findings.push(Finding::advice(
+                "proxy",
+                found,
+                "if you trust that user, set `user` in [[origins.follow]]",
+            ));
+        }
+    }
+    findings
 }
 
 fn diagnose_integration(integration: &IntegrationStatus) -> Finding {

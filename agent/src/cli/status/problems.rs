@@ -6,8 +6,8 @@ use watchfire_api::{OverrideStatus, Rows, Status};
 use watchfire_table::{Flags, TableVerdict};
 
 use crate::cli::text::{
-    Problem, count_with_noun, describe_local_view, format_age, format_expiry_suffix,
-    format_reason_suffix,
+    Problem, count_with_noun, describe_dispute, describe_local_view, format_age,
+    format_expiry_suffix, format_reason_suffix,
 };
 
 /// Returns the problems in `status`, the most far-reaching first. `origins` has the table's entries.
@@ -37,6 +37,19 @@ pub(super) fn find<'a>(status: &Status, origins: &'a Rows, limit: usize) -> Vec<
         Problem::new("REJECTED", text, "WatchfireConfigRefused")
     }));
     add("REJECTED", "", files, status.files_held.len());
+    let disputes = status
+        .integrations
+        .iter()
+        .flat_map(|integration| &integration.disputes);
+    let disputes = Vec::from_iter(disputes.map(describe_dispute).map(|(text, remedy)| {
+        Problem::new(
+            "DISPUTED",
+            format!("{text}\n  help: {remedy}"),
+            "WatchfireCheckDisputed",
+        )
+    }));
+    let count = disputes.len();
+    add("DISPUTED", "", disputes, count);
     let members = Vec::from_iter(status.members.iter().filter_map(|it| {
         let (state, section) = match &*it.state {
             "dead" => ("is dead", "WatchfireAgentGone"),

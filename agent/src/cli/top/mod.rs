@@ -22,7 +22,7 @@ use nix::sys::signal::{SigSet, Signal};
 use ratatui::backend::{Backend as _, TestBackend};
 use ratatui::crossterm::event::{self, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::{DefaultTerminal, Terminal};
-use watchfire_api::{AdminCall, Screen, ScreenQuery, Why, WhyQuery};
+use watchfire_api::{AdminCall, Screen, ScreenQuery, WhyDetails, WhyQuery};
 
 use self::model::{KeyPress, Model, UiAction, UiEvent, update_model};
 use self::view::draw_screen;
@@ -227,8 +227,8 @@ fn spawn_details_request(
             at_ms: None,
         };
         let lines = match watchfire_api::call_agent(&socket, &AdminCall::Why(request)) {
-            Ok(answer) => match serde_json::from_value::<Why>(answer) {
-                Ok(why) => why::format_explanation(&why, why::HistoryLimits::ALL),
+            Ok(answer) => match serde_json::from_value::<WhyDetails>(answer) {
+                Ok(why) => why::format_details(&why, why::HistoryLimits::ALL),
                 Err(error) => vec![error.to_string()],
             },
             Err(error) => error.to_string().lines().map(str::to_owned).collect(),

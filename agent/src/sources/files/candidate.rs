@@ -107,7 +107,8 @@ impl Candidate {
         self.previous_rejection.is_some()
     }
 
-    /// Returns this file's priority in a conflict over the origin `name`; the higher value wins. A
+    /// Returns this file's priority in a conflict over the origin `name`; the higher value wins. The
+    /// operator's files precede the tenants'. Within each class, a
     /// file without new content ranks first, then one that already defined `name`, and a previously
     /// rejected file ranks last.
     pub(super) fn name_priority(&self, name: Option<&Arc<str>>) -> u8 {
@@ -115,11 +116,16 @@ impl Candidate {
             let mut origins = good.origins.origins.iter();
             origins.any(|entry| name.is_some_and(|name| entry.reserves_name(name)))
         };
-        match &self.old {
-            _ if self.new.is_none() => 3,
-            Some(old) if !self.is_excluded && has(old) => 2,
-            _ => u8::from(!self.was_rejected_before()),
-        }
+        let first = self
+            .selected_content()
+            .and_then(|content| content.origins.origins.first());
+        let class = 4 * u8::from(first.is_some_and(|origin| !origin.is_in_tenant_file()));
+        class
+            + match &self.old {
+                _ if self.new.is_none() => 3,
+                Some(old) if !self.is_excluded && has(old) => 2,
+                _ => u8::from(!self.was_rejected_before()),
+            }
     }
 
     /// Rejects the file's change because of `errors`, so that its last valid content, if any, stays
@@ -184,7 +190,7 @@ impl Candidate {
             .filter(|it| self.is_whole && it.stored.origin_count() > 0);
         let merged = self.old.as_ref().zip(new).and_then(merge);
         if merged.is_some() {
-            error.what += "; only the removals are delayed";
+            error.what += HeldFile::ONLY_REMOVALS;
         }
         self.reject(vec![error]);
         self.new = merged;

@@ -284,8 +284,11 @@ impl OriginsFileReader {
 
     /// Returns the active origins files that were converted from a proxy's configuration, each with
     /// the description of that configuration.
-    pub(crate) fn converted_files(&self) -> Vec<(PathBuf, String)> {
-        self.converted.clone().into_iter().collect()
+    pub(crate) fn converted_files(&self) -> Vec<(Arc<StoredOrigins>, String)> {
+        let with_content = |(path, source): (_, &String)| {
+            Some((self.known.get(path)?.good.clone()?, source.clone()))
+        };
+        self.converted.iter().filter_map(with_content).collect()
     }
 
     /// Returns whether a detected change has not been applied yet, or a directory is missing.

@@ -1,6 +1,6 @@
 //! Converts a proxy's configuration to a list of servers that can be stored and compared.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -8,6 +8,11 @@ use toml::{Table, Value};
 use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_config::{ConfigError, is_operators_file};
 use watchfire_convert::{Checks, Converted, ConvertedOrigin, Input, Options, Program};
+use watchfire_table::link::format_assumption;
+
+/// The maximum number of tenants' files that one conversion omits because of their errors. Each costs
+/// another attempt, and a further one fails the conversion.
+const OMITTED_FILES: usize = 32;
 
 /// The servers of one version of a proxy's configuration. The state directory holds the version
 /// that the proxy has loaded, as JSON.
@@ -18,6 +23,12 @@ pub(crate) struct Conversion {
     pub(super) pools: BTreeSet<String>,
     /// The tenants' files that could not be read.
     pub(super) warnings: Vec<String>,
+    /// The assumption about each relevant environment variable, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) assumptions: BTreeMap<String, String>,
+    /// Whether the proxy reads the files only when it starts.
+    #[serde(default)]
+    pub(super) is_bootstrap: bool,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -30,6 +41,9 @@ pub(crate) struct Server {
     pub(crate) has_check: bool,
     /// The position of the server and the reason why `keys` are not faithful, if they are not.
     pub(crate) defect: Option<String>,
+    /// The environment variables that `keys` assume not to be set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) guesses: Vec<String>,
 }
 
 pub(crate) fn proxy_of(program: Program) -> Proxy {
@@ -57,7 +71,22 @@ pub(crate) fn convert(proxy: &ProxyFiles, checks: Checks) -> Result<Converted, C
     let program = all.into_iter().find(|it| proxy_of(*it) == proxy.kind);
     let mut options = Options::default();
     (options.variables, options.checks) = (Some(proxy.env.clone()), checks);
-    Input::read(&proxy.files)?.convert_with(program.unwrap_or(Program::Haproxy), &options)
+    let mut omitted: Vec<ConfigError> = Vec::new();
+    loop {
+        let input = Input::read_without(&proxy.files, &omitted);
+        let error = match input
+            .and_then(|input| input.convert_with(program.unwrap_or(Program::Haproxy), &options))
+        {
+            Ok(converted) => return Ok(converted),
+            Err(error) => error,
+        };
+        let is_separable =
+            program.is_none() && error.file != proxy.files[0] && error.file.is_file();
+        if !is_separable || is_operators_file(&error.file) || omitted.len() == OMITTED_FILES {
+            return Err(error);
+        }
+        omitted.push(error);
+    }
 }
 
 impl Conversion {
@@ -67,7 +96,17 @@ impl Conversion {
     ///
     /// Fails if one of the operator's files could not be included.
     pub(crate) fn new(converted: &Converted) -> Result<Self, ConfigError> {
-        let mut conversion = Self::default();
+        let variables = converted
+            .expected_variables
+            .iter()
+            .filter(|(name, _)| !name.contains(char::is_control));
+        let mut conversion = Self {
+            assumptions: variables
+                .map(|(name, value)| (name.clone(), format_assumption(name, value.as_deref())))
+                .collect(),
+            is_bootstrap: converted.is_bootstrap,
+            ..Self::default()
+        };
         // A file belongs to a tenant if another user owns it, or if a tenant's file includes it.
         let mut tenants: HashMap<String, Option<String>> = HashMap::new();
         for file in &converted.dependencies {
@@ -77,10 +116,10 @@ impl Conversion {
                 .and_then(|it| tenants.get(&label(it))?.clone());
             let own = || (!is_operators_file(&file.path)).then(|| label(&file.path));
             let tenant = inherited.or_else(own);
-            if let Some((cause, includer)) = file.error.as_ref().zip(includer) {
+            if let Some(cause) = &file.error {
                 let what = format!("failed to include {}: {cause}", label(&file.path));
-                let hint = "give the agent's user read access to the file";
-                if tenant.is_none() {
+                let hint = "correct the file, or give the agent's user read access to it";
+                if let (None, Some(includer)) = (&tenant, includer) {
                     let error = ConfigError::for_file(&includer, what, hint);
                     return Err(ConfigError { line, ..error });
                 }
@@ -115,6 +154,11 @@ impl Conversion {
 }
 
 impl Server {
+    /// Returns the tenant's file that defines this server, if there is one.
+    pub(super) fn tenant(&self) -> Option<&str> {
+        self.keys.get("tenant")?.as_str()
+    }
+
     fn new(origin: &ConvertedOrigin, tenant: Option<&str>) -> Self {
         let mut keys = Table::try_from(&origin.keys).expect("the values are TOML");
         if !origin.checks.is_empty() {
@@ -129,11 +173,12 @@ impl Server {
             keys,
             has_check: !origin.server.is_unchecked,
             defect: origin.off.clone(),
+            guesses: origin.server.guessed_variables.clone(),
         }
     }
 }
 
 /// Returns `path` as it appears in the location of an origin.
-fn label(path: &Path) -> String {
+pub(super) fn label(path: &Path) -> String {
     path.to_string_lossy().replace(char::is_control, "?")
 }

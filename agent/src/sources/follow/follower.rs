@@ -1,15 +1,19 @@
 //! Keeps the origins file of one followed configuration up to date.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use watchfire_api::SourceStatus;
-use watchfire_config::followed::Followed;
-use watchfire_config::{ConfigError, ConfigErrors, OriginDefaults};
+use watchfire_config::followed::{Followed, Proxy};
+use watchfire_config::{AgentConfig, ConfigError, ConfigErrors};
 
-use super::origins::{parse_origins, render};
+use super::conversion::Conversion;
+use super::loaded::{Doubt, Evidence, Loaded, Reporting};
+use super::origins::{Rendered, parse_origins, render_within_quotas};
 use super::version::Versions;
 use crate::clock::wall_ms;
 use crate::limits::NOTICES_PER_SOURCE;
+use crate::sources::briefing::ConvertedFile;
 use crate::sources::files::{HeldFile, ReadMode};
 use crate::sources::notices::Notices;
 use crate::sources::source::Refreshed;
@@ -18,89 +22,119 @@ use crate::state::write_atomically;
 const STAGED: &str = "the files differ from the version that the proxy is known to have loaded; \
                       reload the proxy, and run `watchfire reload` if this warning remains";
 
+#[derive(Default)]
 pub(super) struct Follower {
     origins_file: PathBuf,
     /// The file with the conversion of the loaded version.
     loaded_file: PathBuf,
     versions: Versions,
-    /// The last known time at which the proxy loaded its files, in Unix milliseconds.
-    loaded_ms: u64,
+    loaded: Loaded,
+    reporting: Reporting,
     /// The last time at which the origins were known to describe the loaded version.
     verified_ms: Option<u64>,
-    is_staged: bool,
+    pub(super) is_staged: bool,
+    /// Whether the proxy reads the files only when it starts.
+    pub(super) is_bootstrap: bool,
+    /// Whether a server's conversion has failed, possibly for a missing certificate.
+    has_defects: bool,
     notices: Notices,
+    pub(super) converted: Arc<ConvertedFile>,
     /// The reason why the loaded version is not active.
+    error: Option<ConfigError>,
+    /// The reasons why the parts of some tenants are not active.
+    rejections: Vec<ConfigError>,
     pub(super) held: Option<HeldFile>,
 }
 
 impl Follower {
     pub(super) fn new(origins_file: &Path) -> Self {
+        let saved = std::fs::read(origins_file.with_extension("load")).unwrap_or_default();
         Self {
             origins_file: origins_file.to_owned(),
             loaded_file: origins_file.with_extension("json"),
-            versions: Versions::default(),
-            loaded_ms: 0,
-            verified_ms: None,
-            is_staged: false,
-            notices: Notices::default(),
-            held: None,
+            loaded: serde_json::from_slice(&saved).unwrap_or_default(),
+            ..Self::default()
         }
     }
 
-    /// Rewrites the origins file if the proxy has loaded another version, or if `mode` is a request.
-    /// `is_reported` means that the proxy reports every load, the last of which was at `loaded_ms`.
+    /// Updates the origins file if the proxy has loaded another version, or if `mode` is a request.
+    /// Returns whether the file has changed.
     pub(super) fn refresh(
         &mut self,
         followed: &Followed,
-        defaults: &OriginDefaults,
+        agent: &AgentConfig,
         mode: ReadMode,
-        (loaded_ms, is_reported): (u64, bool),
-    ) {
-        let is_reload = matches!(mode, ReadMode::Reload { .. });
-        let is_forced = is_reload || mode == ReadMode::Start || loaded_ms > self.loaded_ms;
-        if self.versions.update(&followed.proxy, is_forced) {
-            self.loaded_ms = self.loaded_ms.max(loaded_ms);
-            if self.applies_current_version(is_reload, is_reported) {
-                self.loaded_ms = wall_ms();
-            }
-            let result = self.write_files(followed, defaults, is_forced);
-            self.record_result(result.err());
+        evidence: &Evidence,
+    ) -> bool {
+        let before = self.loaded.clone();
+        let is_reporting = self.reporting.update(&self.loaded, evidence);
+        if mode == ReadMode::Start {
+            // No integration can connect until the start is complete.
+            self.reporting = Reporting::default();
         }
-        if self.held.is_none() {
+        let mut is_new_load = self.loaded.update(evidence, is_reporting);
+        let is_reload = matches!(mode, ReadMode::Reload { .. });
+        let is_forced = is_reload
+            || mode == ReadMode::Start
+            || is_new_load && (self.has_defects || self.error.is_some());
+        let mut has_written = false;
+        if self.versions.update(&followed.proxy, is_forced) || self.loaded != before {
+            if !is_reporting && (is_reload || !self.loaded_file.exists()) {
+                self.loaded.begin(wall_ms(), wall_ms(), false);
+                is_new_load = true;
+            }
+            let (json, is_new) = self.save_loaded_version(followed, is_new_load);
+            if (is_new || is_forced || !self.loaded.has_doubts_of(&before)) && !json.is_empty() {
+                match self.write_origins(&json, followed, agent) {
+                    Ok(has_changed) => has_written = has_changed,
+                    Err(error) => self.record_write_failure(error),
+                }
+            }
+            let record = serde_json::to_vec(&self.loaded).expect("all map keys are strings");
+            // Without this record, the next start only doubts a load that it cannot date.
+            let _ = write_if_changed(&self.origins_file.with_extension("load"), &record);
+            self.update_held();
+        }
+        if self.error.is_none() {
             self.verified_ms = Some(wall_ms());
         }
-    }
-
-    /// Returns whether the files count as loaded now. They do at first, and at a reload unless the
-    /// proxy reports its loads. After an error, a reload is the operator's way to retry.
-    fn applies_current_version(&self, is_reload: bool, is_reported: bool) -> bool {
-        !self.loaded_file.exists() || is_reload && (!is_reported || self.held.is_some())
+        has_written
     }
 
     /// Deletes the saved conversion, so that it cannot apply if the section returns.
     pub(super) fn discard(&self) {
-        // The file is absent if no version was ever valid.
+        // The files are absent if no version was ever valid.
         let _ = std::fs::remove_file(&self.loaded_file);
+        let _ = std::fs::remove_file(self.origins_file.with_extension("load"));
     }
 
     /// Adds the changes that a reload would make to `refreshed`.
     pub(super) fn plan(
         &self,
         followed: &Followed,
-        defaults: &OriginDefaults,
-        (_, is_reported): (u64, bool),
+        agent: &AgentConfig,
+        evidence: &Evidence,
         refreshed: &mut Refreshed,
     ) {
         let mut versions = Versions::default();
-        let applies = self.applies_current_version(true, is_reported);
+        let applies = evidence.reported.is_none() || !self.loaded_file.exists();
         let json = match applies && versions.update(&followed.proxy, true) {
             true => versions.current.map(|it| Ok(it.json?.decompress())),
-            false => std::fs::read(&self.loaded_file).ok().map(Ok),
+            false => self
+                .error
+                .clone()
+                .map(Err)
+                .or_else(|| std::fs::read(&self.loaded_file).ok().map(Ok)),
         };
-        let rendered = json.map(|json| self.render(&json?, followed, defaults));
+        let rendered = json.map(|json| self.render(&json?, followed, agent));
         let new = match rendered {
-            Some(Ok((text, _))) => parse_origins(&text),
-            Some(Err(error)) => return refreshed.held.push(self.to_held(error, wall_ms())),
+            Some(Ok((_, rendered))) => {
+                refreshed
+                    .held
+                    .extend(self.to_held(rendered.rejections, wall_ms()));
+                parse_origins(&rendered.text)
+            }
+            Some(Err(error)) => return refreshed.held.extend(self.to_held(vec![error], wall_ms())),
             None => return,
         };
         let mut old =
@@ -119,66 +153,111 @@ impl Follower {
         &self,
         json: &[u8],
         followed: &Followed,
-        defaults: &OriginDefaults,
-    ) -> Result<(String, Notices), ConfigError> {
+        agent: &AgentConfig,
+    ) -> Result<(Conversion, Rendered), ConfigError> {
         let conversion = serde_json::from_slice(json).map_err(|error| {
             let what = format!("failed to parse the saved conversion: {error}");
             ConfigError::for_file(&self.loaded_file, what, "run `watchfire reload`")
         })?;
-        Ok(render(&conversion, followed, &self.origins_file, defaults))
+        let rendered = render_within_quotas(&conversion, followed, &self.origins_file, agent);
+        Ok((conversion, rendered))
     }
 
-    fn write_files(
-        &mut self,
-        followed: &Followed,
-        defaults: &OriginDefaults,
-        is_forced: bool,
-    ) -> Result<(), ConfigError> {
+    /// Saves the conversion of the loaded version, if that is known and valid. Returns the saved
+    /// conversion, and whether it has changed.
+    fn save_loaded_version(&mut self, followed: &Followed, is_new_load: bool) -> (Vec<u8>, bool) {
         let mut json = std::fs::read(&self.loaded_file).unwrap_or_default();
-        let (mut is_new, mut result) = (false, Ok(()));
-        match self
-            .versions
-            .at(self.loaded_ms)
-            .map(|it| (&it.json, &it.remarks))
+        let mut is_new = false;
+        let selected = self.loaded.select(
+            &self.versions,
+            is_new_load,
+            followed.proxy.kind == Proxy::Haproxy,
+        );
+        // The error of a version that is no longer known lasts until the next load.
+        self.error.take_if(|_| is_new_load);
+        if let Some(version) =
+            selected.or(self.versions.current.as_ref().filter(|_| json.is_empty()))
         {
-            Some((Ok(loaded), remarks)) if !loaded.equals(&json) => {
-                (json, is_new) = (loaded.decompress(), true);
-                write_if_changed(&self.loaded_file, &json)?;
-                let remarks = remarks.iter().take(NOTICES_PER_SOURCE);
-                remarks.for_each(|remark| tracing::warn!("{remark}"));
-            }
-            Some((Err(error), _)) => result = Err(error.clone()),
-            Some(_) => {}
-            // The error of a version that is no longer known lasts until the next load.
-            None => {
-                result = self
-                    .held
-                    .as_ref()
-                    .map_or(Ok(()), |it| Err(it.errors[0].clone()))
-            }
+            self.error = match &version.json {
+                Ok(loaded) if !loaded.equals(&json) => {
+                    json = loaded.decompress();
+                    is_new = true;
+                    version
+                        .remarks
+                        .iter()
+                        .take(NOTICES_PER_SOURCE)
+                        .for_each(|remark| tracing::warn!("{remark}"));
+                    write_if_changed(&self.loaded_file, &json).err()
+                }
+                other => other.as_ref().err().cloned(),
+            };
+        }
+        if self.error.is_some() {
+            self.loaded.doubt = Doubt::All;
         }
         let current = self.versions.current.as_ref().map(|it| &it.json);
-        let is_staged = result.is_ok() && !matches!(current, Some(Ok(it)) if it.equals(&json));
+        let is_staged =
+            self.error.is_none() && !matches!(current, Some(Ok(it)) if it.equals(&json));
         if !std::mem::replace(&mut self.is_staged, is_staged) && is_staged {
             tracing::info!("{}: {STAGED}", followed.proxy);
         }
-        if (is_new || is_forced) && !json.is_empty() {
-            let (text, notices) = self.render(&json, followed, defaults)?;
-            write_if_changed(&self.origins_file, text.as_bytes())?;
-            let is_new = |line: &&String| self.notices.lines().all(|old| old != *line);
-            for line in notices.lines().filter(is_new) {
-                tracing::warn!("{}: {line}", followed.proxy);
-            }
-            self.notices = notices;
-        }
-        result
+        (json, is_new)
     }
 
-    fn record_result(&mut self, error: Option<ConfigError>) {
+    /// Writes the origins file for the conversion `json`, and returns whether it has changed.
+    fn write_origins(
+        &mut self,
+        json: &[u8],
+        followed: &Followed,
+        agent: &AgentConfig,
+    ) -> Result<bool, ConfigError> {
+        let (conversion, mut rendered) = self.render(json, followed, agent)?;
+        let has_changed = write_if_changed(&self.origins_file, rendered.text.as_bytes())?;
+        let checks = rendered.checks.into_iter().map(|(index, mut check)| {
+            let server = &conversion.servers[index];
+            if let Some(cause) = self
+                .loaded
+                .doubt_about(server, &conversion, &followed.proxy.env)
+            {
+                check.is_unconfirmed = true;
+                rendered
+                    .notices
+                    .record_warning(&format!("the proxy's own checks run, because {cause}"));
+            }
+            (server.name.as_str().into(), check)
+        });
+        self.converted = Arc::new(ConvertedFile {
+            path: self.origins_file.clone(),
+            checks: checks.collect(),
+            assumptions: conversion.assumptions.into_values().collect(),
+        });
+        let is_new = |line: &&String| self.notices.lines().all(|old| old != *line);
+        for line in rendered.notices.lines().filter(is_new) {
+            tracing::warn!("{}: {line}", followed.proxy);
+        }
+        self.is_bootstrap = conversion.is_bootstrap;
+        self.has_defects = rendered.notices.skipped_count > 0;
+        self.notices = rendered.notices;
+        self.rejections = rendered.rejections;
+        Ok(has_changed)
+    }
+
+    /// Records that the origins file still has the checks of an earlier load.
+    fn record_write_failure(&mut self, error: ConfigError) {
+        self.error = Some(error);
+        self.loaded.doubt = Doubt::All;
+        for (_, check) in &mut Arc::make_mut(&mut self.converted).checks {
+            check.is_unconfirmed = true;
+        }
+    }
+
+    fn update_held(&mut self) {
         let before = self.held.take();
         let since_ms = before.as_ref().map_or_else(wall_ms, |it| it.since_ms);
-        self.held = error.map(|error| self.to_held(error, since_ms));
-        self.is_staged &= self.held.is_none();
+        self.held = self.to_held(
+            self.error.iter().chain(&self.rejections).cloned().collect(),
+            since_ms,
+        );
         if let Some(held) = &self.held
             && before.is_none_or(|it| it.errors != held.errors)
         {
@@ -187,13 +266,13 @@ impl Follower {
         }
     }
 
-    fn to_held(&self, error: ConfigError, since_ms: u64) -> HeldFile {
-        HeldFile {
-            file: error.file.clone(),
-            errors: vec![error],
+    fn to_held(&self, errors: Vec<ConfigError>, since_ms: u64) -> Option<HeldFile> {
+        Some(HeldFile {
+            file: errors.first()?.file.clone(),
+            errors,
             since_ms,
             has_last_good: self.origins_file.exists(),
-        }
+        })
     }
 
     pub(super) fn status(&self, followed: &Followed) -> SourceStatus {
@@ -209,12 +288,13 @@ impl Follower {
     }
 }
 
-/// Writes `content` unless `path` has it already, because a write causes a reload.
-fn write_if_changed(path: &Path, content: &[u8]) -> Result<(), ConfigError> {
+/// Writes `content` unless `path` has it already, because a write causes a reload. Returns whether it
+/// has written the file.
+fn write_if_changed(path: &Path, content: &[u8]) -> Result<bool, ConfigError> {
     if std::fs::read(path).is_ok_and(|old| old == content) {
-        return Ok(());
+        return Ok(false);
     }
-    write_atomically(path, content).map_err(|error| {
+    write_atomically(path, content).map(|()| true).map_err(|error| {
         let hint =
             "check that the agent's user can write to node.state_dir, then run `watchfire reload`";
         ConfigError::for_file(path, format!("failed to write the file: {error}"), hint)

@@ -1,19 +1,21 @@
 //! Follows the configuration files of proxies (`[[origins.follow]]`).
 //!
 //! The origins describe the version of the files that the proxy last loaded. The time of that load
-//! comes from HAProxy's sync process, or else from `watchfire reload`. The state directory keeps
+//! comes from the proxy's integration, or else from `watchfire reload`. The state directory keeps
 //! the conversion of that version, so neither a restart nor a change of the pools' settings applies
 //! a staged edit.
 
 pub(crate) mod conversion;
 mod follower;
+mod loaded;
 pub(crate) mod origins;
 pub(crate) mod snapshot;
 mod version;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use watchfire_api::{SourceStatus, Status};
 use watchfire_config::followed::{Followed, Proxy};
@@ -22,9 +24,15 @@ use watchfire_convert::Converted;
 
 use self::conversion::Conversion;
 use self::follower::Follower;
+use self::loaded::Evidence;
 use super::files::ReadMode;
 use super::source::{ActiveFile, OriginSource, Refreshed};
+use crate::links::Load;
 use crate::sync_monitor::SyncMonitor;
+
+/// The time for which `watchfire reload` waits for the report of a staged edit. Scripts call it right
+/// after they have signalled the proxy.
+const LOAD_WAIT: Duration = Duration::from_secs(2);
 
 /// The source of origins that converts each configuration in `[[origins.follow]]`.
 pub(super) struct FollowedFiles {
@@ -62,7 +70,14 @@ pub(crate) fn preview(
     defaults: &OriginDefaults,
 ) -> Result<String, ConfigError> {
     let conversion = Conversion::new(converted)?;
-    Ok(origins::render(&conversion, followed, Path::new(""), defaults).0)
+    Ok(origins::render(
+        &conversion,
+        followed,
+        Path::new(""),
+        defaults,
+        &HashMap::new(),
+    )
+    .text)
 }
 
 impl FollowedFiles {
@@ -82,19 +97,59 @@ impl FollowedFiles {
         (self.state_dir).join(format!("{}.follow-{hash:016x}.toml", self.node))
     }
 
-    /// Returns the last time at which the proxy loaded its files, in Unix milliseconds, and whether
-    /// the proxy reports every load.
-    fn load_time(&self, followed: &Followed) -> (u64, bool) {
-        let started_ms = (followed.proxy.kind == Proxy::Haproxy).then(|| {
-            self.sync_monitor
-                .haproxy_start_ms(followed.socket.as_deref())
-        });
+    /// Returns the evidence about the proxy of `followed`, given the `loads` of all proxies.
+    fn collect_evidence(
+        &self,
+        followed: &Followed,
+        is_bootstrap: bool,
+        loads: &[Load],
+    ) -> Evidence {
+        let proxy = followed.proxy.kind;
+        let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let loads = loads
+            .iter()
+            .filter(|load| load.proxy == proxy)
+            .filter(|load| match proxy {
+                Proxy::Haproxy => followed
+                    .socket
+                    .as_ref()
+                    .is_none_or(|socket| *socket == load.instance),
+                Proxy::Nginx => {
+                    resolve(load.instance.as_ref()) == resolve(&followed.proxy.files[0])
+                }
+                _ => true,
+            });
+        let mut reported = loads.max_by_key(|load| load.began_ms).cloned();
+        // Envoy reports its start and its last update of a cluster.
+        if let Some(load) = reported.as_mut().filter(|_| proxy == Proxy::Envoy) {
+            load.began_ms = if is_bootstrap {
+                load.began_ms
+            } else {
+                load.ended_ms
+            };
+            load.ended_ms = load.began_ms;
+        }
+        // The heartbeats cover a sync process that is older, or whose user is not trusted.
+        if reported.is_none() && proxy == Proxy::Haproxy {
+            let began_ms = self
+                .sync_monitor
+                .haproxy_start_ms(followed.socket.as_deref());
+            reported = began_ms.map(|began_ms| Load {
+                proxy,
+                instance: String::new(),
+                began_ms,
+                ended_ms: began_ms,
+                assumptions: BTreeMap::new(),
+            });
+        }
         let marker = load_marker_path(&self.table, followed.proxy.kind).metadata();
         let marked = marker.and_then(|it| it.modified()).ok();
         let marked = marked.and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
         let marked_ms = marked.and_then(|it| u64::try_from(it.as_millis()).ok());
-        let started_ms = started_ms.flatten();
-        (started_ms.max(marked_ms).unwrap_or(0), started_ms.is_some())
+        Evidence {
+            reported,
+            marked_ms: marked_ms.unwrap_or(0),
+        }
     }
 }
 
@@ -119,15 +174,28 @@ impl OriginSource for FollowedFiles {
             removed.for_each(|(_, follower)| follower.discard());
             followers.retain(|path, _| paths.contains(path));
         }
+        let links = &self.sync_monitor.links;
+        let loads = links.loads();
+        refreshed.loads = loads.iter().map(|load| load.began_ms).collect();
+        let deadline = Instant::now() + LOAD_WAIT;
         for (path, followed) in paths.into_iter().zip(&agent.followed) {
             let follower = followers.entry(path.clone());
             let follower = follower.or_insert_with_key(|path| Follower::new(path));
-            let load_time = self.load_time(followed);
+            let evidence = self.collect_evidence(followed, follower.is_bootstrap, &loads);
             if mode == ReadMode::DryRun {
-                follower.plan(followed, &agent.defaults, load_time, refreshed);
+                follower.plan(followed, agent, &evidence, refreshed);
                 continue;
             }
-            follower.refresh(followed, &agent.defaults, mode, load_time);
+            refreshed.has_written |= follower.refresh(followed, agent, mode, &evidence);
+            let awaits_load =
+                matches!(mode, ReadMode::Reload { .. }) && evidence.reported.is_some();
+            while awaits_load && follower.is_staged && Instant::now() < deadline {
+                std::thread::sleep(LOAD_WAIT / 40);
+                let evidence =
+                    self.collect_evidence(followed, follower.is_bootstrap, &links.loads());
+                follower.refresh(followed, agent, ReadMode::Load, &evidence);
+            }
+            refreshed.converted.push(follower.converted.clone());
             refreshed.held.extend(follower.held.clone());
             lock(&self.statuses).insert(path, follower.status(followed));
         }

@@ -1,15 +1,18 @@
 //! Combines a conversion with the settings of its pools into an origins file.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use toml::{Table, Value};
-use watchfire_config::OriginDefaults;
 use watchfire_config::followed::{Followed, Proxy};
 use watchfire_config::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
+use watchfire_config::{AgentConfig, ConfigError, OriginDefaults, QuotaUsage, Source};
+use watchfire_table::link::ConvertedCheck;
 
 use super::conversion::{Conversion, Server};
+use crate::sources::briefing::describe_check;
 use crate::sources::notices::Notices;
 
 /// The keys that refer to secrets, which a tenant's server must not inherit.
@@ -18,18 +21,83 @@ const SECRET_KEYS: [&str; 2] = ["client_key", "headers_file"];
 /// The two sets of keys that define when a verdict changes, which exclude each other.
 const RULES: [&[&str]; 2] = [&["rise", "fall"], &["window", "threshold", "initial"]];
 
-/// Returns the text of the origins file at `path` for `conversion`. The file's present content
-/// supplies the last check of a server that has neither a usable conversion nor its own check.
+/// A generated origins file.
+pub(super) struct Rendered {
+    pub(super) text: String,
+    pub(super) notices: Notices,
+    /// The servers whose own checks were converted, by their index in the conversion.
+    pub(super) checks: Vec<(usize, ConvertedCheck)>,
+    /// One error for each tenant whose origins were omitted because of its quota.
+    pub(super) rejections: Vec<ConfigError>,
+}
+
+/// Renders the file like [`render`], but without the origins of each tenant that exceeds its quota,
+/// which would get the whole file rejected.
+pub(super) fn render_within_quotas(
+    conversion: &Conversion,
+    followed: &Followed,
+    path: &Path,
+    agent: &AgentConfig,
+) -> Rendered {
+    let mut strikes = HashMap::new();
+    let mut rejections = BTreeMap::new();
+    // An origin first falls back to its last check and is then omitted, so the loop ends.
+    loop {
+        let mut rendered = render(conversion, followed, path, &agent.defaults, &strikes);
+        // A lowered quota does not withdraw active content.
+        let is_exempt = agent.quotas.is_empty()
+            || std::fs::read_to_string(path).is_ok_and(|old| old == rendered.text);
+        let source = (!is_exempt).then(|| Source::from_text(path, rendered.text.clone()).ok());
+        let file = source
+            .flatten()
+            .and_then(|source| watchfire_config::parse(&source, &agent.defaults).ok());
+        let origins = file.map(|file| file.origins).unwrap_or_default();
+        let mut usage = QuotaUsage::default();
+        let mut exceeded = HashSet::new();
+        for origin in &origins {
+            if let Some(what) = agent.quotas.add_usage(&mut usage, origin)
+                && exceeded.insert(&origin.tenant)
+            {
+                let what = format!(
+                    "origin {:?}: tenant {:?} {what}",
+                    origin.name, origin.tenant
+                );
+                let hint = "remove checks, lengthen their intervals, or raise the tenant's quota under [tenants] in \
+                            agent.toml; other tenants are not affected";
+                rejections
+                    .entry(origin.tenant.clone())
+                    .or_insert_with(|| ConfigError::for_file(&followed.proxy.files[0], what, hint));
+            }
+        }
+        if exceeded.is_empty() {
+            rendered.rejections = rejections.into_values().collect();
+            return rendered;
+        }
+        for origin in origins
+            .iter()
+            .filter(|origin| exceeded.contains(&origin.tenant))
+        {
+            *strikes.entry(origin.name.clone()).or_default() += 1;
+        }
+    }
+}
+
+/// Returns the origins file at `path` for `conversion`. The file's present content supplies the last
+/// check of a server that has neither a usable conversion nor its own check. `strikes` counts how often
+/// an origin was part of an exceeded quota.
 pub(super) fn render(
     conversion: &Conversion,
     followed: &Followed,
     path: &Path,
     defaults: &OriginDefaults,
-) -> (String, Notices) {
+    strikes: &HashMap<Arc<str>, u8>,
+) -> Rendered {
+    let mut checks = Vec::new();
     let (mut file, mut notices) = (GeneratedFile::new(path, defaults), Notices::default());
     let last = LazyCell::new(|| parse_origins(&std::fs::read_to_string(path).unwrap_or_default()));
     let (mut is_used, no_keys) = (vec![false; followed.pools.len()], Table::new());
-    for server in &conversion.servers {
+    for (position, server) in conversion.servers.iter().enumerate() {
+        let strikes = strikes.get(&*server.name).copied().unwrap_or(0);
         let index = followed
             .pools
             .iter()
@@ -45,6 +113,7 @@ pub(super) fn render(
             .iter()
             .any(|it| settings.contains_key(*it));
         let combined = match &server.defect {
+            _ if strikes > 0 => Err("its tenant exceeds a quota".to_owned()),
             Some(defect) => Err(defect.clone()),
             None if !server.has_check && kind != Proxy::Nginx && !defines_check => Err(format!(
                 "neither the proxy nor [[origins.follow.pool]] defines a check for {pool:?}"
@@ -59,9 +128,16 @@ pub(super) fn render(
             file.insert(&server.name, origin)
         };
         let Err(cause) = combined.and_then(|it| insert(&mut file, it)) else {
+            if server.has_check && !defines_check && matches!(kind, Proxy::Haproxy | Proxy::Varnish)
+            {
+                let mut check = describe_check(&server.keys, settings);
+                check.is_followed = true;
+                check.is_adjusted |= port.is_some();
+                checks.push((position, check));
+            }
             continue;
         };
-        let kept = (!server.has_check).then(|| last.get(&server.name));
+        let kept = (!server.has_check && strikes < 2).then(|| last.get(&server.name));
         let kept = kept.flatten().and_then(|last| {
             let mut keys = last.clone();
             keys.remove("addresses");
@@ -85,7 +161,12 @@ pub(super) fn render(
     (conversion.warnings.iter()).for_each(|it| notices.record_warning(it));
     // A pool whose servers have returned to the proxy's own check does not count as removed.
     file.set_pools(conversion.pools.clone());
-    (file.render(&followed.proxy.to_string()), notices)
+    Rendered {
+        text: file.render(&followed.proxy.to_string()),
+        notices,
+        checks,
+        rejections: Vec::new(),
+    }
 }
 
 /// Warns if `settings` have another effect on `server` than the operator probably expects. `keys` is
@@ -187,7 +268,7 @@ fn replace_port(keys: &mut Table, port: Option<u16>) {
     }
 }
 
-/// Returns the keys of each origin in `text`, a file that [`render`] has generated, by name.
+/// Returns the keys of each origin in `text`, a file that [`render`] or a converter has generated, by name.
 pub(super) fn parse_origins(text: &str) -> BTreeMap<String, Table> {
     let file: Table = text.parse().unwrap_or_default();
     let origins = file
@@ -196,7 +277,12 @@ pub(super) fn parse_origins(text: &str) -> BTreeMap<String, Table> {
         .into_iter()
         .flatten();
     let split = |origin: &Value| {
-        let mut keys = origin.as_table()?.clone();
+        let mut keys = file
+            .get("defaults")
+            .and_then(Value::as_table)
+            .cloned()
+            .unwrap_or_default();
+        keys.extend(origin.as_table()?.clone());
         Some((keys.remove("name")?.as_str()?.to_owned(), keys))
     };
     origins.filter_map(split).collect()

@@ -2,16 +2,22 @@
 //!
 //! A comment at the top of such a *snapshot* names the source and holds hashes of its checks.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use toml::Table;
+use watchfire_config::StoredOrigins;
 use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_config::generated::CONVERTED_FROM;
 use watchfire_convert::{Checks, Converted, Program};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::conversion::{Conversion, convert, proxy_of};
+use super::origins::parse_origins;
 use super::version::Stamps;
+use crate::sources::briefing::{ConvertedFile, describe_check};
 
 /// The content of the comment.
 #[derive(Deserialize, Serialize)]
@@ -20,6 +26,36 @@ struct Record {
     proxy: ProxyFiles,
     #[serde(flatten)]
     digest: Digest,
+    /// The hash of the file's origins, unless it equals `digest.checks`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origins: Option<String>,
+}
+
+/// Returns a hash of `origins` that equals [`Digest::checks`] if they are all servers of the source.
+fn hash_origins(origins: &BTreeMap<String, Table>) -> String {
+    let mut hash = Xxh3::new();
+    origins
+        .values()
+        .for_each(|keys| hash.update(format!("{keys}false").as_bytes()));
+    format!("{:016x}", hash.digest())
+}
+
+impl Record {
+    /// Returns the checks of `content`, unless it was edited or its proxy keeps no checks of its own.
+    fn find_converted(&self, content: &StoredOrigins) -> Option<Arc<ConvertedFile>> {
+        matches!(self.proxy.kind, Proxy::Haproxy | Proxy::Varnish).then_some(())?;
+        let origins = parse_origins(&content.text());
+        (hash_origins(&origins) == *self.origins.as_ref().unwrap_or(&self.digest.checks))
+            .then_some(())?;
+        let checks = origins
+            .into_iter()
+            .map(|(name, keys)| (name.into(), describe_check(&keys, &Table::new())));
+        Some(Arc::new(ConvertedFile {
+            path: content.path().to_owned(),
+            checks: checks.collect(),
+            assumptions: Vec::new(),
+        }))
+    }
 }
 
 #[derive(Deserialize, Serialize)]
@@ -77,7 +113,14 @@ pub(crate) fn render(
             _ => Conversion::new(&convert(&proxy, Checks::Optional).ok()?),
         };
         let digest = Digest::new(&conversion.ok()?);
-        serde_json::to_string(&Record { proxy, digest }).ok()
+        let origins =
+            Some(hash_origins(&parse_origins(&text))).filter(|hash| *hash != digest.checks);
+        serde_json::to_string(&Record {
+            proxy,
+            digest,
+            origins,
+        })
+        .ok()
     };
     match record() {
         // JSON does not escape DEL, which a TOML comment must not contain.
@@ -89,8 +132,8 @@ pub(crate) fn render(
 }
 
 struct Snapshot {
-    path: PathBuf,
-    comment: String,
+    content: Arc<StoredOrigins>,
+    converted: Option<Arc<ConvertedFile>>,
     record: Record,
     stamps: Stamps,
     warning: Option<String>,
@@ -101,13 +144,13 @@ struct Snapshot {
 pub(crate) struct Snapshots(Vec<Snapshot>);
 
 impl Snapshots {
-    /// Replaces the list with `files`, each of which has a path and the text of its comment.
-    pub(crate) fn set_files(&mut self, files: Vec<(PathBuf, String)>) {
+    /// Replaces the list with `files`, each of which has its content and the text of its comment.
+    pub(crate) fn set_files(&mut self, files: Vec<(Arc<StoredOrigins>, String)>) {
         let mut known = std::mem::take(&mut self.0);
-        for (path, comment) in files {
+        for (content, comment) in files {
             if let Some(index) = known
                 .iter()
-                .position(|it| it.path == path && it.comment == comment)
+                .position(|it| Arc::ptr_eq(&it.content, &content))
             {
                 let mut snapshot = known.swap_remove(index);
                 if snapshot.warning.is_some() {
@@ -119,8 +162,8 @@ impl Snapshots {
             {
                 let (stamps, warning) = Default::default();
                 self.0.push(Snapshot {
-                    path,
-                    comment,
+                    converted: record.find_converted(&content),
+                    content,
                     record,
                     stamps,
                     warning,
@@ -132,13 +175,13 @@ impl Snapshots {
     /// Examines each source that has changed, and logs the new warnings.
     pub(crate) fn compare_with_sources(&mut self) {
         for it in &mut self.0 {
-            let (proxy, path) = (&it.record.proxy, it.path.display());
+            let (proxy, path) = (&it.record.proxy, it.content.path().display());
             let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
             let is_newer = || {
                 proxy
                     .files
                     .iter()
-                    .any(|file| modified(file) > modified(&it.path))
+                    .any(|file| modified(file) > modified(it.content.path()))
             };
             if !it.stamps.have_changed() {
                 continue;
@@ -166,6 +209,13 @@ impl Snapshots {
             }
             it.warning = warning;
         }
+    }
+
+    /// Returns the checks of the snapshots that are still as the converter wrote them.
+    pub(crate) fn unedited(&self) -> impl Iterator<Item = &Arc<ConvertedFile>> {
+        self.0
+            .iter()
+            .filter_map(|snapshot| snapshot.converted.as_ref())
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {

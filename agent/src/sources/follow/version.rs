@@ -1,13 +1,14 @@
 //! Tracks the versions of a proxy's configuration, and selects the one that the proxy has loaded.
 
+use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use watchfire_config::followed::ProxyFiles;
-use watchfire_config::{Compressed, ConfigError, FileStamp};
+use watchfire_config::{Compressed, ConfigError, FileStamp, is_operators_file};
 use watchfire_convert::Checks;
 
-use super::conversion::{Conversion, convert};
+use super::conversion::{Conversion, convert, label};
 use crate::clock::wall_ms;
 
 /// The maximum lag of a file's timestamps behind the wall clock, in milliseconds.
@@ -76,7 +77,17 @@ pub(super) struct Version {
     pub(super) remarks: Vec<String>,
     /// The earliest time at which the files can have had this content, in Unix milliseconds.
     since_ms: u64,
+    /// The last time at which the files were seen with this content.
+    seen_ms: u64,
 }
+
+/// Returns the properties of a file that a change of its mode or owner preserves.
+fn identify_content(path: &Path) -> Option<ContentId> {
+    let file = path.metadata().ok()?;
+    Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
+}
+
+type ContentId = (u64, u64, i64, i64);
 
 /// The current version of a configuration, and the one before it. The proxy can have loaded that one
 /// just before an edit.
@@ -85,55 +96,88 @@ pub(super) struct Versions {
     stamps: Stamps,
     pub(super) current: Option<Version>,
     previous: Option<Version>,
-    /// The last time at which the files had the `current` content, in Unix milliseconds.
-    seen_ms: u64,
+    /// While the conversion fails, the time since which each file has had its content.
+    unreadable: HashMap<ContentId, u64>,
 }
 
 impl Versions {
     /// Converts the files if they have changed or if `is_forced` is set, and returns whether it did.
     pub(super) fn update(&mut self, proxy: &ProxyFiles, is_forced: bool) -> bool {
-        let (now_ms, is_edited) = (wall_ms(), self.stamps.have_changed());
-        if !is_edited && !is_forced {
-            self.seen_ms = now_ms;
+        let seen_ms = wall_ms();
+        let is_edited = self.stamps.have_changed();
+        if let Some(current) = self.current.as_mut().filter(|_| !is_edited && !is_forced) {
+            current.seen_ms = seen_ms;
             return false;
         }
-        let converted = self.stamps.convert(proxy);
-        let remarks = converted
-            .as_ref()
-            .map(|it| it.1.clone())
-            .unwrap_or_default();
-        let json = converted.map(|it| serde_json::to_vec(&it.0).expect("all map keys are strings"));
-        let is_same = |old: &&Version| match (&old.json, &json) {
+        let (json, remarks) = match self.stamps.convert(proxy) {
+            Ok((conversion, remarks)) => (
+                Ok(serde_json::to_vec(&conversion).expect("all map keys are strings")),
+                remarks,
+            ),
+            Err(error) => (Err(error), Vec::new()),
+        };
+        let is_same = |old: &Version| match (&old.json, &json) {
             (Ok(old), Ok(new)) => old.equals(new),
             (old, new) => old.as_ref().err() == new.as_ref().err(),
         };
-        let unchanged = self.current.as_ref().filter(|it| !is_edited || is_same(it));
-        let since_ms = unchanged.map(|it| it.since_ms).unwrap_or_else(|| {
-            // An editor's temporary files change a directory too, so its time counts only if there
-            // is no earlier observation.
-            let paths = self
-                .stamps
-                .paths()
-                .filter(|it| self.seen_ms == 0 || !it.is_dir());
-            let since_ms = paths.map(changed_ms).fold(self.seen_ms, u64::max);
-            since_ms.min(wall_ms())
-        });
-        let (is_new, json) = (unchanged.is_none(), json.map(|it| Compressed::new(&it)));
-        let replaced = self.current.replace(Version {
-            json,
+        // Making a file readable does not change the age of its content.
+        let content_ms = |path: &Path| {
+            let known = identify_content(path).and_then(|id| self.unreadable.get(&id).copied());
+            known.unwrap_or_else(|| changed_ms(path))
+        };
+        let since_ms = match self.current.take() {
+            Some(old) if !is_edited || is_same(&old) => old.since_ms,
+            old => {
+                // An editor's temporary files change a directory too, so its time counts only if
+                // there is no earlier observation.
+                let earliest_ms = old
+                    .as_ref()
+                    .filter(|old| old.json.is_ok())
+                    .map(|old| old.seen_ms);
+                let paths = self
+                    .stamps
+                    .paths()
+                    .filter(|path| earliest_ms.is_none() || !path.is_dir());
+                self.previous = old;
+                paths
+                    .map(content_ms)
+                    .fold(earliest_ms.unwrap_or(0), u64::max)
+                    .min(wall_ms())
+            }
+        };
+        let failed = self.stamps.paths().filter(|_| json.is_err());
+        self.unreadable = failed
+            .filter_map(|path| Some((identify_content(path)?, content_ms(path))))
+            .collect();
+        self.current = Some(Version {
+            json: json.map(|json| Compressed::new(&json)),
             remarks,
             since_ms,
+            seen_ms,
         });
-        if is_new {
-            self.previous = replaced;
-        }
-        self.seen_ms = now_ms;
         true
     }
 
-    /// Returns the version that the files had at `time_ms`, if it is known.
+    /// Returns the version that the files most probably had at `time_ms`.
     pub(super) fn at(&self, time_ms: u64) -> Option<&Version> {
         let mut versions = self.current.iter().chain(&self.previous);
         versions.find(|it| it.since_ms <= time_ms)
+    }
+
+    /// Returns the version that the files are known to have had from `began_ms` to `ended_ms`.
+    pub(super) fn throughout(&self, began_ms: u64, ended_ms: u64) -> Option<&Version> {
+        self.at(began_ms)
+            .filter(|version| ended_ms <= version.seen_ms)
+    }
+
+    /// Returns the files that have changed after `time_ms`, if there are any and all are tenants'.
+    pub(super) fn tenants_changed_after(&self, time_ms: u64) -> Option<Vec<String>> {
+        let late = Vec::from_iter(
+            self.stamps
+                .paths()
+                .filter(|path| !path.is_dir() && changed_ms(path) > time_ms),
+        );
+        let are_tenants = !late.is_empty() && !late.iter().any(|path| is_operators_file(path));
+        are_tenants.then(|| late.into_iter().map(label).collect())
     }
 }

@@ -8,6 +8,7 @@
 #![allow(unsafe_code)]
 
 pub mod lazy;
+pub mod link;
 pub mod report;
 pub mod tracker;
 

@@ -1,8 +1,9 @@
 //! Decides which table entries are current, from the state of their checks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use watchfire_table::{Flags, ProbedAddress, Storage, TableVerdict};
+use watchfire_table::{EntryName, Flags, ProbedAddress, Storage, TableVerdict};
 use watchfire_wire::{CheckId, Verdict};
 
 use super::Publisher;
@@ -29,6 +30,27 @@ impl<H: Storage> Publisher<H> {
         if has_changed {
             self.republish_currency(id, true, wall_ms);
         }
+    }
+
+    /// Replaces the set of origins for which the proxy may have loaded another check.
+    pub(crate) fn set_unconfirmed(&mut self, origins: BTreeSet<Arc<str>>) {
+        let mut changed = Vec::new();
+        for name in origins.symmetric_difference(&self.unconfirmed) {
+            changed.extend(
+                self.catalogue
+                    .address_entries_of(name)
+                    .chain([name])
+                    .cloned(),
+            );
+        }
+        self.unconfirmed = origins;
+        changed.iter().for_each(|name| self.update_currency(name));
+    }
+
+    fn is_unconfirmed(&self, name: &str) -> bool {
+        let is_entry =
+            || EntryName::parse(name).is_some_and(|entry| self.unconfirmed.contains(entry.origin));
+        !self.unconfirmed.is_empty() && (self.unconfirmed.contains(name) || is_entry())
     }
 
     fn republish_currency(&mut self, id: CheckId, has_changed: bool, wall_ms: u64) {
@@ -73,6 +95,7 @@ impl<H: Storage> Publisher<H> {
         let is_carried = entry.flags.contains(Flags::CARRIED);
         let is_local_down = entry.verdict == TableVerdict::Up && self.writer.has_local_entry(name);
         let is_current = match entry.verdict {
+            _ if self.is_unconfirmed(name) => false,
             _ if checks.clone().any(|id| self.throttled.contains(id)) => false,
             TableVerdict::Down if !is_carried => checks.any(|id| is_down(id) && is_current(id)),
             _ => is_local_down || checks.all(is_current),
@@ -84,7 +107,10 @@ impl<H: Storage> Publisher<H> {
     }
 
     fn is_everything_current(&self) -> bool {
-        self.unverified.is_empty() && self.throttled.is_empty() && self.writer.are_all_current()
+        self.unverified.is_empty()
+            && self.throttled.is_empty()
+            && self.unconfirmed.is_empty()
+            && self.writer.are_all_current()
     }
 
     /// Returns whether the origin `name`, which now probes `address`, has left the address of its

@@ -1,29 +1,35 @@
 //! The loop that polls the table and HAProxy, and sends the planner's commands.
 
+mod agent;
+mod logging;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::mpsc::Receiver;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
+use watchfire_table::arbiter::{Arbiter, Candidate};
+use watchfire_table::link::Link;
 use watchfire_table::{
     AddressMatch, Changes, ExtensionState, LazyReader, Reader, ReportError, Reporter, Tracker,
     WhenStale, monotonic_ns,
 };
 
+use self::logging::Reported;
 use super::error::{Error, SocketError, excerpt};
 use super::heartbeat::Heartbeat;
 use super::limits::{
     COUNTER_POLL_INTERVAL, HEARTBEAT_INTERVAL, PIPELINED_COMMANDS, RELOAD_POLL_INTERVAL,
     REPORT_INTERVAL, SOCKET_TIMEOUT, TABLE_POLL_INTERVAL, TABLE_RETRY_INTERVAL,
 };
-use super::log::{self, Names, Problem};
+use super::log::{self, Problem};
 use super::options::Options;
-use super::plan::{Action, Command, Outcome, Planner};
+use super::plan::{Command, Outcome, Planner};
 use super::reports::Counters;
-use super::servers::{self, Health};
+use super::servers::{self, Check};
 use super::socket::{Process, Session};
-use super::target::{Exception, Found, Rule};
-use super::{state_file, statistics, watchdog};
+use super::target::{Found, Rule};
+use super::{load, state_file, statistics, watchdog};
 
 /// Applies the table to HAProxy until `stop` receives a message or is disconnected, and then undoes
 /// all changes. While it runs, failures are logged and retried.
@@ -47,6 +53,7 @@ pub fn run_supervised(
     let feed_watchdog = &watchdog::throttle(feed_watchdog);
     let mut driver = Driver::new(options, feed_watchdog)?;
     loop {
+        driver.poll_link();
         driver.poll_table();
         if let Err(cause) = driver.synchronize() {
             driver.handle_failure(cause);
@@ -102,14 +109,6 @@ struct Timers {
     read_queued: Timer,
 }
 
-#[derive(Default)]
-struct Reported {
-    exceptions: [Names; Exception::ALL.len()],
-    in_panic: Names,
-    unused_origins: Names,
-    unused_thresholds: Names,
-}
-
 struct Driver<'a> {
     options: &'a Options,
     /// Reports progress to the service manager.
@@ -117,13 +116,16 @@ struct Driver<'a> {
     only_restores: bool,
     planner: Planner,
     table: LazyReader,
+    link: Link,
+    /// Whether `link` has changed since commands were last planned.
+    has_agent_update: bool,
     /// Finds the backends that the table's writes affect, by their index in the planner.
     tracker: Tracker,
     /// Whether HAProxy has rejected a command since commands were last planned.
     has_rejection: bool,
     /// The HAProxy process from which the planner's server states were read.
     process: Option<Process>,
-    /// The start time of `process`, in Unix milliseconds. It can be up to a second too late.
+    /// The start time of `process`, in Unix milliseconds.
     haproxy_start_ms: Option<u64>,
     /// Whether the planner's state is valid for the HAProxy process that currently accepts
     /// connections.
@@ -158,7 +160,10 @@ impl<'a> Driver<'a> {
             planner = Planner::new(state_file::read(path)?);
             state_file::write(path, &planner.claimed_server_ids())?;
         }
+        planner.authority.arbiter = Arbiter::new(monotonic_ns());
         Ok(Self {
+            link: load::create_link(options),
+            has_agent_update: false,
             options,
             feed_watchdog,
             only_restores: false,
@@ -246,7 +251,7 @@ impl<'a> Driver<'a> {
         heartbeat.send(&self.options.table);
         if !has_stopped && self.is_current {
             let (servers, matched) = self.planner.count_matches();
-            let name = format!("the sync process for {}", heartbeat.socket);
+            let name = load::integration_name(self.options);
             (self.table).send_heartbeat(&name, servers, matched, monotonic_ns());
         }
     }
@@ -272,6 +277,7 @@ impl<'a> Driver<'a> {
     }
 
     fn synchronize(&mut self) -> Result<(), SocketError> {
+        self.planner.authority.now_ms = monotonic_ns() / 1_000_000;
         let polls_process = self
             .timers
             .poll_process
@@ -297,8 +303,9 @@ impl<'a> Driver<'a> {
             }
         }
         let has_new_failures = self.poll_failures()?;
+        let has_agent_update = self.take_agent_update()?;
+        let mut affected = self.read_due_backends()?;
         let now_ns = monotonic_ns();
-        let mut affected = HashSet::new();
         let poll = |table| {
             self.tracker
                 .poll(table, now_ns, |it| _ = affected.insert(it))
@@ -306,10 +313,14 @@ impl<'a> Driver<'a> {
         let plans_all = self.table.opened().map(poll) == Some(Changes::All)
             || reconciles
             || has_new_failures
+            || has_agent_update
             || self.has_rejection;
         if plans_all || !affected.is_empty() {
             self.has_rejection = false;
             self.apply_table(now_ns, |it| plans_all || affected.contains(&it))?;
+            if reconciles && self.link.is_settled() && self.table.opened().is_some() {
+                self.planner.authority.arbiter.forget_unused();
+            }
             // After a reload, the verdicts come first, because `show stat` is slow.
             if self.has_outdated_keywords && self.is_current {
                 let mut session = self.open_session()?;
@@ -323,6 +334,7 @@ impl<'a> Driver<'a> {
         if !self.is_reported && self.timers.report.restart_if_due(REPORT_INTERVAL) {
             self.is_reported = true;
             self.log_server_lists();
+            self.report_to_agent();
         }
         self.send_reports()
     }
@@ -404,7 +416,15 @@ impl<'a> Driver<'a> {
             }
         };
         let commands = self.planner.plan_backends(includes, rule_of, |server| {
-            options.find_origin(table?, server, now_ns).map(Found::from)
+            let found = options.find_origin(table?, server, now_ns)?;
+            let has_converted_check =
+                server.check != Check::Absent && !options.origins.contains_key(&server.id);
+            let candidate = has_converted_check
+                .then(|| Candidate::new(&self.link, server.id.as_bytes(), &found));
+            Some(Found {
+                candidate: candidate.flatten(),
+                ..found.into()
+            })
         });
         self.send_commands(&commands)
     }
@@ -451,13 +471,14 @@ impl<'a> Driver<'a> {
             return Err(SocketError::NotAdmin(excerpt(&session.level)));
         }
         let servers = servers::parse(&session.query(servers::COMMAND)?)?;
-        let is_new_process = self.process.replace(session.process) != Some(session.process);
+        let is_new_process = self.process != Some(session.process);
         if is_new_process {
             let (pid, count) = (session.process.pid, servers.len());
-            let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
-            let uptime = session.uptime_s.map(Duration::from_secs);
-            let start = uptime.and_then(|it| wall.checked_sub(it + opened.elapsed()));
-            self.haproxy_start_ms = start.and_then(|it| it.as_millis().try_into().ok());
+            if !self.only_restores {
+                self.haproxy_start_ms = load::report(&mut self.link, &mut session)?;
+                self.poll_link();
+            }
+            self.process = Some(session.process);
             self.counters = Counters::default();
             info!("synchronizing {count} servers of HAProxy process {pid}");
         }
@@ -533,28 +554,6 @@ impl<'a> Driver<'a> {
         result
     }
 
-    fn log_changes(&self, changes: &[Command]) {
-        for (action, description) in [
-            (Action::DisableCheck, "disabled HAProxy's own check"),
-            (Action::SetHealth(Health::Up), "marked up"),
-            (Action::SetHealth(Health::Stopping), "marked stopping"),
-            (Action::SetHealth(Health::Down), "marked down"),
-            (Action::EnableCheck, "enabled HAProxy's own check"),
-        ] {
-            let commands = changes.iter().filter(|command| command.action == action);
-            let ids: Vec<_> = commands
-                .map(|command| self.planner.server_id(*command))
-                .collect();
-            if !ids.is_empty() {
-                info!(
-                    "{description} ({}): {}",
-                    ids.len(),
-                    log::format_name_list(&ids)
-                );
-            }
-        }
-    }
-
     /// Writes the list of servers that Watchfire has changed to the state file. A write failure
     /// does not stop the synchronization, because routing around a dead origin matters more than
     /// being able to undo the changes after a crash.
@@ -568,25 +567,6 @@ impl<'a> Driver<'a> {
                 Err(error) => self.state_file_problem.report(error),
             }
         }
-    }
-
-    fn log_server_lists(&mut self) {
-        let (planner, reported) = (&self.planner, &mut self.reported);
-        let ids = self.options.origins.keys().map(String::as_str);
-        let unused = planner.filter_unknown_ids(ids);
-        (reported.unused_origins).report("servers in --origin that HAProxy does not have", &unused);
-        let backends = self.options.panic.keys().map(String::as_str);
-        let unused: Vec<_> = backends.filter(|it| !planner.has_backend(it)).collect();
-        (reported.unused_thresholds)
-            .report("backends in --panic that HAProxy does not have", &unused);
-        if self.table.opened().is_none() {
-            return;
-        }
-        for (exception, names) in Exception::ALL.into_iter().zip(&mut reported.exceptions) {
-            let description = format!("servers that {}", exception.key_and_description().1);
-            names.report(&description, &planner.server_ids_with(exception));
-        }
-        (reported.in_panic).report("backends in panic mode", &planner.backends_in_panic());
     }
 
     /// Undoes all changes that Watchfire has made to HAProxy's servers.

@@ -64,3 +64,13 @@ pub const QUEUED_ROW_PAUSE: Duration = Duration::from_micros(400);
 /// Number of reconciliations for which a server is left to HAProxy after HAProxy has rejected a
 /// command for it. A reload ends this period early.
 pub const REJECTED_RECONCILIATIONS: u8 = 30;
+
+/// Minimum interval at which the results of HAProxy's own checks are read while a decision waits for
+/// them, in milliseconds.
+pub(super) const RESULT_POLL_MS: u64 = 200;
+
+/// Number of servers whose results are read per millisecond, if that gives a longer interval.
+pub(super) const RESULTS_PER_MS: u64 = 3;
+
+/// Maximum number of disputed servers that are reported to the agent. The log counts all of them.
+pub(super) const REPORTED_DISPUTES: usize = 1_000;

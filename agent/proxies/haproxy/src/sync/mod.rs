@@ -8,10 +8,12 @@ mod error;
 pub mod heartbeat;
 mod inventory;
 pub mod limits;
+mod load;
 mod log;
 #[doc(hidden)]
 pub mod model;
 mod options;
+mod own_check;
 mod plan;
 mod reports;
 mod servers;

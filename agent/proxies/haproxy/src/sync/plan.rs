@@ -2,11 +2,16 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use watchfire_table::arbiter::{Candidate, Ruling};
+
+use self::authority::Authority;
 use super::limits::REJECTED_RECONCILIATIONS;
+use super::own_check::OwnCheck;
 use super::servers::{Check, Health, Server};
 use super::statistics::Keywords;
 use super::target::{Exception, Found, Member, Rule, evaluate_backend};
 
+mod authority;
 #[cfg(test)]
 mod tests;
 
@@ -49,6 +54,8 @@ struct ServerState {
     exception: Option<Exception>,
     is_in_panic: bool,
     has_stale_down: bool,
+    own_check: OwnCheck,
+    candidate: Option<Candidate>,
 }
 
 impl ServerState {
@@ -67,6 +74,7 @@ pub(super) struct Planner {
     /// [`Planner::load`] clears the list.
     inherited: Vec<String>,
     claims_changed: bool,
+    pub(super) authority: Authority,
 }
 
 fn is_same_backend(a: &Server, b: &Server) -> bool {
@@ -109,7 +117,12 @@ impl Planner {
         }
         self.inherited.clear();
         self.servers = servers;
-        for state in &mut self.states {
+        self.authority.forget_backends();
+        for (server, state) in self.servers.iter().zip(&mut self.states) {
+            if is_new_process {
+                state.own_check = OwnCheck::default();
+            }
+            state.own_check.observe(server, self.authority.now_ms);
             state.obstacle.take_if(|obstacle| match obstacle {
                 BlockReason::Name | BlockReason::Disabled => false,
                 BlockReason::Rejected(loads) | BlockReason::Unresponsive(loads) => {
@@ -215,6 +228,8 @@ impl Planner {
                 let found = (!server.is_empty_slot()).then(|| find(server)).flatten();
                 members.push(classify(server, state, found, rule));
             }
+            self.authority
+                .arbitrate((backend, index), servers, states, &mut members, rule);
             let is_in_panic = evaluate_backend(&mut members, rule, &mut scratch);
             for ((server, state), member) in servers.iter().zip(states).zip(&members) {
                 let (was_claimed, target) = (state.is_claimed, member.target(server));
@@ -265,6 +280,16 @@ impl Planner {
                 Some(_) => BlockReason::Unresponsive(REJECTED_RECONCILIATIONS),
             });
             return Outcome::Rejected;
+        }
+        match command.action {
+            Action::SetHealth(health) => {
+                server.last_probe.credit = u32::from(health != Health::Down);
+                state.own_check.discard_credit();
+            }
+            Action::DisableCheck => state.own_check = OwnCheck::default(),
+            Action::EnableCheck => {
+                state.own_check = OwnCheck::enabled(server, self.authority.now_ms)
+            }
         }
         match command.action {
             Action::SetHealth(health) if health == server.health => return Outcome::Unchanged,
@@ -360,6 +385,7 @@ pub(super) enum Outcome {
 /// Records why `server` is left to HAProxy, if it is, and returns it as a member of its backend.
 fn classify(server: &Server, state: &mut ServerState, found: Option<Found>, rule: Rule) -> Member {
     let keywords = state.keywords.unwrap_or_default();
+    state.candidate = found.and_then(|found| found.candidate);
     state.exception = match found {
         _ if server.is_malformed => Some(Exception::Malformed),
         None => Some(Exception::Unmatched),
@@ -406,12 +432,19 @@ fn plan_health_change(
 /// once no action remains.
 fn plan_release(server: &Server, state: &mut ServerState) -> [Option<Action>; 2] {
     let enables = server.check == Check::Disabled && is_managed_by_watchfire(server, state);
-    let restores = needs_health_restored(server, state);
-    if !enables && !restores && !matches!(state.obstacle, Some(BlockReason::Unresponsive(_))) {
+    let health = match state.candidate.map(|candidate| candidate.ruling) {
+        _ if server.in_maintenance || !state.accepts_commands() => None,
+        Some(Ruling::Verify) => Some(Health::Down),
+        Some(Ruling::Restore) => Some(Health::Up),
+        _ => needs_health_restored(server, state).then_some(Health::Up),
+    };
+    let health = health.filter(|health| *health != server.health);
+    if !enables && health.is_none() && !matches!(state.obstacle, Some(BlockReason::Unresponsive(_)))
+    {
         state.is_claimed = false;
     }
     [
-        restores.then_some(Action::SetHealth(Health::Up)),
+        health.map(Action::SetHealth),
         enables.then_some(Action::EnableCheck),
     ]
 }

@@ -7,8 +7,8 @@ use super::error::SocketError;
 
 pub(super) const COMMAND: &str = "show servers state";
 
-/// The columns to read from `show servers state`. The last three may be missing.
-const COLUMNS: [&str; 13] = [
+/// The columns to read from `show servers state`. The last four may be missing.
+const COLUMNS: [&str; 14] = [
     "be_name",
     "srv_name",
     "srv_addr",
@@ -22,6 +22,7 @@ const COLUMNS: [&str; 13] = [
     "srv_check_port",
     "srv_check_addr",
     "srv_time_since_last_change",
+    "srv_check_health",
 ];
 const REQUIRED_COLUMNS: usize = 10;
 
@@ -29,11 +30,10 @@ const REQUIRED_COLUMNS: usize = 10;
 /// `disabled` is omitted, because it remains set after `state ready`.
 const ADMIN_MAINTENANCE: u16 = 0x01 | 0x02 | 0x20;
 const ADMIN_DRAIN: u16 = 0x08 | 0x10;
+const CHECK_RUNNING: u16 = 0x01;
 const CHECK_CONFIGURED: u16 = 0x02;
 const CHECK_ENABLED: u16 = 0x04;
 const CHECK_PAUSED: u16 = 0x08;
-/// The lowest `srv_check_status` that is the result of a completed check.
-const STATUS_CHECKED: u16 = 3;
 
 /// A server's operational state, as `set server ... health` sets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +62,29 @@ pub(super) enum Check {
     Disabled,
 }
 
+/// The traces of HAProxy's last probe of a server, which remain while its check is disabled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LastProbe {
+    /// The value of `srv_check_status`.
+    pub(super) status: u16,
+    /// The counter for `rise` and `fall`. A passed probe increments it, and marking the server down
+    /// resets it to 0.
+    pub(super) credit: u32,
+}
+
+impl LastProbe {
+    /// Returns whether the probe passed, and HAProxy's name for its result, if there is one.
+    pub(super) fn result(self) -> Option<(bool, &'static str)> {
+        const NAMES: [&str; 18] = [
+            "CHECKED", "HANA", "SOCKERR", "L4OK", "L4TOUT", "L4CON", "L6OK", "L6TOUT", "L6RSP",
+            "L7TOUT", "L7RSP", "L57DATA", "L7OK", "L7OKC", "L7STS", "PROCERR", "PROCTOUT",
+            "PROCOK",
+        ];
+        let name = *NAMES.get(usize::from(self.status.checked_sub(3)?))?;
+        Some((name.contains("OK"), name))
+    }
+}
+
 /// A server as HAProxy reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Server {
@@ -83,7 +106,8 @@ pub(super) struct Server {
     pub(super) is_drained: bool,
     pub(super) check: Check,
     pub(super) is_check_paused: bool,
-    pub(super) has_check_result: bool,
+    pub(super) last_probe: LastProbe,
+    pub(super) is_probing: bool,
     pub(super) has_agent_check: bool,
 }
 
@@ -102,7 +126,8 @@ impl Server {
             is_drained: false,
             check: Check::Absent,
             is_check_paused: false,
-            has_check_result: false,
+            last_probe: LastProbe::default(),
+            is_probing: false,
             has_agent_check: false,
         }
     }
@@ -172,7 +197,15 @@ pub(super) fn parse(response: &str) -> Result<Vec<Server>, SocketError> {
 
 /// Parses one server from the `values` of [`COLUMNS`].
 fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
-    let [backend, name, ip, numbers @ .., check_ip, unchanged_s] = values;
+    let [
+        backend,
+        name,
+        ip,
+        numbers @ ..,
+        check_ip,
+        unchanged_s,
+        credit,
+    ] = values;
     let [state, admin, weight, status, check, agent, port, check_port] =
         numbers.map(|text| text.parse::<u16>().ok());
     let (admin, check) = (admin?, check?);
@@ -211,7 +244,11 @@ fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
             (true, false) => Check::Disabled,
         },
         is_check_paused: check & CHECK_PAUSED != 0,
-        has_check_result: status? >= STATUS_CHECKED,
+        last_probe: LastProbe {
+            status: status?,
+            credit: credit.parse().unwrap_or(0),
+        },
+        is_probing: check & CHECK_RUNNING != 0,
         has_agent_check: agent? & CHECK_ENABLED != 0,
     })
 }
@@ -257,7 +294,7 @@ mod tests {
             (checked.health, checked.check),
             (Health::Down, Check::Enabled)
         );
-        assert!(checked.has_check_result && !v6.has_check_result);
+        assert!(checked.last_probe.result().is_some() && v6.last_probe.result().is_none());
         assert_eq!(
             [&checked.address, &v6.address],
             ["127.0.0.1:81", "[::1]:82"]

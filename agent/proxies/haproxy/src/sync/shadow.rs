@@ -3,18 +3,21 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::mpsc::Receiver;
+use std::time::Instant;
 
 use serde::Serialize;
+use watchfire_table::link::Link;
 use watchfire_table::{AddressMatch, Entry, Flags, Reader, TableVerdict, monotonic_ns};
 
 use super::error::{Error, SocketError};
+use super::limits::RELOAD_POLL_INTERVAL;
 use super::log::Problem;
 use super::options::Options;
 use super::servers::{self, Check, Health, Server};
 use super::socket::{Process, Session};
 use super::statistics::{self, Keywords};
 use super::target::{Exception, Found};
-use super::watchdog;
+use super::{load, watchdog};
 
 /// The result of comparing HAProxy's health check results with Watchfire's verdicts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -105,6 +108,8 @@ pub fn shadow_supervised<E>(
     let feed_watchdog = &watchdog::throttle(feed_watchdog);
     let mut last: Option<Report> = None;
     let mut problem = Problem::default();
+    let mut link = load::create_link(options);
+    let mut process = None;
     loop {
         match compare_supervised(options, feed_watchdog) {
             Ok(report) => {
@@ -116,10 +121,33 @@ pub fn shadow_supervised<E>(
             Err(error) => problem.report(error),
         }
         let interval = options.reconcile_interval_for(last.as_ref().map_or(0, |it| it.servers));
-        if !watchdog::pause(interval, stop, feed_watchdog) {
-            return Ok(());
+        let next_comparison = Instant::now() + interval;
+        while Instant::now() < next_comparison {
+            // The comparison logs any problem with the socket.
+            let _ = report_load(options, &mut link, &mut process, feed_watchdog);
+            if !watchdog::pause(RELOAD_POLL_INTERVAL, stop, feed_watchdog) {
+                return Ok(());
+            }
         }
     }
+}
+
+/// Reports HAProxy's load like the real sync process, unless `process` is still running.
+fn report_load(
+    options: &Options,
+    link: &mut Link,
+    process: &mut Option<Process>,
+    feed_watchdog: &dyn Fn(),
+) -> Result<(), SocketError> {
+    let has_update = link.poll(monotonic_ns());
+    if *process != Some(Process::query_at(&options.socket, feed_watchdog)?) {
+        let mut session = Session::open(&options.socket, feed_watchdog)?;
+        load::report(link, &mut session)?;
+        *process = Some(session.process);
+    } else if has_update {
+        load::verify_variables(link, &mut Session::open(&options.socket, feed_watchdog)?)?;
+    }
+    Ok(())
 }
 
 fn compare_with(
@@ -187,7 +215,7 @@ fn build_report(
         }
         let is_checked = address != AddressMatch::Other
             && server.check == Check::Enabled
-            && server.has_check_result
+            && server.last_probe.result().is_some()
             && !server.in_maintenance;
         let entry = found
             .entry()
@@ -271,6 +299,7 @@ mod tests {
             Some((
                 server.id.clone(),
                 Found {
+                    candidate: None,
                     lookup,
                     address: AddressMatch::Same,
                     is_current: true,

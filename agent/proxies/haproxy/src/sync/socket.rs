@@ -47,7 +47,7 @@ impl Process {
 }
 
 /// Returns the value that follows `key` in the response `info` to `show info`.
-fn parse_info_field<T: std::str::FromStr>(info: &str, key: &str) -> Option<T> {
+pub(super) fn parse_info_field<T: std::str::FromStr>(info: &str, key: &str) -> Option<T> {
     info.split_once(key)?.1.lines().next()?.parse().ok()
 }
 

@@ -1,6 +1,7 @@
 //! Decides which of a backend's servers Watchfire controls, and which health they should have.
 
 use watchfire_table::agentcheck::is_down_while_draining;
+use watchfire_table::arbiter::Candidate;
 use watchfire_table::{
     AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, ServerMatch, TableVerdict, Usage,
     WhenStale, rule,
@@ -32,6 +33,8 @@ pub(super) struct Found {
     pub(super) lookup: Lookup,
     pub(super) address: AddressMatch,
     pub(super) is_current: bool,
+    /// The arbiter's view of the server, if its origin was converted from its own check.
+    pub(super) candidate: Option<Candidate>,
 }
 
 impl From<ServerMatch> for Found {
@@ -40,6 +43,7 @@ impl From<ServerMatch> for Found {
             lookup: found.lookup,
             address: found.address,
             is_current: !found.is_unverified,
+            candidate: None,
         }
     }
 }
@@ -192,6 +196,31 @@ impl Member {
             Usage::DoNotUse if entry.is_some_and(keeps_sessions) => Health::Stopping,
             Usage::DoNotUse => Health::Down,
         })
+    }
+
+    pub(super) const fn is_primary(&self) -> bool {
+        self.is_in_pool && !self.keywords.is_backup
+    }
+
+    /// Returns whether the server can receive requests, before the pool rule is applied.
+    pub(super) fn can_serve(&self) -> bool {
+        self.entry
+            .map_or(!self.stays_out, |_| self.usage != Usage::DoNotUse)
+    }
+
+    pub(super) fn is_forced(&self) -> bool {
+        let entry = self.entry.and_then(|found| found.entry());
+        entry.is_some_and(|entry| entry.flags.contains(Flags::FORCED))
+    }
+
+    pub(super) const fn has_entry(&self) -> bool {
+        self.entry.is_some()
+    }
+
+    /// Leaves the server to HAProxy's own check, with the given state.
+    pub(super) const fn release(&mut self, is_up: bool) {
+        self.entry = None;
+        self.stays_out = !is_up;
     }
 
     fn is_usable(&self) -> bool {

@@ -97,6 +97,7 @@ fn make_lookup(description: &str) -> Option<Found> {
     };
     let freshness = Freshness { age_ns: 0, fresh };
     Some(Found {
+        candidate: None,
         lookup: Lookup::Found { entry, freshness },
         address,
         is_current: !description.contains("unverified"),

@@ -1,0 +1,72 @@
+//! The driver's exchange with the agent, and the results of HAProxy's checks that it depends on.
+
+use std::collections::HashSet;
+
+use watchfire_table::monotonic_ns;
+
+use super::Driver;
+use crate::sync::error::SocketError;
+use crate::sync::limits::{PIPELINED_COMMANDS, REPORTED_DISPUTES};
+use crate::sync::{load, servers};
+
+impl Driver<'_> {
+    pub(super) fn poll_link(&mut self) {
+        if self.link.poll(monotonic_ns()) {
+            self.has_agent_update = true;
+            self.planner.authority.arbiter.restore(&mut self.link);
+        }
+    }
+
+    /// Returns whether the agent's checks may have changed, after verifying their assumptions.
+    pub(super) fn take_agent_update(&mut self) -> Result<bool, SocketError> {
+        if self.has_agent_update && self.link.assumed_variables().next().is_some() {
+            let mut session = self.open_session()?;
+            load::verify_variables(&mut self.link, &mut session)?;
+        }
+        Ok(std::mem::take(&mut self.has_agent_update))
+    }
+
+    /// Reads the servers of the backends for which a decision is due, and returns those backends.
+    pub(super) fn read_due_backends(&mut self) -> Result<HashSet<usize>, SocketError> {
+        let due = self.planner.due_backends();
+        for chunk in due.chunks(PIPELINED_COMMANDS) {
+            let mut session = self.open_session()?;
+            let commands = chunk
+                .iter()
+                .map(|(_, name)| format!("{} {name}", servers::COMMAND));
+            for ((backend, _), response) in chunk
+                .iter()
+                .zip(session.execute(&Vec::from_iter(commands))?)
+            {
+                self.is_current &= self.process == Some(session.process)
+                    && servers::parse(&response)
+                        .is_ok_and(|servers| self.planner.update_backend(*backend, servers));
+            }
+        }
+        Ok(due.into_iter().map(|(backend, _)| backend).collect())
+    }
+
+    /// Reports the disputes to the agent, and lets it persist the agreements.
+    pub(super) fn report_to_agent(&mut self) {
+        let disputes = self.planner.disputed_servers().filter_map(|server| {
+            let found = self
+                .options
+                .find_origin(self.table.opened()?, server, monotonic_ns())?;
+            let entry = found.lookup.entry()?;
+            let own = match server.last_probe.result() {
+                Some((true, name)) => format!("passes ({name})"),
+                Some((false, name)) => format!("fails ({name})"),
+                None => "has no result since the reload".to_owned(),
+            };
+            let origin = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
+            Some([
+                server.id.clone(),
+                origin,
+                own,
+                format!("{} ({})", entry.verdict, entry.reason.words()),
+            ])
+        });
+        self.link.report_disputes(disputes.take(REPORTED_DISPUTES));
+        self.planner.authority.arbiter.save(&mut self.link);
+    }
+}

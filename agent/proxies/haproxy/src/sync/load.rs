@@ -1,0 +1,70 @@
+//! Reports to the agent when HAProxy has loaded its configuration, and in which environment.
+
+use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
+
+use watchfire_table::link::Link;
+use watchfire_table::monotonic_ns;
+
+use super::error::SocketError;
+use super::options::Options;
+use super::socket::{Session, parse_info_field};
+
+/// The assumed time until HAProxy has read its files, if it is too old to report its boot time.
+const READING_MS: u64 = 1_000;
+
+pub(super) fn integration_name(options: &Options) -> String {
+    format!("the sync process for {}", options.socket.display())
+}
+
+pub(super) fn create_link(options: &Options) -> Link {
+    let socket = options.socket.to_string_lossy();
+    Link::new(
+        &options.table,
+        "haproxy",
+        &integration_name(options),
+        &socket,
+    )
+}
+
+/// Reports the load of the process behind `session`. Returns its start in Unix milliseconds.
+pub(super) fn report(
+    link: &mut Link,
+    session: &mut Session<'_>,
+) -> Result<Option<u64>, SocketError> {
+    // Unlike the uptime, the start time precedes the reading of the files in every version.
+    let info = session.query("show info float")?;
+    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    let read_ms = |key| parse_info_field::<f64>(&info, key).map(|seconds| (seconds * 1e3) as u64);
+    let from_uptime = || now_ms.checked_sub(read_ms("\nUptime_sec: ")?);
+    let Some(began_ms) = read_ms("\nStart_time_sec: ").or_else(from_uptime) else {
+        return Ok(None);
+    };
+    let took_ms = parse_info_field(&info, "\nBootTime_ms: ").unwrap_or(READING_MS);
+    verify_variables(link, session)?;
+    link.report_load(
+        began_ms,
+        now_ms.min(began_ms.saturating_add(took_ms)),
+        monotonic_ns(),
+    );
+    Ok(Some(began_ms))
+}
+
+/// Compares HAProxy's environment with the assumptions of the agent's conversion.
+pub(super) fn verify_variables(
+    link: &mut Link,
+    session: &mut Session<'_>,
+) -> Result<(), SocketError> {
+    let mut values = BTreeMap::new();
+    for name in link.assumed_variables() {
+        let response = session.query(&format!("show env {name}"))?;
+        let value = response.strip_prefix(&format!("{name}="));
+        // A socket with `level user` denies the command, which proves nothing.
+        if value.is_some() || response.starts_with("Variable not found") {
+            let value = value.map(|text| text.strip_suffix('\n').unwrap_or(text).to_owned());
+            values.insert(name.to_owned(), value);
+        }
+    }
+    link.verify_variables(&values);
+    Ok(())
+}

@@ -1,0 +1,53 @@
+/* Reports a successful load of the configuration to the agent.
+ *
+ * The agent does not trust the workers' user, and the master has no event loop. The master therefore
+ * seals the report, and the first worker delivers it. Workers start only after a successful load.
+ */
+
+#include "ngx_watchfire.h"
+
+uint64_t
+ngx_watchfire_wall_ms(void)
+{
+    struct timeval now;
+
+    ngx_gettimeofday(&now);
+    return (uint64_t) now.tv_sec * 1000 + (uint64_t) now.tv_usec / 1000;
+}
+
+void
+ngx_watchfire_close_link(void *data)
+{
+    ngx_watchfire_t *module = data;
+
+    watchfire_link_free(module->link);
+    module->link = NULL;
+}
+
+ngx_int_t
+ngx_watchfire_record_load(ngx_watchfire_t *module, ngx_cycle_t *cycle)
+{
+    ngx_pool_cleanup_t *cleanup = ngx_pool_cleanup_add(cycle->pool, 0);
+
+    if (cleanup == NULL) {
+        return NGX_ERROR;
+    }
+    cleanup->handler = ngx_watchfire_close_link;
+    cleanup->data = module;
+
+    *ngx_snprintf((u_char *) module->name, sizeof(module->name) - 1, "nginx (%s, %V)",
+                  module->protocol->name, &cycle->conf_file) = '\0';
+    watchfire_lazy *table = watchfire_lazy_new((const char *) module->path.data, NULL, NULL);
+    module->link = watchfire_link_new(table, "nginx", module->name, (char *) cycle->conf_file.data);
+    watchfire_lazy_free(table);
+    watchfire_link_report_load(module->link, module->created_ms, ngx_watchfire_wall_ms(),
+                               watchfire_now_ns());
+
+    int result = watchfire_link_seal(module->link);
+    if (result != 0) {
+        ngx_log_error(NGX_LOG_ERR, cycle->log, -result,
+                      "watchfire: failed to record this load; run \"watchfire reload\"");
+        ngx_watchfire_close_link(module);
+    }
+    return NGX_OK;
+}

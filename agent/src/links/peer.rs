@@ -1,0 +1,144 @@
+//! Validates and stores the records of one integration.
+
+use std::collections::BTreeMap;
+
+use watchfire_api::Dispute;
+use watchfire_config::followed::Proxy;
+use watchfire_table::link::parse_records;
+
+use crate::limits::LINK_STATE_BYTES;
+
+/// A successful load of a proxy's configuration.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Load {
+    pub(crate) proxy: Proxy,
+    /// HAProxy's socket, nginx's main file, or an empty string.
+    pub(crate) instance: String,
+    /// The Unix times between which the proxy read its files, in milliseconds.
+    pub(crate) began_ms: u64,
+    pub(crate) ended_ms: u64,
+    /// Whether each assumption about the proxy's environment holds.
+    pub(crate) assumptions: BTreeMap<String, bool>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Load,
+    Variable,
+    Dispute,
+    Memory,
+}
+
+/// A valid record. An empty value deletes the key.
+pub(super) type Record<'a> = (Kind, &'a str, &'a str);
+
+/// Returns the known records of `message`, or `None` if any record is malformed.
+pub(super) fn parse(message: &str) -> Option<Vec<Record<'_>>> {
+    let mut records = Vec::new();
+    for record in parse_records(message) {
+        let [kind, key, value] = record?;
+        let (kind, is_valid) = match kind {
+            "load" => (Kind::Load, parse_times(value).is_some()),
+            "variable" => (Kind::Variable, value.parse::<bool>().is_ok()),
+            "dispute" => (Kind::Dispute, parse_dispute((key, value)).is_some()),
+            "memory" => (Kind::Memory, true),
+            _ => continue,
+        };
+        records.push((is_valid || value.is_empty()).then_some((kind, key, value))?);
+    }
+    Some(records)
+}
+
+fn parse_times(value: &str) -> Option<(u64, u64)> {
+    let (began, ended) = value.split_once(' ')?;
+    began
+        .parse()
+        .ok()
+        .zip(ended.parse().ok())
+        .filter(|(began, ended)| began <= ended)
+}
+
+fn parse_dispute((server, value): (&str, &str)) -> Option<Dispute> {
+    let mut fields = [server].into_iter().chain(value.split('\t'));
+    let mut dispute = Dispute::default();
+    for field in [
+        &mut dispute.server,
+        &mut dispute.origin,
+        &mut dispute.proxy,
+        &mut dispute.watchfire,
+    ] {
+        *field = fields
+            .next()
+            .filter(|text| !text.contains(char::is_control))?
+            .to_owned();
+    }
+    Some(dispute)
+}
+
+pub(super) struct Peer {
+    proxy: Proxy,
+    /// The name in the integration's heartbeats.
+    pub(super) name: String,
+    pub(super) untrusted_user: Option<u32>,
+    records: BTreeMap<Kind, BTreeMap<Box<str>, Box<str>>>,
+    bytes: usize,
+}
+
+impl Peer {
+    pub(super) fn new(proxy: Proxy, name: &str, untrusted_user: Option<u32>) -> Self {
+        Self {
+            proxy,
+            name: name.to_owned(),
+            untrusted_user,
+            records: BTreeMap::new(),
+            bytes: 0,
+        }
+    }
+
+    /// Applies all `records`. Returns `false`, and applies none, if they may exceed the size limit.
+    pub(super) fn apply(&mut self, records: &[Record<'_>]) -> bool {
+        let added: usize = records
+            .iter()
+            .map(|(_, key, value)| key.len() + value.len())
+            .sum();
+        if self.bytes + added > LINK_STATE_BYTES {
+            return false;
+        }
+        for &(kind, key, value) in records {
+            let known = self.records.entry(kind).or_default();
+            self.bytes -= known.remove(key).map_or(0, |old| key.len() + old.len());
+            if !value.is_empty() {
+                self.bytes += key.len() + value.len();
+                known.insert(key.into(), value.into());
+            }
+        }
+        true
+    }
+
+    pub(super) fn records(&self, kind: Kind) -> impl Iterator<Item = (&str, &str)> {
+        self.records
+            .get(&kind)
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| (&**key, &**value))
+    }
+
+    pub(super) fn load(&self) -> Option<Load> {
+        let (instance, times) = self.records(Kind::Load).next()?;
+        let (began_ms, ended_ms) = parse_times(times)?;
+        let assumptions = self
+            .records(Kind::Variable)
+            .map(|(key, value)| (key.to_owned(), value == "true"));
+        Some(Load {
+            proxy: self.proxy,
+            instance: instance.to_owned(),
+            began_ms,
+            ended_ms,
+            assumptions: assumptions.collect(),
+        })
+    }
+
+    pub(super) fn disputes(&self) -> impl Iterator<Item = Dispute> {
+        self.records(Kind::Dispute).filter_map(parse_dispute)
+    }
+}

@@ -1,0 +1,306 @@
+//! The thread that serves the links. It may block while it looks up a user or writes a file.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::AsFd as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::eventfd::{EfdFlags, EventFd};
+use socket2::{Socket, Type};
+use watchfire_config::AgentConfig;
+use watchfire_config::followed::Proxy;
+use watchfire_table::limits::LINK_MESSAGE_BYTES;
+use watchfire_table::link::{Channel, Message, append_record, parse_records, socket_path};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Links;
+use super::peer::{self, Kind, Peer};
+use super::users::TrustedUsers;
+use crate::limits::LINKS;
+use crate::state::write_atomically;
+use crate::unix_socket::{SocketFile, SocketSpec};
+
+/// The maximum size of a message from an untrusted user, which suffices for `hello`.
+const HELLO_BYTES: usize = 8 << 10;
+
+/// The time after which an untrusted link is closed, so that its user is looked up again.
+const UNTRUSTED_LIFETIME: Duration = Duration::from_secs(60);
+
+/// The pause after each round, which bounds the CPU time that a flood can take.
+const ROUND_PAUSE: Duration = Duration::from_millis(2);
+
+const IDLE_TIMEOUT_MS: u16 = 2_000;
+
+/// The running thread. Dropping it closes all links and removes the socket.
+pub(crate) struct LinkServer {
+    links: Links,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl LinkServer {
+    /// Listens beside the table, for every user that can read it.
+    pub(crate) fn start(agent: &AgentConfig, links: &Links) -> io::Result<Self> {
+        let path = socket_path(&agent.table.path);
+        let (listener, file) = listen(SocketSpec::for_readers(
+            "link socket",
+            path,
+            Type::STREAM,
+            &agent.table,
+        ))?;
+        let waker = Arc::new(EventFd::from_flags(
+            EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC,
+        )?);
+        links.configure(agent);
+        links.lock().waker = Some(Arc::clone(&waker));
+        let context = Context {
+            links: links.clone(),
+            users: TrustedUsers::new(agent),
+            state_dir: agent.state_dir.clone(),
+            node: agent.name.clone(),
+        };
+        let run = move || serve(listener, file, &waker, context);
+        let thread = std::thread::Builder::new()
+            .name("links".into())
+            .spawn(run)?;
+        Ok(Self {
+            links: links.clone(),
+            thread: Some(thread),
+        })
+    }
+}
+
+impl Drop for LinkServer {
+    fn drop(&mut self) {
+        let mut state = self.links.lock();
+        state.wake_server();
+        state.waker = None;
+        drop(state);
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn listen(spec: SocketSpec) -> io::Result<(Socket, SocketFile)> {
+    let (listener, file) = spec
+        .bind()
+        .map_err(|error| io::Error::other(error.to_string()))?;
+    listener.listen(LINKS as i32)?;
+    Ok((listener, file))
+}
+
+struct Context {
+    links: Links,
+    users: TrustedUsers,
+    state_dir: PathBuf,
+    node: String,
+}
+
+fn serve(mut listener: Socket, mut file: SocketFile, waker: &EventFd, mut context: Context) {
+    let mut connections: Vec<Connection> = Vec::new();
+    for id in 0.. {
+        let _ = waker.read();
+        let state = context.links.lock();
+        if state.waker.is_none() {
+            return;
+        }
+        let users = state.users.clone();
+        drop(state);
+        if std::mem::replace(&mut context.users, users) != context.users {
+            connections.clear();
+        }
+        if let Some(recreated) = file.recreate_if_deleted(listen) {
+            (listener, file) = recreated;
+        }
+        if let Ok((socket, _)) = listener.accept() {
+            connections.push(Connection::new(id, socket, &context.links));
+        }
+        let mut has_received = false;
+        connections.retain_mut(|connection| {
+            let result = connection.exchange(&context);
+            if result
+                .as_ref()
+                .is_err_and(|error| error.kind() == io::ErrorKind::InvalidData)
+            {
+                context.links.count_rejection();
+            }
+            has_received |= matches!(result, Ok(true));
+            result.is_ok()
+                && (connection.is_trusted || connection.since.elapsed() < UNTRUSTED_LIFETIME)
+        });
+        for is_trusted in [false, true] {
+            let mut class = connections
+                .iter()
+                .enumerate()
+                .filter(|(_, link)| link.is_trusted == is_trusted);
+            if let Some((oldest, _)) = class.nth_back(LINKS) {
+                connections.remove(oldest);
+            }
+        }
+        std::thread::sleep(ROUND_PAUSE);
+        let own = [listener.as_fd(), waker.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let mut fds = Vec::from_iter(connections.iter().map(Connection::poll_fd).chain(own));
+        // A channel can hold further messages, which `poll` does not report.
+        let _ = poll(&mut fds, if has_received { 0 } else { IDLE_TIMEOUT_MS });
+    }
+}
+
+fn invalid() -> io::Error {
+    io::ErrorKind::InvalidData.into()
+}
+
+struct Connection {
+    id: u64,
+    links: Links,
+    channel: Channel,
+    since: Instant,
+    /// The proxy, once the integration has sent `hello`.
+    proxy: Option<Proxy>,
+    /// Whether a trusted user wrote the last message.
+    is_trusted: bool,
+    /// Whether a trusted user has opened the connection.
+    is_opened_by_trusted: bool,
+    /// The file that persists the instance's `memory` records.
+    memory_file: PathBuf,
+    /// The last queued versions of the two published messages.
+    sent: [Option<Arc<str>>; 2],
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.links.lock().peers.remove(&self.id);
+    }
+}
+
+impl Connection {
+    fn new(id: u64, socket: Socket, links: &Links) -> Self {
+        Self {
+            id,
+            links: links.clone(),
+            channel: Channel::new(socket.into()),
+            since: Instant::now(),
+            proxy: None,
+            is_trusted: false,
+            is_opened_by_trusted: false,
+            memory_file: PathBuf::new(),
+            sent: [None, None],
+        }
+    }
+
+    fn poll_fd(&self) -> PollFd<'_> {
+        let mut flags = PollFlags::POLLIN;
+        flags.set(PollFlags::POLLOUT, !self.channel.is_idle());
+        PollFd::new(self.channel.as_fd(), flags)
+    }
+
+    /// Handles at most one message, and sends the pending ones. Returns `true` if one was received.
+    fn exchange(&mut self, context: &Context) -> io::Result<bool> {
+        let limit = if self.is_opened_by_trusted {
+            LINK_MESSAGE_BYTES
+        } else {
+            HELLO_BYTES
+        };
+        let message = self.channel.receive(limit)?;
+        let has_received = message.is_some();
+        match (message, self.proxy) {
+            (Some(message), None) => self.greet(message, context)?,
+            (Some(message), Some(proxy)) if context.users.include(proxy, message.sender) => {
+                if self.apply(message).is_none() {
+                    self.links.count_rejection();
+                }
+            }
+            // The user may have lost its trust, or its lookup may have failed. Both need a new start.
+            (Some(_), _) if self.is_trusted => return Err(invalid()),
+            (Some(_), _) => self.links.count_rejection(),
+            (None, _) => {}
+        }
+        self.channel.flush()?;
+        // Only these proxies have checks of their own.
+        if self.channel.is_idle() && matches!(self.proxy, Some(Proxy::Haproxy | Proxy::Varnish)) {
+            let state = self.links.lock();
+            for (sent, latest) in self.sent.iter_mut().zip([&state.checks, &state.applied]) {
+                let is_new =
+                    |text: &&Arc<str>| sent.as_ref().is_none_or(|old| !Arc::ptr_eq(old, text));
+                if let Some(text) = latest.as_ref().filter(is_new) {
+                    *sent = Some(Arc::clone(text));
+                    // The assumptions come last, and contain hashes of values that may be secret.
+                    let end = (!self.is_opened_by_trusted)
+                        .then(|| text.find("\nvariable\t"))
+                        .flatten();
+                    self.channel
+                        .queue(end.map_or_else(|| Arc::clone(text), |end| text[..=end].into()));
+                }
+            }
+        }
+        self.channel.flush().map(|()| has_received)
+    }
+
+    fn greet(&mut self, message: Message, context: &Context) -> io::Result<()> {
+        let sender = message.sender;
+        let text = message.into_text(HELLO_BYTES)?;
+        let Some(Some(["hello", key, value])) = parse_records(&text).next() else {
+            return Err(invalid());
+        };
+        let (proxy, (name, instance)) = Proxy::from_key(key)
+            .zip(value.split_once('\t'))
+            .ok_or_else(invalid)?;
+        self.proxy = Some(proxy);
+        self.is_trusted = context.users.include(proxy, sender);
+        self.is_opened_by_trusted = self.is_trusted;
+        let hash = xxh3_64(instance.as_bytes());
+        self.memory_file = context
+            .state_dir
+            .join(format!("{}.link-{key}-{hash:016x}.json", context.node));
+        let mut reply = String::new();
+        append_record(&mut reply, "welcome", "", self.is_trusted);
+        for (key, value) in self.is_trusted.then(|| self.read_memory()).iter().flatten() {
+            append_record(&mut reply, "memory", key, value);
+        }
+        self.channel.queue(reply.into());
+        let peer = Peer::new(proxy, name, (!self.is_trusted).then_some(sender));
+        self.links.lock().peers.insert(self.id, peer);
+        Ok(())
+    }
+
+    /// Returns the persisted records. Their loss only makes the integration repeat its comparisons.
+    fn read_memory(&self) -> BTreeMap<String, String> {
+        serde_json::from_slice(&std::fs::read(&self.memory_file).unwrap_or_default())
+            .unwrap_or_default()
+    }
+
+    /// Applies a trusted `message` completely. Returns `None` if it is invalid.
+    fn apply(&mut self, message: Message) -> Option<()> {
+        let text = message.into_text(LINK_MESSAGE_BYTES).ok()?;
+        let records = peer::parse(&text)?;
+        let mut state = self.links.lock();
+        let peer = state.peers.get_mut(&self.id)?;
+        peer.apply(&records).then_some(())?;
+        peer.untrusted_user = None;
+        drop(state);
+        self.is_trusted = true;
+        let of_kind = |kind| records.iter().filter(move |record| record.0 == kind);
+        if of_kind(Kind::Load)
+            .chain(of_kind(Kind::Variable))
+            .next()
+            .is_some()
+        {
+            // If the queue is full, an event is already pending.
+            let _ = self.links.load_sender.try_send(());
+        }
+        if of_kind(Kind::Memory).next().is_some() {
+            let mut memory = self.read_memory();
+            memory.extend(of_kind(Kind::Memory).map(|&(_, key, value)| (key.into(), value.into())));
+            memory.retain(|_, value| !value.is_empty());
+            let json = serde_json::to_vec(&memory).expect("all map keys are strings");
+            if let Err(error) = write_atomically(&self.memory_file, json) {
+                tracing::warn!(
+                    "failed to write {}: {error}; check node.state_dir",
+                    self.memory_file.display()
+                );
+            }
+        }
+        Some(())
+    }
+}

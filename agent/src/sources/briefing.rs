@@ -1,0 +1,127 @@
+//! Describes the converted origins to the proxies' integrations.
+
+use std::collections::{BTreeSet, HashSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use toml::{Table, Value};
+use watchfire_config::ShadowedName;
+use watchfire_table::link::{ConvertedCheck, append_record};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::read::HeldFile;
+
+/// The keys of a pool's settings that cannot change the result of a probe or of a series of probes.
+const NEUTRAL_KEYS: [&str; 4] = ["interval", "fast_interval", "down_interval", "tenant"];
+
+/// The time for a vote and for gossip, in addition to the probes that change a verdict.
+const VERDICT_DELAY: Duration = Duration::from_secs(2);
+
+/// The origins of one file that were converted from the own checks of HAProxy or Varnish.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ConvertedFile {
+    pub(super) path: PathBuf,
+    pub(super) checks: Vec<(Arc<str>, ConvertedCheck)>,
+    /// The assumptions about the proxy's environment.
+    pub(super) assumptions: Vec<String>,
+}
+
+/// Describes the origin that has the converted `keys` and the `settings` of its pool.
+pub(super) fn describe_check(keys: &Table, settings: &Table) -> ConvertedCheck {
+    let duration =
+        |table: &Table, key: &str| humantime::parse_duration(table.get(key)?.as_str()?).ok();
+    let effective = |key| {
+        duration(settings, key)
+            .or_else(|| duration(keys, key))
+            .unwrap_or_default()
+    };
+    let count = |key| {
+        keys.get(key)
+            .or_else(|| keys.get("window"))
+            .and_then(Value::as_integer)
+            .unwrap_or(3) as u32
+    };
+    let to_ms = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+    let interval = effective("interval").max(effective("fast_interval"));
+    let mut adjustments = settings.clone();
+    adjustments.retain(|key, _| !NEUTRAL_KEYS.contains(&key));
+
+    let mut check = ConvertedCheck::default();
+    check.fingerprint = hash_table(keys) ^ hash_table(&adjustments).rotate_left(1);
+    check.interval_ms = duration(keys, "interval").map_or(0, to_ms);
+    check.down_interval_ms = duration(keys, "down_interval").map_or(check.interval_ms, to_ms);
+    check.rise_ms = to_ms(
+        interval.max(effective("down_interval")) * count("rise")
+            + effective("timeout")
+            + VERDICT_DELAY,
+    );
+    check.fall_ms = to_ms((interval + effective("timeout")) * count("fall") + VERDICT_DELAY);
+    check.is_adjusted = !adjustments.is_empty();
+    check
+}
+
+/// Returns a hash of `keys` that ignores their order, the addresses and the tenant.
+fn hash_table(keys: &Table) -> u64 {
+    fn hash_value(seed: u64, value: &Value) -> u64 {
+        let hash = |bytes: &[u8]| xxhash_rust::xxh3::xxh3_64_with_seed(bytes, seed);
+        match value {
+            Value::String(text) => hash(text.as_bytes()),
+            Value::Integer(number) => hash(&number.to_le_bytes()),
+            Value::Array(values) => values.iter().fold(seed, hash_value),
+            Value::Table(table) => hash(&hash_table(table).to_le_bytes()),
+            other => hash(other.to_string().as_bytes()),
+        }
+    }
+    let relevant = keys
+        .iter()
+        .filter(|(key, _)| !["address", "addresses", "tenant"].contains(&key.as_str()));
+    relevant
+        .map(|(key, value)| hash_value(xxh3_64(key.as_bytes()), value))
+        .fold(0, u64::wrapping_add)
+}
+
+/// Everything from which the integrations' view of the checks is derived.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct Briefing {
+    pub(super) files: Vec<Arc<ConvertedFile>>,
+    /// The start of each reported load that `files` account for.
+    pub(super) loads: Vec<u64>,
+    /// The files whose new checks are not active.
+    rejected: Vec<PathBuf>,
+    shadowed: Vec<ShadowedName>,
+}
+
+impl Briefing {
+    /// Records the outcome of reading the origins files.
+    pub(super) fn record_read(&mut self, held: &[HeldFile], shadowed: &[ShadowedName]) {
+        let rejected = held.iter().filter(|file| !file.only_delays_removals());
+        self.rejected = rejected.map(|file| file.file.clone()).collect();
+        self.shadowed = shadowed.to_vec();
+    }
+
+    /// Returns the message for the integrations, and the origins whose verdicts are not current.
+    pub(super) fn render(&self) -> (Arc<str>, BTreeSet<Arc<str>>) {
+        let mut message = String::new();
+        let mut unconfirmed = BTreeSet::new();
+        append_record(&mut message, "checks", "", "");
+        for file in &self.files {
+            let shadowed = self.shadowed.iter().filter(|name| name.file == file.path);
+            let shadowed: HashSet<_> = shadowed.map(|name| &name.name).collect();
+            let is_rejected = self.rejected.contains(&file.path);
+            for &(ref name, mut check) in file
+                .checks
+                .iter()
+                .filter(|(name, _)| !shadowed.contains(name))
+            {
+                check.is_unconfirmed |= is_rejected && check.is_followed;
+                unconfirmed.extend(check.is_unconfirmed.then(|| Arc::clone(name)));
+                append_record(&mut message, "check", name, check);
+            }
+        }
+        for assumption in self.files.iter().flat_map(|file| &file.assumptions) {
+            append_record(&mut message, "variable", assumption, "");
+        }
+        (message.into(), unconfirmed)
+    }
+}

@@ -1,0 +1,162 @@
+//! Tracks the proxy's last load, and how well the agent knows its content.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::conversion::{Conversion, Server};
+use super::version::{Version, Versions};
+use crate::links::Load;
+
+/// The time for which an integration may be disconnected and still count as one that reports loads.
+const RECONNECT_GRACE: Duration = Duration::from_secs(3);
+
+/// The evidence of a proxy's loads.
+pub(super) struct Evidence {
+    pub(super) reported: Option<Load>,
+    /// The time of the last `watchfire reload --loaded-by`, or 0.
+    pub(super) marked_ms: u64,
+}
+
+/// The part of the saved conversion that may differ from the loaded configuration.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Doubt {
+    #[default]
+    None,
+    /// The servers in these files of tenants.
+    Tenants(Vec<String>),
+    All,
+}
+
+/// The last load of a proxy. The state directory holds it as JSON.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub(super) struct Loaded {
+    /// The Unix times between which the proxy read its files, in milliseconds.
+    began_ms: u64,
+    ended_ms: u64,
+    /// Whether the integration has reported these times.
+    is_reported: bool,
+    /// The last marker that was considered.
+    marked_ms: u64,
+    pub(super) doubt: Doubt,
+    /// Whether each assumption about the proxy's environment holds.
+    assumptions: BTreeMap<String, bool>,
+}
+
+/// Decides whether the proxy's integration reports every load.
+#[derive(Default)]
+pub(super) struct Reporting {
+    absent_since: Option<Instant>,
+}
+
+impl Reporting {
+    pub(super) fn update(&mut self, loaded: &Loaded, evidence: &Evidence) -> bool {
+        if evidence.reported.is_some() {
+            self.absent_since = None;
+            return true;
+        }
+        loaded.is_reported
+            && self.absent_since.get_or_insert_with(Instant::now).elapsed() < RECONNECT_GRACE
+    }
+}
+
+impl Loaded {
+    /// Adopts the last load in `evidence`, and returns whether it is new. A marker only proves that a
+    /// reload was requested, so it does not count while the proxy `is_reporting`.
+    pub(super) fn update(&mut self, evidence: &Evidence, is_reporting: bool) -> bool {
+        let is_new = match &evidence.reported {
+            Some(load) => {
+                let is_new = !self.is_reported || self.began_ms != load.began_ms;
+                if is_new {
+                    self.begin(load.began_ms, load.ended_ms, true);
+                    self.assumptions.clear();
+                }
+                self.assumptions.extend(load.assumptions.clone());
+                is_new
+            }
+            None if is_reporting || evidence.marked_ms <= self.marked_ms.max(self.began_ms) => {
+                return false;
+            }
+            None => {
+                self.begin(evidence.marked_ms, evidence.marked_ms, false);
+                true
+            }
+        };
+        self.marked_ms = evidence.marked_ms;
+        is_new
+    }
+
+    /// Records a load whose content is not known yet.
+    pub(super) fn begin(&mut self, began_ms: u64, ended_ms: u64, is_reported: bool) {
+        self.began_ms = began_ms;
+        self.ended_ms = ended_ms;
+        self.is_reported = is_reported;
+        self.doubt = Doubt::All;
+    }
+
+    /// Returns the version to apply, or `None` to keep the saved conversion. `is_new` means that no
+    /// version was selected for this load yet. If the servers `have_own_checks`, a version may be used
+    /// in part.
+    pub(super) fn select<'a>(
+        &mut self,
+        versions: &'a Versions,
+        is_new: bool,
+        have_own_checks: bool,
+    ) -> Option<&'a Version> {
+        let ended_ms = if self.is_reported { self.ended_ms } else { 0 };
+        if let Some(version) = versions.throughout(self.began_ms, ended_ms) {
+            self.doubt = Doubt::None;
+            return Some(version);
+        }
+        is_new.then_some(())?;
+        let Some(tenants) = versions
+            .tenants_changed_after(self.began_ms)
+            .filter(|_| have_own_checks)
+        else {
+            return versions.at(self.began_ms);
+        };
+        self.doubt = Doubt::Tenants(tenants);
+        versions.current.as_ref()
+    }
+
+    /// Returns whether both loads leave the same checks unconfirmed.
+    pub(super) fn has_doubts_of(&self, other: &Self) -> bool {
+        self.doubt == other.doubt && self.assumptions == other.assumptions
+    }
+
+    /// Returns the reason why the proxy may have another check for `server`, with the remedy.
+    /// `supplied` has the variables in `agent.toml`.
+    pub(super) fn doubt_about(
+        &self,
+        server: &Server,
+        conversion: &Conversion,
+        supplied: &BTreeMap<String, String>,
+    ) -> Option<String> {
+        let is_undated = match &self.doubt {
+            Doubt::None => false,
+            Doubt::Tenants(files) => files.iter().any(|file| server.tenant() == Some(file)),
+            Doubt::All => true,
+        };
+        if is_undated {
+            return Some(
+                "the agent does not know the loaded version of the files; reload the proxy"
+                    .to_owned(),
+            );
+        }
+        let holds = |name: &String| {
+            self.assumptions
+                .get(conversion.assumptions.get(name)?)
+                .copied()
+        };
+        let wrong = supplied.keys().find(|name| holds(name) == Some(false));
+        let name =
+            wrong.or_else(|| server.guesses.iter().find(|name| holds(name) != Some(true)))?;
+        Some(format!(
+            "the agent does not know HAProxy's value of the variable {name}; set it in `env` of \
+             [[origins.follow]], and run `watchfire reload`"
+        ))
+    }
+}

@@ -1,0 +1,60 @@
+//! The C functions of the link between an integration and its agent.
+
+use std::ffi::{CStr, c_char, c_int};
+
+use watchfire_table::LazyReader;
+use watchfire_table::link::Link;
+
+/// Creates a link to the agent of the table `lazy`, without connecting.
+///
+/// # Safety
+/// `lazy` must be a valid handle, and the other arguments must be NUL-terminated strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_link_new(
+    lazy: &LazyReader,
+    proxy: *const c_char,
+    name: *const c_char,
+    instance: *const c_char,
+) -> Box<Link> {
+    // SAFETY: The caller guarantees that each string is NUL-terminated.
+    let read = |text| unsafe { CStr::from_ptr(text) }.to_string_lossy();
+    Box::new(Link::new(
+        lazy.path(),
+        &read(proxy),
+        &read(name),
+        &read(instance),
+    ))
+}
+
+/// Reports a successful load of the proxy's configuration.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_link_report_load(
+    link: &mut Link,
+    began_ms: u64,
+    ended_ms: u64,
+    now_ns: u64,
+) {
+    link.report_load(began_ms, ended_ms, now_ns);
+}
+
+/// Makes the reports immutable, for delivery by a child process. Returns 0 or a negative errno.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_link_seal(link: &mut Link) -> c_int {
+    link.seal().map_or_else(
+        |error| -error.raw_os_error().unwrap_or(nix::libc::EIO),
+        |()| 0,
+    )
+}
+
+/// Exchanges pending messages. Returns 1 if another call should follow soon.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_link_poll(link: &mut Link, now_ns: u64) -> c_int {
+    link.poll(now_ns);
+    link.is_sending().into()
+}
+
+/// Closes and frees a link.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_link_free(link: Option<Box<Link>>) {
+    drop(link);
+}

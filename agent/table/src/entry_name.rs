@@ -1,0 +1,35 @@
+//! The names of the table entries that describe one address of an origin.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+/// The name `ORIGIN/ADDRESS:PORT`, such as `shop/web1/192.0.2.10:80`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EntryName<'a> {
+    /// The name of the origin.
+    pub origin: &'a str,
+    /// The probed address.
+    pub address: SocketAddr,
+}
+
+impl<'a> EntryName<'a> {
+    /// Returns the name of the entry for `address` of `origin`.
+    #[must_use]
+    pub const fn new(origin: &'a str, address: SocketAddr) -> Self {
+        Self { origin, address }
+    }
+
+    /// Splits `name`. Returns `None` unless it ends with a slash and an address.
+    #[must_use]
+    pub fn parse(name: &'a (impl AsRef<[u8]> + ?Sized)) -> Option<Self> {
+        let (origin, address) = str::from_utf8(name.as_ref()).ok()?.rsplit_once('/')?;
+        Some(Self::new(origin, address.parse().ok()?))
+    }
+}
+
+impl fmt::Display for EntryName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.origin, self.address)
+    }
+}

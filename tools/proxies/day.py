@@ -1,0 +1,221 @@
+"""The steps of an operator's day, their generator, and the bound that Watchfire must keep."""
+
+import asyncio
+import contextlib
+import dataclasses
+import os
+import random
+import time
+from collections.abc import Sequence
+from typing import Any
+
+import traffic
+from edge import TENANT_USER, Edge, Service, replace_file
+from fronts import FALL, FRONTS, INTERVAL_S, RISE, Front, Haproxy, Version
+from sandbox import wait_until
+
+# A request that the proxy alone serves may fail only this long after a change.
+BOUND_S = (FALL + RISE) * INTERVAL_S + 2
+# The proxy alone counts as serving unless one of its requests fails within this time.
+WINDOW_S = 1
+SETTLE = f"wait {BOUND_S + 2 * WINDOW_S}"
+RATE = 8
+HOSTS = [f"10.20.0.{n}" for n in range(1, 5)]
+PATHS = "abc"
+
+
+def generate(seed: int, length: int) -> list[str]:
+    """Returns steps, each of which names a method of `Day` and its arguments."""
+    draw = random.Random(seed)
+    steps: list[str] = []
+    for _ in range(length):
+        path = f"path {draw.choice(PATHS)}"
+        edit = draw.choice([path, path, path, f"hosts {' '.join(draw.sample(HOSTS, draw.randint(1, 3)))}"])
+        process = draw.choice(["agent", "sync"])
+        steps += draw.choice(
+            [
+                [edit, "reload"],
+                [edit, "reload", draw.choice([path, "rewrite"])],
+                [edit],
+                [edit, "watchfire_reload"],
+                [edit, "rejected_reload"],
+                ["rollback", "reload"],
+                [f"mode {draw.choice(['640', '640', '644'])}", *draw.choice([[], [edit, "reload"]])],
+                [f"owner {draw.choice([0, TENANT_USER])}", *draw.choice([[], [edit, "reload"]])],
+                [f"toggle {draw.choice(['uses_variable', 'exceeds_quota'])}", edit, "reload"],
+                ["tenant_file"],
+                ["restart_proxies"],
+                [f"stop {process}", f"start {process}"],
+                [f"stop {process}", edit, "reload", "wait 1.5", "rewrite", f"start {process}"],
+                [f"origin {draw.choice(HOSTS)} {draw.choice([200, 503])}"],
+            ]
+        )
+        retirement = ["retire_unused", SETTLE, "restore_paths"]
+        steps += draw.choice([retirement, retirement, [f"retire {draw.choice(PATHS)}", SETTLE], ["wait 0.5"], []])
+    return steps
+
+
+class Day:
+    """Each of the `proxies` with Watchfire and alone, under equal traffic."""
+
+    def __init__(self, stack: contextlib.ExitStack, proxies: Sequence[str]) -> None:
+        self.edge = Edge(stack)
+        self.origins = {host: traffic.Origin(host) for host in HOSTS}
+        self.retired: set[str] = set()
+        for origin in self.origins.values():
+            origin.answer_probe = lambda head: 404 if head.split()[1].decode() in self.retired else None
+            stack.callback(origin.close)
+        self.version = Version()
+        self.loads = [self.version]
+        self.fronts: list[Front] = []
+        for proxy in proxies:
+            for has_watchfire in (True, False):
+                front = FRONTS[proxy](self.edge, 8000 + len(self.fronts), has_watchfire)
+                self.fronts.append(front)
+                front.write(self.version)
+                if has_watchfire:
+                    front.adopt(self.version)
+                front.start()
+        self.edge.configure('[tenants.default]\ninterval_min = "400ms"')
+        self.edge.start_agent()
+        self.wait_for_takeover()
+        self.failures: dict[Front, list[float]] = {front: [] for front in self.fronts}
+
+    def wait_for_takeover(self) -> None:
+        wait_until("the takeover", lambda: not any(front.checked_servers() for front in self.fronts[::2]), 0.2)
+
+    async def send_requests(self) -> None:
+        async def send(front: Front) -> None:
+            began = time.monotonic()
+            if not (await traffic.request(front.port, 0)).origin:
+                self.failures[front].append(began)
+
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                for front in self.fronts:
+                    tasks.create_task(send(front))
+                await asyncio.sleep(1 / RATE)
+
+    def play(self, steps: Sequence[str]) -> tuple[int, str] | None:
+        """Returns the number of steps that lead to the first violation, and its description."""
+        sending = asyncio.run_coroutine_threadsafe(self.send_requests(), traffic.loop)
+        self.edge.stack.callback(sending.cancel)
+        changed = time.monotonic()
+        for count, step in enumerate([*steps, SETTLE], start=1):
+            name, *arguments = step.split()
+            getattr(self, name)(*arguments)
+            if name != "wait":
+                changed = time.monotonic()
+            elif violation := self.find_violation(changed):
+                return count, violation
+        return None
+
+    def find_violation(self, changed: float) -> str | None:
+        for ours, alone in zip(self.fronts[::2], self.fronts[1::2], strict=True):
+            for failed in self.failures[ours]:
+                is_shared = any(abs(failed - other) <= WINDOW_S for other in self.failures[alone])
+                if changed + BOUND_S < failed < time.monotonic() - WINDOW_S and not is_shared:
+                    return f"{ours.name} failed a request {failed - changed:.1f} s after the last change"
+        return None
+
+    def repair(self) -> None:
+        """Ends every problem, after which Watchfire must replace the proxies' checks again."""
+        self.restore_paths()
+        for host in HOSTS:
+            self.origin(host, "200")
+        self.start("agent")
+        self.start("sync")
+        self.version = Version()
+        self.rewrite()
+        self.reload()
+        self.wait("1")
+        self.wait_for_takeover()
+
+    def edit(self, **changes: Any) -> None:
+        self.version = dataclasses.replace(self.version, **changes)
+        for front in self.fronts:
+            front.write(self.version)
+
+    def wait(self, seconds: str) -> None:
+        time.sleep(float(seconds))
+
+    def rewrite(self) -> None:
+        self.edit()
+
+    def path(self, letter: str) -> None:
+        self.edit(path=f"/health?{letter}")
+
+    def hosts(self, *hosts: str) -> None:
+        self.edit(hosts=hosts)
+
+    def toggle(self, field: str) -> None:
+        self.edit(**{field: not getattr(self.version, field)})
+
+    def rollback(self) -> None:
+        self.version = self.loads[-2:][0]
+        self.rewrite()
+
+    def mode(self, mode: str) -> None:
+        self.version = dataclasses.replace(self.version, mode=int(mode, 8))
+        for front in self.fronts:
+            front.file.chmod(self.version.mode)
+
+    def owner(self, user: str) -> None:
+        self.version = dataclasses.replace(self.version, owner=int(user))
+        for front in self.fronts:
+            os.chown(front.file, int(user), int(user))
+
+    def reload(self) -> None:
+        self.loads.append(self.version)
+        for front in self.fronts:
+            front.reload()
+
+    def rejected_reload(self) -> None:
+        self.edit(is_invalid=True)
+        for front in self.fronts:
+            front.reload(is_invalid=True)
+        self.edge.command("reload", "--loaded-by", "nginx")
+        self.edit(is_invalid=False)
+
+    def restart_proxies(self) -> None:
+        self.loads.append(self.version)
+        for front in self.fronts:
+            front.service.stop()
+            front.start()
+
+    def watchfire_reload(self) -> None:
+        self.edge.command("reload")
+
+    def services(self, process: str) -> list[Service]:
+        syncs = [front.sync for front in self.fronts[::2] if isinstance(front, Haproxy)]
+        return [self.edge.agent] if process == "agent" else syncs
+
+    def stop(self, process: str) -> None:
+        for service in self.services(process):
+            service.stop()
+
+    def start(self, process: str) -> None:
+        for service in self.services(process):
+            service.start()
+
+    def tenant_file(self) -> None:
+        """Lets a tenant define the loaded servers of the operator with a check that fails."""
+        text = "".join(
+            f'[[origin]]\nname = "shop/s{n}"\naddress = "{host}:8080"\nexpect = "204"\ninterval = "500ms"\n'
+            for n, host in enumerate(self.loads[-1].hosts)
+        )
+        replace_file(self.edge.config.parent / "origins.d/tenant.toml", text, owner=TENANT_USER)
+
+    def origin(self, host: str, status: str) -> None:
+        self.origins[host].status = self.origins[host].client_status = int(status)
+
+    def retire(self, letter: str) -> None:
+        self.retired.add(f"/health?{letter}")
+
+    def retire_unused(self) -> None:
+        loaded = self.loads[-1]
+        used = Haproxy.VARIABLE_PATH if loaded.uses_variable else loaded.path
+        self.retired = {f"/health?{letter}" for letter in PATHS} - {used}
+
+    def restore_paths(self) -> None:
+        self.retired = set()

@@ -1,0 +1,221 @@
+"""The proxy is the authority: it reports its loads, and its own check can object to a converted one."""
+
+import contextlib
+import socket
+import subprocess
+import time
+import unittest
+from pathlib import Path
+
+import traffic
+from day import Day
+from edge import TABLE, TENANT_USER, Edge, as_user
+from fronts import INTERVAL_S, Haproxy, Version
+from nginx_proxy import get
+from sandbox import wait_until
+
+
+def setUpModule():
+    if Path("/proc/self/uid_map").read_text().split()[2] == "1":
+        raise unittest.SkipTest("acting as other users needs root")
+
+
+class Case(unittest.TestCase):
+    def begin(self, proxy):
+        self.day = Day(self.enterContext(contextlib.ExitStack()), [proxy])
+        self.edge = self.day.edge
+        self.front = self.day.fronts[0]
+        return self.day
+
+    def wait_for(self, text, *command):
+        wait_until(f"{text} in {command}", lambda: text in self.edge.command(*command), 0.2)
+
+    def wait_for_own_checks(self, cause):
+        self.wait_for(cause, "status", "--all")
+        wait_until("HAProxy's own checks", lambda: len(self.front.checked_servers()) == 2)
+
+
+class Loads(Case):
+    def test_own_checks_run_exactly_while_the_loaded_check_is_unknown(self):
+        day = self.begin("haproxy")
+        day.edit(path="/health?b", mode=0o640)
+        day.reload()
+        self.wait_for_own_checks("does not know the loaded version")
+        day.mode("644")
+        day.wait_for_takeover()
+
+        day.toggle("uses_variable")
+        day.reload()
+        self.wait_for_own_checks("value of the variable HEALTH")
+        text = self.edge.config.read_text()
+        self.edge.config.write_text(text.replace('kind = "haproxy"', 'kind = "haproxy"\nenv.HEALTH = "/health?env"'))
+        day.watchfire_reload()
+        day.wait_for_takeover()
+
+        day.stop("agent")
+        day.reload()
+        day.rewrite()
+        day.start("agent")
+        self.wait_for_own_checks("does not know the loaded version")
+
+    def test_a_reload_a_staged_edit_and_a_tenant_resume_no_check(self):
+        day = self.begin("haproxy")
+        day.toggle("exceeds_quota")
+        day.reload()
+        self.wait_for("other tenants are not affected", "status")
+        day.tenant_file()
+        self.wait_for("tenant.toml", "status")
+        day.path("b")
+        day.watchfire_reload()
+        self.assertEqual(day.origins["10.20.0.1"].probes["/health?b"], 0)
+        self.assertNotRegex(self.front.sync.log.read_text(), "enabled HAProxy's own check.*shop")
+        day.reload()
+        self.wait_for("/health?b", "why", "shop/s0")
+
+    def test_a_dry_run_reports_loads(self):
+        day = self.begin("haproxy")
+        self.front.sync.command = [*self.front.sync.command, "--dry-run"]
+        self.front.sync.restart()
+        day.hosts("10.20.0.1", "10.20.0.2", "10.20.0.3")
+        day.reload()
+        self.wait_for("shop/s2", "table", "dump")
+
+    def test_only_a_load_that_nginx_accepts_applies(self):
+        day = self.begin("nginx")
+        self.wait_for("matches 2 of 2", "doctor")
+        day.hosts("10.20.0.1", "10.20.0.3")
+        day.rejected_reload()
+        day.watchfire_reload()
+        self.assertNotIn("10.20.0.3", self.edge.command("table", "dump"))
+        day.reload()
+        self.wait_for("web/10.20.0.3", "table", "dump")
+
+    def test_envoy_reports_the_loads_of_a_cluster_file(self):
+        day = self.begin("envoy")
+        self.wait_for("matches 2 of 2", "doctor")
+        day.hosts("10.20.0.1", "10.20.0.3")
+        day.rejected_reload()
+        day.watchfire_reload()
+        self.assertNotIn("10.20.0.3", self.edge.command("table", "dump"))
+        day.reload()
+        self.wait_for("api/10.20.0.3", "table", "dump")
+
+    def test_an_invalid_or_untrusted_message_is_counted_and_changes_nothing(self):
+        day = self.begin("nginx")
+        self.wait_for("matches 2 of 2", "doctor")
+        day.hosts("10.20.0.1", "10.20.0.3")
+        time.sleep(0.1)
+        now_ms = time.time_ns() // 1_000_000
+        hello = b"hello\tnginx\ttest\t\n\0"
+        load = hello + f"load\t{self.front.file}\t{now_ms} {now_ms}\n".encode()
+        rejected = [(TENANT_USER, load), (0, load + b"load\tx\tnever\n"), (0, load + b"\xff"), (0, b"x" * 9000)]
+        for user, message in rejected:
+            command = [*as_user(user), "socat", "-t5", "-", f"UNIX-CONNECT:{TABLE}.link"]
+            subprocess.run(command, input=message + b"\0", capture_output=True, check=False)
+        self.assertEqual(self.edge.status()["counters"]["integration_messages_rejected"], len(rejected))
+        self.assertNotIn("10.20.0.3", self.edge.command("table", "dump"))
+        with socket.socket(socket.AF_UNIX) as root:
+            root.connect(f"{TABLE}.link")
+            root.sendall(load + b"\0")
+            self.wait_for("web/10.20.0.3", "table", "dump")
+
+
+# The agent converts a copy of HAProxy's file, in which each backend has one of these replacements.
+CORRUPTIONS = {
+    "path": ("/health?role", "/health?other"),
+    "port": ("check port 8080", "check port 8081"),
+    "host": ("role.test", "other.test"),
+    "status": ("status 200,202", "status 200,429"),
+}
+
+
+class WrongConversions(Case):
+    def start(self, answers, *init_options):
+        """`answers` has the statuses with which each origin answers the right check and a wrong one."""
+        self.edge = Edge(self.enterContext(contextlib.ExitStack()))
+        self.answers = answers
+        for index in range(2):
+            for port in (8080, 8081):
+                origin = traffic.Origin(f"10.20.0.{index + 1}", port)
+                origin.answer_probe = lambda head, n=index, p=port: self.answers[n][p == 8081 or b"other" in head]
+                self.addCleanup(origin.close)
+        self.front = Haproxy(self.edge, 8000, True)
+        self.front.write(Version())
+        right = wrong = self.front.render(Version()).partition("listen")[0]
+        self.ports = range(8000, 8000 + len(CORRUPTIONS))
+        for port, (name, replacement) in zip(self.ports, CORRUPTIONS.items(), strict=True):
+            text = f"listen {name}\n bind 127.0.0.1:{port}\n balance roundrobin\n option httpchk\n"
+            text += " http-check send meth GET uri /health?role hdr Host role.test\n http-check expect status 200,202\n"
+            text += "".join(f" server s{n} 10.20.0.{n}:8080 check port 8080 inter 500 fall 2\n" for n in (1, 2))
+            right += text
+            wrong += text.replace(*replacement)
+        self.front.file.write_text(right)
+        (self.edge.home / "wrong.cfg").write_text(wrong)
+        self.edge.init(*init_options, "--from", self.edge.home / "wrong.cfg")
+        self.front.start()
+        self.front.sync.start()
+
+    def wait_for_disputes(self, count):
+        def disputes():
+            return sum(len(integration["disputes"]) for integration in self.edge.status()["integrations"])
+
+        wait_until(f"{count} disputes", lambda: disputes() == count, 0.3)
+
+    def reached(self):
+        responses = [get(port) for port in self.ports for _ in range(2)]
+        return {body if status == 200 else status for status, body, _ in responses}
+
+    def count_replaced(self):
+        return sum(server.check == "disabled" for server in self.front.instance.servers().values())
+
+    def test_no_request_fails_when_watchfire_starts_with_a_wrong_snapshot(self):
+        self.start([(202, 404)] * 2)
+        clients = [self.enterContext(traffic.clients(port, 20)) for port in self.ports]
+        self.edge.start_agent()
+        # A snapshot's verdict of another port never applies, so three backends remain.
+        self.wait_for_disputes(6)
+        self.assertEqual([failure for client in clients for failure in client.failures], [])
+        for command in (["status", "--all"], ["doctor"], ["why", "path/s1"]):
+            text = " ".join(self.edge.command(*command).split())
+            self.assertRegex(text, r"path/s1 passes \(L7OK\), but the verdict is down.*watchfire check path/s1")
+
+        snapshot = next(self.edge.config.parent.glob("origins.d/*.toml"))
+        snapshot.write_text(snapshot.read_text().replace("rise = 2", "rise = 3"))
+        wait_until("the edited snapshot", lambda: self.count_replaced() == 6)
+
+    def test_no_replica_stays_up(self):
+        self.start([(200, 200), (429, 200)], "--follow")
+        self.edge.start_agent()
+        self.wait_for_disputes(4)
+        self.assertEqual(self.reached(), {"10.20.0.1:8080"})
+        self.answers.reverse()
+        wait_until("the failover", lambda: self.reached() == {"10.20.0.2:8080"}, 0.1)
+        self.wait_for_disputes(4)
+        self.assertNotIn("disabled HAProxy's own check", self.front.sync.log.read_text())
+
+    def test_a_later_difference_ends_with_the_first_own_probe(self):
+        self.start([(200, 200)] * 2, "--follow")
+        self.edge.start_agent()
+        wait_until("the agreement", lambda: self.count_replaced() == 8)
+        self.answers = [(202, 404)] * 2
+        self.wait_for("8 down", "status")
+        began = time.monotonic()
+        wait_until("the recovery", lambda: not self.count_replaced() and 503 not in self.reached())
+        self.assertLess(time.monotonic() - began, 2 * INTERVAL_S + 2)
+        self.wait_for_disputes(8)
+        self.answers = [(200, 200)] * 2
+        wait_until("the new agreement", lambda: self.count_replaced() == 8)
+        self.wait_for_disputes(0)
+
+    def test_an_agreement_outlasts_restarts(self):
+        self.start([(200, 200)] * 2, "--follow")
+        self.edge.start_agent()
+        state = Path("/var/lib/watchfire")
+        wait_until("the record", lambda: any(len(file.read_text().split()) == 10 for file in state.glob("*.link-*json")))
+        self.front.sync.stop()
+        self.edge.agent.restart()
+        # Without its own probes, HAProxy cannot agree again.
+        self.front.file.write_text(self.front.file.read_text().replace("inter 500", "inter 1d"))
+        self.front.reload()
+        self.front.sync.start()
+        wait_until("the takeover", lambda: self.count_replaced() == 8)
