@@ -395,5 +395,12 @@ pub(crate) const SYNC_PROCESSES: usize = 32;
 /// the oldest link of that class is closed.
 pub(crate) const LINKS: usize = 64;
 
+/// Time for which the addresses that an integration has announced stay in use after it or the agent has
+/// stopped. The agent then resolves the host names itself.
+pub(crate) const ANNOUNCEMENT_RETENTION: Duration = Duration::from_secs(60);
+
+/// Time for which the agent waits for the announcement of a new host name before it resolves the name.
+pub(crate) const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(3);
+
 /// Maximum size of the reports of one integration, in bytes. A message that exceeds it is rejected.
 pub(crate) const LINK_STATE_BYTES: usize = 128 << 20;

@@ -46,14 +46,21 @@ groups:
       # A live member that is not scraped still probes, so the sum is incomplete without it.
       - alert: WatchfireCoverageLost
         expr: |
-          sum by (pop) (watchfire_checks_probed) < max by (pop) (watchfire_checks - watchfire_checks_denied)
+          (
+            sum by (pop) (watchfire_checks_probed) < max by (pop) (watchfire_checks - watchfire_checks_denied)
+            or sum by (pop) (watchfire_checks_probed - watchfire_checks_announced_probed or watchfire_checks_probed)
+              < max by (pop) (watchfire_checks - watchfire_checks_denied - watchfire_checks_announced)
+          )
           unless max by (pop) (watchfire_members{state="alive"}) > count by (pop) (watchfire_checks_probed)
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "Some checks in POP {{ $labels.pop }} are not being probed by any agent."
+      # The addresses that the proxies announce can differ between agents, so their checks do not count.
       - alert: WatchfireProbedTwice
-        expr: sum by (pop) (watchfire_checks_probed) > max by (pop) (watchfire_checks)
+        expr: |
+          sum by (pop) (watchfire_checks_probed - watchfire_checks_announced_probed or watchfire_checks_probed)
+            > max by (pop) (watchfire_checks - watchfire_checks_announced or watchfire_checks)
         for: 5m
         labels: { severity: ticket }
         annotations:

@@ -167,6 +167,27 @@ tests:
         exp_alerts:
           - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "page", "socket": "/run/admin.sock"}
             exp_annotations: { summary: "The sync process at a:9946 no longer applies verdicts to the HAProxy at /run/admin.sock." }
+  - name: each agent has another announced address
+    interval: 1m
+    input_series:
+      - series: 'watchfire_checks{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_checks_probed{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_checks_announced{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_checks_announced_probed{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_checks{instance="b:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_checks_probed{instance="b:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_checks_announced{instance="b:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_checks_announced_probed{instance="b:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+    alert_rule_test:
+      - { eval_time: 15m, alertname: WatchfireProbedTwice, exp_alerts: [] }
   - name: WatchfireCheckDisputed
     interval: 1m
     input_series:

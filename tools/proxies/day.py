@@ -11,7 +11,7 @@ from typing import Any
 
 import traffic
 from edge import TENANT_USER, Edge, Service, replace_file
-from fronts import FALL, FRONTS, INTERVAL_S, RISE, Front, Haproxy, Version
+from fronts import FALL, FRONTS, INTERVAL_S, ORIGIN_PORT, RISE, Front, Haproxy, Version
 from sandbox import wait_until
 
 # A request that the proxy alone serves may fail only this long after a change.
@@ -58,14 +58,13 @@ def generate(seed: int, length: int) -> list[str]:
 class Day:
     """Each of the `proxies` with Watchfire and alone, under equal traffic."""
 
+    first_version = Version()
+
     def __init__(self, stack: contextlib.ExitStack, proxies: Sequence[str]) -> None:
         self.edge = Edge(stack)
-        self.origins = {host: traffic.Origin(host) for host in HOSTS}
         self.retired: set[str] = set()
-        for origin in self.origins.values():
-            origin.answer_probe = lambda head: 404 if head.split()[1].decode() in self.retired else None
-            stack.callback(origin.close)
-        self.version = Version()
+        self.origins = {host: self.start_origin(host, ORIGIN_PORT) for host in HOSTS}
+        self.version = self.first_version
         self.loads = [self.version]
         self.fronts: list[Front] = []
         for proxy in proxies:
@@ -75,11 +74,22 @@ class Day:
                 front.write(self.version)
                 if has_watchfire:
                     front.adopt(self.version)
-                front.start()
+        self.prepare()
+        for front in self.fronts:
+            front.start()
         self.edge.configure('[tenants.default]\ninterval_min = "400ms"')
         self.edge.start_agent()
         self.wait_for_takeover()
         self.failures: dict[Front, list[float]] = {front: [] for front in self.fronts}
+
+    def prepare(self) -> None:
+        """Runs before the first process starts."""
+
+    def start_origin(self, host: str, port: int) -> traffic.Origin:
+        origin = traffic.Origin(host, port)
+        origin.answer_probe = lambda head: 404 if head.split()[1].decode() in self.retired else None
+        self.edge.stack.callback(origin.close)
+        return origin
 
     def wait_for_takeover(self) -> None:
         wait_until("the takeover", lambda: not any(front.checked_servers() for front in self.fronts[::2]), 0.2)
@@ -125,7 +135,7 @@ class Day:
             self.origin(host, "200")
         self.start("agent")
         self.start("sync")
-        self.version = Version()
+        self.version = self.first_version
         self.rewrite()
         self.reload()
         self.wait("1")

@@ -59,6 +59,8 @@ class Service:
 class Edge:
     """The server's files and its agent. The sandbox must run as root."""
 
+    state_dir = Path("/var/lib/watchfire")
+
     def __init__(self, stack: contextlib.ExitStack) -> None:
         self.stack = stack
         self.home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
@@ -70,6 +72,7 @@ class Edge:
             os.chown(f"{directory}/watchfire", AGENT_USER, AGENT_USER)
         if not subprocess.check_output(["ip", "link", "show", "type", "bridge"]):
             lines = "link add lan up type bridge\naddress add 192.0.2.1/24 dev lan\nroute add local 10.20.0.0/16 dev lo"
+            lines += "\naddress add fd01::1/64 dev lan nodad\nroute add local fd20::/64 dev lo"
             subprocess.run(["ip", "-batch", "-"], input=lines, text=True, check=True)
         # The agent's user may be unable to enter the build directory.
         self.program = Path(shutil.copy(WATCHFIRE, self.home))

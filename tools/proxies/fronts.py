@@ -1,9 +1,11 @@
 """Proxies that an operator configures through files, with Watchfire or alone, on an `Edge`."""
 
 import abc
+import csv
 import dataclasses
 import json
 import os
+import re
 import signal
 import subprocess
 import textwrap
@@ -25,6 +27,8 @@ class Version:
     """The content of a proxy's configuration, in terms that all proxies share."""
 
     hosts: tuple[str, ...] = ("10.20.0.1", "10.20.0.2")
+    # Whether the host name PROXY.test replaces `hosts`. Each instance then uses its own port of the origins.
+    uses_name: bool = False
     path: str = "/health?a"
     # Whether HAProxy takes the path from its environment, so that `path` is only the default.
     uses_variable: bool = False
@@ -45,8 +49,10 @@ class Front(abc.ABC):
     def __init__(self, edge: Edge, port: int, has_watchfire: bool) -> None:
         self.edge = edge
         self.port = port
+        self.kind = type(self).__name__.lower()
+        self.named_port = port + 1000
         self.has_watchfire = has_watchfire
-        self.name = f"{type(self).__name__.lower()}-{port}"
+        self.name = f"{self.kind}-{port}"
         self.home = edge.home / self.name
         self.home.mkdir()
         self.file = self.home / self.file_name
@@ -58,6 +64,11 @@ class Front(abc.ABC):
     @abc.abstractmethod
     def reload(self, is_invalid: bool = False) -> None:
         """Makes the proxy load its files, which it rejects if `is_invalid` is set."""
+
+    def servers(self, version: Version) -> list[str]:
+        if version.uses_name:
+            return [f"{self.kind}.test:{self.named_port}"]
+        return [f"{host}:{ORIGIN_PORT}" for host in version.hosts]
 
     def write(self, version: Version) -> None:
         replace_file(self.file, self.render(version), version.mode, version.owner)
@@ -90,12 +101,14 @@ class Haproxy(Front):
 
     def render(self, version: Version) -> str:
         path = f'"${{HEALTH-{version.path}}}"' if version.uses_variable else version.path
+        line = " server-template s{} 4 {} resolvers dns init-addr none" if version.uses_name else " server s{} {}"
         return (
             f"global\n nbthread 1\n maxconn 200\n stats socket {self.home}/admin.sock mode 666 level admin\n"
+            + "resolvers dns\n parse-resolv-conf\n" * version.uses_name
             + haproxy_proxy.DEFAULTS
             + f"listen shop\n bind 127.0.0.1:{self.port}\n balance roundrobin\n option httpchk GET {path}\n"
             + f" timeout check 1s\n default-server inter {INTERVAL_S * 1000:.0f} rise {RISE} fall {FALL}\n"
-            + "".join(f" server s{n} {host}:{ORIGIN_PORT} check\n" for n, host in enumerate(version.hosts))
+            + "".join(line.format(*server) + " check\n" for server in enumerate(self.servers(version)))
             + " use_backend missing\n" * version.is_invalid
         )
 
@@ -121,7 +134,8 @@ class Haproxy(Front):
             self.instance.reload()
 
     def checked_servers(self) -> list[str]:
-        return [name for name, server in self.instance.servers("shop").items() if server.check == "enabled"]
+        rows = csv.DictReader(self.instance.command("show stat shop 4 -1").splitlines())
+        return [row["svname"] for row in rows if row["check_status"] and not row["status"].startswith("MAINT")]
 
 
 class Nginx(Front):
@@ -139,7 +153,7 @@ class Nginx(Front):
             + "http { access_log off;\n"
             + "".join(f"{name}_temp_path temp;" for name in nginx_proxy.TEMP_PATHS)
             + "watchfire;" * self.has_watchfire
-            + f"upstream web {{ {''.join(f'server {host}:{ORIGIN_PORT};' for host in version.hosts)} }}\n"
+            + f"upstream web {{ {''.join(f'server {server};' for server in self.servers(version))} }}\n"
             + f"server {{ listen 127.0.0.1:{self.port}; location / {{ proxy_pass http://web; }} }}\n"
             # Only the master notices that it cannot bind this address.
             + "server { listen 192.0.2.99:80; }\n" * version.is_invalid
@@ -182,10 +196,11 @@ class Envoy(Front):
         self.service = edge.service(self.name, command, modules)
 
     def render(self, version: Version) -> str:
-        hosts = envoy_proxy.assignment([f"{host}:{ORIGIN_PORT}" for host in version.hosts], "api")
+        hosts = envoy_proxy.assignment(self.servers(version), "api")
         return (
             f'resources:\n- "@type": {envoy_proxy.TYPES}envoy.config.cluster.v3.Cluster\n  name: api\n'
             f"  load_assignment: {json.dumps(hosts)}\n"
+            + "  type: STRICT_DNS\n  dns_lookup_family: ALL\n  dns_refresh_rate: 0.5s\n" * version.uses_name
             + "  per_connection_buffer_limit_bytes: many\n" * version.is_invalid
             + textwrap.indent(self.check_lines, "  ")
         )
@@ -196,7 +211,9 @@ class Envoy(Front):
         os.chown(self.file, version.owner, version.owner)
 
     def adopt(self, version: Version) -> None:
-        self.check_lines = self.edge.init("--follow", "--from", self.file)["proxy_lines"]
+        lines = self.edge.init("--follow", "--from", self.file)["proxy_lines"]
+        # As these lines advise, a cluster without outlier detection does not gain it.
+        self.check_lines = re.sub(r"outlier_detection:\n.*\n", "", lines)
         self.write(version)
 
     def reload(self, is_invalid: bool = False) -> None:

@@ -22,12 +22,14 @@ if __name__ == "__main__":
     sandbox.enter()
 
 import day
+import dns_day
 from fronts import FRONTS
 
 
 def play_here(proxies: Sequence[str], steps: Sequence[str]) -> dict[str, Any] | None:
     with contextlib.ExitStack() as stack:
-        world = day.Day(stack, proxies)
+        has_names = any(step.startswith(("dns", "count_probes")) for step in steps)
+        world = (dns_day.DnsDay if has_names else day.Day)(stack, proxies)
         if violation := world.play(steps):
             for log in sorted(world.edge.home.glob("*.log")):
                 print(f"--- {log.name}\n{log.read_text()[-4000:]}", file=sys.stderr)
@@ -60,6 +62,8 @@ def shorten(proxies: Sequence[str], failure: Any) -> Any:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--proxies", nargs="+", choices=FRONTS, default=["haproxy", "nginx"])
+    parser.add_argument("--dns", action="store_true", help="use host names, and change their DNS answers")
+    parser.add_argument("--count-probes", action="store_true", help="also compare the probes; needs spare CPU time")
     parser.add_argument("--first-seed", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=3, help="the number of sequences")
     parser.add_argument("--length", type=int, default=8, help="the number of operations in a sequence")
@@ -74,7 +78,8 @@ def main() -> int:
         return int(bool(failure))
 
     def run_seed(seed: int) -> Any:
-        failure = play(args.proxies, day.generate(seed, args.length))
+        steps = (dns_day.generate if args.dns else day.generate)(seed, args.length)
+        failure = play(args.proxies, steps + ["count_probes"] * args.count_probes)
         print(f"seed {seed}: {failure['violation'] if failure else 'passed'}", file=sys.stderr, flush=True)
         return failure and {"seed": seed} | (failure if args.no_shorten else shorten(args.proxies, failure))
 

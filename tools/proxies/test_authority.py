@@ -15,12 +15,11 @@ from nginx_proxy import get
 from sandbox import wait_until
 
 
-def setUpModule():
-    if Path("/proc/self/uid_map").read_text().split()[2] == "1":
-        raise unittest.SkipTest("acting as other users needs root")
-
-
 class Case(unittest.TestCase):
+    def setUp(self):
+        if Path("/proc/self/uid_map").read_text().split()[2] == "1":
+            self.skipTest("acting as other users needs root")
+
     def begin(self, proxy):
         self.day = Day(self.enterContext(contextlib.ExitStack()), [proxy])
         self.edge = self.day.edge
@@ -210,7 +209,7 @@ class WrongConversions(Case):
     def test_an_agreement_outlasts_restarts(self):
         self.start([(200, 200)] * 2, "--follow")
         self.edge.start_agent()
-        state = Path("/var/lib/watchfire")
+        state = self.edge.state_dir
         wait_until("the record", lambda: any(len(file.read_text().split()) == 10 for file in state.glob("*.link-*json")))
         self.front.sync.stop()
         self.edge.agent.restart()

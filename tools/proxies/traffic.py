@@ -3,6 +3,7 @@
 import asyncio
 import collections
 import contextlib
+import ipaddress
 import socket
 import socketserver
 import struct
@@ -38,6 +39,7 @@ class Origin:
         self.denied: set[str] = set()
         # The number of probes for each path, including its query.
         self.probes: collections.Counter[str] = collections.Counter()
+        self.probe_times: list[float] = []
         self.requests = 0
         self.last_request_ns = 0
         if listener:
@@ -62,6 +64,7 @@ class Origin:
                 is_probe = path.partition("?")[0] == "/health"
                 if is_probe:
                     self.probes[path] += 1
+                    self.probe_times.append(time.monotonic())
                 else:
                     self.requests += 1
                     self.last_request_ns = time.monotonic_ns()
@@ -172,18 +175,26 @@ def addresses(origins: Sequence[Origin]) -> set[str]:
     return {origin.address for origin in origins}
 
 
+def name_server(
+    hosts: Callable[[], Sequence[str]], address: str = "127.0.0.1"
+) -> contextlib.AbstractContextManager[None]:
+    """Answers every query with the current `hosts`, and a TTL of one second."""
+    return zone_server(lambda label: (1, hosts()), address)
+
+
 @contextlib.contextmanager
-def name_server(hosts: Callable[[], Sequence[str]], address: str = "127.0.0.1") -> Iterator[None]:
-    """Answers every A query with the current `hosts`, and a TTL of one second."""
+def zone_server(resolve: Callable[[str], tuple[int, Sequence[str]]], address: str = "127.0.0.1") -> Iterator[None]:
+    """Answers with the TTL and the addresses that `resolve` returns for the first label of a name."""
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             query, server = self.request
             question = query[12 : query.index(0, 12) + 5]
-            answers = hosts() if question[-4:-2] == b"\0\1" else []
+            kind = question[-3]
+            ttl, hosts = resolve(question[1 : 1 + question[0]].decode().lower())
+            answers = [ipaddress.ip_address(host).packed for host in hosts if kind == (28 if ":" in host else 1)]
             header = query[:2] + struct.pack("!5H", 0x8580, 1, len(answers), 0, 0)
-            record = struct.pack("!3HIH", 0xC00C, 1, 1, 1, 4)
-            records = b"".join(record + socket.inet_aton(host) for host in answers)
+            records = b"".join(struct.pack("!3HIH", 0xC00C, kind, 1, ttl, len(ip)) + ip for ip in answers)
             server.sendto(header + question + records, self.client_address)
 
     with socketserver.UDPServer((address, 53), Handler) as server:

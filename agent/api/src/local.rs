@@ -15,6 +15,12 @@ pub struct LocalStatus {
     pub unreachable: Vec<String>,
     /// True if this server reaches no origin while other members do. `/reachable` then returns 503.
     pub cut_off: bool,
+    /// The number of checks of the local proxies' addresses, which can differ between members.
+    #[serde(default)]
+    pub checks_announced: usize,
+    /// The number of those checks that this agent probes.
+    #[serde(default)]
+    pub checks_announced_probed: usize,
 }
 
 /// An origin with a check that is Down in this server's table only.

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use toml::{Spanned, Table};
+pub use watchfire_host::dns::AddressFamily;
 
 use crate::limits::PROXY_SOURCES;
 use crate::proxy_source::{PoolTemplate, parse_pool_templates};
 use crate::source::{ConfigError, Source};
 
 /// A proxy whose configuration the agent can convert.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "the variants are the programs' names")]
 #[non_exhaustive]
@@ -24,11 +25,12 @@ pub enum Proxy {
 }
 
 impl Proxy {
+    /// Every proxy.
+    pub const ALL: &[Self] = &[Self::Haproxy, Self::Nginx, Self::Envoy, Self::Varnish];
+
     /// Returns the proxy whose [`key`](Self::key) is `key`.
     pub fn from_key(key: &str) -> Option<Self> {
-        [Self::Haproxy, Self::Nginx, Self::Envoy, Self::Varnish]
-            .into_iter()
-            .find(|proxy| proxy.key() == key)
+        Self::ALL.iter().copied().find(|proxy| proxy.key() == key)
     }
 
     /// Returns the user as whom the packaged integration reports to the agent.
@@ -129,7 +131,7 @@ pub(crate) struct RawFollowed {
     /// - Example: `"/run/haproxy/admin.sock"`
     socket: Option<String>,
     /// The name or ID of the user as whom the proxy's integration runs. The agent accepts reports of
-    /// loads only from this user, from root and from its own user. nginx reports as the user of its
+    /// loads and addresses only from this user, from root and from its own user. nginx reports as the user of its
     /// master process.
     ///
     /// - Type: string

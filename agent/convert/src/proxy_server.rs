@@ -1,5 +1,7 @@
 //! A server as the running proxy presents it to its integration.
 
+use watchfire_config::followed::AddressFamily;
+
 /// The names and addresses by which an integration matches a server to an origin.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -29,6 +31,10 @@ pub struct ProxyServer {
     pub lacks_socket: bool,
     /// The environment variables that affect the check, and were assumed not to be set.
     pub guessed_variables: Vec<String>,
+    /// The addresses of the host name that the proxy uses.
+    pub family: AddressFamily,
+    /// Whether the integration cannot tell which addresses belong to this server's host name.
+    pub hides_addresses: bool,
 }
 
 impl ProxyServer {

@@ -191,6 +191,10 @@ const _: () = assert!(PEERS_ASKED <= PEERS_CALLED);
 pub const SET_BUCKETS: usize = 64;
 const _: () = assert!(SET_BUCKETS.is_power_of_two() && SET_BUCKETS <= u64::BITS as usize);
 
+/// Maximum number of newly announced addresses per second that an agent probes at once. Further
+/// addresses are probed within the first-probe window.
+pub const NEW_ADDRESSES_PER_S: u32 = 64;
+
 /// Maximum number of its own previous check sets that an agent remembers. At the limit, the oldest
 /// set is forgotten.
 pub const SETS_OWN: usize = 8;

@@ -1,6 +1,7 @@
 //! Passes inputs to the POP core, and turns the core's outputs into effects. Updates of the verdict
 //! table are not effects; the host writes them immediately.
 
+mod addresses;
 mod causes;
 mod convert;
 mod deprecated;
@@ -21,17 +22,17 @@ use watchfire_core::prefetch::BATCH;
 use watchfire_core::query::TooManyQueries;
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
 use watchfire_probe_core::crowd::ThrottledDestinations;
-use watchfire_probe_core::engine::{self, Inherited};
+use watchfire_probe_core::engine;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_table::{Storage, Writer};
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
-use self::convert::{inherited_from_carried, to_core_report};
+use self::convert::to_core_report;
 pub use self::local::LocalCounters;
 use crate::dns::demand::{NameDemand, NameDemands};
 use crate::effect::{Effect, ProbeEffect};
 use crate::local::LocalView;
-use crate::origins::addresses::failover::opinion_report;
+use crate::origins::addresses::opinion_report;
 use crate::origins::catalogue;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
@@ -51,6 +52,8 @@ pub struct Host<H: Storage> {
     probes: Probes,
     demands: NameDemands,
     local: LocalView,
+    /// The announced checks to whose addresses this server has no route.
+    unroutable: BTreeSet<CheckId>,
     causes: causes::CauseCounts,
     out: VecDeque<Effect>,
 }
@@ -67,6 +70,7 @@ impl<H: Storage> Host<H> {
             probes: Probes::default(),
             demands: NameDemands::default(),
             local: LocalView::default(),
+            unroutable: BTreeSet::new(),
             causes: causes::CauseCounts::default(),
             out: VecDeque::new(),
         };
@@ -137,24 +141,9 @@ impl<H: Storage> Host<H> {
         self.apply_origin_change(now, change);
     }
 
-    /// Applies `change` like [`configure_origins`](Self::configure_origins). Returns the checks
-    /// that were removed, including the per-address checks of origins with `addresses = "each"`.
-    pub fn apply_origin_change(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
-        let expanded = self.publisher.expand_templates(change);
-        let change = expanded.as_ref().unwrap_or(change);
-        self.apply_expanded_change(now, change);
-        change.checks_removed.clone()
-    }
-
     /// See [`Node::record_load_time`].
     pub fn record_load_time(&mut self, now: Time, took: Duration) {
         self.node.record_load_time(now, took);
-    }
-
-    /// Removes and returns the origins that have begun to lack address entries, because all origins
-    /// together have reached [`ENTRIES_PER_AGENT`](crate::per_address::ENTRIES_PER_AGENT).
-    pub fn take_truncated_origins(&mut self) -> Vec<Arc<str>> {
-        self.publisher.take_truncated_origins()
     }
 
     /// Applies `change`, in which checks with `addresses = "each"` have already been expanded into
@@ -466,24 +455,19 @@ impl<H: Storage> Host<H> {
                 generation,
                 inherit,
                 first,
-            } => Effect::Probe(ProbeEffect::Start {
-                check,
-                spec: self.catalogue().unpack_spec(check)?,
-                tenant: self.tenant_of(check),
-                generation,
-                inherited: match inherit {
-                    Some(known) => Some(Inherited {
-                        verdict: known.verdict,
-                        contrary: known.contrary,
-                        passing: false,
-                    }),
-                    None => self
-                        .publisher
-                        .oldest_carried_verdict(check)
-                        .map(inherited_from_carried),
-                },
-                first,
-            }),
+            } => {
+                let (inherited, first) = self.plan_start(now, check, inherit, first);
+                let spec = self.catalogue().unpack_spec(check)?;
+                let tenant = self.tenant_of(check);
+                Effect::Probe(ProbeEffect::Start {
+                    check,
+                    spec,
+                    tenant,
+                    generation,
+                    inherited,
+                    first,
+                })
+            }
             Output::Resolve { .. } => return None,
             Output::Stop { check } => Effect::Probe(ProbeEffect::Stop(check)),
             Output::Attend { check } => Effect::Probe(ProbeEffect::Attend(check)),

@@ -34,7 +34,10 @@ static void *run_thread(void *unused) {
         results_run_timer(watchfire_now_ns());
         bool has_reported = logger_send_report();
         uint64_t heartbeat_ns = pools_send_heartbeats(watchfire_now_ns());
-        tables_poll_links(watchfire_now_ns());
+        if (watchfire_now_ns() >= tables_links_due_ns()) {
+            pools_announce();
+            tables_poll_links(watchfire_now_ns());
+        }
         uint64_t work_ns = earlier(results_timer_due_ns(), tables_links_due_ns());
         uint64_t due_ns = wakes_at_ns = earlier(work_ns, heartbeat_ns);
         pthread_mutex_unlock(&lock);
@@ -113,7 +116,7 @@ void *envoy_dynamic_module_on_health_checker_session_new(void *config, void *env
     if (host) {
         results_add_host(host, watchfire_now_ns());
     }
-    pthread_mutex_unlock(&lock);
+    unlock_and_reschedule();
     return host;
 }
 

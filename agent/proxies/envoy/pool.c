@@ -17,6 +17,10 @@
 #define EVALUATION_GAP_MAX_NS (1000 * MILLISECOND_NS)
 #define UNMATCHED_SCAN_GAP_NS (1000 * MILLISECOND_NS)
 #define HEARTBEAT_INTERVAL_NS (2 * SECOND_NS)
+/* The agent checks 64 addresses of a name. The others replace denied ones, and reveal the excess. */
+#define ANNOUNCED_HOSTS_MAX 128
+/* The time in which a restarted agent receives the announcements again. */
+#define RECONNECTION_NS (5 * SECOND_NS)
 #define UNMATCHED_LISTED_MAX 20
 #define UNMATCHED_ADDRESS_BYTES_MAX 64
 
@@ -47,6 +51,32 @@ uint64_t pools_send_heartbeats(uint64_t now_ns) {
         tables_send_heartbeats(now_ns);
     }
     return due_ns;
+}
+
+static bool has_pending_announcements;
+
+static void request_announcement(struct pool *pool) {
+    pool->needs_announcement = has_pending_announcements = true;
+    tables_expedite_links();
+}
+
+void pools_announce(void) {
+    struct pool *pool = has_pending_announcements ? TAILQ_FIRST(&pools) : NULL;
+    for (; pool; pool = TAILQ_NEXT(pool, link)) {
+        if (!pool->needs_announcement || pool->successors) {
+            continue;
+        }
+        /* A server without an address announces that the cluster is empty. */
+        watchfire_server servers[ANNOUNCED_HOSTS_MAX] = {0};
+        size_t count = 0;
+        for (const struct host *host = LIST_FIRST(&pool->newest_first);
+             host && count < ANNOUNCED_HOSTS_MAX; host = LIST_NEXT(host, age_link)) {
+            servers[count++] = pool->servers[host->index];
+        }
+        table_announce(pool->table, pool->settings.cluster, servers, count ? count : 1);
+        pool->needs_announcement = false;
+    }
+    has_pending_announcements = false;
 }
 
 static bool is_same_cluster(const struct pool *a, const struct pool *b) {
@@ -81,10 +111,19 @@ struct pool *pool_new(envoy_buffer json) {
 
 void pool_free(struct pool *pool) {
     for (struct pool *newer = TAILQ_NEXT(pool, link); newer; newer = TAILQ_NEXT(newer, link)) {
-        newer->predecessors -= is_same_cluster(newer, pool);
+        if (is_same_cluster(newer, pool)) {
+            newer->predecessors--;
+            request_announcement(newer);
+        }
     }
     for (struct pool *older = TAILQ_FIRST(&pools); older != pool; older = TAILQ_NEXT(older, link)) {
-        older->successors -= is_same_cluster(older, pool);
+        if (is_same_cluster(older, pool)) {
+            older->successors--;
+            request_announcement(older);
+        }
+    }
+    if (!pool->predecessors && !pool->successors) {
+        table_announce(pool->table, pool->settings.cluster, NULL, 0);
     }
     TAILQ_REMOVE(&pools, pool, link);
     table_release(pool->table);
@@ -148,6 +187,8 @@ struct host *pool_add_host(struct pool *pool, void *envoy_session) {
         host->waits_until_ns = known ? known->waits_until_ns : until_ns;
     }
     LIST_INSERT_HEAD(find_bucket(host->address), host, bucket_link);
+    LIST_INSERT_HEAD(&pool->newest_first, host, age_link);
+    request_announcement(pool);
     return host;
 }
 
@@ -162,6 +203,8 @@ void pool_remove_host(struct host *host) {
     pool->serving -= host->reported != ENVOY_UNHEALTHY;
     envoy_dynamic_module_callback_health_checker_scheduler_delete(host->scheduler);
     LIST_REMOVE(host, bucket_link);
+    LIST_REMOVE(host, age_link);
+    request_announcement(pool);
     json_decref(host->found_origin);
     free(host);
 }
@@ -194,8 +237,7 @@ static bool match_host(struct host *host, const watchfire_table *table, uint64_t
     char name[WATCHFIRE_NAME_BYTES];
     bool is_matched = host->is_matched = watchfire_match(table, server, now_ns, name, NULL) > 0;
     if (!is_matched && server->origin.length == 0) {
-        json_t *found = table_find_by_host_name(pool->table, pool->settings.cluster, host->address,
-                                                pool->count == 1, now_ns);
+        json_t *found = table_find_by_host_name(pool->table, server, pool->count == 1, now_ns);
         host->found_origin = found;
         server->origin = (watchfire_name){json_string_value(found), json_string_length(found)};
         is_matched = found && watchfire_match(table, server, now_ns, name, NULL) > 0;
@@ -216,6 +258,10 @@ static void match_hosts(struct pool *pool, const watchfire_table *table, uint64_
         if ((is_unchanged && pool->hosts[i]->is_matched) || match_host(pool->hosts[i], table, now_ns)) {
             continue;
         }
+        if (pool->settings.keeps_removed_hosts && pool->hosts[i]->waits_until_ns) {
+            /* The agent is about to receive the announcement of this host. */
+            continue;
+        }
         digest += watchfire_hash(pool->servers[i].address.bytes, pool->servers[i].address.length);
         if (unmatched++ < UNMATCHED_LISTED_MAX) {
             length += (size_t)snprintf(list + length, sizeof list - length, "%s%.*s",
@@ -234,8 +280,9 @@ static void match_hosts(struct pool *pool, const watchfire_table *table, uint64_
         return;
     }
     log_line(ENVOY_WARNING, pool->settings.cluster,
-             "%zu of %zu hosts match no origin and are always healthy: %s%s", unmatched,
-             pool->count, list, unmatched > UNMATCHED_LISTED_MAX ? ", ..." : "");
+             "%zu of %zu hosts match no origin and are %s: %s%s", unmatched, pool->count,
+             pool->settings.keeps_removed_hosts ? "used only as a last resort" : "always healthy",
+             list, unmatched > UNMATCHED_LISTED_MAX ? ", ..." : "");
 }
 
 /* Returns whether `usable` hosts are enough for the pool rule, even if no host is drained. */
@@ -290,6 +337,38 @@ static void exclude_new_hosts(struct pool *pool, const watchfire_table *table, u
     }
 }
 
+/* Envoy keeps a host that DNS has removed until its check fails, which an unchecked host never
+ * would. Such a host is therefore excluded if the checked ones satisfy the pool rule, or if the pool
+ * has its usual number of usable hosts among the newer ones. */
+static void retire_unchecked_hosts(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
+    bool is_fresh = table && watchfire_fresh(table, now_ns, NULL);
+    size_t checked = 0, usable = 0, newer = 0;
+    for (size_t i = 0; i < pool->count; i++) {
+        char name[WATCHFIRE_NAME_BYTES];
+        struct host *host = pool->hosts[i];
+        host->is_checked = is_fresh && watchfire_match(table, &pool->servers[i], now_ns, name, NULL) > 0;
+        checked += host->is_checked;
+        usable += host->is_checked && pool->usages[i] == WATCHFIRE_USE;
+    }
+    if (!is_fresh || pool->announced_at_ns == UINT64_MAX) {
+        pool->announced_at_ns = is_fresh ? now_ns + RECONNECTION_NS : UINT64_MAX;
+    }
+    bool is_announced = now_ns >= pool->announced_at_ns;
+    pool->needs_polling |= is_fresh && !is_announced;
+    if (!pool->has_results || (checked && is_announced)) {
+        pool->usual_count = pool->has_results ? checked : pool->count;
+    }
+    bool has_enough = is_announced && !pool->is_in_panic && usable > 0 && is_enough(pool, usable);
+    for (const struct host *host = LIST_FIRST(&pool->newest_first); host;
+         host = LIST_NEXT(host, age_link)) {
+        if (!host->is_checked && (has_enough || newer >= pool->usual_count)) {
+            pool->usages[host->index] = WATCHFIRE_DO_NOT_USE;
+            pool->is_adjusted = true;
+        }
+        newer += pool->usages[host->index] == WATCHFIRE_USE;
+    }
+}
+
 void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     const watchfire_table *table = table_open(pool->table, now_ns);
     polled_chunks = 0;
@@ -328,6 +407,9 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     }
     pool->is_in_panic = is_in_panic;
     exclude_new_hosts(pool, table, now_ns);
+    if (pool->settings.keeps_removed_hosts) {
+        retire_unchecked_hosts(pool, table, now_ns);
+    }
     pool->is_dirty = true;
     pool->has_usable_host = false;
     for (size_t i = 0; i < pool->count && !pool->has_usable_host; i++) {

@@ -20,12 +20,15 @@ struct host {
     /* The position in the arrays of the pool. */
     size_t index;
     LIST_ENTRY(host) bucket_link;
+    LIST_ENTRY(host) age_link;
     /* The name that table_find_by_host_name returned, or NULL. */
     json_t *found_origin;
     /* Whether the host matches an origin without `found_origin`. */
     bool is_matched;
     /* The time until which this new host may wait for its first verdict, or 0. */
     uint64_t waits_until_ns;
+    /* Whether a running agent had an entry for the host at the last evaluation. */
+    bool is_checked;
 
     void *scheduler;
     enum check check;
@@ -49,6 +52,12 @@ struct pool {
     uint8_t *usages;
     size_t count;
     size_t capacity;
+    LIST_HEAD(host_list, host) newest_first;
+    bool needs_announcement;
+    /* The number of hosts at the start, or the last number of checked hosts other than 0. */
+    size_t usual_count;
+    /* The time from which a restarted agent should know all hosts, or UINT64_MAX without an agent. */
+    uint64_t announced_at_ns;
 
     /* The last evaluation, and the changes to the table and the hosts since then. */
     watchfire_tracker *tracker;
@@ -110,6 +119,9 @@ struct host *pools_find_host(const char *cluster, const char *address);
 
 /* Reports the matched hosts for `watchfire doctor` if that is due. Returns the next such time. */
 uint64_t pools_send_heartbeats(uint64_t now_ns);
+
+/* Announces the addresses of the pools whose hosts have changed. */
+void pools_announce(void);
 
 /* Applies the pool rule to all hosts, unless the last results are recent enough. */
 void pool_evaluate(struct pool *pool, uint64_t now_ns);

@@ -47,7 +47,8 @@ static bool parse_when_stale(struct settings *settings, const json_t *value) {
     return true;
 }
 
-bool normalize_address(const char *text, char address[ADDRESS_BYTES]) {
+/* Writes `text` to `address` in Envoy's notation. Returns false unless it is an IP and a port. */
+static bool normalize_address(const char *text, char address[ADDRESS_BYTES]) {
     const char *colon = strrchr(text, ':');
     if (!colon || colon[1] < '0' || colon[1] > '9') {
         return false;
@@ -116,6 +117,10 @@ static bool parse_key(struct settings *settings, const char *key, json_t *value)
     if (strcmp(key, "new_host_wait_seconds") == 0) {
         return parse_count(settings, key, value, SECONDS_MAX, &settings->new_host_wait_seconds);
     }
+    if (strcmp(key, "keeps_removed_hosts") == 0) {
+        settings->keeps_removed_hosts = json_is_true(value);
+        return json_is_boolean(value) || REJECT(settings, "`%s` must be true or false", key);
+    }
     if (strcmp(key, "when_stale") == 0) {
         return parse_when_stale(settings, value);
     }
@@ -136,7 +141,7 @@ static bool parse_key(struct settings *settings, const char *key, json_t *value)
     }
     return REJECT(settings, "unknown key `%.255s`; the keys are cluster, table, reports, "
                             "hold_seconds, new_host_wait_seconds, when_stale, at_least, "
-                            "share_percent, origin and origins", key);
+                            "share_percent, keeps_removed_hosts, origin and origins", key);
 }
 
 static bool parse_document(struct settings *settings, envoy_buffer json) {

@@ -20,6 +20,8 @@ struct settings {
     uint32_t hold_seconds;
     /* The longest time for which a new host without a verdict is unhealthy. */
     uint32_t new_host_wait_seconds;
+    /* Whether the cluster lacks `ignore_health_on_host_removal`. */
+    bool keeps_removed_hosts;
     /* The origin name of every host that `origins` does not list, or NULL. */
     const char *origin;
     /* Origin names by address, with each address in Envoy's notation. */
@@ -32,9 +34,6 @@ struct settings {
 bool settings_parse(struct settings *settings, envoy_buffer json);
 
 void settings_free(struct settings *settings);
-
-/* Writes `text` to `address` in Envoy's notation. Returns false unless it is an IP and a port. */
-bool normalize_address(const char *text, char address[ADDRESS_BYTES]);
 
 /* Describes the host at `address` for matching. The result borrows from both arguments. */
 watchfire_server settings_describe_host(const struct settings *settings, const char *address);

@@ -8,22 +8,13 @@
 #include <unistd.h>
 
 #include "log.h"
-#include "settings.h"
-
-/* The pause after a scan of the table, as a multiple of the scan's duration. */
-#define SCAN_PAUSE_FACTOR 200
-#define KEY_BYTES (WATCHFIRE_NAME_BYTES + 1 + ADDRESS_BYTES)
 
 struct table {
     LIST_ENTRY(table) link;
     size_t references;
     watchfire_lazy *handle;
     watchfire_link *agent;
-    /* The entries of origins with a host name, by CLUSTER/ADDRESS:PORT. The origins themselves
-     * have the key CLUSTER/:PORT. */
-    json_t *by_address;
-    uint64_t scanned_version;
-    uint64_t scan_at_ns;
+    watchfire_host_index *index;
     size_t hosts;
     size_t matched;
     char path[];
@@ -65,6 +56,7 @@ struct table *table_acquire(const char *path) {
         table->handle = watchfire_lazy_new(path, log_attempt, table->path);
         snprintf(integration_name, sizeof integration_name, "Envoy (process %d)", (int)getpid());
         table->agent = watchfire_link_new(table->handle, "envoy", integration_name, "");
+        table->index = watchfire_host_index_new();
         LIST_INSERT_HEAD(&tables, table, link);
     }
     table->references++;
@@ -76,7 +68,7 @@ void table_release(struct table *table) {
         LIST_REMOVE(table, link);
         watchfire_link_free(table->agent);
         watchfire_lazy_free(table->handle);
-        json_decref(table->by_address);
+        watchfire_host_index_free(table->index);
         free(table);
     }
 }
@@ -107,6 +99,11 @@ void tables_record_load(void) {
     links_due_ns = watchfire_now_ns() + LINK_BUSY_NS;
 }
 
+void tables_expedite_links(void) {
+    uint64_t due_ns = watchfire_now_ns() + LINK_BUSY_NS;
+    links_due_ns = due_ns < links_due_ns ? due_ns : links_due_ns;
+}
+
 void tables_record_check(void) {
     is_serving = true;
 }
@@ -116,9 +113,6 @@ uint64_t tables_links_due_ns(void) {
 }
 
 void tables_poll_links(uint64_t now_ns) {
-    if (now_ns < tables_links_due_ns()) {
-        return;
-    }
     bool is_busy = false;
     for (struct table *table = LIST_FIRST(&tables); table; table = LIST_NEXT(table, link)) {
         watchfire_link_report_load(table->agent, first_load_ms, last_load_ms, now_ns);
@@ -134,60 +128,15 @@ void tables_send_heartbeats(uint64_t now_ns) {
     }
 }
 
-/* Adds `name` to `by_address` if it is CLUSTER/HOSTNAME:PORT or CLUSTER/HOSTNAME:PORT/ADDRESS. */
-static void index_name(json_t *by_address, const char *name) {
-    char origin[WATCHFIRE_NAME_BYTES + 1], ip[ADDRESS_BYTES] = "", key[KEY_BYTES];
-    snprintf(origin, sizeof origin, "%s", name);
-    char *slash = strrchr(origin, '/');
-    if (slash && normalize_address(slash + 1, ip)) {
-        /* The entry has the port of the check, which can differ from the port of the host. */
-        *strrchr(ip, ':') = *slash = '\0';
-        slash = strrchr(origin, '/');
-    }
-    const char *port = slash ? strrchr(slash, ':') : NULL;
-    if (port) {
-        snprintf(key, sizeof key, "%.*s/%s%s", (int)(slash - origin), origin, ip, port);
-        json_object_set_new_nocheck(by_address, key, json_string_nocheck(name));
-    }
+void table_announce(struct table *table, const char *cluster, const watchfire_server *hosts,
+                    size_t count) {
+    watchfire_link_announce(table->agent, (watchfire_name){cluster, strlen(cluster)}, hosts, count);
 }
 
-/* Rebuilds `by_address` if the table has changed, unless the last scan was too recent. */
-static void scan(struct table *table, uint64_t now_ns) {
-    const watchfire_table *open = table_open(table, now_ns);
-    uint64_t version = watchfire_version(open, now_ns);
-    if (version == table->scanned_version || now_ns < table->scan_at_ns) {
-        return;
-    }
-    uint64_t began_ns = watchfire_now_ns();
-    json_t *by_address = json_object();
-    watchfire_cursor cursor = {0};
-    watchfire_answer answer;
-    char name[WATCHFIRE_NAME_BYTES + 1];
-    size_t length;
-    int result;
-    while ((result = watchfire_next(open, &cursor, now_ns, name, &length, &answer)) == 1) {
-        name[length] = '\0';
-        index_name(by_address, name);
-    }
-    if (result == 0) {
-        json_decref(table->by_address);
-        table->by_address = json_incref(by_address);
-        table->scanned_version = version;
-    }
-    json_decref(by_address);
-    table->scan_at_ns = began_ns + SCAN_PAUSE_FACTOR * (watchfire_now_ns() - began_ns);
-}
-
-json_t *table_find_by_host_name(struct table *table, const char *cluster, const char *address,
-                                bool is_only_host, uint64_t now_ns) {
-    scan(table, now_ns);
-    char key[KEY_BYTES];
-    snprintf(key, sizeof key, "%s/%s", cluster, address);
-    json_t *name = json_object_get(table->by_address, key);
-    const char *port = strrchr(address, ':');
-    if (!name && is_only_host && port) {
-        snprintf(key, sizeof key, "%s/%s", cluster, port);
-        name = json_object_get(table->by_address, key);
-    }
-    return json_incref(name);
+json_t *table_find_by_host_name(struct table *table, const watchfire_server *host, bool is_only_host,
+                                uint64_t now_ns) {
+    char name[WATCHFIRE_NAME_BYTES];
+    size_t length = watchfire_host_index_find(table->index, table_open(table, now_ns), host,
+                                              is_only_host, now_ns, name);
+    return length ? json_stringn_nocheck(name, length) : NULL;
 }

@@ -26,17 +26,21 @@ void table_count_hosts(struct table *table, size_t hosts, size_t matched);
 void tables_record_load(void);
 void tables_record_check(void);
 
-/* Exchanges messages with each table's agent, once tables_links_due_ns has passed. */
+/* Exchanges messages with each table's agent. Call it once tables_links_due_ns has passed. */
 void tables_poll_links(uint64_t now_ns);
 uint64_t tables_links_due_ns(void);
+void tables_expedite_links(void);
 
 /* Sends a heartbeat with the counted hosts to the agent of each table, and resets the counts. */
 void tables_send_heartbeats(uint64_t now_ns);
 
-/* Finds the entry of the host at `address` among the origins named CLUSTER/HOSTNAME:PORT, because
- * Envoy does not pass the host name. If `is_only_host`, such an origin matches even without an
- * entry for the address. Returns a new reference to the name, or NULL. The table must be open. */
-json_t *table_find_by_host_name(struct table *table, const char *cluster, const char *address,
-                                bool is_only_host, uint64_t now_ns);
+/* See watchfire_link_announce. */
+void table_announce(struct table *table, const char *cluster, const watchfire_server *hosts,
+                    size_t count);
+
+/* Returns a new reference to the name that watchfire_host_index_find finds, or NULL. The table must
+ * be open. */
+json_t *table_find_by_host_name(struct table *table, const watchfire_server *host, bool is_only_host,
+                                uint64_t now_ns);
 
 #endif

@@ -145,6 +145,8 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     let mut kept = gossip.kept.clone();
     let mut decisions = DecisionsFile::new(&config.state_dir, &config.name);
     let names = configuration.names_view();
+    let announcements = configuration.sync_monitor().links.address_events;
+    let mut announcement_timer = new_interval(std::time::Duration::from_secs(1));
     let mut shutdown = Shutdown::default();
     configuration.start_watching(&gossip.commands).await;
     loop {
@@ -162,7 +164,12 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
             _ = socket_timer.tick() => sockets.recreate_deleted_sockets(),
             Some(changes) = gossip.name_demand.recv() => configuration.set_name_demand(&changes),
             () = names.wait_for_change() => configuration.apply_name_changes(&gossip.commands).await,
+            () = announcements.notified() => configuration.apply_announcements(&gossip.commands).await,
+            _ = announcement_timer.tick(), if configuration.expects_announcements() => {
+                configuration.review_announcements(&gossip.commands).await;
+            }
             _ = egress_timer.tick() => {
+                configuration.forget_withdrawn_addresses(&gossip.commands).await;
                 configuration.revalidate_egress(&gossip.commands).await;
                 configuration.persist_resolved_names();
             }

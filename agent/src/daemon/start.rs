@@ -128,11 +128,11 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
         .inspect_err(|error| tracing::error!("the proxies cannot report their loads: {error}"));
     let actor = node.actor();
     let (recorder, _recording) = Recorder::start(&config)?;
-    let names = Names::start(&config)?;
+    let names = Names::start(&config, sources.origin_sources().sync_monitor.links.clone())?;
     sources.origin_sources().start(&config)?;
     let labels = recorder.labels().clone();
     let load =
-        |apply: &mut dyn FnMut(&_)| Configuration::new(sources, reading, names, labels, apply);
+        |apply: &mut dyn FnMut(_, &_)| Configuration::new(sources, reading, names, labels, apply);
     let (gossip, configuration) =
         Gossip::start(&config, (node, began), load, recorder.clone(), || {
             open_table(&config, actor)

@@ -64,6 +64,19 @@ pub(crate) fn address_entry_name_status(
     let at_address = template.rebuild(template.at(check.target)).ok()?;
     let mut status = name_status(address_cache, &at_address, |_| None)?;
     "each".clone_into(&mut status.counts);
+    if let Some(announced) = address_cache
+        .source(template.id())
+        .and_then(|source| source.announced.as_ref())
+    {
+        let format = |address: &SocketAddr| {
+            template
+                .service()
+                .map_or(address.ip().to_string(), |_| address.to_string())
+        };
+        status.addresses = announced.iter().map(format).collect();
+        status.backups.clear();
+        status.source = Some("the proxy, which announces its addresses".to_owned());
+    }
     Some(status)
 }
 
@@ -75,6 +88,9 @@ pub(crate) fn summarize_names(address_cache: &CheckAddresses) -> NamesStatus {
     for name in address_cache.host_names() {
         status.names += 1;
         let known = resolutions.next_if(|(it, _)| *it == name).map(|it| it.1);
+        if address_cache.is_announced(name) {
+            continue;
+        }
         if known.is_some_and(|known| known.is_idle) {
             status.idle += 1;
             continue;

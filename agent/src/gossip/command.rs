@@ -23,6 +23,10 @@ use crate::limits::COMMANDS;
 pub(crate) enum Command {
     /// Applies a change of the configured origins.
     Origins(Box<OriginChange>),
+    /// Marks the templates whose addresses a proxy may announce.
+    Announced(crate::dns::TemplateMarks),
+    /// Requests the addresses of the address entries that are Down.
+    FailingAddresses(oneshot::Sender<BTreeSet<std::net::IpAddr>>),
     /// Sets the origins for which the proxy may have loaded another check. The reply proves that the
     /// table has all earlier changes.
     Unconfirmed(BTreeSet<Arc<str>>, oneshot::Sender<()>),

@@ -136,6 +136,10 @@ impl Executor {
                     .set_destination_limits(now, Arc::clone(&throttled_destinations));
                 driver.prober.share_out(throttled_destinations);
             }
+            Command::Announced(marks) => super::mark_templates(&mut driver.host, now, marks),
+            Command::FailingAddresses(reply) => {
+                _ = reply.send(driver.host.catalogue().failing_entry_addresses())
+            }
             Command::Unconfirmed(origins, reply) => {
                 driver.host.set_unconfirmed_origins(origins);
                 let _ = reply.send(());

@@ -108,6 +108,8 @@ pub(super) fn describe(
     is_wanted: impl Fn(&Arc<str>) -> bool,
 ) -> LocalStatus {
     let (host, mut status) = (&driver.host, LocalStatus::default());
+    (status.checks_announced, status.checks_announced_probed) =
+        host.node().count_announced_checks();
     for (check, verdict) in host.local_downs() {
         status.checks_down += 1;
         let origins = host.catalogue().origins_using_check(check);

@@ -46,6 +46,7 @@ use self::driver::GossipDriver;
 use self::event_loop::WAKER;
 use self::observer::Observer;
 pub(crate) use self::observer::Timings;
+use crate::dns::TemplateMarks;
 use crate::history::Recorder;
 use crate::history::batch::RecorderBatch;
 use crate::limits::DEMAND_BATCHES;
@@ -85,6 +86,12 @@ pub(crate) struct Gossip {
     thread: JoinHandle<()>,
 }
 
+fn mark_templates(host: &mut Host<impl watchfire_table::Storage>, now: Time, marks: TemplateMarks) {
+    for (template, mark) in marks {
+        host.set_announced(now, template, mark);
+    }
+}
+
 impl Gossip {
     /// Binds the sockets, starts the probe threads, creates the table and starts the gossip thread.
     ///
@@ -94,7 +101,7 @@ impl Gossip {
     pub(crate) fn start<T>(
         config: &AgentConfig,
         (node, began): (Node, Time),
-        load: impl FnOnce(&mut dyn FnMut(&OriginChange)) -> T,
+        load: impl FnOnce(&mut dyn FnMut(TemplateMarks, &OriginChange)) -> T,
         recorder: Recorder,
         table: impl FnOnce() -> Result<Writer, String>,
     ) -> Result<(Self, T), GossipError> {
@@ -113,9 +120,10 @@ impl Gossip {
         let table = table().map_err(GossipError::Table)?;
         let (commands, receiver) = command::command_channel(waker);
         let mut host = Host::new(node, &config.name, table);
-        let loaded = load(&mut |change| {
+        let loaded = load(&mut |marks, change| {
             let now = crate::clock::now();
             host.record_load_time(now, now.since(began));
+            mark_templates(&mut host, now, marks);
             host.configure_origins(now, change);
         });
         host.set_local_verdicts(crate::clock::now(), config.local_verdicts);

@@ -1,5 +1,6 @@
 //! The agent's end of the [links](watchfire_table::link) to this server's proxy integrations.
 
+mod addresses;
 mod peer;
 mod server;
 mod users;
@@ -23,6 +24,7 @@ struct State {
     /// The integrations by the number of their connection.
     peers: BTreeMap<u64, Peer>,
     users: TrustedUsers,
+    announcements: addresses::Announcements,
     /// The message that lists the converted checks.
     checks: Option<Arc<str>>,
     /// The message that confirms that the table has those checks.
@@ -46,6 +48,8 @@ pub(crate) struct Links {
     load_sender: Sender<()>,
     /// Receives a message whenever an integration has reported a load.
     pub(crate) load_events: Receiver<()>,
+    /// Is notified whenever the announced addresses may have changed.
+    pub(crate) address_events: Arc<tokio::sync::Notify>,
 }
 
 impl Default for Links {
@@ -55,6 +59,7 @@ impl Default for Links {
             state: Arc::default(),
             load_sender,
             load_events,
+            address_events: Arc::default(),
         }
     }
 }

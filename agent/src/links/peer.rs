@@ -1,6 +1,8 @@
 //! Validates and stores the records of one integration.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Instant;
 
 use watchfire_api::Dispute;
 use watchfire_config::followed::Proxy;
@@ -27,6 +29,7 @@ pub(super) enum Kind {
     Variable,
     Dispute,
     Memory,
+    Addresses,
 }
 
 /// A valid record. An empty value deletes the key.
@@ -41,12 +44,26 @@ pub(super) fn parse(message: &str) -> Option<Vec<Record<'_>>> {
             "load" => (Kind::Load, parse_times(value).is_some()),
             "variable" => (Kind::Variable, value.parse::<bool>().is_ok()),
             "dispute" => (Kind::Dispute, parse_dispute((key, value)).is_some()),
+            "addresses" => (
+                Kind::Addresses,
+                parse_hosts(value).all(|host| host.is_some()),
+            ),
             "memory" => (Kind::Memory, true),
             _ => continue,
         };
         records.push((is_valid || value.is_empty()).then_some((kind, key, value))?);
     }
     Some(records)
+}
+
+/// Returns the host name and the address of each server in `value`, or `None` for a malformed one.
+pub(super) fn parse_hosts(value: &str) -> impl Iterator<Item = Option<(&str, Option<SocketAddr>)>> {
+    value
+        .split('\t')
+        .map(|server| match server.split_once(' ')? {
+            (host, "") => Some((host, None)),
+            (host, address) => Some((host, Some(address.parse().ok()?))),
+        })
 }
 
 fn parse_times(value: &str) -> Option<(u64, u64)> {
@@ -76,12 +93,14 @@ fn parse_dispute((server, value): (&str, &str)) -> Option<Dispute> {
 }
 
 pub(super) struct Peer {
-    proxy: Proxy,
+    pub(super) proxy: Proxy,
     /// The name in the integration's heartbeats.
     pub(super) name: String,
     pub(super) untrusted_user: Option<u32>,
     records: BTreeMap<Kind, BTreeMap<Box<str>, Box<str>>>,
     bytes: usize,
+    /// The time of the connection, until the first records arrive.
+    pub(super) silent_since: Option<Instant>,
 }
 
 impl Peer {
@@ -92,6 +111,7 @@ impl Peer {
             untrusted_user,
             records: BTreeMap::new(),
             bytes: 0,
+            silent_since: Some(Instant::now()),
         }
     }
 
@@ -104,6 +124,7 @@ impl Peer {
         if self.bytes + added > LINK_STATE_BYTES {
             return false;
         }
+        self.silent_since = None;
         for &(kind, key, value) in records {
             let known = self.records.entry(kind).or_default();
             self.bytes -= known.remove(key).map_or(0, |old| key.len() + old.len());
@@ -113,6 +134,10 @@ impl Peer {
             }
         }
         true
+    }
+
+    pub(super) fn record(&self, kind: Kind, key: &str) -> Option<&str> {
+        self.records.get(&kind)?.get(key).map(|value| &**value)
     }
 
     pub(super) fn records(&self, kind: Kind) -> impl Iterator<Item = (&str, &str)> {

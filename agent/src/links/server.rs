@@ -170,7 +170,11 @@ struct Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.links.lock().peers.remove(&self.id);
+        let mut state = self.links.lock();
+        if let Some(peer) = state.peers.remove(&self.id) {
+            state.retain_announcements(&peer);
+            self.links.address_events.notify_one();
+        }
     }
 }
 
@@ -278,9 +282,13 @@ impl Connection {
         let peer = state.peers.get_mut(&self.id)?;
         peer.apply(&records).then_some(())?;
         peer.untrusted_user = None;
+        let of_kind = |kind| records.iter().filter(move |record| record.0 == kind);
+        for (_, pool, _) in of_kind(Kind::Addresses) {
+            state.announcements.record_change(self.proxy?, pool);
+            self.links.address_events.notify_one();
+        }
         drop(state);
         self.is_trusted = true;
-        let of_kind = |kind| records.iter().filter(move |record| record.0 == kind);
         if of_kind(Kind::Load)
             .chain(of_kind(Kind::Variable))
             .next()

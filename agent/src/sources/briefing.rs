@@ -11,6 +11,7 @@ use watchfire_table::link::{ConvertedCheck, append_record};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::read::HeldFile;
+use crate::dns::Subscription;
 
 /// The keys of a pool's settings that cannot change the result of a probe or of a series of probes.
 const NEUTRAL_KEYS: [&str; 4] = ["interval", "fast_interval", "down_interval", "tenant"];
@@ -25,6 +26,8 @@ pub(crate) struct ConvertedFile {
     pub(super) checks: Vec<(Arc<str>, ConvertedCheck)>,
     /// The assumptions about the proxy's environment.
     pub(super) assumptions: Vec<String>,
+    /// The servers that have a host name, in any followed proxy.
+    pub(super) subscriptions: Arc<[Subscription]>,
 }
 
 /// Describes the origin that has the converted `keys` and the `settings` of its pool.
@@ -93,6 +96,13 @@ pub(crate) struct Briefing {
 }
 
 impl Briefing {
+    pub(super) fn subscriptions(&self) -> Vec<Arc<[Subscription]>> {
+        self.files
+            .iter()
+            .map(|file| Arc::clone(&file.subscriptions))
+            .collect()
+    }
+
     /// Records the outcome of reading the origins files.
     pub(super) fn record_read(&mut self, held: &[HeldFile], shadowed: &[ShadowedName]) {
         let rejected = held.iter().filter(|file| !file.only_delays_removals());

@@ -1,6 +1,8 @@
 //! Holds the active configuration and applies reloads to it. Each file is applied completely or
 //! not at all, independently of the other files.
 
+mod addresses;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,9 +13,8 @@ use watchfire_api::Status;
 use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, QuotaUsage, Scope};
 use watchfire_core::gate::Sealing;
 use watchfire_host::limits::CHANGES_PER_TURN;
-use watchfire_host::{NameDemand, OriginChange, Origins};
+use watchfire_host::{OriginChange, Origins};
 use watchfire_probe::{ThrottledDestinations, TrustedRoots, heap};
-use watchfire_wire::CheckId;
 
 use super::active::ActiveOrigins;
 use super::briefing::Briefing;
@@ -24,7 +25,7 @@ use super::read_scheduler::{FinishedRead, ReadScheduler};
 use super::request::{DiffReply, ReloadScope, Reply};
 use super::source::{Generated, OriginSources};
 use super::{rate_caps, restart};
-use crate::dns::{Names, NamesView};
+use crate::dns::{Names, TemplateMarks};
 use crate::file_list::ExaminedFiles;
 use crate::gossip::command::{Command, CommandSender};
 use crate::labels::Labels;
@@ -97,29 +98,30 @@ impl Configuration {
         reading: Reading,
         mut names: Names,
         labels: Labels,
-        configure: &mut dyn FnMut(&OriginChange),
+        configure: &mut dyn FnMut(TemplateMarks, &OriginChange),
     ) -> Self {
         let (agent, mut active) = (reading.agent, ActiveOrigins::default());
         let read = reading.read.expect("only a poll can find nothing to read");
         let (mut origins, held, generated, usage) =
             (read.origins, read.held, read.generated, read.usage);
-        let mut register = |origins: &mut Origins| {
+        names.subscribe(reading.briefing.subscriptions());
+        let register = |names: &mut Names, origins: &mut Origins| {
             names.register_origins(&Origins::default(), origins, &agent.refusal_checker());
         };
-        register(&mut origins.origins);
+        register(&mut names, &mut origins.origins);
         let mut denied = std::mem::take(&mut origins.denied);
         let mut step = OriginChange::between(Some(&Origins::default()), &origins.origins);
         labels.set_files(&read.files);
         active.replace(OriginSet::default(), origins, &read.files);
         sources.load_deferred(&read.scope, &agent, |mut part| {
             step.more = true;
-            configure(&step);
+            configure(names.take_marks(), &step);
             denied.append(&mut part.denied);
-            step = active.add_deferred(part, &mut register);
+            step = active.add_deferred(part, |origins| register(&mut names, origins));
         });
         // This removes the table's obsolete entries, so all origins must be known.
         step.first = true;
-        configure(&step);
+        configure(names.take_marks(), &step);
         active.set.denied = denied;
         active.set.log_denied(None, |line| tracing::warn!("{line}"));
         active.set.denied = Vec::new();
@@ -154,38 +156,6 @@ impl Configuration {
 
     pub(crate) fn sync_monitor(&self) -> SyncMonitor {
         self.origin_sources.sync_monitor.clone()
-    }
-
-    /// Returns a read-only handle to the DNS results.
-    pub(crate) fn names_view(&self) -> NamesView {
-        self.names.view()
-    }
-
-    /// Persists the resolved addresses of host names for the next start.
-    pub(crate) fn persist_resolved_names(&mut self) {
-        self.names.persist_addresses();
-    }
-
-    /// Applies `changes`, which specify for each check whether the resolver must keep its host name
-    /// resolved.
-    pub(crate) fn set_name_demand(&self, changes: &[(CheckId, NameDemand)]) {
-        self.names.set_demand(changes, &self.active.set.origins);
-    }
-
-    /// Applies the resolver's results to the checks.
-    pub(crate) async fn apply_name_changes(&mut self, gossip: &CommandSender) {
-        let origins = &mut self.active.set.origins;
-        let change = self
-            .names
-            .apply_changes(origins, &self.agent.refusal_checker());
-        self.send_address_change(change, gossip).await;
-    }
-
-    async fn send_address_change(&mut self, change: Option<OriginChange>, gossip: &CommandSender) {
-        if let Some(change) = change {
-            self.addresses_changed = true;
-            send_origin_change(change, &self.active.set.origins, gossip).await;
-        }
     }
 
     /// Recomputes which destinations exceed the POP's probe rate limit. If the result has changed,
@@ -383,6 +353,7 @@ impl Configuration {
         let has_new_checks =
             std::mem::replace(&mut self.briefing, reading.briefing) != self.briefing;
         let unconfirmed = has_new_checks.then(|| self.publish_checks());
+        self.names.subscribe(self.briefing.subscriptions());
         if let Some(read) = reading.read {
             waiting = read.waiting;
             generated = Some(read.generated);
@@ -454,6 +425,7 @@ impl Configuration {
         let (set, removed) = (change.names_set.len(), change.names_removed.len());
         let examined = previous.origins.names.len() + origins.origins.names.len();
         origins.log_denied(Some(&previous), |line| tracing::warn!("{line}"));
+        self.send_template_marks(gossip).await;
         if !change.is_empty() {
             send_origin_change(change, &previous.origins, gossip).await;
         }

@@ -379,6 +379,15 @@ watchfire_link *watchfire_link_new(const watchfire_lazy *lazy, const char *proxy
 void watchfire_link_report_load(watchfire_link *link, uint64_t began_ms,
                                 uint64_t ended_ms, uint64_t now_ns);
 
+/* Announces the addresses that the proxy uses for the host names in `pool`, in
+ * place of the pool's earlier ones. The agent then checks exactly these. The
+ * `name` of a server is its host name, with or without a port, or is empty if the
+ * proxy does not reveal it. Its `address` is empty if it has none. Beyond the
+ * limit on addresses, the first ones are checked. A `count` of 0 withdraws the
+ * announcement. */
+void watchfire_link_announce(watchfire_link *link, watchfire_name pool,
+                             const watchfire_server *servers, size_t count);
+
 /* Makes the reports immutable. A forked child can then deliver them with the
  * caller's authority. Returns 0 or a negative errno. */
 int watchfire_link_seal(watchfire_link *link);
@@ -389,6 +398,23 @@ int watchfire_link_poll(watchfire_link *link, uint64_t now_ns);
 
 /* Closes and frees a link, which may be NULL. */
 void watchfire_link_free(watchfire_link *link);
+
+/* An index of the origins that are named POOL/HOSTNAME:PORT, for a proxy that does
+ * not reveal its servers' host names. The calls for one index must not overlap. */
+typedef struct watchfire_host_index watchfire_host_index;
+
+watchfire_host_index *watchfire_host_index_new(void);
+
+/* Copies the name of the entry for the pool and the address of `server` to
+ * `origin`. Returns its length, or 0 if there is none. If `is_only_server` is set,
+ * an origin matches even without an entry for the address. The call scans the
+ * table if that has changed, for at most 0.5% of the time. */
+size_t watchfire_host_index_find(watchfire_host_index *index, const watchfire_table *table,
+                                 const watchfire_server *server, int is_only_server,
+                                 uint64_t now_ns, char origin[WATCHFIRE_NAME_BYTES]);
+
+/* Frees an index, which may be NULL. */
+void watchfire_host_index_free(watchfire_host_index *index);
 
 #ifdef __cplusplus
 }

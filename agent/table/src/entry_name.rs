@@ -23,9 +23,14 @@ impl<'a> EntryName<'a> {
     /// Splits `name`. Returns `None` unless it ends with a slash and an address.
     #[must_use]
     pub fn parse(name: &'a (impl AsRef<[u8]> + ?Sized)) -> Option<Self> {
-        let (origin, address) = str::from_utf8(name.as_ref()).ok()?.rsplit_once('/')?;
+        let (origin, address) = split_last(name.as_ref())?;
         Some(Self::new(origin, address.parse().ok()?))
     }
+}
+
+/// Splits `name` at its last slash.
+pub(crate) fn split_last(name: &[u8]) -> Option<(&str, &str)> {
+    str::from_utf8(name).ok()?.rsplit_once('/')
 }
 
 impl fmt::Display for EntryName<'_> {

@@ -106,6 +106,8 @@ mod heartbeat;
 #[cfg(not(loom))]
 pub mod home;
 #[cfg(not(loom))]
+mod host_index;
+#[cfg(not(loom))]
 pub mod layout;
 #[cfg(not(loom))]
 mod lazy;
@@ -146,6 +148,7 @@ pub use self::{
     file::FileStorage,
     heartbeat::ReaderHeartbeat,
     home::{HeapReader, HeapStorage, Storage},
+    host_index::HostIndex,
     lazy::LazyReader,
     notice::Notice,
     pop_state::{Condition, PopState},

@@ -120,8 +120,8 @@ impl Tracker {
             let length = view.copy_name(view.slots().get(slot)?, &mut buffer)?;
             let name = &buffer[..length];
             // A server can match any entry `NAME/ADDRESS` of the origin `NAME`.
-            let origin = name.iter().rposition(|it| *it == b'/');
-            for name in std::iter::once(name).chain(origin.map(|end| &name[..end])) {
+            let origin = crate::entry_name::split_last(name);
+            for name in std::iter::once(name).chain(origin.map(|(origin, _)| origin.as_bytes())) {
                 let hash = hash_name(0, name);
                 let pools = self.pools_by_name.range((hash, 0)..=(hash, usize::MAX));
                 self.affected.extend(pools.map(|(_, pool)| pool));

@@ -35,10 +35,26 @@ macro_rules! modules {
     )*};
 }
 
-modules!([] => nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call authority);
+modules!([] => nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call authority announced);
 
 mod debian_13 {
-    modules!(["debian-13"] => nginx haproxy agent_check varnish each_address restarts follow authority);
+    modules!(["debian-13"] => nginx haproxy agent_check varnish each_address restarts follow authority announced);
+}
+
+#[test]
+fn operator_day_with_dns() {
+    if watchfire_testkit::has_root("act as other users") {
+        run(&[
+            "operator_day.py",
+            "--no-shorten",
+            "--dns",
+            "--seeds=2",
+            "--proxies",
+            "haproxy",
+            "nginx",
+            "envoy",
+        ]);
+    }
 }
 
 #[test]

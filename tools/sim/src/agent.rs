@@ -163,6 +163,10 @@ impl Agent {
         self.host.report_failures_by_kind(now, reports);
     }
 
+    pub(crate) fn set_announced(&mut self, now: Time, template: watchfire_wire::CheckId) {
+        self.host.set_announced(now, template, Some(Box::default()));
+    }
+
     pub(crate) fn set_trigger_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
         self.host.set_trigger_quotas(quotas);
     }

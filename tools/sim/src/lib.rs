@@ -57,6 +57,8 @@ pub mod limits;
 pub mod load;
 pub mod measure;
 pub mod mutate;
+#[doc(hidden)]
+pub mod names;
 pub mod options;
 pub mod oracle;
 pub mod plot;

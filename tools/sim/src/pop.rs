@@ -30,7 +30,7 @@ pub fn check_ids(n: u32) -> Vec<CheckId> {
 }
 
 /// A simulated POP whose checks have an interval of 1 s and a timeout of 500 ms.
-pub struct Pop(World);
+pub struct Pop(pub(crate) World);
 
 impl Pop {
     /// Creates a POP of `nodes` hosts, on which no agent is running yet.

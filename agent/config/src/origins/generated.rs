@@ -66,6 +66,7 @@ pub struct ValidOrigin {
     text: String,
     checks: OriginChecks,
     is_per_address: bool,
+    reads_files: bool,
     /// The kind of the origin's first check, such as `https`.
     pub kind: &'static str,
 }
@@ -74,6 +75,22 @@ impl ValidOrigin {
     /// Returns the origin's keys as TOML.
     pub fn text(&self) -> &str {
         &self.text
+    }
+
+    /// Exchanges the origin's text for `text`, so that a cache can store the two separately.
+    #[doc(hidden)]
+    pub fn replace_text(&mut self, text: String) -> String {
+        std::mem::replace(&mut self.text, text)
+    }
+
+    /// Returns whether the origin's checks depend on another file, such as a certificate.
+    pub const fn reads_files(&self) -> bool {
+        self.reads_files
+    }
+
+    /// Returns the origin's checks if it has a verdict per address.
+    pub fn templates(&self) -> Option<&OriginChecks> {
+        self.is_per_address.then_some(&self.checks)
     }
 
     /// Returns whether `other` defines the same checks.
@@ -194,6 +211,7 @@ impl<'a> GeneratedFile<'a> {
             text: String::new(),
             checks: file.origins[0].checks.clone(),
             is_per_address: file.origins[0].is_per_address(),
+            reads_files: !source.referenced_files().is_empty(),
             kind: file.origins[0].specs[0].kind_key(),
         });
         (result, source.referenced_files().is_empty())

@@ -1,10 +1,9 @@
 //! Converts the keys of an origin into a validated check definition.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
-use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_host::per_address;
+use watchfire_host::per_address::AddressMode;
 use watchfire_probe_core::check::{
     Addresses, CheckSpec, DEFAULT_INTERVAL, DEFAULT_TIMEOUT, HealthRule, SpecError,
 };
@@ -299,7 +298,13 @@ fn apply_zone_to_egress(
 
 /// Parses the `addresses` key, which selects the addresses of a host name that are probed.
 fn parse_addresses_key(layers: &mut Layers<'_>, has_name: bool) -> Result<Addresses, KeyError> {
-    let words = [("first", 0), ("all", 1), ("any", 2), ("each", 3)];
+    let words = [
+        ("first", AddressMode::First),
+        ("all", AddressMode::All),
+        ("any", AddressMode::Any),
+        ("each", AddressMode::Each),
+        ("announced", AddressMode::Announced),
+    ];
     let which = keys::word(layers, "addresses", &words)?;
     if !has_name {
         if layers.is_set_by_origin("addresses") {
@@ -311,13 +316,7 @@ fn parse_addresses_key(layers: &mut Layers<'_>, has_name: bool) -> Result<Addres
         }
         return Ok(Addresses::First);
     }
-    let none = || Arc::from([]);
-    Ok(match which {
-        Some(1) => Addresses::All(none()),
-        Some(2) => Addresses::Any(none()),
-        Some(3) => per_address::TEMPLATE,
-        _ => Addresses::First,
-    })
+    Ok(which.unwrap_or_default().encode())
 }
 
 /// Returns the domain that the certificate for `name` must cover. For an SRV name, that is the

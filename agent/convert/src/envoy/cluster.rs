@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::rc::Rc;
 
+use watchfire_config::followed::AddressFamily;
+
 use super::budget::Budget;
 use super::check::Check;
 use super::field::{Field, Scope, Unknown};
@@ -84,6 +86,7 @@ struct Cluster<'a> {
     binding: Binding,
     /// Whether each address of a host name is a separate endpoint.
     checks_each_address: bool,
+    family: AddressFamily,
     has_one_endpoint: bool,
     /// Whether an endpoint's `health_status` reflects the health checks of a running Envoy, and not
     /// only the configuration.
@@ -148,6 +151,7 @@ pub(super) fn convert(
         transports: Transports::read(field, resources, budget, out),
         binding: (bind_config.map(|it| Binding::read(it.within(&probing)))).unwrap_or_default(),
         checks_each_address,
+        family: read_family(cluster),
         has_one_endpoint: members.len() == 1,
         has_live_status: resources.is_dump && inline.is_none(),
         off: None,
@@ -238,6 +242,29 @@ fn read_discovery(cluster: Field<'_>, untracked: Field<'_>) -> (bool, bool) {
     }
     let each = dns.is_some_and(|dns| dns.flag("all_addresses_in_single_endpoint").is_none());
     (each, false)
+}
+
+/// Returns the family in which Envoy resolves the host names of the `untracked` cluster.
+fn read_family(untracked: Field<'_>) -> AddressFamily {
+    const FAMILIES: &[&str] = &[
+        "UNSPECIFIED",
+        "AUTO",
+        "V4_ONLY",
+        "V6_ONLY",
+        "V4_PREFERRED",
+        "ALL",
+    ];
+    let family = match untracked.at(&["cluster_type", "typed_config"]) {
+        Some(config) => config.choice("dns_lookup_family", FAMILIES),
+        None => untracked.choice("dns_lookup_family", &FAMILIES[1..]),
+    };
+    match family {
+        Some("V4_ONLY") => AddressFamily::Ipv4,
+        Some("V6_ONLY") => AddressFamily::Ipv6,
+        Some("V4_PREFERRED") => AddressFamily::PreferIpv4,
+        Some("ALL") => AddressFamily::Any,
+        _ => AddressFamily::PreferIpv6,
+    }
 }
 
 /// An endpoint of a cluster: either an `LbEndpoint` with the transport socket metadata of its
@@ -376,6 +403,10 @@ impl Cluster<'_> {
         };
         origin.server.needs_address_entries = ip.is_none() && self.checks_each_address;
         origin.server.is_disabled = is_disabled;
+        origin.server.family = self.family;
+        // Envoy does not pass host names to the module.
+        origin.server.hides_addresses =
+            !(is_per_address && self.has_one_endpoint && target == host);
         origin.keys.set("address", join(target, target_port));
         if is_per_address {
             origin.keys.set("addresses", "each");

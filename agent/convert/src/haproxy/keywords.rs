@@ -53,7 +53,7 @@ const SERVER_FLAGS: &str = "allow-0rtt backup no-agent-check no-backup no-check-
 const SERVER_SETTINGS: &str = "alpn cc check-pool-conn-name cookie guid hash-key id idle-ping \
     init-addr ktls log-bufsize log-proto max-reuse maxconn maxqueue minconn npn on-marked-down \
     on-marked-up pool-conn-name pool-low-conn pool-max-conn pool-purge-delay proxy-v2-options \
-    quic-cc-algo redir resolve-opts resolve-prefer set-proxy-v2-tlv-fmt shard slowstart sni \
+    quic-cc-algo redir resolve-opts set-proxy-v2-tlv-fmt shard slowstart sni \
     socks4 tcp-ut weight ws";
 
 /// Returns whether a word is in a space-separated list.

@@ -29,6 +29,8 @@ mod variables;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
+use watchfire_config::followed::AddressFamily;
+
 use self::check::CheckedServer;
 use self::findings::Findings;
 use self::plan::{Exchange, Plan};
@@ -299,6 +301,11 @@ fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServ
             (true, _) => Some("the sync process does not change a server with `agent-check`"),
             (_, true) => Some("`observe` needs HAProxy's own check"),
             _ => None,
+        },
+        family: match settings.resolvers {
+            None => AddressFamily::Any,
+            Some(_) if settings.prefers_ipv4 => AddressFamily::PreferIpv4,
+            Some(_) => AddressFamily::PreferIpv6,
         },
         lacks_socket: !config.global.has_admin_socket,
         ..ProxyServer::new(&proxy.name, "", host, port)

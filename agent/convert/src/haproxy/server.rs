@@ -89,6 +89,7 @@ pub(super) struct Settings {
     /// The name of the `healthcheck` section that replaces the rules of the backend.
     pub(super) healthcheck: Option<Rc<str>>,
     pub(super) resolvers: Option<Rc<str>>,
+    pub(super) prefers_ipv4: bool,
     pub(super) send_proxy: bool,
     pub(super) proxy_v2: bool,
     pub(super) check_send_proxy: bool,
@@ -198,6 +199,7 @@ impl Settings {
             "addr" => self.addr = Some(words.address(keyword)?),
             "track" => self.track = Some(words.setting(keyword)?),
             "healthcheck" => self.healthcheck = Some(words.setting(keyword)?),
+            "resolve-prefer" => self.prefers_ipv4 = &*words.setting(keyword)? == "ipv4",
             "resolvers" => self.resolvers = Some(words.setting(keyword)?),
             "send-proxy" => self.send_proxy = true,
             "send-proxy-v2" | "send-proxy-v2-ssl" | "send-proxy-v2-ssl-cn" => {

@@ -11,7 +11,7 @@ use super::plus::{HealthCheckReader, Pass, read_bind};
 use super::report::Report;
 use super::syntax::Directive;
 use super::tracking::{Parameters, Scope};
-use super::upstream::{Upstream, report_resolver};
+use super::upstream::{Upstream, read_family, report_resolver};
 use crate::remark::ConvertError;
 
 /// The directives that can share a block with `health_check` but affect only client requests. A
@@ -77,6 +77,13 @@ impl<'a, 'b> Section<'a, 'b> {
         if section.upstreams.iter().any(|it| it.needs_outer_resolver) {
             for directive in directives.iter().filter(|it| it.name == "resolver") {
                 report_resolver(directive, section.report);
+                for upstream in section
+                    .upstreams
+                    .iter_mut()
+                    .filter(|upstream| upstream.needs_outer_resolver)
+                {
+                    upstream.family = read_family(directive);
+                }
             }
         }
         for upstream in &mut section.upstreams {

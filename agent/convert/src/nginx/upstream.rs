@@ -3,6 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv6Addr};
 
+use watchfire_config::followed::AddressFamily;
+
 use super::check::Check;
 use super::report::Report;
 use super::syntax::{Directive, parse_port};
@@ -34,6 +36,8 @@ pub(super) struct Upstream<'a> {
     pub(super) defect: Option<String>,
     /// Whether a server is resolved by the `resolver` of the enclosing block.
     pub(super) needs_outer_resolver: bool,
+    /// The family of the servers that have `resolve`.
+    pub(super) family: AddressFamily,
     pub(super) has_tcp_listener: bool,
     /// The line of a `listen ... udp` whose traffic can reach this upstream.
     pub(super) udp_listener: Option<usize>,
@@ -44,6 +48,7 @@ pub(super) struct Upstream<'a> {
 pub(super) struct Server<'a> {
     name: &'a str,
     is_down: bool,
+    resolves: bool,
     origin_name: String,
     pub(super) line: usize,
     target: Target<'a>,
@@ -123,6 +128,10 @@ impl<'a> Upstream<'a> {
             enables_module: enables_module(block.children()),
             checks,
             defect: report.defect.take(),
+            family: resolvers
+                .first()
+                .map(|resolver| read_family(resolver))
+                .unwrap_or_default(),
             needs_outer_resolver: resolves && resolvers.is_empty(),
             has_tcp_listener: false,
             udp_listener: None,
@@ -194,6 +203,11 @@ impl<'a> Upstream<'a> {
             Target::Srv(service) => ProxyServer::new(self.name, server.name, service, Some(0)),
         };
         described.is_disabled = server.is_down;
+        if server.resolves {
+            // Only the workers know these addresses, and the agent does not trust them.
+            described.hides_addresses = true;
+            described.family = self.family;
+        }
         if server.origin_name != format!("{}/{}", self.name, server.name) {
             described.origin.clone_from(&server.origin_name);
         }
@@ -247,6 +261,7 @@ impl<'a> Server<'a> {
         };
         Some(Self {
             name: text,
+            resolves: directive.args.iter().any(|word| word.text == "resolve"),
             is_down,
             origin_name,
             line,
@@ -337,4 +352,14 @@ fn parse_address(text: &str, default_port: Option<u16>) -> Result<(&str, u16), &
         _ => port.strip_prefix(':').and_then(parse_port).ok_or(INVALID)?,
     };
     Ok((host, port))
+}
+
+/// Returns the family that the `resolver` directive queries.
+pub(super) fn read_family(resolver: &Directive) -> AddressFamily {
+    let family = resolver.args.iter().find_map(|word| match &*word.text {
+        "ipv6=off" => Some(AddressFamily::Ipv4),
+        "ipv4=off" => Some(AddressFamily::Ipv6),
+        _ => None,
+    });
+    family.unwrap_or_default()
 }

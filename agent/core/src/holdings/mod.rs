@@ -234,6 +234,26 @@ impl Holdings {
         known && self.may_have_check(node, check)
     }
 
+    /// Returns the members whose sets are known to include `check`, which this node's set does not.
+    pub(crate) fn members_listing(&self, check: CheckId) -> impl Iterator<Item = NodeId> {
+        let sets = self
+            .known
+            .iter()
+            .take_while(|_| !self.are_all_sets_identical());
+        sets.filter(move |(_, set)| set.extra.contains(&check.prefix()))
+            .flat_map(|(listing, _)| {
+                self.members
+                    .iter()
+                    .filter(move |(_, hash)| *hash == listing)
+                    .map(|(node, _)| *node)
+            })
+    }
+
+    /// Returns whether a member has adopted a known set since the checks were last ranked.
+    pub(crate) fn has_new_sets(&self) -> bool {
+        !self.moved.is_empty()
+    }
+
     /// Sets whether `more` batches will follow the next change of this node's checks. The new hash
     /// is not advertised while more batches are expected.
     pub fn set_more_changes_expected(&mut self, now: Time, more: bool) {

@@ -4,6 +4,7 @@
 //! [`Node::next_timeout`] returns the time of the next timer. After every input, the caller must
 //! poll until no output is left. The same inputs and the same seed always produce the same outputs.
 
+mod announced;
 mod blocked;
 mod config;
 mod counters;

@@ -12,6 +12,7 @@ use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
 
 use super::demand::NameDemand;
+use super::family::AddressFamily;
 use super::lookup::{LookupInputs, NameLookup, evaluate_name};
 use super::records::{DnsAnswer, DnsQuestion};
 use super::resolve::{
@@ -78,6 +79,7 @@ pub struct Cache {
 struct NameState {
     tenant: Arc<str>,
     demand: NameDemand,
+    family: AddressFamily,
     known: Resolution,
     /// The DNS questions whose answers determine this host name's addresses, sorted.
     questions: Vec<DnsQuestion>,
@@ -136,12 +138,37 @@ impl Cache {
             let state = self.names.entry(name.clone()).or_insert_with(|| NameState {
                 tenant: Arc::clone(tenant),
                 demand: NameDemand::Idle,
+                family: AddressFamily::Any,
                 known: initial(name),
                 questions: Vec::new(),
                 ttl: Duration::ZERO,
                 troubled_since: None,
             });
             state.tenant = Arc::clone(tenant);
+        }
+    }
+
+    /// Omits the queries for `name` whose answers `family` would ignore.
+    pub fn set_family(&mut self, now: Time, name: &HostName, family: AddressFamily) {
+        if self
+            .names
+            .get_mut(name)
+            .is_some_and(|state| std::mem::replace(&mut state.family, family) != family)
+        {
+            self.reevaluate_name(now, name);
+        }
+    }
+
+    /// Forgets the `failing` addresses that the recent answers of a rotating server have lacked. The
+    /// rollback of a deployment resembles a rotation, and its retired addresses must not stay Down.
+    pub fn forget_withdrawn(
+        &mut self,
+        now: Time,
+        failing: &std::collections::BTreeSet<std::net::IpAddr>,
+    ) {
+        let is_failing = |record: &super::AnswerData| matches!(record, super::AnswerData::Address(ip) if failing.contains(ip));
+        for name in self.questions.forget_withdrawn(now, &is_failing) {
+            self.reevaluate_name(now, &name);
         }
     }
 
@@ -257,6 +284,7 @@ impl Cache {
         let inputs = LookupInputs {
             questions: &self.questions,
             conf: &self.conf,
+            family: state.family,
             hosts: is_local.then_some(&self.hosts),
         };
         let mut lookup = evaluate_name(name, inputs);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use watchfire_probe_core::HostName;
 
+use super::family::AddressFamily;
 use super::records::{AnswerData, DnsAnswer, DnsQuestion, RecordKind};
 use super::schedule::{QuestionState, Questions};
 use super::system::{Hosts, ResolvConf};
@@ -19,6 +20,7 @@ type Preference = (u16, bool);
 pub(super) struct LookupInputs<'a> {
     pub(super) questions: &'a Questions,
     pub(super) conf: &'a ResolvConf,
+    pub(super) family: AddressFamily,
     /// The parsed hosts file, or `None` if the host name must be resolved without the hosts file
     /// and the search list.
     pub(super) hosts: Option<&'a Hosts>,
@@ -84,7 +86,7 @@ pub(super) fn evaluate_name(name: &HostName, inputs: LookupInputs<'_>) -> NameLo
         let kinds = if is_service {
             &[RecordKind::Srv]
         } else {
-            address_record_kinds(inputs.conf)
+            address_record_kinds(inputs)
         };
         let answers =
             NameAnswers::from_questions(&candidate, kinds, inputs.questions, &mut lookup.questions);
@@ -103,11 +105,11 @@ pub(super) fn evaluate_name(name: &HostName, inputs: LookupInputs<'_>) -> NameLo
     lookup
 }
 
-const fn address_record_kinds(conf: &ResolvConf) -> &'static [RecordKind] {
-    if conf.no_aaaa {
-        &[RecordKind::A]
-    } else {
-        &[RecordKind::A, RecordKind::Aaaa]
+const fn address_record_kinds(inputs: LookupInputs<'_>) -> &'static [RecordKind] {
+    match (inputs.family, inputs.conf.no_aaaa) {
+        (AddressFamily::Ipv4, _) | (_, true) => &[RecordKind::A],
+        (AddressFamily::Ipv6, _) => &[RecordKind::Aaaa],
+        _ => &[RecordKind::A, RecordKind::Aaaa],
     }
 }
 
@@ -171,7 +173,7 @@ impl NameLookup {
             self.source.get_or_insert_with(|| "the hosts file".into());
             return (addresses.iter().map(|ip| (*ip, false)).collect(), false);
         }
-        let kinds = address_record_kinds(inputs.conf);
+        let kinds = address_record_kinds(inputs);
         let answers =
             NameAnswers::from_questions(target, kinds, inputs.questions, &mut self.questions);
         self.is_pending |= answers.is_pending;
@@ -248,7 +250,7 @@ impl<'a> NameAnswers<'a> {
                 &state.failure
             {
                 let is_unanswered = state.ttl.is_none();
-                answers.unanswered[index] = is_unanswered;
+                answers.unanswered[usize::from(kinds[index] == RecordKind::Aaaa)] = is_unanswered;
                 answers.is_unreachable |=
                     index == 0 && is_unanswered && matches!(failure, DnsAnswer::NoResponse(_));
                 if has_records(state) || !any_records {

@@ -9,6 +9,7 @@ pub mod check_addresses;
 pub(crate) mod demand;
 pub(crate) mod deprecated;
 mod fair_queue;
+mod family;
 mod lookup;
 pub mod message;
 mod records;
@@ -20,5 +21,6 @@ mod system;
 mod tests;
 
 pub use cache::{Cache, CacheConfig, LocalNames};
+pub use family::AddressFamily;
 pub use records::{AnswerData, DnsAnswer, DnsQuestion, RecordKind};
 pub use system::{Hosts, ResolvConf};

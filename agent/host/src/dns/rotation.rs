@@ -22,6 +22,9 @@ const ABSENCE_FACTOR: usize = 10;
 /// The maximum time for which a record stays valid after a rotating DNS server last returned it.
 const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
+/// The same limit for an address that is Down. It ends before the Down pages, which takes a minute.
+const FAILING_ABSENCE_MAX: Duration = Duration::from_secs(20);
+
 /// The maximum number of extra queries that are sent to detect whether a DNS server returns a
 /// rotating subset of a name's records. This sampling starts at most once per [`ABSENCE_MAX`].
 const SAMPLES: u8 = 24;
@@ -92,6 +95,19 @@ impl RecordSet {
         });
         let excess = self.absent.len().saturating_sub(RECORDS);
         self.absent.drain(..excess);
+    }
+
+    /// Forgets the failing records that have been absent for long. Returns whether there were any.
+    pub(super) fn forget_withdrawn(
+        &mut self,
+        now: Time,
+        is_failing: &dyn Fn(&AnswerData) -> bool,
+    ) -> bool {
+        let before = self.absent.len();
+        self.absent.retain(|absent| {
+            now.since(absent.since) < FAILING_ABSENCE_MAX || !is_failing(&absent.record)
+        });
+        self.absent.len() < before
     }
 
     fn plan_samples(&mut self, now: Time, differs: bool, may_be_subset: bool) {

@@ -227,6 +227,21 @@ impl Questions {
         has_changed || was_unsettled || is_negative
     }
 
+    /// Applies [`RecordSet::forget_withdrawn`] to every question. Returns the affected names.
+    pub(super) fn forget_withdrawn(
+        &mut self,
+        now: Time,
+        is_failing: &dyn Fn(&super::AnswerData) -> bool,
+    ) -> Vec<HostName> {
+        let changed = self.states.values_mut().filter_map(|state| {
+            state
+                .records
+                .forget_withdrawn(now, is_failing)
+                .then(|| state.users.clone())
+        });
+        changed.flatten().collect()
+    }
+
     /// Schedules an immediate AAAA query if `question` is of type A, and vice versa. When one
     /// record type disappears, the whole name may have been removed.
     fn confirm_other_family(&mut self, now: Time, question: &DnsQuestion) {

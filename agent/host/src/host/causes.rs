@@ -9,7 +9,7 @@ use watchfire_table::Storage;
 
 use super::Host;
 use crate::local::ASK_FLAG;
-use crate::origins::addresses::failover::SWEEP;
+use crate::origins::addresses::SWEEP;
 
 const HELP: &str = "Probes that passed, failed or were cancelled, by their `cause`: `schedule` (the owner's regular \
     probes), `first` (the first probe of a check without a verdict), `handover` (the first probe after \

@@ -221,7 +221,7 @@ impl<H: Storage> Host<H> {
         self.update_throttling(now, check, false);
     }
 
-    fn set_local_down(&mut self, now: Time, check: CheckId, reason: Option<Reason>) {
+    pub(super) fn set_local_down(&mut self, now: Time, check: CheckId, reason: Option<Reason>) {
         let wall_ms = self.wall_ms(now);
         let down = reason.map(|reason| Published {
             verdict: Verdict::Down,

@@ -11,7 +11,7 @@ use watchfire_probe_core::check::{CheckPacker, CheckSpec, PackedCheck};
 use watchfire_table::ProbedAddress;
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
-use super::addresses::expansion::Expansion;
+use super::addresses::Expansion;
 use super::change::{OriginChange, Refusal};
 use super::check_record::CheckRecord;
 use super::combine::{CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts};
@@ -244,8 +244,17 @@ impl Catalogue {
         self.expansion.expand_change(change, &self.records)
     }
 
-    pub(crate) fn take_truncated_origins(&mut self) -> Vec<Arc<str>> {
-        self.expansion.take_newly_truncated()
+    pub(crate) const fn expansion_mut(&mut self) -> &mut Expansion {
+        &mut self.expansion
+    }
+
+    /// Returns the IP addresses of the address entries that are Down.
+    #[must_use]
+    pub fn failing_entry_addresses(&self) -> BTreeSet<IpAddr> {
+        let down = self.records.iter().filter(|record| {
+            record.verdict() == Verdict::Down && self.expansion.is_derived(record.id())
+        });
+        down.map(|record| record.spec().target().ip()).collect()
     }
 
     /// Returns the IDs and definitions of all checks, in arbitrary order.

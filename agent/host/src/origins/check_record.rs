@@ -111,7 +111,12 @@ impl CheckRecord {
     }
 
     pub(super) fn update_multi_check_origins(&mut self, change: impl FnOnce(&mut Vec<Arc<str>>)) {
-        self.update_rare_fields(|rare| change(&mut rare.multi_check_origins));
+        self.update_rare_fields(|rare| {
+            // Most of these checks belong to one origin.
+            let origins = &mut rare.multi_check_origins;
+            origins.reserve_exact(usize::from(origins.is_empty()));
+            change(origins);
+        });
     }
 
     /// Returns the reason why this agent does not probe the check, if there is one.

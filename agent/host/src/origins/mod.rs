@@ -8,5 +8,5 @@ pub(crate) mod combine;
 pub(crate) mod deprecated;
 pub(crate) mod destination_load;
 pub mod group;
-pub mod per_address;
+pub use addresses::per_address;
 mod records;

@@ -15,8 +15,8 @@ use super::certificates::CertificateExpiries;
 use super::overload::OverloadMeter;
 use super::trigger_quota::TriggerQuotas;
 use crate::effect::{Effect, ProbeEffect};
-use crate::origins::addresses::failover::Failovers;
-use crate::origins::addresses::multi_address::MultiAddressChecks;
+use crate::origins::addresses::Failovers;
+use crate::origins::addresses::MultiAddressChecks;
 use crate::origins::destination_load::rate_limited_interval;
 
 /// The adapter between the POP core and the probe threads. It presents a check with several

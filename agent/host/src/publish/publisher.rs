@@ -25,6 +25,7 @@ use super::entries::{
 use super::table_writer::TableWriter;
 use super::verdict_counts::VerdictCounts;
 use crate::effect::OriginTransition;
+use crate::origins::addresses::Expansion;
 use crate::origins::catalogue::{Catalogue, Viewpoint};
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::check_record::CheckRecord;
@@ -78,8 +79,8 @@ impl<H: Storage> Publisher<H> {
         self.catalogue.expand_templates(change)
     }
 
-    pub(crate) fn take_truncated_origins(&mut self) -> Vec<Arc<str>> {
-        self.catalogue.take_truncated_origins()
+    pub(crate) const fn expansion_mut(&mut self) -> &mut Expansion {
+        self.catalogue.expansion_mut()
     }
 
     /// Applies `change` to the catalogue and the table. The caller must notify the core afterwards.

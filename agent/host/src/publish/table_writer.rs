@@ -61,7 +61,11 @@ impl<H: Storage> TableWriter<H> {
     pub(crate) fn write_measured_entry(&mut self, name: &Arc<str>, mut measured: Entry) {
         if let Some((local, shared)) = self.local.get_mut(name) {
             *shared = Some(measured);
-            if measured.verdict == TableVerdict::Up {
+            // No other member may have an address to which this server has no route.
+            let is_unroutable = local.reason == watchfire_wire::Reason::HostUnreachable.cause();
+            if measured.verdict == TableVerdict::Up
+                || is_unroutable && measured.verdict == TableVerdict::Unknown
+            {
                 measured = *local;
             }
         }

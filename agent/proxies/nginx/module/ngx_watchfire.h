@@ -51,6 +51,7 @@ typedef struct {
      * in `down` would end the sticky sessions. It is NULL if nginx has no sticky sessions. */
     ngx_msec_t *drain_owner;
     unsigned backup:1;
+    unsigned resolves:1; /* the workers resolve its name */
 } ngx_watchfire_peer_t;
 
 /* The response statuses that cause a report. */

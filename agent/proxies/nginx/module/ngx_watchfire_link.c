@@ -1,4 +1,4 @@
-/* Reports a successful load of the configuration to the agent.
+/* Reports a successful load of the configuration, and the resolved addresses, to the agent.
  *
  * The agent does not trust the workers' user, and the master has no event loop. The master therefore
  * seals the report, and the first worker delivers it. Workers start only after a successful load.
@@ -24,6 +24,33 @@ ngx_watchfire_close_link(void *data)
     module->link = NULL;
 }
 
+/* Announces the addresses that the master has resolved for `upstream`. */
+static ngx_int_t
+announce(ngx_watchfire_upstream_t *upstream)
+{
+    ngx_watchfire_t *module = upstream->module;
+
+    if (ngx_watchfire_lock_peers(upstream) != NGX_OK) {
+        return NGX_ERROR;
+    }
+    const ngx_watchfire_peer_t *peers = module->peers.elts;
+
+    module->servers.nelts = 0;
+    watchfire_server *servers = ngx_array_push_n(&module->servers, module->peers.nelts);
+    size_t count = 0;
+
+    for (ngx_uint_t i = 0; servers != NULL && i < module->peers.nelts; i++) {
+        if (!peers[i].resolves && peers[i].server.name.length > 0) {
+            servers[count++] = peers[i].server;
+        }
+    }
+    watchfire_name pool = {upstream->name.data, upstream->name.len};
+
+    watchfire_link_announce(module->link, pool, servers, count);
+    module->protocol->unlock(upstream);
+    return servers == NULL ? NGX_ERROR : NGX_OK;
+}
+
 ngx_int_t
 ngx_watchfire_record_load(ngx_watchfire_t *module, ngx_cycle_t *cycle)
 {
@@ -42,6 +69,14 @@ ngx_watchfire_record_load(ngx_watchfire_t *module, ngx_cycle_t *cycle)
     watchfire_lazy_free(table);
     watchfire_link_report_load(module->link, module->created_ms, ngx_watchfire_wall_ms(),
                                watchfire_now_ns());
+
+    ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
+
+    for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
+        if (announce(upstreams[i]) != NGX_OK) {
+            return NGX_ERROR;
+        }
+    }
 
     int result = watchfire_link_seal(module->link);
     if (result != 0) {

@@ -101,6 +101,11 @@ add_peers(ngx_watchfire_upstream_t *upstream)
             added->drain_owner = NULL;
 #endif
             added->backup = peers != primary;
+#if HAS_RESOLVE
+            added->resolves = peer->host != NULL;
+#else
+            added->resolves = 0;
+#endif
         }
     }
     return NGX_OK;

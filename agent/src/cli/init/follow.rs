@@ -111,7 +111,7 @@ fn extract_checks(
             continue;
         }
         let settings = pools.entry(server.pool.clone()).or_insert_with(|| {
-            let mut keys = server.keys.clone();
+            let mut keys = server.keys.to_table();
             keys.retain(|key, value| bare.keys.get(key) != Some(value));
             keys
         });

@@ -241,7 +241,11 @@ fn write_converted_origins<'a>(
     let (program, converted) = (import.program, &import.converted);
     report.remarks = &converted.remarks;
     report.own_checks = &converted.own_checks;
-    report.proxy_lines = Some(proxy::proxy_config_snippet(program, converted));
+    report.proxy_lines = Some(proxy::proxy_config_snippet(
+        program,
+        converted,
+        !import.is_snapshot,
+    ));
     // An empty file would prevent a second run from writing the origins.
     let active = converted.origins.iter().filter(|it| it.off.is_none());
     if converted.origins.is_empty() || !import.is_snapshot {
@@ -313,7 +317,7 @@ fn print_next_steps(
         let lines: String = lines.lines().flat_map(|it| ["       ", it, "\n"]).collect();
         steps.push(format!("{before}\n\n{lines}\n   {after}"));
     }
-    if let Some(import) = import.filter(|it| report.follows && it.program != Program::Haproxy) {
+    if let Some(import) = import.filter(|it| report.follows && it.program == Program::Varnish) {
         let program = import.program.name();
         steps.push(format!(
             "After each later edit, reload or restart {program} with systemctl, which notifies the \

@@ -101,7 +101,11 @@ pub(super) fn setup_instructions(program: Program, follows: bool) -> (String, St
 
 /// Returns the lines that the user must add to the configuration of the proxy `program`. The first
 /// pool in `converted` whose name needs no quoting serves as the example.
-pub(super) fn proxy_config_snippet(program: Program, converted: &Converted) -> String {
+pub(super) fn proxy_config_snippet(
+    program: Program,
+    converted: &Converted,
+    follows: bool,
+) -> String {
     let is_plain = |name: &&str| {
         let mut characters = name.chars();
         characters.all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
@@ -113,9 +117,33 @@ pub(super) fn proxy_config_snippet(program: Program, converted: &Converted) -> S
     match program {
         Program::Haproxy => HAPROXY.to_owned(),
         Program::Nginx => NGINX.to_owned(),
-        Program::Envoy => ENVOY.replace("{pool}", pool),
+        Program::Envoy => envoy_snippet(pool, converted, follows),
         Program::Varnish => VARNISH.replace("{pool}", pool),
     }
+}
+
+/// Returns the lines for Envoy's cluster `pool`. Only a cluster whose hosts are announced may keep
+/// its removed hosts, because nothing else checks them.
+fn envoy_snippet(pool: &str, converted: &Converted, follows: bool) -> String {
+    const DROPS: &str = "ignore_health_on_host_removal: true\n";
+    const ONLY_DNS: &str = "\
+# These lines are for a STRICT_DNS cluster with one endpoint. In any other cluster, remove
+# `keeps_removed_hosts`, and enable `ignore_health_on_host_removal`.
+";
+    const EXCEPT_DNS: &str = "\
+# In a STRICT_DNS cluster with one endpoint, omit the line above, and add
+# `keeps_removed_hosts: true` to `value`.
+";
+    let servers = converted.origins.iter().map(|origin| &origin.server);
+    let announced = servers
+        .filter(|server| follows && !server.hides_addresses)
+        .count();
+    let (head, more) = match announced {
+        0 => ([DROPS, ""], ""),
+        _ if announced < converted.origins.len() => ([DROPS, EXCEPT_DNS], ""),
+        _ => ([ONLY_DNS, ""], ", keeps_removed_hosts: true"),
+    };
+    head.concat() + &ENVOY.replace("{more}", more).replace("{pool}", pool)
 }
 
 const HAPROXY: &str = "\
@@ -129,8 +157,7 @@ watchfire_reports /run/watchfire/reports.sock;
 watchfire_report_statuses 403 502-504;
 ";
 
-const ENVOY: &str = r#"ignore_health_on_host_removal: true
-common_lb_config:
+const ENVOY: &str = r#"common_lb_config:
   update_merge_window: 0s
   healthy_panic_threshold: {value: 0}
 # Omit this block if you do not use outlier detection.
@@ -150,7 +177,7 @@ health_checks:
       health_checker_name: watchfire
       health_checker_config:
         "@type": type.googleapis.com/google.protobuf.Struct
-        value: {cluster: "{pool}", hold_seconds: 30, new_host_wait_seconds: 15}
+        value: {cluster: "{pool}", hold_seconds: 30, new_host_wait_seconds: 15{more}}
 "#;
 
 const ENVOY_LOGGER: &str = r#"upstream_log:
@@ -211,6 +238,7 @@ mod tests {
                 .replace("\"{pool}\"", "shop")
                 .replace("({pool})", "(shop1)")
                 .replace("{pool}", "shop")
+                .replace("{more}", "")
                 .replace("origins", "shop");
             for line in lines.lines().map(str::trim) {
                 let is_in_guide = guide.lines().any(|it| it.trim() == line);

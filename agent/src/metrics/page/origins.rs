@@ -26,6 +26,16 @@ impl Page {
                 status.checks_probed,
             ),
             (
+                "checks_announced",
+                "Number of checks of the local proxies' addresses, which can differ between agents.",
+                status.local.checks_announced,
+            ),
+            (
+                "checks_announced_probed",
+                "Number of checks of the local proxies' addresses that this agent currently probes.",
+                status.local.checks_announced_probed,
+            ),
+            (
                 "checks_denied",
                 "Number of checks that this agent cannot probe, because its address policy denies \
                  them or its host lacks a required interface, address or permission.",

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use toml::{Table, Value};
 use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_config::{ConfigError, is_operators_file};
 use watchfire_convert::{Checks, Converted, ConvertedOrigin, Input, Options, Program};
 use watchfire_table::link::format_assumption;
+
+use super::keys::Keys;
 
 /// The maximum number of tenants' files that one conversion omits because of their errors. Each costs
 /// another attempt, and a further one fails the conversion.
@@ -31,12 +32,12 @@ pub(crate) struct Conversion {
     pub(super) is_bootstrap: bool,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(crate) struct Server {
     pub(crate) name: String,
     pub(crate) pool: String,
     /// The origin keys, except for the name.
-    pub(crate) keys: Table,
+    pub(crate) keys: Keys,
     /// Whether the proxy has its own check of this server.
     pub(crate) has_check: bool,
     /// The position of the server and the reason why `keys` are not faithful, if they are not.
@@ -44,6 +45,18 @@ pub(crate) struct Server {
     /// The environment variables that `keys` assume not to be set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) guesses: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) resolution: Option<Resolution>,
+}
+
+/// The way in which the proxy resolves a server's host name.
+#[derive(Clone, Deserialize, Serialize)]
+pub(super) struct Resolution {
+    /// The server's port, or 0 if it is not fixed.
+    pub(super) port: u16,
+    /// The key of the address family.
+    pub(super) family: String,
+    pub(super) is_announced: bool,
 }
 
 pub(crate) fn proxy_of(program: Program) -> Proxy {
@@ -160,12 +173,20 @@ impl Server {
     }
 
     fn new(origin: &ConvertedOrigin, tenant: Option<&str>) -> Self {
-        let mut keys = Table::try_from(&origin.keys).expect("the values are TOML");
-        if !origin.checks.is_empty() {
-            let checks = Value::try_from(&origin.checks).expect("the values are TOML");
-            keys.insert("check".to_owned(), checks);
+        #[derive(Serialize)]
+        struct AllKeys<'a, K> {
+            #[serde(flatten)]
+            keys: &'a K,
+            #[serde(skip_serializing_if = "<[K]>::is_empty")]
+            check: &'a [K],
+            #[serde(skip_serializing_if = "Option::is_none")]
+            tenant: Option<&'a str>,
         }
-        keys.extend(tenant.map(|it| ("tenant".to_owned(), it.into())));
+        let keys = Keys::new(&AllKeys {
+            keys: &origin.keys,
+            check: &origin.checks,
+            tenant,
+        });
         let pool = Some(&origin.server.pool).filter(|it| !it.is_empty());
         Self {
             name: origin.name.clone(),
@@ -173,6 +194,16 @@ impl Server {
             keys,
             has_check: !origin.server.is_unchecked,
             defect: origin.off.clone(),
+            resolution: origin
+                .server
+                .host
+                .parse::<std::net::IpAddr>()
+                .is_err()
+                .then(|| Resolution {
+                    port: origin.server.port.unwrap_or(0),
+                    family: origin.server.family.key().to_owned(),
+                    is_announced: !origin.server.hides_addresses,
+                }),
             guesses: origin.server.guessed_variables.clone(),
         }
     }

@@ -9,6 +9,7 @@ use watchfire_config::{AgentConfig, ConfigError, ConfigErrors};
 
 use super::conversion::Conversion;
 use super::loaded::{Doubt, Evidence, Loaded, Reporting};
+use super::memo::Memo;
 use super::origins::{Rendered, parse_origins, render_within_quotas};
 use super::version::Versions;
 use crate::clock::wall_ms;
@@ -28,6 +29,7 @@ pub(super) struct Follower {
     /// The file with the conversion of the loaded version.
     loaded_file: PathBuf,
     versions: Versions,
+    memo: Memo,
     loaded: Loaded,
     reporting: Reporting,
     /// The last time at which the origins were known to describe the loaded version.
@@ -77,6 +79,10 @@ impl Follower {
         let is_forced = is_reload
             || mode == ReadMode::Start
             || is_new_load && (self.has_defects || self.error.is_some());
+        if is_reload {
+            // The defaults may have changed.
+            self.memo = Memo::default();
+        }
         let mut has_written = false;
         if self.versions.update(&followed.proxy, is_forced) || self.loaded != before {
             if !is_reporting && (is_reload || !self.loaded_file.exists()) {
@@ -126,7 +132,7 @@ impl Follower {
                 .map(Err)
                 .or_else(|| std::fs::read(&self.loaded_file).ok().map(Ok)),
         };
-        let rendered = json.map(|json| self.render(&json?, followed, agent));
+        let rendered = json.map(|json| self.render(&json?, followed, agent, &mut Memo::default()));
         let new = match rendered {
             Some(Ok((_, rendered))) => {
                 refreshed
@@ -154,12 +160,13 @@ impl Follower {
         json: &[u8],
         followed: &Followed,
         agent: &AgentConfig,
+        memo: &mut Memo,
     ) -> Result<(Conversion, Rendered), ConfigError> {
         let conversion = serde_json::from_slice(json).map_err(|error| {
             let what = format!("failed to parse the saved conversion: {error}");
             ConfigError::for_file(&self.loaded_file, what, "run `watchfire reload`")
         })?;
-        let rendered = render_within_quotas(&conversion, followed, &self.origins_file, agent);
+        let rendered = render_within_quotas(&conversion, followed, &self.origins_file, agent, memo);
         Ok((conversion, rendered))
     }
 
@@ -211,7 +218,9 @@ impl Follower {
         followed: &Followed,
         agent: &AgentConfig,
     ) -> Result<bool, ConfigError> {
-        let (conversion, mut rendered) = self.render(json, followed, agent)?;
+        let mut memo = std::mem::take(&mut self.memo);
+        let (conversion, mut rendered) = self.render(json, followed, agent, &mut memo)?;
+        self.memo = memo;
         let has_changed = write_if_changed(&self.origins_file, rendered.text.as_bytes())?;
         let checks = rendered.checks.into_iter().map(|(index, mut check)| {
             let server = &conversion.servers[index];
@@ -229,6 +238,7 @@ impl Follower {
         self.converted = Arc::new(ConvertedFile {
             path: self.origins_file.clone(),
             checks: checks.collect(),
+            subscriptions: rendered.subscriptions.into(),
             assumptions: conversion.assumptions.into_values().collect(),
         });
         let is_new = |line: &&String| self.notices.lines().all(|old| old != *line);

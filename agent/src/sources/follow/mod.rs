@@ -7,8 +7,11 @@
 
 pub(crate) mod conversion;
 mod follower;
+mod keys;
 mod loaded;
+mod memo;
 pub(crate) mod origins;
+mod pools;
 pub(crate) mod snapshot;
 mod version;
 
@@ -76,6 +79,7 @@ pub(crate) fn preview(
         Path::new(""),
         defaults,
         &HashMap::new(),
+        &mut memo::Memo::default(),
     )
     .text)
 }

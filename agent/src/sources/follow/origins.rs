@@ -6,12 +6,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use toml::{Table, Value};
-use watchfire_config::followed::{Followed, Proxy};
+use watchfire_config::followed::{AddressFamily, Followed, Proxy};
 use watchfire_config::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
+use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_config::{AgentConfig, ConfigError, OriginDefaults, QuotaUsage, Source};
 use watchfire_table::link::ConvertedCheck;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::conversion::{Conversion, Server};
+use super::memo::{Memo, Outcome};
+use super::pools::PoolIndex;
+use crate::dns::Subscription;
 use crate::sources::briefing::describe_check;
 use crate::sources::notices::Notices;
 
@@ -27,6 +32,7 @@ pub(super) struct Rendered {
     pub(super) notices: Notices,
     /// The servers whose own checks were converted, by their index in the conversion.
     pub(super) checks: Vec<(usize, ConvertedCheck)>,
+    pub(super) subscriptions: Vec<Subscription>,
     /// One error for each tenant whose origins were omitted because of its quota.
     pub(super) rejections: Vec<ConfigError>,
 }
@@ -38,12 +44,13 @@ pub(super) fn render_within_quotas(
     followed: &Followed,
     path: &Path,
     agent: &AgentConfig,
+    memo: &mut Memo,
 ) -> Rendered {
     let mut strikes = HashMap::new();
     let mut rejections = BTreeMap::new();
     // An origin first falls back to its last check and is then omitted, so the loop ends.
     loop {
-        let mut rendered = render(conversion, followed, path, &agent.defaults, &strikes);
+        let mut rendered = render(conversion, followed, path, &agent.defaults, &strikes, memo);
         // A lowered quota does not withdraw active content.
         let is_exempt = agent.quotas.is_empty()
             || std::fs::read_to_string(path).is_ok_and(|old| old == rendered.text);
@@ -91,68 +98,82 @@ pub(super) fn render(
     path: &Path,
     defaults: &OriginDefaults,
     strikes: &HashMap<Arc<str>, u8>,
+    memo: &mut Memo,
 ) -> Rendered {
     let mut checks = Vec::new();
+    let mut subscriptions = Vec::new();
     let (mut file, mut notices) = (GeneratedFile::new(path, defaults), Notices::default());
     let last = LazyCell::new(|| parse_origins(&std::fs::read_to_string(path).unwrap_or_default()));
-    let (mut is_used, no_keys) = (vec![false; followed.pools.len()], Table::new());
-    for (position, server) in conversion.servers.iter().enumerate() {
-        let strikes = strikes.get(&*server.name).copied().unwrap_or(0);
-        let index = followed
+    let mut is_used = vec![false; followed.pools.len()];
+    let proxy = followed.proxy.kind;
+    let pools = PoolIndex::new(&followed.pools);
+    let seeds = Vec::from_iter(
+        followed
             .pools
             .iter()
-            .position(|it| it.matches(&server.pool));
-        let template = index.inspect(|it| is_used[*it] = true);
-        let template = template.map(|it| &followed.pools[it]);
-        if template.is_some_and(|it| it.skip) {
+            .map(|pool| xxh3_64(format!("{:?}{:?}", pool.keys(), pool.port).as_bytes())),
+    );
+    let mut outcomes = memo.open();
+    for (position, server) in conversion.servers.iter().enumerate() {
+        let strikes = strikes.get(&*server.name).copied().unwrap_or(0);
+        let index = pools
+            .find(&server.pool)
+            .inspect(|index| is_used[*index] = true);
+        let template = index.map(|index| &followed.pools[index]);
+        if template.is_some_and(|template| template.skip) {
             continue;
         }
-        let (settings, port) = template.map_or((&no_keys, None), |it| (it.keys(), it.port));
-        let (kind, pool) = (followed.proxy.kind, &server.pool);
-        let defines_check = ["kind", "path", "check"]
-            .iter()
-            .any(|it| settings.contains_key(*it));
-        let combined = match &server.defect {
+        let seed = index.map_or(0, |index| seeds[index]) ^ u64::from(server.has_check);
+        let hash = xxh3_128_with_seed(server.keys.json().as_bytes(), seed);
+        let mut warnings = Vec::new();
+        let outcome = match (&server.defect, outcomes.get(hash)) {
             _ if strikes > 0 => Err("its tenant exceeds a quota".to_owned()),
-            Some(defect) => Err(defect.clone()),
-            None if !server.has_check && kind != Proxy::Nginx && !defines_check => Err(format!(
-                "neither the proxy nor [[origins.follow.pool]] defines a check for {pool:?}"
-            )),
-            None => combine(server, settings, port, &file).map_err(|it| it.what),
+            (Some(defect), _) => Err(defect.clone()),
+            (None, Some(outcome)) => Ok(outcome),
+            // The parsed keys are large, and are freed with this copy.
+            (None, None) => validate(
+                &server.clone(),
+                proxy,
+                template,
+                &file,
+                defaults,
+                &mut warnings,
+            ),
         };
-        if let Ok((keys, _)) = &combined {
-            warn_about_settings(server, kind, settings, keys, &mut notices);
-        }
-        let insert = |file: &mut GeneratedFile<'_>, (keys, origin): (Table, ValidOrigin)| {
-            restrict_tenant(server, &keys, &origin, defaults)?;
+        warnings
+            .iter()
+            .for_each(|line| notices.record_warning(line));
+        let mut insert = |file: &mut GeneratedFile<'_>, origin: ValidOrigin| {
+            subscriptions.extend(subscribe(server, proxy, &origin));
             file.insert(&server.name, origin)
         };
-        let Err(cause) = combined.and_then(|it| insert(&mut file, it)) else {
-            if server.has_check && !defines_check && matches!(kind, Proxy::Haproxy | Proxy::Varnish)
-            {
-                let mut check = describe_check(&server.keys, settings);
-                check.is_followed = true;
-                check.is_adjusted |= port.is_some();
-                checks.push((position, check));
+        let Err(cause) = outcome.and_then(|(origin, check)| {
+            if warnings.is_empty() && !origin.reads_files() {
+                outcomes.insert(hash, (origin.clone(), check));
             }
+            insert(&mut file, origin).map(|()| checks.extend(check.map(|check| (position, check))))
+        }) else {
             continue;
         };
         let kept = (!server.has_check && strikes < 2).then(|| last.get(&server.name));
         let kept = kept.flatten().and_then(|last| {
             let mut keys = last.clone();
             keys.remove("addresses");
-            let current = server.keys.clone().into_iter();
+            let current = server.keys.to_table().into_iter();
             keys.extend(current.filter(|it| ["address", "addresses", "tenant"].contains(&&*it.0)));
-            replace_port(&mut keys, port);
-            file.validate(&keys).ok().map(|origin| (keys, origin))
+            replace_port(&mut keys, template.and_then(|template| template.port));
+            file.validate(&keys)
+                .ok()
+                .filter(|origin| restrict_tenant(server, &keys, origin, defaults).is_ok())
         });
-        let outcome = match kept.map(|it| insert(&mut file, it)) {
+        let outcome = match kept.map(|origin| insert(&mut file, origin)) {
             Some(Ok(())) => "the server keeps its last check",
             _ if server.has_check => "the proxy's own check applies",
             _ => "the server is not checked",
         };
         notices.record_skipped_target(&server.name, &cause, outcome);
     }
+    *memo = outcomes.close();
     let templates = followed.pools.iter().zip(is_used);
     for (template, _) in templates.filter(|(it, is_used)| !is_used && !it.skip) {
         let pool = template.patterns[0].as_str();
@@ -165,8 +186,67 @@ pub(super) fn render(
         text: file.render(&followed.proxy.to_string()),
         notices,
         checks,
+        subscriptions,
         rejections: Vec::new(),
     }
+}
+
+/// Returns the origin of `server` with the settings of its pool's `template`, or the reason why it has none.
+fn validate(
+    server: &Server,
+    proxy: Proxy,
+    template: Option<&PoolTemplate>,
+    file: &GeneratedFile<'_>,
+    defaults: &OriginDefaults,
+    warnings: &mut Vec<String>,
+) -> Result<Outcome, String> {
+    let no_keys = Table::new();
+    let (settings, port) = template.map_or((&no_keys, None), |template| {
+        (template.keys(), template.port)
+    });
+    let defines_check = ["kind", "path", "check"]
+        .iter()
+        .any(|key| settings.contains_key(*key));
+    if !server.has_check && proxy != Proxy::Nginx && !defines_check {
+        let pool = &server.pool;
+        return Err(format!(
+            "neither the proxy nor [[origins.follow.pool]] defines a check for {pool:?}"
+        ));
+    }
+    let (keys, origin) = combine(server, settings, port, file).map_err(|error| error.what)?;
+    warn_about_settings(server, proxy, settings, &keys, warnings);
+    restrict_tenant(server, &keys, &origin, defaults)?;
+    let is_converted =
+        server.has_check && !defines_check && matches!(proxy, Proxy::Haproxy | Proxy::Varnish);
+    let check = is_converted.then(|| {
+        let mut check = describe_check(&server.keys, settings);
+        check.is_followed = true;
+        check.is_adjusted |= port.is_some();
+        check
+    });
+    Ok((origin, check))
+}
+
+/// Returns a subscription for each template of `origin`, if `server` has a host name.
+fn subscribe(
+    server: &Server,
+    proxy: Proxy,
+    origin: &ValidOrigin,
+) -> impl Iterator<Item = Subscription> {
+    let templates = origin
+        .templates()
+        .into_iter()
+        .flat_map(|checks| checks.ids());
+    templates.filter_map(move |&template| {
+        let resolution = server.resolution.as_ref()?;
+        Some(Subscription {
+            template,
+            pool: server.pool.as_str().into(),
+            proxy: resolution.is_announced.then_some(proxy),
+            port: resolution.port,
+            family: AddressFamily::from_key(&resolution.family),
+        })
+    })
 }
 
 /// Warns if `settings` have another effect on `server` than the operator probably expects. `keys` is
@@ -176,18 +256,18 @@ fn warn_about_settings(
     proxy: Proxy,
     settings: &Table,
     keys: &Table,
-    notices: &mut Notices,
+    warnings: &mut Vec<String>,
 ) {
     let pool = &server.pool;
     for (key, value) in settings {
         if !keys.contains_key(key) {
-            notices.record_warning(&format!(
+            warnings.push(format!(
                 "{key} does not apply to the checks of {pool:?}; also set kind, or narrow the pattern"
             ));
         }
         let differs = server.keys.get(key).is_some_and(|it| it != value);
         if differs && proxy == Proxy::Envoy && server.has_check {
-            notices.record_warning(&format!(
+            warnings.push(format!(
                 "Envoy's own check of {pool:?} has another {key} than [[origins.follow.pool]], \
                  whose value applies"
             ));
@@ -232,7 +312,7 @@ pub(crate) fn combine(
     port: Option<u16>,
     file: &GeneratedFile<'_>,
 ) -> Result<(Table, ValidOrigin), InvalidOrigin> {
-    let mut keys = server.keys.clone();
+    let mut keys = Table::clone(&server.keys);
     // A path turns the default TCP check into an HTTP check.
     if !server.has_check && settings.contains_key("path") && keys.get("kind") == Some(&"tcp".into())
     {

@@ -53,7 +53,7 @@ impl Record {
         Some(Arc::new(ConvertedFile {
             path: content.path().to_owned(),
             checks: checks.collect(),
-            assumptions: Vec::new(),
+            ..ConvertedFile::default()
         }))
     }
 }
@@ -74,7 +74,7 @@ impl Digest {
         sorted.sort_by_key(|it| &it.name);
         let (mut servers, mut checks) = (Xxh3::new(), Xxh3::new());
         for server in &sorted {
-            let mut keys = server.keys.clone();
+            let mut keys = server.keys.to_table();
             // The owner of a file can differ between servers.
             keys.remove("tenant");
             let address = keys.get("address").map(ToString::to_string);

@@ -5,6 +5,8 @@ use std::ffi::{CStr, c_char, c_int};
 use watchfire_table::LazyReader;
 use watchfire_table::link::Link;
 
+use super::{Name, ServerNames, bytes_from_raw};
+
 /// Creates a link to the agent of the table `lazy`, without connecting.
 ///
 /// # Safety
@@ -35,6 +37,30 @@ pub extern "C" fn watchfire_link_report_load(
     now_ns: u64,
 ) {
     link.report_load(began_ms, ended_ms, now_ns);
+}
+
+/// Announces the host names and addresses of the `servers` of `pool`.
+///
+/// # Safety
+/// `servers` must point to `count` servers, and each name to as many bytes as its length states.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_link_announce(
+    link: &mut Link,
+    pool: Name,
+    servers: *const ServerNames,
+    count: usize,
+) {
+    // SAFETY: The caller guarantees that the name is readable.
+    let pool = unsafe { bytes_from_raw(pool.bytes, pool.length) };
+    let hosts = (0..count).filter_map(|index| {
+        // SAFETY: The caller guarantees that `count` servers and their names are readable.
+        let server = unsafe { (*servers.add(index)).as_server() };
+        Some((
+            str::from_utf8(server.name).ok()?,
+            str::from_utf8(server.address).ok()?.parse().ok(),
+        ))
+    });
+    link.announce(&String::from_utf8_lossy(pool), hosts);
 }
 
 /// Makes the reports immutable, for delivery by a child process. Returns 0 or a negative errno.

@@ -257,13 +257,14 @@ impl Arbiter {
         }
         let needs_verification = |server: &Candidate| {
             let is_down = server.ruling == Ruling::Watchfire && server.verdict == Some(false);
-            is_empty && is_down && !server.check.is_adjusted
+            is_down && !server.check.is_adjusted
         };
-        let is_emptied = servers.iter().any(needs_verification);
+        let is_emptied = is_empty && servers.iter().any(needs_verification);
         let starts = is_emptied && pool.start_verification_if_due(key, now_ms);
         let mut is_waiting = false;
         for server in servers {
             let state = self.servers.entry(server.id).or_default();
+            // The first restored server must not end the verification of the others.
             state.is_verifying = (state.is_verifying || starts)
                 && needs_verification(server)
                 && server.own_result.is_none();

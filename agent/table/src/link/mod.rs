@@ -10,6 +10,7 @@ mod record;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -125,6 +126,42 @@ impl Link {
         self.replace_all("dispute", &records.collect());
     }
 
+    /// Announces the addresses that the proxy uses for the host names in `pool`, in place of the pool's
+    /// earlier ones. The agent then checks exactly these, and does not resolve the names.
+    ///
+    /// Each of `servers` is a host name, with or without a port, and its address, if it has one. The
+    /// name is empty if the proxy does not reveal it. Servers whose name is an IP address are ignored.
+    /// If a name exceeds the limit on addresses, the first ones are checked.
+    pub fn announce<'a>(
+        &mut self,
+        pool: &str,
+        servers: impl IntoIterator<Item = (&'a str, Option<SocketAddr>)>,
+    ) {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let items = servers.into_iter().filter_map(|(name, address)| {
+            let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
+            let is_name = host.bytes().all(is_allowed) && host.parse::<Ipv4Addr>().is_err();
+            is_name.then(|| {
+                format!(
+                    "{host} {}",
+                    address
+                        .map(|address| address.to_string())
+                        .unwrap_or_default()
+                )
+            })
+        });
+        self.set(
+            "addresses",
+            &without_controls(pool),
+            &Vec::from_iter(items).join("\t"),
+        );
+    }
+
+    /// Withdraws the announcements of the pools for which `exists` returns `false`.
+    pub fn retain_pools(&mut self, exists: impl Fn(&str) -> bool) {
+        self.retain("addresses", exists);
+    }
+
     /// Makes the agent persist `text` for the next process of this instance.
     pub(crate) fn remember(&mut self, name: &str, text: &str) {
         self.set("memory", name, text);
@@ -210,15 +247,19 @@ impl Link {
         true
     }
 
-    fn replace_all(&mut self, kind: &'static str, records: &BTreeMap<String, String>) {
+    fn retain(&mut self, kind: &'static str, keeps: impl Fn(&str) -> bool) {
         let keys = self
             .records
             .range((kind, Box::default())..)
             .map(|(key, _)| key);
         let keys = keys.take_while(|key| key.0 == kind).map(|key| &key.1);
-        for key in Vec::from_iter(keys.filter(|key| !records.contains_key(&***key)).cloned()) {
+        for key in Vec::from_iter(keys.filter(|key| !keeps(key)).cloned()) {
             self.set(kind, &key, "");
         }
+    }
+
+    fn replace_all(&mut self, kind: &'static str, records: &BTreeMap<String, String>) {
+        self.retain(kind, |key| records.contains_key(key));
         for (key, value) in records {
             self.set(kind, key, value);
         }

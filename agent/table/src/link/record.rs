@@ -9,6 +9,7 @@
 //! | integration | `load` | The instance | The start and the end of the load, in Unix milliseconds |
 //! | integration | `variable` | An assumption | `true` or `false` |
 //! | integration | `dispute` | The server | The origin, and the results of the proxy and of Watchfire |
+//! | integration | `addresses` | The pool | For each server, its host name, a space and its address; either can be empty |
 //! | both | `memory` | A name | Text that the agent persists, and returns after `hello` |
 //! | agent | `welcome` | | Whether the agent accepts this user's records |
 //! | agent | `checks` | | Nothing; the next two kinds of records replace all earlier ones |

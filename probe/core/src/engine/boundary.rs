@@ -130,6 +130,17 @@ pub struct Inherited {
     pub passing: bool,
 }
 
+impl Inherited {
+    /// The state of an address that a proxy already uses. One passed probe makes it Up. If that probe
+    /// has a [fixed time](watchfire_wire::First::At), the schedule continues from it, and not at the
+    /// check's phase.
+    pub const NEW_ADDRESS: Self = Self {
+        verdict: Verdict::Unknown,
+        contrary: u8::MAX,
+        passing: true,
+    };
+}
+
 /// Selects when an engine starts probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pacing {

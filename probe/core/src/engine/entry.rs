@@ -137,6 +137,8 @@ impl CheckFlags {
     /// The check's due time matches its phase (its fixed offset within the interval), apart from
     /// any delay that overload has added to the whole schedule.
     pub(super) const ON_PHASE: u16 = 2_048;
+    /// The check never aligns with its phase, because that would cost a short-lived check a probe.
+    pub(super) const OWN_PHASE: u16 = 4_096;
 
     pub(super) const fn contains(self, flag: u16) -> bool {
         self.0 & flag != 0

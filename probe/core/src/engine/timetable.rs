@@ -286,9 +286,10 @@ impl Timetable {
         if entry.health.is_falling() {
             entry.due = now;
         }
-        let is_off_phase = entry.health.verdict() == Verdict::Up
-            && entry.health.contrary() > 0
-            && !entry.flags.contains(CheckFlags::ON_PHASE);
+        let is_off_phase = entry.flags.contains(CheckFlags::OWN_PHASE)
+            || entry.health.verdict() == Verdict::Up
+                && entry.health.contrary() > 0
+                && !entry.flags.contains(CheckFlags::ON_PHASE);
         let align = align && !entry.health.is_falling() && !is_off_phase;
         let was_on_phase = align && entry.flags.contains(CheckFlags::ON_PHASE);
         let schedule = &self.schedule;

@@ -9,6 +9,7 @@ mod exhaustive;
 mod explore;
 mod incidents;
 mod mutations;
+mod names;
 mod progress;
 mod report;
 mod retention;
@@ -77,6 +78,8 @@ enum Command {
     /// The output also has the gossip traffic of one agent. The command fails if a verdict does not
     /// reach every table.
     Churn(churn::ChurnArgs),
+    /// Measure gossip and probes while the announced addresses of host names differ and move.
+    Names(names::NamesArgs),
     /// Verify that the simulator detects deliberately injected bugs.
     ///
     /// Each bug (a mutation) is enabled in turn until a seed detects it. The command fails if a bug
@@ -131,6 +134,10 @@ impl Cli {
             Command::Explore(explore) => explore.run(),
             Command::Incidents(incidents) => incidents.run(),
             Command::Churn(churn) => churn.run(),
+            Command::Names(names) => {
+                names.run();
+                Ok(true)
+            }
             Command::Retention(retention) => retention.run(),
             Command::Mutations(mutations) => mutations.run(),
             Command::Storm(storm) => storm.run(),

@@ -192,7 +192,7 @@ impl Site {
         if self.origins[origin].has_host_name {
             draft = CheckDraft::http(self.address(origin, false), "/health");
             draft.name = HostName::parse(&format!("origin-{origin}.example")).ok();
-            draft.addresses = watchfire_host::per_address::TEMPLATE;
+            draft.addresses = watchfire_host::per_address::AddressMode::Each.encode();
             draft = draft.at(([0; 4], 0).into());
         }
         draft.interval = Duration::from_micros(self.agent_interval_us());

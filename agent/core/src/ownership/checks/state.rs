@@ -25,6 +25,7 @@ pub struct Check {
     pub(crate) ix: CheckIx,
     /// `false` if the check was removed and this entry's index is free.
     pub(crate) configured: bool,
+    pub(crate) presence: Presence,
     pub(crate) meta: Meta,
     /// The time at which the check was added on this node.
     pub(crate) added_at: Time,
@@ -41,6 +42,17 @@ pub struct Check {
     pub(crate) published: Option<Published>,
     /// The rarely used state, or `None` while it equals [`RareState::NONE`].
     rare: Option<Box<RareState>>,
+}
+
+/// The knowledge about which members have a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// The check is part of the set that each member advertises.
+    Listed,
+    /// The local proxy has announced the check's address. Any other member may lack it.
+    Announced,
+    /// The check is announced, and its first probe is due at once.
+    Urgent,
 }
 
 /// The per-check part of a [`CheckMeta`]. Dereferences to the part that checks share.
@@ -229,6 +241,10 @@ impl Check {
         (self.probing()).is_some_and(|it| it.measured.is_none_or(passes)) && !self.is_down()
     }
 
+    pub(crate) fn is_announced(&self) -> bool {
+        self.presence != Presence::Listed
+    }
+
     pub(crate) fn streak(&self) -> Option<Streak> {
         self.probing()?.streak
     }
@@ -264,6 +280,7 @@ impl Check {
             id,
             ix,
             configured: true,
+            presence: Presence::Listed,
             meta,
             added_at: now,
             role: Role::Standby(Standby::Idle),

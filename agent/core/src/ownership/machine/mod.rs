@@ -1,5 +1,6 @@
 //! The ownership state machine, which handles each event by reconciling the checks it affects.
 
+mod announced;
 mod backlog;
 mod expedite;
 mod path;
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 use watchfire_wire::message::replica::{Hold, Opinion, Question};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Vote};
 
+use self::announced::AnnouncedChecks;
 use self::backlog::Backlog;
 pub use self::path::Clearance;
 use self::reconcile::Reconciler;
@@ -44,6 +46,7 @@ pub struct Ownership {
     ready: bool,
     roster: Roster,
     checks: Checks,
+    announced: AnnouncedChecks,
     timers: Timers,
     /// The checks whose ownership and verdict are waiting to be re-evaluated (reconciled).
     backlog: Backlog,
@@ -69,6 +72,7 @@ impl Ownership {
             ready: false,
             roster: Roster::new(me.node),
             checks: Checks::default(),
+            announced: AnnouncedChecks::new(),
             timers: Timers::default(),
             backlog: Backlog::default(),
             flag_backlog: Backlog::default(),
@@ -291,12 +295,13 @@ impl Ownership {
             let left = ctx.store.winning_slot(id).filter(is_left);
             let outdated = left.map(|authored| (authored.actor, authored.slot.term));
             let ix = self.checks.insert(ctx.now, id, meta, outdated);
+            self.checks[ix].presence = self.announced.classify(ctx.now, id);
             ctx.store.set_check_configured(id, true);
             self.roster.ranks.insert(ix, id);
             added.push(ix);
         }
         let able = added.iter().map(|&ix| &self.checks[ix]);
-        let able = able.filter(|check| check.meta.able);
+        let able = able.filter(|check| check.meta.able && !check.is_announced());
         let able: Vec<CheckId> = able.map(|check| check.id).collect();
         self.roster.holdings.update_own_checks(ctx.now, &able, &[]);
         self.reconcile_or_defer(ctx, added.into_iter().chain(resolved));

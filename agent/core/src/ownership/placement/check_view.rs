@@ -9,14 +9,19 @@ use watchfire_wire::{NodeId, Time, Verdict};
 use super::assignments::{Assignments, FirstProbe};
 use super::hrw;
 use super::roster::Roster;
-use super::rules::{Evidence, Facts};
+use super::rules::{Announced, Evidence, Facts};
 use super::slot_view::SlotView;
 use crate::limits::RANKS_WITHOUT_EVIDENCE;
 use crate::mutations::Mutation;
-use crate::ownership::checks::{Basis, Check, CheckIx, Checks};
+use crate::ownership::checks::{Basis, Check, CheckIx, Checks, Presence};
 use crate::ownership::config::OwnershipConfig;
 use crate::ownership::context::Ctx;
 use crate::replica::AuthoredSlot;
+
+/// The time by which each tier of ranks precedes the next one, for a new announced address and for one
+/// whose owner has released it. Each covers a probe of a nearby origin and the gossip of its result.
+const NEW_ADDRESS_STEP: Duration = Duration::from_millis(100);
+const RELEASED_ADDRESS_STEP: Duration = Duration::from_millis(400);
 
 /// A read-only view of all that this node knows about one check at one instant.
 #[derive(Clone, Copy)]
@@ -102,12 +107,55 @@ impl<'a> CheckView<'a> {
             start_afforded_at,
             interval: check.meta.interval,
             mutations: self.config.mutations,
+            announced: check.is_announced().then(|| self.announced_facts(evidence)),
         }
+    }
+
+    fn announced_facts(&self, evidence: Evidence) -> Announced {
+        let Roster {
+            holdings,
+            ranks,
+            members,
+            me,
+            ..
+        } = self.roster;
+        let can_own = |node| {
+            ranks.is_eligible(node)
+                && !members.is_suspect(node)
+                && !self.slots.declined.contains(&node)
+        };
+        if holdings.members_listing(self.check.id).any(can_own) {
+            return Announced::ListedElsewhere;
+        }
+        if self.check.is_probed() || matches!(evidence, Evidence::Other { .. }) {
+            return Announced::StartsAfter(Duration::ZERO);
+        }
+        let above = ranks.count_ranked_above(self.check.ix, *me, usize::MAX, |node| {
+            self.is_candidate(node)
+        });
+        let tier = (above + 1).ilog2();
+        let is_released_up = |last: &AuthoredSlot| {
+            last.slot.hold == Hold::Declined && last.slot.value.verdict == Verdict::Up
+        };
+        let is_prompt = !self.roster.is_pop_overloaded(self.now);
+        Announced::StartsAfter(match &self.slots.winner {
+            _ if tier == 0 => Duration::ZERO,
+            None if self.check.presence == Presence::Urgent => NEW_ADDRESS_STEP * tier,
+            Some(last) if is_prompt && is_released_up(last) => RELEASED_ADDRESS_STEP * tier,
+            _ => {
+                self.checks.load.stretch.apply(self.first_probe_delay())
+                    + (self.check.meta.timeout + self.config.patience) * tier
+            }
+        })
     }
 
     /// Returns whether another eligible member could take over the check.
     pub(crate) fn has_other_candidate(&self) -> bool {
         let me = self.roster.me;
+        if self.check.is_announced() {
+            // Only a live slot shows that another member has the check.
+            return self.slots.evidence.is_some_and(|owner| owner != me);
+        }
         let is_alternative = |node| node != me && self.is_candidate(node);
         let ranks = &self.roster.ranks;
         ranks
@@ -137,6 +185,9 @@ impl<'a> CheckView<'a> {
             (_, Basis::Backup | Basis::Shadow) => FirstProbe::CatchUp,
             (None, Basis::Owner) if self.check.rare_state().carried.is_some() => {
                 FirstProbe::AtPhase
+            }
+            (None, Basis::Owner) if self.check.presence == Presence::Urgent => {
+                FirstProbe::Within(Duration::ZERO)
             }
             (None, Basis::Owner) => {
                 FirstProbe::Within(self.checks.spread_window(interval, self.config))
@@ -241,6 +292,7 @@ impl<'a> CheckView<'a> {
             return holdings.is_known_to_have_check(node, self.check.id);
         }
         holdings.are_all_sets_identical()
+            || self.check.is_announced()
             || self.now < self.grace_deadline()
             || holdings.may_have_check(node, self.check.id)
     }

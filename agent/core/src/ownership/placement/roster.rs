@@ -214,6 +214,14 @@ impl Roster {
             moved
                 .extend(checks.waiting_checks(|standby| matches!(standby, Standby::FirstSince(_))));
         }
+        if self.holdings.has_new_sets() && !self.holdings.are_all_sets_identical() {
+            moved.extend(
+                checks
+                    .probed_checks()
+                    .filter(|check| check.is_announced())
+                    .map(|check| check.ix),
+            );
+        }
         match self.holdings.take_checks_to_rerank() {
             Some(ids) => moved.extend(ids.into_iter().filter_map(|id| checks.index_of(id))),
             None => moved.extend(checks.indices()),

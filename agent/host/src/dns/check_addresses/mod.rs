@@ -1,6 +1,7 @@
 //! Applies resolved host names to checks. Each check with a host name gets either addresses that it
 //! may probe or a [`Refusal`].
 
+mod source;
 #[cfg(test)]
 mod tests;
 
@@ -9,13 +10,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
+pub use self::source::AddressSource;
 use super::demand::NameDemand;
 use super::resolve::{NameChange, NameTenants, PersistedAddresses, Resolution};
-pub use crate::origins::addresses::PROBED_ADDRESSES;
+pub use crate::origins::addresses::{
+    AddressSelection, PROBED_ADDRESSES, ProbePolicy, format_address,
+};
+use crate::origins::addresses::{new_refusal, select_permitted};
 use crate::origins::change::{OriginChange, Origins, Refusal};
 use crate::origins::per_address::{ENTRIES, is_template};
 
@@ -29,10 +33,6 @@ pub const NAMES_SHOWN: usize = 10;
 /// The minimum interval between log lines about address changes of one host name. The addresses of
 /// a large pool can change with every answer.
 const CHANGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
-
-/// A function that returns the reason why this agent must not probe a check, or `None` if the agent
-/// may probe it.
-pub type ProbePolicy<'a> = &'a dyn Fn(&CheckSpec) -> Option<Refusal>;
 
 /// Tracks the resolution of every host name that a check uses, and assigns the resolved addresses
 /// to those checks.
@@ -49,6 +49,8 @@ pub struct CheckAddresses {
     demands: HashMap<CheckId, NameDemand>,
     /// The time of the last logged address change of each name.
     change_logged_at: BTreeMap<HostName, Time>,
+    /// The templates whose addresses a proxy may announce.
+    sources: BTreeMap<CheckId, AddressSource>,
 }
 
 impl CheckAddresses {
@@ -366,7 +368,12 @@ impl CheckAddresses {
             return;
         };
         let Some(name) = &spec.name else { return };
-        let found = if self.left_out.contains(name) {
+        let source = self.sources.get(&id);
+        let found = if let Some(selection) =
+            source.and_then(|source| source.select_announced(spec, policy))
+        {
+            selection
+        } else if self.left_out.contains(name) {
             Err(Refusal {
                 reason: Unmeasured::Unsupported,
                 because: format!(
@@ -378,7 +385,14 @@ impl CheckAddresses {
         } else {
             // A check with neither an address nor a refusal waits for its name, and keeps its rank.
             match self.known.get(name).filter(|known| !known.is_idle) {
-                Some(known) => match select_addresses(spec, known, policy) {
+                Some(known) => match select_addresses(
+                    spec,
+                    &source
+                        .map(|source| source.family)
+                        .unwrap_or_default()
+                        .restrict(known),
+                    policy,
+                ) {
                     Err(_) if known.is_pending => Ok(AddressSelection::default()),
                     selection => selection,
                 },
@@ -435,18 +449,6 @@ impl CheckAddresses {
     }
 }
 
-/// The resolved addresses of a check's host name that the agent is permitted to probe.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct AddressSelection {
-    /// The addresses that are probed regularly: one, or up to [`PROBED_ADDRESSES`].
-    pub active: Vec<SocketAddr>,
-    /// The addresses, with ports, that are tried if the active ones fail. For a check with
-    /// `addresses = "each"` (a [template](crate::per_address)), these are all the addresses to
-    /// probe.
-    pub alternates: Vec<SocketAddr>,
-}
-
 /// Returns the addresses at which the check `spec` is probed regularly; see [`select_addresses`].
 ///
 /// # Errors
@@ -477,67 +479,17 @@ pub fn select_addresses(
     policy: ProbePolicy<'_>,
 ) -> Result<AddressSelection, Refusal> {
     let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
-    let mut first_refusal = None;
-    let mut is_permitted = |address: &SocketAddr| {
-        let refused = match spec.rebuild(spec.at(*address)) {
-            // A check with a host name accepts 0.0.0.0, which stands for "no address".
-            Ok(candidate) if candidate.has_address() => policy(&candidate),
-            Ok(_) => Some(new_refusal(
-                Unmeasured::Denied,
-                "the address is not a unicast address".to_owned(),
-            )),
-            Err(error) => Some(new_refusal(Unmeasured::Denied, error.to_string())),
-        };
-        let Some(refused) = refused else { return true };
-        first_refusal.get_or_insert_with(|| {
-            let because = format!(
-                "{name} resolves to {}: {}",
-                format_address(*address),
-                refused.because
-            );
-            new_refusal(refused.reason, because)
-        });
-        false
-    };
-    let [mut active, mut backups] = [&known.addresses, &known.backups].map(|addresses| {
-        let permitted = addresses.iter().copied().filter(&mut is_permitted);
-        permitted.collect::<Vec<_>>()
-    });
-    if active.is_empty() {
-        active = core::mem::take(&mut backups);
-    }
-    if active.is_empty() {
-        return Err(
-            first_refusal.unwrap_or_else(|| match (&known.failing, known.missing) {
-                (Some(why), None) => new_refusal(
-                    Unmeasured::NameUnresolved,
-                    format!("{name} has never resolved successfully: {why}"),
-                ),
-                _ => new_refusal(
-                    Unmeasured::NameNotFound,
-                    not_found_message(spec, name, known),
-                ),
-            }),
-        );
-    }
-    if is_template(spec) {
-        let all = active.into_iter().chain(backups).take(ENTRIES);
-        return Ok(AddressSelection {
-            active: Vec::new(),
-            alternates: all.map(|it| spec.at(it).target).collect(),
-        });
-    }
-    let limit = spec.addresses.several().map_or(1, |_| PROBED_ADDRESSES);
-    let rest = active.split_off(limit.min(active.len()));
-    let alternates = match spec.addresses {
-        Addresses::All(_) => Vec::new(),
-        _ => rest
-            .into_iter()
-            .chain(backups)
-            .map(|it| spec.at(it).target)
-            .collect(),
-    };
-    Ok(AddressSelection { active, alternates })
+    let selection = select_permitted(spec, [&known.addresses, &known.backups], policy)?;
+    selection.ok_or_else(|| match (&known.failing, known.missing) {
+        (Some(why), None) => new_refusal(
+            Unmeasured::NameUnresolved,
+            format!("{name} has never resolved successfully: {why}"),
+        ),
+        _ => new_refusal(
+            Unmeasured::NameNotFound,
+            not_found_message(spec, name, known),
+        ),
+    })
 }
 
 fn not_found_message(spec: &CheckSpec, name: &str, known: &Resolution) -> String {
@@ -551,22 +503,6 @@ fn not_found_message(spec: &CheckSpec, name: &str, known: &Resolution) -> String
             .to_owned(),
     };
     format!("DNS has no address for {name}{detail}")
-}
-
-fn new_refusal(reason: Unmeasured, because: String) -> Refusal {
-    Refusal {
-        reason,
-        because: because.into(),
-    }
-}
-
-/// Formats `address` for display, omitting the port if it is 0.
-#[must_use]
-pub fn format_address(address: SocketAddr) -> String {
-    match address.port() {
-        0 => address.ip().to_string(),
-        _ => address.to_string(),
-    }
 }
 
 /// Formats the first four `addresses` for a log line, followed by the number of the remaining ones.

@@ -7,12 +7,14 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use watchfire_probe_core::CheckSpec;
-use watchfire_wire::CheckId;
+use watchfire_wire::{CheckId, Unmeasured};
 
+use super::new_refusal;
 use crate::origins::change::OriginChange;
 use crate::origins::combine::{Combine, CombinedChecks, OriginChecks};
 use crate::origins::group;
@@ -38,6 +40,19 @@ pub(crate) struct Expansion {
     /// The origins that lack entries because of the limit, and those that are not yet reported.
     truncated: BTreeSet<Arc<str>>,
     newly_truncated: Vec<Arc<str>>,
+    /// The templates whose addresses a proxy may announce, each with its unroutable addresses.
+    announced: BTreeMap<CheckId, Box<[IpAddr]>>,
+    /// The derived checks whose state has changed, until the host takes them.
+    updates: BTreeMap<CheckId, AnnouncedCheck>,
+}
+
+/// The state of a derived check with respect to announcements.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum AnnouncedCheck {
+    #[default]
+    No,
+    Routable,
+    Unroutable,
 }
 
 #[derive(Debug)]
@@ -45,7 +60,7 @@ struct Template {
     spec: Arc<CheckSpec>,
     tenant: Option<Arc<str>>,
     addresses: Arc<[SocketAddr]>,
-    origins: BTreeSet<Arc<str>>,
+    origins: SmallVec<[Arc<str>; 1]>,
 }
 
 #[derive(Debug)]
@@ -55,14 +70,56 @@ struct Expanded {
 }
 
 /// The reference count of a per-address check that was derived from `addresses = "each"`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Derived {
     entries: usize,
     /// Whether an origin with a literal IP address defines the same check.
     is_configured: bool,
+    /// The state that the check's template requests.
+    requested: AnnouncedCheck,
+    applied: AnnouncedCheck,
+}
+
+impl Derived {
+    /// Applies the requested state to the check `id`, unless it is also configured. Returns a new state.
+    fn update(&mut self, id: CheckId, out: &mut OriginChange) -> Option<(CheckId, AnnouncedCheck)> {
+        let state = if self.is_configured {
+            AnnouncedCheck::No
+        } else {
+            self.requested
+        };
+        match (std::mem::replace(&mut self.applied, state), state) {
+            (before, _) if before == state => return None,
+            (_, AnnouncedCheck::Unroutable) => {
+                let because = "this server has no route to the address; add one, or restrict the proxy's address family";
+                out.refused.push((
+                    id,
+                    new_refusal(Unmeasured::NetUnreachable, because.to_owned()),
+                ));
+            }
+            (AnnouncedCheck::Unroutable, _) => out.accepted.push(id),
+            _ => {}
+        }
+        Some((id, state))
+    }
 }
 
 impl Expansion {
+    pub(crate) fn set_announced(&mut self, template: CheckId, unroutable: Option<Box<[IpAddr]>>) {
+        match unroutable {
+            Some(addresses) => self.announced.insert(template, addresses),
+            None => self.announced.remove(&template),
+        };
+    }
+
+    pub(crate) fn take_updates(&mut self) -> BTreeMap<CheckId, AnnouncedCheck> {
+        std::mem::take(&mut self.updates)
+    }
+
+    pub(crate) fn is_derived(&self, id: CheckId) -> bool {
+        self.derived.contains_key(&id)
+    }
+
     /// Returns a copy of `change` in which each check with `addresses = "each"` is expanded into
     /// one check per address, or `None` if there is nothing to expand. `records` is the state
     /// before the change.
@@ -76,7 +133,7 @@ impl Expansion {
                 spec: Arc::clone(spec),
                 tenant: None,
                 addresses: Arc::default(),
-                origins: BTreeSet::new(),
+                origins: SmallVec::new(),
             });
         }
         if self.templates.is_empty() {
@@ -92,6 +149,7 @@ impl Expansion {
         for id in removed.iter().chain(&added) {
             if let Some(derived) = self.derived.get_mut(id) {
                 derived.is_configured = added.contains(id);
+                self.updates.extend(derived.update(*id, &mut out));
             }
         }
         let is_configured =
@@ -126,7 +184,7 @@ impl Expansion {
             };
             for id in old.templates.ids() {
                 if let Some(template) = self.templates.get_mut(id) {
-                    template.origins.remove(name);
+                    template.origins.retain(|other| other != name);
                 }
             }
             self.entry_count -= old.entries.len();
@@ -150,7 +208,7 @@ impl Expansion {
             }
             for id in checks.ids() {
                 if let Some(template) = self.templates.get_mut(id) {
-                    template.origins.insert(Arc::clone(name));
+                    template.origins.push(Arc::clone(name));
                 }
             }
             let expanded = Expanded {
@@ -202,8 +260,10 @@ impl Expansion {
         let ids = expanded.templates.ids().iter();
         let templates: Vec<_> = ids.filter_map(|id| self.templates.get(id)).collect();
         let inputs = templates.iter().map(|it| (&*it.spec, &*it.addresses));
-        let (mut entries, mut addresses) = (Vec::new(), Vec::new());
+        let unroutable = self.announced.get(&expanded.templates.ids()[0]);
         let mut wanted = expand_templates(&inputs.collect::<Vec<_>>());
+        let mut entries = Vec::with_capacity(wanted.len());
+        let mut addresses = Vec::new();
         // One address is always checked, so that no origin can take another's verdict away.
         let allowed = (room + expanded.entries.len()).max(1);
         if wanted.len() > allowed {
@@ -227,9 +287,16 @@ impl Expansion {
                     Derived {
                         entries: 0,
                         is_configured,
+                        ..Derived::default()
                     }
                 });
                 derived.entries += 1;
+                derived.requested = match unroutable {
+                    None => AnnouncedCheck::No,
+                    Some(ips) if ips.contains(&address.ip()) => AnnouncedCheck::Unroutable,
+                    Some(_) => AnnouncedCheck::Routable,
+                };
+                self.updates.extend(derived.update(id, out));
                 if let Some(tenant) = template.tenant.as_ref().filter(|_| !derived.is_configured) {
                     out.tenants.push((id, Arc::clone(tenant)));
                 }
@@ -273,6 +340,7 @@ impl Expansion {
             derived.entries -= 1;
             if derived.entries == 0 && self.derived.remove(id).is_some_and(|it| !it.is_configured) {
                 out.checks_removed.push(*id);
+                self.updates.insert(*id, AnnouncedCheck::No);
             }
         }
     }

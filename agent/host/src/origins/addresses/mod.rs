@@ -1,10 +1,13 @@
-//! Maps a check with a host name to the addresses of that name.
+//! Maps a check with a host name to its probes and table entries.
 //!
-//! The modules differ in what the POP core sees:
+//! The input is a set of addresses, from DNS or from a proxy. [`selection`] reduces it to those that
+//! the check's [mode](per_address::AddressMode) and the address policy permit.
+//!
+//! The other modules differ in what the POP core sees:
 //!
 //! | module | `addresses` | the POP core sees | the probe threads see |
 //! | --- | --- | --- | --- |
-//! | [`expansion`] | `"each"` | one check per address | one check per address |
+//! | [`expansion`] | `"each"`, `"announced"` | one check per address | one check per address |
 //! | [`multi_address`] | `"all"`, `"any"` | one check | one check per address |
 //! | [`failover`] | `"first"`, `"any"` | one check | the check at its active addresses |
 //!
@@ -13,9 +16,17 @@
 //! member that probes the check. [`multi_address`] combines the results of addresses that are all
 //! probed regularly. [`failover`] selects those addresses, and tries the others before a Down.
 
-pub(super) mod expansion;
-pub(crate) mod failover;
-pub(crate) mod multi_address;
+mod expansion;
+mod failover;
+mod multi_address;
+pub mod per_address;
+mod selection;
+
+pub(crate) use self::expansion::{AnnouncedCheck, Expansion};
+pub(crate) use self::failover::{Failovers, SWEEP, opinion_report};
+pub(crate) use self::multi_address::MultiAddressChecks;
+pub use self::selection::{AddressSelection, ProbePolicy, format_address};
+pub(crate) use self::selection::{new_refusal, select_permitted};
 
 /// The maximum number of addresses at which a multi-address check is probed regularly. If DNS
 /// returns more, the numerically lowest permitted addresses are used. The limit keeps one tenant's

@@ -471,6 +471,7 @@ impl<'a> Driver<'a> {
             return Err(SocketError::NotAdmin(excerpt(&session.level)));
         }
         let servers = servers::parse(&session.query(servers::COMMAND)?)?;
+        load::announce(&mut self.link, &servers);
         let is_new_process = self.process != Some(session.process);
         if is_new_process {
             let (pid, count) = (session.process.pid, servers.len());

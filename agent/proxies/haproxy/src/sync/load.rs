@@ -1,6 +1,7 @@
-//! Reports to the agent when HAProxy has loaded its configuration, and in which environment.
+//! Reports to the agent when HAProxy has loaded its configuration, in which environment, and which
+//! addresses it uses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::time::UNIX_EPOCH;
 
 use watchfire_table::link::Link;
@@ -8,6 +9,7 @@ use watchfire_table::monotonic_ns;
 
 use super::error::SocketError;
 use super::options::Options;
+use super::servers::Server;
 use super::socket::{Session, parse_info_field};
 
 /// The assumed time until HAProxy has read its files, if it is too old to report its boot time.
@@ -67,4 +69,24 @@ pub(super) fn verify_variables(
     }
     link.verify_variables(&values);
     Ok(())
+}
+
+/// Announces the addresses of the `servers` that have a host name.
+pub(super) fn announce(link: &mut Link, servers: &[Server]) {
+    let named = Vec::from_iter(servers.iter().filter(|server| !server.host.is_empty()));
+    let mut backends = HashSet::new();
+    for servers in named.chunk_by(|a, b| a.backend() == b.backend()) {
+        // HAProxy does not probe a server in maintenance.
+        let hosts = servers.iter().map(|server| {
+            let address = server
+                .address
+                .parse()
+                .or_else(|_| server.check_address.parse())
+                .ok();
+            (&*server.host, address.filter(|_| !server.in_maintenance))
+        });
+        link.announce(servers[0].backend(), hosts);
+        backends.insert(servers[0].backend());
+    }
+    link.retain_pools(|backend| backends.contains(backend));
 }

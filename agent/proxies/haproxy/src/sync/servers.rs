@@ -7,8 +7,8 @@ use super::error::SocketError;
 
 pub(super) const COMMAND: &str = "show servers state";
 
-/// The columns to read from `show servers state`. The last four may be missing.
-const COLUMNS: [&str; 14] = [
+/// The columns to read from `show servers state`. The last six may be missing.
+const COLUMNS: [&str; 16] = [
     "be_name",
     "srv_name",
     "srv_addr",
@@ -23,6 +23,8 @@ const COLUMNS: [&str; 14] = [
     "srv_check_addr",
     "srv_time_since_last_change",
     "srv_check_health",
+    "srv_fqdn",
+    "srvrecord",
 ];
 const REQUIRED_COLUMNS: usize = 10;
 
@@ -93,6 +95,8 @@ pub(super) struct Server {
     backend_bytes: usize,
     /// The IP address and port, or an empty string if the server lacks either.
     pub(super) address: String,
+    /// The SRV name or host name that supplies the address, or an empty string.
+    pub(super) host: String,
     /// The target of the server's check if the keywords `addr` or `port` set one, or else an empty
     /// string.
     pub(super) check_address: String,
@@ -118,6 +122,7 @@ impl Server {
             id: [backend, "/", name].concat(),
             backend_bytes: backend.len(),
             address: String::new(),
+            host: String::new(),
             check_address: String::new(),
             unchanged_s: 0,
             is_malformed: false,
@@ -205,6 +210,8 @@ fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
         check_ip,
         unchanged_s,
         credit,
+        host,
+        service,
     ] = values;
     let [state, admin, weight, status, check, agent, port, check_port] =
         numbers.map(|text| text.parse::<u16>().ok());
@@ -224,6 +231,11 @@ fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
         id: [backend, "/", name].concat(),
         backend_bytes: backend.len(),
         address: format(ip, port),
+        host: [service, host]
+            .into_iter()
+            .find(|name| !matches!(*name, "" | "-"))
+            .unwrap_or_default()
+            .to_owned(),
         check_address: match (check_ip, check_port) {
             (None, None) => String::new(),
             _ => format(check_ip.or(ip), check_port.or(port)),

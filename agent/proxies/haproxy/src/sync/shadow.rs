@@ -73,12 +73,16 @@ pub struct Disagreement {
 /// # Errors
 /// Fails if the table cannot be opened, or if a request to HAProxy fails.
 pub fn compare(options: &Options) -> Result<Report, Error> {
-    compare_supervised(options, &|| {})
+    compare_supervised(options, None, &|| {})
 }
 
-fn compare_supervised(options: &Options, feed_watchdog: &dyn Fn()) -> Result<Report, Error> {
+fn compare_supervised(
+    options: &Options,
+    link: Option<&mut Link>,
+    feed_watchdog: &dyn Fn(),
+) -> Result<Report, Error> {
     let table = Reader::open(&options.table)?;
-    compare_with(options, &table, feed_watchdog).map_err(|cause| options.socket_error(cause))
+    compare_with(options, &table, link, feed_watchdog).map_err(|cause| options.socket_error(cause))
 }
 
 /// Repeats the comparison at the reconciliation interval, until `stop` receives a message or is
@@ -111,7 +115,7 @@ pub fn shadow_supervised<E>(
     let mut link = load::create_link(options);
     let mut process = None;
     loop {
-        match compare_supervised(options, feed_watchdog) {
+        match compare_supervised(options, Some(&mut link), feed_watchdog) {
             Ok(report) => {
                 if problem.clear() || last.as_ref() != Some(&report) {
                     print(&report)?;
@@ -153,12 +157,16 @@ fn report_load(
 fn compare_with(
     options: &Options,
     table: &Reader,
+    link: Option<&mut Link>,
     feed_watchdog: &dyn Fn(),
 ) -> Result<Report, SocketError> {
     // This request recognizes the master socket, on which a session would only time out.
     Process::query_at(&options.socket, feed_watchdog)?;
     let mut session = Session::open(&options.socket, feed_watchdog)?;
     let servers = servers::parse(&session.query(servers::COMMAND)?)?;
+    if let Some(link) = link {
+        load::announce(link, &servers);
+    }
     let response = session.query(statistics::OF_SERVERS)?;
     let keywords = statistics::parse_keywords(&response)?;
     let now_ns = monotonic_ns();

@@ -1,5 +1,6 @@
 //! Scripted scenarios that each test one property of a whole POP in virtual time.
 
+mod announced;
 mod bounds;
 mod evict;
 mod garbled;

@@ -23,6 +23,9 @@
 //!      win. This does not apply in a minority partition, or while members are joining and there
 //!      is no evidence.
 //!    - It is a backup or shadow, and the budget for such probes cannot pay for the next one.
+//! 6. Nothing shows which members have an announced check. Without evidence, each of them therefore
+//!    starts as an owner, after a delay that grows with the logarithm of its position. A member whose
+//!    set lists the check takes precedence, because it regards the others as lacking the check.
 
 use core::time::Duration;
 
@@ -77,6 +80,16 @@ pub(crate) struct Facts {
     pub(crate) start_afforded_at: Time,
     pub(crate) interval: Duration,
     pub(crate) mutations: Mutations,
+    pub(crate) announced: Option<Announced>,
+}
+
+/// The further facts about the check of an announced address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Announced {
+    /// This node starts once there has been no evidence for this time.
+    StartsAfter(Duration),
+    /// A member that could own the check has it in its advertised set, as older releases do.
+    ListedElsewhere,
 }
 
 impl Facts {
@@ -127,7 +140,13 @@ pub(crate) enum RoleChange {
 
 /// Decides how this node's current `role` for a check changes, given `facts`.
 pub(crate) fn decide_role(facts: &Facts, role: &Role, config: &OwnershipConfig) -> RoleChange {
+    let yields = facts.announced == Some(Announced::ListedElsewhere);
     match role {
+        Role::Probing(_) if yields => RoleChange::Stop,
+        Role::Standby(_) if yields => match facts.evidence {
+            Evidence::Other { .. } => wait_until(Standby::Idle, Time::NEVER),
+            _ => wait_until(Standby::Idle, facts.now + config.standing),
+        },
         Role::Standby(standby) => decide_on_standby(facts, standby, config),
         Role::Probing(probing) => decide_while_probing(facts, probing),
     }
@@ -194,6 +213,16 @@ fn decide_on_standby(facts: &Facts, standby: &Standby, config: &OwnershipConfig)
                 return RoleChange::Start {
                     basis: Basis::Owner,
                     overlap: weak,
+                };
+            }
+            if let Some(Announced::StartsAfter(delay)) = facts.announced.filter(|_| !facts.given_up)
+            {
+                return match lost_at + delay {
+                    due if due > now => wait_until(standby, due),
+                    _ => RoleChange::Start {
+                        basis: Basis::Owner,
+                        overlap: weak,
+                    },
                 };
             }
             if position >= RANKS_WITHOUT_EVIDENCE
@@ -265,7 +294,7 @@ fn decide_while_probing(facts: &Facts, probing: &Probing) -> RoleChange {
         // A node that is handing over keeps its basis until another member probes the check.
         basis if !facts.eligible => basis,
         _ if facts.position == 0 => Basis::Owner,
-        Basis::Owner if mine => Basis::Owner,
+        Basis::Owner if mine || facts.announced.is_some() => Basis::Owner,
         // No other member will probe while this slot wins, so this node must not stop.
         Basis::Backup if mine && facts.is_replicated => Basis::Owner,
         Basis::Shadow if suspected => Basis::Shadow,

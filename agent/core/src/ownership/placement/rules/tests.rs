@@ -28,6 +28,7 @@ fn default_facts() -> Facts {
         start_afforded_at: NOW,
         interval: Duration::from_secs(5),
         mutations: Mutations::NONE,
+        announced: None,
     }
 }
 

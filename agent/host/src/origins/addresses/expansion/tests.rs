@@ -7,13 +7,13 @@ use watchfire_table::{HeapStorage, TableVerdict, Writer, WriterOptions};
 use watchfire_wire::{NodeId, Reason, Time, Verdict};
 
 use super::*;
-use crate::origins::per_address::{TEMPLATE, check_for_address};
+use crate::origins::per_address::{AddressMode, check_for_address};
 use crate::{Host, Origins, Publisher};
 
 fn tcp_template(port: u16) -> Arc<CheckSpec> {
     let draft = CheckDraft {
         name: HostName::parse("shop.example").ok(),
-        addresses: TEMPLATE,
+        addresses: AddressMode::Each.encode(),
         ..CheckDraft::tcp(([0; 4], port).into())
     };
     Arc::new(draft.build().unwrap())

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 
 use watchfire_probe_core::check::{Addresses, SpecError};
 use watchfire_probe_core::{CheckDraft, CheckSpec};
+use watchfire_table::EntryName;
 
 /// Maximum number of address entries of one origin. The agent uses the lowest addresses of the
 /// preferred SRV priority first, and further addresses have no entry.
@@ -21,16 +22,63 @@ pub const ENTRIES_PER_AGENT: usize = 500_000;
 /// Maximum length of the `/ADDRESS` suffix in the name of a per-address table entry, in bytes.
 pub const SUFFIX_BYTES: usize = "/[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535".len();
 
-/// The `addresses` value that marks a check as a template (`addresses = "each"`). The per-address
-/// checks of `all` and `any` use the values 2 and 3, so a template never has the same check ID as a
-/// check that is probed.
+/// The [encoding](AddressMode::encode) of `addresses = "each"`. The per-address checks of `all` and
+/// `any` use the values 2 and 3, so a template never has the ID of a check that is probed.
 pub const TEMPLATE: Addresses = Addresses::This(4);
+
+const ANNOUNCED_TEMPLATE: Addresses = Addresses::This(6);
+
+/// The value of the key `addresses`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AddressMode {
+    /// One address is probed, and the others are tried before a Down.
+    #[default]
+    First,
+    /// All probed addresses must pass.
+    All,
+    /// One address must pass.
+    Any,
+    /// Each address has its own verdict.
+    Each,
+    /// Each address that the local proxy announces has its own verdict.
+    Announced,
+}
+
+impl AddressMode {
+    /// Returns the mode of `spec`.
+    #[must_use]
+    pub fn of(spec: &CheckSpec) -> Self {
+        match &spec.addresses {
+            Addresses::All(_) => Self::All,
+            Addresses::Any(_) => Self::Any,
+            encoded if *encoded == TEMPLATE => Self::Each,
+            encoded if *encoded == ANNOUNCED_TEMPLATE => Self::Announced,
+            _ => Self::First,
+        }
+    }
+
+    /// Returns the mode as a check without addresses stores it. The value is part of the check's ID.
+    #[must_use]
+    pub fn encode(self) -> Addresses {
+        match self {
+            Self::First => Addresses::First,
+            Self::All => Addresses::All([].into()),
+            Self::Any => Addresses::Any([].into()),
+            Self::Each => TEMPLATE,
+            Self::Announced => ANNOUNCED_TEMPLATE,
+        }
+    }
+}
 
 /// Returns whether `spec` is a template, which is never probed itself but is expanded into one
 /// check per address.
 #[must_use]
 pub fn is_template(spec: &CheckSpec) -> bool {
-    spec.addresses == TEMPLATE
+    matches!(
+        AddressMode::of(spec),
+        AddressMode::Each | AddressMode::Announced
+    )
 }
 
 /// Returns the check that `template` defines for `address`. It keeps the `Host` header and the TLS
@@ -76,12 +124,11 @@ pub fn expand_templates(templates: &[(&CheckSpec, &[SocketAddr])]) -> Vec<Vec<Ch
 /// Returns the name of the table entry for one `address` of `origin`, as `ORIGIN/ADDRESS`.
 #[must_use]
 pub fn entry_name(origin: &str, address: SocketAddr) -> String {
-    format!("{origin}/{address}")
+    EntryName::new(origin, address).to_string()
 }
 
 /// Splits a table entry name of the form `ORIGIN/ADDRESS`. Returns `None` for any other name.
 #[must_use]
 pub fn split_entry_name(name: &str) -> Option<(&str, SocketAddr)> {
-    let (origin, address) = name.rsplit_once('/')?;
-    Some((origin, address.parse().ok()?))
+    EntryName::parse(name).map(|entry| (entry.origin, entry.address))
 }

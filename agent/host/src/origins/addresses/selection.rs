@@ -1,0 +1,103 @@
+//! Selects the addresses at which a check is probed.
+
+use std::net::SocketAddr;
+
+use watchfire_probe_core::check::Addresses;
+use watchfire_probe_core::{CheckSpec, HostName};
+use watchfire_wire::Unmeasured;
+
+use super::PROBED_ADDRESSES;
+use super::per_address::{ENTRIES, is_template};
+use crate::origins::change::Refusal;
+
+/// A function that returns the reason why this agent must not probe a check, or `None` if the agent
+/// may probe it.
+pub type ProbePolicy<'a> = &'a dyn Fn(&CheckSpec) -> Option<Refusal>;
+
+/// The resolved addresses of a check's host name that the agent is permitted to probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AddressSelection {
+    /// The addresses that are probed regularly: one, or up to [`PROBED_ADDRESSES`].
+    pub active: Vec<SocketAddr>,
+    /// The addresses, with ports, that are tried if the active ones fail. For a check with
+    /// `addresses = "each"` (a [template](crate::per_address)), these are all the addresses to
+    /// probe.
+    pub alternates: Vec<SocketAddr>,
+}
+
+/// Selects from the preferred and the backup `addresses`, in their order. Returns `None` if there is no
+/// address, and the first refusal if `policy` permits none.
+pub(crate) fn select_permitted(
+    spec: &CheckSpec,
+    addresses: [&[SocketAddr]; 2],
+    policy: ProbePolicy<'_>,
+) -> Result<Option<AddressSelection>, Refusal> {
+    let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
+    let mut first_refusal = None;
+    let mut is_permitted = |address: &SocketAddr| {
+        let refused = match spec.rebuild(spec.at(*address)) {
+            // A check with a host name accepts 0.0.0.0, which stands for "no address".
+            Ok(candidate) if candidate.has_address() => policy(&candidate),
+            Ok(_) => Some(new_refusal(
+                Unmeasured::Denied,
+                "the address is not a unicast address".to_owned(),
+            )),
+            Err(error) => Some(new_refusal(Unmeasured::Denied, error.to_string())),
+        };
+        let Some(refused) = refused else { return true };
+        first_refusal.get_or_insert_with(|| {
+            let because = format!(
+                "{name} resolves to {}: {}",
+                format_address(*address),
+                refused.because
+            );
+            new_refusal(refused.reason, because)
+        });
+        false
+    };
+    let [mut active, mut backups] = addresses.map(|addresses| {
+        let permitted = addresses.iter().copied().filter(&mut is_permitted);
+        permitted.collect::<Vec<_>>()
+    });
+    if active.is_empty() {
+        active = core::mem::take(&mut backups);
+    }
+    if active.is_empty() {
+        return first_refusal.map_or(Ok(None), Err);
+    }
+    if is_template(spec) {
+        let all = active.into_iter().chain(backups).take(ENTRIES);
+        return Ok(Some(AddressSelection {
+            active: Vec::new(),
+            alternates: all.map(|it| spec.at(it).target).collect(),
+        }));
+    }
+    let limit = spec.addresses.several().map_or(1, |_| PROBED_ADDRESSES);
+    let rest = active.split_off(limit.min(active.len()));
+    let alternates = match spec.addresses {
+        Addresses::All(_) => Vec::new(),
+        _ => rest
+            .into_iter()
+            .chain(backups)
+            .map(|it| spec.at(it).target)
+            .collect(),
+    };
+    Ok(Some(AddressSelection { active, alternates }))
+}
+
+pub(crate) fn new_refusal(reason: Unmeasured, because: String) -> Refusal {
+    Refusal {
+        reason,
+        because: because.into(),
+    }
+}
+
+/// Formats `address` for display, omitting the port if it is 0.
+#[must_use]
+pub fn format_address(address: SocketAddr) -> String {
+    match address.port() {
+        0 => address.ip().to_string(),
+        _ => address.to_string(),
+    }
+}

@@ -1,0 +1,146 @@
+//! The addresses that the integrations have announced, which outlast their connections.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use watchfire_config::followed::Proxy;
+use watchfire_table::link::{append_record, parse_records};
+
+use super::peer::{Kind, Peer, parse_hosts};
+use super::{Links, State};
+use crate::limits::ANNOUNCEMENT_RETENTION;
+
+#[derive(Default)]
+pub(super) struct Announcements {
+    /// The records of closed connections by proxy and pool, each with its expiry.
+    retained: BTreeMap<(Proxy, Box<str>), (Box<str>, Instant)>,
+    changed_pools: BTreeSet<Box<str>>,
+    is_unsaved: bool,
+}
+
+impl Announcements {
+    /// Records that a connected integration has announced or withdrawn `pool`.
+    pub(super) fn record_change(&mut self, proxy: Proxy, pool: &str) {
+        self.retained.remove(&(proxy, pool.into()));
+        self.changed_pools.insert(pool.into());
+        self.is_unsaved = true;
+    }
+
+    fn retain(&mut self, proxy: Proxy, pool: &str, hosts: &str) {
+        self.retained.insert(
+            (proxy, pool.into()),
+            (hosts.into(), Instant::now() + ANNOUNCEMENT_RETENTION),
+        );
+    }
+}
+
+impl State {
+    fn live_records<'a>(&'a self, proxy: Proxy, pool: &'a str) -> impl Iterator<Item = &'a str> {
+        let peers = self
+            .peers
+            .values()
+            .rev()
+            .filter(move |peer| peer.proxy == proxy);
+        peers.filter_map(move |peer| peer.record(Kind::Addresses, pool))
+    }
+
+    /// Keeps the announcements of the disconnected `peer`, unless a successor has replaced them.
+    pub(super) fn retain_announcements(&mut self, peer: &Peer) {
+        for (pool, hosts) in peer.records(Kind::Addresses) {
+            if self.live_records(peer.proxy, pool).next().is_none() {
+                self.announcements.retain(peer.proxy, pool, hosts);
+            } else {
+                self.announcements.record_change(peer.proxy, pool);
+            }
+        }
+    }
+}
+
+impl Links {
+    /// Returns the addresses that `proxy` uses for `host` in `pool`, or `None` without an announcement.
+    pub(crate) fn announced_addresses(
+        &self,
+        proxy: Proxy,
+        pool: &str,
+        host: &str,
+    ) -> Option<Vec<SocketAddr>> {
+        let state = self.lock();
+        let mut records = Vec::from_iter(state.live_records(proxy, pool));
+        if records.is_empty() {
+            records.push(&state.announcements.retained.get(&(proxy, pool.into()))?.0);
+        }
+        let is_host = |name: &str| {
+            name.is_empty()
+                || name
+                    .trim_end_matches('.')
+                    .eq_ignore_ascii_case(host.trim_end_matches('.'))
+        };
+        let mut servers = records
+            .into_iter()
+            .flat_map(parse_hosts)
+            .flatten()
+            .filter(|(name, _)| is_host(name))
+            .peekable();
+        servers.peek()?;
+        Some(servers.filter_map(|(_, address)| address).collect())
+    }
+
+    /// Returns whether a trusted integration is still sending its first records, which can be large.
+    pub(crate) fn is_integration_starting(&self) -> bool {
+        let is_starting = |peer: &Peer| {
+            peer.untrusted_user.is_none()
+                && peer
+                    .silent_since
+                    .is_some_and(|since| since.elapsed() < ANNOUNCEMENT_RETENTION)
+        };
+        self.lock().peers.values().any(is_starting)
+    }
+
+    /// Returns the pools whose announcements have changed since the last call.
+    pub(crate) fn take_changed_pools(&self) -> BTreeSet<Box<str>> {
+        std::mem::take(&mut self.lock().announcements.changed_pools)
+    }
+
+    pub(crate) fn expire_announcements(&self) {
+        let Announcements {
+            retained,
+            changed_pools,
+            is_unsaved,
+        } = &mut self.lock().announcements;
+        let now = Instant::now();
+        retained.retain(|(_, pool), (_, expiry)| {
+            if *expiry <= now {
+                changed_pools.insert(pool.clone());
+                *is_unsaved = true;
+            }
+            *expiry > now
+        });
+    }
+
+    /// Returns all announcements as text, if they have changed since the last call.
+    pub(crate) fn export_announcements(&self) -> Option<String> {
+        let mut state = self.lock();
+        std::mem::take(&mut state.announcements.is_unsaved).then_some(())?;
+        let mut text = String::new();
+        for ((proxy, pool), (hosts, _)) in &state.announcements.retained {
+            append_record(&mut text, proxy.key(), pool, hosts);
+        }
+        for peer in state.peers.values() {
+            for (pool, hosts) in peer.records(Kind::Addresses) {
+                append_record(&mut text, peer.proxy.key(), pool, hosts);
+            }
+        }
+        Some(text)
+    }
+
+    /// Adopts the exported `text` of the previous run, until the integrations reconnect.
+    pub(crate) fn import_announcements(&self, text: &str) {
+        let mut state = self.lock();
+        for [proxy, pool, hosts] in parse_records(text).flatten() {
+            if let Some(proxy) = Proxy::from_key(proxy) {
+                state.announcements.retain(proxy, pool, hosts);
+            }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+"""The agent checks the addresses that the proxy uses."""
+
+import contextlib
+import json
+import time
+
+import traffic
+from day import HOSTS
+from dns_day import FLEET, UNROUTABLE_HOST, DnsDay
+from sandbox import wait_until
+from test_authority import Case
+
+
+class Announced(Case):
+    def begin(self, proxy):
+        self.day = DnsDay(self.enterContext(contextlib.ExitStack()), [proxy])
+        self.edge = self.day.edge
+        self.front = self.day.fronts[0]
+        self.wait_for_entries(HOSTS[:2])
+        return self.day
+
+    def entries(self, prefix=""):
+        """Returns the verdict of each address entry, by its IP address."""
+        origins = json.loads(self.edge.command("table", "dump", "--json"))["origins"]
+        verdicts = {origin["name"]: origin["verdict"] for origin in origins if origin["name"].startswith(prefix)}
+        hosts = {name: name.rpartition("/")[2].rpartition(":")[0].strip("[]") for name in verdicts}
+        return {host: verdicts[name] for name, host in hosts.items() if host[-1:].isdigit()}
+
+    def wait_for_entries(self, up, down=(), prefix=""):
+        expected = dict.fromkeys(up, "up") | dict.fromkeys(down, "down")
+        wait_until(f"the entries {expected}", lambda: self.entries(prefix) == expected, 0.2)
+
+    def start_clients(self):
+        return self.enterContext(traffic.clients(self.front.port, 100))
+
+    def wait_until_served_by(self, clients, hosts):
+        expected = {f"{host}:{self.front.named_port}" for host in hosts}
+        wait_until(f"requests to {hosts}", lambda: clients.sample(30) == expected)
+
+    def test_haproxy_announces_only_its_addresses_and_they_outlast_restarts(self):
+        day = self.begin("haproxy")
+        day.answer_with(FLEET[:20])
+        wait_until("four of the addresses", lambda: len(self.entries().keys() & FLEET) == 4, 0.2)
+        used = list(self.entries())
+        self.assertEqual(len(used), 4)
+        self.wait_for_entries(used)
+        day.stop("sync")
+        day.stop("agent")
+        self.edge.start_agent()
+        self.assertEqual(self.entries(), dict.fromkeys(used, "up"))
+        day.answer_with(HOSTS)
+        day.start("sync")
+        self.wait_for_entries(HOSTS)
+        self.wait_for("announces its addresses", "why", "shop")
+        self.assertEqual(day.agent_queries, 0)
+
+    def test_without_an_announcement_dns_supplies_the_preferred_family(self):
+        day = self.begin("haproxy")
+        day.stop("sync")
+        day.stop("agent")
+        for file in self.edge.state_dir.glob("*.announced"):
+            file.unlink()
+        day.answer_with([HOSTS[2], "fd20::1"])
+        self.edge.start_agent()
+        self.wait_for_entries(["fd20::1"])
+
+    def test_a_rollback_leaves_no_down_entry_of_a_hand_written_origin(self):
+        day = self.begin("nginx")
+        origin = '[[origin]]\nname = "own"\naddress = "own.test:8080"\naddresses = "each"\npath = "/health"\n'
+        (self.edge.config.parent / "origins.d/own.toml").write_text(origin + 'interval = "500ms"\n')
+        for hosts, entries in ((HOSTS[:2], HOSTS[:2]), (HOSTS[2:], HOSTS[2:]), (HOSTS[:2], HOSTS)):
+            day.listed = hosts
+            day.dns("listed", "4", "0")
+            self.wait_for_entries(entries, prefix="own")
+        day.origins[HOSTS[3]].status = 404
+        self.wait_for_entries(HOSTS[:3], prefix="own")
+
+    def test_nginx_excludes_a_dead_address_that_dns_has_withdrawn(self):
+        day = self.begin("nginx")
+        day.answer_with(HOSTS[2:])
+        day.origin(HOSTS[0], "503")
+        self.wait_for_entries(HOSTS[1:2], HOSTS[:1])
+        clients = self.start_clients()
+        self.wait_until_served_by(clients, HOSTS[1:2])
+        self.assertEqual(clients.failures, [])
+
+        origin = '[[origin]]\nname = "web/own"\naddress = "nginx.test:8080"\naddresses = "announced"\n'
+        (self.edge.config.parent / "origins.d/own.toml").write_text(origin)
+        self.wait_for_entries(HOSTS[:2], prefix="web/own")
+        day.answer_with([*HOSTS[2:], "127.0.0.9"])
+        day.reload()
+        self.wait_for_entries(HOSTS[2:])
+        self.assertIn("may not probe the others", self.edge.agent.log.read_text())
+        self.assertEqual(day.agent_queries, 0)
+
+    def test_envoy_keeps_its_hosts_through_bad_answers_and_follows_a_move_without_an_agent(self):
+        day = self.begin("envoy")
+        clients = self.start_clients()
+        day.answer_with([])
+        time.sleep(1.5)
+        day.origin(HOSTS[2], "503")
+        day.answer_with([HOSTS[2], UNROUTABLE_HOST])
+        self.wait_for_entries(HOSTS[:2], [HOSTS[2], UNROUTABLE_HOST])
+        day.answer_with(HOSTS[:2])
+        self.wait_for_entries(HOSTS[:2])
+        day.stop("agent")
+        day.answer_with(FLEET[:2])
+        self.wait_until_served_by(clients, FLEET[:2])
+        self.assertEqual(clients.failures, [])
+
+    def test_envoy_drops_unchecked_hosts_beyond_the_limit(self):
+        day = self.begin("envoy")
+        hosts = [f"10.20.2.{n}" for n in range(1, 97)]
+        for host in hosts:
+            day.start_origin(host, self.front.named_port)
+        clients = self.start_clients()
+        for end in range(16, len(hosts) + 1, 16):
+            day.answer_with(hosts[end - 16 : end])
+            self.wait_for_entries((HOSTS[:2] + hosts[:end])[-64:])
+        self.wait_for("matches 64 of 64", "doctor")
+        self.assertEqual(self.edge.agent.log.read_text().count("that is the limit"), 1)
+        self.assertEqual(clients.failures, [])
