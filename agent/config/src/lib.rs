@@ -68,7 +68,7 @@ pub use named_files::{read_headers_file, to_sensitive_headers};
 pub use nats::{NatsConfig, NatsLogin, NatsServer};
 pub use origins::{
     FileIndex, FileOrigin, FileOrigins, OriginDefaults, OriginSet, PackedOrigins, Scope,
-    ShadowedName, StoredOrigins, delayed, expand, generated, is_origins_file, merge, parse,
+    StoredOrigins, delayed, expand, generated, is_origins_file, merge, parse,
 };
 pub use probe::{USER_AGENT, user_agent};
 pub use quota::{QuotaUsage, Quotas};

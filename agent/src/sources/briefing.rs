@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use toml::{Table, Value};
-use watchfire_config::ShadowedName;
+use watchfire_config::OriginSet;
 use watchfire_table::link::{ConvertedCheck, append_record};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -92,7 +92,7 @@ pub(crate) struct Briefing {
     pub(super) loads: Vec<u64>,
     /// The files whose new checks are not active.
     rejected: Vec<PathBuf>,
-    shadowed: Vec<ShadowedName>,
+    shadowed: Vec<(PathBuf, Arc<str>)>,
 }
 
 impl Briefing {
@@ -104,10 +104,14 @@ impl Briefing {
     }
 
     /// Records the outcome of reading the origins files.
-    pub(super) fn record_read(&mut self, held: &[HeldFile], shadowed: &[ShadowedName]) {
+    pub(super) fn record_read(&mut self, held: &[HeldFile], origins: &OriginSet) {
         let rejected = held.iter().filter(|file| !file.only_delays_removals());
         self.rejected = rejected.map(|file| file.file.clone()).collect();
-        self.shadowed = shadowed.to_vec();
+        self.shadowed = origins
+            .shadowed
+            .iter()
+            .map(|entry| (entry.file.clone(), entry.name.clone()))
+            .collect();
     }
 
     /// Returns the message for the integrations, and the origins whose verdicts are not current.
@@ -116,8 +120,8 @@ impl Briefing {
         let mut unconfirmed = BTreeSet::new();
         append_record(&mut message, "checks", "", "");
         for file in &self.files {
-            let shadowed = self.shadowed.iter().filter(|name| name.file == file.path);
-            let shadowed: HashSet<_> = shadowed.map(|name| &name.name).collect();
+            let shadowed = self.shadowed.iter().filter(|(path, _)| *path == file.path);
+            let shadowed: HashSet<_> = shadowed.map(|(_, name)| name).collect();
             let is_rejected = self.rejected.contains(&file.path);
             for &(ref name, mut check) in file
                 .checks

@@ -147,8 +147,7 @@ impl Sources {
     fn update_briefing(&mut self, refreshed: &Refreshed, read: Option<&Read>) {
         if let Some(read) = read {
             self.snapshots.set_files(self.files.converted_files());
-            self.briefing
-                .record_read(&read.held, &read.origins.shadowed);
+            self.briefing.record_read(&read.held, &read.origins);
         }
         self.briefing.files = self
             .snapshots

@@ -1,6 +1,7 @@
 //! Applies resolved host names to checks. Each check with a host name gets either addresses that it
 //! may probe or a [`Refusal`].
 
+mod selection;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -13,13 +14,11 @@ use std::time::Duration;
 use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
+use self::selection::{new_refusal, select_permitted};
 pub use self::source::AddressSource;
 use super::demand::NameDemand;
 use super::resolve::{NameChange, NameTenants, PersistedAddresses, Resolution};
-pub use crate::origins::addresses::{
-    AddressSelection, PROBED_ADDRESSES, ProbePolicy, format_address,
-};
-use crate::origins::addresses::{new_refusal, select_permitted};
+pub use crate::origins::addresses::PROBED_ADDRESSES;
 use crate::origins::change::{OriginChange, Origins, Refusal};
 use crate::origins::per_address::{ENTRIES, is_template};
 
@@ -516,5 +515,30 @@ fn format_address_list(addresses: &[SocketAddr]) -> String {
         _ if addresses.is_empty() => "no address".to_owned(),
         None | Some(0) => shown.join(", "),
         Some(more) => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+/// A function that returns the reason why this agent must not probe a check, or `None` if the agent
+/// may probe it.
+pub type ProbePolicy<'a> = &'a dyn Fn(&CheckSpec) -> Option<Refusal>;
+
+/// The resolved addresses of a check's host name that the agent is permitted to probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AddressSelection {
+    /// The addresses that are probed regularly: one, or up to [`PROBED_ADDRESSES`].
+    pub active: Vec<SocketAddr>,
+    /// The addresses, with ports, that are tried if the active ones fail. For a check with
+    /// `addresses = "each"` (a [template](crate::per_address)), these are all the addresses to
+    /// probe.
+    pub alternates: Vec<SocketAddr>,
+}
+
+/// Formats `address` for display, omitting the port if it is 0.
+#[must_use]
+pub fn format_address(address: SocketAddr) -> String {
+    match address.port() {
+        0 => address.ip().to_string(),
+        _ => address.to_string(),
     }
 }

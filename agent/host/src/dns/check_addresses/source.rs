@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Unmeasured};
 
-use super::CheckAddresses;
+use super::selection::{new_refusal, select_permitted};
+use super::{AddressSelection, CheckAddresses, ProbePolicy};
 use crate::dns::AddressFamily;
-use crate::origins::addresses::{AddressSelection, ProbePolicy, new_refusal, select_permitted};
 use crate::origins::change::{OriginChange, Origins, Refusal};
 
 /// The knowledge about the addresses that the local proxy uses for a template.

@@ -14,8 +14,7 @@ use smallvec::SmallVec;
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::{CheckId, Unmeasured};
 
-use super::new_refusal;
-use crate::origins::change::OriginChange;
+use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::combine::{Combine, CombinedChecks, OriginChecks};
 use crate::origins::group;
 use crate::origins::per_address::{
@@ -94,7 +93,10 @@ impl Derived {
                 let because = "this server has no route to the address; add one, or restrict the proxy's address family";
                 out.refused.push((
                     id,
-                    new_refusal(Unmeasured::NetUnreachable, because.to_owned()),
+                    Refusal {
+                        reason: Unmeasured::NetUnreachable,
+                        because: because.into(),
+                    },
                 ));
             }
             (AnnouncedCheck::Unroutable, _) => out.accepted.push(id),

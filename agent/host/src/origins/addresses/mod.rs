@@ -1,6 +1,6 @@
 //! Maps a check with a host name to its probes and table entries.
 //!
-//! The input is a set of addresses, from DNS or from a proxy. [`selection`] reduces it to those that
+//! The input is a set of addresses, from DNS or from a proxy. `dns::check_addresses` reduces it to those that
 //! the check's [mode](per_address::AddressMode) and the address policy permit.
 //!
 //! The other modules differ in what the POP core sees:
@@ -20,13 +20,10 @@ mod expansion;
 mod failover;
 mod multi_address;
 pub mod per_address;
-mod selection;
 
 pub(crate) use self::expansion::{AnnouncedCheck, Expansion};
 pub(crate) use self::failover::{Failovers, SWEEP, opinion_report};
 pub(crate) use self::multi_address::MultiAddressChecks;
-pub use self::selection::{AddressSelection, ProbePolicy, format_address};
-pub(crate) use self::selection::{new_refusal, select_permitted};
 
 /// The maximum number of addresses at which a multi-address check is probed regularly. If DNS
 /// returns more, the numerically lowest permitted addresses are used. The limit keeps one tenant's

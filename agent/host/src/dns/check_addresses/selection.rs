@@ -6,25 +6,9 @@ use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::Unmeasured;
 
-use super::PROBED_ADDRESSES;
-use super::per_address::{ENTRIES, is_template};
+use super::{AddressSelection, PROBED_ADDRESSES, ProbePolicy, format_address};
 use crate::origins::change::Refusal;
-
-/// A function that returns the reason why this agent must not probe a check, or `None` if the agent
-/// may probe it.
-pub type ProbePolicy<'a> = &'a dyn Fn(&CheckSpec) -> Option<Refusal>;
-
-/// The resolved addresses of a check's host name that the agent is permitted to probe.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct AddressSelection {
-    /// The addresses that are probed regularly: one, or up to [`PROBED_ADDRESSES`].
-    pub active: Vec<SocketAddr>,
-    /// The addresses, with ports, that are tried if the active ones fail. For a check with
-    /// `addresses = "each"` (a [template](crate::per_address)), these are all the addresses to
-    /// probe.
-    pub alternates: Vec<SocketAddr>,
-}
+use crate::origins::per_address::{ENTRIES, is_template};
 
 /// Selects from the preferred and the backup `addresses`, in their order. Returns `None` if there is no
 /// address, and the first refusal if `policy` permits none.
@@ -90,14 +74,5 @@ pub(crate) fn new_refusal(reason: Unmeasured, because: String) -> Refusal {
     Refusal {
         reason,
         because: because.into(),
-    }
-}
-
-/// Formats `address` for display, omitting the port if it is 0.
-#[must_use]
-pub fn format_address(address: SocketAddr) -> String {
-    match address.port() {
-        0 => address.ip().to_string(),
-        _ => address.to_string(),
     }
 }
