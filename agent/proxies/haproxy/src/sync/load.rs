@@ -73,20 +73,29 @@ pub(super) fn verify_variables(
 
 /// Announces the addresses of the `servers` that have a host name.
 pub(super) fn announce(link: &mut Link, servers: &[Server]) {
-    let named = Vec::from_iter(servers.iter().filter(|server| !server.host.is_empty()));
     let mut backends = HashSet::new();
-    for servers in named.chunk_by(|a, b| a.backend() == b.backend()) {
-        // HAProxy does not probe a server in maintenance.
-        let hosts = servers.iter().map(|server| {
-            let address = server
-                .address
-                .parse()
-                .or_else(|_| server.check_address.parse())
-                .ok();
-            (&*server.host, address.filter(|_| !server.in_maintenance))
-        });
-        link.announce(servers[0].backend(), hosts);
-        backends.insert(servers[0].backend());
+    for servers in servers.chunk_by(|a, b| a.backend() == b.backend()) {
+        backends.extend(announce_backend(link, servers));
     }
     link.retain_pools(|backend| backends.contains(backend));
+}
+
+/// Announces the `servers` of one backend. Returns its name, unless no server has a host name.
+pub(super) fn announce_backend<'a>(link: &mut Link, servers: &'a [Server]) -> Option<&'a str> {
+    let mut named = servers
+        .iter()
+        .filter(|server| !server.host.is_empty())
+        .peekable();
+    let backend = named.peek()?.backend();
+    // HAProxy does not probe a server in maintenance.
+    let hosts = named.map(|server| {
+        let address = server
+            .address
+            .parse()
+            .or_else(|_| server.check_address.parse())
+            .ok();
+        (&*server.host, address.filter(|_| !server.in_maintenance))
+    });
+    link.announce(backend, hosts);
+    Some(backend)
 }

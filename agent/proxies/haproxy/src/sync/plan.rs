@@ -117,7 +117,7 @@ impl Planner {
         }
         self.inherited.clear();
         self.servers = servers;
-        self.authority.forget_backends();
+        self.authority.replace_backends(&self.servers);
         for (server, state) in self.servers.iter().zip(&mut self.states) {
             if is_new_process {
                 state.own_check = OwnCheck::default();

@@ -39,8 +39,14 @@ impl Driver<'_> {
                 .zip(session.execute(&Vec::from_iter(commands))?)
             {
                 self.is_current &= self.process == Some(session.process)
-                    && servers::parse(&response)
-                        .is_ok_and(|servers| self.planner.update_backend(*backend, servers));
+                    && servers::parse(&response).is_ok_and(|servers| {
+                        load::announce_backend(&mut self.link, &servers);
+                        self.tracker.watch(
+                            *backend,
+                            servers.iter().map(|server| self.options.describe(server)),
+                        );
+                        self.planner.update_backend(*backend, servers)
+                    });
             }
         }
         Ok(due.into_iter().map(|(backend, _)| backend).collect())

@@ -1,13 +1,13 @@
 //! Lets the arbiter choose between the verdicts and HAProxy's own checks, and schedules the reading
-//! of those checks' results.
+//! of those checks' results and of the addresses from DNS.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use watchfire_table::arbiter::{Arbiter, Ruling};
 
-use super::{Planner, ServerState};
-use crate::sync::limits::{RESULT_POLL_MS, RESULTS_PER_MS};
+use super::{Planner, ServerState, is_same_backend};
+use crate::sync::limits::{RECONCILE_INTERVAL_PER_SERVER, RESULT_POLL_MS, RESULTS_PER_MS};
 use crate::sync::servers::{Health, Server};
 use crate::sync::target::{Member, Rule};
 
@@ -28,11 +28,21 @@ pub(in crate::sync) struct Authority {
     pub(in crate::sync) now_ms: u64,
     /// The pending backends by their index.
     pending: BTreeMap<usize, Pending>,
+    /// The number of servers in the backends whose addresses DNS can change.
+    named_servers: u64,
+}
+
+fn has_host_name(servers: &[Server]) -> bool {
+    servers.iter().any(|server| !server.host.is_empty())
 }
 
 impl Authority {
-    pub(super) fn forget_backends(&mut self) {
+    pub(super) fn replace_backends(&mut self, servers: &[Server]) {
         self.pending.clear();
+        let named = servers
+            .chunk_by(is_same_backend)
+            .filter(|servers| has_host_name(servers));
+        self.named_servers = named.flatten().count() as u64;
     }
 
     /// Releases those `members` of a backend whose own checks must run. The first argument has the
@@ -62,15 +72,15 @@ impl Authority {
                 candidates.push(candidate);
             }
         }
-        if candidates.is_empty() {
-            return;
-        }
-        let due_ms = self.arbiter.decide(
-            servers[0].backend().as_bytes(),
-            &mut candidates,
-            is_serving,
-            self.now_ms,
-        );
+        let due_ms = match candidates.is_empty() {
+            true => None,
+            false => self.arbiter.decide(
+                servers[0].backend().as_bytes(),
+                &mut candidates,
+                is_serving,
+                self.now_ms,
+            ),
+        };
         let arbitrated = states
             .iter_mut()
             .zip(&mut *members)
@@ -89,6 +99,10 @@ impl Authority {
         let is_urgent = !members
             .iter()
             .any(|member| member.is_primary() && member.can_serve());
+        // HAProxy does not signal a new address. Polling for one costs at most as much as reconciling.
+        let pause_ms = self.named_servers * RECONCILE_INTERVAL_PER_SERVER.as_millis() as u64;
+        let poll_ms = has_host_name(servers).then_some(self.now_ms + pause_ms);
+        let due_ms = due_ms.into_iter().chain(poll_ms).min();
         let servers = first..first + servers.len();
         self.pending.extend(due_ms.map(|due_ms| {
             (
@@ -123,12 +137,11 @@ impl Planner {
         due.collect()
     }
 
-    /// Replaces the `servers` of a due `backend`. Returns `false` if its names or addresses have
+    /// Replaces the `servers` of a due `backend`. Returns `false` if its names have
     /// changed, which needs a full [`load`](Self::load).
     pub(in crate::sync) fn update_backend(&mut self, backend: usize, servers: Vec<Server>) -> bool {
         let range = self.authority.pending[&backend].servers.clone();
-        let is_same =
-            |(old, new): (&Server, &Server)| old.id == new.id && old.address == new.address;
+        let is_same = |(old, new): (&Server, &Server)| old.id == new.id;
         if range.len() != servers.len()
             || !self.servers[range.clone()]
                 .iter()
