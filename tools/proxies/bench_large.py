@@ -119,7 +119,7 @@ def measure_names(stack: contextlib.ExitStack, home: Path, args: argparse.Namesp
     time.sleep(30)
     return {"full_s": full_s, "dns_queries": len(queries)} | {
         name: max(memory_mb(pid, field) for pid in pids)
-        for name, field in (("resident_mb", "VmRSS"), ("shared_mb", "RssShmem"), ("peak_mb", "VmHWM"))
+        for name, field in (("resident_mb", "VmRSS"), ("shared_mb", "RssShmem"), ("heap_mb", "RssAnon"), ("peak_mb", "VmHWM"))
     }
 
 

@@ -192,6 +192,13 @@ impl Source {
         })
     }
 
+    /// Determines the file's owner only if `known` is empty, and stores the result there.
+    pub(super) fn share_ownership(&self, known: &OnceCell<bool>) {
+        let _ = self
+            .is_operators
+            .set(*known.get_or_init(|| self.is_owned_by_operator()));
+    }
+
     /// Records that a key refers to the file `path`. Call this before the file is read, so that a
     /// concurrent change is detected later.
     pub(super) fn record_referenced_file(&self, path: &Path) {

@@ -311,7 +311,7 @@ pub(super) fn span(duration: Duration) -> String {
 /// `200-299,304`.
 pub(super) fn statuses(holds: impl Fn(u16) -> bool) -> String {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
-    for status in (100..=999).filter(|status| holds(*status)) {
+    for status in (100..1_000).filter(|status| holds(*status)) {
         match ranges.last_mut() {
             Some((_, high)) if *high + 1 == status => *high = status,
             _ => ranges.push((status, status)),

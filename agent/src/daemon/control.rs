@@ -252,7 +252,7 @@ fn build_handles(
         node_id: NodeId::of_name(&config.name),
         statistics: gossip.statistics.clone(),
         timings: gossip.timings.clone(),
-        table: Reader::open(&config.table.path)?,
+        table: Reader::open_unpopulated(&config.table.path)?,
         metrics_origins: config.metrics_origins.clone(),
         dropped_log_counter: parts.lines_lost.clone(),
         recorder: parts.recorder.clone(),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use watchfire_config::AgentConfig;
 use watchfire_host::Origins;
@@ -178,7 +179,7 @@ impl Announced {
             .flatten()
             .map(|address| SocketAddr::new(address.ip().to_canonical(), port_of(address)));
         let all =
-            Box::<[_]>::from_iter(all.filter(|address| seen.insert(*address)).take(ADDRESSES));
+            Arc::<[_]>::from_iter(all.filter(|address| seen.insert(*address)).take(ADDRESSES));
         // A check with its own source address, interface or mark can have other routes.
         let unroutable = all
             .iter()

@@ -83,7 +83,11 @@ impl Intake {
         counters: Arc<IntakeCounters>,
     ) -> Result<Self, ReportsError> {
         let is_stopped = Arc::new(AtomicBool::new(false));
-        let receiver = Receiver::new(Reader::open(table)?, gossip.clone(), Arc::clone(&counters));
+        let receiver = Receiver::new(
+            Reader::open_unpopulated(table)?,
+            gossip.clone(),
+            Arc::clone(&counters),
+        );
         let spawn = || -> io::Result<_> {
             let (socket, is_stopped) = (socket.datagrams.try_clone()?, Arc::clone(&is_stopped));
             let thread = std::thread::Builder::new().name("reports".into());

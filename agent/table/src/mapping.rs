@@ -89,20 +89,13 @@ unsafe impl Sync for MappedRange {}
 impl MappedRange {
     /// Maps the first `bytes` bytes of `file` read-only into a new address range. The file must be
     /// at least that long for as long as it is mapped.
-    pub(crate) fn map_read_only(file: &File, bytes: usize) -> Result<Self, Errno> {
+    pub(crate) fn map_read_only(file: &File, bytes: usize, populates: bool) -> Result<Self, Errno> {
+        let mut flags = MapFlags::MAP_SHARED;
+        flags.set(MapFlags::MAP_POPULATE, populates);
         let length = NonZeroUsize::new(bytes).ok_or(Errno::EINVAL)?;
         // SAFETY: The kernel selects an unused address range, so no existing mapping is replaced.
         // The caller guarantees that the file is at least as long as the mapping.
-        let base = unsafe {
-            mmap(
-                None,
-                length,
-                ProtFlags::PROT_READ,
-                MapFlags::MAP_SHARED | MapFlags::MAP_POPULATE,
-                file,
-                0,
-            )
-        }?;
+        let base = unsafe { mmap(None, length, ProtFlags::PROT_READ, flags, file, 0) }?;
         Ok(Self {
             base: base.cast(),
             bytes,

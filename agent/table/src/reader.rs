@@ -90,8 +90,21 @@ impl Reader {
     /// Fails if the file does not exist, cannot be read, has unsafe ownership or permissions, or is
     /// not a valid table of a supported layout.
     pub fn open(path: &Path) -> Result<Self, TableError> {
+        Self::open_with(path, true)
+    }
+
+    /// Opens the table like [`open`](Self::open), but maps each page at its first use. This suits a
+    /// reader that makes few lookups, and tolerates page faults in them.
+    ///
+    /// # Errors
+    /// Fails like `open`.
+    pub fn open_unpopulated(path: &Path) -> Result<Self, TableError> {
+        Self::open_with(path, false)
+    }
+
+    fn open_with(path: &Path, populates: bool) -> Result<Self, TableError> {
         let (file, words, id) = open_table(path)?;
-        let range = MappedRange::map_read_only(&file, words * WORD)
+        let range = MappedRange::map_read_only(&file, words * WORD, populates)
             .map_err(|errno| TableError::from_errno(path, "map", errno))?;
         let (slots, seed) = read_slot_count_and_seed(range.as_words(words), path)?;
         let mut ranges = Vec::with_capacity(MAPPED_RANGES_MAX);
@@ -423,7 +436,8 @@ impl Mappings {
         if self.ranges.len() == MAPPED_RANGES_MAX {
             return Err(Errno::ENOMEM);
         }
-        self.ranges.push(MappedRange::map_read_only(file, bytes)?);
+        self.ranges
+            .push(MappedRange::map_read_only(file, bytes, true)?);
         Ok(self.ranges.len() - 1)
     }
 }

@@ -4,7 +4,7 @@
 //! groups and pools are recorded in a comment on its second line. A version that does not know
 //! the comment can therefore still load the file after a downgrade.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
@@ -132,6 +132,7 @@ pub struct GeneratedFile<'a> {
     annotations: Annotations,
     earlier: Validations,
     validations: RefCell<Validations>,
+    is_operators: OnceCell<bool>,
 }
 
 impl<'a> GeneratedFile<'a> {
@@ -144,6 +145,7 @@ impl<'a> GeneratedFile<'a> {
             annotations: Annotations::default(),
             earlier: Validations::default(),
             validations: RefCell::default(),
+            is_operators: OnceCell::new(),
         }
     }
 
@@ -194,6 +196,7 @@ impl<'a> GeneratedFile<'a> {
         const START: &str = "[[origin]]\nname = \"-\"\n";
         let source = Source::from_text(self.path, format!("{START}{text}"));
         let source = source.expect("the text ends with a newline");
+        source.share_ownership(&self.is_operators);
         let result = parse(&source, self.defaults).map_err(|mut errors| {
             let (error, mut text) = (errors.swap_remove(0), START.to_owned());
             let line = error.line.filter(|line| *line > START.lines().count());

@@ -20,7 +20,7 @@ mod stored;
 mod tests;
 mod warnings;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -91,6 +91,14 @@ impl fmt::Display for Denied {
 /// The maximum number of denied origins that are logged individually. The remaining ones are only
 /// counted.
 const DENIED_LOGGED_MAX: usize = 10;
+
+/// Moves `part` into `all`. Inserting a large part in order would leave the tree's nodes half empty.
+fn merge_densely<K: Ord, V>(all: &mut BTreeMap<K, V>, mut part: BTreeMap<K, V>) {
+    match part.len() > all.len() {
+        true => all.append(&mut part),
+        false => all.extend(part),
+    }
+}
 
 impl OriginSet {
     /// Evaluates again whether this host can probe the checks that have egress settings or use
@@ -207,10 +215,10 @@ impl OriginSet {
         self.host_dependent.extend(new.host_dependent);
         let new = new.origins;
         all.names.extend(new.names);
-        all.checks.extend(new.checks);
+        merge_densely(&mut all.checks, new.checks);
         all.refused.extend(new.refused);
-        all.tenants.extend(new.tenants);
-        all.alternates.extend(new.alternates);
+        merge_densely(&mut all.tenants, new.tenants);
+        merge_densely(&mut all.alternates, new.alternates);
         (all.references, all.followed_pools) = (new.references, new.followed_pools);
     }
 

@@ -225,8 +225,11 @@ pub(super) fn set_expectations(
     passes_404: bool,
     findings: &mut Findings,
 ) -> bool {
-    let by_default = |status| !expects.is_empty() || (200..400).contains(&status);
-    let mut passing: Vec<u16> = (100..=999).filter(|it| by_default(*it)).collect();
+    let mut passing = Vec::from_iter(if expects.is_empty() {
+        200..400
+    } else {
+        100..1_000
+    });
     let (mut headers, mut body) = (Table::new(), KeyValues::default());
     for expect in expects {
         let result = match expect.kind.as_str() {

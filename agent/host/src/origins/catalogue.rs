@@ -342,7 +342,15 @@ impl Catalogue {
         for (member, _) in group.into_iter().flat_map(group::members_with_checks) {
             self.groups.insert(Arc::clone(member), Arc::clone(name));
         }
-        self.records.insert_origin(name, checks);
+        // The caller's name lies between temporary allocations, and retaining it would keep their pages
+        // resident. It is therefore copied, unless the expansion retains it anyway.
+        let is_retained = self.templates_of(name).is_some() || self.origin_of_entry(name).is_some();
+        let stored = if is_retained {
+            Arc::clone(name)
+        } else {
+            Arc::from(&**name)
+        };
+        self.records.insert_origin(stored, checks);
         match checks {
             OriginChecks::One(_) => drop(self.reported_verdicts.remove(name)),
             OriginChecks::Several(_) => {

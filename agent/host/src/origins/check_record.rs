@@ -24,7 +24,7 @@ pub(crate) struct CheckRecord {
     rare: OnceLock<Box<RareFields>>,
 }
 
-/// The names of the origins that use only this check, in the order in which they were added.
+/// The names of origins, in the order in which they were added.
 #[derive(Debug)]
 enum Names {
     One(Arc<str>),
@@ -32,12 +32,43 @@ enum Names {
     Other(Option<Box<Vec<Arc<str>>>>),
 }
 
+impl Default for Names {
+    fn default() -> Self {
+        Self::Other(None)
+    }
+}
+
+impl Names {
+    fn as_slice(&self) -> &[Arc<str>] {
+        match self {
+            Self::One(name) => std::slice::from_ref(name),
+            Self::Other(Some(names)) => names,
+            Self::Other(None) => &[],
+        }
+    }
+
+    fn push(&mut self, name: Arc<str>) {
+        match self {
+            Self::Other(None) => *self = Self::One(name),
+            Self::Other(Some(names)) => names.push(name),
+            Self::One(first) => *self = Self::Other(Some(Box::new(vec![Arc::clone(first), name]))),
+        }
+    }
+
+    fn remove(&mut self, name: &str) {
+        match self {
+            Self::One(only) if **only == *name => *self = Self::default(),
+            Self::Other(Some(names)) => names.retain(|other| **other != *name),
+            Self::One(_) | Self::Other(None) => {}
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct RareFields {
-    multi_check_origins: Vec<Arc<str>>,
-    refused: Option<Refusal>,
-    /// The time at which this agent refused to probe the check, in milliseconds since 1970.
-    refused_ms: u64,
+    multi_check_origins: Names,
+    /// This agent's refusal to probe the check, and its time in milliseconds since 1970.
+    refused: Option<Box<(Refusal, u64)>>,
     unpacked: OnceLock<Arc<CheckSpec>>,
 }
 
@@ -46,7 +77,7 @@ impl CheckRecord {
         Self {
             checks: id.into(),
             spec,
-            names: Names::Other(None),
+            names: Names::default(),
             published: None,
             tenant: None,
             rare: OnceLock::new(),
@@ -78,60 +109,47 @@ impl CheckRecord {
 
     /// Returns the names of the origins that use only this check.
     pub(crate) fn single_check_origins(&self) -> &[Arc<str>] {
-        match &self.names {
-            Names::One(name) => std::slice::from_ref(name),
-            Names::Other(Some(names)) => names,
-            Names::Other(None) => &[],
-        }
+        self.names.as_slice()
     }
 
     pub(super) fn push_name(&mut self, name: Arc<str>) {
-        match &mut self.names {
-            Names::Other(None) => self.names = Names::One(name),
-            Names::Other(Some(names)) => names.push(name),
-            Names::One(first) => {
-                self.names = Names::Other(Some(Box::new(vec![Arc::clone(first), name])));
-            }
-        }
+        self.names.push(name);
     }
 
     pub(super) fn remove_name(&mut self, name: &str) {
-        match &mut self.names {
-            Names::One(only) if **only == *name => self.names = Names::Other(None),
-            Names::Other(Some(names)) => names.retain(|other| **other != *name),
-            Names::One(_) | Names::Other(None) => {}
-        }
+        self.names.remove(name);
     }
 
     /// Returns the names of the origins that use this check together with other checks.
     pub(crate) fn multi_check_origins(&self) -> &[Arc<str>] {
         self.rare
             .get()
-            .map_or(&[], |rare| &rare.multi_check_origins)
+            .map_or(&[], |rare| rare.multi_check_origins.as_slice())
     }
 
-    pub(super) fn update_multi_check_origins(&mut self, change: impl FnOnce(&mut Vec<Arc<str>>)) {
-        self.update_rare_fields(|rare| {
-            // Most of these checks belong to one origin.
-            let origins = &mut rare.multi_check_origins;
-            origins.reserve_exact(usize::from(origins.is_empty()));
-            change(origins);
-        });
+    pub(super) fn push_multi_check_origin(&mut self, name: Arc<str>) {
+        self.update_rare_fields(|rare| rare.multi_check_origins.push(name));
+    }
+
+    pub(super) fn remove_multi_check_origin(&mut self, name: &str) {
+        self.update_rare_fields(|rare| rare.multi_check_origins.remove(name));
     }
 
     /// Returns the reason why this agent does not probe the check, if there is one.
     pub(crate) fn refusal(&self) -> Option<&Refusal> {
-        self.rare.get()?.refused.as_ref()
+        Some(&self.rare.get()?.refused.as_ref()?.0)
     }
 
     pub(crate) fn set_refusal(&mut self, refusal: Option<Refusal>, wall_ms: u64) {
-        self.update_rare_fields(|rare| (rare.refused, rare.refused_ms) = (refusal, wall_ms));
+        self.update_rare_fields(|rare| {
+            rare.refused = refusal.map(|refusal| Box::new((refusal, wall_ms)))
+        });
     }
 
     fn update_rare_fields(&mut self, change: impl FnOnce(&mut RareFields)) {
         let mut rare = self.rare.take().unwrap_or_default();
         change(&mut rare);
-        if !rare.multi_check_origins.is_empty()
+        if !rare.multi_check_origins.as_slice().is_empty()
             || rare.refused.is_some()
             || rare.unpacked.get().is_some()
         {
@@ -152,11 +170,11 @@ impl CheckRecord {
     /// check, returns an Unknown verdict with the reason for the refusal.
     pub(super) fn published_or_refusal(&self, me: NodeId) -> Option<Published> {
         let refused = || {
-            let rare = self.rare.get()?;
+            let (refusal, since_ms) = self.rare.get()?.refused.as_deref()?;
             Some(Published {
                 verdict: Verdict::Unknown,
-                reason: rare.refused.as_ref()?.reason.cause(),
-                since_ms: rare.refused_ms,
+                reason: refusal.reason.cause(),
+                since_ms: *since_ms,
                 latency_us: 0,
                 owner: me,
                 frozen: false,

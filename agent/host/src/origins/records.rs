@@ -116,10 +116,7 @@ impl Records {
     }
 
     /// Adds the origin `name`, which must not exist yet.
-    pub(super) fn insert_origin(&mut self, name: &str, checks: &OriginChecks) {
-        // Copy the name. The caller's copy lies between temporary allocations, and retaining it
-        // would keep their pages resident.
-        let name: Arc<str> = name.into();
+    pub(super) fn insert_origin(&mut self, name: Arc<str>, checks: &OriginChecks) {
         match checks {
             OriginChecks::One(id) => {
                 if let Some(row) = self.row_of(*id)
@@ -136,7 +133,7 @@ impl Records {
             OriginChecks::Several(several) => {
                 for id in &several.checks {
                     if let Some(record) = self.get_mut(*id) {
-                        record.update_multi_check_origins(|joint| joint.push(Arc::clone(&name)));
+                        record.push_multi_check_origin(Arc::clone(&name));
                     }
                 }
             }
@@ -156,8 +153,7 @@ impl Records {
                 (None, _) => {}
                 (Some(record), OriginChecks::One(_)) => record.remove_name(name),
                 (Some(record), OriginChecks::Several(_)) => {
-                    record
-                        .update_multi_check_origins(|joint| joint.retain(|other| **other != *name));
+                    record.remove_multi_check_origin(name);
                 }
             }
         }
@@ -223,7 +219,7 @@ mod tests {
             records.remove_origin(&name);
             expected.remove(&name);
             if let Some(checks) = checks {
-                records.insert_origin(&name, &checks);
+                records.insert_origin(name.clone().into(), &checks);
                 expected.insert(name, checks);
             }
             let entry =

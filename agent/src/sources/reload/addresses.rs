@@ -3,7 +3,7 @@
 use watchfire_host::{NameDemand, OriginChange};
 use watchfire_wire::CheckId;
 
-use super::{Configuration, send_origin_change};
+use super::{Configuration, HEAP_TRIM_ORIGINS, send_origin_change};
 use crate::dns::NamesView;
 use crate::gossip::command::{Command, CommandSender};
 
@@ -40,6 +40,9 @@ impl Configuration {
     ) {
         if let Some(change) = change {
             self.addresses_changed = true;
+            if change.alternates.len() >= HEAP_TRIM_ORIGINS {
+                self.release_free_memory();
+            }
             send_origin_change(change, &self.active.set.origins, gossip).await;
         }
     }

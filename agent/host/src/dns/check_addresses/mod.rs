@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
@@ -37,7 +38,7 @@ const CHANGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// to those checks.
 #[derive(Debug, Default)]
 pub struct CheckAddresses {
-    checks: BTreeMap<HostName, Vec<CheckId>>,
+    checks: BTreeMap<HostName, SmallVec<[CheckId; 1]>>,
     known: BTreeMap<HostName, Resolution>,
     /// The names that are not resolved because they exceed [`NAMES`].
     left_out: BTreeSet<HostName>,
@@ -49,7 +50,7 @@ pub struct CheckAddresses {
     /// The time of the last logged address change of each name.
     change_logged_at: BTreeMap<HostName, Time>,
     /// The templates whose addresses a proxy may announce.
-    sources: BTreeMap<CheckId, AddressSource>,
+    sources: HashMap<CheckId, AddressSource>,
 }
 
 impl CheckAddresses {
@@ -89,7 +90,7 @@ impl CheckAddresses {
         origins: &mut Origins,
         policy: ProbePolicy<'_>,
     ) -> NameTenants {
-        let mut checks: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut checks: BTreeMap<_, SmallVec<_>> = BTreeMap::new();
         for (id, spec) in &origins.checks {
             if let Some(name) = &spec.name {
                 checks.entry(name.clone()).or_default().push(*id);
@@ -163,7 +164,7 @@ impl CheckAddresses {
     /// that are already resolved take priority over new ones.
     fn allocate_name_quota(
         &self,
-        checks: &BTreeMap<HostName, Vec<CheckId>>,
+        checks: &BTreeMap<HostName, SmallVec<[CheckId; 1]>>,
         origins: &Origins,
     ) -> (NameTenants, BTreeSet<HostName>) {
         let no_tenant: Arc<str> = "".into();
@@ -406,7 +407,11 @@ impl CheckAddresses {
         if selection.alternates.is_empty() {
             origins.alternates.remove(&id);
         } else {
-            origins.alternates.insert(id, selection.alternates.into());
+            let announced = source.and_then(|source| source.announced.clone());
+            let shared = announced.filter(|announced| **announced == selection.alternates);
+            origins
+                .alternates
+                .insert(id, shared.unwrap_or_else(|| selection.alternates.into()));
         }
         let moved = spec.rebuild(spec.at_all(&addresses));
         let moved = moved.expect("each address was validated, and a named check needs no address");

@@ -1,6 +1,7 @@
 //! Replaces DNS with the addresses that a proxy has announced.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Unmeasured};
@@ -15,7 +16,7 @@ use crate::origins::change::{OriginChange, Origins, Refusal};
 #[non_exhaustive]
 pub struct AddressSource {
     /// The announced addresses by descending priority, or `None` if DNS supplies the addresses.
-    pub announced: Option<Box<[SocketAddr]>>,
+    pub announced: Option<Arc<[SocketAddr]>>,
     /// The announced addresses to which this server has no route.
     pub unroutable: Box<[IpAddr]>,
     /// Whether DNS queries wait for an imminent announcement.

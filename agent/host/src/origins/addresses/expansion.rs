@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -26,9 +26,9 @@ use crate::origins::records::Records;
 /// individual addresses.
 #[derive(Debug, Default)]
 pub(crate) struct Expansion {
-    templates: BTreeMap<CheckId, Template>,
-    origins: BTreeMap<Arc<str>, Expanded>,
-    derived: BTreeMap<CheckId, Derived>,
+    templates: HashMap<CheckId, Template>,
+    origins: HashMap<Arc<str>, Expanded>,
+    derived: HashMap<CheckId, Derived>,
     /// The unexpanded checks of each origin group that contains an origin with `addresses =
     /// "each"`.
     groups: BTreeMap<Arc<str>, CombinedChecks>,
@@ -39,8 +39,9 @@ pub(crate) struct Expansion {
     /// The origins that lack entries because of the limit, and those that are not yet reported.
     truncated: BTreeSet<Arc<str>>,
     newly_truncated: Vec<Arc<str>>,
-    /// The templates whose addresses a proxy may announce, each with its unroutable addresses.
-    announced: BTreeMap<CheckId, Box<[IpAddr]>>,
+    /// The templates whose addresses a proxy may announce, and the unroutable addresses of those that have any.
+    announced: BTreeSet<CheckId>,
+    unroutable: BTreeMap<CheckId, Box<[IpAddr]>>,
     /// The derived checks whose state has changed, until the host takes them.
     updates: BTreeMap<CheckId, AnnouncedCheck>,
 }
@@ -71,7 +72,7 @@ struct Expanded {
 /// The reference count of a per-address check that was derived from `addresses = "each"`.
 #[derive(Debug, Default)]
 struct Derived {
-    entries: usize,
+    entries: u32,
     /// Whether an origin with a literal IP address defines the same check.
     is_configured: bool,
     /// The state that the check's template requests.
@@ -109,8 +110,12 @@ impl Derived {
 impl Expansion {
     pub(crate) fn set_announced(&mut self, template: CheckId, unroutable: Option<Box<[IpAddr]>>) {
         match unroutable {
-            Some(addresses) => self.announced.insert(template, addresses),
+            Some(_) => self.announced.insert(template),
             None => self.announced.remove(&template),
+        };
+        match unroutable.filter(|addresses| !addresses.is_empty()) {
+            Some(addresses) => self.unroutable.insert(template, addresses),
+            None => self.unroutable.remove(&template),
         };
     }
 
@@ -262,7 +267,8 @@ impl Expansion {
         let ids = expanded.templates.ids().iter();
         let templates: Vec<_> = ids.filter_map(|id| self.templates.get(id)).collect();
         let inputs = templates.iter().map(|it| (&*it.spec, &*it.addresses));
-        let unroutable = self.announced.get(&expanded.templates.ids()[0]);
+        let is_announced = self.announced.contains(&expanded.templates.ids()[0]);
+        let unroutable = self.unroutable.get(&expanded.templates.ids()[0]);
         let mut wanted = expand_templates(&inputs.collect::<Vec<_>>());
         let mut entries = Vec::with_capacity(wanted.len());
         let mut addresses = Vec::new();
@@ -294,9 +300,9 @@ impl Expansion {
                 });
                 derived.entries += 1;
                 derived.requested = match unroutable {
-                    None => AnnouncedCheck::No,
+                    _ if !is_announced => AnnouncedCheck::No,
                     Some(ips) if ips.contains(&address.ip()) => AnnouncedCheck::Unroutable,
-                    Some(_) => AnnouncedCheck::Routable,
+                    _ => AnnouncedCheck::Routable,
                 };
                 self.updates.extend(derived.update(id, out));
                 if let Some(tenant) = template.tenant.as_ref().filter(|_| !derived.is_configured) {
@@ -416,7 +422,8 @@ fn combine_entry_checks(
     addresses: &[SocketAddr],
     entries: &[(Arc<str>, OriginChecks)],
 ) -> OriginChecks {
-    let (mut checks, mut called) = (Vec::new(), Vec::<Arc<str>>::new());
+    let mut checks = Vec::with_capacity(entries.len());
+    let mut called = Vec::<Arc<str>>::with_capacity(entries.len());
     for (address, (_, entry)) in addresses.iter().zip(entries) {
         checks.extend(entry.ids());
         match entry {
