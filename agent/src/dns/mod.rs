@@ -133,7 +133,7 @@ impl Names {
         self.announced.links.address_events.notify_one();
     }
 
-    pub(crate) const fn has_subscriptions(&self) -> bool {
+    pub(crate) fn has_subscriptions(&self) -> bool {
         !self.announced.subscriptions.is_empty()
     }
 

@@ -26,14 +26,14 @@ pub(super) struct Subscriptions {
     /// The subscriptions of each origin that has `addresses = "announced"`.
     written: BTreeMap<Arc<str>, Vec<Subscription>>,
     /// All subscriptions in order, and their indexes in the order of their pools.
-    all: Vec<Subscription>,
+    all: Arc<[Subscription]>,
     by_pool: Vec<usize>,
     /// The templates whose sources must be derived again.
     pub(super) outdated: BTreeSet<CheckId>,
 }
 
 impl Subscriptions {
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
@@ -81,7 +81,7 @@ impl Subscriptions {
         all.extend(self.written.values().flatten().cloned());
         all.sort_unstable();
         all.dedup();
-        for (one, other) in [(&all, &self.all), (&self.all, &all)] {
+        for (one, other) in [(&*all, &*self.all), (&self.all, &all)] {
             let differing = one
                 .iter()
                 .filter(|entry| other.binary_search(entry).is_err());
@@ -89,7 +89,9 @@ impl Subscriptions {
         }
         self.by_pool = (0..all.len()).collect();
         self.by_pool.sort_unstable_by_key(|&index| &all[index].pool);
-        self.all = all;
+        // Usually one file has all subscriptions, and its list can be shared.
+        let shared = self.followed.iter().find(|list| ***list == all).cloned();
+        self.all = shared.unwrap_or_else(|| all.into());
     }
 
     pub(super) fn invalidate_pool(&mut self, pool: &str) {

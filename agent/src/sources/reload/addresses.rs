@@ -47,7 +47,7 @@ impl Configuration {
         }
     }
 
-    pub(crate) const fn expects_announcements(&self) -> bool {
+    pub(crate) fn expects_announcements(&self) -> bool {
         self.names.has_subscriptions()
     }
 
