@@ -17,6 +17,7 @@ AGENT_FILES = {
         f"usr/lib/systemd/system/{proxy}.service.d/": (f"agent/examples/drop-ins/{proxy}.*/*.conf",)
         for proxy in ("nginx", "varnish", "envoy")
     },
+    "usr/lib/systemd/system-generators/": ("agent/examples/drop-ins/*-generator",),
     "usr/lib/sysusers.d/watchfire.conf": ("agent/examples/sysusers.conf",),
     "usr/lib/tmpfiles.d/watchfire.conf": ("agent/examples/tmpfiles.conf",),
     "usr/lib/watchfire/": ("agent/examples/restart-services",),

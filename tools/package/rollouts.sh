@@ -11,7 +11,7 @@ modules() {
 vcl 4.1;
 import watchfire;
 backend shop { .host = "192.0.2.10"; }
-sub vcl_init { new health = watchfire.pool(); }
+sub vcl_init { watchfire.attach(); }
 VCL
   holds "Varnish loads the VMOD" there systemctl restart varnish
   holds "and serves requests" within 15 avoids 6081

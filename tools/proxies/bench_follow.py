@@ -96,14 +96,6 @@ class Site:
     def reload(self) -> None:
         raise NotImplementedError
 
-    def run_drop_in(self, setting: str = "ExecReload") -> None:
-        """Runs the command that the packaged drop-in adds to the proxy's unit."""
-        unit = f"agent/examples/drop-ins/{type(self).__name__.lower()}.service.d/watchfire.conf"
-        lines = (sandbox.SOURCE_DIR / unit).read_text().splitlines()
-        command = next(it for it in lines if it.startswith(setting)).split()
-        if self.uses_watchfire:
-            watchfire(*command[1:], "--config", CONFIG)
-
 
 class Haproxy(Site):
     file = HOME / "haproxy.cfg"
@@ -142,11 +134,9 @@ class Nginx(Site):
 
     def start(self) -> None:
         self.server = self.stack.enter_context(self.configure().run())
-        self.run_drop_in("ExecStartPost")
 
     def reload(self) -> None:
         self.server.reload()
-        self.run_drop_in()
 
 
 class Envoy(Site):
@@ -171,7 +161,6 @@ class Envoy(Site):
         command = [envoy.program, "-c", str(self.file), *options.split()]
         log = HOME / "envoy.log"
         self.process = self.stack.enter_context(running(command, log, envoy.environment))
-        self.run_drop_in("ExecStartPost")
         wait_until("Envoy", lambda: log.read_text().count("starting workers") > epoch)
         wait_until("the listener", lambda: sandbox.is_listening(PORT))
 
@@ -189,21 +178,19 @@ class Varnish(Site):
         backends = f'probe default {{ .url = "{path}"; .interval = 1s; .timeout = 1s; }}\n'
         init = "new shop = directors.round_robin();\n"
         if self.uses_watchfire:
-            init += "new health = watchfire.pool(at_least = 0);\n"
+            init += "watchfire.attach();\n"
         for n, it in enumerate(numbers):
             backends += f'backend s{n} {{ .host = "10.20.0.{it}"; .port = "8080"; }}\n'
-            init += f"shop.add_backend({f'health.wrap(s{n})' if self.uses_watchfire else f's{n}'});\n"
+            init += f"shop.add_backend(s{n});\n"
         (HOME / "backends.vcl").write_text(backends)
         self.file.write_text(varnish_proxy.program(f'include "{HOME}/backends.vcl";', init))
 
     def start(self) -> None:
         self.varnish = varnish_proxy.Varnish()
         self.stack.enter_context(self.varnish.run_vcl(self.file.read_text()))
-        self.run_drop_in("ExecStartPost")
 
     def reload(self) -> None:
         self.varnish.use(self.file.read_text(), probed="s[0-9]")
-        self.run_drop_in()
 
 
 SITES = {it.__name__.lower(): it for it in (Haproxy, Nginx, Envoy, Varnish)}

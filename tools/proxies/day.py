@@ -211,8 +211,9 @@ class Day:
     def tenant_file(self) -> None:
         """Lets a tenant define the loaded servers of the operator with a check that fails."""
         text = "".join(
-            f'[[origin]]\nname = "shop/s{n}"\naddress = "{host}:8080"\nexpect = "204"\ninterval = "500ms"\n'
+            f'[[origin]]\nname = "{prefix}{n}"\naddress = "{host}:8080"\nexpect = "204"\ninterval = "500ms"\n'
             for n, host in enumerate(self.loads[-1].hosts)
+            for prefix in ("shop/s", "web")
         )
         replace_file(self.edge.config.parent / "origins.d/tenant.toml", text, owner=TENANT_USER)
 

@@ -79,7 +79,7 @@ class DnsDay(Day):
         mode, ttl, seed = self.zone
         fixed = random.Random(seed).sample(HOSTS, 1 + int(seed) % 3)
         draw = random.Random(f"{seed} {at // ttl}")
-        return {
+        hosts = {
             "listed": self.listed,
             "fixed": fixed,
             "rotating": draw.sample(FLEET, 1),
@@ -87,9 +87,11 @@ class DnsDay(Day):
             "per_server": random.Random(f"{seed} {client}").sample(HOSTS, 2),
             "both_families": fixed + IPV6_HOSTS,
             "unroutable": [*fixed, UNROUTABLE_HOST],
-            # nginx refuses to start without an address.
-            "empty": fixed if client == "nginx" else [],
+            # nginx and Varnish refuse to start without an address.
+            "empty": fixed if client in ("nginx", "varnish") else [],
         }[mode]
+        # Varnish rejects a name that has several addresses of one family.
+        return [*{":" in host: host for host in hosts}.values()] if client == "varnish" else hosts
 
     def resolve(self, client: str) -> tuple[int, Sequence[str]]:
         return self.zone[1], self.answer(client, time.monotonic())

@@ -14,8 +14,6 @@ from pop import DOWN, Pop
 from traffic import Origin
 
 PROXIES = ("HAProxy", "nginx", "Envoy", "Varnish")
-# These proxies have no check of their own while Watchfire's module is in use.
-WITHOUT_FALLBACK = ("Envoy", "Varnish")
 REFUSE = "reject with tcp reset"
 # The time after which each proxy gives up a connection whose packets are dropped.
 CONNECT_TIMEOUT_S = {"HAProxy": 5, "nginx": 1, "Envoy": 5, "Varnish": 3.5}
@@ -244,7 +242,8 @@ def own_faults(name: str, title: str, begin: Action, **fields: Any) -> list[Faul
 
 
 DEAD_PROCESS: dict[str, Any] = {"detection_s": 12, "allowance_s": 10}
-DEAD_AGENT: dict[str, Any] = DEAD_PROCESS | {"unbounded": WITHOUT_FALLBACK}
+# Envoy has no check of its own while Watchfire's module is in use.
+DEAD_AGENT: dict[str, Any] = DEAD_PROCESS | {"unbounded": ["Envoy"]}
 DEAD_SYNC: dict[str, Any] = DEAD_PROCESS | {"proxies": ["HAProxy"]}
 PATH_FAULT: dict[str, Any] = {"detection_s": 16, "allowance_s": 5, "bounds_lag": True}
 IN_LARGER_POP: dict[str, Any] = PATH_FAULT | {"unused_origins": 27}
@@ -298,7 +297,7 @@ FAULTS = [
         lead_in=probe_dead_addresses,
         allowance_s=0,
     ),
-    Fault("agents-start", proxies=["HAProxy"], allowance_s=0, **AGENTS_START),
+    Fault("agents-start", proxies=["HAProxy", "Varnish"], allowance_s=0, **AGENTS_START),
     Fault("agents-start-unchecked", proxies=PROXIES[1:], setup={"hardened": True}, **AGENTS_START | DEAD_PROCESS),
     Fault(
         "checks-fail",
@@ -358,7 +357,7 @@ FAULTS = [
         "agent-killed-retries",
         "The agent is killed, and the proxy retries",
         kill_agent,
-        proxies=WITHOUT_FALLBACK,
+        proxies=["Envoy", "Varnish"],
         setup={"hardened": True},
         **DEAD_PROCESS,
     ),

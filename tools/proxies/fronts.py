@@ -14,6 +14,7 @@ import time
 import envoy_proxy
 import haproxy_proxy
 import nginx_proxy
+import varnish_proxy
 from edge import TENANT_USER, Edge, Service, replace_file
 from sandbox import is_listening, need, wait_until
 
@@ -222,4 +223,48 @@ class Envoy(Front):
         time.sleep(0.2)
 
 
-FRONTS: dict[str, type[Front]] = {"haproxy": Haproxy, "nginx": Nginx, "envoy": Envoy}
+class Varnish(Front):
+    file_name = "default.vcl"
+
+    def __init__(self, edge: Edge, port: int, has_watchfire: bool) -> None:
+        super().__init__(edge, port, has_watchfire)
+        self.lines = ""
+        self.instance = varnish_proxy.Varnish()
+        self.instance.home = self.home
+        self.instance.port = port
+        # Idle workers would otherwise keep a discarded VCL warm for a minute.
+        self.instance.parameters = ["debug=+vclrel"]
+
+    def render(self, version: Version) -> str:
+        servers = dict(enumerate(self.servers(version)))
+        return (
+            f"vcl 4.1;\nimport directors;\n{self.lines}"
+            f'probe default {{ .url = "{version.path}"; .interval = {INTERVAL_S}s; .timeout = 1s; '
+            f".window = {RISE + FALL - 1}; .threshold = {RISE}; }}\n"
+            + "".join(f'backend web{n} {{ .host = "{server}"; }}\n' for n, server in servers.items())
+            + "sub vcl_init { new shop = directors.round_robin();"
+            + "".join(f" shop.add_backend(web{n});" for n in servers)
+            + " return (fail);" * version.is_invalid
+            + " }\nsub vcl_recv { set req.backend_hint = shop.backend(); return (pass); }\n"
+        )
+
+    def adopt(self, version: Version) -> None:
+        self.lines = self.edge.init("--follow", "--from", self.file)["proxy_lines"]
+        self.write(version)
+
+    def start(self) -> None:
+        self.instance.active = "boot"
+        self.service = self.edge.service(self.name, self.instance.command(str(self.file)), self.instance.env)
+        super().start()
+
+    def reload(self, is_invalid: bool = False) -> None:
+        if is_invalid:
+            assert self.instance.try_admin("vcl.load", "invalid", str(self.file)).returncode != 0
+        else:
+            self.instance.use(self.file)
+
+    def checked_servers(self) -> list[str]:
+        return re.findall(r"\.(web\d+) +\w+ +(?:\d|resuming)", self.instance.admin("backend.list"))
+
+
+FRONTS: dict[str, type[Front]] = {"haproxy": Haproxy, "nginx": Nginx, "envoy": Envoy, "varnish": Varnish}

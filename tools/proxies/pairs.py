@@ -173,14 +173,18 @@ def start_varnish(stack: contextlib.ExitStack, side: Side, setup: Setup, pop: Po
     probe = f'.url = "{side.probe_path}"; .interval = 1s; .timeout = 1s;'
     probe = f".probe = {{ {probe} .window = 4; .threshold = 2; }}"
     declarations, init = "", ""
-    if side.has_watchfire:
+    # Only a pool of backends without probes needs the settings for the time without an agent.
+    wraps = side.has_watchfire and setup.hardened
+    if side.has_watchfire and not wraps:
+        init += f'watchfire.attach("{pop.table_path}", "{pop.reports_path}");\n'
+    if wraps:
         init += f'new health = watchfire.pool("{pop.table_path}", at_least = 0, reports = "{pop.reports_path}");\n'
     for pool, addresses in (("shop", setup.pool), ("spare", setup.spare)):
         init += f"new {pool} = directors.round_robin();\n"
         for index, address in enumerate(addresses):
-            name, has_probe = f"{pool}{index}", not side.has_watchfire or HOST_NAME in address
+            name, has_probe = f"{pool}{index}", not wraps or HOST_NAME in address
             declarations += f'backend {name} {{ .host = "{address}"; {probe * has_probe} }}\n'
-            init += f"{pool}.add_backend({f'health.wrap({name})' if side.has_watchfire else name});\n"
+            init += f"{pool}.add_backend({f'health.wrap({name})' if wraps else name});\n"
     # Varnish 7.1 crashes when it discards a VCL that declares the outer director first.
     init += "new all = directors.fallback();\n"
     init += "all.add_backend(shop.backend()); all.add_backend(spare.backend());"

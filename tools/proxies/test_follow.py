@@ -1,9 +1,12 @@
 """After `watchfire init --follow`, an edit of the proxy's configuration applies at its reload."""
 
+import subprocess
+import tempfile
 import unittest
+from pathlib import Path
 
 from bench_follow import run_apart
-from sandbox import need
+from sandbox import SOURCE_DIR, need
 
 
 class Follow(unittest.TestCase):
@@ -28,3 +31,14 @@ class Follow(unittest.TestCase):
 
     def test_varnish(self):
         self.assert_follows("varnish", "varnishd", ["/ready"])
+
+    def test_only_a_unit_that_can_reload_gains_a_reload_command(self):
+        own = "ExecReload=/bin/true"
+        for unit, drop_in, gains in ((own, "", True), ("", "", False), ("", own, True), (own, "ExecReload=", False)):
+            home = Path(self.enterContext(tempfile.TemporaryDirectory()))
+            (home / "varnish.service.d").mkdir()
+            (home / "varnish.service").write_text(f"[Service]\n{unit}")
+            (home / "varnish.service.d/override.conf").write_text(f"[Service]\n{drop_in}")
+            generator = SOURCE_DIR / "agent/examples/drop-ins/watchfire-reload-generator"
+            subprocess.run([generator, home / "out"], env={"SYSTEMD_UNIT_PATH": home}, check=True)
+            self.assertEqual([file.parent.name for file in home.glob("out/*/*")], ["varnish.service.d"] * gains)

@@ -17,7 +17,7 @@ from pop import DOWN, DRAINING, UP, Pop, Table, origins_file
 from sandbox import INSIDE, WATCHFIRE, code_blocks, wait_until
 from scenarios import PORT, expect_only, set_health, shop
 from traffic import Origin, addresses, clients
-from varnish_proxy import DIRECTORS, Varnish, backend, build, program
+from varnish_proxy import DIRECTORS, Varnish, backend, program, read_findings
 
 PROBE = '.probe = { .url = "/health"; .interval = 0.1s; .window = 1; .threshold = 1; }'
 
@@ -26,6 +26,9 @@ INVALID = [
     ('new other = watchfire.pool("table");', "pool other: table must be an absolute path"),
     ("new other = watchfire.pool(at_least = -1);", "at_least must be from 0"),
     ("new other = watchfire.pool(share_percent = 101);", "share_percent must be from 0 to 100"),
+    ('watchfire.attach("table");', "failed to attach: table must be an absolute path"),
+    ('watchfire.attach(reports = "socket");', "failed to attach: reports must be an absolute path"),
+    ("watchfire.attach(); watchfire.attach();", "call attach() once"),
     ("shop.add_backend(health.wrap(shop.backend()));", "wrap shop: it is a director"),
     ("shop.add_backend(health.wrap(health.wrap(shop0)));", "it is a director"),
     ("shop.add_backend(health.wrap(nothing));", "the backend is none"),
@@ -132,7 +135,7 @@ class Scenarios(unittest.TestCase):
         scenarios.uses_degraded_origins(Varnish(settings=", at_least = 0"))
 
     def test_the_guide_runs_as_printed(self):
-        (vcl,) = code_blocks("proxies/varnish.md", "vcl")
+        _, vcl = code_blocks("proxies/varnish.md", "vcl")
         varnish = Varnish()
         subprocess.run(["ip", "address", "replace", "192.0.2.10/32", "dev", "lo"], check=True)
         origins = [Origin("192.0.2.10", port) for port in (7001, 7002, 7003)]
@@ -479,11 +482,7 @@ class Memory(Case):
     def test_clean_under_address_and_undefined_behavior_sanitizers(self):
         reports = Path(self.enterContext(tempfile.TemporaryDirectory(dir="/dev/shm")))
         varnish = self.varnish = Varnish()
-        varnish.vmod_dir = build("-O1 -g -fsanitize=address,undefined -fno-sanitize-recover=all")
-        runtime = subprocess.check_output(["cc", "-print-file-name=libasan.so"], text=True).strip()
-        # Varnish has no frame pointers, and the exit code would report Varnish's own leaks.
-        options = f"log_path={reports}/report:fast_unwind_on_malloc=0:exitcode=0"
-        varnish.env = {"LD_PRELOAD": runtime, "ASAN_OPTIONS": options}
+        varnish.sanitize(reports)
         self.pop, named = self.enterContext(shop(varnish))
         self.origins = origins = list(named.values())
         with varnish.run(self.pop, origins):
@@ -513,13 +512,5 @@ class Memory(Case):
             self.assertEqual(load.failures, [])
             self.assert_rejected(*INVALID[0])
             self.assert_rejected(*INVALID[-1])
-            # The last VCL keeps the VMOD loaded, so that a leak report can name its functions.
-            varnish.use("vcl 4.1;\nimport watchfire;\nbackend nothing none;\n")
-            wait_until(
-                "discarded VCLs", lambda: len(varnish.admin("vcl.list").split("warm")) == 2, 0.2
-            )
-        for report in reports.iterdir():
-            text = report.read_text()
-            self.assertNotIn("ERROR: AddressSanitizer", text)
-            for leak in text.split("\n\n"):
-                self.assertNotRegex(leak, "watchfire| in (wf_|vmod_(pool|status|handle_event))")
+            varnish.discard_all()
+        self.assertEqual(read_findings(reports), [])

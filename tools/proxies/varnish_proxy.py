@@ -4,6 +4,7 @@ import atexit
 import contextlib
 import functools
 import json
+import re
 import shutil
 import subprocess
 import tempfile
@@ -63,6 +64,13 @@ def build(cflags: str = "-O2 -g") -> Path:
     return home
 
 
+def read_findings(reports: Path) -> list[str]:
+    """Returns the errors in the sanitizers' `reports`, and the leaks of the VMOD."""
+    parts = [part for report in reports.iterdir() for part in report.read_text().split("\n\n")]
+    pattern = "ERROR: AddressSanitizer|watchfire| in (wf_|vmod_(attach|pool|status|handle_event))"
+    return [part for part in parts if re.search(pattern, part)]
+
+
 def backend(name: str, origin: Origin, attributes: str = "") -> str:
     return f'backend {name} {{ .host = "{origin.host}"; .port = "{origin.port}"; {attributes} }}\n'
 
@@ -86,6 +94,8 @@ class Varnish(scenarios.Proxy):
         self.jail = "none"
         self.port = PORT
         self.env: dict[str, str] = {}
+        self.wrapper: list[str] = []
+        self.parameters: list[str] = []
         self.vmod_dir = build()
         self.home = Path()
         self.vcl = ""
@@ -109,12 +119,10 @@ class Varnish(scenarios.Proxy):
     def run(self, pop: Pop, origins: Sequence[Origin]) -> contextlib.AbstractContextManager[object]:
         return self.run_vcl(self.shop_vcl(pop, origins))
 
-    @contextlib.contextmanager
-    def run_vcl(self, vcl: str) -> Iterator[None]:
-        varnishd = need("varnishd", "Debian: varnish")
-        standard = subprocess.check_output(["pkg-config", "--variable=vmoddir", "varnishapi"])
+    def command(self, file: str) -> list[str]:
+        standard = subprocess.check_output(["pkg-config", "--variable=vmoddir", "varnishapi"], text=True)
         parameters = [
-            f"vmod_path={self.vmod_dir}:{standard.decode().strip()}",
+            f"vmod_path={self.vmod_dir}:{standard.strip()}",
             f"cc_command={CC_COMMAND}",
             "thread_pool_min=10",
             "thread_pool_stack=512k",
@@ -124,19 +132,32 @@ class Varnish(scenarios.Proxy):
             # A crash must fail the test.
             "auto_restart=off",
         ]
+        command = [*self.wrapper, need("varnishd", "Debian: varnish"), "-j", self.jail, "-F", "-n", f"{self.home}/work"]
+        command += ["-s", "malloc,8m", "-a", f"127.0.0.1:{self.port}", "-T", "127.0.0.1:0", "-f", file]
+        return command + [f"-p{parameter}" for parameter in parameters + self.parameters]
+
+    def sanitize(self, reports: Path) -> None:
+        """Enables the sanitizers, which write to the directory `reports`."""
+        self.vmod_dir = build("-O1 -g -fsanitize=address,undefined -fno-sanitize-recover=all")
+        runtime = subprocess.check_output(["cc", "-print-file-name=libasan.so"], text=True).strip()
+        # Varnish has no frame pointers, and the exit code would report Varnish's own leaks.
+        options = f"log_path={reports}/report:fast_unwind_on_malloc=0:exitcode=0"
+        self.env = {"LD_PRELOAD": runtime, "ASAN_OPTIONS": options}
+
+    def discard_all(self) -> None:
+        """Leaves one VCL, which keeps the VMOD loaded, so that a leak report can name its functions."""
+        self.use("vcl 4.1;\nimport watchfire;\nbackend nothing none;\n")
+        wait_until("the discarded VCLs", lambda: len(self.admin("vcl.list").strip().splitlines()) == 1, 0.2)
+
+    def child_pid(self) -> int:
+        return int(json.loads(self.admin("pid", "-j"))[3]["worker"])
+
+    @contextlib.contextmanager
+    def run_vcl(self, vcl: str) -> Iterator[None]:
         with tempfile.TemporaryDirectory(dir="/dev/shm") as home:
             self.home, self.vcl, self.active = Path(home), vcl, "boot"
             self.home.chmod(0o755)
-            command = [varnishd, "-j", self.jail, "-F", "-n", f"{home}/work", "-s", "malloc,8m"]
-            command += [
-                "-a",
-                f"127.0.0.1:{self.port}",
-                "-T",
-                "127.0.0.1:0",
-                "-f",
-                self.write("boot", vcl),
-            ]
-            command += [f"-p{parameter}" for parameter in parameters]
+            command = self.command(self.write("boot", vcl))
             with running(command, self.home / "varnishd.log", self.env) as process:
 
                 def is_ready() -> bool:
@@ -163,15 +184,15 @@ class Varnish(scenarios.Proxy):
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
-    def use(self, vcl: str, probed: str = "") -> None:
-        """Activates `vcl` and discards the previous VCL.
+    def use(self, vcl: str | Path, probed: str = "") -> None:
+        """Activates `vcl`, which is a text or a file, and discards the previous VCL.
 
         Varnish considers a new backend with a probe sick until that probe has passed. The activation
         therefore waits for the backends that match the pattern `probed`, like `varnishreload -w`.
         """
         self.loads += 1
         previous, self.active = self.active, f"reload{self.loads}"
-        self.admin("vcl.load", self.active, self.write(self.active, vcl))
+        self.admin("vcl.load", self.active, str(vcl) if isinstance(vcl, Path) else self.write(self.active, vcl))
         if probed:
             pattern = f"{self.active}.{probed}"
             wait_until("the first probes", lambda: "sick" not in self.admin("backend.list", pattern))

@@ -200,6 +200,9 @@ pub struct IntegrationStatus {
     /// The ID of the integration's user if the agent does not accept its reports, or else null.
     #[serde(default)]
     pub untrusted_user: Option<u32>,
+    /// A limitation that the integration reports about itself, or null.
+    #[serde(default)]
+    pub notice: Option<String>,
 }
 
 /// A lasting difference between a converted check and the proxy's own check.

@@ -1,7 +1,6 @@
 //! The result of converting another program's configuration: origins and remarks.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::SocketAddr;
 
 use serde::Serialize;
 use watchfire_config::limits::{EXPANDED_BYTES, ORIGINS};
@@ -132,13 +131,6 @@ impl ConvertedOrigin {
     /// Returns the keys of the origin, and then the keys of each check.
     pub(super) fn key_sets(&self) -> impl Iterator<Item = &KeyValues> {
         std::iter::once(&self.keys).chain(&self.checks)
-    }
-
-    /// Returns whether the origin has one verdict for all addresses of a host name.
-    pub(super) fn has_unknown_address(&self) -> bool {
-        let texts = |key| self.key_sets().filter_map(move |it| it.get(key)?.as_str());
-        texts("address").any(|it| it.parse::<SocketAddr>().is_err())
-            && !texts("addresses").any(|it| it == "each")
     }
 }
 

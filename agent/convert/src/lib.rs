@@ -126,16 +126,7 @@ fn convert_text(
     let read = match program {
         Program::Haproxy => haproxy::read(text, &look_up),
         Program::Envoy => envoy::read(text, options.checks),
-        Program::Varnish => varnish::read(text, positions, options.checks).map(|mut converted| {
-            let named = converted
-                .origins
-                .iter()
-                .filter(|it| it.has_unknown_address());
-            for name in Vec::from_iter(named.map(|it| it.name.clone())) {
-                converted.keep_own_check(&name, OwnCheckCause::HostName);
-            }
-            converted
-        }),
+        Program::Varnish => varnish::read(text, positions, options.checks),
         Program::Nginx => nginx::read(text, path),
     };
     let mut converted = read.map_err(|error| ConfigError {

@@ -35,6 +35,8 @@ pub struct ProxyServer {
     pub family: AddressFamily,
     /// Whether the integration cannot tell which addresses belong to this server's host name.
     pub hides_addresses: bool,
+    /// The hash by which the integration recognizes the server's probe, or `None` if it cannot.
+    pub probe_signature: Option<u64>,
 }
 
 impl ProxyServer {

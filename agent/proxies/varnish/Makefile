@@ -17,7 +17,7 @@ VMOD_DIR ?= $(shell pkg-config --variable=vmoddir varnishapi)
 
 VARNISH_CFLAGS := $(patsubst -I%,-isystem %,$(shell pkg-config --cflags varnishapi))
 VMODTOOL := $(shell pkg-config --variable=vmodtool varnishapi)
-SOURCES := fetch.c heartbeat.c log.c pool.c status.c table.c vmod.c
+SOURCES := backend.c directors.c fetch.c hook.c log.c monitor.c pool.c probe.c status.c table.c vmod.c
 VMOD := $(BUILD_DIR)/libvmod_watchfire.so
 
 # A running Varnish loads an upgraded VMOD with the next VCL, but keeps the shared library that it

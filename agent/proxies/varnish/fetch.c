@@ -2,7 +2,7 @@
  * passive health check that would notice a failing backend while the table is stale. */
 #include "vmod_watchfire.h"
 
-/* The minimum time between two reports of one kind about one member. */
+/* The minimum time between two reports of one kind about one backend. */
 #define REPORT_NS NS_PER_S
 
 /* One try of a fetch. */
@@ -14,32 +14,38 @@ struct attempt {
     uint64_t sent_bytes;
 };
 
-static void report(struct wf_member *member, bool is_connect_failure) {
-    struct vmod_watchfire_pool *pool = member->pool;
-    _Atomic uint64_t *last = &member->reported_ns[is_connect_failure];
+void wf_report(struct wf_reports *reports, struct wf_backend *backend, bool is_connect_failure) {
+    _Atomic uint64_t *last = &backend->reported_ns[is_connect_failure];
     uint64_t now_ns = watchfire_now_ns(), last_ns = atomic_load(last);
-    if (!pool->reporter || now_ns < last_ns + REPORT_NS ||
+    if (!reports->reporter || now_ns < last_ns + REPORT_NS ||
         !atomic_compare_exchange_strong(last, &last_ns, now_ns)) {
         return;
     }
-    AZ(pthread_mutex_lock(&pool->lock));
-    int result = 0;
-    if (member->origin_bytes > 0) {
-        result = (is_connect_failure ? watchfire_report_connect_failure : watchfire_report)(
-            pool->reporter, member->origin, member->origin_bytes);
+    char origin[WATCHFIRE_NAME_BYTES];
+    watchfire_answer answer;
+    watchfire_server server = wf_backend_describe(backend);
+    const watchfire_table *table = watchfire_lazy_table(backend->table->handle, now_ns);
+    int result = watchfire_match(table, &server, now_ns, origin, &answer);
+    if (result <= 0) {
+        return;
     }
-    if (result < 0 && result != pool->report_error) {
-        pool->report_error = result;
-        wf_log("pool %s: failed to send a report: %s; check the agent's reports.socket",
-               pool->full_name, VAS_errtxt(-result));
+    result = (is_connect_failure ? watchfire_report_connect_failure : watchfire_report)(
+        reports->reporter, origin, result);
+    if (result < 0 && result != atomic_exchange(&reports->logged_error, result)) {
+        wf_log("backend %s: failed to send a report: %s; check the agent's reports.socket",
+               backend->director->vdir->cli_name, VAS_errtxt(-result));
     }
-    AZ(pthread_mutex_unlock(&pool->lock));
+}
+
+bool wf_is_reported_status(int status) {
+    return status == 403 || (status >= 502 && status <= 504);
 }
 
 static void record_outcome(VRT_CTX, struct attempt *attempt, bool has_failed, bool is_reported) {
     atomic_store(&attempt->member->failed_ns, has_failed ? watchfire_now_ns() : 0);
     if (is_reported) {
-        report(attempt->member, ctx->bo->acct.bereq_hdrbytes == attempt->sent_bytes);
+        wf_report(&attempt->member->pool->reports, attempt->member->target,
+                  ctx->bo->acct.bereq_hdrbytes == attempt->sent_bytes);
     }
     attempt->member = NULL;
 }
@@ -49,8 +55,7 @@ static void finish_fetch(VRT_CTX, void *priv) {
     if (attempt->member && ctx->bo && ctx->bo->beresp->status != 0) {
         /* A failed connection or a timeout also has the status 503. */
         int status = ctx->bo->beresp->status % 1000;
-        record_outcome(ctx, attempt, status >= 500,
-                       status == 403 || (status >= 502 && status <= 504));
+        record_outcome(ctx, attempt, status >= 500, wf_is_reported_status(status));
     }
 }
 
@@ -74,7 +79,7 @@ void wf_observe_retry(VRT_CTX) {
 
 void wf_observe_fetch(VRT_CTX, struct wf_member *member) {
     wf_observe_retry(ctx);
-    if (!ctx->bo || !(member->pool->reporter || atomic_load(&member->pool->observes_fetches))) {
+    if (!ctx->bo || !(member->pool->reports.reporter || atomic_load(&member->pool->observes_fetches))) {
         return;
     }
     /* The allocations fail if the workspace is full. */

@@ -1,74 +1,209 @@
-/* Reports the state of a warm VCL to the agent, for `watchfire doctor`. An idle
- * Varnish calls no function of the VMOD, so the reports need their own thread. */
+/* The thread of a warm VCL, which updates the controls of the backends and reports to the agent.
+ * Requests cannot do this work, because an idle Varnish must also resume its probes. */
 #include <semaphore.h>
 #include <stdio.h>
 #include <time.h>
-#include <unistd.h>
 
 #include "vmod_watchfire.h"
 
-#define HEARTBEAT_INTERVAL_S 2
+#define POLL_NS (20 * NS_PER_MS)
+#define HEARTBEAT_NS (2 * NS_PER_S)
+/* The maximum time for which a load waits for the agent's checks. Probes run until they arrive. */
+#define FIRST_REPLY_NS (100 * NS_PER_MS)
+/* The time for which backends must stay without a verdict before they are logged. */
+#define LOG_DELAY_NS (5 * NS_PER_S)
 
-struct wf_heartbeat {
-    const struct vmod_watchfire_pool *pools;
-    const struct wf_table *tables;
+/* No VMOD event signals `vcl.use`. */
+extern struct vcl *vcl_active;
+
+struct wf_monitor {
+    const struct vcl *vcl;
     char name[WATCHFIRE_NAME_BYTES];
+    bool is_active;
+    /* Whether the VCL was active, and no longer is. */
+    bool is_replaced;
+    uint64_t heartbeat_due_ns;
+    uint64_t log_due_ns;
+    bool has_thread;
     pthread_t thread;
     sem_t stop;
 };
 
-/* Reads only fields that do not change after vcl_init, so it takes no lock. */
-static void send_heartbeat(const struct wf_heartbeat *heartbeat, const struct wf_table *table) {
-    uint64_t now_ns = watchfire_now_ns();
-    const watchfire_table *reader = watchfire_lazy_table(table->handle, now_ns);
-    size_t servers = 0, matched = 0;
-    for (const struct vmod_watchfire_pool *pool = heartbeat->pools; pool; pool = pool->next) {
-        for (size_t i = 0; pool->table == table && i < pool->count; i++, servers++) {
-            watchfire_server server = wf_describe_member(pool->members[i]);
-            int coverage = watchfire_coverage(reader, &server, now_ns);
-            matched += coverage == WATCHFIRE_COVERED || coverage == WATCHFIRE_UNVERIFIED ||
-                       (coverage == WATCHFIRE_UNKNOWN_ADDRESS && !pool->members[i]->has_probe);
+static size_t count_servers(const struct wf_backend *backend) {
+    return backend->wrappers ? backend->wrappers : 1;
+}
+
+static int observe_backend(void *context) {
+    struct wf_backend *backend = context;
+    const struct vrt_endpoint *endpoint = backend->details->endpoint;
+    return wf_probe_result(backend) | (wf_hook_is_healthy(backend) ? WATCHFIRE_SERVER_UP : 0) |
+           (backend->director->vdir->admin_health == VDI_AH_SICK ? WATCHFIRE_SERVER_DISABLED : 0) |
+           (endpoint->ipv4 && endpoint->ipv6 ? WATCHFIRE_SECOND_ADDRESS : 0);
+}
+
+static void apply_control(void *context, int control) {
+    struct wf_backend *backend = context;
+    if (wf_is_matched(atomic_exchange(&backend->control, control))) {
+        backend->table->matched -= count_servers(backend);
+    }
+    if (wf_is_matched(control)) {
+        backend->table->matched += count_servers(backend);
+    } else {
+        backend->vcl->monitor->log_due_ns = watchfire_now_ns() + LOG_DELAY_NS;
+    }
+    wf_hook_apply(backend);
+}
+
+/* Logs the backends that have `control`. A pool logs its unmatched members itself. */
+static void log_backends(const struct wf_vcl *vcl, int control, const char *cause) {
+    struct vsb *names = VSB_new_auto();
+    AN(names);
+    size_t count = 0;
+    const struct wf_backend *backend;
+    VTAILQ_FOREACH(backend, &vcl->backends, list) {
+        bool is_logged = backend->wrappers > 0 && control == WATCHFIRE_CONTROL_UNMATCHED;
+        if (atomic_load(&backend->control) == control && !is_logged && ++count <= LOGGED_NAMES_MAX) {
+            VSB_printf(names, "%s%s", count > 1 ? ", " : "", backend->director->vcl_name);
         }
     }
-    watchfire_lazy_heartbeat(table->handle, heartbeat->name, servers, matched, now_ns);
+    if (count > LOGGED_NAMES_MAX) {
+        VSB_printf(names, " and %zu more", count - LOGGED_NAMES_MAX);
+    }
+    AZ(VSB_finish(names));
+    if (count > 0) {
+        wf_log("VCL %s: no verdict applies to %s, because %s", VCL_Name(vcl->monitor->vcl),
+               VSB_data(names), cause);
+    }
+    VSB_destroy(&names);
+}
+
+/* A replaced VCL stays warm for minutes. It withdraws its addresses, so that they page nobody. */
+static void describe_vcl(const struct wf_vcl *vcl) {
+    const char *notice = vcl->attached_table && !WF_CAN_HOOK ? UNTESTED_NOTICE : "";
+    for (struct wf_table *table = vcl->tables; table; table = table->next) {
+        watchfire_link_describe(table->link, vcl->file, !vcl->monitor->is_active, notice);
+    }
+    const struct wf_backend *backend;
+    VTAILQ_FOREACH(backend, &vcl->backends, list) {
+        watchfire_server server = wf_backend_describe(backend);
+        watchfire_server host = {.address = server.address};
+        watchfire_link_announce(backend->table->link, server.name, &host, !vcl->monitor->is_replaced);
+    }
+}
+
+/* Returns true while the first reply of an agent is pending. */
+static bool poll_tables(struct wf_vcl *vcl) {
+    bool is_pending = false;
+    AZ(pthread_mutex_lock(&vcl->lock));
+    uint64_t now_ns = watchfire_now_ns();
+    wf_hook_poll(vcl);
+    for (struct wf_table *table = vcl->tables; table; table = table->next) {
+        is_pending |= watchfire_controller_poll(
+            table->controller, table->link, watchfire_lazy_table(table->handle, now_ns),
+            vcl->monitor->is_replaced, now_ns, observe_backend, apply_control);
+    }
+    AZ(pthread_mutex_unlock(&vcl->lock));
+    return is_pending;
+}
+
+static void report_state(const struct wf_vcl *vcl, uint64_t now_ns) {
+    struct wf_monitor *monitor = vcl->monitor;
+    bool is_active = __atomic_load_n(&vcl_active, __ATOMIC_RELAXED) == monitor->vcl;
+    if (is_active != monitor->is_active) {
+        monitor->is_active = is_active;
+        monitor->is_replaced = !is_active;
+        monitor->log_due_ns = now_ns + LOG_DELAY_NS;
+        describe_vcl(vcl);
+    }
+    if (now_ns >= monitor->heartbeat_due_ns) {
+        monitor->heartbeat_due_ns = now_ns + HEARTBEAT_NS;
+        for (const struct wf_table *table = vcl->tables; table; table = table->next) {
+            watchfire_lazy_heartbeat(table->handle, monitor->name, table->servers, table->matched, now_ns);
+        }
+    }
+    if (now_ns >= monitor->log_due_ns && !monitor->is_replaced) {
+        monitor->log_due_ns = UINT64_MAX;
+        log_backends(vcl, WATCHFIRE_CONTROL_UNMATCHED, "no origin matches");
+        log_backends(vcl, WATCHFIRE_CONTROL_OTHER_PROBE,
+                     "the agent has converted another probe; load and use the file that it follows");
+    }
 }
 
 static void *run(void *argument) {
-    struct wf_heartbeat *heartbeat = argument;
+    struct wf_vcl *vcl = argument;
     struct timespec due;
     do {
-        for (const struct wf_table *table = heartbeat->tables; table; table = table->next) {
-            send_heartbeat(heartbeat, table);
-        }
+        report_state(vcl, watchfire_now_ns());
+        poll_tables(vcl);
         AZ(clock_gettime(CLOCK_MONOTONIC, &due));
-        due.tv_sec += HEARTBEAT_INTERVAL_S;
-    } while (sem_clockwait(&heartbeat->stop, CLOCK_MONOTONIC, &due) != 0);
+        due.tv_sec += (due.tv_nsec + POLL_NS) / NS_PER_S;
+        due.tv_nsec = (due.tv_nsec + POLL_NS) % NS_PER_S;
+    } while (sem_clockwait(&vcl->monitor->stop, CLOCK_MONOTONIC, &due) != 0);
     return NULL;
 }
 
-struct wf_heartbeat *wf_heartbeat_start(VRT_CTX, const struct vmod_watchfire_pool *pools,
-                                        const struct wf_table *tables) {
-    struct wf_heartbeat *heartbeat = malloc(sizeof *heartbeat);
-    AN(heartbeat);
-    *heartbeat = (struct wf_heartbeat){.pools = pools, .tables = tables};
-    AZ(sem_init(&heartbeat->stop, 0, 0));
-    snprintf(heartbeat->name, sizeof heartbeat->name, "Varnish (process %d, VCL %s)", (int)getpid(),
-             VCL_Name(ctx->vcl));
-    if (pthread_create(&heartbeat->thread, NULL, run, heartbeat) != 0) {
-        wf_log("failed to start a thread, so `watchfire doctor` does not list this VCL");
-        free(heartbeat);
-        return NULL;
+static void add_backends(struct wf_vcl *vcl) {
+    struct vsb *probe = VSB_new_auto();
+    AN(probe);
+    struct wf_backend *backend;
+    VTAILQ_FOREACH(backend, &vcl->backends, list) {
+        VSB_clear(probe);
+        wf_probe_describe(backend, probe);
+        AZ(VSB_finish(probe));
+        watchfire_server server = wf_backend_describe(backend);
+        watchfire_controller_add(backend->table->controller, backend,
+                                 backend->group ? backend->group : (uintptr_t)backend, &server,
+                                 (watchfire_name){VSB_data(probe), VSB_len(probe)});
+        backend->table->servers += count_servers(backend);
+        atomic_store(&backend->control, WATCHFIRE_CONTROL_UNMATCHED);
+        atomic_store(&backend->health, WF_OWN_HEALTH);
+        backend->has_result = false;
     }
-    return heartbeat;
+    VSB_destroy(&probe);
 }
 
-void wf_heartbeat_stop(struct wf_heartbeat **pointer) {
-    struct wf_heartbeat *heartbeat = *pointer;
-    if (!heartbeat) {
+bool wf_monitor_start(VRT_CTX, struct wf_vcl *vcl) {
+    if (vcl->monitor || !vcl->tables) {
+        return true;
+    }
+    uint64_t now_ns = watchfire_now_ns();
+    struct wf_monitor *monitor = vcl->monitor = malloc(sizeof *monitor);
+    AN(monitor);
+    *monitor = (struct wf_monitor){.vcl = ctx->vcl, .log_due_ns = now_ns + LOG_DELAY_NS};
+    AZ(sem_init(&monitor->stop, 0, 0));
+    snprintf(monitor->name, sizeof monitor->name, "Varnish (process %d, VCL %s)", (int)getpid(),
+             VCL_Name(ctx->vcl));
+    for (struct wf_table *table = vcl->tables; table; table = table->next) {
+        table->controller = watchfire_controller_new();
+        table->link = watchfire_link_new(table->handle, "varnish", monitor->name, "");
+        table->servers = table->matched = 0;
+        watchfire_link_report_load(table->link, vcl->read_ms, vcl->read_ms, now_ns);
+    }
+    add_backends(vcl);
+    describe_vcl(vcl);
+    uint64_t deadline_ns = watchfire_now_ns() + FIRST_REPLY_NS;
+    while (poll_tables(vcl) && watchfire_now_ns() < deadline_ns) {
+        usleep(1000);
+    }
+    monitor->has_thread = pthread_create(&monitor->thread, NULL, run, vcl) == 0;
+    if (!monitor->has_thread) {
+        wf_monitor_stop(vcl);
+    }
+    return vcl->monitor != NULL;
+}
+
+void wf_monitor_stop(struct wf_vcl *vcl) {
+    if (!vcl->monitor) {
         return;
     }
-    AZ(sem_post(&heartbeat->stop));
-    AZ(pthread_join(heartbeat->thread, NULL));
-    free(heartbeat);
-    *pointer = NULL;
+    if (vcl->monitor->has_thread) {
+        AZ(sem_post(&vcl->monitor->stop));
+        AZ(pthread_join(vcl->monitor->thread, NULL));
+    }
+    for (struct wf_table *table = vcl->tables; table; table = table->next) {
+        watchfire_controller_free(table->controller);
+        watchfire_link_free(table->link);
+    }
+    free(vcl->monitor);
+    vcl->monitor = NULL;
 }

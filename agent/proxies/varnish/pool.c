@@ -16,8 +16,6 @@
 #define EVALUATE_NS NS_PER_S
 /* The time for which an observed failure makes a pool prefer its other members. */
 #define FAILING_NS (5 * NS_PER_S)
-/* The maximum number of unmatched backends that a log line names. */
-#define LOGGED_NAMES_MAX 10
 
 static void *resize(void *array, size_t count, size_t item_bytes) {
     void *resized = reallocarray(array, count, item_bytes);
@@ -38,11 +36,13 @@ void wf_pool_add(struct vmod_watchfire_pool *pool, struct wf_member *member) {
     AZ(pthread_mutex_unlock(&pool->lock));
 }
 
-static watchfire_name name_of(const char *text) {
-    return (watchfire_name){text, text ? strlen(text) : 0};
+static bool is_verdict_rejected(const struct wf_backend *backend) {
+    int control = atomic_load(&backend->control);
+    return control == WATCHFIRE_CONTROL_OTHER_PROBE || control == WATCHFIRE_CONTROL_UNPROVEN ||
+           (control == WATCHFIRE_CONTROL_UNMATCHED && backend->details->probe);
 }
 
-/* Updates each member's `available` and `is_failing` fields. Returns true if one changed. */
+/* Updates each member's `available`, `is_failing` and `is_rejected`. Returns true if one changed. */
 static bool poll_availability(VRT_CTX, struct vmod_watchfire_pool *pool, uint64_t now_ns) {
     bool changed = false;
     for (size_t i = 0; i < pool->count; i++) {
@@ -50,37 +50,34 @@ static bool poll_availability(VRT_CTX, struct vmod_watchfire_pool *pool, uint64_
         bool available = member->wrapper->vdir->admin_health != VDI_AH_SICK &&
                          VRT_Healthy(ctx, member->backend, NULL);
         uint64_t failed_ns = atomic_load(&member->failed_ns);
-        bool is_failing = failed_ns != 0 && now_ns < failed_ns + FAILING_NS && !member->has_probe;
-        changed |= available != member->available || is_failing != member->is_failing;
+        bool is_failing = failed_ns != 0 && now_ns < failed_ns + FAILING_NS &&
+                          !member->target->details->probe;
+        bool is_rejected = is_verdict_rejected(member->target);
+        changed |= available != member->available || is_failing != member->is_failing ||
+                   is_rejected != member->is_rejected;
+        member->is_rejected = is_rejected;
         member->available = available;
         member->is_failing = is_failing;
     }
     return changed;
 }
 
-watchfire_server wf_describe_member(const struct wf_member *member) {
-    return (watchfire_server){
-        .name = name_of(member->backend->vcl_name),
-        .address = name_of(member->address),
-        .origin = name_of(member->explicit_origin),
-    };
-}
-
 /* Matches member, and returns the names under which the pool rule looks it up. */
 static watchfire_server match_member(struct wf_member *member, const watchfire_table *table,
                                      uint64_t now_ns) {
-    watchfire_server server = wf_describe_member(member);
+    watchfire_server server = wf_backend_describe(member->target);
     int bytes = watchfire_match(table, &server, now_ns, member->origin, &member->answer);
     member->origin_bytes = bytes > 0 ? (size_t)bytes : 0;
     int coverage = WATCHFIRE_COVERED;
-    if (bytes <= 0 || member->has_probe) {
+    bool has_probe = member->target->details->probe != NULL;
+    if (bytes <= 0 || has_probe) {
         coverage = watchfire_coverage(table, &server, now_ns);
     }
     member->has_other_address = coverage == WATCHFIRE_OTHER_ADDRESS;
-    member->is_left_to_probe =
-        member->has_probe && !(member->answer.flags & WATCHFIRE_FORCED) &&
-        (coverage == WATCHFIRE_UNKNOWN_ADDRESS || coverage == WATCHFIRE_UNVERIFIED ||
-         atomic_load(&member->pool->observes_fetches));
+    bool is_doubtful = coverage == WATCHFIRE_UNKNOWN_ADDRESS || coverage == WATCHFIRE_UNVERIFIED ||
+                       atomic_load(&member->pool->observes_fetches);
+    member->is_left_to_probe = !(member->answer.flags & WATCHFIRE_FORCED) &&
+                               ((has_probe && is_doubtful) || (bytes > 0 && member->is_rejected));
     static const watchfire_server unmatched;
     return member->is_left_to_probe ? unmatched : server;
 }
@@ -216,7 +213,7 @@ static void poll_pool(VRT_CTX, struct vmod_watchfire_pool *pool) {
     const watchfire_table *table = watchfire_lazy_table(pool->table->handle, now_ns);
     if (polled_ns == 0) {
         for (size_t i = 0; i < pool->count; i++) {
-            pool->servers[i] = wf_describe_member(pool->members[i]);
+            pool->servers[i] = wf_backend_describe(pool->members[i]->target);
         }
         watchfire_tracker_watch(pool->tracker, pool, pool->servers, pool->count);
     }

@@ -5,16 +5,16 @@ static const char *boolean(bool value) {
     return value ? "true" : "false";
 }
 
-static const char *verdict_name(const struct wf_member *member) {
-    if (!member->pool->has_table) {
+static const char *answer_name(bool has_table, bool is_matched, const watchfire_answer *answer) {
+    if (!has_table) {
         return "no-table";
     }
-    if (member->origin_bytes == 0) {
+    if (!is_matched) {
         return "unmatched";
     }
-    switch (member->answer.verdict) {
+    switch (answer->verdict) {
     case WATCHFIRE_UP:
-        return member->answer.flags & WATCHFIRE_DEGRADED ? "degraded" : "up";
+        return answer->flags & WATCHFIRE_DEGRADED ? "degraded" : "up";
     case WATCHFIRE_DOWN:
         return "down";
     case WATCHFIRE_DRAINING:
@@ -24,27 +24,38 @@ static const char *verdict_name(const struct wf_member *member) {
     }
 }
 
+static const char *verdict_name(const struct wf_member *member) {
+    return answer_name(member->pool->has_table, member->origin_bytes > 0, &member->answer);
+}
+
 /* Returns whether a director would use member. Unlike VRT_Healthy on the wrapper,
  * this function does not poll, so the caller may hold the pool's lock. */
 static bool is_healthy(const struct wf_member *member) {
     return member->selected || member->wrapper->vdir->admin_health == VDI_AH_HEALTHY;
 }
 
-static void append_member(struct vsb *out, const struct wf_member *member) {
+/* Opens a JSON object with the fields that wrapped and attached backends share. */
+static void append_match(struct vsb *out, const struct wf_backend *backend, watchfire_name origin,
+                         const watchfire_answer *answer) {
     VSB_cat(out, "{\"name\":");
-    wf_quote(out, member->backend->vcl_name);
+    wf_quote(out, backend->director->vcl_name);
     VSB_cat(out, ",\"address\":");
-    wf_quote(out, member->address);
+    wf_quote(out, backend->address);
     VSB_cat(out, ",\"explicit_origin\":");
-    wf_quote(out, member->explicit_origin);
-    if (member->origin_bytes > 0) {
+    wf_quote(out, backend->explicit_origin);
+    if (origin.length > 0) {
         VSB_cat(out, ",\"origin\":");
-        wf_quote_bytes(out, member->origin, member->origin_bytes);
+        wf_quote_bytes(out, origin.bytes, origin.length);
         VSB_cat(out, ",\"reason\":");
-        wf_quote(out, watchfire_reason(member->answer.reason));
+        wf_quote(out, watchfire_reason(answer->reason));
     } else {
         VSB_cat(out, ",\"origin\":null,\"reason\":null");
     }
+}
+
+static void append_member(struct vsb *out, const struct wf_member *member) {
+    append_match(out, member->target, (watchfire_name){member->origin, member->origin_bytes},
+                 &member->answer);
     VSB_printf(out, ",\"other_address\":%s,\"left_to_probe\":%s", boolean(member->has_other_address),
                boolean(member->is_left_to_probe));
     VSB_printf(out, ",\"verdict\":\"%s\",\"sick_in_varnish\":%s,\"used\":%s}", verdict_name(member),
@@ -123,4 +134,51 @@ void wf_status_list(VRT_CTX, VCL_BACKEND wrapper, struct vsb *out, int details, 
         VSB_printf(out, "%s\t%s", verdict_name(member), health);
     }
     AZ(pthread_mutex_unlock(&member->pool->lock));
+}
+
+static const struct {
+    const char *key;
+    const char *text;
+} CONTROLS[] = {
+    [WATCHFIRE_CONTROL_UNMATCHED] = {"unmatched", "Varnish decides, because no origin matches"},
+    [WATCHFIRE_CONTROL_OTHER_PROBE] = {"other_probe", "Varnish decides, because the agent has another probe"},
+    [WATCHFIRE_CONTROL_UNPROVEN] = {"unproven", "Varnish decides until its probe agrees with a current verdict"},
+    [WATCHFIRE_CONTROL_OWN] = {"not_current", "Varnish decides, because there is no current verdict"},
+    [WATCHFIRE_CONTROL_UP] = {"watchfire", "the origin is up, and Varnish sends no probe"},
+    [WATCHFIRE_CONTROL_DOWN] = {"watchfire", "the origin is down or draining, and Varnish sends no probe"},
+    [WATCHFIRE_CONTROL_VERIFY] = {"verifying", "the origin is down, and Varnish is verifying that"},
+};
+
+void wf_status_attached(VRT_CTX, const struct wf_backend *backend, struct vsb *out) {
+    char origin[WATCHFIRE_NAME_BYTES];
+    watchfire_answer answer;
+    watchfire_server server = wf_backend_describe(backend);
+    uint64_t now_ns = watchfire_now_ns();
+    const watchfire_table *table = watchfire_lazy_table(backend->table->handle, now_ns);
+    int bytes = watchfire_match(table, &server, now_ns, origin, &answer);
+    append_match(out, backend, (watchfire_name){origin, bytes > 0 ? bytes : 0}, &answer);
+    VSB_printf(out, ",\"verdict\":\"%s\",\"control\":\"%s\",\"used\":%s}",
+               answer_name(table, bytes > 0, &answer), CONTROLS[atomic_load(&backend->control)].key,
+               boolean(VRT_Healthy(ctx, backend->director, NULL)));
+}
+
+void wf_status_list_attached(VRT_CTX, const struct wf_backend *backend, struct vsb *out, int details,
+                             int json) {
+    int control = atomic_load(&backend->control);
+    int health = atomic_load(&backend->health);
+    const char *health_name = health ? "healthy" : "sick";
+    if (health == WF_OWN_HEALTH || (details && (json || !wf_has_verdict(control)))) {
+        backend->own_methods->list(ctx, backend->director, out, details, json);
+    } else if (json) {
+        VSB_printf(out, "[%d, 1, \"%s\"]", health, health_name);
+    } else if (!details) {
+        VSB_printf(out, "%s\t%s", wf_has_verdict(control) ? "watchfire" : "resuming", health_name);
+    }
+    if (details && json) {
+        VSB_cat(out, "\"watchfire\": ");
+        wf_status_attached(ctx, backend, out);
+        VSB_cat(out, ",\n");
+    } else if (details) {
+        VSB_printf(out, "\n Watchfire: %s\n", CONTROLS[control].text);
+    }
 }

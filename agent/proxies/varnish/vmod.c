@@ -1,22 +1,12 @@
 /* The VCL interface, the wrapper director and the lifecycle of a VCL. */
+#include <dlfcn.h>
 #include <stdio.h>
 
 #include "vmod_watchfire.h"
 
-#include <cache/cache_backend.h>
-#include <vcl.h>
-#include <vsa.h>
-#include <vtcp.h>
+#include <vtim.h>
 
 #include "vcc_if.h"
-
-/* The pools and tables of one VCL. */
-struct vcl_state {
-    struct vmod_watchfire_pool *pools;
-    struct wf_table *tables;
-    /* NULL unless the VCL is warm. */
-    struct wf_heartbeat *heartbeat;
-};
 
 /* A string that lives until the end of a task. A status can exceed the workspace. */
 struct task_string {
@@ -26,6 +16,10 @@ struct task_string {
 
 static VCL_BOOL wrapper_healthy(VRT_CTX, VCL_BACKEND wrapper, VCL_TIME *changed) {
     struct wf_member *member = wrapper->priv;
+    if (!ctx->bo && wf_listed_director) {
+        wf_backend_join(member->target, wf_listed_director);
+        return false;
+    }
     wf_observe_retry(ctx);
     wf_pool_update(ctx, member->pool);
     bool used = atomic_load(&member->used);
@@ -59,7 +53,12 @@ static const struct vdi_methods wrapper_methods = {
 
 static void free_vcl_state(VRT_CTX, void *priv) {
     (void)ctx;
-    struct vcl_state *state = priv;
+    struct wf_vcl *state = priv;
+    wf_monitor_stop(state);
+    wf_backends_free(state);
+    watchfire_reporter_close(state->reports.reporter);
+    free(state->except);
+    AZ(pthread_mutex_destroy(&state->lock));
     while (state->tables) {
         struct wf_table *table = state->tables;
         state->tables = table->next;
@@ -68,24 +67,49 @@ static void free_vcl_state(VRT_CTX, void *priv) {
     free(state);
 }
 
+/* Finds the main file of the compiled VCL that contains priv, and the time at which it was read.
+ * A restarted child loads that VCL again, however the file has changed since then. */
+static void identify_source(struct wf_vcl *state, const struct vmod_priv *priv) {
+    state->file = "";
+    double read_s = VTIM_real();
+    Dl_info object;
+    void *handle = dladdr(priv, &object) ? dlopen(object.dli_fname, RTLD_NOW | RTLD_NOLOAD) : NULL;
+    if (handle) {
+        const struct VCL_conf *conf = dlsym(handle, "VCL_conf");
+        state->file = conf && conf->nsrc > 0 ? conf->srcname[0] : "";
+        AZ(dlclose(handle));
+        /* The manager names the directory vcl_NAME.TIME before it starts the compiler. */
+        (void)sscanf(object.dli_fname, "vcl_%*[^.].%lf/", &read_s);
+    }
+    state->read_ms = (uint64_t)(read_s * 1e3);
+}
+
 int vmod_handle_event(VRT_CTX, struct vmod_priv *priv, enum vcl_event_e event) {
     static const struct vmod_priv_methods methods = {
         .magic = VMOD_PRIV_METHODS_MAGIC, .type = "watchfire VCL", .fini = free_vcl_state};
-    struct vcl_state *state = priv->priv;
+    struct wf_vcl *state = priv->priv;
     if (event == VCL_EVENT_LOAD) {
-        priv->priv = calloc(1, sizeof *state);
-        AN(priv->priv);
+        priv->priv = state = calloc(1, sizeof *state);
+        AN(state);
+        VTAILQ_INIT(&state->backends);
+        VTAILQ_INIT(&state->resuming);
+        AZ(pthread_mutex_init(&state->lock, NULL));
+        identify_source(state, priv);
         priv->methods = &methods;
     } else if (event == VCL_EVENT_WARM) {
+        /* The backends receive their warm event later, so no probe has started. */
+        wf_directors_attach(ctx, state);
+        if (!wf_monitor_start(ctx, state)) {
+            VSB_cat(ctx->msg, "watchfire: failed to start a thread; raise the limit on tasks");
+            return -1;
+        }
         /* Reports a missing table and unmatched backends before the first request. */
         for (struct vmod_watchfire_pool *pool = state->pools; pool; pool = pool->next) {
             atomic_store(&pool->polled_ns, 0);
             wf_pool_update(ctx, pool);
         }
-        wf_heartbeat_stop(&state->heartbeat);
-        state->heartbeat = wf_heartbeat_start(ctx, state->pools, state->tables);
     } else if (event == VCL_EVENT_COLD) {
-        wf_heartbeat_stop(&state->heartbeat);
+        wf_monitor_stop(state);
         /* A mapping would keep a replaced table in memory. */
         for (struct wf_table *table = state->tables; table; table = table->next) {
             wf_table_close(table);
@@ -94,26 +118,51 @@ int vmod_handle_event(VRT_CTX, struct vmod_priv *priv, enum vcl_event_e event) {
     return 0;
 }
 
+/* Validates both paths, and opens *reporter unless reports is NULL. Returns an error, or NULL. */
+static const char *open_paths(VCL_STRING table, VCL_STRING reports, watchfire_reporter **reporter) {
+    if (!table || table[0] != '/') {
+        return "table must be an absolute path, such as \"/run/watchfire/table\"";
+    }
+    if (reports && (reports[0] != '/' || watchfire_reporter_open(reports, reporter) < 0)) {
+        return "reports must be an absolute path of at most 107 bytes";
+    }
+    return NULL;
+}
+
+VCL_VOID vmod_attach(VRT_CTX, struct vmod_priv *priv, VCL_STRING table, VCL_STRING reports,
+                     VCL_STRING except) {
+    struct wf_vcl *state = priv->priv;
+    const char *error = "call attach() once, in vcl_init";
+    if (ctx->method == VCL_MET_INIT && !state->attached_table) {
+        error = open_paths(table, reports && *reports ? reports : NULL, &state->reports.reporter);
+    }
+    if (error) {
+        VRT_fail(ctx, "watchfire: failed to attach: %s", error);
+        return;
+    }
+    state->attached_table = wf_table_find_or_add(&state->tables, table);
+    REPLACE(state->except, except);
+    state->first_director = wf_directors_first(ctx);
+}
+
 VCL_VOID vmod_pool__init(VRT_CTX, struct vmod_watchfire_pool **result, const char *name,
                          struct vmod_priv *priv, VCL_STRING table, VCL_INT at_least,
                          VCL_INT share_percent, VCL_ENUM when_stale, VCL_STRING reports) {
-    const char *error = NULL;
+    const char *error;
     watchfire_reporter *reporter = NULL;
-    if (!table || table[0] != '/') {
-        error = "table must be an absolute path, such as \"/run/watchfire/table\"";
-    } else if (at_least < 0 || at_least > UINT32_MAX) {
+    if (at_least < 0 || at_least > UINT32_MAX) {
         error = "at_least must be from 0 to 4294967295";
     } else if (share_percent < 0 || share_percent > 100) {
         error = "share_percent must be from 0 to 100";
-    } else if (reports && (reports[0] != '/' || watchfire_reporter_open(reports, &reporter) < 0)) {
-        error = "reports must be an absolute path of at most 107 bytes";
+    } else {
+        error = open_paths(table, reports, &reporter);
     }
     if (error) {
         VRT_fail(ctx, "watchfire: failed to create pool %s: %s", name, error);
         return;
     }
 
-    struct vcl_state *state = priv->priv;
+    struct wf_vcl *state = priv->priv;
     struct vmod_watchfire_pool *pool = calloc(1, sizeof *pool);
     AN(pool);
     pool->name = strdup(name);
@@ -121,7 +170,8 @@ VCL_VOID vmod_pool__init(VRT_CTX, struct vmod_watchfire_pool **result, const cha
     int printed = asprintf(&pool->full_name, "%s.%s", VCL_Name(ctx->vcl), name);
     assert(printed > 0);
     pool->table = wf_table_find_or_add(&state->tables, table);
-    pool->reporter = reporter;
+    pool->vcl = state;
+    pool->reports.reporter = reporter;
     pool->rule = (watchfire_rule){
         .at_least = (uint32_t)at_least,
         .share_percent = (uint8_t)share_percent,
@@ -152,11 +202,10 @@ VCL_VOID vmod_pool__fini(struct vmod_watchfire_pool **pointer) {
         VRT_DisableDirector(member->wrapper);
         VRT_Assign_Backend(&member->wrapper, NULL);
         VRT_Assign_Backend(&member->backend, NULL);
-        free(member->explicit_origin);
         free(member);
     }
     AZ(pthread_mutex_destroy(&pool->lock));
-    watchfire_reporter_close(pool->reporter);
+    watchfire_reporter_close(pool->reports.reporter);
     free(pool->members);
     free(pool->servers);
     free(pool->usages);
@@ -164,20 +213,6 @@ VCL_VOID vmod_pool__fini(struct vmod_watchfire_pool **pointer) {
     free(pool->full_name);
     free(pool->name);
     free(pool);
-}
-
-/* Writes the address of backend to address. Like Varnish by default, it prefers IPv4. */
-static void format_address(VCL_BACKEND backend, char address[ADDRESS_BYTES]) {
-    const struct backend *details = backend->priv;
-    assert(details->magic == BACKEND_MAGIC);
-    const struct vrt_endpoint *endpoint = details->endpoint;
-    VCL_IP ip = endpoint->ipv4 ? endpoint->ipv4 : endpoint->ipv6;
-    if (endpoint->uds_path || !ip) {
-        return;
-    }
-    char host[INET6_ADDRSTRLEN], port[sizeof "65535"];
-    VTCP_name(ip, host, sizeof host, port, sizeof port);
-    snprintf(address, ADDRESS_BYTES, strchr(host, ':') ? "[%s]:%s" : "%s:%s", host, port);
 }
 
 static struct wf_member *find_member(const struct vmod_watchfire_pool *pool, VCL_BACKEND backend) {
@@ -204,7 +239,8 @@ static const char *wrap_error(VRT_CTX, const struct wf_member *member, VCL_BACKE
     if (!member) {
         return ctx->method == VCL_MET_INIT ? NULL : "it is not in the pool; wrap it in vcl_init";
     }
-    if (origin && (!member->explicit_origin || strcmp(origin, member->explicit_origin) != 0)) {
+    const char *known = member->target->explicit_origin;
+    if (origin && (!known || strcmp(origin, known) != 0)) {
         return "it is already wrapped with a different origin; set origin in the first call";
     }
     return NULL;
@@ -227,12 +263,9 @@ VCL_BACKEND vmod_pool_wrap(VRT_CTX, struct vmod_watchfire_pool *pool, VCL_BACKEN
     AN(member);
     member->pool = pool;
     atomic_init(&member->used, true);
-    if (origin) {
-        member->explicit_origin = strdup(origin);
-        AN(member->explicit_origin);
-    }
-    format_address(backend, member->address);
-    member->has_probe = ((const struct backend *)backend->priv)->probe != NULL;
+    member->target = wf_backend_find_or_add(pool->vcl, backend, pool->table, origin);
+    member->target->wrappers++;
+    wf_backend_join(member->target, pool);
     VRT_Assign_Backend(&member->backend, backend);
     member->wrapper =
         VRT_AddDirector(ctx, &wrapper_methods, member, "%s:%s", pool->name, backend->vcl_name);
@@ -272,12 +305,22 @@ VCL_STRING vmod_pool_status(VRT_CTX, struct vmod_watchfire_pool *pool, struct vm
 }
 
 VCL_STRING vmod_status(VRT_CTX, struct vmod_priv *priv, struct vmod_priv *task) {
-    const struct vcl_state *state = priv->priv;
+    const struct wf_vcl *state = priv->priv;
     struct vsb *out = new_task_string(task);
     VSB_cat(out, "{\"pools\":[");
     for (struct vmod_watchfire_pool *pool = state->pools; pool; pool = pool->next) {
         wf_status_pool(ctx, pool, out);
         VSB_cat(out, pool->next ? "," : "");
+    }
+    VSB_cat(out, "],\"attached\":[");
+    const char *separator = "";
+    const struct wf_backend *backend;
+    VTAILQ_FOREACH(backend, &state->backends, list) {
+        if (backend->own_methods) {
+            VSB_cat(out, separator);
+            wf_status_attached(ctx, backend, out);
+            separator = ",";
+        }
     }
     VSB_cat(out, "]}");
     AZ(VSB_finish(out));

@@ -8,18 +8,30 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include <cache/cache.h>
+#include <cache/cache_varnishd.h>
+
+#include <cache/cache_backend.h>
 #include <cache/cache_director.h>
-#include <vsb.h>
+#include <vcl.h>
 
 #include <watchfire.h>
 
+/* A hook writes to private structures, so it is limited to the tested versions, 7.1 and 7.7. */
+#ifndef WF_CAN_HOOK
+#define WF_CAN_HOOK (VRT_MAJOR_VERSION == 15 || VRT_MAJOR_VERSION == 21)
+#endif
+#define UNTESTED_NOTICE \
+    "attach() has no effect, and Varnish's probes keep running, because this version of " \
+    "Varnish is untested; use 7.1 or 7.7, or use wrap()"
+
 #define NS_PER_MS UINT64_C(1000000)
 #define NS_PER_S UINT64_C(1000000000)
+/* The maximum number of unmatched backends that a log line names. */
+#define LOGGED_NAMES_MAX 10
 #define TABLE_ERROR_BYTES 512
 #define ADDRESS_BYTES (INET6_ADDRSTRLEN + sizeof "[]:65535")
 
-/* A table that the pools of one VCL share. */
+/* A table that the backends of one VCL share. */
 struct wf_table {
     struct wf_table *next;
     char *path;
@@ -27,21 +39,91 @@ struct wf_table {
     /* Protects `error`. */
     pthread_mutex_t lock;
     char error[TABLE_ERROR_BYTES];
+
+    /* The monitor owns the fields below. */
+    watchfire_link *link;
+    watchfire_controller *controller;
+    size_t servers;
+    size_t matched;
 };
 
-/* A wrapped backend. */
-struct wf_member {
-    struct vmod_watchfire_pool *pool;
-    VCL_BACKEND backend;
-    VCL_BACKEND wrapper;
+/* The destination of failure reports. */
+struct wf_reports {
+    /* NULL if no reports are sent. */
+    watchfire_reporter *reporter;
+    atomic_int logged_error;
+};
+
+/* The state of one VCL. The lists do not change after the VCL has first become warm. */
+struct wf_vcl {
+    struct vmod_watchfire_pool *pools;
+    struct wf_table *tables;
+    VTAILQ_HEAD(, wf_backend) backends;
+    /* The same backends, as a tree of <search.h>. */
+    void *backend_index;
+    /* The main file, and the Unix time at which Varnish read it. */
+    const char *file;
+    uint64_t read_ms;
+
+    /* The arguments of attach(). The table is NULL without that call. */
+    struct wf_table *attached_table;
+    struct wf_reports reports;
+    char *except;
+    /* The first declared backend, from attach() until the hooks are installed. */
+    struct vcldir *first_director;
+
+    /* NULL unless the VCL is warm. */
+    struct wf_monitor *monitor;
+    /* Protects the state of the probes, and the list below. */
+    pthread_mutex_t lock;
+    /* The backends whose resumed probe does not decide yet. */
+    VTAILQ_HEAD(, wf_backend) resuming;
+};
+
+/* The value of `health` while Varnish decides. */
+#define WF_OWN_HEALTH (-1)
+
+/* A backend that is wrapped or attached, with one table and one origin. */
+struct wf_backend {
+    /* The hook's methods come first, so that they lead from a director to this structure. */
+    struct vdi_methods methods;
+    /* Varnish's methods, or NULL unless the backend is attached. */
+    const struct vdi_methods *own_methods;
+    VTAILQ_ENTRY(wf_backend) list;
+    struct wf_vcl *vcl;
+    struct wf_table *table;
+    VCL_BACKEND director;
+    struct backend *details;
     /* Empty for a Unix domain socket. */
     char address[ADDRESS_BYTES];
     /* The origin name from the VCL, or NULL. */
     char *explicit_origin;
-    bool has_probe;
+    size_t wrappers;
+    /* A hash of the pools and directors that contain the backend, or 0. */
+    uint64_t group;
 
     /* Requests access these four fields without a lock. */
     _Atomic uint64_t reported_ns[2]; /* The last report of a response and of a failed connection. */
+    atomic_int control;
+    atomic_int health; /* 0, 1 or WF_OWN_HEALTH */
+    _Atomic VCL_TIME changed;
+
+    /* The VCL's lock protects the fields below. */
+    bool is_warm;
+    bool is_probing;
+    bool has_result;
+    bool is_resuming;
+    VTAILQ_ENTRY(wf_backend) resuming;
+};
+
+/* A backend within a pool. */
+struct wf_member {
+    struct vmod_watchfire_pool *pool;
+    VCL_BACKEND backend;
+    VCL_BACKEND wrapper;
+    struct wf_backend *target;
+
+    /* Requests access these three fields without a lock. */
     _Atomic uint64_t failed_ns; /* When the last observed fetch failed, or 0 if it succeeded. */
     atomic_bool used;
     _Atomic VCL_TIME changed;
@@ -52,6 +134,7 @@ struct wf_member {
     bool is_failing; /* An observed fetch has failed recently. */
     bool is_left_to_probe; /* The verdict is stale or may describe another address. */
     bool has_other_address; /* The origin of its name probes another address. */
+    bool is_rejected; /* The verdict comes from another probe, or its own probe objects. */
     bool logged_unmatched;
     watchfire_answer answer;
     size_t origin_bytes; /* 0 if it matches no origin. */
@@ -60,13 +143,13 @@ struct wf_member {
 
 struct vmod_watchfire_pool {
     struct vmod_watchfire_pool *next;
+    struct wf_vcl *vcl;
     char *name;
     /* "VCL.POOL", for the log. */
     char *full_name;
     struct wf_table *table;
     watchfire_rule rule;
-    /* NULL unless the pool sends failure reports. */
-    watchfire_reporter *reporter;
+    struct wf_reports reports;
     /* The time of the last poll, or 0 to force an evaluation. */
     _Atomic uint64_t polled_ns;
     /* Whether the table is stale and the policy is WATCHFIRE_LAST_RESORT. */
@@ -83,16 +166,50 @@ struct vmod_watchfire_pool {
     uint8_t *usages;
     watchfire_tracker *tracker;
     uint64_t evaluated_ns;
-    int report_error; /* The last error that was logged. */
     bool has_table; /* Whether the table was open at the last evaluation. */
     bool handing_over;
     bool panic;
 };
 
+static inline bool wf_has_verdict(int control) {
+    return control == WATCHFIRE_CONTROL_UP || control == WATCHFIRE_CONTROL_DOWN;
+}
+
+static inline bool wf_is_matched(int control) {
+    return control != WATCHFIRE_CONTROL_UNMATCHED && control != WATCHFIRE_CONTROL_OTHER_PROBE;
+}
+
 #pragma GCC visibility push(hidden)
+
+/* backend.c */
+
+/* Returns the entry with these properties, and adds it if it is missing. origin may be NULL. */
+struct wf_backend *wf_backend_find_or_add(struct wf_vcl *vcl, VCL_BACKEND director,
+                                          struct wf_table *table, const char *origin);
+/* Returns any entry of director, or NULL. */
+struct wf_backend *wf_backend_find(const struct wf_vcl *vcl, VCL_BACKEND director);
+void wf_backend_select_address(struct wf_backend *backend, bool prefers_ipv6);
+/* Returns the names by which backend is matched to an origin. */
+watchfire_server wf_backend_describe(const struct wf_backend *backend);
+/* Records that the pool or director `container` can select backend. */
+void wf_backend_join(struct wf_backend *backend, const void *container);
+/* Removes the hooks, and frees all entries. */
+void wf_backends_free(struct wf_vcl *vcl);
+
+/* directors.c */
+
+/* The director whose members this thread is listing, or NULL. */
+extern _Thread_local VCL_BACKEND wf_listed_director;
+/* Returns the first backend that the VCL of ctx declares, or NULL. */
+struct vcldir *wf_directors_first(VRT_CTX);
+/* Attaches the declared backends if that is pending, and groups them by their directors. */
+void wf_directors_attach(VRT_CTX, struct wf_vcl *vcl);
 
 /* fetch.c */
 
+/* Sends a failure report about backend, unless one was sent recently. */
+void wf_report(struct wf_reports *reports, struct wf_backend *backend, bool is_connect_failure);
+bool wf_is_reported_status(int status);
 /* Sets the member's `failed_ns` and reports a failure when the fetch of ctx ends, if its pool
  * needs that. */
 void wf_observe_fetch(VRT_CTX, struct wf_member *member);
@@ -100,14 +217,23 @@ void wf_observe_fetch(VRT_CTX, struct wf_member *member);
  * director can select another member. */
 void wf_observe_retry(VRT_CTX);
 
-/* heartbeat.c */
+/* hook.c */
 
-/* Starts the thread that reports the state of a VCL's pools to the agent of each of its tables.
- * Returns NULL if that fails. */
-struct wf_heartbeat *wf_heartbeat_start(VRT_CTX, const struct vmod_watchfire_pool *pools,
-                                        const struct wf_table *tables);
-/* Stops and frees *pointer, unless it is NULL, and sets it to NULL. */
-void wf_heartbeat_stop(struct wf_heartbeat **pointer);
+void wf_hook_install(struct wf_backend *backend);
+/* Returns the health of backend, regardless of backend.set_health. */
+bool wf_hook_is_healthy(const struct wf_backend *backend);
+/* Applies the control of backend, if it is attached and warm. The caller holds the VCL's lock. */
+void wf_hook_apply(struct wf_backend *backend);
+/* Follows the results of the resumed probes. The caller holds the VCL's lock. */
+void wf_hook_poll(struct wf_vcl *vcl);
+
+/* monitor.c */
+
+/* Determines the controls of the backends, and starts the thread that updates them. Returns false
+ * if the thread cannot be started. */
+bool wf_monitor_start(VRT_CTX, struct wf_vcl *vcl);
+/* Stops the thread, if it runs. */
+void wf_monitor_stop(struct wf_vcl *vcl);
 
 /* log.c */
 
@@ -129,13 +255,25 @@ void wf_table_free(struct wf_table *table);
 /* pool.c */
 
 void wf_pool_add(struct vmod_watchfire_pool *pool, struct wf_member *member);
-/* Returns the names by which member is matched to an origin. */
-watchfire_server wf_describe_member(const struct wf_member *member);
 /* Brings the members' `used` fields up to date. Most calls take no lock. */
 void wf_pool_update(VRT_CTX, struct vmod_watchfire_pool *pool);
 
+/* probe.c */
+
+/* Appends the text that identifies the probe of backend, if it has one. */
+void wf_probe_describe(const struct wf_backend *backend, struct vsb *out);
+/* Resumes or pauses the probe of an attached backend. This and the next function need the VCL's lock. */
+void wf_probe_switch(struct wf_backend *backend, bool runs);
+/* Returns WATCHFIRE_PROBE_PASSED, WATCHFIRE_PROBE_FAILED, or 0 without a fresh result. */
+int wf_probe_result(struct wf_backend *backend);
+
 /* status.c */
 
+/* Appends the state of an attached backend as a JSON object. */
+void wf_status_attached(VRT_CTX, const struct wf_backend *backend, struct vsb *out);
+/* Appends an attached backend's part of the output of backend.list. */
+void wf_status_list_attached(VRT_CTX, const struct wf_backend *backend, struct vsb *out, int details,
+                             int json);
 /* Appends the state of pool as a JSON object. */
 void wf_status_pool(VRT_CTX, struct vmod_watchfire_pool *pool, struct vsb *out);
 /* Appends a wrapper's part of the output of backend.list. */

@@ -15,7 +15,7 @@ use watchfire_config::AgentConfig;
 use watchfire_table::link::append_record;
 
 pub(crate) use self::peer::Load;
-use self::peer::Peer;
+use self::peer::{Kind, Peer};
 pub(crate) use self::server::LinkServer;
 use self::users::TrustedUsers;
 
@@ -109,6 +109,7 @@ impl Links {
             if let Some(status) = statuses.iter_mut().find(|status| status.name == peer.name) {
                 status.disputes.extend(peer.disputes());
                 status.untrusted_user = peer.untrusted_user;
+                status.notice = peer.record(Kind::Property, "notice").map(str::to_owned);
             }
         }
     }

@@ -14,8 +14,10 @@ use crate::limits::LINK_STATE_BYTES;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Load {
     pub(crate) proxy: Proxy,
-    /// HAProxy's socket, nginx's main file, or an empty string.
+    /// HAProxy's socket, the main file of nginx or Varnish, or an empty string.
     pub(crate) instance: String,
+    /// Whether another of the proxy's loaded configurations is the active one.
+    pub(crate) is_standby: bool,
     /// The Unix times between which the proxy read its files, in milliseconds.
     pub(crate) began_ms: u64,
     pub(crate) ended_ms: u64,
@@ -30,6 +32,7 @@ pub(super) enum Kind {
     Dispute,
     Memory,
     Addresses,
+    Property,
 }
 
 /// A valid record. An empty value deletes the key.
@@ -48,6 +51,7 @@ pub(super) fn parse(message: &str) -> Option<Vec<Record<'_>>> {
                 Kind::Addresses,
                 parse_hosts(value).all(|host| host.is_some()),
             ),
+            "property" => (Kind::Property, !value.contains(char::is_control)),
             "memory" => (Kind::Memory, true),
             _ => continue,
         };
@@ -133,6 +137,14 @@ impl Peer {
                 known.insert(key.into(), value.into());
             }
         }
+        // Records arrive in order, which leaves the nodes of a tree half empty.
+        for known in self
+            .records
+            .values_mut()
+            .filter(|known| known.len() <= records.len())
+        {
+            *known = std::mem::take(known).into_iter().collect();
+        }
         true
     }
 
@@ -156,7 +168,11 @@ impl Peer {
             .map(|(key, value)| (key.to_owned(), value == "true"));
         Some(Load {
             proxy: self.proxy,
-            instance: instance.to_owned(),
+            instance: self
+                .record(Kind::Property, "file")
+                .unwrap_or(instance)
+                .to_owned(),
+            is_standby: self.record(Kind::Property, "standby").is_some(),
             began_ms,
             ended_ms,
             assumptions: assumptions.collect(),

@@ -291,6 +291,7 @@ impl Connection {
         self.is_trusted = true;
         if of_kind(Kind::Load)
             .chain(of_kind(Kind::Variable))
+            .chain(of_kind(Kind::Property))
             .next()
             .is_some()
         {

@@ -379,6 +379,12 @@ watchfire_link *watchfire_link_new(const watchfire_lazy *lazy, const char *proxy
 void watchfire_link_report_load(watchfire_link *link, uint64_t began_ms,
                                 uint64_t ended_ms, uint64_t now_ns);
 
+/* Describes one of several configurations that the proxy has loaded at once.
+ * `file` is its main file, and `is_standby` means that another one is active.
+ * `watchfire doctor` shows `notice`, unless it is "". */
+void watchfire_link_describe(watchfire_link *link, const char *file, int is_standby,
+                             const char *notice);
+
 /* Announces the addresses that the proxy uses for the host names in `pool`, in
  * place of the pool's earlier ones. The agent then checks exactly these. The
  * `name` of a server is its host name, with or without a port, or is empty if the
@@ -398,6 +404,54 @@ int watchfire_link_poll(watchfire_link *link, uint64_t now_ns);
 
 /* Closes and frees a link, which may be NULL. */
 void watchfire_link_free(watchfire_link *link);
+
+/* Switches the servers of one loaded configuration between their verdicts and
+ * their own probes. The calls for one controller must not overlap. */
+typedef struct watchfire_controller watchfire_controller;
+
+/* The source of a server's health. For the first four values, the proxy decides. */
+enum {
+    WATCHFIRE_CONTROL_UNMATCHED = 0,   /* No origin describes it. This is the initial state. */
+    WATCHFIRE_CONTROL_OTHER_PROBE = 1, /* Its origin was converted from another probe. */
+    WATCHFIRE_CONTROL_UNPROVEN = 2,    /* Its probe has not agreed with the converted check. */
+    WATCHFIRE_CONTROL_OWN = 3,         /* It has no current verdict. */
+    WATCHFIRE_CONTROL_UP = 4,          /* It is up, and its probe pauses. */
+    WATCHFIRE_CONTROL_DOWN = 5,        /* It is down, and its probe pauses. */
+    WATCHFIRE_CONTROL_VERIFY = 6       /* It is down until its probe has a result. */
+};
+
+/* The flags that describe a server's state in the proxy. */
+enum {
+    WATCHFIRE_PROBE_PASSED = 1, /* The last result since the probe resumed, if there is one. */
+    WATCHFIRE_PROBE_FAILED = 2,
+    WATCHFIRE_SERVER_UP = 4,
+    WATCHFIRE_SERVER_DISABLED = 8, /* An operator has taken it out of service. */
+    WATCHFIRE_SECOND_ADDRESS = 16  /* The proxy falls back to another address. */
+};
+
+watchfire_controller *watchfire_controller_new(void);
+
+/* Adds a copy of `server`, for which the callbacks receive the unique `context`.
+ * Servers that can replace each other have the same value of `pool`.
+ *
+ * `probe` is empty if the server has no probe. Otherwise, its first line has the
+ * interval and the timeout in milliseconds, the expected status, the window and
+ * the threshold, separated by spaces. The request and the version of the PROXY
+ * protocol, or 0, follow. */
+void watchfire_controller_add(watchfire_controller *controller, void *context, uint64_t pool,
+                              const watchfire_server *server, watchfire_name probe);
+
+/* Polls `link`, in place of watchfire_link_poll, and `table`, which may be NULL.
+ * `observe` returns a server's flags, and `apply` receives each changed control.
+ * A configuration that `is_replaced` reports no dispute. Returns 1 while the
+ * agent's first reply is pending. */
+int watchfire_controller_poll(watchfire_controller *controller, watchfire_link *link,
+                              const watchfire_table *table, int is_replaced, uint64_t now_ns,
+                              int (*observe)(void *context),
+                              void (*apply)(void *context, int control));
+
+/* Frees a controller, which may be NULL. */
+void watchfire_controller_free(watchfire_controller *controller);
 
 /* An index of the origins that are named POOL/HOSTNAME:PORT, for a proxy that does
  * not reveal its servers' host names. The calls for one index must not overlap. */

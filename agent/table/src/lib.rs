@@ -92,6 +92,8 @@ pub mod arbiter;
 #[cfg(not(loom))]
 mod content;
 #[cfg(not(loom))]
+pub mod controller;
+#[cfg(not(loom))]
 pub mod entry;
 #[cfg(not(loom))]
 mod entry_name;

@@ -35,10 +35,10 @@ macro_rules! modules {
     )*};
 }
 
-modules!([] => nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call authority announced);
+modules!([] => nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call authority announced attach);
 
 mod debian_13 {
-    modules!(["debian-13"] => nginx haproxy agent_check varnish each_address restarts follow authority announced);
+    modules!(["debian-13"] => nginx haproxy agent_check varnish each_address restarts follow authority announced attach);
 }
 
 #[test]
@@ -60,7 +60,14 @@ fn operator_day_with_dns() {
 #[test]
 fn operator_day() {
     if watchfire_testkit::has_root("act as other users") {
-        run(&["operator_day.py", "--no-shorten"]);
+        run(&[
+            "operator_day.py",
+            "--no-shorten",
+            "--proxies",
+            "haproxy",
+            "nginx",
+            "varnish",
+        ]);
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use watchfire_config::followed::AddressFamily;
+
 use super::probe::Probe;
 use super::syntax::Block;
 use crate::converted::{Converted, ConvertedOrigin};
@@ -81,6 +83,9 @@ pub(super) fn convert(
         );
     }
     keys.set("address", join(host, port.unwrap_or(0)));
+    if host.parse::<IpAddr>().is_err() {
+        keys.set("addresses", "each");
+    }
     let has_tls = ssl.unwrap_or(is_fastly && port == Some(443));
     if has_tls && ssl.is_none() {
         findings.remark(
@@ -121,13 +126,20 @@ pub(super) fn convert(
     }
     backend.report_unread(&mut findings);
     let off = findings.finish(out).or_else(|| probe.off.clone());
+    let mut server = crate::ProxyServer::new("", name, host, port);
+    server.family = AddressFamily::PreferIpv4;
+    let proxy_header = backend.number("proxy_header")?.unwrap_or(0);
+    server.probe_signature = probe
+        .signature
+        .as_ref()
+        .map(|signature| signature.finish(host_header.unwrap_or(written), proxy_header));
     out.add(ConvertedOrigin {
         name: name.to_owned(),
         line: backend.line,
         keys,
         checks: Vec::new(),
         off,
-        server: crate::ProxyServer::new("", name, host, port),
+        server,
     })
 }
 

@@ -4,6 +4,7 @@
 mod backend;
 mod include;
 mod probe;
+mod signature;
 mod syntax;
 #[cfg(test)]
 mod tests;

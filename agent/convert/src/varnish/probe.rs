@@ -5,6 +5,7 @@ use std::time::Duration;
 use toml::Table;
 use watchfire_probe_core::limits::WINDOW_MAX;
 
+use super::signature::Signature;
 use super::syntax::Block;
 use crate::converted::Converted;
 use crate::findings::Findings;
@@ -24,6 +25,7 @@ pub(super) struct Probe {
     pub(super) is_tcp_only: bool,
     /// The reason to comment out the origins that use this probe.
     pub(super) off: Option<String>,
+    pub(super) signature: Option<Signature>,
 }
 
 impl Probe {
@@ -75,12 +77,13 @@ impl Probe {
             down: None,
         };
         keys.set_pace(&timing, block.line, &mut findings.remarks);
-        read_window(block, &mut keys, &mut findings)?;
+        let window = read_window(block, &mut keys, &mut findings)?;
         block.report_unread(&mut findings);
         Ok(Self {
             keys,
             is_tcp_only,
             off: findings.finish(out),
+            signature: Signature::new(block, &timing, window).ok(),
         })
     }
 }
@@ -178,11 +181,12 @@ fn read_body(
     }
 }
 
+/// Converts the window and the threshold, and returns them.
 fn read_window(
     block: &Block<'_>,
     keys: &mut KeyValues,
     findings: &mut Findings,
-) -> Result<(), ConvertError> {
+) -> Result<(u32, u32), ConvertError> {
     let limit = u32::from(WINDOW_MAX);
     let (window, threshold) = (block.number("window")?, block.number("threshold")?);
     let implied = threshold.map(|threshold| threshold.saturating_add(1).min(limit));
@@ -216,5 +220,5 @@ fn read_window(
         ),
         None => {}
     }
-    Ok(())
+    Ok((window, threshold))
 }

@@ -27,8 +27,16 @@ pub(super) fn diagnose_integrations(integrations: &[IntegrationStatus]) -> Vec<F
             .take(DISPUTES_LISTED)
             .map(describe_dispute);
         findings.extend(disputes.map(|(text, remedy)| Finding::problem("proxy", text, remedy)));
+        let name = escape_for_terminal(integration.name.as_bytes());
+        if let Some(notice) = &integration.notice {
+            let found = format!("{name}: {}", escape_for_terminal(notice.as_bytes()));
+            findings.push(Finding::advice(
+                "proxy",
+                found,
+                format!("see the proxy's page in {MANUAL_DIR}/proxies"),
+            ));
+        }
         if let Some(user) = integration.untrusted_user {
-            let name = escape_for_terminal(integration.name.as_bytes());
             let found =
                 format!("{name} runs as user {user}, whose reports the agent does not accept");
             findings.push(Finding::advice(

@@ -313,16 +313,9 @@ fn print_next_steps(
         format!("Start the agent with `watchfire run --config {dir}/agent.toml`.")
     });
     if let Some((import, lines)) = import.zip(report.proxy_lines.as_ref()) {
-        let (before, after) = proxy::setup_instructions(import.program, report.follows);
+        let (before, after) = proxy::setup_instructions(import.program);
         let lines: String = lines.lines().flat_map(|it| ["       ", it, "\n"]).collect();
         steps.push(format!("{before}\n\n{lines}\n   {after}"));
-    }
-    if let Some(import) = import.filter(|it| report.follows && it.program == Program::Varnish) {
-        let program = import.program.name();
-        steps.push(format!(
-            "After each later edit, reload or restart {program} with systemctl, which notifies the \
-             agent.\n   Otherwise, run `watchfire reload` once {program} has loaded the edit."
-        ));
     }
     if is_key_new {
         let join = match options.join.as_slice() {

@@ -38,11 +38,6 @@ pub(super) fn describe_own_checks(program: Program, own_checks: &[OwnCheck]) -> 
     let mut lines = Vec::new();
     for servers in sorted.chunk_by(|a, b| a.cause == b.cause) {
         let (cause, remedy) = match servers[0].cause {
-            OwnCheckCause::HostName => (
-                "a verdict on a host name can describe another address than the proxy uses",
-                "keep their probes; with addresses = \"each\" in their origins, you can remove the \
-                 probes if you reload the proxy whenever an address changes",
-            ),
             OwnCheckCause::ConnectRule => (
                 "a `connect` rule selects another port or address",
                 "add the same `port` or `addr` to the servers, or use `watchfire sync haproxy --origin`",
@@ -64,7 +59,7 @@ pub(super) fn describe_own_checks(program: Program, own_checks: &[OwnCheck]) -> 
 
 /// Returns the setup instructions for `program` that are printed before and after its
 /// [`proxy_config_snippet`].
-pub(super) fn setup_instructions(program: Program, follows: bool) -> (String, String) {
+pub(super) fn setup_instructions(program: Program) -> (String, String) {
     let envoy = format!(
         "Do not keep a second health check beside the module, because Envoy 1.40 can then \
          crash.\n   In a cluster that belongs to an aggregate cluster, or that has no panic mode \
@@ -85,13 +80,9 @@ pub(super) fn setup_instructions(program: Program, follows: bool) -> (String, St
             "Install the Envoy module, and replace the health checks of each cluster like this:",
             envoy.as_str(),
         ),
-        Program::Varnish if follows => (
-            "Install the VMOD, keep the probes, and wrap each backend of a director like this:",
-            "Then load the new VCL.",
-        ),
         Program::Varnish => (
-            "Install the VMOD, remove the probes, and wrap each backend of a director like this:",
-            "Then load the new VCL.",
+            "Install the VMOD, keep the probes, and add these lines before your own `vcl_init`:",
+            "Then run `systemctl restart varnish`.",
         ),
     };
     let page = program.name().to_lowercase();
@@ -118,7 +109,7 @@ pub(super) fn proxy_config_snippet(
         Program::Haproxy => HAPROXY.to_owned(),
         Program::Nginx => NGINX.to_owned(),
         Program::Envoy => envoy_snippet(pool, converted, follows),
-        Program::Varnish => VARNISH.replace("{pool}", pool),
+        Program::Varnish => VARNISH.to_owned(),
     }
 }
 
@@ -189,13 +180,8 @@ const ENVOY_LOGGER: &str = r#"upstream_log:
 "#;
 
 const VARNISH: &str = "\
-import directors;
 import watchfire;
-sub vcl_init {
-    new health = watchfire.pool(at_least = 0, reports = \"/run/watchfire/reports.sock\");
-    new origins = directors.round_robin();
-    origins.add_backend(health.wrap({pool}));
-}
+sub vcl_init { watchfire.attach(); }
 ";
 
 #[cfg(test)]
@@ -236,10 +222,8 @@ mod tests {
         ] {
             let lines = lines
                 .replace("\"{pool}\"", "shop")
-                .replace("({pool})", "(shop1)")
                 .replace("{pool}", "shop")
-                .replace("{more}", "")
-                .replace("origins", "shop");
+                .replace("{more}", "");
             for line in lines.lines().map(str::trim) {
                 let is_in_guide = guide.lines().any(|it| it.trim() == line);
                 assert!(is_in_guide || line.starts_with('#'), "{line}");

@@ -47,6 +47,8 @@ pub(crate) struct Server {
     pub(super) guesses: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) resolution: Option<Resolution>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) probe_signature: Option<u64>,
 }
 
 /// The way in which the proxy resolves a server's host name.
@@ -204,6 +206,7 @@ impl Server {
                     family: origin.server.family.key().to_owned(),
                     is_announced: !origin.server.hides_addresses,
                 }),
+            probe_signature: origin.server.probe_signature,
             guesses: origin.server.guessed_variables.clone(),
         }
     }

@@ -224,6 +224,7 @@ impl Follower {
         let has_changed = write_if_changed(&self.origins_file, rendered.text.as_bytes())?;
         let checks = rendered.checks.into_iter().map(|(index, mut check)| {
             let server = &conversion.servers[index];
+            check.signature = server.probe_signature.unwrap_or(0);
             if let Some(cause) = self
                 .loaded
                 .doubt_about(server, &conversion, &followed.proxy.env)

@@ -136,6 +136,8 @@ impl Loaded {
         supplied: &BTreeMap<String, String>,
     ) -> Option<String> {
         let is_undated = match &self.doubt {
+            // The VMOD compares each probe itself.
+            _ if self.is_reported && server.probe_signature.is_some() => false,
             Doubt::None => false,
             Doubt::Tenants(files) => files.iter().any(|file| server.tenant() == Some(file)),
             Doubt::All => true,

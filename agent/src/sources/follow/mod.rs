@@ -110,6 +110,8 @@ impl FollowedFiles {
     ) -> Evidence {
         let proxy = followed.proxy.kind;
         let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let has_file =
+            |load: &Load| resolve(load.instance.as_ref()) == resolve(&followed.proxy.files[0]);
         let loads = loads
             .iter()
             .filter(|load| load.proxy == proxy)
@@ -118,12 +120,15 @@ impl FollowedFiles {
                     .socket
                     .as_ref()
                     .is_none_or(|socket| *socket == load.instance),
-                Proxy::Nginx => {
-                    resolve(load.instance.as_ref()) == resolve(&followed.proxy.files[0])
-                }
+                Proxy::Nginx => has_file(load),
+                // The active VCL can be a copy, and a VCL with a label is never the active one.
+                Proxy::Varnish => !load.is_standby || has_file(load),
                 _ => true,
             });
-        let mut reported = loads.max_by_key(|load| load.began_ms).cloned();
+        let is_certain = |load: &Load| !load.is_standby && has_file(load);
+        let mut reported = loads
+            .max_by_key(|load| (is_certain(load), load.began_ms))
+            .cloned();
         // Envoy reports its start and its last update of a cluster.
         if let Some(load) = reported.as_mut().filter(|_| proxy == Proxy::Envoy) {
             load.began_ms = if is_bootstrap {
@@ -141,6 +146,7 @@ impl FollowedFiles {
             reported = began_ms.map(|began_ms| Load {
                 proxy,
                 instance: String::new(),
+                is_standby: false,
                 began_ms,
                 ended_ms: began_ms,
                 assumptions: BTreeMap::new(),

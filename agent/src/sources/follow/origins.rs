@@ -155,7 +155,10 @@ pub(super) fn render(
         }) else {
             continue;
         };
-        let kept = (!server.has_check && strikes < 2).then(|| last.get(&server.name));
+        // In Varnish, deleting a probe is the way to stop checking a backend.
+        let is_deleted = proxy == Proxy::Varnish && !template.is_some_and(defines_check);
+        let kept =
+            (!server.has_check && !is_deleted && strikes < 2).then(|| last.get(&server.name));
         let kept = kept.flatten().and_then(|last| {
             let mut keys = last.clone();
             keys.remove("addresses");
@@ -174,6 +177,7 @@ pub(super) fn render(
         notices.record_skipped_target(&server.name, &cause, outcome);
     }
     *memo = outcomes.close();
+    subscriptions.sort_unstable();
     let templates = followed.pools.iter().zip(is_used);
     for (template, _) in templates.filter(|(it, is_used)| !is_used && !it.skip) {
         let pool = template.patterns[0].as_str();
@@ -191,6 +195,12 @@ pub(super) fn render(
     }
 }
 
+fn defines_check(template: &PoolTemplate) -> bool {
+    ["kind", "path", "check"]
+        .iter()
+        .any(|key| template.keys().contains_key(*key))
+}
+
 /// Returns the origin of `server` with the settings of its pool's `template`, or the reason why it has none.
 fn validate(
     server: &Server,
@@ -204,9 +214,7 @@ fn validate(
     let (settings, port) = template.map_or((&no_keys, None), |template| {
         (template.keys(), template.port)
     });
-    let defines_check = ["kind", "path", "check"]
-        .iter()
-        .any(|key| settings.contains_key(*key));
+    let defines_check = template.is_some_and(defines_check);
     if !server.has_check && proxy != Proxy::Nginx && !defines_check {
         let pool = &server.pool;
         return Err(format!(

@@ -69,7 +69,7 @@ struct Digest {
 }
 
 impl Digest {
-    fn new(conversion: &Conversion) -> Self {
+    fn new(conversion: &Conversion, proxy: Proxy) -> Self {
         let mut sorted = Vec::from_iter(&conversion.servers);
         sorted.sort_by_key(|it| &it.name);
         let (mut servers, mut checks) = (Xxh3::new(), Xxh3::new());
@@ -77,6 +77,10 @@ impl Digest {
             let mut keys = server.keys.to_table();
             // The owner of a file can differ between servers.
             keys.remove("tenant");
+            // The snapshots of release 0.3.0 lack this key, which follows from the address.
+            if proxy == Proxy::Varnish {
+                keys.remove("addresses");
+            }
             let address = keys.get("address").map(ToString::to_string);
             servers
                 .update(format!("{}\n{}\n", server.name, address.unwrap_or_default()).as_bytes());
@@ -112,7 +116,7 @@ pub(crate) fn render(
             Proxy::Haproxy | Proxy::Nginx => Conversion::new(converted),
             _ => Conversion::new(&convert(&proxy, Checks::Optional).ok()?),
         };
-        let digest = Digest::new(&conversion.ok()?);
+        let digest = Digest::new(&conversion.ok()?, proxy.kind);
         let origins =
             Some(hash_origins(&parse_origins(&text))).filter(|hash| *hash != digest.checks);
         serde_json::to_string(&Record {
@@ -188,9 +192,11 @@ impl Snapshots {
             }
             // A source that the agent's user cannot read is compared by its modification time.
             let change = match it.stamps.convert(proxy) {
-                Ok((now, _)) => {
-                    (it.record.digest.differs_from(&Digest::new(&now))).then(String::new)
-                }
+                Ok((now, _)) => (it
+                    .record
+                    .digest
+                    .differs_from(&Digest::new(&now, proxy.kind)))
+                .then(String::new),
                 Err(error) => {
                     is_newer().then(|| format!(" and cannot be compared ({})", error.what))
                 }

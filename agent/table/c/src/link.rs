@@ -39,6 +39,22 @@ pub extern "C" fn watchfire_link_report_load(
     link.report_load(began_ms, ended_ms, now_ns);
 }
 
+/// Describes one of several configurations that the proxy has loaded at once.
+///
+/// # Safety
+/// `file` and `notice` must be NUL-terminated strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_link_describe(
+    link: &mut Link,
+    file: *const c_char,
+    is_standby: c_int,
+    notice: *const c_char,
+) {
+    // SAFETY: The caller guarantees that each string is NUL-terminated.
+    let read = |text| unsafe { CStr::from_ptr(text) }.to_string_lossy();
+    link.describe(&read(file), is_standby != 0, &read(notice));
+}
+
 /// Announces the host names and addresses of the `servers` of `pool`.
 ///
 /// # Safety

@@ -80,6 +80,13 @@ impl Candidate {
         })
     }
 
+    /// Makes the server share agreements and disputes with the pool's other servers in `group`, although
+    /// their checks differ.
+    pub(crate) fn join_group(&mut self, group: u64) {
+        self.id = self.token();
+        self.check.fingerprint = group;
+    }
+
     /// Returns the server's converted check.
     #[must_use]
     pub const fn check(&self) -> &ConvertedCheck {

@@ -93,6 +93,24 @@ impl Link {
         }
     }
 
+    /// Describes one of several configurations that a proxy has loaded at once. `file` is its main file,
+    /// and `is_standby` means that another one is active. `watchfire doctor` shows `notice`, unless it
+    /// is empty.
+    pub fn describe(&mut self, file: &str, is_standby: bool, notice: &str) {
+        self.set("property", "file", &without_controls(file));
+        self.set("property", "standby", if is_standby { "true" } else { "" });
+        self.set(
+            "property",
+            "notice",
+            &format!("{:.512}", without_controls(notice)),
+        );
+    }
+
+    /// Returns whether the agent has accepted the connection, but has not sent its checks yet.
+    pub(crate) const fn awaits_checks(&self) -> bool {
+        self.channel.is_some() && self.checks.is_none()
+    }
+
     /// Returns the environment variables about which the conversion makes assumptions. Each name
     /// consists of ASCII letters, digits and underscores.
     pub fn assumed_variables(&self) -> impl Iterator<Item = &str> {

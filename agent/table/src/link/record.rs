@@ -10,6 +10,7 @@
 //! | integration | `variable` | An assumption | `true` or `false` |
 //! | integration | `dispute` | The server | The origin, and the results of the proxy and of Watchfire |
 //! | integration | `addresses` | The pool | For each server, its host name, a space and its address; either can be empty |
+//! | integration | `property` | `file`, `standby` or `notice` | See [`Link::describe`](super::Link::describe) |
 //! | both | `memory` | A name | Text that the agent persists, and returns after `hello` |
 //! | agent | `welcome` | | Whether the agent accepts this user's records |
 //! | agent | `checks` | | Nothing; the next two kinds of records replace all earlier ones |
@@ -64,6 +65,9 @@ pub struct ConvertedCheck {
     pub is_adjusted: bool,
     /// Whether the proxy may have loaded another check.
     pub is_unconfirmed: bool,
+    /// The XXH3 hash of the [followed probe](crate::controller::Controller::add), or 0 if the converter
+    /// supplies none.
+    pub signature: u64,
 }
 
 impl ConvertedCheck {
@@ -80,6 +84,7 @@ impl ConvertedCheck {
             is_followed: number()? == 1,
             is_adjusted: number()? == 1,
             is_unconfirmed: number()? == 1,
+            signature: u64::from_str_radix(fields.next().unwrap_or("0"), 16).ok()?,
         })
     }
 }
@@ -98,6 +103,7 @@ impl fmt::Display for ConvertedCheck {
         times
             .iter()
             .chain(&flags)
-            .try_for_each(|number| write!(f, " {number}"))
+            .try_for_each(|number| write!(f, " {number}"))?;
+        write!(f, " {:x}", self.signature)
     }
 }

@@ -1,0 +1,76 @@
+//! The C functions that switch servers between their verdicts and their own probes.
+
+use std::ffi::{c_int, c_void};
+use std::ptr::with_exposed_provenance_mut;
+
+use watchfire_table::controller::{Controller, Observation};
+use watchfire_table::link::Link;
+use watchfire_table::{Reader, monotonic_ns};
+
+use super::{Name, ServerNames, bytes_from_raw};
+
+const PROBE_PASSED: c_int = 1;
+const PROBE_FAILED: c_int = 2;
+const SERVER_UP: c_int = 4;
+const SERVER_DISABLED: c_int = 8;
+const SECOND_ADDRESS: c_int = 16;
+
+/// Creates a controller without servers.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_controller_new() -> Box<Controller> {
+    Box::new(Controller::new(monotonic_ns()))
+}
+
+/// Adds a server, for which the callbacks receive `context`.
+///
+/// # Safety
+/// `probe` and each name of `server` must point to as many bytes as their lengths state.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_controller_add(
+    controller: &mut Controller,
+    context: *mut c_void,
+    pool: u64,
+    server: &ServerNames,
+    probe: Name,
+) {
+    // SAFETY: The caller guarantees that the names are readable.
+    let server = unsafe { server.as_server() };
+    // SAFETY: The caller guarantees that the text is readable.
+    let probe = unsafe { bytes_from_raw(probe.bytes, probe.length) };
+    controller.add(context.expose_provenance(), pool, &server, probe);
+}
+
+/// Polls the link and the table. Returns 1 while the agent's first reply is pending.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_controller_poll(
+    controller: &mut Controller,
+    link: &mut Link,
+    table: Option<&Reader>,
+    is_replaced: c_int,
+    now_ns: u64,
+    observe: extern "C" fn(*mut c_void) -> c_int,
+    apply: extern "C" fn(*mut c_void, c_int),
+) -> c_int {
+    let observe = |id| {
+        let flags = observe(with_exposed_provenance_mut(id));
+        let has = |flag| flags & flag != 0;
+        let mut observed = Observation::default();
+        observed.own_result = has(PROBE_PASSED | PROBE_FAILED).then(|| has(PROBE_PASSED));
+        observed.is_up = has(SERVER_UP);
+        observed.is_disabled = has(SERVER_DISABLED);
+        observed.has_second_address = has(SECOND_ADDRESS);
+        observed
+    };
+    controller.is_replaced = is_replaced != 0;
+    controller
+        .poll(link, table, now_ns, observe, |id, control| {
+            apply(with_exposed_provenance_mut(id), control as c_int)
+        })
+        .into()
+}
+
+/// Frees a controller.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_controller_free(controller: Option<Box<Controller>>) {
+    drop(controller);
+}

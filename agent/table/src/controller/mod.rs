@@ -1,0 +1,275 @@
+//! Switches servers between their verdicts and their own probes, for an integration that runs inside
+//! a proxy. It combines the [tracker](Tracker), the [link](Link) and the [arbiter](Arbiter).
+//!
+//! While nothing changes, a poll evaluates at most one pool, and those that wait for a probe.
+
+mod server;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use self::server::{ControlledServer, apply_ruling};
+use crate::arbiter::{Arbiter, Candidate};
+use crate::link::Link;
+use crate::{Changes, Lookup, Reader, Server, ServerMatch, Tracker};
+
+/// The minimum interval at which a pool is evaluated while it waits for the results of its probes.
+const RESULT_POLL_MS: u64 = 100;
+/// The interval per server at which the pools are evaluated in turn, because the proxy does not signal
+/// an operator's commands.
+const RESCAN_MS_PER_SERVER: u64 = 20;
+/// The minimum interval between two reports of the disputes and the agreements.
+const REPORT_MS: u64 = 1_000;
+/// The maximum number of disputes that are reported to the agent.
+const REPORTED_DISPUTES: usize = 1_000;
+
+/// The source of a server's health. The numeric values are part of the C API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Control {
+    /// The proxy decides, because no origin describes the server. This is the initial state.
+    Unmatched = 0,
+    /// The proxy decides, because the origin was converted from a probe that the server does not have.
+    OtherProbe = 1,
+    /// The proxy decides, because its probe has not agreed with the converted check.
+    Unproven = 2,
+    /// The proxy decides, because there is no current verdict.
+    Own = 3,
+    /// The server is up, and its probe pauses.
+    Up = 4,
+    /// The server is down, and its probe pauses.
+    Down = 5,
+    /// The server is down until its probe, which runs, has a result.
+    Verify = 6,
+}
+
+/// The state of a server in the proxy.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Observation {
+    /// Whether the last probe passed, or `None` if none has finished since the probe resumed.
+    pub own_result: Option<bool>,
+    /// Whether the proxy considers the server healthy.
+    pub is_up: bool,
+    /// Whether an operator has taken the server out of service.
+    pub is_disabled: bool,
+    /// Whether the proxy falls back to another address, so that a Down verdict is not conclusive.
+    pub has_second_address: bool,
+}
+
+#[derive(Debug, Default)]
+struct Pool {
+    servers: Vec<ControlledServer>,
+    due_ms: Option<u64>,
+}
+
+/// The controlled servers of one loaded configuration.
+#[derive(Debug, Default)]
+pub struct Controller {
+    pools: Vec<Pool>,
+    pools_by_key: HashMap<u64, usize>,
+    /// Whether the tracker watches all servers.
+    is_watching: bool,
+    tracker: Tracker,
+    arbiter: Arbiter,
+    /// The `due_ms` and the index of each pool that has one.
+    deadlines: BTreeSet<(u64, usize)>,
+    rescanned_pool: usize,
+    next_rescan_ms: u64,
+    next_report_ms: u64,
+    disputes: BTreeMap<usize, [String; 4]>,
+    changes: Vec<(usize, Control)>,
+    /// Whether another configuration has replaced this one, which then reports nothing to the agent.
+    pub is_replaced: bool,
+}
+
+impl Controller {
+    /// Creates a controller. `seed` determines the jitter, and should differ between proxies.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self {
+            arbiter: Arbiter::new(seed),
+            ..Self::default()
+        }
+    }
+
+    /// Adds `server` as `id`. Servers that can replace each other have the same value of `pool`.
+    ///
+    /// `probe` is empty if the server has no probe. Otherwise, its first line has the interval and the
+    /// timeout in milliseconds, the expected status, the window and the threshold, separated by spaces.
+    /// The request and the version of the PROXY protocol, or 0, follow.
+    pub fn add(&mut self, id: usize, pool: u64, server: &Server<'_>, probe: &[u8]) {
+        let index = *self.pools_by_key.entry(pool).or_insert_with(|| {
+            self.pools.push(Pool::default());
+            self.pools.len() - 1
+        });
+        self.pools[index]
+            .servers
+            .push(ControlledServer::new(id, server, probe));
+        self.is_watching = false;
+    }
+
+    /// Polls `link` and `table`, and calls `apply` for each server whose control has changed. Returns
+    /// `true` while the agent's first reply is pending.
+    pub fn poll(
+        &mut self,
+        link: &mut Link,
+        table: Option<&Reader>,
+        now_ns: u64,
+        mut observe: impl FnMut(usize) -> Observation,
+        mut apply: impl FnMut(usize, Control),
+    ) -> bool {
+        let has_update = link.poll(now_ns);
+        self.arbiter.restore(link);
+        let Some(table) = table else { return false };
+        let due = self.find_due_pools(table, has_update, now_ns);
+        for &index in &due {
+            self.evaluate(index, table, link, now_ns, &mut observe);
+        }
+        if has_update && link.is_settled() {
+            self.arbiter.forget_unused();
+        }
+        // Servers go up before others go down, so that no pool is empty in between.
+        self.changes
+            .sort_by_key(|(_, control)| matches!(control, Control::Down | Control::Verify));
+        self.changes
+            .drain(..)
+            .for_each(|(id, control)| apply(id, control));
+        let now_ms = now_ns / 1_000_000;
+        if now_ms >= self.next_report_ms {
+            self.next_report_ms = now_ms + REPORT_MS;
+            let limit = if self.is_replaced {
+                0
+            } else {
+                REPORTED_DISPUTES
+            };
+            link.report_disputes(self.disputes.values().take(limit).cloned());
+            if !self.is_replaced {
+                self.arbiter.save(link);
+            }
+        }
+        link.awaits_checks()
+    }
+
+    fn find_due_pools(
+        &mut self,
+        table: &Reader,
+        mut includes_all: bool,
+        now_ns: u64,
+    ) -> BTreeSet<usize> {
+        if !std::mem::replace(&mut self.is_watching, true) {
+            includes_all = true;
+            for (index, pool) in self.pools.iter().enumerate() {
+                self.tracker
+                    .watch(index, pool.servers.iter().map(ControlledServer::describe));
+            }
+        }
+        let now_ms = now_ns / 1_000_000;
+        let mut due = BTreeSet::from_iter(
+            self.deadlines
+                .range(..=(now_ms, usize::MAX))
+                .map(|&(_, index)| index),
+        );
+        if self
+            .tracker
+            .poll(table, now_ns, |index| _ = due.insert(index))
+            == Changes::All
+            || includes_all
+        {
+            return (0..self.pools.len()).collect();
+        }
+        if now_ms >= self.next_rescan_ms && !self.pools.is_empty() {
+            self.rescanned_pool = (self.rescanned_pool + 1) % self.pools.len();
+            self.next_rescan_ms = now_ms
+                + RESCAN_MS_PER_SERVER * self.pools[self.rescanned_pool].servers.len() as u64;
+            due.insert(self.rescanned_pool);
+        }
+        due
+    }
+
+    fn evaluate(
+        &mut self,
+        index: usize,
+        table: &Reader,
+        link: &Link,
+        now_ns: u64,
+        observe: &mut impl FnMut(usize) -> Observation,
+    ) {
+        let now_ms = now_ns / 1_000_000;
+        let servers = &mut self.pools[index].servers;
+        let matches = Vec::from_iter(
+            servers
+                .iter()
+                .map(|server| table.match_server(&server.describe(), now_ns)),
+        );
+        if matches
+            .iter()
+            .flatten()
+            .any(|found| matches!(found.lookup, Lookup::Busy { freshness } if freshness.fresh))
+        {
+            return self.set_deadline(index, Some(now_ms));
+        }
+        let mut is_serving = false;
+        let proposals = Vec::from_iter(servers.iter().zip(&matches).map(|(server, found)| {
+            let observed = observe(server.id);
+            let (control, candidate) = found.as_ref().map_or((Control::Unmatched, None), |found| {
+                server.classify(found, link, observed)
+            });
+            let is_up = control == Control::Up || control != Control::Down && observed.is_up;
+            is_serving |= candidate.is_none() && is_up && !observed.is_disabled;
+            (control, candidate)
+        }));
+        let mut candidates =
+            Vec::from_iter(proposals.iter().filter_map(|(_, candidate)| *candidate));
+        let due_ms = self
+            .arbiter
+            .decide(&index.to_le_bytes(), &mut candidates, is_serving, now_ms);
+        let mut ruled = candidates.iter();
+        for ((server, found), (mut control, candidate)) in
+            servers.iter_mut().zip(&matches).zip(proposals)
+        {
+            self.disputes.remove(&server.id);
+            if let Some((candidate, found)) =
+                candidate.and_then(|_| ruled.next()).zip(found.as_ref())
+            {
+                control = apply_ruling(control, candidate.ruling, found);
+                self.disputes.extend(
+                    describe_dispute(server, candidate, found).map(|dispute| (server.id, dispute)),
+                );
+            }
+            if std::mem::replace(&mut server.control, control) != control {
+                self.changes.push((server.id, control));
+            }
+        }
+        self.set_deadline(
+            index,
+            due_ms.map(|due_ms| due_ms.max(now_ms + RESULT_POLL_MS)),
+        );
+    }
+
+    fn set_deadline(&mut self, index: usize, due_ms: Option<u64>) {
+        if let Some(before_ms) = std::mem::replace(&mut self.pools[index].due_ms, due_ms) {
+            self.deadlines.remove(&(before_ms, index));
+        }
+        self.deadlines.extend(due_ms.map(|due_ms| (due_ms, index)));
+    }
+}
+
+/// Returns the fields for [`Link::report_disputes`], if the check of `server` is disputed.
+fn describe_dispute(
+    server: &ControlledServer,
+    candidate: &Candidate,
+    found: &ServerMatch,
+) -> Option<[String; 4]> {
+    let entry = found.lookup.entry().filter(|_| candidate.is_disputed)?;
+    Some([
+        String::from_utf8_lossy(server.describe().name).into_owned(),
+        String::from_utf8_lossy(found.origin.as_bytes()).into_owned(),
+        if candidate.own_result? {
+            "passes"
+        } else {
+            "fails"
+        }
+        .to_owned(),
+        format!("{} ({})", entry.verdict, entry.reason.words()),
+    ])
+}
