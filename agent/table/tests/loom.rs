@@ -1,7 +1,7 @@
 //! Checks the seqlock with the loom model checker, which explores every interleaving and every
 //! value that the memory model allows a load to return.
 //!
-//! `RUSTFLAGS="--cfg loom" cargo test -p watchfire-table --release --test loom`
+//! `RUSTFLAGS="--cfg loom" cargo test -p watchfire-table --test loom`
 #![cfg(loom)]
 
 use loom::sync::Arc;
