@@ -574,6 +574,15 @@ pub const PATH_WALK_MAX: usize = 1_000;
 /// Time for which packet loss, or another member's response from a silent origin, is remembered.
 pub const PATH_FINDING_LASTS: Duration = Duration::from_secs(10);
 
+/// Maximum number of a member's own checks whose scheduled probes serve as evidence about its path.
+pub const PATH_LISTENED: usize = 16;
+
+/// Time for which an origin that has been Down, or has hung on a working path, counts as unreliable.
+pub const PATH_UNRELIABLE_FOR: Duration = Duration::from_secs(300);
+
+/// Maximum time by which a lossy path delays a local Down, unless the brake is engaged.
+pub const PATH_LOCAL_WAIT: Duration = Duration::from_secs(12);
+
 /// Number of further consecutive timeouts that a Down needs for each lost repeat of a test.
 pub const FAILURES_PER_LOST_PROBE: u8 = 3;
 

@@ -475,7 +475,7 @@ impl<H: Storage> Host<H> {
             Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
             Output::Queried { query, said } => Effect::Queried { query, said },
             Output::Ask { check, ask } => {
-                self.local.sample_probes += u64::from(is_path_probe(ask));
+                (!is_path_probe(ask) || self.admit_path_probe(now, check, ask)).then_some(())?;
                 Effect::Probe(self.one_off_probe_command(check, ask)?)
             }
             Output::Publish { check, what } => {

@@ -66,6 +66,12 @@ pub struct ThrottledDestinations {
 type MinIntervals = HashMap<(IpAddr, Tenant), Duration>;
 
 impl ThrottledDestinations {
+    /// Returns the limits from which the intervals were computed.
+    #[must_use]
+    pub const fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
     /// Computes the minimum intervals from the demands of all configured checks.
     #[doc(alias = "from_demands")]
     #[must_use]

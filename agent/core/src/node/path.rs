@@ -11,7 +11,7 @@ use watchfire_wire::{Actor, CheckId, Time};
 
 use super::Node;
 use crate::mutations::Mutations;
-use crate::ownership::{Clearance, PathState};
+use crate::ownership::{Clearance, Failures, PathState, Symptom, family_of};
 use crate::swim::limits::ISOLATION_LINGER;
 
 impl Node {
@@ -25,12 +25,53 @@ impl Node {
     /// `since`. If no test has started since then, one starts at the next timeout. Packet loss or
     /// a network stall can explain the failure only if it `is_timeout`.
     pub fn clear_failure(&mut self, check: CheckId, since: Time, is_timeout: bool) -> Clearance {
+        let symptom = if is_timeout {
+            Symptom::Silence
+        } else {
+            Symptom::Refusal
+        };
+        let family = self
+            .check_meta(check)
+            .map_or(0, |meta| family_of(meta.network));
+        match self.path_states()[family] {
+            PathState::Lossy { .. } if is_timeout => Clearance::Denied,
+            _ => self.clear_local_down(since, check, Failures::extend(None, since, symptom), since),
+        }
+    }
+
+    /// Returns whether the path allows the `failures` of `check` to become a Down on this server, which
+    /// was due at `due_at`. If that needs a test, one starts at the next timeout.
+    pub fn clear_local_down(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        failures: Failures,
+        due_at: Time,
+    ) -> Clearance {
         // A test can pass between two stalls, so the silence in gossip is the better evidence.
-        let silence = self.swim.last_isolation(since);
-        if is_timeout && silence.is_some_and(|(ended, _)| since.since(ended) < ISOLATION_LINGER) {
+        let silence = self.swim.last_isolation(due_at);
+        if failures.is_timeout()
+            && silence.is_some_and(|(ended, _)| due_at.since(ended) < ISOLATION_LINGER)
+        {
             return Clearance::Denied;
         }
-        self.ownership.clear_failure(check, since, is_timeout)
+        self.ownership
+            .clear_local_down(now, check, failures, due_at)
+    }
+
+    /// Starts to collect the evidence that a local Down of `check` will need, without further probes.
+    pub fn on_local_failure(&mut self, now: Time, check: CheckId, failures: Failures) {
+        self.with_ownership(now, |ownership, ctx| {
+            ownership.on_local_failure(ctx, check, failures)
+        });
+    }
+
+    /// Returns whether the origin of `check` has recently left requests unanswered while the path worked.
+    #[must_use]
+    pub fn is_known_to_hang(&self, now: Time, check: CheckId) -> bool {
+        self.ownership
+            .find_check(check)
+            .is_some_and(|check| check.is_known_to_hang(now))
     }
 
     /// Returns the seeded bugs that are enabled on this node.

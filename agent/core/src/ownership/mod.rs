@@ -21,6 +21,7 @@ mod checks;
 mod config;
 mod context;
 mod deprecated;
+mod failure;
 mod machine;
 mod path;
 mod placement;
@@ -35,8 +36,10 @@ pub use self::context::{Ctx, Load};
 // The deprecated type keeps its released import path.
 #[allow(deprecated)]
 pub use self::deprecated::PathStatus;
+pub use self::failure::{Failures, Symptom};
 pub use self::machine::{Clearance, Ownership};
-pub use self::path::{PATH_PROBE_FLAG, PathState, is_path_probe};
+pub(crate) use self::path::family_of;
+pub use self::path::{PATH_PROBE_FLAG, PathState, is_path_probe, is_repeated_path_probe};
 pub use self::placement::members::Candidacy;
 pub use self::placement::{hrw, ranks};
 pub use self::timeouts::timeout_period;

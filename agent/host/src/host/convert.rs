@@ -1,12 +1,15 @@
 //! Converts between the types of the POP core and those of the probe engine.
 
 use watchfire_core::io::{Carried, Report, ReportKind};
-use watchfire_core::ownership::is_path_probe;
+use watchfire_core::ownership::{Symptom, is_path_probe, is_repeated_path_probe};
 use watchfire_core::query::QUERY_FLAG;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{self, Inherited};
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{Reason, Unmeasured, Verdict, Vote};
+
+/// The time after which Linux first repeats a SYN.
+const SYN_RETRANSMISSION_US: u32 = 1_000_000;
 
 /// Returns the initial health state of a check whose origin still shows `carried`, a verdict from
 /// before a reload or restart.
@@ -66,10 +69,19 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
             ask,
             answer,
             outcome,
-            ..
+            phases,
         } if is_path_probe(ask) => {
+            let has_lost_nothing = |reason| {
+                Symptom::of(reason) != Some(Symptom::Silence)
+                    && phases.connect_us < Some(SYN_RETRANSMISSION_US)
+            };
             let answer = match outcome {
                 Outcome::Fail(reason) if reason.is_answer() => Vote::Pass,
+                Outcome::Fail(reason)
+                    if is_repeated_path_probe(ask) && has_lost_nothing(reason) =>
+                {
+                    Vote::Pass
+                }
                 Outcome::NotMeasured(Unmeasured::NetUnreachable | Unmeasured::NetDown) => {
                     Vote::Fail
                 }

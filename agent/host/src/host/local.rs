@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use watchfire_core::io::{Event, Published};
+use watchfire_core::io::{self, Event, Published};
 use watchfire_core::mutations::Mutation;
 use watchfire_core::node::Node;
-use watchfire_core::ownership::{Clearance, PathState, Stretch};
+use watchfire_core::ownership::{Clearance, Failures, PathState, Stretch, Symptom};
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
 use watchfire_table::Storage;
-use watchfire_wire::{CheckId, Reason, Time, Unmeasured, Verdict};
+use watchfire_wire::{CheckId, Reason, Time, Unmeasured, Verdict, Vote};
 
 use super::Host;
 use crate::effect::Effect;
@@ -92,9 +92,14 @@ impl<H: Storage> Host<H> {
                 .is_some_and(|shown| shown.verdict == Verdict::Up)
             && let Some(spec) = self.catalogue().unpack_spec(check)
         {
+            let symptom = if self.node.is_known_to_hang(now, check) {
+                Symptom::Hang
+            } else {
+                Symptom::Silence
+            };
             self.local
                 .checks
-                .on_overruled(now, check, ProbeSettings::of(&spec));
+                .on_overruled(now, check, ProbeSettings::of(&spec), symptom);
         }
     }
 
@@ -108,6 +113,33 @@ impl<H: Storage> Host<H> {
             self.run_local_view(now);
         }
         LocalView::is_own_ask(ask)
+    }
+
+    /// Returns whether the limits per destination allow the probe `ask` of the path. If they do not, the
+    /// core receives an abstention.
+    pub(super) fn admit_path_probe(&mut self, now: Time, check: CheckId, ask: u64) -> bool {
+        let target = self
+            .catalogue()
+            .check_record(check)
+            .map(|record| record.spec().target().ip());
+        let members = self.node.live_member_count();
+        if target.is_none_or(|ip| self.probes.try_acquire_path_probe(now, ip, members)) {
+            self.local.sample_probes += 1;
+            return true;
+        }
+        let kind = io::ReportKind::Opinion {
+            ask,
+            answer: Vote::Silent,
+        };
+        self.node.handle(
+            now,
+            io::Input::Report(io::Report {
+                check,
+                generation: 0,
+                kind,
+            }),
+        );
+        false
     }
 
     /// Flags the address families whose path is dark in the table.
@@ -159,11 +191,10 @@ impl<H: Storage> Host<H> {
                 }
                 Step::First | Step::Probe => Clearance::Granted,
                 Step::Decide(_) if self.is_overloaded(now) => Clearance::Pending,
-                Step::Decide(decision) => match clear_failure(&mut self.node, check, decision) {
-                    // The test runs beside a probe that will time out, and so reveals a stall.
-                    Clearance::Pending
-                        if is_timeout(decision.reason) && now.since(decision.at) < RESULT_SLACK =>
-                    {
+                Step::Decide(decision) => match clear_failure(&mut self.node, now, check, decision)
+                {
+                    // Probes continue beside the test and under packet loss, and one pass ends the check.
+                    Clearance::Pending if decision.failures.is_some_and(Failures::is_timeout) => {
                         Clearance::Granted
                     }
                     clearance => clearance,
@@ -213,10 +244,14 @@ impl<H: Storage> Host<H> {
         let is_overloaded = self.is_overloaded(now);
         let clearance = |decision| match is_overloaded {
             true => Clearance::Pending,
-            false => clear_failure(&mut self.node, check, decision),
+            false => clear_failure(&mut self.node, now, check, decision),
         };
         if let Some(reason) = (self.local.checks).on_result(now, check, outcome, clearance) {
             self.set_local_down(now, check, reason);
+        }
+        if let Some(failures) = self.local.checks.failures(check) {
+            self.node.on_local_failure(now, check, failures);
+            self.process_core_outputs(now);
         }
         self.update_throttling(now, check, false);
     }
@@ -247,13 +282,8 @@ impl<H: Storage> Host<H> {
     }
 }
 
-/// Returns whether packet loss can cause a failure with `reason`.
-const fn is_timeout(reason: Reason) -> bool {
-    !reason.is_answer() && !matches!(reason, Reason::ConnectRefused)
-}
-
 /// Returns whether the path of `node` allows a local Down of `check`.
-fn clear_failure(node: &mut Node, check: CheckId, decision: Decision) -> Clearance {
+fn clear_failure(node: &mut Node, now: Time, check: CheckId, decision: Decision) -> Clearance {
     if node
         .mutations()
         .is_enabled(Mutation::LocalDownWithoutWitness)
@@ -264,9 +294,9 @@ fn clear_failure(node: &mut Node, check: CheckId, decision: Decision) -> Clearan
         .is_some_and(|shown| shown.frozen)
     {
         Clearance::Denied
-    } else if decision.reason.is_answer() {
-        Clearance::Granted
     } else {
-        node.clear_failure(check, decision.at, is_timeout(decision.reason))
+        decision.failures.map_or(Clearance::Granted, |failures| {
+            node.clear_local_down(now, check, failures, decision.at)
+        })
     }
 }

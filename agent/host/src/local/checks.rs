@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use watchfire_core::limits::REPORT_MEMORY;
 use watchfire_core::mutations::{Mutation, Mutations};
-use watchfire_core::ownership::Clearance;
+use watchfire_core::ownership::{Clearance, Failures, Symptom};
 use watchfire_core::rate::TokenBucket;
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::{CheckSpec, Outcome};
@@ -59,9 +59,10 @@ impl ProbeSettings {
 /// The failure on which a deciding probe decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Decision {
-    /// The time from which the deciding probe may start. A test of the path must be no older.
+    /// The time from which the deciding probe may start.
     pub(crate) at: Time,
-    pub(crate) reason: Reason,
+    /// The last probes, unless the origin has answered the last one.
+    pub(crate) failures: Option<Failures>,
 }
 
 /// The next step of a check whose timer has expired.
@@ -80,8 +81,8 @@ pub(crate) enum Step {
 enum State {
     /// The last probe passed, or none has finished. A probe follows only a report of this kind.
     Passing(FailureKind),
-    /// This number of probes has failed.
-    Failing(u8),
+    /// This number of probes has failed, the last ones possibly without a response.
+    Failing(u8, Option<Failures>),
     /// Only the deciding probe is missing.
     Deciding(Decision),
     Down {
@@ -163,6 +164,14 @@ impl LocalChecks {
         self.all.keys().copied().collect()
     }
 
+    /// Returns the probes of `id` that got no response, while the check is on its way to a Down.
+    pub(crate) fn failures(&self, id: CheckId) -> Option<Failures> {
+        match self.all.get(&id)?.state {
+            State::Failing(_, failures) | State::Deciding(Decision { failures, .. }) => failures,
+            _ => None,
+        }
+    }
+
     /// Returns whether `id` has a probe ahead that no report needs to request.
     pub(crate) fn is_active(&self, id: CheckId) -> bool {
         self.all.get(&id).is_some_and(|check| !check.is_idle())
@@ -199,15 +208,21 @@ impl LocalChecks {
     }
 
     /// Records that other members reach the origin of `id`, which has failed `fall` times here.
-    pub(crate) fn on_overruled(&mut self, now: Time, id: CheckId, pace: ProbeSettings) {
+    pub(crate) fn on_overruled(
+        &mut self,
+        now: Time,
+        id: CheckId,
+        pace: ProbeSettings,
+        symptom: Symptom,
+    ) {
         let has_room = self.failing < LOCAL_CHECKS_FAILING;
         self.limited += u64::from(!has_room);
         let Some(mut check) = self.take_or_create(now, id, LOCAL_CHECKS, || Some(pace)) else {
             return;
         };
         if check.is_idle() && has_room {
-            let reason = Reason::ConnectTimeout;
-            check.state = State::Deciding(Decision { at: now, reason });
+            let failures = Some(Failures::extend(None, now, symptom));
+            check.state = State::Deciding(Decision { at: now, failures });
             (check.due, check.measured_at) = (now, now);
         }
         self.insert(id, check);
@@ -286,7 +301,8 @@ impl LocalChecks {
                 if clearance == Clearance::Pending
                     && now.since(decision.at) < LOCAL_CLEARANCE_WAIT =>
             {
-                check.due = now + RETRY / 5;
+                // A reset can fail a probe at once, so the probes need a pause.
+                check.due = (now + RETRY / 5).max(check.measured_at + RETRY);
             }
             _ => check.back_off(now, FailureKind::Connection, BACKOFF_FIRST),
         });
@@ -321,7 +337,12 @@ impl LocalChecks {
                 (check.state, check.due) = (State::Down { passes, reason }, started_at + gap);
             }
             (State::Deciding(decision), Outcome::Fail(reason)) => {
-                let decision = Decision { reason, ..decision };
+                let failures = Symptom::of(reason)
+                    .map(|symptom| Failures::extend(decision.failures, now, symptom));
+                let decision = Decision {
+                    failures,
+                    ..decision
+                };
                 let clearance = clearance(decision);
                 if clearance != Clearance::Granted {
                     check.state = State::Deciding(decision);
@@ -437,15 +458,16 @@ impl LocalCheck {
 
     /// Counts the failure of a probe that ran from `started_at` to `now`, and schedules the next.
     fn record_failure(&mut self, started_at: Time, now: Time, reason: Reason) {
-        let failures = match self.state {
-            State::Failing(failures) => failures + 1,
-            _ => 1,
+        let (count, earlier) = match self.state {
+            State::Failing(count, earlier) => (count + 1, earlier),
+            _ => (1, None),
         };
-        (self.state, self.due) = (State::Failing(failures), now + self.pace.fast);
-        if failures >= self.pace.fall {
+        let failures = Symptom::of(reason).map(|symptom| Failures::extend(earlier, now, symptom));
+        (self.state, self.due) = (State::Failing(count, failures), now + self.pace.fast);
+        if count >= self.pace.fall {
             // The owner needs `fall` probes at the same pace, and then a second opinion.
             let at = now + SPREAD.max(now.since(started_at) + RETRY);
-            (self.state, self.due) = (State::Deciding(Decision { at, reason }), at);
+            (self.state, self.due) = (State::Deciding(Decision { at, failures }), at);
         }
     }
 }

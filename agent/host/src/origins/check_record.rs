@@ -92,7 +92,7 @@ impl CheckRecord {
         &self.checks
     }
 
-    pub(super) const fn spec(&self) -> &PackedCheck {
+    pub(crate) const fn spec(&self) -> &PackedCheck {
         &self.spec
     }
 

@@ -3,5 +3,6 @@
 mod certificates;
 mod deprecated;
 pub(crate) mod overload;
+mod path_budget;
 pub(crate) mod probes;
 pub(crate) mod trigger_quota;

@@ -1,7 +1,7 @@
 //! Translates commands and reports between the POP core and the probe threads.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use watchfire_wire::{CheckId, Time};
 
 use super::certificates::CertificateExpiries;
 use super::overload::OverloadMeter;
+use super::path_budget::PathBudget;
 use super::trigger_quota::TriggerQuotas;
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::addresses::Failovers;
@@ -28,6 +29,7 @@ pub struct Probes {
     multi_address: MultiAddressChecks,
     certificates: CertificateExpiries,
     throttled_destinations: Arc<ThrottledDestinations>,
+    path_budget: PathBudget,
     pub(crate) overload: OverloadMeter,
     pub(crate) trigger_quotas: TriggerQuotas,
 }
@@ -70,6 +72,15 @@ impl Probes {
     #[must_use]
     pub const fn stretch(&self) -> Stretch {
         self.overload.stretch()
+    }
+
+    pub(crate) fn try_acquire_path_probe(&mut self, now: Time, ip: IpAddr, members: usize) -> bool {
+        self.path_budget.try_acquire(
+            now,
+            ip.to_canonical(),
+            self.throttled_destinations.limits(),
+            members,
+        )
     }
 
     /// Sets the addresses to try if the preferred addresses of `check` fail.

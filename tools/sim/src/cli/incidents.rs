@@ -1,5 +1,6 @@
 //! Implements the `incidents` subcommand.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,9 @@ pub(super) struct IncidentsArgs {
     /// Run this incident in place of a generated one; the seed selects the phases of its checks
     #[arg(long, value_enum, conflicts_with = "settings")]
     known: Option<KnownIncident>,
+    /// Start from a healthy site, without origins that are always dead, slow, flapping or flaky
+    #[arg(long)]
+    no_background: bool,
     /// Number of violating seeds to shrink and describe
     #[arg(long, default_value_t = 3)]
     stories: usize,
@@ -39,6 +43,41 @@ pub(super) struct IncidentsArgs {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+}
+
+/// The avoidable failures of several incidents.
+#[derive(Default, serde::Serialize)]
+struct Group {
+    seeds: usize,
+    avoidable_s: Pair,
+    /// The median of the ratios of the incidents that have avoidable failures.
+    median_ratio: Option<f64>,
+    /// The mean of [`Outcome::healthy_probe_ratio`].
+    healthy_probe_ratio: f64,
+}
+
+impl Group {
+    fn new(outcomes: &[&Outcome]) -> Self {
+        let mut totals = Totals::default();
+        outcomes
+            .iter()
+            .for_each(|outcome| totals.add(&outcome.totals));
+        let ratios = outcomes
+            .iter()
+            .map(|outcome| outcome.totals.avoidable_s.ratio());
+        let mut ratios = Vec::from_iter(ratios.filter(|ratio| !ratio.is_nan()));
+        ratios.sort_by(f64::total_cmp);
+        let probes = outcomes
+            .iter()
+            .map(|outcome| outcome.healthy_probe_ratio)
+            .filter(|ratio| *ratio > 0.0);
+        Self {
+            seeds: outcomes.len(),
+            avoidable_s: totals.avoidable_s,
+            median_ratio: ratios.get(ratios.len() / 2).copied(),
+            healthy_probe_ratio: probes.clone().sum::<f64>() / probes.count() as f64,
+        }
+    }
 }
 
 impl IncidentsArgs {
@@ -64,6 +103,7 @@ impl IncidentsArgs {
         let [by_brake, violating] =
             [by_brake, violating].map(|all| Vec::from_iter(all.iter().map(|it| it.0)));
 
+        let groups = self.summarize(&outcomes);
         let mut traced = None;
         let mut stories = Vec::new();
         for &seed in violating.iter().chain(&by_brake).take(self.stories) {
@@ -88,6 +128,7 @@ impl IncidentsArgs {
             let result = json!({
                 "seeds": self.seeds,
                 "totals": totals,
+                "by_kind": groups,
                 "violating_seeds": violating,
                 "seeds_delayed_by_the_brake": by_brake,
                 "stories": stories,
@@ -96,6 +137,7 @@ impl IncidentsArgs {
         } else {
             stories.iter().for_each(|story| println!("{story}\n"));
             print_totals(&totals);
+            print_groups(&groups);
             println!(
                 "Seeds that violate the bound: {} of {} {violating:?}",
                 violating.len(),
@@ -110,10 +152,29 @@ impl IncidentsArgs {
     }
 
     fn incident(&self, seed: u64) -> Incident {
-        (self.known).map_or_else(
-            || Incident::draw(seed, self.settings),
-            |known| known.with_seed(seed),
-        )
+        let mut incident = match self.known {
+            Some(known) => known.with_seed(seed),
+            None if self.no_background => Incident::draw(seed, self.settings),
+            None => Incident::draw(seed, self.settings).with_background(),
+        };
+        if self.no_background {
+            incident.repair_background();
+        }
+        incident
+    }
+
+    /// Groups the `outcomes` by kind of event. An incident counts for each of its kinds.
+    fn summarize(&self, outcomes: &[(u64, Outcome)]) -> BTreeMap<&'static str, Group> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (seed, outcome) in outcomes {
+            for kind in self.incident(*seed).kinds().into_iter().chain(["all"]) {
+                groups.entry(kind).or_default().push(outcome);
+            }
+        }
+        groups
+            .into_iter()
+            .map(|(kind, outcomes)| (kind, Group::new(&outcomes)))
+            .collect()
     }
 
     fn replay_command(&self, seed: u64) -> String {
@@ -123,8 +184,13 @@ impl IncidentsArgs {
         };
         let value = value.expect("no value is skipped");
         format!(
-            "watchfire-sim incidents --{flag} {} --seeds 1 --first-seed {seed} --trace history.txt",
-            value.get_name()
+            "watchfire-sim incidents --{flag} {}{} --seeds 1 --first-seed {seed} --trace history.txt",
+            value.get_name(),
+            if self.no_background {
+                " --no-background"
+            } else {
+                ""
+            }
         )
     }
 }
@@ -165,4 +231,30 @@ fn print_totals(totals: &Totals) {
         "Probes during the incident and recovery",
         totals.incident_probes,
     );
+}
+
+fn print_groups(groups: &BTreeMap<&str, Group>) {
+    println!(
+        "\nEvent                   Seeds  Ratio of sums  Median ratio  Probes of healthy origins"
+    );
+    let format = |ratio: f64| {
+        if ratio.is_nan() {
+            "-".to_owned()
+        } else {
+            format!("{ratio:.3}")
+        }
+    };
+    for (kind, group) in groups {
+        let [sum, median, probes] = [
+            group.avoidable_s.ratio(),
+            group.median_ratio.unwrap_or(f64::NAN),
+            group.healthy_probe_ratio,
+        ]
+        .map(format);
+        println!(
+            "{kind:<22}{:>7}{sum:>15}{median:>14}{probes:>27}",
+            group.seeds
+        );
+    }
+    println!();
 }

@@ -24,6 +24,8 @@ pub(crate) fn broadcast_forged_state(world: &mut World) {
         liar.forge_slots(world.wall_ms(liar.host), &world.catalog.ids);
         let packets = liar.forge_messages(&world.hosts, world.catalog.check_id(0));
         for host in world.running_hosts().collect::<Vec<_>>() {
+            // One of the messages claims that the probes of its sender fail.
+            crate::oracle::reports::record_suspicion(world, host);
             for packet in &packets {
                 send_forged_message(world, &mut liar, host, packet);
             }

@@ -175,6 +175,7 @@ fn copy_to_aligned_buffer(world: &mut World, bytes: &[u8]) -> AlignedVec<16> {
 /// Delivers a report from the probe thread to the agent on `host`.
 pub(crate) fn deliver_probe_report(world: &mut World, host: usize, report: engine::Report) {
     let (check, kind) = (world.catalog.check_index(report.check), &report.kind);
+    crate::oracle::reports::record_result(world, host, kind);
     if !matches!(kind, engine::ReportKind::Opinion { .. }) {
         writes::record_outcome(world, host, check);
     }

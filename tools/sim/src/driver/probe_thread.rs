@@ -161,8 +161,8 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
     let probes = running_probe_thread(&mut world.hosts[host]);
     let target = probes.engine.target(slot).addr;
     if let Some(addresses) = &world.script.addresses {
-        world.script.connections += 1;
         let route = (host, addresses.indices[&target]);
+        world.script.connections[route.1] += 1;
         let (took_us, is_accepted) = addresses.connect(route, world.now_us, &mut world.rng)?;
         let refused = SocketEvent::Failed(During::Connect, ECONNREFUSED);
         return Some((

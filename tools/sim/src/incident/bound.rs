@@ -59,13 +59,16 @@ pub(super) struct Bound {
 }
 
 impl Bound {
-    pub(super) fn new(site: &Site) -> Self {
+    /// Returns the bound of a pool. If an origin `hangs`, its checks end only at their overall timeout.
+    pub(super) fn new(site: &Site, hangs: bool) -> Self {
         let timing = site.timing;
-        let change_us = timing.inter_us + timing.timeout_connect_us + SECOND_US;
+        let hang_us = u64::from(hangs) * timing.converted_timeout_us();
+        let change_us = timing.inter_us + timing.timeout_connect_us.max(hang_us) + SECOND_US;
         Self {
             change_us,
             halt_us: DETECTION_US + FALL * timing.inter_us,
-            episode_us: FALL * (timing.inter_us + timing.connect_limit_us()) + change_us,
+            episode_us: FALL * (timing.inter_us + timing.connect_limit_us().max(hang_us))
+                + change_us,
         }
     }
 

@@ -183,6 +183,35 @@ fn draw_fault(rng: &mut SeededRng, site: &Site, pool: Vec<usize>) -> Fault {
 }
 
 impl Fault {
+    /// Returns the name under which the results of this kind of fault are summed.
+    pub(super) const fn kind(&self) -> &'static str {
+        match self {
+            Self::Origins {
+                reach: Reach::Error,
+                ..
+            } => "origins answer 503",
+            Self::Origins {
+                reach: Reach::Hangs,
+                ..
+            } => "origins hang",
+            Self::Origins {
+                reach: Reach::Refused,
+                ..
+            } => "origins refuse",
+            Self::Origins { .. } => "origins drop packets",
+            Self::PartialRecovery { .. } => "partial recovery",
+            Self::RollingRestart { .. } => "rolling restart",
+            Self::Replace { .. } | Self::MoveEarly { .. } => "new addresses",
+            Self::Blocked { .. } => "blocked servers",
+            Self::Agents { .. } => "halted agents",
+            Self::Gossip { .. } => "lost gossip",
+            Self::Uplink {
+                reach: Reach::Lossy,
+            } => "lossy uplink",
+            Self::Uplink { .. } => "dead uplink",
+        }
+    }
+
     /// Returns whether an incident cannot have both faults, because they act on the same state.
     const fn excludes(&self, other: &Self) -> bool {
         matches!(
@@ -228,6 +257,7 @@ const fn describe(reach: Reach) -> &'static str {
         Reach::Healthy => "work",
         Reach::Lossy => "lose packets",
         Reach::Error => "answer 503",
+        Reach::Hangs => "hang after the handshake",
         Reach::Refused => "refuse connections",
         Reach::Dropped => "drop packets",
     }

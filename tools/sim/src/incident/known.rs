@@ -32,6 +32,10 @@ pub enum KnownIncident {
     Crash,
     /// An agent stops and starts again, while an origin is down.
     AgentRestart,
+    /// While 36 of 120 origins are flaky, another one dies.
+    FlakyNeighbours,
+    /// While 36 of 120 origins are flaky, another one drops the packets of one server.
+    FlakyNeighboursAndBlock,
 }
 
 impl KnownIncident {
@@ -51,11 +55,12 @@ impl KnownIncident {
             Self::PartialRecovery => (1, 9, 9),
             Self::Reunion => (12, 2, 2),
             Self::TenthDown | Self::Crash | Self::AgentRestart => (10, 5, 5),
+            Self::FlakyNeighbours | Self::FlakyNeighboursAndBlock => (60, 2, 2),
         };
         for _ in 0..pools {
             let origin = |index: usize| Origin {
                 network: index % networks,
-                has_host_name: false,
+                ..Origin::default()
             };
             site.add_pool((0..size).map(origin).collect(), false);
         }
@@ -76,6 +81,12 @@ impl KnownIncident {
                 };
                 site.fast_intervals_us = Some((200_000, 10 * SECOND_US));
             }
+            Self::FlakyNeighbours | Self::FlakyNeighboursAndBlock => {
+                for (index, origin) in site.origins.iter_mut().enumerate() {
+                    origin.network = index;
+                    origin.service.is_flaky = index >= 84;
+                }
+            }
             _ => {}
         }
         site
@@ -94,6 +105,16 @@ impl KnownIncident {
         match self {
             Self::Restart => vec![event(0, 1_500, fail(&[0], Reach::Refused))],
             Self::DeadHost => vec![event(0, 60_000, fail(&[0], Reach::Dropped))],
+            Self::FlakyNeighbours => vec![event(20_000, 80_000, fail(&[0], Reach::Dropped))],
+            Self::FlakyNeighboursAndBlock => vec![event(
+                20_000,
+                80_000,
+                Fault::Blocked {
+                    servers: vec![0],
+                    origins: vec![0],
+                    reach: Reach::Dropped,
+                },
+            )],
             Self::BriefError => vec![event(0, 3_400, fail(&[0], Reach::Error))],
             Self::AgentsStart => vec![
                 event(0, 9_000, fail(&[0], Reach::Error)),

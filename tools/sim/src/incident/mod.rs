@@ -5,6 +5,7 @@
 //! server, so failures are measured in seconds of one pool's traffic on one server. A failure is
 //! *avoidable* if the pool had an origin that worked for that server.
 
+mod background;
 mod bound;
 mod event;
 mod haproxy;
@@ -15,6 +16,7 @@ mod shrink;
 mod site;
 mod timeline;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::Serialize;
@@ -32,6 +34,7 @@ use crate::clock::SECOND_US;
 use crate::driver::{self, inputs};
 use crate::trace::History;
 use crate::world::World;
+use crate::world::reach::UNANSWERED;
 
 /// The step in which the proxies advance, and in which the agents write their heartbeats.
 const STEP_US: u64 = 100_000;
@@ -121,6 +124,10 @@ pub struct Outcome {
     pub violations: Vec<Violation>,
     /// The number of checks that the driven proxies started on each server during the incident.
     pub resumed_probes: Vec<u64>,
+    /// Watchfire's avoidable failures that the bound judges, which excludes those of flaky origins.
+    pub judged_s: f64,
+    /// The agents' probes per interval of an origin that never fails, on average over the incident.
+    pub healthy_probe_ratio: f64,
 }
 
 impl Incident {
@@ -131,6 +138,12 @@ impl Incident {
         let site = Site::draw(&mut root.fork(10), settings);
         let events = event::draw_events(&mut root.fork(11), &site);
         Self { seed, site, events }
+    }
+
+    /// Returns the kinds of this incident's events.
+    #[must_use]
+    pub fn kinds(&self) -> BTreeSet<&'static str> {
+        self.events.iter().map(|event| event.fault.kind()).collect()
     }
 
     /// Runs the incident, and writes its events to `trace`.
@@ -156,7 +169,8 @@ impl Incident {
 struct Run<'a> {
     site: &'a Site,
     timeline: Timeline,
-    bound: Bound,
+    /// The bound of each pool.
+    bounds: Vec<Bound>,
     begin_us: u64,
     world: World,
     rng: SeededRng,
@@ -182,7 +196,11 @@ impl<'a> Run<'a> {
                 .map(|index| ProxyServer::new(index, site, &mut rng))
                 .collect(),
             accounts: vec![vec![Account::default(); site.pools.len()]; site.servers],
-            bound: Bound::new(site),
+            bounds: site
+                .pools
+                .iter()
+                .map(|pool| Bound::new(site, timeline.has_hang(&pool.origins)))
+                .collect(),
             braked_us: None,
             outcome: Outcome::default(),
             site,
@@ -197,15 +215,32 @@ impl<'a> Run<'a> {
         self.take_probes();
         self.run_until(self.begin_us - STEP_US);
         self.outcome.totals.steady_probes = self.take_probes();
+        let episode_us = self
+            .bounds
+            .iter()
+            .map(|bound| bound.episode_us)
+            .max()
+            .unwrap_or(0);
         // A recovery can take one more reaction of a restarted agent.
-        let end_us =
-            self.timeline.end_us + 2 * self.bound.episode_us + self.site.agent_interval_us();
+        let end_us = self.timeline.end_us + 2 * episode_us + self.site.agent_interval_us();
         self.run_until(end_us);
+        let addresses = &self.timeline.addresses;
+        let healthy = (0..addresses.outages.len()).step_by(2).filter(|&index| {
+            addresses.outages[index].is_empty() && !addresses.services[index].is_flaky
+        });
+        let probes: u64 = healthy
+            .clone()
+            .map(|index| self.world.script.connections[index])
+            .sum();
+        let scheduled =
+            healthy.count() as u64 * (end_us - self.begin_us) / self.site.agent_interval_us();
+        self.outcome.healthy_probe_ratio = probes as f64 / scheduled.max(1) as f64;
         self.outcome.resumed_probes = self.servers.iter().map(|it| it.probes[DRIVEN]).collect();
         self.outcome.totals.incident_probes = self.take_probes();
         for server in 0..self.site.servers {
             for pool in 0..self.site.pools.len() {
-                let excess = self.accounts[server][pool].close(end_us, self.bound, &self.timeline);
+                let excess =
+                    self.accounts[server][pool].close(end_us, self.bounds[pool], &self.timeline);
                 self.record_excess(server, pool, excess);
             }
         }
@@ -216,7 +251,12 @@ impl<'a> Run<'a> {
     fn take_probes(&mut self) -> Pair {
         let mut pair = Pair::default();
         pair.add(
-            std::mem::take(&mut self.world.script.connections) as f64,
+            self.world
+                .script
+                .connections
+                .iter_mut()
+                .map(std::mem::take)
+                .sum::<u64>() as f64,
             0.0,
         );
         for server in &mut self.servers {
@@ -271,8 +311,16 @@ impl<'a> Run<'a> {
         let (now_us, origins) = (self.world.now_us, self.site.pools[pool].origins.clone());
         let states = &self.servers[server].origins[origins.clone()];
         let account = &mut self.accounts[server][pool];
-        let working = states.iter().filter(|it| it.reach.works()).count();
-        let changed = changed.iter().filter(|origin| origins.contains(origin));
+        // Chance decides whether a flaky origin is up in a proxy, so the bound covers the pool's others.
+        let is_judged = |origin: usize| !self.site.origins[origin].service.is_flaky;
+        let working = origins
+            .clone()
+            .zip(states)
+            .filter(|(origin, state)| is_judged(*origin) && state.reach.works())
+            .count();
+        let changed = changed
+            .iter()
+            .filter(|origin| origins.contains(origin) && is_judged(**origin));
         let mut opened = None;
         if changed.clone().count() > 0 {
             let failed = changed
@@ -280,32 +328,52 @@ impl<'a> Run<'a> {
                 .filter(|&&it| !states[it - origins.start].reach.works());
             // The affected traffic is the share of the changed origins among the working ones.
             let share = changed.count() as f64 / (working + failed.count()) as f64;
-            opened = account.record_change(now_us, share, self.bound, &self.timeline);
+            opened = account.record_change(now_us, share, self.bounds[pool], &self.timeline);
         }
-        let (mut used, mut failing) = ([0_u8; 4], [0_u8; 4]);
+        // For each proxy, the numbers of the origins that it uses and of the failing ones.
+        let mut all = [(0.0, 0.0); 4];
+        let mut judged = all;
         for (origin, state) in origins.clone().zip(states) {
-            let fails = self
+            let failing = match self
                 .timeline
-                .request_fails(server, origin, now_us, state.reach);
+                .request_fails(server, origin, now_us, state.reach)
+            {
+                true => 1.0,
+                false if is_judged(origin) => 0.0,
+                false => UNANSWERED,
+            };
             for (proxy, checked) in state.proxies.iter().enumerate() {
-                used[proxy] += u8::from(checked.is_up());
-                failing[proxy] += u8::from(checked.is_up() && fails);
-                account.marked_down[proxy] |=
-                    u16::from(!checked.is_up()) << (origin - origins.start);
+                let used = f64::from(checked.is_up());
+                let add = |sums: &mut (f64, f64)| *sums = (sums.0 + used, sums.1 + used * failing);
+                add(&mut all[proxy]);
+                if is_judged(origin) {
+                    add(&mut judged[proxy]);
+                    account.marked_down[proxy] |=
+                        u16::from(!checked.is_up()) << (origin - origins.start);
+                }
             }
         }
         let step_s = STEP_US as f64 / SECOND_US as f64;
-        let failed_s: [f64; 4] = std::array::from_fn(|proxy| match used[proxy] {
-            0 => step_s,
-            count => step_s * f64::from(failing[proxy]) / f64::from(count),
-        });
-        let avoidable_s = if working > 0 { failed_s } else { [0.0; 4] };
+        let to_seconds = |(used, failing): (f64, f64)| {
+            if used > 0.0 {
+                step_s * failing / used
+            } else {
+                step_s
+            }
+        };
+        let failed_s = all.map(to_seconds);
+        let [avoidable_s, judged_s] = if working > 0 {
+            [failed_s, judged.map(to_seconds)]
+        } else {
+            [[0.0; 4]; 2]
+        };
         let totals = &mut self.outcome.totals;
         totals.failed_s.add(failed_s[DRIVEN], failed_s[CONTROL]);
         totals
             .avoidable_s
             .add(avoidable_s[DRIVEN], avoidable_s[CONTROL]);
-        let ended = account.record_step(now_us, avoidable_s, self.bound, &self.timeline);
+        self.outcome.judged_s += judged_s[DRIVEN];
+        let ended = account.record_step(now_us, judged_s, self.bounds[pool], &self.timeline);
         self.record_excess(server, pool, opened);
         self.record_excess(server, pool, ended);
     }
@@ -339,6 +407,10 @@ impl<'a> Run<'a> {
 impl fmt::Display for Incident {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.site)?;
+        self.site
+            .describe_background()
+            .iter()
+            .try_for_each(|line| write!(f, "\n{line}"))?;
         self.events
             .iter()
             .try_for_each(|event| write!(f, "\n{event}"))

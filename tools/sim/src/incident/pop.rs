@@ -50,6 +50,7 @@ pub(super) fn start_pop(
         };
         (origin_name(site, origin), Arc::new(spec))
     }));
+    world.script.connections = vec![0; options.checks];
     world.script.addresses = Some(timeline.addresses.clone());
     world.script.origins = Some(configured_origins(site, |_| false));
     world.script.configure = Some(Box::new(move |config| {
@@ -106,8 +107,13 @@ fn configured_origins(site: &Site, has_moved: impl Fn(usize) -> bool) -> Origins
             let address = site.address(origin, has_moved(origin));
             origins.alternates.insert(id, Arc::from([address]));
         }
-        if site.pools[site.pool_of(origin)].has_quota {
+        let pool = &site.pools[site.pool_of(origin)];
+        if pool.has_quota {
             origins.tenants.insert(id, LIMITED_TENANT.into());
+        } else if pool.tenant > 0 {
+            origins
+                .tenants
+                .insert(id, format!("tenant-{}", pool.tenant).into());
         }
         origins.names.insert(origin_name(site, origin), id.into());
         origins.checks.insert(id, Arc::new(spec));

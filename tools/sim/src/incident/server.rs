@@ -5,6 +5,7 @@ use watchfire_haproxy::sync::model::{Change, ModelledServer, ModelledSync};
 use watchfire_table::{AddressMatch, HeapReader, Server};
 use watchfire_testkit::SeededRng;
 
+use super::background::Defect;
 use super::haproxy::CheckedServer;
 use super::site::Site;
 use super::timeline::Timeline;
@@ -63,6 +64,12 @@ impl ProxyServer {
                 site.address(origin, false),
             ));
             state.address = 2 * origin;
+            if let Some(Defect::Dead(_)) = site.origins[origin].defect {
+                state
+                    .proxies
+                    .iter_mut()
+                    .for_each(|proxy| proxy.set_health(false));
+            }
         }
         Self {
             index,
@@ -137,21 +144,23 @@ impl ProxyServer {
         let now_us = world.now_us;
         let is_due = now_us % COUNTER_POLL_INTERVAL.as_micros() as u64 == self.report_phase_us;
         let mut reports = [Vec::new(), Vec::new()];
-        for (state, listed) in self.origins.iter_mut().zip(&self.listed) {
-            if state.reach.works() || !state.proxies[DRIVEN].is_up() {
+        for ((state, listed), origin) in
+            self.origins.iter_mut().zip(&self.listed).zip(&site.origins)
+        {
+            if state.reach.works() && !origin.service.is_flaky || !state.proxies[DRIVEN].is_up() {
                 state.failing_since_us = None;
                 continue;
             }
-            // HAProxy counts a dropped connection only after its timeout.
-            let delay_us =
-                u64::from(state.reach == Reach::Dropped) * site.timing.timeout_connect_us;
+            // HAProxy counts a dropped connection or an unanswered request only after a timeout.
+            let delay_us = u64::from(!matches!(state.reach, Reach::Error | Reach::Refused))
+                * site.timing.timeout_connect_us;
             if *state.failing_since_us.get_or_insert(now_us) + delay_us < now_us
                 && is_due
                 && let Some(found) = table.match_server(&listed.describe(), now_ns)
                 && found.address != AddressMatch::Other
             {
                 let name = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
-                reports[usize::from(state.reach != Reach::Error)].push(name);
+                reports[usize::from(state.reach >= Reach::Refused)].push(name);
             }
         }
         let [responses, connections] = reports;

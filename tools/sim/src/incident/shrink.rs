@@ -62,6 +62,7 @@ impl Incident {
                 .iter_mut()
                 .for_each(|pool| pool.has_quota = false)
         });
+        add(&Self::repair_background);
         add(&|it| it.keep_servers(it.site.servers.div_ceil(2)));
         add(&|it| it.keep_pools(|pool| pool == violation.pool || pool % 2 == 1));
         add(&|it| it.keep_pools(|pool| pool == violation.pool));

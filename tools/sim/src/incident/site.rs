@@ -8,7 +8,9 @@ use std::time::Duration;
 use watchfire_probe_core::{CheckDraft, CheckSpec, HostName};
 use watchfire_testkit::SeededRng;
 
+use super::background::Defect;
 use crate::clock::SECOND_US;
+use crate::world::reach::Service;
 
 /// The numbers of passes and failures that change a server's state, as in HAProxy and Watchfire.
 pub(super) const RISE: u64 = 2;
@@ -57,11 +59,13 @@ pub enum Settings {
 }
 
 /// One origin, which is a server of an HAProxy backend.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Origin {
     pub(super) network: usize,
     /// Whether the origin has a host name, with `addresses = "each"`.
     pub(super) has_host_name: bool,
+    pub(super) service: Service,
+    pub(super) defect: Option<Defect>,
 }
 
 /// An HAProxy backend, which receives the same traffic on every server.
@@ -70,6 +74,8 @@ pub(super) struct Pool {
     pub(super) origins: Range<usize>,
     /// Whether the pool's tenant has a quota that leaves few early probes.
     pub(super) has_quota: bool,
+    /// The number of the tenant of a pool without a quota, or 0 for the operator.
+    pub(super) tenant: u64,
 }
 
 /// The servers of a POP, and the origins behind them.
@@ -118,6 +124,7 @@ impl Site {
             let origins = (0..size).map(|_| Origin {
                 network: home.unwrap_or_else(|| rng.index(networks)),
                 has_host_name,
+                ..Origin::default()
             });
             site.add_pool(origins.collect(), has_quota);
         }
@@ -147,7 +154,11 @@ impl Site {
         let first = self.origins.len();
         self.origins.extend(origins);
         let origins = first..self.origins.len();
-        self.pools.push(Pool { origins, has_quota });
+        self.pools.push(Pool {
+            origins,
+            has_quota,
+            tenant: 0,
+        });
     }
 
     pub(super) fn pool_of(&self, origin: usize) -> usize {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::Incident;
+use super::background::Defect;
 use super::event::{Cut, Fault, Halt};
 use crate::action::Action;
 use crate::clock::SECOND_US;
@@ -58,6 +59,24 @@ impl Timeline {
             let during_us = begin_us + event.start_us..begin_us + event.end_us;
             timeline.end_us = timeline.end_us.max(during_us.end);
             timeline.add_fault(&event.fault, during_us, site.servers);
+        }
+        for (index, origin) in site.origins.iter().enumerate() {
+            timeline.addresses.services.extend([origin.service; 2]);
+            match origin.defect {
+                None => {}
+                Some(Defect::Dead(reach)) => timeline.fail(&[index], u32::MAX, 0..u64::MAX, reach),
+                Some(Defect::Flapping(reach, for_us)) => {
+                    let first_us = begin_us + index as u64 * 7 * SECOND_US % for_us;
+                    for from_us in (first_us..timeline.end_us).step_by(2 * for_us as usize) {
+                        timeline.fail(
+                            &[index],
+                            u32::MAX,
+                            from_us..timeline.end_us.min(from_us + for_us),
+                            reach,
+                        );
+                    }
+                }
+            }
         }
         timeline.steps.sort_by_key(|(at_us, _)| *at_us);
         timeline.steps.reverse();
@@ -180,6 +199,15 @@ impl Timeline {
             .push((at_us + ORIGINS_FILE_DELAY_US, Step::ReloadOrigins));
     }
 
+    /// Returns whether one of `origins` ever hangs after the handshake.
+    pub(super) fn has_hang(&self, origins: &Range<usize>) -> bool {
+        let outages = &self.addresses.outages[2 * origins.start..2 * origins.end];
+        outages
+            .iter()
+            .flatten()
+            .any(|outage| outage.reach == Reach::Hangs)
+    }
+
     /// Returns the index of the address that the proxies use for `origin` at `at_us`.
     pub(super) fn address_in_use(&self, origin: usize, at_us: u64) -> usize {
         2 * origin + usize::from(self.moved_us[origin] <= at_us)
@@ -200,7 +228,7 @@ impl Timeline {
     ) -> bool {
         let attempts_s: &[u64] = match reach {
             Reach::Healthy | Reach::Lossy => return false,
-            Reach::Error => &[],
+            Reach::Error | Reach::Hangs => &[],
             Reach::Refused => &REFUSED_ATTEMPTS_S,
             Reach::Dropped => &DROPPED_ATTEMPTS_S,
         };

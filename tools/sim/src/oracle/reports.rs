@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 
 use watchfire_core::io::{BrakeReleaseReason, Event};
+use watchfire_probe_core::Outcome;
+use watchfire_probe_core::engine::ReportKind;
 use watchfire_wire::message::reports::PROTOCOL_REPORTS;
 use watchfire_wire::{Verdict, frame};
 
@@ -35,6 +37,9 @@ const REPORT_DATAGRAMS: f64 = 20.0;
 const PATH_PROBES: f64 = 52.0;
 const PATH_PROBES_PER_S: f64 = PATH_PROBES / 3.0 + 2.0;
 
+/// The time beyond two timeouts for which a result without a response justifies probes of the path.
+const PATH_CAUSE_US: u64 = 10_000_000;
+
 /// The state needed to check the limits on the probes and gossip that proxies' failure reports
 /// cause.
 #[derive(Debug, Default)]
@@ -43,6 +48,8 @@ pub(crate) struct ReportMemory {
     processes: BTreeMap<(usize, u32), Process>,
     /// For each check, the time of the first failure report since its origin's health last changed.
     first_report_us: BTreeMap<u32, u64>,
+    /// For each host, the time of its last result that could be due to its path.
+    suspicion_us: BTreeMap<usize, u64>,
 }
 
 /// The rate limit state against which one agent process is checked. All times are readings of that
@@ -114,9 +121,52 @@ pub(crate) fn check_early_probe(world: &mut World, host: usize, check: u32) {
     }
 }
 
-/// Checks the rate limit when `host` probes `check` to test its path.
+/// Records the result of one of the probes of `host`.
+pub(crate) fn record_result(world: &mut World, host: usize, result: &ReportKind) {
+    let is_response = match *result {
+        ReportKind::Measured { reason, .. }
+        | ReportKind::Opinion {
+            outcome: Outcome::Fail(reason),
+            ..
+        } => reason.is_answer(),
+        ReportKind::Opinion { outcome, .. } => outcome == Outcome::Pass,
+        ReportKind::Unmeasured { .. } => false,
+        ReportKind::Certificate { .. } => true,
+    };
+    if !is_response {
+        record_suspicion(world, host);
+    }
+}
+
+/// Records that `host` has a cause to test its path.
+pub(crate) fn record_suspicion(world: &mut World, host: usize) {
+    world
+        .oracles
+        .reports
+        .suspicion_us
+        .insert(host, world.now_us);
+}
+
+/// Checks the cause and the rate limit when `host` probes `check` to test its path.
 pub(crate) fn check_path_probe(world: &mut World, host: usize, check: u32) {
     world.measures.control_probes += 1;
+    let is_recent = |at_us: &u64| {
+        world.now_us
+            <= world.hosts[host].stalled_until_us.max(*at_us)
+                + PATH_CAUSE_US
+                + 2 * world.options.timeout_us()
+    };
+    if !world
+        .oracles
+        .reports
+        .suspicion_us
+        .get(&host)
+        .is_some_and(is_recent)
+    {
+        world.record_violation(Some(host), "budget", || {
+            "tests its path, although all recent probes got a response".to_owned()
+        });
+    }
     let (now_us, family) = (
         world.monotonic_time(host).0,
         usize::from(world.catalog.engine_specs[check as usize].target.is_ipv6()),

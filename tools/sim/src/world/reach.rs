@@ -11,8 +11,11 @@ use crate::clock::SECOND_US;
 /// The fraction of the packets that a lossy path drops in each direction.
 const LOSS: f64 = 0.3;
 
-/// The round-trip time to an origin, in microseconds.
-const ROUND_TRIP_US: u64 = 2_000;
+/// The fraction of the requests that a flaky origin leaves unanswered.
+pub(crate) const UNANSWERED: f64 = 0.5;
+
+/// The duration of an unanswered request, which exceeds every timeout, in microseconds.
+const HANG_US: u64 = 100 * SECOND_US;
 
 /// The times at which Linux sends the SYN of a connection, in seconds.
 const SYN_TIMES_S: [u64; 5] = [0, 1, 3, 7, 15];
@@ -26,6 +29,8 @@ pub(crate) enum Reach {
     Healthy,
     Lossy,
     Error,
+    /// The origin accepts connections, and answers no request.
+    Hangs,
     Refused,
     Dropped,
 }
@@ -46,11 +51,30 @@ pub(crate) struct Outage {
     pub(crate) reach: Reach,
 }
 
+/// The permanent behaviour of an address, with times in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Service {
+    pub(crate) round_trip_us: u64,
+    pub(crate) processing_us: u64,
+    pub(crate) is_flaky: bool,
+}
+
+impl Default for Service {
+    fn default() -> Self {
+        Self {
+            round_trip_us: 2_000,
+            processing_us: 0,
+            is_flaky: false,
+        }
+    }
+}
+
 /// The outages of all addresses, which have the indices of their checks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reachability {
     pub(crate) indices: HashMap<SocketAddr, usize>,
     pub(crate) outages: Vec<Vec<Outage>>,
+    pub(crate) services: Vec<Service>,
 }
 
 impl Reachability {
@@ -73,7 +97,10 @@ impl Reachability {
             match self.reach(host, address, at_us + after_us) {
                 Reach::Dropped => None,
                 Reach::Lossy if loses_round_trip(rng) => None,
-                reach => Some((after_us + ROUND_TRIP_US, reach != Reach::Refused)),
+                reach => Some((
+                    after_us + self.services[address].round_trip_us,
+                    reach != Reach::Refused,
+                )),
             }
         })
     }
@@ -86,11 +113,17 @@ impl Reachability {
         rng: &mut SeededRng,
     ) -> (u64, bool) {
         let reach = self.reach(host, address, at_us);
+        let service = self.services[address];
+        if reach == Reach::Hangs || service.is_flaky && rng.chance(UNANSWERED) {
+            return (HANG_US, false);
+        }
         let mut retransmissions = 0;
         while reach == Reach::Lossy && retransmissions < 8 && loses_round_trip(rng) {
             retransmissions += 1;
         }
-        let took_us = RETRANSMISSION_US * ((1 << retransmissions) - 1) + ROUND_TRIP_US;
+        let took_us = RETRANSMISSION_US * ((1 << retransmissions) - 1)
+            + service.round_trip_us
+            + service.processing_us;
         (took_us, reach != Reach::Error)
     }
 }

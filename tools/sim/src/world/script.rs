@@ -33,8 +33,8 @@ pub(crate) struct Script {
     pub(crate) origins: Option<Origins>,
     /// The fate of HTTP probes, in place of the world's origins.
     pub(crate) addresses: Option<Reachability>,
-    /// The number of probes of those addresses.
-    pub(crate) connections: u64,
+    /// The number of probes of each of those addresses.
+    pub(crate) connections: Vec<u64>,
 }
 
 /// Records `effect` of the agent on `host`, and applies the script's faults to it. Returns `false`

@@ -62,3 +62,24 @@ fn the_failures_of_an_isolated_member_do_not_count_after_its_return() {
         assert_eq!(outcome.violations, [], "{seed}");
     }
 }
+
+#[test]
+fn flaky_origins_neither_delay_a_down_nor_cause_probes_of_healthy_ones() {
+    for (known, servers) in [
+        (KnownIncident::FlakyNeighbours, 4.0),
+        (KnownIncident::FlakyNeighboursAndBlock, 1.0),
+    ] {
+        for (seed, outcome) in (1..).zip(outcomes(known)) {
+            let mut healthy = known.with_seed(seed);
+            healthy.repair_background();
+            let (without, _) = healthy.run(History::default());
+            // The origin has half of its pool's traffic, and the interval is 2 s.
+            let delay_s = (outcome.judged_s - without.judged_s) * 2.0 / servers;
+            assert!(delay_s <= 2.0, "{known:?}, seed {seed}: {delay_s}");
+            assert!(
+                outcome.healthy_probe_ratio <= 1.05,
+                "{known:?}: {outcome:?}"
+            );
+        }
+    }
+}

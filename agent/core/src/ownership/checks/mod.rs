@@ -256,6 +256,7 @@ impl Checks {
             self.unpublished += 1;
         }
         check.published = what;
+        check.was_down |= check.is_down();
         check.was_up |= what.is_some_and(|what| what.verdict == Verdict::Up);
         true
     }

@@ -34,8 +34,9 @@ pub struct Check {
     pub(crate) generation: u32,
     /// Whether this agent instance has ever measured the check.
     pub(crate) measured_before: bool,
-    /// Whether the published verdict has ever been Up.
+    /// Whether the published verdict has ever been Up, and Down.
     pub(crate) was_up: bool,
+    pub(crate) was_down: bool,
     /// Whether the table's verdict is current. See [`Output::Current`](crate::io::Output::Current).
     pub(crate) is_current: bool,
     /// The verdict that was last published to the table.
@@ -118,6 +119,8 @@ pub(crate) struct RareState {
     /// The author and sequence number of a winning slot that contradicts the table's verdict, and
     /// that may date from a partition.
     pub(crate) disputed: Option<(NodeId, u64)>,
+    /// The time at which the origin was found to hang on a working path.
+    pub(crate) hung_at: Option<Time>,
 }
 
 impl RareState {
@@ -133,6 +136,7 @@ impl RareState {
         abandoned_at: None,
         ownerless_at: None,
         disputed: None,
+        hung_at: None,
     };
 }
 
@@ -287,6 +291,7 @@ impl Check {
             generation: 0,
             measured_before: false,
             was_up: false,
+            was_down: false,
             is_current: true,
             published: None,
             rare: None,

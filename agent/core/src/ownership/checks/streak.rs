@@ -2,9 +2,11 @@
 
 use core::time::Duration;
 
-use watchfire_wire::{Cause, Reason, Time};
+use watchfire_wire::{Cause, Time, Verdict};
 
 use super::{Check, Checks};
+use crate::limits::PATH_UNRELIABLE_FOR;
+use crate::ownership::failure::{Failures, Symptom};
 
 /// The minimum number of probes that can show that this node's network works.
 const REACHING_PROBES: u64 = 3;
@@ -12,11 +14,9 @@ const REACHING_PROBES: u64 = 3;
 /// Consecutive probes that failed without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Streak {
-    /// The start and the end of the first failed probe.
+    /// The start of the first failed probe.
     pub(crate) started_at: Time,
-    pub(crate) failed_at: Time,
-    /// The number of failures. The probe threads do not report all, so it may be too low.
-    pub(crate) failures: u8,
+    pub(crate) failures: Failures,
     /// The time since which the Down has waited for a test of the path.
     pub(crate) deferred_at: Option<Time>,
     /// Whether the brake has held the failure for its maximum time, and no longer applies to it.
@@ -31,20 +31,36 @@ impl Streak {
         cause: Cause,
         took: Duration,
     ) -> Option<Self> {
-        if cause == Reason::Silent.cause() || cause.reason().is_some_and(Reason::is_answer) {
-            return None;
-        }
-        let streak = last.unwrap_or(Self {
+        let symptom = cause.reason().map_or(Some(Symptom::Silence), Symptom::of)?;
+        let failures = Failures::extend(last.map(|streak| streak.failures), now, symptom);
+        let first = Self {
             started_at: now - took,
-            failed_at: now,
-            failures: 0,
+            failures,
             deferred_at: None,
             is_accepted: false,
-        });
+        };
         Some(Self {
-            failures: streak.failures.saturating_add(1),
-            ..streak
+            failures,
+            ..last.unwrap_or(first)
         })
+    }
+}
+
+impl Check {
+    /// Returns whether the origin has been Up, possibly before a restart or under an earlier check.
+    pub(crate) fn has_passed(&self) -> bool {
+        self.was_up
+            || self
+                .rare_state()
+                .carried
+                .is_some_and(|carried| carried.verdict == Verdict::Up)
+    }
+
+    /// Returns whether the origin has recently left requests unanswered while the path worked.
+    pub(crate) fn is_known_to_hang(&self, now: Time) -> bool {
+        self.rare_state()
+            .hung_at
+            .is_some_and(|at| now.since(at) < PATH_UNRELIABLE_FOR)
     }
 }
 

@@ -42,7 +42,7 @@ impl Ownership {
         self.assignments.unscheduled_probes
     }
 
-    pub(super) fn find_check(&self, id: CheckId) -> Option<&Check> {
+    pub(crate) fn find_check(&self, id: CheckId) -> Option<&Check> {
         Some(&self.checks[self.checks.index_of(id)?])
     }
 }

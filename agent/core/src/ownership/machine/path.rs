@@ -1,17 +1,20 @@
 //! Applies the state of the path to pending Down verdicts, the brake and the blind state.
 
+use core::time::Duration;
+
 use watchfire_wire::message::evidence::PathEvidence;
 use watchfire_wire::message::replica::FailureShare;
-use watchfire_wire::{CheckId, NodeId, Time};
+use watchfire_wire::{Cause, CheckId, NodeId, Reason, Time, Verdict};
 
 use super::Ownership;
 use super::reconcile::Reconciler;
 use crate::io::{BrakeReleaseReason, Event};
-use crate::limits::{BRIEF_HOLD, FAILURES_PER_LOST_PROBE, UNCONFIRMED_WAIT};
+use crate::limits::{BRIEF_HOLD, PATH_LOCAL_WAIT, UNCONFIRMED_WAIT};
 use crate::mutations::Mutation;
 use crate::ownership::checks::{Backoff, Check, CheckIx, Streak};
 use crate::ownership::context::Ctx;
-use crate::ownership::path::{PathState, family_of};
+use crate::ownership::failure::{Failures, Symptom};
+use crate::ownership::path::{Obstacle, PathState, family_of};
 use crate::ownership::placement::assignments::Assignments;
 use crate::ownership::timeouts::timeout_excess;
 
@@ -19,9 +22,9 @@ use crate::ownership::timeouts::timeout_excess;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Clearance {
-    /// A test since the failure has found no fault in the path.
+    /// Probes since the failure have found no fault in the path.
     Granted,
-    /// A test is needed, and has been requested.
+    /// A test has been requested, or packet loss requires further failures.
     Pending,
     /// The path is silent, loses packets or has stalled.
     Denied,
@@ -54,24 +57,39 @@ impl Ownership {
         }
     }
 
-    /// Decides whether the path allows a local Down of `check`, whose failure ended at `since`.
-    pub(crate) fn clear_failure(
+    /// See [`Node::clear_local_down`](crate::node::Node::clear_local_down).
+    pub(crate) fn clear_local_down(
         &mut self,
+        now: Time,
         check: CheckId,
-        since: Time,
-        is_timeout: bool,
+        failures: Failures,
+        due_at: Time,
     ) -> Clearance {
-        let family = self
-            .find_check(check)
-            .map_or(0, |check| family_of(check.meta.network));
-        let state = self.paths.states[family];
-        match state {
-            PathState::Dead { .. } | PathState::Lossy { is_heavy: true, .. } => Clearance::Denied,
-            PathState::Lossy { .. } if is_timeout => Clearance::Denied,
-            _ if !self.paths.require_test(family, since, is_timeout) => Clearance::Pending,
+        let Some(ix) = self.checks.index_of(check) else {
+            return Clearance::Denied;
+        };
+        let check = &mut self.checks[ix];
+        match self
+            .paths
+            .find_obstacle(now, check, failures, due_at + PATH_LOCAL_WAIT)
+        {
+            Some(Obstacle::Outage) => Clearance::Denied,
+            Some(Obstacle::Loss | Obstacle::Untested) => Clearance::Pending,
             // No vote backs a local Down, so an unknown path is not enough.
-            _ if self.paths.is_silent(family) => Clearance::Denied,
-            _ => Clearance::Granted,
+            None if self.paths.is_silent(family_of(check.meta.network)) => Clearance::Denied,
+            None => Clearance::Granted,
+        }
+    }
+
+    pub(crate) fn on_local_failure(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        check: CheckId,
+        failures: Failures,
+    ) {
+        if let Some(ix) = self.checks.index_of(check) {
+            self.paths
+                .listen(ctx, &self.checks, &self.checks[ix], failures);
         }
     }
 
@@ -217,11 +235,48 @@ impl Ownership {
 }
 
 impl Reconciler<'_, '_> {
+    /// Records a scheduled probe of the check at `ix`, and prepares the evidence that a Down would need.
+    pub(super) fn update_streak(
+        &mut self,
+        ix: CheckIx,
+        verdict: Verdict,
+        cause: Cause,
+        took: Duration,
+    ) {
+        let now = self.ctx.now;
+        let Some(probing) = self.checks[ix].probing_mut() else {
+            return;
+        };
+        let streak = Streak::after_probe(probing.streak, now, cause, took);
+        let was_failing = core::mem::replace(&mut probing.streak, streak).is_some();
+        let check = &self.checks[ix];
+        let family = family_of(check.meta.network);
+        if let Some(reason) = cause.reason().filter(|reason| *reason != Reason::Silent) {
+            self.paths
+                .record_result(self.ctx, check, now - took, Symptom::of(reason));
+        }
+        match streak.map(|streak| streak.failures) {
+            None if was_failing => self.paths.on_recovery(family),
+            Some(failures) if !check.is_down() && verdict != Verdict::Down => {
+                self.paths.listen(self.ctx, self.checks, check, failures);
+                if !was_failing {
+                    Assignments::request_next_result(self.ctx, &mut self.checks[ix]);
+                } else if failures.symptom != Symptom::Hang
+                    && !self.paths.needs_no_test(now, check, failures)
+                {
+                    // The test must end in time for the Down. That of a hang is short, and runs beside the vote.
+                    self.paths.request_test(family, failures.needs_repeats());
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Decides whether the path allows the check at `ix` to become Down, and engages the brake or
     /// schedules the next evaluation if it does not.
     pub(super) fn clear_down(&mut self, ix: CheckIx) -> Clearance {
         let (now, config, check) = (self.ctx.now, &self.ctx.config.brake, &mut self.checks[ix]);
-        let (family, is_timeout) = (family_of(check.meta.network), !check.has_definite_failure());
+        let family = family_of(check.meta.network);
         let is_stuck = self.brake.since[family].is_some()
             && (self.ctx.config.mutations).is_enabled(Mutation::BrakeNeverLetsGo);
         let wait = UNCONFIRMED_WAIT + 2 * timeout_excess(check.meta.timeout);
@@ -232,29 +287,26 @@ impl Reconciler<'_, '_> {
         else {
             return Clearance::Granted;
         };
-        let state = self.paths.states[family];
-        match state {
-            _ if state.is_cut_off() => self.on_overruled(ix, 1),
-            _ if !config.enabled => return Clearance::Granted,
-            _ if state.is_holding() || is_stuck => {
+        if self.paths.states[family].is_cut_off() {
+            self.on_overruled(ix, 1);
+            return Clearance::Denied;
+        }
+        let obstacle = match streak.failures {
+            _ if !config.enabled => None,
+            _ if is_stuck => Some(Obstacle::Outage),
+            failures => {
+                self.paths
+                    .find_obstacle(now, check, failures, failures.since + config.hold)
+            }
+        };
+        match obstacle {
+            None => return Clearance::Granted,
+            Some(Obstacle::Outage) => {
                 self.engage_brake(family);
                 self.announce_held_failure(ix);
             }
-            PathState::Lossy { lost, .. }
-                if is_timeout
-                    && streak.failures < FAILURES_PER_LOST_PROBE * (lost + 1)
-                    && now.since(streak.failed_at) < config.hold =>
-            {
-                self.paths.request_test(family, true);
-                Assignments::request_next_result(self.ctx, check);
-            }
-            _ if self
-                .paths
-                .require_test(family, streak.failed_at, is_timeout) =>
-            {
-                return Clearance::Granted;
-            }
-            _ => {
+            Some(Obstacle::Loss) => Assignments::request_next_result(self.ctx, check),
+            Some(Obstacle::Untested) => {
                 let deferred_at = streak.deferred_at.unwrap_or(now);
                 let limits = [deferred_at + BRIEF_HOLD, deferred_at + wait];
                 if let Some(probing) = check.probing_mut() {

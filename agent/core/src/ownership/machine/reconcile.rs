@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use watchfire_wire::message::replica::Value;
-use watchfire_wire::{Cause, CheckId, Reason, Time, Unmeasured, Verdict};
+use watchfire_wire::{Cause, CheckId, Time, Unmeasured, Verdict};
 
 use super::Clearance;
 use super::timers::Timers;
@@ -12,9 +12,7 @@ use crate::io::{Event, Output, Report, ReportKind};
 use crate::limits::{LATE, LATE_HOLD};
 use crate::mutations::Mutation;
 use crate::ownership::brake::Brake;
-use crate::ownership::checks::{
-    Backoff, Basis, CheckIx, Checks, Measured, Streak, UnmeasuredStreak,
-};
+use crate::ownership::checks::{Backoff, Basis, CheckIx, Checks, Measured, UnmeasuredStreak};
 use crate::ownership::context::Ctx;
 use crate::ownership::path::{Paths, family_of};
 use crate::ownership::placement::assignments::{Assignments, Release};
@@ -78,7 +76,7 @@ impl Reconciler<'_, '_> {
         };
         let now = self.ctx.now;
         let check = &mut self.checks[ix];
-        let (current, good) = (check.generation == report.generation, !check.is_down());
+        let current = check.generation == report.generation;
         let (interval, timeout) = (check.meta.interval, check.meta.timeout);
         let family = family_of(check.meta.network);
         let Some(probing) = check.probing_mut().filter(|_| current) else {
@@ -98,17 +96,6 @@ impl Reconciler<'_, '_> {
             } => {
                 self.assignments
                     .count_probe(self.ctx, report.check, probing);
-                let took = Duration::from_micros(latency_us.into());
-                let before = probing.streak;
-                probing.streak = Streak::after_probe(before, now, reason, took);
-                let is_falling = good && verdict != Verdict::Down && probing.streak.is_some();
-                if before.is_some() && probing.streak.is_none() {
-                    self.paths.on_recovery(family);
-                } else if before.is_some() && is_falling {
-                    // The test starts with the second failure, so that it ends in time for the Down.
-                    self.paths
-                        .request_test(family, reason != Reason::ConnectRefused.cause());
-                }
                 probing.record_result(Measured {
                     verdict,
                     reason,
@@ -122,14 +109,17 @@ impl Reconciler<'_, '_> {
                     }
                     self.opinions.rounds.cancel_round(ix);
                 }
-                if before.is_none() && is_falling {
-                    Assignments::request_next_result(self.ctx, check);
-                }
                 check.measured_before = true;
                 // This result is newer than any slot from a partition.
                 if let Some((author, _)) = check.rare_state().disputed {
                     check.update_rare_state(|rare| rare.disputed = Some((author, 0)));
                 }
+                self.update_streak(
+                    ix,
+                    verdict,
+                    reason,
+                    Duration::from_micros(latency_us.into()),
+                );
             }
             ReportKind::Unmeasured { reason, in_a_row } => {
                 if probing.outcome_due != Time::NEVER {

@@ -1,9 +1,10 @@
 //! The state of this node's network path to the origins, for each address family.
 //!
-//! Before a failure without a response becomes a Down, a [`sampler`] probes other origins. The brake,
-//! the votes, the local verdicts and the blind state all read the result. `docs/design/path.md`
-//! describes the rules.
+//! Before a failure without a response becomes a Down, the [`listener`] looks for a proof of the path in
+//! the scheduled probes. Without one, a [`sampler`] probes other origins. The brake, the votes, the local
+//! verdicts and the blind state all read the result. `docs/design/path.md` describes the rules.
 
+mod listener;
 mod panel;
 mod sampler;
 mod summary;
@@ -11,18 +12,39 @@ mod test;
 
 use watchfire_wire::{CheckId, Time, Vote};
 
+use self::listener::Listener;
 use self::panel::Population;
 use self::sampler::Sampler;
 pub(crate) use self::summary::Summaries;
-use super::checks::Checks;
+use super::checks::{Check, Checks};
 use super::config::BrakeConfig;
 use super::context::Ctx;
-use crate::limits::PATH_ORIGINS_MIN;
+use super::failure::{Failures, Symptom};
+use crate::limits::{FAILURES_PER_LOST_PROBE, PATH_ORIGINS_MIN};
 
 /// The bit that marks the request ID of a probe that tests the path. Such a probe should open one
 /// connection. Its result is [`Vote::Pass`] for any response, even an error, and [`Vote::Fail`] for
 /// none.
 pub const PATH_PROBE_FLAG: u64 = 1 << 60;
+
+const REPEAT_FLAG: u64 = 1 << 48;
+
+/// The reason why failures without a response cannot become a Down yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// The path is dead, or loses so many packets that the brake applies.
+    Outage,
+    /// Packet loss can explain this number of failures.
+    Loss,
+    /// A test has been requested.
+    Untested,
+}
+
+/// Returns whether the probe `ask` only looks for packet loss, so that a prompt handshake passes it.
+#[must_use]
+pub const fn is_repeated_path_probe(ask: u64) -> bool {
+    is_path_probe(ask) && ask & REPEAT_FLAG != 0
+}
 
 /// The checks on which single votes are wanted.
 pub(crate) type Requests = Vec<CheckId>;
@@ -103,6 +125,7 @@ impl PathState {
 pub(crate) struct Paths {
     pub(crate) states: [PathState; 2],
     samplers: [Sampler; 2],
+    listeners: [Listener; 2],
 }
 
 impl Paths {
@@ -117,6 +140,83 @@ impl Paths {
         if !self.states[family].is_holding() {
             self.samplers[family].request_test(is_timeout);
         }
+    }
+
+    /// Records a scheduled probe of `check`, which got a response unless it has a `symptom`.
+    pub(crate) fn record_result(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        check: &Check,
+        started_at: Time,
+        symptom: Option<Symptom>,
+    ) {
+        self.listeners[family_of(check.meta.network)]
+            .record_result(ctx, check.id, started_at, symptom);
+    }
+
+    /// Starts to collect evidence from the scheduled probes, if the `failures` of `check` lack it.
+    pub(crate) fn listen(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        checks: &Checks,
+        check: &Check,
+        failures: Failures,
+    ) {
+        let family = family_of(check.meta.network);
+        if self.is_trusted(family) && !self.needs_no_test(ctx.now, check, failures) {
+            self.listeners[family].listen(ctx, checks, check, failures);
+        }
+    }
+
+    /// Returns whether no test has put the path of `family` in doubt. Only another test can end a doubt.
+    fn is_trusted(&self, family: usize) -> bool {
+        let sampler = &self.samplers[family];
+        sampler.silence.is_none()
+            && sampler.lost_repeats() == 0
+            && (sampler.is_running() || !self.may_be_silent(family))
+    }
+
+    /// Returns whether the `failures` of `check` are known to be the origin's, without a test.
+    pub(crate) fn needs_no_test(&self, now: Time, check: &Check, failures: Failures) -> bool {
+        let family = family_of(check.meta.network);
+        let hangs_again = failures.symptom == Symptom::Hang && check.is_known_to_hang(now);
+        self.is_trusted(family) && (hangs_again || self.listeners[family].has_proof(failures))
+    }
+
+    /// Returns the reason why the `failures` of `check` cannot become a shared or local Down, if there is
+    /// one, and requests the necessary test. Packet loss is no reason from `loss_ends_at` on.
+    pub(crate) fn find_obstacle(
+        &mut self,
+        now: Time,
+        check: &mut Check,
+        failures: Failures,
+        loss_ends_at: Time,
+    ) -> Option<Obstacle> {
+        let family = family_of(check.meta.network);
+        let state = self.states[family];
+        if state.is_holding() {
+            return Some(Obstacle::Outage);
+        }
+        if let PathState::Lossy { lost, .. } = state
+            && failures.is_timeout()
+            && failures.count < FAILURES_PER_LOST_PROBE * (lost + 1)
+            && now < loss_ends_at
+        {
+            self.request_test(family, true);
+            return Some(Obstacle::Loss);
+        }
+        if !self.needs_no_test(now, check, failures)
+            && !self.require_test(family, failures.since, failures.needs_repeats())
+        {
+            return Some(Obstacle::Untested);
+        }
+        if failures.symptom == Symptom::Hang
+            && self.is_trusted(family)
+            && !check.is_known_to_hang(now)
+        {
+            check.update_rare_state(|rare| rare.hung_at = Some(now));
+        }
+        None
     }
 
     /// Returns whether the state of `family` rests on a test after `since`, and requests one if not.

@@ -6,9 +6,10 @@ use watchfire_wire::{CheckId, Reason, Verdict};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::family_of;
-use crate::limits::{PATH_PANEL, PATH_PANEL_PER_NETWORK};
-use crate::mutations::{Mutation, Mutations};
+use crate::limits::{PATH_PANEL, PATH_PANEL_PER_NETWORK, PATH_UNRELIABLE_FOR};
+use crate::mutations::Mutation;
 use crate::ownership::checks::{Check, Checks};
+use crate::ownership::context::Ctx;
 
 /// An origin of a panel.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +19,8 @@ pub(super) struct Witness {
     pub(super) timeout: Duration,
     /// Whether this node's last scheduled probe of the origin got no response.
     pub(super) is_failing: bool,
+    /// Whether the origin has failed recently, so that its next failure is no evidence of packet loss.
+    pub(super) is_unreliable: bool,
 }
 
 /// The numbers of origins and networks of an address family from which panels are drawn.
@@ -50,14 +53,30 @@ pub(super) struct Panel {
 impl Panel {
     /// Draws a panel from the networks of `family` that follow `walk`. Each network is equally
     /// likely, so that one large customer cannot decide the result.
-    pub(super) fn draw(checks: &Checks, family: usize, walk: Walk, mutations: Mutations) -> Self {
+    pub(super) fn draw(ctx: &Ctx<'_>, checks: &Checks, family: usize, walk: Walk) -> Self {
         let hash = |value: u64| xxh3_64_with_seed(&value.to_le_bytes(), walk.seed);
-        let is_biased = mutations.is_enabled(Mutation::ReportsBiasTheBrake);
+        let is_biased = ctx
+            .config
+            .mutations
+            .is_enabled(Mutation::ReportsBiasTheBrake);
         let mut ranked = [Vec::new(), Vec::new()];
-        for check in checks.iter().filter(|check| is_candidate(check)) {
+        // Origins that have never passed count only if no other has, so that a POP can start during an outage.
+        let mut has_any_passed = [false; 2];
+        for check in checks
+            .iter()
+            .filter(|check| check.has_passed() && !check.meta.reference)
+        {
+            has_any_passed[family_of(check.meta.network)] = true;
+        }
+        let is_candidate = |check: &&Check| {
+            can_testify(check)
+                && (check.has_passed() || !has_any_passed[family_of(check.meta.network)])
+        };
+        for check in checks.iter().filter(is_candidate) {
             if !is_biased || check.is_failing_silently() {
                 // Within a network, the origins that are most likely to respond come first.
-                let is_suspect = check.is_failing_silently() || !check.is_current;
+                let is_suspect =
+                    check.is_failing_silently() || !check.is_current || is_unreliable(check, ctx);
                 let order = (is_suspect, hash(check.id.prefix()));
                 let network = check.meta.network;
                 ranked[family_of(network)].push((hash(network), order, check.ix));
@@ -72,7 +91,10 @@ impl Panel {
         let references = checks.reference_checks().filter(|check| {
             check.was_up && can_probe(check) && family_of(check.meta.network) == family
         });
-        let mut witnesses: Vec<_> = references.take(PATH_PANEL / 4).map(Witness::of).collect();
+        let mut witnesses: Vec<_> = references
+            .take(PATH_PANEL / 4)
+            .map(|check| Witness::of(check, ctx))
+            .collect();
         let references = witnesses.len();
         let networks: Vec<_> = by_network(family)
             .skip(walk.probed)
@@ -80,8 +102,9 @@ impl Panel {
             .collect();
         let drawn = (0..PATH_PANEL_PER_NETWORK)
             .flat_map(|turn| networks.iter().filter_map(move |network| network.get(turn)))
-            .map(|&(_, _, ix)| Witness::of(&checks[ix]));
+            .map(|&(_, _, ix)| Witness::of(&checks[ix], ctx));
         witnesses.extend(drawn.take(PATH_PANEL - references));
+        discount_common_trouble(&mut witnesses);
         Self {
             witnesses,
             references,
@@ -92,13 +115,39 @@ impl Panel {
 }
 
 impl Witness {
-    fn of(check: &Check) -> Self {
+    pub(super) fn of(check: &Check, ctx: &Ctx<'_>) -> Self {
         Self {
             check: check.id,
             network: check.meta.network,
             timeout: check.meta.timeout,
             is_failing: check.is_failing_silently(),
+            is_unreliable: is_unreliable(check, ctx),
         }
+    }
+}
+
+fn is_unreliable(check: &Check, ctx: &Ctx<'_>) -> bool {
+    let recovered_ms = check
+        .published
+        .filter(|_| check.was_down)
+        .map(|shown| shown.since_ms);
+    check.is_known_to_hang(ctx.now)
+        || recovered_ms.is_some_and(|ms| {
+            Duration::from_millis(ctx.wall_ms.saturating_sub(ms)) < PATH_UNRELIABLE_FOR
+        })
+}
+
+/// Treats all `witnesses` as reliable if most have failed recently, because the rest is then no fair sample.
+pub(super) fn discount_common_trouble(witnesses: &mut [Witness]) {
+    if 2 * witnesses
+        .iter()
+        .filter(|witness| witness.is_unreliable)
+        .count()
+        > witnesses.len()
+    {
+        witnesses
+            .iter_mut()
+            .for_each(|witness| witness.is_unreliable = false);
     }
 }
 
@@ -106,9 +155,8 @@ fn can_probe(check: &Check) -> bool {
     check.configured && check.meta.able && !check.meta.unresolved
 }
 
-/// Returns whether the origin of `check` is expected to respond. That includes origins without a
-/// verdict, so that a POP can start during an outage.
-fn is_candidate(check: &Check) -> bool {
+/// Returns whether the origin of `check` is expected to respond.
+pub(super) fn can_testify(check: &Check) -> bool {
     let should_respond = check.published.is_none_or(|shown| match shown.verdict {
         Verdict::Up => shown.reason != Reason::Silent.cause(),
         verdict => verdict != Verdict::Down && shown.is_undecided(),

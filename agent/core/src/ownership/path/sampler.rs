@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::panel::{Panel, Walk};
 use super::test::{Finding, Test};
-use super::{PATH_PROBE_FLAG, Requests};
+use super::{PATH_PROBE_FLAG, REPEAT_FLAG, Requests};
 use crate::io::Output;
 use crate::limits::{
     PATH_FINDING_LASTS, PATH_GAP, PATH_GAP_MAX, PATH_INSIDE_PERCENT, PATH_ORIGINS_MIN, PATH_PANEL,
@@ -138,7 +138,7 @@ impl Sampler {
                 ..Walk::default()
             });
             let (mutations, kind) = (ctx.config.mutations, (needs_repeats, is_holding));
-            let panel = Panel::draw(checks, family, walk, mutations);
+            let panel = Panel::draw(ctx, checks, family, walk);
             self.test = Some(Test::new(now, (panel, walk), kind, mutations));
             (self.disputed, self.confirming) = (None, None);
         }
@@ -292,6 +292,7 @@ impl Sampler {
     fn send_probe(&self, ctx: &mut Ctx<'_>, family: usize, index: usize) {
         if let Some(test) = &self.test {
             let ask = PATH_PROBE_FLAG | u64::from(self.number) << 9 | (family << 8 | index) as u64;
+            let ask = ask | (REPEAT_FLAG * u64::from(test.is_repeat(index)));
             let check = test.panel.witnesses[index].check;
             ctx.out.push_back(Output::Ask { check, ask });
         }

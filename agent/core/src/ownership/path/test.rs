@@ -45,6 +45,8 @@ pub(super) struct Test {
     pub(super) sent: u32,
     pub(super) repeats: u8,
     pub(super) lost: u8,
+    /// The network of each failed repeat, including those that do not count as lost yet.
+    lossy_networks: Vec<u64>,
     /// The numbers of networks that other members have probed and reached during this hold.
     pub(super) pooled: (usize, usize),
     progress: Vec<Progress>,
@@ -79,6 +81,7 @@ impl Test {
             sent: 0,
             repeats: 0,
             lost: 0,
+            lossy_networks: Vec::new(),
             pooled: (0, 0),
             progress: progress.collect(),
             open: (panel.references + first).min(panel.witnesses.len()),
@@ -113,7 +116,9 @@ impl Test {
             let lacks_repeats = is_reached && self.has_repeats && self.repeats < PATH_REPEATS;
             let can_repeat = |&index: &usize| {
                 let probe = self.progress[index];
-                probe.result == Some(Vote::Pass) && probe.repeats < PATH_REPEATS_PER_ORIGIN
+                probe.result == Some(Vote::Pass)
+                    && probe.repeats < PATH_REPEATS_PER_ORIGIN
+                    && !self.panel.witnesses[index].is_unreliable
             };
             let next = idle()
                 .filter(can_repeat)
@@ -187,9 +192,32 @@ impl Test {
             // One unreliable origin counts only once.
             probe.repeats = PATH_REPEATS_PER_ORIGIN;
             let is_ignored = self.mutations.is_enabled(Mutation::LossEndsTheHold);
-            self.lost += u8::from(result == Vote::Fail && !is_ignored);
+            if result == Vote::Fail && !is_ignored {
+                self.record_lost_repeat(index);
+            }
         }
         true
+    }
+
+    /// Counts the failed repeats as lost, unless they are in one network and others were repeated too.
+    fn record_lost_repeat(&mut self, index: usize) {
+        let network = self.panel.witnesses[index].network;
+        self.lossy_networks.push(network);
+        let mut others = self
+            .panel
+            .witnesses
+            .iter()
+            .zip(&self.progress)
+            .filter(|(witness, _)| witness.network != network);
+        if self.lossy_networks.iter().any(|&other| other != network)
+            || others.all(|(_, probe)| probe.repeats == 0)
+        {
+            self.lost = self.lossy_networks.len() as u8;
+        }
+    }
+
+    pub(super) fn is_repeat(&self, index: usize) -> bool {
+        self.progress[index].repeats > 0
     }
 
     /// Returns the first witness from `start` on that has not responded and is not being probed.

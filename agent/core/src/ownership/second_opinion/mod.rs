@@ -75,7 +75,11 @@ impl SecondOpinions {
         from: NodeId,
         opinion: Opinion,
     ) -> Option<RoundResult> {
-        if opinion.answer == Vote::Pass {
+        // A flaky origin passes for some members by chance, which casts no doubt on this node's route.
+        let is_flaky = |ix| pool.checks[ix].is_known_to_hang(ctx.now);
+        if opinion.answer == Vote::Pass
+            && !pool.checks.index_of(opinion.check).is_some_and(is_flaky)
+        {
             self.tally.pass_voted_at = Some(ctx.now);
         }
         pool.with_round_env(ctx, |env| self.rounds.on_vote_received(env, from, opinion))

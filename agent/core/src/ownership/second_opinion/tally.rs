@@ -81,8 +81,9 @@ impl Tally {
             // The fault that delayed this node's verdicts may also have made its peers seem dead.
             Contact::Alone => !has_response && (now < self.doubts_until || is_contradicted),
         };
-        // The same stall may have failed one voter's probe and delayed the other's vote.
-        let has_votes = round.agreed > u8::from(is_total && !round.complete);
+        // While this node's own route is in doubt, one voter's lost probe must not decide.
+        let has_votes = round.agreed
+            > u8::from((is_total || is_contradicted && !has_response) && !round.complete);
         if has_votes || !expects_votes || now.since(round.since) >= wait {
             return Confirmation::Confirmed((round.agreed, round.dissented));
         }
@@ -176,19 +177,16 @@ mod tests {
 
     #[test]
     fn after_a_pass_vote_on_any_check_abstentions_confirm_nothing() {
-        let mut tally = Tally {
-            pass_voted_at: Some(Time::from_millis(5_000)),
-            ..Tally::default()
-        };
-        assert_eq!(
-            end_of_wait_s(
-                &mut tally,
-                &round_of(0, 0, true, 0),
-                Contact::Normal,
-                SILENT
-            ),
-            12
-        );
+        for round in [round_of(0, 0, true, 0), round_of(1, 0, false, 0)] {
+            let mut tally = Tally {
+                pass_voted_at: Some(Time::from_millis(5_000)),
+                ..Tally::default()
+            };
+            assert_eq!(
+                end_of_wait_s(&mut tally, &round, Contact::Normal, SILENT),
+                12
+            );
+        }
     }
 
     #[test]

@@ -58,6 +58,7 @@ fn a_working_path_costs_few_probes_and_a_response_costs_none() {
     for (reason, probes) in [
         (Reason::ConnectTimeout, 16),
         (Reason::ConnectRefused, 4),
+        (Reason::FirstByteTimeout, 4),
         (Reason::BadStatus, 0),
     ] {
         let mut bench = Bench::with_networks(1, 0..500);
@@ -275,4 +276,86 @@ fn a_pass_vote_on_a_lasting_down_moves_the_check() {
         vote(&mut bench, answer);
     }
     assert_eq!(bench.own_slot(own), Some((Verdict::Down, Hold::Declined)));
+}
+
+#[test]
+fn scheduled_probes_prove_the_path_unless_many_are_missing() {
+    for (responding, needs_test) in [(16, false), (9, true)] {
+        let mut bench = Bench::with_networks(1, 0..17);
+        bench.report_result(0, Verdict::Up, Reason::ConnectTimeout.cause(), 1);
+        bench.advance(SECOND / 2);
+        for n in (1..=responding).cycle().take(18) {
+            bench.report_verdict(n, Verdict::Up);
+        }
+        assert!(bench.fail_first_check(|_, _| Vote::Pass));
+        assert_eq!(bench.path_probes > 0, needs_test);
+    }
+}
+
+#[test]
+fn an_origin_that_hangs_again_needs_no_test() {
+    let mut bench = Bench::with_networks(1, 0..500);
+    for _ in 0..5 {
+        bench.report_result(0, Verdict::Down, Reason::FirstByteTimeout.cause(), 0);
+        bench.advance(PATH_GAP);
+        assert!(bench.is_down(0));
+        bench.report_verdict(0, Verdict::Up);
+    }
+    assert_eq!(bench.path_probes, 4);
+}
+
+#[test]
+fn loss_in_one_network_is_not_loss_on_the_path() {
+    let mut bench = Bench::with_networks(1, 0..500);
+    assert!(bench.fail_first_check(|_, probe| if probe == 5 { Vote::Fail } else { Vote::Pass }));
+}
+
+#[test]
+fn origins_that_have_never_passed_are_witnesses_only_in_a_cold_start() {
+    for (passed, is_down) in [(40, true), (0, false)] {
+        let mut bench = Bench::with_networks(1, vec![0; passed as usize]);
+        let silent = Vec::from_iter((passed..500).map(|n| {
+            (
+                check_id(n),
+                CheckMeta {
+                    network: n.into(),
+                    ..META
+                },
+            )
+        }));
+        bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &silent, &[]));
+        bench.advance(SECOND / 4);
+        assert_eq!(bench.fail_first_check(SILENT), is_down);
+        assert_eq!(bench.counters.brakes, u64::from(!is_down));
+    }
+}
+
+#[test]
+fn packet_loss_delays_a_local_down_by_a_limited_time() {
+    let mut bench = Bench::with_networks(1, 0..500);
+    bench.respond = |_, probe| {
+        if [4, 5].contains(&probe) {
+            Vote::Fail
+        } else {
+            Vote::Pass
+        }
+    };
+    let due_at = bench.now;
+    let failures = Failures::extend(None, due_at, Symptom::Silence);
+    for (seconds, expected) in [
+        (0, Clearance::Pending),
+        (11, Clearance::Pending),
+        (12, Clearance::Granted),
+    ] {
+        assert_eq!(
+            bench.ownership.clear_local_down(
+                due_at + seconds * SECOND,
+                check_id(0),
+                failures,
+                due_at
+            ),
+            expected
+        );
+        bench.advance(SECOND / 10);
+    }
 }

@@ -1,0 +1,68 @@
+//! Keeps this member's probes of the path within its share of the POP's limits per destination.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use watchfire_probe_core::crowd::Limits;
+use watchfire_wire::Time;
+
+/// For each recently probed address (`false`) and prefix (`true`), the time at which its budget is full again.
+#[derive(Debug, Default)]
+pub(super) struct PathBudget(BTreeMap<(IpAddr, bool), Time>);
+
+impl PathBudget {
+    /// Charges one probe of `ip`, unless that exceeds the `limits`. A burst may use the POP's budget for one second.
+    pub(super) fn try_acquire(
+        &mut self,
+        now: Time,
+        ip: IpAddr,
+        limits: &Limits,
+        members: usize,
+    ) -> bool {
+        self.0.retain(|_, full_at| *full_at > now);
+        let burst = Duration::from_secs(members as u64);
+        let charge = |key, limit: u32| {
+            (
+                key,
+                self.0.get(&key).copied().unwrap_or(now) + burst / limit.max(1),
+            )
+        };
+        let charged = [
+            limits.per_address.map(|limit| charge((ip, false), limit)),
+            limits
+                .per_prefix
+                .map(|limit| charge((limits.prefix(ip), true), limit)),
+        ];
+        let is_allowed = charged
+            .iter()
+            .flatten()
+            .all(|(_, full_at)| *full_at <= now + burst);
+        self.0
+            .extend(charged.into_iter().flatten().filter(|_| is_allowed));
+        is_allowed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_gets_one_burst_and_then_its_share() {
+        let limits = Limits {
+            per_address: Some(1),
+            per_prefix: Some(2),
+            len_v4: 24,
+            len_v6: 48,
+        };
+        for (addresses, expected) in [(1, 15), (9, 31)] {
+            let mut budget = PathBudget::default();
+            let sent = (0..600).filter(|tenth| {
+                let ip = IpAddr::from([192, 0, 2, (tenth % addresses) as u8]);
+                budget.try_acquire(Time::from_millis(tenth * 100), ip, &limits, 4)
+            });
+            assert_eq!(sent.count(), expected);
+        }
+    }
+}
