@@ -240,6 +240,15 @@ pub(crate) struct Churn {
     pub(crate) edit_every: Length,
     /// The number of agents that crash, at equal distances. They are not restarted.
     pub(crate) crashes: usize,
+    /// The ways in which origins fail, which are used in turn. The default is the status 503.
+    #[serde(default)]
+    pub(crate) how: Vec<OriginFailure>,
+    /// The percentage of the origins that fail before the step, and never recover.
+    #[serde(default)]
+    pub(crate) dead_percent: u8,
+    /// The percentage of the origins that are flaky throughout.
+    #[serde(default)]
+    pub(crate) flaky_percent: u8,
 }
 
 /// How an origin fails.
@@ -253,6 +262,10 @@ pub(crate) enum OriginFailure {
     Silent,
     /// The origin refuses connections with a TCP reset.
     Refuse,
+    /// The origin accepts a probe's connection, and never responds.
+    Hang,
+    /// The origin hangs for half of the probes.
+    Flaky,
 }
 
 /// The direction in which a partition drops packets.

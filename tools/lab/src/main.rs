@@ -26,6 +26,7 @@ mod cli;
 mod clock;
 mod daemon;
 mod distance;
+mod dropped_probes;
 mod faults;
 mod journal;
 mod lab;

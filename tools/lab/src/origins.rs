@@ -23,7 +23,7 @@ pub(crate) struct OriginServer {
     names: Option<NamedOrigins>,
     /// The current failure mode of each origin, or `None` if the origin is healthy.
     failing: Vec<Option<OriginFailure>>,
-    /// The number of the current `set-N` directory, which lists the origins that respond with 503.
+    /// The number of the current `set-N` directory, which has the marker files.
     sets: usize,
 }
 
@@ -47,7 +47,7 @@ impl OriginServer {
                      set silent4 { type ipv4_addr; }\nset refuse4 { type ipv4_addr; }\n\
                      set silent6 { type ipv6_addr; }\nset refuse6 { type ipv6_addr; }\n\
                      chain in {\ntype filter hook input priority 0; policy accept;\n\
-                     ip daddr @silent4 drop\nip6 daddr @silent6 drop\n\
+                     tcp dport 9 drop\nip daddr @silent4 drop\nip6 daddr @silent6 drop\n\
                      ip daddr @refuse4 meta l4proto tcp reject with tcp reset\n\
                      ip6 daddr @refuse6 meta l4proto tcp reject with tcp reset\n}\n}\n";
         net::apply_nft_rules(&namespace, rules)?;
@@ -98,18 +98,33 @@ impl OriginServer {
         self.apply_failures()
     }
 
-    /// Makes one `origin` respond with 503 or recover, at a cost that does not depend on the other
-    /// failures. Returns the time of the change.
-    pub(crate) fn set_status_failure(&mut self, origin: usize, fails: bool) -> Result<Micros> {
-        self.failing[origin] = fails.then_some(OriginFailure::Status);
-        let marker = self
-            .dir
-            .join("bad")
-            .join(self.address_of(origin).to_string());
+    /// Makes one healthy `origin` fail in the mode `how`, or lets it recover, at a cost that does not
+    /// depend on the other failures. Returns the time of the change.
+    pub(crate) fn set_failure(
+        &mut self,
+        origin: usize,
+        how: Option<OriginFailure>,
+    ) -> Result<Micros> {
+        let before = std::mem::replace(&mut self.failing[origin], how);
+        let address = self.address_of(origin);
         let at = clock::now();
-        match fails {
-            true => fs::write(marker, "")?,
-            false => fs::remove_file(marker)?,
+        let Some(mode) = how.or(before) else {
+            return Ok(at);
+        };
+        match marker_name(mode, address).map(|name| self.dir.join("bad").join(name)) {
+            Some(marker) if how.is_some() => fs::write(marker, "")?,
+            Some(marker) => fs::remove_file(marker)?,
+            None => {
+                let verb = if how.is_some() { "add" } else { "delete" };
+                let set = if mode == OriginFailure::Silent {
+                    "silent"
+                } else {
+                    "refuse"
+                };
+                let family = if address.is_ipv6() { 6 } else { 4 };
+                let rule = format!("{verb} element inet origins {set}{family} {{ {address} }}\n");
+                net::apply_nft_rules(&self.namespace, &rule)?;
+            }
         }
         Ok(at)
     }
@@ -130,15 +145,17 @@ impl OriginServer {
 
     /// Applies `self.failing` to nginx and nftables, and returns the time of the change.
     ///
-    /// Each origin that responds with 503 has a marker file in a directory, and the other failing
+    /// Each origin that fails in nginx has a marker file in a directory, and the other failing
     /// origins are in nftables sets. The directory and the sets are each replaced atomically.
     fn apply_failures(&mut self) -> Result<Micros> {
         self.sets += 1;
         let name = format!("set-{}", self.sets);
         let set = self.dir.join(&name);
         fs::create_dir_all(&set)?;
-        for address in self.failing_addresses(OriginFailure::Status) {
-            fs::write(set.join(address.to_string()), "")?;
+        for (origin, how) in self.failing.iter().enumerate() {
+            if let Some(name) = how.and_then(|how| marker_name(how, self.address_of(origin))) {
+                fs::write(set.join(name), "")?;
+            }
         }
         let link = self.dir.join("bad.new");
         std::os::unix::fs::symlink(&name, &link)?;
@@ -175,7 +192,18 @@ impl OriginServer {
     }
 }
 
-/// Returns nginx's configuration. nginx runs as a single process (`master_process off`), so that it
+/// Returns the name of the file that makes nginx fail at `address`, unless nftables causes that failure.
+fn marker_name(how: OriginFailure, address: IpAddr) -> Option<String> {
+    match how {
+        OriginFailure::Status => Some(address.to_string()),
+        OriginFailure::Hang => Some(format!("hang-{address}")),
+        OriginFailure::Flaky => Some(format!("flaky-{address}")),
+        OriginFailure::Silent | OriginFailure::Refuse => None,
+    }
+}
+
+/// Returns nginx's configuration. A request hangs by waiting for port 9, whose packets are dropped.
+/// nginx runs as a single process (`master_process off`), so that it
 /// exits with the lab. With a `certificate`, nginx also serves IPv6 and HTTPS.
 fn nginx_config(dir: &Path, certificate: Option<&OriginCertificate>) -> String {
     let named = certificate.map_or_else(String::new, |certificate| {
@@ -195,10 +223,13 @@ fn nginx_config(dir: &Path, certificate: Option<&OriginCertificate>) -> String {
         "log_format lab '$msec $remote_addr $server_addr $status $request_uri $scheme';\n\
          access_log {dir}/access.log lab buffer=16k flush=100ms;\n\
          open_file_cache off;\n\
+         map $request_id $half {{ ~^[0-7] flaky; default none; }}\n\
          server {{\n\
          listen {ORIGIN_PORT} backlog=16384;\n{named}\
          location / {{\n\
          if (-f {dir}/bad/$server_addr) {{ return 503; }}\n\
+         if (-f {dir}/bad/hang-$server_addr) {{ proxy_pass http://127.0.0.1:9; break; }}\n\
+         if (-f {dir}/bad/$half-$server_addr) {{ proxy_pass http://127.0.0.1:9; break; }}\n\
          return 200 'ok';\n\
          }}\n}}\n\
          server {{\n\

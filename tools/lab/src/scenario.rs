@@ -172,6 +172,18 @@ impl PopSpec {
         if self.files.is_none() || !self.watch {
             bail!("the step `churn` edits files: set pop.files and pop.watch");
         }
+        if churn
+            .how
+            .iter()
+            .any(|how| matches!(how, OriginFailure::Refuse | OriginFailure::Flaky))
+        {
+            bail!("`how` of the step `churn` is invalid: list \"status\", \"silent\" or \"hang\"");
+        }
+        if churn.dead_percent.saturating_add(churn.flaky_percent) > 50 {
+            bail!(
+                "the step `churn` is invalid: dead_percent and flaky_percent may add up to at most 50"
+            );
+        }
         if churn.changes_per_s == 0 || churn.edit_every.0.is_zero() || churn.crashes >= self.agents
         {
             bail!(
@@ -234,7 +246,12 @@ impl PopSpec {
             {
                 bail!("per_origin is {per_origin}: use 0 to {REQUESTS_PER_ORIGIN_MAX}");
             }
-            Action::Trials(it) if it.how.is_empty() || it.how.contains(&OriginFailure::Silent) => {
+            Action::Trials(it)
+                if it.how.is_empty()
+                    || it.how.iter().any(|how| {
+                        !matches!(how, OriginFailure::Status | OriginFailure::Refuse)
+                    }) =>
+            {
                 bail!("`how` of the step `trials` is invalid: list \"refuse\", \"status\" or both");
             }
             Action::Provoke { origin, .. } if *origin >= self.checks => {

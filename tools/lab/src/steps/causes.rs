@@ -98,7 +98,7 @@ impl CauseCounts {
                     "{name}: n{agent} sent {excess} probes without a cause, such as {lines}"
                 ));
             }
-            duplicates += (logged[*agent][2] - increase("vote")).max(0.0);
+            duplicates += (logged[*agent][2] - increase("vote") - increase("path_sample")).max(0.0);
         }
         let all: f64 = logged.iter().map(|[probes, ..]| probes).sum();
         lab.record_metric(name, "counted_ratio", sums.values().sum::<f64>() / all);
@@ -109,6 +109,11 @@ impl CauseCounts {
         );
         lab.record_metric(name, "unexplained", unexplained);
         lab.record_metric(name, "duplicates_percent", duplicates / all * 100.0);
+        lab.record_metric(
+            name,
+            "path_percent",
+            sums.get("path_sample").unwrap_or(&0.0) / all * 100.0,
+        );
         for (cause, sum) in sums {
             lab.record_metric(name, &format!("probes_for.{cause}"), sum);
         }

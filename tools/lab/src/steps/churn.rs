@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use watchfire_table::TableVerdict;
 
 use super::causes::CauseCounts;
 use super::lifecycle::crash_agents;
 use super::measure::{Snapshot, record_resource_usage};
-use crate::action::Churn;
+use crate::action::{Churn, OriginFailure};
 use crate::analysis::lines::MemberEvent;
 use crate::analysis::span::TimeSpan;
 use crate::clock::{self, Micros, SECOND};
 use crate::lab::{Lab, Wait};
 use crate::observe::OriginState;
-use crate::procs;
+use crate::{dropped_probes, procs};
 
 /// The time after a crash in which the victim's last probes can still arrive.
 const CRASH_MARGIN: Micros = SECOND;
@@ -44,6 +44,8 @@ struct Record {
     pending: BTreeMap<usize, Micros>,
     done: Vec<Change>,
     failures: u64,
+    /// The origins that are dead or flaky throughout.
+    broken: BTreeSet<usize>,
     /// The files whose first origin was edited. These origins never fail.
     edited: BTreeSet<usize>,
     edits: u64,
@@ -51,10 +53,17 @@ struct Record {
 }
 
 pub(super) fn run_churn(lab: &mut Lab, name: &str, spec: &Churn) -> Result<()> {
-    let causes = CauseCounts::capture(lab)?;
     // The first recoveries become visible after two intervals.
-    let (mut record, begun) = (Record::default(), clock::now());
     let warm_up = Duration::from_micros(2 * lab.check_interval());
+    let mut record = Record::default();
+    dropped_probes::start(&lab.net)?;
+    record.break_origins(lab, spec)?;
+    if !record.broken.is_empty() {
+        lab.log(format!("{name}: breaking {} origins", record.broken.len()));
+        lab.sleep(warm_up)?;
+    }
+    let causes = CauseCounts::capture(lab)?;
+    let begun = clock::now();
     lab.log(format!("{name}: warming up for {warm_up:?}"));
     lab.wait_until(warm_up, |lab| record.advance(lab, spec, begun))?;
     lab.log(format!("{name}: measuring for {}", spec.length));
@@ -87,6 +96,8 @@ pub(super) fn run_churn(lab: &mut Lab, name: &str, spec: &Churn) -> Result<()> {
     (lab.observer.lock_observations()).track_change(&[], TableVerdict::Up);
     let later_causes = CauseCounts::capture(lab)?;
     lab.wait_for_access_log()?;
+    let dropped = dropped_probes::read(&lab.net, lab.scenario.pop.timeout.0)?;
+    lab.journal.lock_parsed_logs().probes.extend(dropped);
     lab.last_action_at = clock::now();
     record_resource_usage(lab, name, &from, &to);
     let span = TimeSpan {
@@ -116,23 +127,58 @@ fn find_takeovers(lab: &Lab) -> Vec<TimeSpan> {
     TimeSpan::merge_overlapping(&Vec::from_iter(spans))
 }
 
+/// Returns the mode of the failure with the given `number`.
+fn failure_mode(spec: &Churn, number: usize) -> OriginFailure {
+    number
+        .checked_rem(spec.how.len())
+        .map_or(OriginFailure::Status, |index| spec.how[index])
+}
+
 impl Record {
+    /// Makes the requested shares of the origins dead and flaky.
+    fn break_origins(&mut self, lab: &mut Lab, spec: &Churn) -> Result<()> {
+        let [dead, flaky] = [spec.dead_percent, spec.flaky_percent]
+            .map(|percent| lab.scenario.pop.checks * usize::from(percent) / 100);
+        for number in 0..dead + flaky {
+            let origin = self
+                .pick_healthy(lab)
+                .context("too few origins can fail: lower pop.files")?;
+            let how = if number < dead {
+                failure_mode(spec, number)
+            } else {
+                OriginFailure::Flaky
+            };
+            self.broken.insert(origin);
+            lab.observer.lock_observations().truth[origin].good = false;
+            lab.origins.set_failure(origin, Some(how))?;
+        }
+        Ok(())
+    }
+
+    fn pick_healthy(&self, lab: &mut Lab) -> Option<usize> {
+        let files = lab.scenario.pop.files.unwrap_or(1);
+        let pick = |_| {
+            let file = lab.random_below(files);
+            let origins = lab.scenario.pop.origins_of_file(file);
+            origins.start + 1 + lab.random_below(origins.len() - 1)
+        };
+        (0..PICK_TRIES)
+            .map(pick)
+            .find(|origin| !self.pending.contains_key(origin) && !self.broken.contains(origin))
+    }
+
     /// Makes the changes that are due.
     fn advance(&mut self, lab: &mut Lab, spec: &Churn, begun: Micros) -> Result<Wait<()>> {
         self.collect_visible_changes(lab)?;
         let (elapsed, files) = (clock::now() - begun, lab.scenario.pop.files.unwrap_or(1));
         while self.failures < elapsed * u64::from(spec.changes_per_s) / (2 * SECOND) {
             self.failures += 1;
-            let pick = |_| {
-                let file = lab.random_below(files);
-                let origins = lab.scenario.pop.origins_of_file(file);
-                origins.start + 1 + lab.random_below(origins.len() - 1)
-            };
-            let healthy = (0..PICK_TRIES)
-                .map(pick)
-                .find(|it| !self.pending.contains_key(it));
-            if let Some(origin) = healthy {
-                self.change_origin(lab, origin, true)?;
+            if let Some(origin) = self.pick_healthy(lab) {
+                self.change_origin(
+                    lab,
+                    origin,
+                    Some(failure_mode(spec, self.failures as usize)),
+                )?;
             }
         }
         if self.edits < elapsed / clock::to_micros(spec.edit_every.0) {
@@ -145,14 +191,19 @@ impl Record {
         Ok(Wait::Pending)
     }
 
-    fn change_origin(&mut self, lab: &mut Lab, origin: usize, fails: bool) -> Result<()> {
+    fn change_origin(
+        &mut self,
+        lab: &mut Lab,
+        origin: usize,
+        how: Option<OriginFailure>,
+    ) -> Result<()> {
         let mut board = lab.observer.lock_observations();
         board.truth[origin] = OriginState {
             configured: true,
-            good: !fails,
+            good: how.is_none(),
             settled: false,
         };
-        let to = if fails {
+        let to = if how.is_some() {
             TableVerdict::Down
         } else {
             TableVerdict::Up
@@ -160,7 +211,7 @@ impl Record {
         board.track_another_change(origin, to);
         drop(board);
         self.pending
-            .insert(origin, lab.origins.set_status_failure(origin, fails)?);
+            .insert(origin, lab.origins.set_failure(origin, how)?);
         Ok(())
     }
 
@@ -183,7 +234,7 @@ impl Record {
                 shown_at,
             }));
             if is_failure {
-                self.change_origin(lab, origin, false)?;
+                self.change_origin(lab, origin, None)?;
             }
         }
         Ok(())
@@ -248,6 +299,7 @@ impl Record {
         let beyond_s = |gap: Micros| clock::seconds(gap) - clock::seconds(lab.check_interval());
         let gaps: Vec<_> = gaps.map(|it| beyond_s(it.span.length())).collect();
         log.forget(edited().chain(self.done.iter().map(|it| it.origin as usize)));
+        log.forget(self.broken.iter().copied());
         let crashes = self.crashes.iter().map(|&(_, from)| TimeSpan {
             from,
             to: from + CRASH_MARGIN,

@@ -18,7 +18,7 @@
 //!   regular prober, and those beyond that agent's count of other causes than `schedule` and
 //!   `report`.
 //! - `churn`: `duplicates_percent`. The share of the logged probes that came from a second prober,
-//!   other than in a handover or as a vote.
+//!   other than in a handover or as a vote. Probes of the path count in `path_percent` instead.
 //! - `measure`: `https_percent`, `ipv6_percent`. The share of the origins that received a request
 //!   over TLS, and over IPv6.
 //! - `measure`: `agents_without_io_uring`. The running agents that have no io_uring descriptor
