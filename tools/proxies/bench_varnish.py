@@ -3,7 +3,7 @@
 
 probes  the probes per origin and interval that all servers send together
 cpu     the CPU usage of an idle Varnish, in percent of a core
-fetch   the instructions per fetch under callgrind; no probe runs on either side during the count
+fetch   the instructions per fetch under callgrind, less those of an equally long idle period; no probe runs
 
 Set WATCHFIRE and WATCHFIRE_LIBRARY_DIR to a release build.
 """
@@ -13,7 +13,6 @@ import contextlib
 import http.client
 import json
 import re
-import subprocess
 import tempfile
 import time
 from collections.abc import Sequence
@@ -35,14 +34,20 @@ BACKENDS_PER_DIRECTOR = 10
 INTERVAL_S = 5
 MEASURED_S = 4 * INTERVAL_S
 FETCHES = 3_000
+# vgdb cannot reach a forked child, so the VCL controls callgrind.
+CALLGRIND_VCL = """C{
+#include <valgrind/callgrind.h>
+}C
+sub vcl_recv { if (req.url == "/dump") { C{ CALLGRIND_START_INSTRUMENTATION; CALLGRIND_DUMP_STATS; }C } }
+"""
 
 
 def address(backend: int) -> str:
     return f"127.1.{backend % 250}.{backend // 250 + 1}:8080"
 
 
-def render(backends: int, probe: str, attach: str) -> str:
-    declarations = f'probe default {{ .url = "/health"; {probe} }}\n'
+def render(backends: int, probe: str, attach: str, prelude: str = "") -> str:
+    declarations = prelude + f'probe default {{ .url = "/health"; {probe} }}\n'
     init = attach
     for n in range(backends):
         pool, index = divmod(n, BACKENDS_PER_DIRECTOR)
@@ -58,14 +63,20 @@ def count_probes(origins: Instance) -> int:
 def count_instructions(varnish: Varnish, home: Path) -> float:
     pid = varnish.child_pid()
     connection = http.client.HTTPConnection("127.0.0.1", varnish.port)
-    for fetches, command in ((0, "instrumentation on"), (FETCHES // 10, "zero"), (FETCHES, "dump")):
+    for fetches in (0, FETCHES // 10, FETCHES):
+        started = time.monotonic()
         for _ in range(fetches):
             connection.request("GET", "/")
             response = connection.getresponse()
             assert response.read() == b"ok", response.status
-        subprocess.run(["vgdb", f"--vgdb-prefix={home}/vgdb", f"--pid={pid}", command], check=True, capture_output=True)
-    dump = (home / f"callgrind.{pid}.1").read_text()
-    return int(re.findall(r"^totals: (\d+)", dump, re.MULTILINE)[0]) / FETCHES
+        varnish.get("/dump")
+    # Callgrind slows the fetches but not the timers, whose cost `cpu` measures.
+    time.sleep(time.monotonic() - started)
+    varnish.get("/dump")
+    dumps = ((home / f"callgrind.{pid}.{number}").read_text() for number in (3, 4))
+    busy, idle = (int(re.findall(r"^totals: (\d+)", dump, re.MULTILINE)[0]) for dump in dumps)
+    progress(f"{busy} instructions with {FETCHES} fetches, and {idle} without")
+    return (busy - idle) / FETCHES
 
 
 def wait_until_settled(servers: Sequence[Varnish], pattern: str, backends: int) -> None:
@@ -96,11 +107,11 @@ def measure(stack: contextlib.ExitStack, args: argparse.Namespace, has_watchfire
         varnish.port += index
         varnish.parameters = ["cli_timeout=300", "thread_queue_limit=10000"]
         if counts_fetches:
-            varnish.wrapper = ["valgrind", "--tool=callgrind", "--instr-atstart=no", f"--vgdb-prefix={home}/vgdb"]
+            varnish.wrapper = ["valgrind", "--tool=callgrind", "--instr-atstart=no"]
             varnish.wrapper.append(f"--callgrind-out-file={home}/callgrind.%p")
-            varnish.parameters += ["thread_pool_max=50", "thread_pool_watchdog=600"]
+            varnish.parameters += ["thread_pool_max=50", "thread_pool_watchdog=600", "vcc_allow_inline_c=on"]
         attach = f'watchfire.attach("{pop.home}/table-{index}");' if has_watchfire else ""
-        stack.enter_context(varnish.run_vcl(render(args.backends, probe, attach)))
+        stack.enter_context(varnish.run_vcl(render(args.backends, probe, attach, CALLGRIND_VCL * counts_fetches)))
     wait_until_settled(servers, "watchfire +healthy" if has_watchfire else "[4-8]/8 +healthy", args.backends)
     if counts_fetches:
         return count_instructions(servers[0], home)

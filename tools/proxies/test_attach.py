@@ -156,6 +156,10 @@ class Attached(Case):
         self.day.hosts(*HOSTS)
         self.day.restart_proxies()
         self.wait_until_used(0, 1, 2, 3)
+        # Cleanups also run if a crash of Varnish has failed a command.
+        self.addCleanup(lambda: self.assertNotRegex(self.front.service.log.read_text(), "Panic|died"))
+        self.addCleanup(lambda: self.assertEqual("\n".join(varnish_proxy.read_findings(reports)), ""))
+        self.maxDiff = None
         draw = random.Random(1)
         with traffic.clients(8000, 40, keep_alive=True) as clients:
             for load in range(int(os.environ.get("WATCHFIRE_LOADS", "6"))):
@@ -177,8 +181,6 @@ class Attached(Case):
         self.varnish.discard_all()
         self.assertNotIn("/run/watchfire/table", Path(f"/proc/{self.varnish.child_pid()}/maps").read_text())
         self.front.service.stop()
-        self.assertNotIn("Panic", self.front.service.log.read_text())
-        self.assertEqual(varnish_proxy.read_findings(reports), [])
 
 
 class HostNames(Case):

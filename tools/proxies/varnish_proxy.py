@@ -141,7 +141,8 @@ class Varnish(scenarios.Proxy):
         self.vmod_dir = build("-O1 -g -fsanitize=address,undefined -fno-sanitize-recover=all")
         runtime = subprocess.check_output(["cc", "-print-file-name=libasan.so"], text=True).strip()
         # Varnish has no frame pointers, and the exit code would report Varnish's own leaks.
-        options = f"log_path={reports}/report:fast_unwind_on_malloc=0:exitcode=0"
+        # Its threads share one signal stack, which the sanitizer would unmap whenever a worker exits.
+        options = f"log_path={reports}/report:fast_unwind_on_malloc=0:exitcode=0:use_sigaltstack=0"
         self.env = {"LD_PRELOAD": runtime, "ASAN_OPTIONS": options}
 
     def discard_all(self) -> None:
