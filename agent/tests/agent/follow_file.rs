@@ -155,19 +155,15 @@ fn an_unconvertible_check_returns_to_the_proxy_despite_the_limit_on_removals() {
 
 #[test]
 fn a_server_without_its_own_check_keeps_its_last_one() {
-    let vcl = |host: &str, probe: &str| {
-        format!("backend a {{ .host = \"{host}\"; .port = \"9\"; {probe} }}\n")
-    };
-    let mut pop = follow("varnish", "vcl 4.1;\ninclude \"./a.vcl\";\n", "");
-    let agent = &mut pop.agents[0];
-    write(
-        agent,
-        "a.vcl",
-        &vcl("127.0.0.2", ".probe = { .url = \"/last\"; }"),
+    let mut pop = follow(
+        "haproxy",
+        &backend("shop", " http-check send meth GET uri /last"),
+        "",
     );
+    let agent = &mut pop.agents[0];
     agent.start();
-    wait_for_names(agent, &["a"]);
-    write(agent, "a.vcl", &vcl("127.0.0.3", ""));
+    wait_for_names(agent, &["shop/a"]);
+    write(agent, "proxy.conf", "backend shop\n server a 127.0.0.3:9\n");
     agent.reload();
     wait_for_status(agent, "the server keeps its last check");
     let text = generated(agent);

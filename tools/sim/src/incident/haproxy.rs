@@ -152,7 +152,7 @@ fn run_check(
 mod tests {
     use super::*;
     use crate::clock::SECOND_US;
-    use crate::world::reach::{Outage, Reach};
+    use crate::world::reach::{Outage, Reach, Service};
 
     #[test]
     fn a_server_falls_and_rises_after_the_configured_numbers_of_checks() {
@@ -168,6 +168,7 @@ mod tests {
                     hosts: 1,
                     reach,
                 }]],
+                services: vec![Service::default()],
                 ..Reachability::default()
             };
             let (mut server, mut rng) = (CheckedServer::new(SECOND_US), SeededRng::new(1));
