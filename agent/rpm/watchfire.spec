@@ -85,6 +85,7 @@ fi
 %files
 /usr/bin/watchfire
 /usr/lib/systemd/system/*
+/usr/lib/systemd/system-generators/*
 /usr/lib/sysusers.d/*
 /usr/lib/tmpfiles.d/*
 /usr/lib/watchfire
