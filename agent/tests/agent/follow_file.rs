@@ -155,20 +155,27 @@ fn an_unconvertible_check_returns_to_the_proxy_despite_the_limit_on_removals() {
 
 #[test]
 fn a_server_without_its_own_check_keeps_its_last_one() {
-    let mut pop = follow(
-        "haproxy",
-        &backend("shop", " http-check send meth GET uri /last"),
-        "",
-    );
+    let bootstrap = |checks: &str| {
+        let endpoint =
+            "{ endpoint: { address: { socket_address: { address: 127.0.0.2, port_value: 9 } } } }";
+        format!(
+            "static_resources:\n  clusters:\n  - name: shop\n    health_checks: [{checks}]\n    \
+             load_assignment: {{ cluster_name: shop, endpoints: [{{ lb_endpoints: [{endpoint}] }}] }}\n"
+        )
+    };
+    let check = "{ interval: 1s, timeout: 1s, healthy_threshold: 1, unhealthy_threshold: 1, \
+                 http_health_check: { path: /last } }";
+    let mut pop = follow("envoy", &bootstrap(check), "");
     let agent = &mut pop.agents[0];
     agent.start();
-    wait_for_names(agent, &["shop/a"]);
-    write(agent, "proxy.conf", "backend shop\n server a 127.0.0.3:9\n");
+    wait_for_names(agent, &["shop/127.0.0.2:9"]);
+    let module = "{ custom_health_check: { typed_config: { health_checker_name: watchfire } } }";
+    write(agent, "proxy.conf", &bootstrap(module));
     agent.reload();
     wait_for_status(agent, "the server keeps its last check");
     let text = generated(agent);
     assert!(
-        text.contains("\"/last\"") && text.contains("\"127.0.0.3:9\""),
+        text.contains("\"/last\"") && text.contains("\"127.0.0.2:9\""),
         "{text}"
     );
 }
