@@ -19,9 +19,11 @@ pub(crate) fn find_unscheduled(
             continue;
         }
         // After more probes, this agent has taken over, and the previous prober can only be voting.
-        let mut interposed = 0;
+        // The burst of a test of the path counts once.
+        let mut interposed = 1;
         let mut next = probes[index..].iter().take_while(|next| {
-            interposed += usize::from(next.agent == probe.agent);
+            interposed +=
+                usize::from(next.agent == probe.agent && next.at > probe.at + interval / 100);
             next.at < probe.at + window && interposed <= INTERPOSED_MAX
         });
         if next.any(|next| Some(next.agent) == regular) {
@@ -78,6 +80,8 @@ mod tests {
     fn a_vote_of_the_previous_prober_does_not_make_the_new_owner_a_second_prober() {
         let voted = [(0, 1), (1, 2), (5, 2), (6, 2), (7, 2), (8, 1), (15, 2)];
         assert_eq!(classify(&voted), [(1, false), (8, true)]);
+        let burst = [(0, 1), (3, 2), (3, 2), (3, 2), (10, 1)];
+        assert_eq!(classify(&burst), [(3, true); 3]);
         let shadowed = [(0, 1), (1, 2), (9, 2), (10, 1), (20, 1)];
         assert_eq!(classify(&shadowed), [(1, true), (9, true)]);
     }
