@@ -1,4 +1,4 @@
-//! Keeps this member's probes of the path within its share of the POP's limits per destination.
+//! Rate-limits this member's probes of the path to its share of the POP's limits per destination.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Remembers the origin of each server, so that an edit validates only the changed servers.
+//! Caches the origin of each server, so that an edit validates only the changed servers.
 
 use std::ops::Range;
 

@@ -32,7 +32,7 @@ const REPEAT_FLAG: u64 = 1 << 48;
 /// The reason why failures without a response cannot become a Down yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
-    /// The path is dead, or loses so many packets that the brake applies.
+    /// The path is dead, or its packet loss has reached the brake's threshold.
     Outage,
     /// Packet loss can explain this number of failures.
     Loss,
