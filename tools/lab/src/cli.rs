@@ -239,6 +239,14 @@ fn run_and_report(
             .with_context(|| format!("cannot write {}", file.display()))?;
     }
     // The failures are printed last, so that they are easy to find and survive in a truncated log.
+    for report in reports
+        .iter()
+        .filter(|report| !report.passed && reports.len() > 1)
+    {
+        for (at, message) in report.runs.iter().flat_map(|run| &run.timeline) {
+            eprintln!("{}: {at:.2} s  {message}", report.scenario);
+        }
+    }
     let passed = reports.iter().filter(|report| report.passed).count();
     println!("{passed} of {} scenarios passed", reports.len());
     for failure in reports.iter().flat_map(LabReport::failure_lines) {

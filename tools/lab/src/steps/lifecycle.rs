@@ -375,14 +375,12 @@ pub(super) fn start_duplicate_name_agent(lab: &mut Lab, name: &str, of: usize) -
     lab.start_agent(twin)?;
     lab.log(format!("started a second n{of} at an address of its own"));
     let ended = lab.wait_until(Duration::from_secs(15), |lab| {
-        let first = lab.agents.take_unexpected_exits();
-        let both = [of, twin];
-        Ok(
-            match first.into_iter().find(|exit| both.contains(&exit.agent)) {
-                Some(exit) => Wait::Done(exit),
-                None => Wait::Pending,
-            },
-        )
+        // The wait itself reaps the agents between two polls.
+        let position = lab
+            .exits
+            .iter()
+            .position(|exit| [of, twin].contains(&exit.agent));
+        Ok(position.map_or(Wait::Pending, |index| Wait::Done(lab.exits.remove(index))))
     })?;
     lab.record_metric(
         name,
@@ -398,15 +396,9 @@ pub(super) fn start_duplicate_name_agent(lab: &mut Lab, name: &str, of: usize) -
             ended.as_ref().is_some_and(|exit| exit.agent == of),
         )),
     );
-    match ended {
-        Some(exit) => lab.log(format!(
-            "slot {} ended ({}): {}",
-            exit.agent, exit.how, exit.last_log_lines
-        )),
-        None => {
-            lab.log("both of the name go on");
-            lab.agents.kill(twin)?;
-        }
+    if ended.is_none() {
+        lab.log("both agents with that name are still running");
+        lab.agents.kill(twin)?;
     }
     lab.sync_running_agents();
     Ok(())
