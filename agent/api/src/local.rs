@@ -21,6 +21,23 @@ pub struct LocalStatus {
     /// The number of those checks that this agent probes.
     #[serde(default)]
     pub checks_announced_probed: usize,
+    /// The number of checks that are Up, but that this server's table flags as avoided.
+    #[serde(default)]
+    pub checks_avoided: usize,
+    /// The origins of those checks. The list has the same limits as `down`.
+    #[serde(default)]
+    pub avoided: Vec<AvoidedOrigin>,
+}
+
+/// An origin that is Up, but whose last probes have failed or are overdue. Proxies prefer the other
+/// servers of a pool that can spare it.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct AvoidedOrigin {
+    /// The origin's name.
+    pub origin: String,
+    /// True if only this server avoids the origin.
+    pub local: bool,
 }
 
 /// An origin with a check that is Down in this server's table only.

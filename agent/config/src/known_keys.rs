@@ -23,6 +23,7 @@ const COMMON: &[&str] = &[
     "window",
     "threshold",
     "initial",
+    "avoid",
     "tenant",
 ];
 

@@ -45,6 +45,7 @@ pub(super) fn finish(
     rename_duplicates(&mut converted);
     make_paths_absolute(&mut converted, path);
     use_system_roots(&mut converted);
+    converted.find_avoidance_obstacles();
     comment_out_undecodable(&mut converted);
     validate(&mut converted, program, path)?;
     if converted.origins.is_empty() && converted.remarks.is_empty() {

@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod avoidance;
 mod converted;
 mod detect;
 mod envoy;

@@ -37,6 +37,12 @@ pub struct ProxyServer {
     pub hides_addresses: bool,
     /// The hash by which the integration recognizes the server's probe, or `None` if it cannot.
     pub probe_signature: Option<u64>,
+    /// Whether the proxy uses the server only if the others have failed.
+    pub(crate) is_backup: bool,
+    /// Whether each address of the host name is a separate server of the pool.
+    pub(crate) has_several_addresses: bool,
+    /// The reason why early avoidance is useless or harmful for this server, worded to follow "because".
+    pub avoidance_obstacle: Option<&'static str>,
 }
 
 impl ProxyServer {

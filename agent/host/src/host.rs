@@ -2,11 +2,13 @@
 //! table are not effects; the host writes them immediately.
 
 mod addresses;
+mod avoidance;
 mod causes;
 mod convert;
 mod deprecated;
 mod local;
 mod reports;
+mod results;
 #[cfg(test)]
 mod tests;
 
@@ -22,13 +24,12 @@ use watchfire_core::prefetch::BATCH;
 use watchfire_core::query::TooManyQueries;
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
 use watchfire_probe_core::crowd::ThrottledDestinations;
-use watchfire_probe_core::engine;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_table::{Storage, Writer};
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
-use self::convert::to_core_report;
 pub use self::local::LocalCounters;
+use crate::avoidance::Suspects;
 use crate::dns::demand::{NameDemand, NameDemands};
 use crate::effect::{Effect, ProbeEffect};
 use crate::local::LocalView;
@@ -52,6 +53,7 @@ pub struct Host<H: Storage> {
     probes: Probes,
     demands: NameDemands,
     local: LocalView,
+    suspects: Suspects,
     /// The announced checks to whose addresses this server has no route.
     unroutable: BTreeSet<CheckId>,
     causes: causes::CauseCounts,
@@ -70,6 +72,7 @@ impl<H: Storage> Host<H> {
             probes: Probes::default(),
             demands: NameDemands::default(),
             local: LocalView::default(),
+            suspects: Suspects::default(),
             unroutable: BTreeSet::new(),
             causes: causes::CauseCounts::default(),
             out: VecDeque::new(),
@@ -92,31 +95,7 @@ impl<H: Storage> Host<H> {
         if self.local.next_timeout() <= now {
             self.run_local_view(now);
         }
-    }
-
-    /// Handles a report from a probe thread, and queues the resulting effects.
-    pub fn handle_probe_report(&mut self, now: Time, report: engine::Report) {
-        self.causes.record_report(&report);
-        if let Some(report) = self.probes.handle_report(now, report, &mut self.out) {
-            self.forward_report_to_core(now, report);
-        }
-    }
-
-    /// Passes a probe report to the POP core, after per-address results have been combined. A
-    /// certificate expiry report is recorded locally instead.
-    fn forward_report_to_core(&mut self, now: Time, report: engine::Report) {
-        if self.observe_probe_locally(now, &report) {
-            return;
-        }
-        if let engine::ReportKind::Certificate { not_after_s } = report.kind
-            && self.node.is_probing(report.check)
-        {
-            self.probes
-                .record_certificate_expiry(report.check, not_after_s);
-        }
-        if let Some(report) = to_core_report(report) {
-            self.handle(now, Input::Report(report));
-        }
+        self.run_avoidance(now);
     }
 
     /// Starts a POP-wide query, in which every living member probes `check` once. Returns the
@@ -330,7 +309,7 @@ impl<H: Storage> Host<H> {
     /// Records the load of the probe threads, and returns the start or end of an overload. Call
     /// this with every heartbeat.
     ///
-    /// `delay` is the threads' [`schedule_delay`](engine::Engine::schedule_delay), and
+    /// `delay` is the threads' [`schedule_delay`](watchfire_probe_core::engine::Engine::schedule_delay), and
     /// `is_congested` is `true` while their commands or reports queue up.
     pub fn observe_probe_load(
         &mut self,
@@ -390,7 +369,10 @@ impl<H: Storage> Host<H> {
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         let own = self.probes.next_timeout().min(self.local.next_timeout());
-        self.node.next_timeout().min(own)
+        self.node
+            .next_timeout()
+            .min(own)
+            .min(self.suspects.next_timeout())
     }
 
     /// Returns the POP core, which holds the membership, ownership and replication state.
@@ -436,6 +418,9 @@ impl<H: Storage> Host<H> {
                 Some(effect) => self.out.push_back(effect),
                 None => {}
             }
+        }
+        while let Some(check) = self.node.poll_avoidance_change() {
+            self.publish_avoidance(now, check);
         }
         self.publish_path_states();
         self.emit_publisher_effects();

@@ -53,6 +53,7 @@
     )
 )]
 
+mod avoidance;
 mod cpu_budget;
 pub mod dns;
 mod effect;

@@ -104,3 +104,19 @@ pub const LOCAL_CLEARANCE_WAIT: Duration = Duration::from_secs(30);
 /// Maximum time for which a local Down lasts while a quota or a local problem prevents its probes.
 /// The POP's verdict then applies again.
 pub const LOCAL_UNMEASURED_MAX: Duration = Duration::from_secs(120);
+
+/// Maximum number of probes per second with which an agent confirms early avoidance, including those
+/// that it requests from other members. The burst is twice that. At the limit, an origin stays in use
+/// until its next bad probe.
+pub const AVOIDANCE_PROBES_PER_S: u32 = 10;
+
+/// Maximum number of members that are asked in turn to confirm one bad probe.
+pub const AVOIDANCE_VOTERS: usize = 2;
+
+/// Maximum number of checks whose bad probes an agent tracks. At the limit, further origins are not
+/// avoided.
+pub const AVOIDANCE_CHECKS: usize = 4_096;
+
+/// Maximum number of intervals for which the probes of a flapping origin must be timely to end its
+/// avoidance. The backoff starts again after the same time without an avoidance.
+pub const AVOIDANCE_BACKOFF_INTERVALS: u32 = 16;

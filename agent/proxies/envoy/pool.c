@@ -410,6 +410,10 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     if (pool->settings.keeps_removed_hosts) {
         retire_unchecked_hosts(pool, table, now_ns);
     }
+    if (!is_in_panic && watchfire_avoid(&pool->avoidance, table, pool->servers, pool->count, 0, now_ns,
+                                        &pool->settings.rule, pool->usages)) {
+        pool->is_adjusted = pool->needs_polling = true;
+    }
     pool->is_dirty = true;
     pool->has_usable_host = false;
     for (size_t i = 0; i < pool->count && !pool->has_usable_host; i++) {

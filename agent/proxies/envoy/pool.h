@@ -62,6 +62,7 @@ struct pool {
     /* The last evaluation, and the changes to the table and the hosts since then. */
     watchfire_tracker *tracker;
     uint64_t evaluated_at_ns;
+    watchfire_avoidance avoidance;
     bool is_in_panic;
     bool has_usable_host;
     /* Bit sets of the chunks of hosts that must be routed and matched again. */

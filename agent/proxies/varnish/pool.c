@@ -109,6 +109,10 @@ static bool select_members(struct vmod_watchfire_pool *pool, const watchfire_tab
     }
 
     bool panic = watchfire_route(table, pool->servers, count, now_ns, &pool->rule, pool->usages) > 0;
+    if (!panic) {
+        watchfire_avoid(&pool->avoidance, table, pool->servers, count, pool->count - count, now_ns,
+                        &pool->rule, pool->usages);
+    }
     int best = 1;
     for (size_t i = 0, next = 0; i < pool->count; i++) {
         const struct wf_member *member = pool->members[i];

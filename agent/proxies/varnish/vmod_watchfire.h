@@ -165,6 +165,7 @@ struct vmod_watchfire_pool {
     watchfire_server *servers;
     uint8_t *usages;
     watchfire_tracker *tracker;
+    watchfire_avoidance avoidance;
     uint64_t evaluated_ns;
     bool has_table; /* Whether the table was open at the last evaluation. */
     bool handing_over;

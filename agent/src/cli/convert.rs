@@ -24,6 +24,9 @@ pub(super) struct Options {
     /// several files or a directory, as in `haproxy -f`
     #[arg(required = true)]
     file: Vec<PathBuf>,
+    /// Enable early avoidance for the pools that it suits, and disable it for the others
+    #[arg(long)]
+    avoid: bool,
     #[command(flatten)]
     format: Format,
 }
@@ -39,7 +42,10 @@ struct Output<'a> {
 
 pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
     let input = Input::read(&options.file)?;
-    let converted = input.convert(options.program)?;
+    let mut converted = input.convert(options.program)?;
+    if options.avoid {
+        converted.enable_avoidance();
+    }
     if converted.origins.is_empty() {
         print_remarks(input.path(), &converted.remarks);
         return Err(Failure::Error(format!(

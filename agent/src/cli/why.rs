@@ -192,6 +192,17 @@ fn format_headlines(why: &Why) -> Vec<String> {
     }
     let local = describe_local_view(&why.local, usize::MAX).into_iter();
     lines.extend(local.map(|it| format_field(it.label, &it.text)));
+    lines.extend(why.local.avoided.first().map(|avoided| {
+        let scope = if avoided.local {
+            "on this server"
+        } else {
+            "in the whole POP"
+        };
+        format_field(
+            "AVOIDED",
+            &format!("{scope}, because probes have failed or are overdue"),
+        )
+    }));
     if let Some(it) = &why.frozen {
         let by = format!(
             "by {} {} ago{}{}: probe results do not change the tables",

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 
-use watchfire_api::{LocalDown, LocalStatus};
+use watchfire_api::{AvoidedOrigin, LocalDown, LocalStatus};
 use watchfire_core::counters::Counter;
 use watchfire_host::LocalChange;
 use watchfire_probe::CheckSpec;
@@ -131,13 +131,28 @@ pub(super) fn describe(
             status.down.push(down);
         }
     }
+    for (check, is_local) in host.avoided_checks() {
+        status.checks_avoided += 1;
+        let origins = host
+            .catalogue()
+            .origins_using_check(check)
+            .filter(|name| is_wanted(name) && host.publisher().is_avoided(name));
+        for name in origins.take(limit - status.avoided.len()) {
+            let mut avoided = AvoidedOrigin::default();
+            avoided.origin = name.to_string();
+            avoided.local = is_local;
+            status.avoided.push(avoided);
+        }
+    }
+    status.avoided.sort_by(|a, b| a.origin.cmp(&b.origin));
+    status.avoided.dedup_by(|a, b| a.origin == b.origin);
     status.down.sort_by(|a, b| a.origin.cmp(&b.origin));
     status.unreachable = family_names(host.unreachable_families());
     status.cut_off = host.is_cut_off(clock::now());
     status
 }
 
-pub(super) fn counters(driver: &GossipDriver) -> [Counter; 3] {
+pub(super) fn counters(driver: &GossipDriver) -> [Counter; 4] {
     let counts = driver.host.local_counters();
     [
         Counter::new(
@@ -154,6 +169,11 @@ pub(super) fn counters(driver: &GossipDriver) -> [Counter; 3] {
             "sample_probes",
             "Probes with which this agent tested its own path to the origins.",
             counts.sample_probes,
+        ),
+        Counter::new(
+            "avoidances",
+            "Early avoidances that this agent has started, for the POP or for its own server.",
+            counts.avoidances,
         ),
     ]
 }

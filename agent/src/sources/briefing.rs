@@ -14,7 +14,13 @@ use super::read::HeldFile;
 use crate::dns::Subscription;
 
 /// The keys of a pool's settings that cannot change the result of a probe or of a series of probes.
-const NEUTRAL_KEYS: [&str; 4] = ["interval", "fast_interval", "down_interval", "tenant"];
+const NEUTRAL_KEYS: [&str; 5] = [
+    "avoid",
+    "interval",
+    "fast_interval",
+    "down_interval",
+    "tenant",
+];
 
 /// The time for a vote and for gossip, in addition to the probes that change a verdict.
 const VERDICT_DELAY: Duration = Duration::from_secs(2);

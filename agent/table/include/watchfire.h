@@ -245,6 +245,25 @@ int watchfire_route(const watchfire_table *table,
                     uint64_t now_ns, const watchfire_rule *rule,
                     uint8_t *usages);
 
+/* The state of early avoidance in one pool. Initialize it to zero. */
+typedef struct watchfire_avoidance {
+    uint64_t opaque[2];
+} watchfire_avoidance;
+
+/* Applies early avoidance to the usages that watchfire_route has written for a
+ * pool's count primary servers. lost is the number of further primary servers
+ * that have failed. Do not call it in panic mode.
+ *
+ * Origins that are Up, but whose last probes have failed or are overdue, become
+ * TRY_LAST if half of the primary servers and the rule's minimums stay in use.
+ * If too many qualify, avoidance is suspended for a growing time.
+ *
+ * Returns 1 if a server qualifies. In that case, the function allocates memory,
+ * and the pool must be evaluated again about once a second. */
+int watchfire_avoid(watchfire_avoidance *state, const watchfire_table *table,
+                    const watchfire_server *servers, size_t count, size_t lost,
+                    uint64_t now_ns, const watchfire_rule *rule, uint8_t *usages);
+
 /* Returns a value that changes whenever the result of a lookup may have
  * changed: after a write, a move to another file, a restart of the agent, or a
  * change of freshness. Read the version before the lookups whose results you

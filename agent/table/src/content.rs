@@ -13,7 +13,7 @@ use watchfire_wire::limits::NODE_NAME_BYTES;
 
 use crate::address::AddressWord;
 use crate::entry::{Entry, Packed};
-use crate::extension::{Extension, ExtensionState};
+use crate::extension::{AvoidedBits, Extension, ExtensionState};
 use crate::layout::{
     self, Geometry, H_ARENA_USED, H_EXTENSION, H_LIVE, H_USED, H_WRITES, OWNER_IDS, OWNER_NAME,
     OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
@@ -123,6 +123,36 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         };
         content.unverified = content.extension().map_or(0, count);
         content
+            .avoided_bits()
+            .into_iter()
+            .for_each(AvoidedBits::clear);
+        content
+    }
+
+    /// Returns the bits of the avoided origins, unless the arena has no room for them.
+    pub(crate) fn avoided_bits(&self) -> Option<AvoidedBits<'_>> {
+        let slots = self.geometry.slots;
+        let has_room =
+            self.arena_used + AvoidedBits::words_with_extension(slots) <= self.geometry.arena;
+        Some(AvoidedBits::before(
+            self.extension().filter(|_| has_room)?,
+            &self.region,
+            slots,
+        ))
+    }
+
+    /// Stores whether the origin `name` is avoided. Does nothing if `name` has no slot.
+    pub(crate) fn set_avoided(&self, name: &[u8], is_avoided: bool) {
+        let view = self.view();
+        if let Some(index) = view
+            .find_slot(self.hash_name(name), name)
+            .map(|slot| view.index_of(slot))
+            && self
+                .avoided_bits()
+                .is_some_and(|bits| bits.set(index, is_avoided))
+        {
+            self.record_write(Some(index));
+        }
     }
 
     /// Returns the extension that this writer maintains, unless the arena has no room for one.
@@ -133,6 +163,9 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     /// Makes readers use the extension, unless they already do. Call it after each change of the
     /// writer's identity. Returns the state that readers saw before.
     pub(crate) fn publish_extension(&self) -> ExtensionState {
+        if let Some(bits) = self.avoided_bits() {
+            bits.publish(&self.region);
+        }
         let Err(state) = self.view().extension() else {
             return ExtensionState::Valid;
         };
@@ -174,6 +207,9 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
                 .map_err(|_| hash)?;
             if (from.extension()).is_some_and(|it| it.is_unverified(from.geometry.slots, index)) {
                 self.set_current(&name[..length], false);
+            }
+            if from.avoided_bits().is_some_and(|bits| bits.contains(index)) {
+                self.set_avoided(&name[..length], true);
             }
         }
         Ok(())
@@ -266,6 +302,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         let before = self.update_existing(self.hash_name(name), name, Packed::REMOVED);
         self.set_address(name, None);
         self.set_current(name, true);
+        self.set_avoided(name, false);
         is_live(before)
     }
 
@@ -387,7 +424,9 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             free[S_KEY].store(name.len() as u64, Ordering::Relaxed);
         } else {
             let words = name.len().div_ceil(WORD);
-            let reserved = self.extension().map_or(0, Extension::size_words);
+            let reserved = self.extension().map_or(0, |_| {
+                AvoidedBits::words_with_extension(self.geometry.slots)
+            });
             if arena_used + words + reserved > self.geometry.arena {
                 return Err(InsertError::Arena);
             }

@@ -19,6 +19,8 @@ const E_WORDS: usize = 1;
 const E_UNREACHABLE: usize = 2;
 /// 1 while the agent catches up after a stall, during which no entry is current.
 const E_CATCHING_UP: usize = 3;
+/// The adoption tag of the writer that maintains the [`AvoidedBits`], above the number of set bits.
+const E_AVOIDED: usize = 4;
 /// One [`AddressWord`] per slot, followed by the change log, and by one bit per slot that is set if
 /// its entry is not current.
 const E_ADDRESSES: usize = 16;
@@ -163,6 +165,75 @@ impl<'a> Extension<'a> {
         let words = self.0[E_ADDRESSES..][..slots].iter();
         let mut words = words.map(|word| word.load(Ordering::Relaxed));
         words.any(|word| word != 0 && AddressWord::from_stored(word).is_none())
+    }
+}
+
+/// One bit per slot that is set if its origin is avoided.
+///
+/// The bits precede the extension, whose position and size release 0.3.0 expects to be unchanged. That
+/// release can store names in their place, so they have their own adoption tag.
+#[derive(Clone, Copy)]
+pub(crate) struct AvoidedBits<'a> {
+    state: &'a AtomicU64,
+    bits: &'a [AtomicU64],
+}
+
+impl<'a> AvoidedBits<'a> {
+    /// Returns the size of the bits and of the extension of a table with `slots` slots, in words.
+    pub(crate) const fn words_with_extension(slots: usize) -> usize {
+        slots.div_ceil(64) + Extension::words_for(slots)
+    }
+
+    /// Returns the words before the `extension` of `file`, whatever they contain.
+    pub(crate) fn before(extension: Extension<'a>, file: &'a [AtomicU64], slots: usize) -> Self {
+        let end = file.len() - extension.size_words();
+        Self {
+            state: &extension.0[E_AVOIDED],
+            bits: &file[end - slots.div_ceil(64)..end],
+        }
+    }
+
+    /// Returns the bits of `file`, if its current writer has set any.
+    pub(crate) fn find(file: &'a [AtomicU64], slots: usize) -> Option<Self> {
+        let found = Self::before(Extension::find(file, slots).ok()?, file, slots);
+        let state = found.state.load(Ordering::Acquire);
+        (state as u32 > 0 && state >> 32 == adoption_tag(file)).then_some(found)
+    }
+
+    pub(crate) fn clear(self) {
+        self.state.store(0, Ordering::Release);
+        self.bits
+            .iter()
+            .for_each(|word| word.store(0, Ordering::Relaxed));
+    }
+
+    /// Makes readers of `file` use these bits until the next adoption.
+    pub(crate) fn publish(self, file: &[AtomicU64]) {
+        let tag = adoption_tag(file);
+        if self.state.load(Ordering::Relaxed) >> 32 != tag {
+            let count: u32 = self
+                .bits
+                .iter()
+                .map(|word| word.load(Ordering::Relaxed).count_ones())
+                .sum();
+            self.state
+                .store(tag << 32 | u64::from(count), Ordering::Release);
+        }
+    }
+
+    pub(crate) fn contains(self, slot: usize) -> bool {
+        self.bits[slot / 64].load(Ordering::Acquire) >> (slot % 64) & 1 == 1
+    }
+
+    /// Stores the bit of `slot`. Returns `true` if it has changed.
+    pub(crate) fn set(self, slot: usize, is_avoided: bool) -> bool {
+        let has_changed = self.contains(slot) != is_avoided;
+        if has_changed {
+            self.bits[slot / 64].fetch_xor(1 << (slot % 64), Ordering::Release);
+            self.state
+                .fetch_add(if is_avoided { 1 } else { u64::MAX }, Ordering::Release);
+        }
+        has_changed
     }
 }
 

@@ -90,6 +90,8 @@ pub mod answer;
 #[cfg(not(loom))]
 pub mod arbiter;
 #[cfg(not(loom))]
+mod avoidance;
+#[cfg(not(loom))]
 mod content;
 #[cfg(not(loom))]
 pub mod controller;
@@ -143,6 +145,7 @@ pub mod writer;
 #[cfg(not(loom))]
 pub use self::{
     address::{AddressMatch, ProbedAddress},
+    avoidance::Avoidance,
     entry::{Entry, Flags, TableVerdict},
     entry_name::EntryName,
     error::TableError,

@@ -97,3 +97,10 @@ pub(crate) const LOAD_GRACE_PER_CHECK_NS: u64 = 200_000;
 
 /// The gaps between the proxy's own checks of a pool that Watchfire has emptied. The last one repeats.
 pub(crate) const VERIFICATION_GAPS_MS: [u64; 4] = [10_000, 40_000, 160_000, 300_000];
+
+/// Time for which a pool first suspends early avoidance after too many of its origins have qualified, in
+/// seconds. It doubles with each further suspension.
+pub const AVOIDANCE_SUSPENSION_MIN_S: u32 = 5;
+
+/// Maximum time for which a pool suspends early avoidance, in seconds.
+pub const AVOIDANCE_SUSPENSION_MAX_S: u32 = 320;

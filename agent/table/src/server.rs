@@ -56,6 +56,9 @@ pub struct ServerMatch {
     /// failure is held back, or this host reaches no origin in the server's address family. A proxy
     /// that has its own check of the server should then use that check, and otherwise the verdict.
     pub is_unverified: bool,
+    /// Whether the origin is Up and current, but its last probes have failed or are overdue. Prefer
+    /// other servers only if the pool's [`Avoidance`](crate::Avoidance) allows that.
+    pub is_avoided: bool,
 }
 
 impl<'a> Server<'a> {
@@ -181,6 +184,12 @@ impl Reader {
         unreachable_families(self)
     }
 
+    /// Returns `false` if no server can be [avoided](ServerMatch::is_avoided), which saves the lookups.
+    #[must_use]
+    pub fn has_avoided_origins(&self) -> bool {
+        self.read(|view| view.avoided_bits().map(|_| ())).is_some()
+    }
+
     /// Decides whether to use each of a pool's `servers`, as [`Reader::pool`] does for names. A
     /// server that matches no origin is used. Returns `true` if the pool is in panic mode.
     ///
@@ -256,6 +265,11 @@ fn match_server(table: &impl Table, server: &Server<'_>, now_ns: u64) -> Option<
                 Some(TableVerdict::Down) => found.is_unverified,
                 _ => false,
             };
+            found.is_avoided = entry.is_some_and(|entry| {
+                entry.verdict == TableVerdict::Up && !entry.flags.contains(Flags::FROZEN)
+            }) && found.lookup.freshness().fresh
+                && !found.is_unverified
+                && table.read(|view| view.is_avoided(found.origin.as_bytes())) == Some(true);
             return Some(found);
         }
         of_other_host = Some(found);
@@ -278,6 +292,7 @@ fn match_name(table: &impl Table, origin: OriginName, now_ns: u64) -> Option<Ser
             lookup,
             address: AddressMatch::Same,
             is_unverified: is_unverified == Some(true),
+            is_avoided: false,
         }),
     }
 }

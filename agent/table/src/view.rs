@@ -7,7 +7,7 @@ use watchfire_wire::NodeId;
 
 use crate::address::AddressWord;
 use crate::entry::{Entry, Flags, Packed, TableVerdict};
-use crate::extension::{Extension, ExtensionState};
+use crate::extension::{AvoidedBits, Extension, ExtensionState};
 use crate::layout::{
     self, Geometry, H_GENERATION, H_HEARTBEAT, H_MOVED, H_POP, H_STALE_AFTER, LayoutError,
     OWNER_IDS, OWNER_NAME, OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
@@ -321,6 +321,19 @@ impl<'a> View<'a> {
         let is_marked =
             extension.is_catching_up() || extension.is_unverified(self.slots.len(), slot);
         Some(is_marked && self.pop_state().condition != Condition::Frozen)
+    }
+
+    /// Returns the bits of the avoided origins, unless there are none or the POP is frozen.
+    pub(crate) fn avoided_bits(&self) -> Option<AvoidedBits<'a>> {
+        AvoidedBits::find(self.words, self.slots.len())
+            .filter(|_| self.pop_state().condition != Condition::Frozen)
+    }
+
+    pub(crate) fn is_avoided(&self, name: &[u8]) -> Option<bool> {
+        Some(
+            self.avoided_bits()?
+                .contains(self.index_of(self.find_slot(self.hash(name), name)?)),
+        )
     }
 
     /// Returns the index of `slot`, which is one of this table's slots.

@@ -12,7 +12,7 @@ use crate::address::{AddressWord, ProbedAddress};
 use crate::content::{Content, InsertError};
 use crate::entry::Entry;
 use crate::error::TableError;
-use crate::extension::{Extension, ExtensionState};
+use crate::extension::{AvoidedBits, Extension, ExtensionState};
 use crate::file::{self, FileStorage};
 use crate::home::Storage;
 use crate::layout::{
@@ -172,7 +172,7 @@ impl<H: Storage> Writer<H> {
             writer.home.install(writer.content.region())?;
         } else if former || found.capacity < wanted.capacity {
             writer.move_to_new_file(writer.geometry_with_room(wanted.capacity, 0)?)?;
-        } else if writer.content.extension().is_none() {
+        } else if writer.content.avoided_bits().is_none() {
             // After a failure, the table works without the extension until its next move.
             let _ = writer.move_to_new_file(found);
         }
@@ -264,6 +264,13 @@ impl<H: Storage> Writer<H> {
         if is_current || self.get(name).is_some() {
             self.content.set_current(name, is_current);
         }
+    }
+
+    /// Stores whether the origin `name` is [avoided](crate::ServerMatch::is_avoided). Later writes keep
+    /// the value, and an adoption clears it.
+    pub fn set_avoided(&mut self, name: &[u8], is_avoided: bool) {
+        self.content
+            .set_avoided(name, is_avoided && self.get(name).is_some());
     }
 
     /// Returns `true` if every entry is [current](Self::set_current).
@@ -463,7 +470,7 @@ impl<H: Storage> Writer<H> {
     /// If the writer crashes before the rename, the old file stays in place. If it crashes after
     /// the rename, the old file becomes stale, and readers then find the new file at the path.
     fn move_to_new_file(&mut self, geometry: Geometry) -> Result<(), TableError> {
-        let geometry = match self.content.extension() {
+        let geometry = match self.content.avoided_bits() {
             Some(_) => geometry,
             None => geometry_for(geometry.capacity, geometry.arena)?,
         };
@@ -521,7 +528,12 @@ impl<H: Storage> Writer<H> {
 /// error if the table would be too large.
 fn geometry_for(capacity: usize, arena_words: usize) -> Result<Geometry, TableError> {
     Geometry::for_names(capacity, arena_words)
-        .and_then(|it| Geometry::for_names(capacity, it.arena + Extension::words_for(it.slots)))
+        .and_then(|it| {
+            Geometry::for_names(
+                capacity,
+                it.arena + AvoidedBits::words_with_extension(it.slots),
+            )
+        })
         .ok_or(TableError::TooManyNames { wanted: capacity })
 }
 

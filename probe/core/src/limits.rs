@@ -369,3 +369,7 @@ pub(crate) const TRACED_TEXT_BYTES: usize = 1_200;
 /// Maximum number of probe results that are buffered while the probe history is being read. At the
 /// limit, results are dropped from the history and counted.
 pub const TRACE_WAITING: usize = 8_192;
+
+/// Minimum time by which a probe must exceed 1.5 times its check's mean latency to be overdue. It
+/// covers one TCP retransmission, and two overdue probes in a row outlast a pause of 500 ms.
+pub const OVERDUE_MARGIN_MIN: Duration = Duration::from_millis(300);

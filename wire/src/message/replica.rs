@@ -200,7 +200,8 @@ pub struct Question {
     pub ask: u64,
     /// The check to probe.
     pub check: CheckId,
-    /// The time for which the requester will still wait for the reply, in milliseconds.
+    /// The time for which the requester will still wait for the reply, in milliseconds. If the highest
+    /// bit is set, the voter replies Fail when its probe exceeds the time in the other bits.
     pub wait_ms: u32,
 }
 
@@ -337,7 +338,8 @@ pub struct Value {
     pub contrary: u8,
     /// The number of second opinions that confirmed the failure.
     pub agreed: u8,
-    /// The number of second opinions that contradicted the failure.
+    /// The number of second opinions that contradicted the failure. With the verdict Up, the value 128
+    /// flags the origin as avoided.
     pub dissented: u8,
     /// The latency of the probe that produced this slot, in microseconds.
     pub latency_us: u32,

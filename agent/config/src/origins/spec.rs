@@ -36,6 +36,7 @@ pub(super) fn parse_check_spec(
     let reuses = parse_http2_reuse(layers, &spec).map_err(|error| layers.error(&error))?;
     let connect_timeout =
         parse_connect_timeout(layers, &spec).map_err(|error| layers.error(&error))?;
+    let avoids = keys::flag(layers, "avoid").map_err(|error| layers.error(&error))?;
     layers.reject_unconsumed_keys(spec.kind_key(), taken, is_last)?;
     let spec = spec.build().map_err(|error| match error {
         SpecError::Key(error) => layers.error(&error),
@@ -49,7 +50,8 @@ pub(super) fn parse_check_spec(
     reject_ineffective_keys(layers, &spec).map_err(|error| layers.error(&error))?;
     Ok(spec
         .with_http2_reuse(reuses)
-        .with_connect_timeout(connect_timeout))
+        .with_connect_timeout(connect_timeout)
+        .with_avoidance(avoids == Some(true)))
 }
 
 fn parse_connect_timeout(

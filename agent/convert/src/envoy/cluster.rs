@@ -159,9 +159,19 @@ pub(super) fn convert(
     };
     shared.off =
         (probing.finish(Unknown::Disables, out)).or(general.finish(Unknown::IsReported, out));
+    let first = out.origins.len();
     for (member, locality) in members {
         shared.add_endpoint(member, locality.as_deref().map(Vec::as_slice), out)?;
         budget.check(member.line)?;
+    }
+    let assignments = cluster.get("load_assignment").into_iter().chain(discovered);
+    let has_priorities = assignments
+        .flat_map(|assignment| assignment.list("endpoints"))
+        .any(|locality| locality.number("priority") > Some(0));
+    for origin in &mut out.origins[first..] {
+        origin.server.has_several_addresses = checks_each_address;
+        origin.server.avoidance_obstacle =
+            has_priorities.then_some("requests would spill to another priority");
     }
     Ok(())
 }

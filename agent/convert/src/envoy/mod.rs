@@ -14,13 +14,14 @@ mod tls;
 mod transport;
 mod tree;
 
+use std::collections::HashSet;
 use std::rc::Rc;
 
 use crate::converted::Converted;
 use crate::options::Checks;
 use crate::remark::ConvertError;
 use budget::Budget;
-use field::Scope;
+use field::{Field, Scope};
 use resources::Resources;
 
 /// Converts a bootstrap file, an xDS resource file or a configuration dump.
@@ -44,6 +45,20 @@ pub(super) fn read(text: &str, checks: Checks) -> Result<Converted, ConvertError
     for cluster in &resources.clusters {
         cluster::convert(*cluster, &resources, &budget, checks, &mut out)?;
         budget.check(cluster.line)?;
+    }
+    let aggregates = resources
+        .clusters
+        .iter()
+        .filter_map(|cluster| cluster.at(&["cluster_type", "typed_config"]));
+    let members: HashSet<_> = aggregates
+        .flat_map(|aggregate| aggregate.list("clusters"))
+        .filter_map(Field::as_text)
+        .collect();
+    for origin in &mut out.origins {
+        if members.contains(origin.server.pool.as_str()) {
+            origin.server.avoidance_obstacle =
+                Some("requests would spill to another cluster of an aggregate");
+        }
     }
     Ok(out)
 }

@@ -45,7 +45,7 @@ const TIMEOUTS: &str = "client client-fin client-hs clitimeout http-keep-alive h
     queue server server-fin srvtimeout tarpit tunnel";
 
 /// The `server` keywords that take no value and do not affect health checks.
-const SERVER_FLAGS: &str = "allow-0rtt backup no-agent-check no-backup no-check-reuse-pool \
+const SERVER_FLAGS: &str = "allow-0rtt no-agent-check no-check-reuse-pool \
     no-renegotiate no-sni-auto no-sslv3 no-tfo no-tls-tickets no-tlsv10 no-tlsv11 non-stick \
     renegotiate sni-auto stick strict-maxconn tfo tls-tickets";
 

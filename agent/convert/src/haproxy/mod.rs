@@ -8,6 +8,7 @@
 //! belongs to, and each origin reports the findings of the scopes that it depends on.
 
 mod address;
+mod balancing;
 mod check;
 mod conditions;
 mod expect;
@@ -256,6 +257,7 @@ impl Converter<'_> {
         while let Some(target) = self.out.origins.get(next) {
             let indexes = waiting.remove(target.name.as_str()).unwrap_or_default();
             for (proxy, server, _) in indexes.into_iter().map(|index| &trackers[index]) {
+                self.out.origins[next].server.avoidance_obstacle = Some("another server tracks it");
                 let off = self.report(proxy, server, &[]);
                 for name in slot_names(server) {
                     let target = &self.out.origins[next];
@@ -307,6 +309,9 @@ fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServ
             Some(_) if settings.prefers_ipv4 => AddressFamily::PreferIpv4,
             Some(_) => AddressFamily::PreferIpv6,
         },
+        is_backup: settings.is_backup,
+        has_several_addresses: server.slots.is_some(),
+        avoidance_obstacle: config.counted.find_obstacle(&proxy.name, proxy.balancing),
         lacks_socket: !config.global.has_admin_socket,
         ..ProxyServer::new(&proxy.name, "", host, port)
     }

@@ -31,6 +31,7 @@ const CHECK_OPTIONS: [&str; 11] = [
 pub(super) struct Proxy {
     pub(super) name: Rc<str>,
     pub(super) disabled: bool,
+    pub(super) balancing: super::balancing::Balancing,
     /// The section's health check option and rules. If this is `None`, a check only connects.
     pub(super) rules: Option<Rc<RuleSet>>,
     pub(super) disable_on_404: bool,
@@ -77,6 +78,9 @@ impl ProxyBuilder {
     /// `general`.
     pub(super) fn read(&mut self, line: Line, general: &mut Findings) {
         self.has_indentation |= line.is_indented;
+        if !line.is_skipped {
+            self.proxy.balancing.read(&line);
+        }
         if super::keywords::is_unrelated(&line) {
             return;
         }

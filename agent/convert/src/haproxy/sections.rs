@@ -25,6 +25,7 @@ pub(super) struct Config {
     /// The conversion remarks that affect no specific origin. They are always reported.
     pub(super) general: Findings,
     pub(super) environment: Environment,
+    pub(super) counted: super::balancing::CountedBackends,
 }
 
 /// The settings of the `global` section.
@@ -90,6 +91,7 @@ impl Reader {
             return;
         }
         let config = &mut self.config;
+        config.counted.read(&line);
         if let Some((section, uncertainty)) = self.skipped_section.as_deref().zip(line.uncertainty)
         {
             return match section {

@@ -74,6 +74,7 @@ fn slots(words: &mut Words<'_>) -> Result<(u64, u64), Remark> {
 pub(super) struct Settings {
     pub(super) check: bool,
     pub(super) disabled: bool,
+    pub(super) is_backup: bool,
     pub(super) observes: bool,
     pub(super) has_agent_check: bool,
     pub(super) inter: Option<Duration>,
@@ -189,6 +190,7 @@ impl Settings {
         }
         match keyword {
             "check" | "no-check" => self.check = keyword == "check",
+            "backup" | "no-backup" => self.is_backup = keyword == "backup",
             "disabled" | "enabled" => self.disabled = keyword == "disabled",
             "inter" => self.inter = Some(words.duration(keyword)?),
             "fastinter" => self.fast_inter = Some(words.duration(keyword)?),

@@ -32,6 +32,7 @@ pub(super) struct Upstream<'a> {
     /// Whether the upstream's own `watchfire` directive enables the module, if it has one.
     pub(super) enables_module: Option<bool>,
     pub(super) checks: Vec<Check>,
+    avoidance_obstacle: Option<&'static str>,
     /// The reason to comment out all origins of this upstream, if their verdicts could be wrong.
     pub(super) defect: Option<String>,
     /// Whether a server is resolved by the `resolver` of the enclosing block.
@@ -48,6 +49,7 @@ pub(super) struct Upstream<'a> {
 pub(super) struct Server<'a> {
     name: &'a str,
     is_down: bool,
+    is_backup: bool,
     resolves: bool,
     origin_name: String,
     pub(super) line: usize,
@@ -59,6 +61,14 @@ pub(super) struct Server<'a> {
 enum Target<'a> {
     Host(&'a str, u16),
     Srv(String),
+}
+
+fn find_avoidance_obstacle(directive: &Directive) -> Option<&'static str> {
+    match (directive.name.as_str(), directive.arg(1)) {
+        ("hash", "") | ("ip_hash", _) => Some(crate::avoidance::HASHING),
+        ("sticky" | "session_sticky", _) => Some("nginx would move its sticky sessions"),
+        _ => None,
+    }
 }
 
 impl<'a> Upstream<'a> {
@@ -126,6 +136,7 @@ impl<'a> Upstream<'a> {
             servers,
             skipped,
             enables_module: enables_module(block.children()),
+            avoidance_obstacle: block.children().iter().find_map(find_avoidance_obstacle),
             checks,
             defect: report.defect.take(),
             family: resolvers
@@ -203,6 +214,9 @@ impl<'a> Upstream<'a> {
             Target::Srv(service) => ProxyServer::new(self.name, server.name, service, Some(0)),
         };
         described.is_disabled = server.is_down;
+        described.is_backup = server.is_backup;
+        described.has_several_addresses = true;
+        described.avoidance_obstacle = self.avoidance_obstacle;
         if server.resolves {
             // Only the workers know these addresses, and the agent does not trust them.
             described.hides_addresses = true;
@@ -234,9 +248,10 @@ impl<'a> Server<'a> {
         for name in BALANCING_PARAMETERS.split(' ') {
             parameters.value(name, Some);
         }
-        for name in ["backup", "drain", "resolve"] {
+        for name in ["drain", "resolve"] {
             parameters.flag(name);
         }
+        let is_backup = parameters.flag("backup");
         let is_down = parameters.flag("down");
         let service = parameters.value("service", Some);
         for word in parameters.unconsumed() {
@@ -263,6 +278,7 @@ impl<'a> Server<'a> {
             name: text,
             resolves: directive.args.iter().any(|word| word.text == "resolve"),
             is_down,
+            is_backup,
             origin_name,
             line,
             target,

@@ -3,6 +3,7 @@
 
 mod backend;
 mod include;
+mod pools;
 mod probe;
 mod signature;
 mod syntax;
@@ -111,5 +112,6 @@ pub(super) fn read(
             );
         }
     }
+    pools::find_avoidance_obstacles(&tokens, &mut out);
     Ok(out)
 }

@@ -5,6 +5,7 @@
 //! poll until no output is left. The same inputs and the same seed always produce the same outputs.
 
 mod announced;
+mod avoidance;
 mod blocked;
 mod config;
 mod counters;

@@ -66,6 +66,14 @@ impl Node {
         });
     }
 
+    /// Starts the test of the path and the vote on the failing `check` at the time `at`, when the probe
+    /// that can make it Down is running. Any earlier result cancels that.
+    pub fn schedule_early_vote(&mut self, now: Time, check: CheckId, at: Time) {
+        self.with_ownership(now, |ownership, ctx| {
+            ownership.schedule_early_vote(ctx, check, at)
+        });
+    }
+
     /// Returns whether the origin of `check` has recently left requests unanswered while the path worked.
     #[must_use]
     pub fn is_known_to_hang(&self, now: Time, check: CheckId) -> bool {

@@ -16,6 +16,7 @@
 //! | `checks` | the per-check state that all of the above share |
 //! | `timeouts` | deadlines and windows that grow with a check's timeout |
 
+mod avoided;
 mod brake;
 mod checks;
 mod config;

@@ -29,6 +29,8 @@ pub struct LocalCounters {
     pub sample_probes: u64,
     /// The reports and probes of local checks that a limit dropped or delayed.
     pub limited: u64,
+    /// The early avoidances that this agent has started, for the POP or for its own server.
+    pub avoidances: u64,
 }
 
 impl<H: Storage> Host<H> {
@@ -64,6 +66,7 @@ impl<H: Storage> Host<H> {
             check_probes: self.local.check_probes,
             sample_probes: self.local.sample_probes,
             limited: self.local.checks.limited,
+            avoidances: self.suspects.started,
         }
     }
 
@@ -189,6 +192,10 @@ impl<H: Storage> Host<H> {
                     self.cancel_local_check(now, check);
                     continue;
                 }
+                Step::TestPath(decision) => {
+                    clear_failure(&mut self.node, now, check, decision);
+                    continue;
+                }
                 Step::First | Step::Probe => Clearance::Granted,
                 Step::Decide(_) if self.is_overloaded(now) => Clearance::Pending,
                 Step::Decide(decision) => match clear_failure(&mut self.node, now, check, decision)
@@ -209,17 +216,18 @@ impl<H: Storage> Host<H> {
             let in_quota = || self.probes.trigger_quotas.try_acquire(now, tenant, members);
             if self.local.checks.try_start_probe(now, check, in_quota) {
                 self.start_local_probe(now, check, step == Step::First);
+                self.watch_local_probe(now, check);
             } else {
                 self.update_throttling(now, check, true);
             }
         }
     }
 
-    fn is_overloaded(&self, now: Time) -> bool {
+    pub(super) fn is_overloaded(&self, now: Time) -> bool {
         self.node.is_behind_schedule(now) || self.probes.stretch() != Stretch::NONE
     }
 
-    fn start_local_probe(&mut self, now: Time, check: CheckId, is_single: bool) {
+    pub(super) fn start_local_probe(&mut self, now: Time, check: CheckId, is_single: bool) {
         // A probe may wait for a concurrency slot, and may try further addresses.
         let timeout = self.node.check_meta(check).map(|it| it.timeout);
         let wait = 4 * timeout.unwrap_or_default() + RESULT_SLACK;
@@ -241,6 +249,7 @@ impl<H: Storage> Host<H> {
             }
             other => other,
         };
+        self.observe_local_outcome(now, check, outcome);
         let is_overloaded = self.is_overloaded(now);
         let clearance = |decision| match is_overloaded {
             true => Clearance::Pending,
@@ -273,7 +282,7 @@ impl<H: Storage> Host<H> {
         self.out.push_back(Effect::Local(change));
     }
 
-    fn family_of(&self, check: CheckId) -> usize {
+    pub(super) fn family_of(&self, check: CheckId) -> usize {
         usize::from(
             self.node
                 .check_meta(check)

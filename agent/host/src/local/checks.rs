@@ -1,8 +1,8 @@
 //! Local checks: origins that the POP considers Up, and that this server probes itself because its
 //! proxy reported them or because its own failure was overruled.
 //!
-//! A check's first `fall` failures follow each other at the check's own pace. The deciding probe then
-//! waits until a real failure would have produced the shared Down, and until other origins have
+//! A check's failures follow each other at the check's own pace. The last of the `fall` probes decides.
+//! It ends after a real failure would have produced the shared Down, and after other origins have
 //! proved that this server's path works.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,9 +33,9 @@ const RETRY: Duration = Duration::from_millis(250);
 /// The settings of a check that determine its local probes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProbeSettings {
-    fall: u8,
+    pub(crate) fall: u8,
     rise: u8,
-    fast: Duration,
+    pub(crate) fast: Duration,
     down: Duration,
 }
 
@@ -61,6 +61,8 @@ impl ProbeSettings {
 pub(crate) struct Decision {
     /// The time from which the deciding probe may start.
     pub(crate) at: Time,
+    /// The time from which the path may be tested. A shared Down that arrives earlier saves the test.
+    tests_at: Time,
     /// The last probes, unless the origin has answered the last one.
     pub(crate) failures: Option<Failures>,
 }
@@ -75,6 +77,8 @@ pub(crate) enum Step {
     Cancel,
     /// The deciding probe is due, and needs a [`Clearance`].
     Decide(Decision),
+    /// The deciding probe is running, and will need a [`Clearance`] soon.
+    TestPath(Decision),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -222,7 +226,11 @@ impl LocalChecks {
         };
         if check.is_idle() && has_room {
             let failures = Some(Failures::extend(None, now, symptom));
-            check.state = State::Deciding(Decision { at: now, failures });
+            check.state = State::Deciding(Decision {
+                at: now,
+                tests_at: now,
+                failures,
+            });
             (check.due, check.measured_at) = (now, now);
         }
         self.insert(id, check);
@@ -257,7 +265,7 @@ impl LocalChecks {
         change
     }
 
-    /// Returns the next check whose timer has expired. The caller must then call
+    /// Returns the next check whose timer has expired. Unless its probe is running, the caller must call
     /// [`try_start_probe`](Self::try_start_probe), [`defer`](Self::defer) or
     /// [`cancel`](Self::cancel).
     pub(crate) fn poll_due(&mut self, now: Time) -> Option<(CheckId, Step)> {
@@ -268,7 +276,13 @@ impl LocalChecks {
                 _ if check.is_idle() => _ = self.take(id),
                 _ if check.expires_at() <= now => return Some((id, Step::Cancel)),
                 State::Passing(_) => return Some((id, Step::First)),
-                State::Deciding(decision) => return Some((id, Step::Decide(decision))),
+                State::Deciding(decision) if check.started_at.is_some() => {
+                    self.update(id, |check| check.due = Time::NEVER);
+                    return Some((id, Step::TestPath(decision)));
+                }
+                State::Deciding(decision) if decision.tests_at <= now => {
+                    return Some((id, Step::Decide(decision)));
+                }
                 _ => return Some((id, Step::Probe)),
             }
         }
@@ -285,6 +299,9 @@ impl LocalChecks {
         let starts = self.rate.try_acquire(now) && is_allowed();
         self.limited += u64::from(!starts);
         self.update(id, |check| match check.state {
+            State::Deciding(decision) if starts && decision.tests_at > now => {
+                (check.started_at, check.due) = (Some(now), decision.tests_at)
+            }
             _ if starts => (check.started_at, check.due) = (Some(now), Time::NEVER),
             // The next report repeats the attempt.
             State::Passing(FailureKind::Response) => check.due = Time::NEVER,
@@ -464,135 +481,23 @@ impl LocalCheck {
         };
         let failures = Symptom::of(reason).map(|symptom| Failures::extend(earlier, now, symptom));
         (self.state, self.due) = (State::Failing(count, failures), now + self.pace.fast);
-        if count >= self.pace.fall {
-            // The owner needs `fall` probes at the same pace, and then a second opinion.
-            let at = now + SPREAD.max(now.since(started_at) + RETRY);
-            (self.state, self.due) = (State::Deciding(Decision { at, failures }), at);
+        if count + 1 >= self.pace.fall {
+            // The owner probes at the same pace. With `fall = 1`, its vote takes the time of another probe.
+            let took = now.since(started_at);
+            let gap = self.pace.fast * u32::from(self.pace.fall > 1);
+            let at = now + (gap + SPREAD / 2).max(SPREAD.saturating_sub(took));
+            let tests_at = at + took.saturating_sub(RETRY);
+            (self.state, self.due) = (
+                State::Deciding(Decision {
+                    at,
+                    tests_at,
+                    failures,
+                }),
+                at,
+            );
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ID: CheckId = CheckId([1; 16]);
-    const PACE: ProbeSettings = ProbeSettings {
-        fall: 3,
-        rise: 2,
-        fast: Duration::from_secs(1),
-        down: Duration::from_secs(5),
-    };
-    const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
-
-    /// Reports `kinds` ten times a second, and returns the seconds of the probes and the changes.
-    fn run(
-        checks: &mut LocalChecks,
-        seconds: std::ops::Range<u64>,
-        kinds: &[FailureKind],
-        outcome: Outcome,
-    ) -> (Vec<u64>, Vec<Option<Reason>>) {
-        let (mut probes, mut changes) = (Vec::new(), Vec::new());
-        for tenth in seconds.start * 10..seconds.end * 10 {
-            let now = Time::from_millis(tenth * 100);
-            for kind in kinds {
-                checks.on_report(now, ID, *kind, || Some(PACE));
-            }
-            while checks.poll_due(now).is_some() {
-                assert!(checks.try_start_probe(now, ID, || true));
-                probes.push(tenth / 10);
-                changes.extend(checks.on_result(now, ID, outcome, |_| Clearance::Granted));
-            }
-        }
-        (probes, changes)
-    }
-
-    #[test]
-    fn fall_failures_make_a_local_down_and_rise_passes_end_it() {
-        let checks = &mut LocalChecks::default();
-        let down = run(checks, 0..10, &[FailureKind::Connection], REFUSED);
-        assert_eq!(
-            down,
-            (vec![0, 1, 2, 3, 8], vec![Some(Reason::ConnectRefused)])
-        );
-        assert_eq!(
-            run(checks, 10..60, &[], Outcome::Pass),
-            (vec![13, 14], vec![None])
-        );
-        assert_eq!((checks.next_timeout(), checks.failing), (Time::NEVER, 0));
-    }
-
-    #[test]
-    fn passing_probes_back_off_to_one_a_minute_for_any_mix_of_reports() {
-        use FailureKind::{Connection, Response};
-        for kinds in [&[Response][..], &[Connection], &[Response, Connection]] {
-            let (probes, changes) = run(&mut LocalChecks::default(), 0..660, kinds, Outcome::Pass);
-            assert_eq!(
-                probes.iter().filter(|it| **it >= 60).count(),
-                10,
-                "{probes:?}"
-            );
-            assert!(changes.is_empty());
-        }
-    }
-
-    #[test]
-    fn error_responses_do_not_delay_the_reaction_to_a_failed_connection() {
-        let checks = &mut LocalChecks::default();
-        run(checks, 0..130, &[FailureKind::Response], Outcome::Pass);
-        assert_eq!(
-            run(checks, 130..134, &[FailureKind::Connection], REFUSED).0,
-            [130, 131, 132, 133]
-        );
-    }
-
-    #[test]
-    fn a_local_down_ends_if_a_quota_prevents_its_probes() {
-        let checks = &mut LocalChecks::default();
-        run(checks, 0..4, &[FailureKind::Connection], REFUSED);
-        let cancelled_s = (8..600).find(|second| {
-            let now = Time::from_millis(second * 1_000);
-            checks.poll_due(now) == Some((ID, Step::Cancel))
-                || checks.try_start_probe(now, ID, || false)
-        });
-        assert_eq!(cancelled_s, Some(8 + LOCAL_UNMEASURED_MAX.as_secs()));
-        assert!(checks.cancel(ID));
-    }
-
-    #[test]
-    fn a_local_down_returns_after_a_shared_down_until_one_probe_passes() {
-        let (down, at) = (Some(Reason::ConnectRefused), Time::from_millis);
-        for (outcome, probes, changes) in [
-            (REFUSED, vec![30, 35], vec![]),
-            (Outcome::Pass, vec![30], vec![None]),
-        ] {
-            let checks = &mut LocalChecks::default();
-            run(checks, 0..4, &[FailureKind::Connection], REFUSED);
-            assert_eq!(checks.on_shared_verdict(at(4_000), ID, true), None);
-            assert_eq!(checks.on_shared_verdict(at(4_000), ID, false), Some(None));
-            assert_eq!(run(checks, 4..30, &[], REFUSED), (vec![], vec![]));
-            assert_eq!(checks.on_shared_verdict(at(30_000), ID, true), Some(down));
-            assert_eq!(run(checks, 30..40, &[], outcome), (probes, changes));
-        }
-    }
-
-    #[test]
-    fn an_idle_check_is_forgotten() {
-        let checks = &mut LocalChecks::default();
-        run(checks, 0..1, &[FailureKind::Response], Outcome::Pass);
-        run(checks, 1..62, &[], Outcome::Pass);
-        assert!(checks.ids().is_empty());
-    }
-
-    #[test]
-    fn provoked_reports_leave_room_for_failed_connections() {
-        let mut checks = LocalChecks::default();
-        let id = |n: usize| CheckId((n as u128).to_le_bytes());
-        for kind in [FailureKind::Response, FailureKind::Connection] {
-            for n in 0..2 * LOCAL_CHECKS {
-                checks.on_report(Time::ZERO, id(n), kind, || Some(PACE));
-            }
-            assert_eq!(checks.ids().len(), LOCAL_CHECKS / (2 - kind as usize));
-        }
-    }
-}
+mod tests;

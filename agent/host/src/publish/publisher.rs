@@ -5,6 +5,7 @@
 //! checks change, the origin keeps its old verdict, flagged as carried, until the new checks have
 //! one. An origin with a new address keeps nothing.
 
+mod avoidance;
 mod currency;
 #[cfg(test)]
 mod tests;
@@ -52,6 +53,7 @@ pub struct Publisher<H: Storage> {
     throttled: BTreeSet<CheckId>,
     /// The origins for which the proxy may have loaded another check.
     unconfirmed: BTreeSet<Arc<str>>,
+    avoided: BTreeSet<CheckId>,
 }
 
 impl<H: Storage> Publisher<H> {
@@ -68,6 +70,7 @@ impl<H: Storage> Publisher<H> {
             unverified: BTreeSet::new(),
             throttled: BTreeSet::new(),
             unconfirmed: BTreeSet::new(),
+            avoided: BTreeSet::new(),
         };
         publisher.writer.register_node_name(me, name);
         publisher
@@ -407,6 +410,7 @@ impl<H: Storage> Publisher<H> {
         self.writer
             .write_measured_entry(name, published_to_entry(what, false));
         self.update_currency(name);
+        self.update_avoidance(name);
         if let Some(from) = self.catalogue.replace_reported_verdict(name, what.verdict) {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
@@ -469,6 +473,7 @@ impl<H: Storage> Publisher<H> {
         }
         self.writer.write_measured_entry(name, entry);
         self.update_currency(name);
+        self.update_avoidance(name);
         // If a new origin shares a check that already has a verdict, the core publishes nothing, so
         // the origin's first transition is queued here.
         let known = known_verdict.filter(|_| is_new);

@@ -109,6 +109,10 @@ impl<H: Storage> TableWriter<H> {
         self.table.set_current(name.as_bytes(), is_current);
     }
 
+    pub(crate) fn set_avoided(&mut self, name: &str, is_avoided: bool) {
+        self.table.set_avoided(name.as_bytes(), is_avoided);
+    }
+
     pub(crate) const fn are_all_current(&self) -> bool {
         self.table.are_all_current()
     }

@@ -111,6 +111,7 @@ struct ngx_watchfire_upstream_s {
     ngx_str_t name;
     void *conf; /* nginx's own configuration of the upstream */
     watchfire_rule rule;
+    watchfire_avoidance avoidance;
     ngx_array_t *origins; /* sorted by server; NULL if there are none */
     const ngx_watchfire_statuses_t *report_statuses;
     unsigned reports_off:1; /* the upstream has `watchfire_reports off` */
@@ -119,6 +120,7 @@ struct ngx_watchfire_upstream_s {
     unsigned is_watched:1; /* the tracker has the servers of marked_peers_version */
     unsigned is_scanned:1; /* unmatched_hash is current */
     unsigned has_tried_last:1;
+    unsigned has_avoided:1;    /* a server qualifies for early avoidance, which depends on the time */
     unsigned awaits_failure:1; /* the table is stale, and the operator chose no policy */
     unsigned is_open:1;        /* a try has failed since the table became stale */
     unsigned panic:1;

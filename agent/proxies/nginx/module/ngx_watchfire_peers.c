@@ -148,6 +148,9 @@ mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t no
         }
     }
     upstream->panic = watchfire_route(module->table, servers, members, now_ns, &rule, usages) == 1;
+    upstream->has_avoided = !upstream->panic
+                            && watchfire_avoid(&upstream->avoidance, module->table, servers,
+                                               primaries, 0, now_ns, &rule, usages);
 
     /* nginx uses backup servers only if no other is available, so they displace no primary. */
     const ngx_flag_t has_better[] = {

@@ -59,6 +59,10 @@ pub(super) struct Options {
     /// `down_interval` for all origins
     #[arg(long)]
     fast: bool,
+    /// Prefer a pool's other servers within a second of an origin's first bad probe, by setting `avoid`
+    /// for all origins
+    #[arg(long)]
+    avoid: bool,
     #[command(flatten)]
     format: Format,
 }
@@ -126,10 +130,11 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     let has_settings = !options.join.is_empty()
         || options.interface.is_some()
         || options.pop.is_some()
-        || options.fast;
+        || options.fast
+        || options.avoid;
     if agent.outcome == Outcome::Kept && has_settings {
         report.warnings.push(format!(
-            "{} already exists, so --join, --interface, --pop and --fast were not applied\n  \
+            "{} already exists, so --join, --interface, --pop, --fast and --avoid were not applied\n  \
              help: set gossip.join, gossip.interface, node.pop and [defaults] in that file",
             config.display()
         ));
@@ -161,7 +166,10 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
         }
         (import.converted, import.is_snapshot) = (plan.converted, false);
     }
-    if let Some(import) = &import {
+    if let Some(import) = &mut import {
+        if options.avoid && import.is_snapshot {
+            import.converted.enable_avoidance();
+        }
         write_converted_origins(options, import, &origins_dir, &mut report)?;
     }
     let warnings = &mut report.warnings;
@@ -219,8 +227,14 @@ fn render_agent_toml(options: &Options) -> String {
     if let Some(pop) = options.pop.as_deref().map(toml::Value::from) {
         writeln!(text, "\n[node]\npop = {pop}").expect("writing to a string does not fail");
     }
+    if options.fast || options.avoid {
+        text.push_str("\n[defaults]\n");
+    }
+    if options.avoid {
+        text.push_str("avoid = true\n");
+    }
     if options.fast {
-        text.push_str("\n[defaults]\nfast_interval = \"200ms\"\ndown_interval = \"500ms\"\n");
+        text.push_str("fast_interval = \"200ms\"\ndown_interval = \"500ms\"\n");
     }
     text + &format!(
         "\n[reports]\nsocket = \"{}\"\n",

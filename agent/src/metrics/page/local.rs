@@ -12,6 +12,11 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
             local.checks_down,
         ),
         (
+            "checks_avoided",
+            "Number of checks that are Up, but that this server's table flags as avoided.",
+            local.checks_avoided,
+        ),
+        (
             "unreachable",
             "1 if this server reaches practically no origin of an address family, otherwise 0.",
             usize::from(!local.unreachable.is_empty()),

@@ -49,6 +49,9 @@ pub(crate) struct Server {
     pub(super) resolution: Option<Resolution>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) probe_signature: Option<u64>,
+    /// Whether early avoidance is useful and harmless for this server.
+    #[serde(default)]
+    pub(super) can_avoid: bool,
 }
 
 /// The way in which the proxy resolves a server's host name.
@@ -206,6 +209,7 @@ impl Server {
                     family: origin.server.family.key().to_owned(),
                     is_announced: !origin.server.hides_addresses,
                 }),
+            can_avoid: origin.server.avoidance_obstacle.is_none(),
             probe_signature: origin.server.probe_signature,
             guesses: origin.server.guessed_variables.clone(),
         }

@@ -123,7 +123,9 @@ pub(super) fn render(
         if template.is_some_and(|template| template.skip) {
             continue;
         }
-        let seed = index.map_or(0, |index| seeds[index]) ^ u64::from(server.has_check);
+        let seed = index.map_or(0, |index| seeds[index])
+            ^ u64::from(server.has_check)
+            ^ u64::from(server.can_avoid) << 1;
         let hash = xxh3_128_with_seed(server.keys.json().as_bytes(), seed);
         let mut warnings = Vec::new();
         let outcome = match (&server.defect, outcomes.get(hash)) {
@@ -165,6 +167,7 @@ pub(super) fn render(
             let current = server.keys.to_table().into_iter();
             keys.extend(current.filter(|it| ["address", "addresses", "tenant"].contains(&&*it.0)));
             replace_port(&mut keys, template.and_then(|template| template.port));
+            restrict_avoidance(server, &mut keys, defaults);
             file.validate(&keys)
                 .ok()
                 .filter(|origin| restrict_tenant(server, &keys, origin, defaults).is_ok())
@@ -195,6 +198,13 @@ pub(super) fn render(
     }
 }
 
+/// Disables early avoidance in `keys` if it is enabled, and does not suit the pool of `server`.
+fn restrict_avoidance(server: &Server, keys: &mut Table, defaults: &OriginDefaults) {
+    if !server.can_avoid && (keys.contains_key("avoid") || defaults.sets("avoid")) {
+        keys.insert("avoid".to_owned(), false.into());
+    }
+}
+
 fn defines_check(template: &PoolTemplate) -> bool {
     ["kind", "path", "check"]
         .iter()
@@ -221,7 +231,9 @@ fn validate(
             "neither the proxy nor [[origins.follow.pool]] defines a check for {pool:?}"
         ));
     }
-    let (keys, origin) = combine(server, settings, port, file).map_err(|error| error.what)?;
+    let mut effective = settings.clone();
+    restrict_avoidance(server, &mut effective, defaults);
+    let (keys, origin) = combine(server, &effective, port, file).map_err(|error| error.what)?;
     warn_about_settings(server, proxy, settings, &keys, warnings);
     restrict_tenant(server, &keys, &origin, defaults)?;
     let is_converted =

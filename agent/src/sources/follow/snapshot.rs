@@ -77,6 +77,8 @@ impl Digest {
             let mut keys = server.keys.to_table();
             // The owner of a file can differ between servers.
             keys.remove("tenant");
+            // This key comes from an option, and not from the source.
+            keys.remove("avoid");
             // The snapshots of release 0.3.0 lack this key, which follows from the address.
             if proxy == Proxy::Varnish {
                 keys.remove("addresses");

@@ -7,6 +7,7 @@
 // caller's guarantees it relies on.
 #![allow(unsafe_code)]
 
+pub mod avoidance;
 pub mod controller;
 pub mod host_index;
 pub mod lazy;

@@ -176,3 +176,41 @@ fn an_entry_is_not_current_until_the_writer_says_so_even_if_the_table_grows() {
     writer.set_current(b"p/s", true);
     assert!(!is_unverified() && writer.are_all_current());
 }
+
+#[test]
+fn an_avoidance_survives_a_move_and_applies_only_to_a_current_up_verdict_of_its_writer() {
+    let (_dir, path) = temp_table();
+    let (mut writer, reader) = open_with_address(&path);
+    let is_avoided_at = |now_ns| {
+        reader
+            .match_server(&Server::new(b"p", b"s", b"192.0.2.1:80"), now_ns)
+            .unwrap()
+            .is_avoided
+    };
+    let up = Entry {
+        verdict: watchfire_table::TableVerdict::Up,
+        ..down()
+    };
+    let now_ns = monotonic_ns();
+    writer.set_avoided(b"p/s", true);
+    assert!(!is_avoided_at(now_ns));
+    writer.set(b"p/s", &up).unwrap();
+    for index in 0..2_000 {
+        writer.set(format!("{index:0200}").as_bytes(), &up).unwrap();
+    }
+    assert!(reader.refresh().unwrap());
+    assert!(is_avoided_at(now_ns) && !is_avoided_at(now_ns + 60_000_000_000));
+    for (flags, is_current) in [
+        (Flags::FORCED, true),
+        (Flags::FROZEN, true),
+        (Flags::NONE, false),
+    ] {
+        writer.set(b"p/s", &Entry { flags, ..up }).unwrap();
+        writer.set_current(b"p/s", is_current);
+        assert!(!is_avoided_at(now_ns));
+    }
+    assert!(reader.has_avoided_origins());
+    drop(writer);
+    let _adopter = open_fresh_writer(&path);
+    assert!(!reader.has_avoided_origins());
+}

@@ -7,7 +7,7 @@ use watchfire_wire::CheckId;
 use super::addresses::Addresses;
 use super::draft::CheckDraft;
 use super::rule::HealthRule;
-use super::spec::CheckSpec;
+use super::spec::{CheckSpec, Options};
 use crate::egress::Egress;
 use crate::encoding::CanonicalWriter;
 use crate::stream::proxy::ProxyHeader;
@@ -19,19 +19,26 @@ impl CheckSpec {
         CheckId::of_canonical(&self.canonical())
     }
 
-    /// Returns the [encoding of the draft](CheckDraft::canonical), with a prefix if the check
-    /// [reuses an HTTP/2 connection](Self::with_http2_reuse) or has a
-    /// [connect timeout](Self::with_connect_timeout).
+    /// Returns the [encoding of the draft](CheckDraft::canonical), with a prefix for each setting
+    /// that a draft lacks.
     #[must_use]
     pub fn canonical(&self) -> Vec<u8> {
         let mut bytes = CheckDraft::canonical(self);
-        if self.has_http2_reuse() {
+        let Options {
+            reuses_http2,
+            connect_timeout,
+            avoids,
+        } = self.options();
+        if reuses_http2 {
             bytes.insert(0, CANONICAL_WITH_HTTP2_REUSE);
         }
-        if let Some(limit) = self.connect_timeout() {
+        if let Some(limit) = connect_timeout {
             let mut prefix = CanonicalWriter(vec![CANONICAL_WITH_CONNECT_TIMEOUT]);
             prefix.write_duration(limit);
             bytes.splice(..0, prefix.0);
+        }
+        if avoids {
+            bytes.insert(0, CANONICAL_WITH_AVOIDANCE);
         }
         bytes
     }
@@ -121,3 +128,6 @@ const CANONICAL_WITH_HTTP2_REUSE: u8 = 3;
 
 /// The first byte of the canonical encoding of a check with a connect timeout, which follows it.
 const CANONICAL_WITH_CONNECT_TIMEOUT: u8 = 4;
+
+/// The byte before the canonical encoding of a check with early avoidance.
+const CANONICAL_WITH_AVOIDANCE: u8 = 5;

@@ -128,14 +128,14 @@ impl CheckPacker {
 /// so that a new field cannot be omitted by accident.
 #[derive(PartialEq, Eq, Hash)]
 struct Settings<'a> {
-    reuses_http2: bool,
+    options: super::spec::Options,
     has_name: bool,
     addresses: &'a Addresses,
     kind: KindSettings<'a>,
     tls: Option<TlsSpec>,
     proxy: Option<ProxyHeader>,
     egress: Option<&'a Egress>,
-    durations: [Option<Duration>; 5],
+    durations: [Option<Duration>; 4],
     rule: HealthRule,
 }
 
@@ -167,7 +167,7 @@ impl<'a> Settings<'a> {
             rule,
         } = &**spec;
         Self {
-            reuses_http2: spec.has_http2_reuse(),
+            options: spec.options(),
             has_name: name.is_some(),
             addresses,
             kind: match kind {
@@ -194,7 +194,6 @@ impl<'a> Settings<'a> {
                 Some(*timeout),
                 *fast_interval,
                 *down_interval,
-                spec.connect_timeout(),
             ],
             rule: *rule,
         }

@@ -25,10 +25,18 @@ pub struct CheckSpec(Definition);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Definition {
     draft: CheckDraft,
+    options: Options,
+}
+
+/// The settings that the released [`CheckDraft`] has no fields for. Copy the struct whole, or
+/// destructure it exhaustively.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Options {
     /// Whether an HTTP/2 or gRPC check keeps its connection open between probes.
-    reuses_http2: bool,
+    pub(super) reuses_http2: bool,
     /// The limit for establishing a connection, if it is shorter than the timeout.
-    connect_timeout: Option<Duration>,
+    pub(super) connect_timeout: Option<Duration>,
+    pub(super) avoids: bool,
 }
 
 impl CheckDraft {
@@ -43,8 +51,7 @@ impl CheckDraft {
             .try_for_each(|part| part.validate())?;
         Ok(CheckSpec(Definition {
             draft: self,
-            reuses_http2: false,
-            connect_timeout: None,
+            options: Options::default(),
         }))
     }
 }
@@ -54,9 +61,12 @@ impl CheckSpec {
     pub(super) const fn with_valid(&self, draft: CheckDraft) -> Self {
         Self(Definition {
             draft,
-            reuses_http2: self.0.reuses_http2,
-            connect_timeout: self.0.connect_timeout,
+            options: self.0.options,
         })
+    }
+
+    pub(super) const fn options(&self) -> Options {
+        self.0.options
     }
 
     /// Returns an editable copy of the definition. Pass the result to [`rebuild`](Self::rebuild) to
@@ -66,29 +76,36 @@ impl CheckSpec {
         self.0.draft.clone()
     }
 
-    /// Builds `draft`, an edited copy of this check, with this check's
-    /// [connection reuse](Self::with_http2_reuse) and [connect timeout](Self::with_connect_timeout).
+    /// Builds `draft`, an edited copy of this check, with the settings that a draft lacks.
     ///
     /// # Errors
     ///
     /// Fails like [`CheckDraft::build`].
     pub fn rebuild(&self, draft: CheckDraft) -> Result<Self, SpecError> {
-        let spec = draft.build()?.with_http2_reuse(self.0.reuses_http2);
-        Ok(spec.with_connect_timeout(self.0.connect_timeout))
+        let Options {
+            reuses_http2,
+            connect_timeout,
+            avoids,
+        } = self.options();
+        Ok(draft
+            .build()?
+            .with_http2_reuse(reuses_http2)
+            .with_connect_timeout(connect_timeout)
+            .with_avoidance(avoids))
     }
 
     /// Sets whether an HTTP/2 or gRPC check keeps its connection open between probes, which is part
     /// of its [id](Self::id). Other kinds are returned unchanged.
     #[must_use]
     pub fn with_http2_reuse(mut self, reuses: bool) -> Self {
-        self.0.reuses_http2 = reuses && self.is_http2();
+        self.0.options.reuses_http2 = reuses && self.is_http2();
         self
     }
 
     /// Returns whether this is an HTTP/2 or gRPC check that keeps its connection open.
     #[must_use]
     pub const fn has_http2_reuse(&self) -> bool {
-        self.0.reuses_http2
+        self.0.options.reuses_http2
     }
 
     /// Sets the limit for establishing a TCP connection, which is part of the check's
@@ -97,14 +114,28 @@ impl CheckSpec {
     #[must_use]
     pub fn with_connect_timeout(mut self, limit: Option<Duration>) -> Self {
         let applies = |limit: &Duration| *limit < self.timeout && !self.socket_mode().is_datagram();
-        self.0.connect_timeout = limit.map(|it| it.max(TIMEOUT_MIN)).filter(applies);
+        self.0.options.connect_timeout = limit.map(|it| it.max(TIMEOUT_MIN)).filter(applies);
         self
     }
 
     /// Returns the limit for establishing a connection, if it is shorter than the timeout.
     #[must_use]
     pub const fn connect_timeout(&self) -> Option<Duration> {
-        self.0.connect_timeout
+        self.0.options.connect_timeout
+    }
+
+    /// Sets whether proxies avoid the origin after its first failed or overdue probes, which is part
+    /// of the check's [id](Self::id). A check that combines several addresses is returned unchanged.
+    #[must_use]
+    pub fn with_avoidance(mut self, avoids: bool) -> Self {
+        self.0.options.avoids = avoids && self.addresses.several().is_none();
+        self
+    }
+
+    /// Returns whether [early avoidance](Self::with_avoidance) is enabled.
+    #[must_use]
+    pub const fn has_avoidance(&self) -> bool {
+        self.0.options.avoids
     }
 
     /// Splits a check that probes several addresses (`Addresses::All` or `Addresses::Any`) into one
@@ -126,13 +157,20 @@ impl Deref for CheckSpec {
 impl fmt::Display for CheckSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.draft.fmt(f)?;
-        if let Some(limit) = self.0.connect_timeout {
+        let Options {
+            reuses_http2,
+            connect_timeout,
+            avoids,
+        } = self.options();
+        if let Some(limit) = connect_timeout {
             write!(f, ", connect timeout {limit:?}")?;
         }
-        f.write_str(if self.0.reuses_http2 {
-            ", keep-alive"
-        } else {
-            ""
-        })
+        if reuses_http2 {
+            f.write_str(", keep-alive")?;
+        }
+        if avoids {
+            f.write_str(", early avoidance")?;
+        }
+        Ok(())
     }
 }

@@ -3,6 +3,7 @@
 //! Every launched probe reaches [`Dispatcher::conclude_probe`] exactly once, and every opened slot
 //! is eventually closed.
 
+use core::time::Duration;
 use std::sync::Arc;
 
 use watchfire_wire::{Time, Unmeasured};
@@ -17,6 +18,7 @@ use super::report::Report;
 use super::report_queue::ReportQueue;
 use super::sessions::Sessions;
 use super::slots::Slots;
+use super::timeliness::Timeliness;
 use super::timetable::Timetable;
 use crate::check::CheckSpec;
 use crate::health::Transition;
@@ -260,8 +262,30 @@ impl Dispatcher {
         let flight = &self.slots[slot];
         if flight.is_in_progress() {
             let delay = flight.socket_mode.first_timer_delay(timeout);
-            self.slots.set_deadline(slot, now + delay);
+            self.arm_timer(slot, now + delay, now);
         }
+    }
+
+    /// Sets the timer of `slot` to `until`, or to the earlier time at which its probe is overdue.
+    /// Signals a probe that has become overdue by `now`, not counting the delays of this thread.
+    #[inline]
+    fn arm_timer(&mut self, slot: Slot, mut until: Time, now: Time) {
+        let flight = &self.slots[slot];
+        let entry = &mut self.entries[flight.check];
+        if let Some(watch) = &mut entry.latency
+            && let Some(limit) = watch.pending_limit(flight.reused)
+            && !flight.socket_mode.is_datagram()
+        {
+            let overdue_at =
+                flight.started + limit + Duration::from_micros(flight.credit.total_us().into());
+            if overdue_at > now {
+                until = until.min(overdue_at);
+            } else {
+                watch.mark_overdue();
+                self.reports.enqueue_signal(entry, Timeliness::Overdue);
+            }
+        }
+        self.slots.set_deadline(slot, until);
     }
 
     /// Advances the state machine of `slot` with a completion from the driver.
@@ -341,7 +365,7 @@ impl Dispatcher {
             return;
         }
         match self.borrow_probe(slot, now).on_deadline() {
-            DeadlineResult::Extended(until) => self.slots.set_deadline(slot, until),
+            DeadlineResult::Extended(until) => self.arm_timer(slot, until, now),
             DeadlineResult::Ended(outcome) => {
                 self.slots.cancel_operation(slot);
                 self.conclude_probe(slot, outcome, now);
@@ -460,7 +484,8 @@ impl Dispatcher {
         let params = ProbeParams::new(flight.socket_mode, &entry.spec, &mut self.nonces);
         flight.begin_probe(started, Some(entry.spec.kind.new_exchange(params)));
         flight.credit = credit;
-        self.slots.set_deadline(slot, started + entry.spec.timeout);
+        let until = started + entry.spec.timeout;
+        self.arm_timer(slot, until, started);
         self.slots.push_action(SocketAction::Open(slot));
     }
 
@@ -524,6 +549,13 @@ impl Dispatcher {
         }
         let (transition, needs_report) = entry.record_outcome(outcome, phases, down_at_once);
         self.stats.transitions += u64::from(transition.is_some());
+        if let Some(signal) = entry
+            .latency
+            .as_mut()
+            .and_then(|watch| watch.record(outcome, &phases))
+        {
+            self.reports.enqueue_signal(entry, signal);
+        }
         if needs_report {
             self.reports.enqueue_check(index, entry);
         }

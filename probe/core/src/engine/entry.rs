@@ -8,6 +8,7 @@ use watchfire_wire::{CheckId, Reason, Time, Unmeasured};
 
 use super::boundary::{NONE, TooManyChecks};
 use super::report::{Report, ReportKind};
+use super::timeliness::LatencyWatch;
 use crate::check::{CheckDraft, CheckSpec};
 use crate::health::{Health, Transition};
 use crate::limits::{CHECKS, CLEAN_IN_A_ROW};
@@ -46,6 +47,8 @@ pub(super) struct RunningCheck {
     /// The number of passes since the last degraded response.
     pub(super) clean_in_a_row: u8,
     pub(super) latency_us: u32,
+    /// The latency model, if the check has early avoidance.
+    pub(super) latency: Option<LatencyWatch>,
     pub(super) generation: u32,
     pub(super) health: Health,
     /// The prebuilt request bytes, without TLS and without the PROXY header.
@@ -188,6 +191,7 @@ impl RunningCheck {
             unmeasured_in_a_row: 0,
             clean_in_a_row: 0,
             latency_us: 0,
+            latency: spec.has_avoidance().then_some(LatencyWatch::NEW),
             generation,
             health,
             prepared: spec.kind.prepare_request(user_agent, spec.tls.is_some()),

@@ -26,6 +26,7 @@ mod report_queue;
 mod response_tap;
 mod sessions;
 mod slots;
+mod timeliness;
 mod timetable;
 mod turn;
 
@@ -54,6 +55,7 @@ use dispatcher::Dispatcher;
 use entry::{CheckFlags, RunningCheck};
 use flight::Stage;
 pub use report::{Report, ReportKind};
+pub use timeliness::Timeliness;
 
 pub use crate::socket_mode::SocketMode;
 
@@ -225,6 +227,7 @@ impl Engine {
         let mut entry = RunningCheck::new(id, spec, 0, health, caps, &self.user_agent);
         entry.due = now;
         entry.ask = ask;
+        entry.latency = None;
         entry.flags.set(CheckFlags::SECOND_OPINION);
         self.dispatcher.queue_second_opinion(entry, now);
     }

@@ -3,12 +3,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use watchfire_wire::Time;
+use watchfire_wire::{Time, Verdict};
 
 use super::entry::{CheckFlags, RunningCheck};
 use super::flight::Flight;
 use super::report::Report;
+use super::timeliness::Timeliness;
 use crate::health::Transition;
+use crate::limits::ASKS;
 use crate::outcome::{Outcome, Phases};
 use crate::tape::Recorder;
 use crate::trace::{EndedProbe, TransitionDetails, redact_head};
@@ -32,6 +34,19 @@ impl ReportQueue {
         if !entry.flags.contains(CheckFlags::QUEUED) {
             entry.flags.set(CheckFlags::QUEUED);
             self.pending_checks.push_back(index);
+        }
+    }
+
+    /// Queues `signal` for the check `entry`. Bad probes matter only while the check is Up.
+    pub(super) fn enqueue_signal(&mut self, entry: &mut RunningCheck, signal: Timeliness) {
+        let Some(watch) = &mut entry.latency else {
+            return;
+        };
+        if self.opinions.len() >= ASKS {
+            // The next timely probe repeats the signal that ends an avoidance.
+            watch.is_settled = false;
+        } else if signal == Timeliness::Timely || entry.health.verdict() == Verdict::Up {
+            self.opinions.push_back(signal.to_report(entry.id, watch));
         }
     }
 

@@ -31,6 +31,9 @@ pub(super) struct IncidentsArgs {
     /// Start from a healthy site, without origins that are always dead, slow, flapping or flaky
     #[arg(long)]
     no_background: bool,
+    /// Enable early avoidance
+    #[arg(long)]
+    avoid: bool,
     /// Number of violating seeds to shrink and describe
     #[arg(long, default_value_t = 3)]
     stories: usize,
@@ -160,6 +163,9 @@ impl IncidentsArgs {
         if self.no_background {
             incident.repair_background();
         }
+        if self.avoid {
+            incident.enable_avoidance();
+        }
         incident
     }
 
@@ -186,11 +192,8 @@ impl IncidentsArgs {
         format!(
             "watchfire-sim incidents --{flag} {}{} --seeds 1 --first-seed {seed} --trace history.txt",
             value.get_name(),
-            if self.no_background {
-                " --no-background"
-            } else {
-                ""
-            }
+            " --no-background".repeat(self.no_background.into())
+                + &" --avoid".repeat(self.avoid.into())
         )
     }
 }

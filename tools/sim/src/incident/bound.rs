@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use super::server::{DRIVEN, EARLY, LATE};
+use super::server::{CONTROL, DRIVEN, EARLY, LATE};
 use super::site::{FALL, Site};
 use super::timeline::Timeline;
 use crate::clock::SECOND_US;
@@ -59,15 +59,22 @@ pub(super) struct Bound {
 }
 
 impl Bound {
-    /// Returns the bound of a pool. If an origin `hangs`, its checks end only at their overall timeout.
-    pub(super) fn new(site: &Site, hangs: bool) -> Self {
+    /// Returns the bound of the pool of `origins`. If one `hangs`, its checks end only at their overall timeout.
+    pub(super) fn new(site: &Site, origins: &Range<usize>, hangs: bool) -> Self {
         let timing = site.timing;
         let hang_us = u64::from(hangs) * timing.converted_timeout_us();
+        // A slow origin lengthens the checks of every proxy, and so the episode, but not the allowance.
+        let services = site.origins[origins.clone()]
+            .iter()
+            .map(|origin| origin.service);
+        let check_us = services
+            .map(|service| service.processing_us + 2 * service.round_trip_us)
+            .fold(hang_us, u64::max);
         let change_us = timing.inter_us + timing.timeout_connect_us.max(hang_us) + SECOND_US;
         Self {
             change_us,
             halt_us: DETECTION_US + FALL * timing.inter_us,
-            episode_us: FALL * (timing.inter_us + timing.connect_limit_us().max(hang_us))
+            episode_us: FALL * (timing.inter_us + timing.connect_limit_us().max(check_us))
                 + change_us,
         }
     }
@@ -152,7 +159,8 @@ impl Account {
                 .map(allowance_us)
                 .fold(0.0, |sum, us| sum + us)
                 / SECOND_US as f64,
-            false_downs: marked_down[DRIVEN] & !(marked_down[LATE] | marked_down[EARLY]),
+            false_downs: marked_down[DRIVEN]
+                & !(marked_down[CONTROL] | marked_down[LATE] | marked_down[EARLY]),
         };
         // The holds under packet loss are deliberate, so only the totals judge them.
         let is_lossy = (timeline.lossy_us.iter()).any(|period| {

@@ -140,6 +140,11 @@ impl Incident {
         Self { seed, site, events }
     }
 
+    /// Enables early avoidance, like `watchfire init --avoid`.
+    pub const fn enable_avoidance(&mut self) {
+        self.site.avoids = true;
+    }
+
     /// Returns the kinds of this incident's events.
     #[must_use]
     pub fn kinds(&self) -> BTreeSet<&'static str> {
@@ -199,7 +204,7 @@ impl<'a> Run<'a> {
             bounds: site
                 .pools
                 .iter()
-                .map(|pool| Bound::new(site, timeline.has_hang(&pool.origins)))
+                .map(|pool| Bound::new(site, &pool.origins, timeline.has_hang(&pool.origins)))
                 .collect(),
             braked_us: None,
             outcome: Outcome::default(),
@@ -343,7 +348,8 @@ impl<'a> Run<'a> {
                 false => UNANSWERED,
             };
             for (proxy, checked) in state.proxies.iter().enumerate() {
-                let used = f64::from(checked.is_up());
+                let is_avoided = proxy == DRIVEN && self.servers[server].sync.is_stopping(origin);
+                let used = f64::from(checked.is_up() && !is_avoided);
                 let add = |sums: &mut (f64, f64)| *sums = (sums.0 + used, sums.1 + used * failing);
                 add(&mut all[proxy]);
                 if is_judged(origin) {

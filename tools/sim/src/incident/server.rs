@@ -38,9 +38,11 @@ pub(super) struct ProxyServer {
     pub(super) origins: Vec<OriginState>,
     /// The names, addresses and states that the sync process reads from the driven proxy.
     listed: Vec<ModelledServer>,
-    sync: ModelledSync,
+    pub(super) sync: ModelledSync,
     /// The table's version when it was last applied, or `None` if it must be applied again.
     applied_version: Option<u64>,
+    /// Whether the table flags an origin as avoided, so that the plan depends on the time.
+    has_avoided: bool,
     report_phase_us: u64,
     /// The number of checks that each proxy has started.
     pub(super) probes: [u64; 4],
@@ -77,6 +79,7 @@ impl ProxyServer {
             listed,
             sync: ModelledSync::default(),
             applied_version: None,
+            has_avoided: false,
             report_phase_us: rng.below(5) * super::STEP_US,
             probes: [0; 4],
         }
@@ -121,12 +124,19 @@ impl ProxyServer {
         };
         let now_ns = world.monotonic_time(self.index).0 * 1_000;
         let version = Some(table.version(now_ns));
-        if std::mem::replace(&mut self.applied_version, version) != version {
+        let reconciles = self.has_avoided && world.now_us.is_multiple_of(crate::clock::SECOND_US);
+        if std::mem::replace(&mut self.applied_version, version) != version || reconciles {
+            self.sync.set_time(now_ns / 1_000_000);
+            let has_avoided = std::cell::Cell::new(false);
             for (listed, state) in self.listed.iter_mut().zip(&self.origins) {
                 listed.is_up = state.proxies[DRIVEN].is_up();
                 listed.is_check_enabled = state.proxies[DRIVEN].is_enabled;
             }
-            let find = |server: &Server<'_>| table.match_server(server, now_ns);
+            let find = |server: &Server<'_>| {
+                table
+                    .match_server(server, now_ns)
+                    .inspect(|found| has_avoided.set(has_avoided.get() || found.is_avoided))
+            };
             for (origin, change) in self.sync.plan(&self.listed, find) {
                 let name = &self.listed[origin].name;
                 world.write_trace(self.index, || format!("HAProxy: {change:?} for {name}"));
@@ -136,6 +146,7 @@ impl ProxyServer {
                     Change::Check { is_enabled } => proxy.is_enabled = is_enabled,
                 }
             }
+            self.has_avoided = has_avoided.get();
         }
         self.report_failures(world, site, &table, now_ns);
     }
@@ -144,10 +155,17 @@ impl ProxyServer {
         let now_us = world.now_us;
         let is_due = now_us % COUNTER_POLL_INTERVAL.as_micros() as u64 == self.report_phase_us;
         let mut reports = [Vec::new(), Vec::new()];
-        for ((state, listed), origin) in
-            self.origins.iter_mut().zip(&self.listed).zip(&site.origins)
+        for (index, ((state, listed), origin)) in self
+            .origins
+            .iter_mut()
+            .zip(&self.listed)
+            .zip(&site.origins)
+            .enumerate()
         {
-            if state.reach.works() && !origin.service.is_flaky || !state.proxies[DRIVEN].is_up() {
+            if state.reach.works() && !origin.service.is_flaky
+                || !state.proxies[DRIVEN].is_up()
+                || self.sync.is_stopping(index)
+            {
                 state.failing_since_us = None;
                 continue;
             }

@@ -91,6 +91,8 @@ pub(super) struct Site {
     pub(super) fast_intervals_us: Option<(u64, u64)>,
     /// The agents' `interval`, if it differs from HAProxy's, in microseconds.
     pub(super) interval_us: Option<u64>,
+    /// Whether the pools with several origins have early avoidance.
+    pub(super) avoids: bool,
 }
 
 /// Draws a value from `low` to `high`, so that each doubling is equally likely.
@@ -147,6 +149,7 @@ impl Site {
             timing,
             fast_intervals_us: None,
             interval_us: None,
+            avoids: false,
         }
     }
 
@@ -213,7 +216,8 @@ impl Site {
             both.map(|us| Some(Duration::from_micros(us)).filter(|gap| *gap != draft.interval))
         });
         let spec = draft.build().expect("the drawn settings are valid");
-        spec.with_connect_timeout(Some(Duration::from_micros(self.timing.connect_limit_us())))
+        spec.with_avoidance(self.avoids && self.pools[self.pool_of(origin)].origins.len() > 1)
+            .with_connect_timeout(Some(Duration::from_micros(self.timing.connect_limit_us())))
     }
 
     pub(super) fn agent_interval_us(&self) -> u64 {

@@ -1,6 +1,6 @@
 //! Incidents with a fixed story, judged by failed client requests and by probes.
 
-use watchfire_sim::incident::{Incident, KnownIncident, Outcome, Settings};
+use watchfire_sim::incident::{Incident, KnownIncident, Outcome, Settings, Totals};
 use watchfire_sim::trace::History;
 
 fn outcomes(known: KnownIncident) -> impl Iterator<Item = Outcome> {
@@ -81,5 +81,20 @@ fn flaky_origins_neither_delay_a_down_nor_cause_probes_of_healthy_ones() {
                 "{known:?}: {outcome:?}"
             );
         }
+    }
+}
+
+#[test]
+fn a_dead_host_costs_no_more_than_with_the_proxy_alone_and_far_less_with_avoidance() {
+    for (avoids, bound) in [(false, 1.05), (true, 0.3)] {
+        let mut totals = Totals::default();
+        for seed in 1..=16 {
+            let mut incident = KnownIncident::DeadHost.with_seed(seed);
+            if avoids {
+                incident.enable_avoidance();
+            }
+            totals.add(&incident.run(History::default()).0.totals);
+        }
+        assert!(totals.avoidable_s.ratio() <= bound, "{avoids}: {totals:?}");
     }
 }

@@ -194,6 +194,10 @@ pub(crate) struct Probing {
     pub(crate) streak: Option<Streak>,
     /// The deadline for the result of a probe that a failure report has triggered.
     pub(crate) expedited_until: Option<Time>,
+    /// The time at which to start the vote beside the probe that can complete `fall`.
+    pub(crate) early_vote_at: Option<Time>,
+    /// Whether the POP should avoid the origin while it is Up.
+    pub(crate) is_avoided: bool,
 }
 
 /// The reason why this node probes a check.
@@ -386,6 +390,8 @@ impl Probing {
             review: None,
             streak: None,
             expedited_until: None,
+            early_vote_at: None,
+            is_avoided: false,
         }
     }
 
@@ -394,7 +400,7 @@ impl Probing {
         let mut at = until.min(self.outcome_due);
         let held_until = self.held_since.map(|since| since + LATE_HOLD);
         let review_at = self.review.map(|(at, _)| at);
-        for until in [held_until, self.waits_until, review_at]
+        for until in [held_until, self.waits_until, review_at, self.early_vote_at]
             .into_iter()
             .flatten()
         {
@@ -417,6 +423,7 @@ impl Probing {
         self.outcome_due = Time::NEVER;
         self.unmeasured = None;
         self.expedited_until = None;
+        self.early_vote_at = None;
     }
 }
 

@@ -1,7 +1,9 @@
 //! The ownership state machine, which handles each event by reconciling the checks it affects.
 
 mod announced;
+mod avoidance;
 mod backlog;
+mod early_vote;
 mod expedite;
 mod path;
 mod publish;
@@ -12,13 +14,14 @@ mod timers;
 use std::collections::BTreeMap;
 
 use watchfire_wire::message::replica::{Hold, Opinion, Question};
-use watchfire_wire::{Actor, CheckId, NodeId, Time, Vote};
+use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
 
 use self::announced::AnnouncedChecks;
 use self::backlog::Backlog;
 pub use self::path::Clearance;
 use self::reconcile::Reconciler;
 use self::timers::Timers;
+use super::avoided::AvoidedChecks;
 use super::brake::Brake;
 use super::checks::{CheckIx, Checks, ProbeLoad, Stretch};
 use super::config::OwnershipConfig;
@@ -33,7 +36,7 @@ use super::placement::shedding::LoadShedder;
 use super::second_opinion::responder::{Intake, Responder};
 use super::second_opinion::rounds::RoundResult;
 use super::second_opinion::tally::Confirmation;
-use super::second_opinion::{SecondOpinions, VoterPool};
+use super::second_opinion::{SecondOpinions, VoterPool, prompt};
 use crate::holdings::Holdings;
 use crate::io::{CheckMeta, Output, Proximity, Report, ReportKind};
 use crate::limits;
@@ -47,6 +50,7 @@ pub struct Ownership {
     roster: Roster,
     checks: Checks,
     announced: AnnouncedChecks,
+    pub(crate) avoided: AvoidedChecks,
     timers: Timers,
     /// The checks whose ownership and verdict are waiting to be re-evaluated (reconciled).
     backlog: Backlog,
@@ -73,6 +77,7 @@ impl Ownership {
             roster: Roster::new(me.node),
             checks: Checks::default(),
             announced: AnnouncedChecks::new(),
+            avoided: AvoidedChecks::default(),
             timers: Timers::default(),
             backlog: Backlog::default(),
             flag_backlog: Backlog::default(),
@@ -190,6 +195,7 @@ impl Ownership {
             .next_deadline()
             .min(self.opinions.rounds.next_timeout())
             .min(self.responder.next_timeout())
+            .min(self.opinions.prompt.next_timeout())
             .min(self.paths.next_timeout())
             .min(self.summaries.next_timeout())
             .min(self.roster.next_timeout())
@@ -243,6 +249,7 @@ impl Ownership {
         let pool = voter_pool(&self.roster, &self.checks, &self.paths);
         let finished = self.opinions.tick(ctx, pool);
         self.finish_rounds(ctx, finished);
+        self.expire_prompt_votes(ctx);
         self.responder.tick(ctx.now);
         if self.paths.next_timeout().min(self.summaries.next_timeout()) <= ctx.now {
             self.advance_paths(ctx);
@@ -321,6 +328,7 @@ impl Ownership {
             }
             ctx.store.set_check_configured(id, false);
             self.checks.remove(ix);
+            self.avoided.set(id, false);
             self.opinions.rounds.cancel_round(ix);
             self.timers.cancel(ix);
             self.roster.ranks.remove(ix);
@@ -395,7 +403,7 @@ impl Ownership {
     }
 
     /// Handles a request from the live member `from` for a vote in a second opinion.
-    pub fn on_vote_request(&mut self, ctx: &mut Ctx<'_>, from: Actor, question: Question) {
+    pub fn on_vote_request(&mut self, ctx: &mut Ctx<'_>, from: Actor, mut question: Question) {
         self.scale_opinion_limits(ctx.now);
         let members = &self.roster.members;
         if self.responder.has_too_many_requesters() {
@@ -405,11 +413,20 @@ impl Ownership {
         let me = members.get(self.roster.me);
         let healthy = me.is_some_and(|me| me.healthy);
         let check = question.check;
-        let able = healthy && self.checks.can_probe(check);
+        let limit = prompt::take_limit(&mut question);
+        let able = healthy
+            && self.checks.can_probe(check)
+            && (limit.is_none() || self.can_vote_promptly(ctx.now, check));
         let linger = ctx.config.opinion_bound;
         let responder = &mut self.responder;
         match responder.on_vote_request(ctx.now, from, question, able, linger) {
-            Intake::Probe(ask) => ctx.out.push_back(Output::Ask { check, ask }),
+            Intake::Probe(ask) => {
+                self.opinions
+                    .prompt
+                    .served
+                    .extend(limit.map(|limit| (ctx.now + limit, ask)));
+                ctx.out.push_back(Output::Ask { check, ask });
+            }
             Intake::Refused => ctx.counters.opinions_refused += 1,
             Intake::Known => {}
         }
@@ -444,6 +461,9 @@ impl Ownership {
 
     /// Handles a vote that the peer `from` returned for one of this node's requests.
     pub fn on_vote_received(&mut self, ctx: &mut Ctx<'_>, from: NodeId, opinion: Opinion) {
+        if self.opinions.prompt.accept(from, opinion) {
+            return;
+        }
         self.reconciler(ctx).on_review_vote(opinion);
         if opinion.answer == Vote::Pass {
             self.paths.on_pass_vote(ctx.now, opinion.check);
@@ -473,6 +493,13 @@ impl Ownership {
     fn finish_rounds(&mut self, ctx: &mut Ctx<'_>, rounds: impl IntoIterator<Item = RoundResult>) {
         for round in rounds {
             let ix = round.ix;
+            let measured = self.checks[ix]
+                .probing()
+                .and_then(|probing| probing.measured);
+            if measured.is_some_and(|last| last.verdict != Verdict::Down) {
+                self.opinions.rounds.early.insert(ix, round);
+                continue;
+            }
             let pool = voter_pool(&self.roster, &self.checks, &self.paths);
             match self.opinions.conclude_round(ctx, pool, round) {
                 Confirmation::Held => self.reconciler(ctx).announce_held_failure(ix),
@@ -510,6 +537,7 @@ impl Ownership {
             brake: &mut self.brake,
             paths: &mut self.paths,
             shedder: &mut self.shedder,
+            avoided: &mut self.avoided,
         }
     }
 }

@@ -9,6 +9,7 @@ use watchfire_wire::message::replica::{Hold, Value};
 use super::reconcile::Reconciler;
 use crate::io::{Output, Published};
 use crate::limits::OWNERLESS_GRACE;
+use crate::ownership::avoided::is_avoided;
 use crate::ownership::checks::CheckIx;
 use crate::ownership::path::{PathState, family_of};
 use crate::ownership::placement::slot_view::{is_unconfirmed, is_weak};
@@ -63,6 +64,9 @@ impl Reconciler<'_, '_> {
         }
         self.publish_if_changed(ix, what);
         self.set_current(ix, is_current);
+        let is_flagged =
+            effective.is_some_and(|shown| is_avoided(shown) && self.is_measuring(shown));
+        self.avoided.set(self.checks[ix].id, is_flagged);
     }
 
     /// Publishes the verdict `what` for the check at `ix`, if it has changed. Flags it as frozen if

@@ -11,6 +11,7 @@ use super::timers::Timers;
 use crate::io::{Event, Output, Report, ReportKind};
 use crate::limits::{LATE, LATE_HOLD};
 use crate::mutations::Mutation;
+use crate::ownership::avoided::AvoidedChecks;
 use crate::ownership::brake::Brake;
 use crate::ownership::checks::{Backoff, Basis, CheckIx, Checks, Measured, UnmeasuredStreak};
 use crate::ownership::context::Ctx;
@@ -42,6 +43,7 @@ pub(super) struct Reconciler<'a, 'c> {
     pub(super) brake: &'a mut Brake,
     pub(super) paths: &'a mut Paths,
     pub(super) shedder: &'a mut LoadShedder,
+    pub(super) avoided: &'a mut AvoidedChecks,
 }
 
 impl Reconciler<'_, '_> {
@@ -244,6 +246,8 @@ impl Reconciler<'_, '_> {
                         probing.started_as = Basis::Owner;
                     }
                     self.write_slot_if_needed(ix, &slots);
+                    self.update_avoided_flag(ix, &slots);
+                    self.start_early_vote_if_due(ix);
                     self.review_down_if_due(ix);
                     self.set_timer(ix, until);
                     break;
@@ -358,6 +362,9 @@ impl Reconciler<'_, '_> {
     /// Returns `None` while overload or the path delays the verdict, or while a second opinion is
     /// pending. Requests the second opinion if necessary.
     fn try_confirm_down(&mut self, ix: CheckIx, held_since: Option<Time>) -> Option<(u8, u8)> {
+        if let Some(votes) = self.opinions.take_early_votes(self.ctx, ix, self.checks) {
+            self.checks[ix].probing_mut()?.confirmed = Some(votes);
+        }
         if self.hold_down_if_late(ix, held_since) {
             return None;
         }

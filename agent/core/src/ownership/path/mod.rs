@@ -20,7 +20,7 @@ use super::checks::{Check, Checks};
 use super::config::BrakeConfig;
 use super::context::Ctx;
 use super::failure::{Failures, Symptom};
-use crate::limits::{FAILURES_PER_LOST_PROBE, PATH_ORIGINS_MIN};
+use crate::limits::{FAILURES_PER_LOST_PROBE, PATH_ORIGINS_MIN, UNCONFIRMED_WAIT};
 
 /// The bit that marks the request ID of a probe that tests the path. Such a probe should open one
 /// connection. Its result is [`Vote::Pass`] for any response, even an error, and [`Vote::Fail`] for
@@ -237,6 +237,15 @@ impl Paths {
     pub(crate) fn may_be_silent(&self, family: usize) -> bool {
         (self.samplers[family].test.as_ref())
             .is_some_and(|test| test.panel.own.origins >= PATH_ORIGINS_MIN && !test.is_reached())
+    }
+
+    /// Returns whether the path of `family` is dead, or a recent test has found silence or packet loss.
+    pub(crate) fn is_troubled(&self, now: Time, family: usize) -> bool {
+        let is_recent = self.samplers[family]
+            .tested_at
+            .is_some_and(|at| now.since(at) < UNCONFIRMED_WAIT);
+        let is_lossy = matches!(self.states[family], PathState::Lossy { .. });
+        self.states[family].is_holding() || is_recent && (is_lossy || self.is_silent(family))
     }
 
     /// Tests `family` again if it is silent, because one of its origins has started to respond.

@@ -1,6 +1,7 @@
 //! Second opinions: before a check turns Down, peers probe its origin and vote. [`rounds`] collects
 //! the votes, [`tally`] evaluates them, and [`responder`] votes for other members.
 
+pub(super) mod prompt;
 pub(super) mod responder;
 pub(super) mod rounds;
 pub(super) mod tally;
@@ -26,6 +27,7 @@ use crate::swim::limits::ISOLATION_LINGER;
 pub(crate) struct SecondOpinions {
     pub(crate) rounds: OpinionRounds,
     pub(crate) tally: Tally,
+    pub(crate) prompt: prompt::PromptVotes,
 }
 
 /// The members that can vote in a second opinion, and the checks that they can vote on.
@@ -42,6 +44,7 @@ impl SecondOpinions {
         Self {
             rounds: OpinionRounds::with_first_request_id(first),
             tally: Tally::default(),
+            prompt: prompt::PromptVotes::default(),
         }
     }
 
@@ -65,6 +68,35 @@ impl SecondOpinions {
                 self.decide_down(ctx, pool, &round) != Confirmation::Held
             }
         }
+    }
+
+    /// Starts the round on the check at `ix` beside this node's deciding probe.
+    pub(crate) fn start_early_round(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        pool: VoterPool<'_>,
+        ix: CheckIx,
+    ) {
+        let subject = pool.round_subject(ix, ctx.now);
+        let start = pool.with_round_env(ctx, |env| self.rounds.start_round(env, subject));
+        ctx.counters.second_opinions += u64::from(start == RoundStart::Running { new: true });
+    }
+
+    /// Returns the votes of a finished early round on `ix`, if they are recent and unanimous. Any
+    /// other result is discarded, because the origin may have changed during the deciding probe.
+    pub(crate) fn take_early_votes(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        ix: CheckIx,
+        checks: &Checks,
+    ) -> Option<(u8, u8)> {
+        let round = self.rounds.early.remove(&ix)?;
+        let is_recent = ctx.now.since(round.asked_at)
+            <= ctx.config.opinion_deadline(checks[ix].meta.timeout, true);
+        (is_recent && round.complete && round.agreed > 0 && round.dissented == 0).then(|| {
+            ctx.emit_event(Event::Opinions(checks[ix].id, round.votes));
+            (round.agreed, 0)
+        })
     }
 
     /// Records a vote from the peer `from`. Returns the round's result if the vote completes it.

@@ -24,6 +24,8 @@ const BATCHED_ROUNDS: usize = 8;
 #[derive(Clone, Debug)]
 pub(crate) struct OpinionRounds {
     rounds: BTreeMap<CheckIx, Round>,
+    /// The results of the rounds that ended before this node's deciding probe.
+    pub(crate) early: BTreeMap<CheckIx, RoundResult>,
     by_ask: BTreeMap<u64, CheckIx>,
     by_time: BTreeMap<(Time, CheckIx), ()>,
     next_ask: u64,
@@ -160,6 +162,7 @@ impl OpinionRounds {
     pub(crate) const fn with_first_request_id(first: u64) -> Self {
         Self {
             rounds: BTreeMap::new(),
+            early: BTreeMap::new(),
             by_ask: BTreeMap::new(),
             by_time: BTreeMap::new(),
             next_ask: first,
@@ -221,6 +224,7 @@ impl OpinionRounds {
     /// Cancels the round for `ix`, if one is running.
     pub(crate) fn cancel_round(&mut self, ix: CheckIx) {
         let _ = self.remove_round(ix);
+        self.early.remove(&ix);
     }
 
     /// Records a vote from the peer `from`. Returns the round's result if the vote completes it.

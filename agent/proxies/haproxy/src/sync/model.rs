@@ -1,5 +1,6 @@
 //! Runs the planner against a modelled HAProxy, for the simulator. This is not a stable API.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use watchfire_table::ServerMatch;
@@ -45,9 +46,22 @@ pub enum Change {
 
 /// The sync process with its default options.
 #[derive(Debug, Default)]
-pub struct ModelledSync(Planner);
+pub struct ModelledSync {
+    planner: Planner,
+    /// The indexes of the servers in the state `NOLB`.
+    stopping: BTreeSet<usize>,
+}
 
 impl ModelledSync {
+    pub const fn set_time(&mut self, now_ms: u64) {
+        self.planner.authority.now_ms = now_ms;
+    }
+
+    /// Returns whether the server at `index` is up, but receives no new clients.
+    pub fn is_stopping(&self, index: usize) -> bool {
+        self.stopping.contains(&index)
+    }
+
     /// Returns the changes that apply the table to `servers`, each with the server's index.
     pub fn plan(
         &mut self,
@@ -65,18 +79,32 @@ impl ModelledSync {
             };
             server
         };
-        self.0.load(servers.iter().map(read).collect(), false);
+        let mut servers = Vec::from_iter(servers.iter().map(read));
+        // The server's own check ends that state.
+        self.stopping.retain(|&index| {
+            servers.get(index).is_some_and(|server| {
+                server.health == Health::Up && server.check == Check::Disabled
+            })
+        });
+        self.stopping
+            .iter()
+            .for_each(|&index| servers[index].health = Health::Stopping);
+        self.planner.load(servers, false);
         let rule = Rule {
             stale_down_yields: true,
             ..Rule::default()
         };
         let commands = self
-            .0
+            .planner
             .plan(|_| rule, |server| find(&server.describe()).map(Found::from));
         let changes = commands.into_iter().map(|command| {
+            self.stopping.remove(&command.index);
+            self.stopping.extend(
+                (command.action == Action::SetHealth(Health::Stopping)).then_some(command.index),
+            );
             let change = match command.action {
                 Action::SetHealth(health) => Change::Health {
-                    is_up: health == Health::Up,
+                    is_up: health != Health::Down,
                 },
                 action => Change::Check {
                     is_enabled: action == Action::EnableCheck,

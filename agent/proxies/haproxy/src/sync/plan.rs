@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use watchfire_table::Avoidance;
 use watchfire_table::arbiter::{Candidate, Ruling};
 
 use self::authority::Authority;
@@ -9,7 +10,7 @@ use super::limits::REJECTED_RECONCILIATIONS;
 use super::own_check::OwnCheck;
 use super::servers::{Check, Health, Server};
 use super::statistics::Keywords;
-use super::target::{Exception, Found, Member, Rule, evaluate_backend};
+use super::target::{Exception, Found, Member, Rule, avoid_members, evaluate_backend};
 
 mod authority;
 #[cfg(test)]
@@ -56,6 +57,8 @@ struct ServerState {
     has_stale_down: bool,
     own_check: OwnCheck,
     candidate: Option<Candidate>,
+    /// The state of the backend, if this is its first server.
+    avoidance: Avoidance,
 }
 
 impl ServerState {
@@ -231,6 +234,15 @@ impl Planner {
             self.authority
                 .arbitrate((backend, index), servers, states, &mut members, rule);
             let is_in_panic = evaluate_backend(&mut members, rule, &mut scratch);
+            if !is_in_panic {
+                avoid_members(
+                    &mut members,
+                    &mut states[0].avoidance,
+                    rule,
+                    self.authority.now_ms * 1_000_000,
+                    &mut scratch.1,
+                );
+            }
             for ((server, state), member) in servers.iter().zip(states).zip(&members) {
                 let (was_claimed, target) = (state.is_claimed, member.target(server));
                 (state.is_in_panic, state.has_stale_down) = (is_in_panic, member.has_stale_down());

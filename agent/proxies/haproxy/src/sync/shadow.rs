@@ -311,6 +311,7 @@ mod tests {
                     lookup,
                     address: AddressMatch::Same,
                     is_current: true,
+                    is_avoided: false,
                 },
             ))
         });

@@ -3,8 +3,8 @@
 use watchfire_table::agentcheck::is_down_while_draining;
 use watchfire_table::arbiter::Candidate;
 use watchfire_table::{
-    AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, ServerMatch, TableVerdict, Usage,
-    WhenStale, rule,
+    AddressMatch, Avoidance, Entry, Flags, Freshness, Lookup, PoolRule, ServerMatch, TableVerdict,
+    Usage, WhenStale, rule,
 };
 
 use super::servers::{Check, Health, Server};
@@ -33,6 +33,7 @@ pub(super) struct Found {
     pub(super) lookup: Lookup,
     pub(super) address: AddressMatch,
     pub(super) is_current: bool,
+    pub(super) is_avoided: bool,
     /// The arbiter's view of the server, if its origin was converted from its own check.
     pub(super) candidate: Option<Candidate>,
 }
@@ -43,6 +44,7 @@ impl From<ServerMatch> for Found {
             lookup: found.lookup,
             address: found.address,
             is_current: !found.is_unverified,
+            is_avoided: found.is_avoided,
             candidate: None,
         }
     }
@@ -133,6 +135,7 @@ pub(super) struct Member {
     /// Whether HAProxy keeps the server out, if it is left to HAProxy.
     stays_out: bool,
     usage: Usage,
+    is_avoided: bool,
 }
 
 impl Member {
@@ -144,6 +147,7 @@ impl Member {
             is_in_pool: !server.in_maintenance && !server.is_drained,
             stays_out,
             usage: Usage::Use,
+            is_avoided: false,
         }
     }
 
@@ -155,6 +159,7 @@ impl Member {
         Found {
             lookup: found,
             is_current,
+            is_avoided,
             ..
         }: Found,
         has_exception: bool,
@@ -178,6 +183,7 @@ impl Member {
         self.stays_out &= !applies || has_exception;
         self.entry = applies.then_some(found);
         self.usage = usage;
+        self.is_avoided = is_avoided;
     }
 
     /// Returns the health to set, or `None` to leave the server to HAProxy.
@@ -274,4 +280,32 @@ pub(super) fn evaluate_backend(
         }
     }
     is_in_panic && members.iter().any(|it| it.is_in_pool && it.entry.is_some())
+}
+
+/// Applies early avoidance to the evaluated `members` of one backend. `usages` is a reusable buffer.
+pub(super) fn avoid_members(
+    members: &mut [Member],
+    state: &mut Avoidance,
+    rule: Rule,
+    now_ns: u64,
+    usages: &mut Vec<Usage>,
+) {
+    usages.clear();
+    usages.extend(
+        members
+            .iter()
+            .map(|member| match member.is_primary() && member.is_usable() {
+                true => Usage::Use,
+                false => Usage::DoNotUse,
+            }),
+    );
+    let primaries = members.iter().filter(|member| member.is_primary()).count();
+    state.apply(&rule.pool, primaries, usages, now_ns, |index| {
+        members[index].is_avoided && members[index].has_entry()
+    });
+    for (member, usage) in members.iter_mut().zip(usages) {
+        if *usage == Usage::TryLast {
+            member.usage = Usage::TryLast;
+        }
+    }
 }

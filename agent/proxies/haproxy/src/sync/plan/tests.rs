@@ -97,6 +97,7 @@ fn make_lookup(description: &str) -> Option<Found> {
     };
     let freshness = Freshness { age_ns: 0, fresh };
     Some(Found {
+        is_avoided: false,
         candidate: None,
         lookup: Lookup::Found { entry, freshness },
         address,

@@ -1,0 +1,58 @@
+//! Prompt votes, which confirm an early avoidance. The voter replies Fail as soon as its probe has
+//! taken longer than the request allows, so such a vote is no evidence for a Down.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::{NodeId, Time};
+
+use crate::limits::OPINIONS;
+
+/// The bit of [`Question::wait_ms`] that requests a prompt vote. An older agent has no check with
+/// early avoidance, so it abstains without reading the field.
+const PROMPT_FLAG: u32 = 1 << 31;
+
+/// Returns the wait of a request for a prompt vote within `limit`.
+pub(crate) fn encode_limit(limit: Duration) -> Duration {
+    limit + Duration::from_millis(PROMPT_FLAG.into())
+}
+
+/// Removes the flag from `question`, and returns its limit if it requests a prompt vote.
+pub(crate) fn take_limit(question: &mut Question) -> Option<Duration> {
+    question.wait_ms = question.wait_ms.checked_sub(PROMPT_FLAG)?;
+    Some(Duration::from_millis(question.wait_ms.into()))
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PromptVotes {
+    /// The voters of this node's last [`OPINIONS`] unanswered requests, by request number.
+    requested: BTreeMap<u64, NodeId>,
+    /// The replies that the driver has not polled yet.
+    pub(crate) received: Vec<Opinion>,
+    /// The deadline and the ID of each probe for another member.
+    pub(crate) served: BTreeSet<(Time, u64)>,
+}
+
+impl PromptVotes {
+    pub(crate) fn next_timeout(&self) -> Time {
+        self.served.first().map_or(Time::NEVER, |&(at, _)| at)
+    }
+
+    pub(crate) fn record_request(&mut self, ask: u64, voter: NodeId) {
+        if self.requested.len() >= OPINIONS {
+            self.requested.pop_first();
+        }
+        self.requested.insert(ask, voter);
+    }
+
+    /// Queues `opinion` and returns `true` if it answers a request for a prompt vote.
+    pub(crate) fn accept(&mut self, from: NodeId, opinion: Opinion) -> bool {
+        let is_prompt = self.requested.get(&opinion.ask) == Some(&from);
+        if is_prompt {
+            self.requested.remove(&opinion.ask);
+            self.received.push(opinion);
+        }
+        is_prompt
+    }
+}

@@ -1,0 +1,142 @@
+//! Tests of the local checks and their timers.
+
+use super::*;
+
+const ID: CheckId = CheckId([1; 16]);
+const PACE: ProbeSettings = ProbeSettings {
+    fall: 3,
+    rise: 2,
+    fast: Duration::from_secs(1),
+    down: Duration::from_secs(5),
+};
+const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
+
+/// Reports `kinds` ten times a second, and returns the seconds of the probes and the changes.
+fn run(
+    checks: &mut LocalChecks,
+    seconds: std::ops::Range<u64>,
+    kinds: &[FailureKind],
+    outcome: Outcome,
+) -> (Vec<u64>, Vec<Option<Reason>>) {
+    let (mut probes, mut changes) = (Vec::new(), Vec::new());
+    for tenth in seconds.start * 10..seconds.end * 10 {
+        let now = Time::from_millis(tenth * 100);
+        for kind in kinds {
+            checks.on_report(now, ID, *kind, || Some(PACE));
+        }
+        while checks.poll_due(now).is_some() {
+            assert!(checks.try_start_probe(now, ID, || true));
+            probes.push(tenth / 10);
+            changes.extend(checks.on_result(now, ID, outcome, |_| Clearance::Granted));
+        }
+    }
+    (probes, changes)
+}
+
+#[test]
+fn fall_failures_make_a_local_down_and_rise_passes_end_it() {
+    let checks = &mut LocalChecks::default();
+    let down = run(checks, 0..10, &[FailureKind::Connection], REFUSED);
+    assert_eq!(down, (vec![0, 1, 2, 7], vec![Some(Reason::ConnectRefused)]));
+    assert_eq!(
+        run(checks, 10..60, &[], Outcome::Pass),
+        (vec![12, 13], vec![None])
+    );
+    assert_eq!((checks.next_timeout(), checks.failing), (Time::NEVER, 0));
+}
+
+#[test]
+fn passing_probes_back_off_to_one_a_minute_for_any_mix_of_reports() {
+    use FailureKind::{Connection, Response};
+    for kinds in [&[Response][..], &[Connection], &[Response, Connection]] {
+        let (probes, changes) = run(&mut LocalChecks::default(), 0..660, kinds, Outcome::Pass);
+        assert_eq!(
+            probes.iter().filter(|it| **it >= 60).count(),
+            10,
+            "{probes:?}"
+        );
+        assert!(changes.is_empty());
+    }
+}
+
+#[test]
+fn error_responses_do_not_delay_the_reaction_to_a_failed_connection() {
+    let checks = &mut LocalChecks::default();
+    run(checks, 0..130, &[FailureKind::Response], Outcome::Pass);
+    assert_eq!(
+        run(checks, 130..134, &[FailureKind::Connection], REFUSED).0,
+        [130, 131, 132]
+    );
+}
+
+#[test]
+fn a_local_down_ends_if_a_quota_prevents_its_probes() {
+    let checks = &mut LocalChecks::default();
+    run(checks, 0..4, &[FailureKind::Connection], REFUSED);
+    let cancelled_s = (8..600).find(|second| {
+        let now = Time::from_millis(second * 1_000);
+        checks.poll_due(now) == Some((ID, Step::Cancel))
+            || checks.try_start_probe(now, ID, || false)
+    });
+    assert_eq!(cancelled_s, Some(8 + LOCAL_UNMEASURED_MAX.as_secs()));
+    assert!(checks.cancel(ID));
+}
+
+#[test]
+fn a_local_down_returns_after_a_shared_down_until_one_probe_passes() {
+    let (down, at) = (Some(Reason::ConnectRefused), Time::from_millis);
+    for (outcome, probes, changes) in [
+        (REFUSED, vec![30, 35], vec![]),
+        (Outcome::Pass, vec![30], vec![None]),
+    ] {
+        let checks = &mut LocalChecks::default();
+        run(checks, 0..4, &[FailureKind::Connection], REFUSED);
+        assert_eq!(checks.on_shared_verdict(at(4_000), ID, true), None);
+        assert_eq!(checks.on_shared_verdict(at(4_000), ID, false), Some(None));
+        assert_eq!(run(checks, 4..30, &[], REFUSED), (vec![], vec![]));
+        assert_eq!(checks.on_shared_verdict(at(30_000), ID, true), Some(down));
+        assert_eq!(run(checks, 30..40, &[], outcome), (probes, changes));
+    }
+}
+
+#[test]
+fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
+    let mut checks = LocalChecks::default();
+    let at = Time::from_millis;
+    checks.on_report(at(0), ID, FailureKind::Connection, || Some(PACE));
+    for start_ms in [0, 3_000, 6_500] {
+        assert_eq!(checks.next_timeout(), at(start_ms));
+        assert!(matches!(
+            checks.poll_due(at(start_ms)),
+            Some((_, Step::First | Step::Probe))
+        ));
+        assert!(checks.try_start_probe(at(start_ms), ID, || true));
+        let tests = matches!(
+            checks.poll_due(at(start_ms + 1_750)),
+            Some((_, Step::TestPath(_)))
+        );
+        let timeout = Outcome::Fail(Reason::ConnectTimeout);
+        let change = checks.on_result(at(start_ms + 2_000), ID, timeout, |_| Clearance::Granted);
+        assert_eq!([tests, change.is_some()], [start_ms == 6_500; 2]);
+    }
+}
+
+#[test]
+fn an_idle_check_is_forgotten() {
+    let checks = &mut LocalChecks::default();
+    run(checks, 0..1, &[FailureKind::Response], Outcome::Pass);
+    run(checks, 1..62, &[], Outcome::Pass);
+    assert!(checks.ids().is_empty());
+}
+
+#[test]
+fn provoked_reports_leave_room_for_failed_connections() {
+    let mut checks = LocalChecks::default();
+    let id = |n: usize| CheckId((n as u128).to_le_bytes());
+    for kind in [FailureKind::Response, FailureKind::Connection] {
+        for n in 0..2 * LOCAL_CHECKS {
+            checks.on_report(Time::ZERO, id(n), kind, || Some(PACE));
+        }
+        assert_eq!(checks.ids().len(), LOCAL_CHECKS / (2 - kind as usize));
+    }
+}
