@@ -53,7 +53,7 @@ fi
 # An upgrade also removes the old package, but leaves one installed.
 if [ "$1" -eq 0 ] && [ -d /run/systemd/system ]; then
     systemctl disable --now watchfire.service watchfire-sync-haproxy.service \
-        watchfire-serve.socket watchfire-serve.service || :
+        watchfire-trial-haproxy.service watchfire-serve.socket watchfire-serve.service || :
 fi
 # HAProxy can have loaded disabled checks from its server-state-file while the service was not running.
 if [ "$1" -eq 0 ] && command -v haproxy >/dev/null; then

@@ -391,6 +391,10 @@ pub(crate) const SYNC_MEMORY: Duration = Duration::from_secs(24 * 3600);
 /// with the oldest heartbeat is forgotten.
 pub(crate) const SYNC_PROCESSES: usize = 32;
 
+/// Maximum number of servers whose disagreements a trial keeps. Further ones are listed only by the
+/// dry run itself.
+pub(crate) const TRIAL_DISAGREEMENTS: usize = 1_000;
+
 /// Maximum number of links from trusted integrations, and separately from other users. At the limit,
 /// the oldest link of that class is closed.
 pub(crate) const LINKS: usize = 64;

@@ -22,6 +22,8 @@ mod labels;
 mod limits;
 mod links;
 mod metrics;
+mod overview;
+mod phrases;
 mod reports;
 mod sources;
 mod state;

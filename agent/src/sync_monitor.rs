@@ -18,6 +18,16 @@ use crate::limits::{SYNC_MEMORY, SYNC_PROCESSES, SYNC_SILENCE};
 use crate::links::Links;
 use crate::unix_socket::{BindError, SocketFile, SocketSpec};
 
+const DRY_RUN: &str = "the dry run for ";
+/// The start of each integration's name, and its proxy. An integration without a link reports nothing else.
+const KINDS: [(&str, &str); 5] = [
+    ("the sync process for ", "haproxy"),
+    (DRY_RUN, "haproxy"),
+    ("nginx (", "nginx"),
+    ("Envoy (", "envoy"),
+    ("Varnish (", "varnish"),
+];
+
 /// The last heartbeat of each sender and the time of its arrival, by the sender's name.
 type Heartbeats<T> = BTreeMap<String, (T, Instant)>;
 
@@ -66,6 +76,11 @@ impl SyncMonitor {
         let status = |(heartbeat, _): &(ReaderHeartbeat, Instant)| {
             let mut status = IntegrationStatus::default();
             status.name.clone_from(&heartbeat.name);
+            status.kind = KINDS
+                .iter()
+                .find(|(start, _)| status.name.starts_with(start))
+                .map(|&(_, kind)| kind.to_owned());
+            status.dry_run = status.name.starts_with(DRY_RUN);
             status.problem.clone_from(&heartbeat.problem);
             (status.servers, status.matched) = (heartbeat.servers, heartbeat.matched);
             status

@@ -89,6 +89,24 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The proxy at {{ $labels.instance }} contradicts the verdicts of {{ $value }} servers, and runs its own checks."
+      - alert: WatchfireIntegrationAbsent
+        expr: watchfire_integration_absent == 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "No integration reports for {{ $labels.source }} at {{ $labels.instance }}."
+      - alert: WatchfireServersUnmatched
+        expr: watchfire_servers_unmatched - watchfire_servers_uncovered > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "No verdict applies to {{ $value }} servers of the proxy at {{ $labels.instance }}."
+      - alert: WatchfireEditWaiting
+        expr: watchfire_staged_edit_age_seconds > 3600
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "An edit of {{ $labels.source }} at {{ $labels.instance }} has waited for a reload for more than an hour."
       - alert: WatchfireProberUnhealthy
         expr: max by (pop, instance, cause) (watchfire_prober_unhealthy) == 1
         for: 2m

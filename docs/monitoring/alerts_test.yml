@@ -199,6 +199,44 @@ tests:
         exp_alerts:
           - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket"}
             exp_annotations: { summary: "The proxy at a:9946 contradicts the verdicts of 2 servers, and runs its own checks." }
+  - name: WatchfireIntegrationAbsent
+    interval: 1m
+    input_series:
+      - series: 'watchfire_integration_absent{instance="a:9946",job="watchfire",pop="ams",source="envoy"}'
+        values: "1x30"
+    alert_rule_test:
+      - { eval_time: 4m, alertname: WatchfireIntegrationAbsent, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: WatchfireIntegrationAbsent
+        exp_alerts:
+          - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket", "source": "envoy"}
+            exp_annotations: { summary: "No integration reports for envoy at a:9946." }
+  - name: WatchfireServersUnmatched
+    interval: 1m
+    input_series:
+      - series: 'watchfire_servers_unmatched{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "3x30"
+      - series: 'watchfire_servers_uncovered{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+    alert_rule_test:
+      - { eval_time: 4m, alertname: WatchfireServersUnmatched, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: WatchfireServersUnmatched
+        exp_alerts:
+          - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket"}
+            exp_annotations: { summary: "No verdict applies to 2 servers of the proxy at a:9946." }
+  - name: WatchfireEditWaiting
+    interval: 1m
+    input_series:
+      - series: 'watchfire_staged_edit_age_seconds{instance="a:9946",job="watchfire",pop="ams",source="envoy"}'
+        values: "4000x30"
+    alert_rule_test:
+      - { eval_time: 4m, alertname: WatchfireEditWaiting, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: WatchfireEditWaiting
+        exp_alerts:
+          - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket", "source": "envoy"}
+            exp_annotations: { summary: "An edit of envoy at a:9946 has waited for a reload for more than an hour." }
   - name: WatchfireProberUnhealthy
     interval: 1m
     input_series:

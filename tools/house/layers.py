@@ -45,8 +45,8 @@ MODULES = {
     ],
     "agent/src/": [
         "clock file_list gossip_port limits unix_socket version",
-        "state",
-        "links",
+        "phrases state",
+        "links overview",
         "credentials http_client labels sync_monitor",
         "demo dns history",
         "gossip",

@@ -84,13 +84,20 @@ def add_agent(root: Path, build: Build, generated: Path, zsh_directory: str) -> 
 
 
 def add_manual(root: Path) -> None:
-    """Adds docs/. A page that only links to another file is replaced with that file."""
+    """Adds docs/. A page that only links to another file is replaced with that file, and receives its links."""
     manual = root / "usr/share/doc/watchfire"
     shutil.copytree(REPOSITORY / "docs", manual, dirs_exist_ok=True)
+    copies = {}
     for page in manual.rglob("*.md"):
         if include := re.fullmatch(r"\[.*\]\((\S+)\)\s*", page.read_text()):
             original = REPOSITORY / "docs" / page.relative_to(manual)
             shutil.copyfile(original.parent / include[1], page)
+            copies[f"]({include[1]}"] = f"](../{page.relative_to(manual)}"
+    for page in manual.glob("*/*.md"):
+        text = page.read_text()
+        for link, replacement in copies.items():
+            text = text.replace(link, replacement)
+        page.write_text(text)
 
 
 def add_library(root: Path, build: Build, directory: str) -> None:

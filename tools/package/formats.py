@@ -85,10 +85,17 @@ def make_module(build: Build, proxy: str, output_variable: str, prefix: Sequence
     return directory
 
 
+def add_removal_warning(root: Path, proxy: str) -> None:
+    contents.copy(root, "DEBIAN/prerm", REPOSITORY, "agent/debian/module-references")
+    script = root / "DEBIAN/prerm"
+    script.write_text(script.read_text().replace("@PROXY@", proxy))
+
+
 def envoy_deb(build: Build, output: Path) -> None:
     root = contents.create_root("envoy-mod-watchfire")
     module = make_module(build, "envoy", "OUT") / "libwatchfire.so"
     contents.copy_stripped(build, module, root / "usr/lib/envoy" / module.name)
+    add_removal_warning(root, "envoy")
     text = "Watchfire health verdicts for Envoy\n A health checker, as a dynamic module."
     pack_deb(root, output, "httpd", [LIBC, LIBRARY, "libjansson4"], text)
 
@@ -99,6 +106,7 @@ def varnish_deb(build: Build, output: Path, prefix: Sequence[Path] = ()) -> None
     directory = run("pkg-config", "--variable=vmoddir", "varnishapi").strip().lstrip("/")
     contents.copy_stripped(build, module, root / directory / module.name)
     contents.copy(root, "DEBIAN/", REPOSITORY, "agent/proxies/varnish/postinst")
+    add_removal_warning(root, "varnish")
     if prefix:
         provides = run(*prefix, "sh", "-c", 'dpkg-deb -f "$DEBIAN_ROOT"/apt/archives/varnish_*.deb Provides')
     else:

@@ -11,6 +11,7 @@ import contextlib
 import functools
 import itertools
 import json
+import os
 import random
 import resource
 import sys
@@ -101,6 +102,9 @@ class Duel:
             await asyncio.sleep(30)
 
     async def run(self) -> dict[str, Any]:
+        # This thread is all origins and clients, so the proxies must not delay it.
+        with contextlib.suppress(PermissionError):
+            os.setpriority(os.PRIO_PROCESS, 0, -15)
         await asyncio.sleep(WARM_UP_S)
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(work) for work in (self.report_progress(), *map(self.send_requests, self.pools))]

@@ -5,6 +5,7 @@ import json
 import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import envoy_proxy
 import haproxy_proxy
@@ -135,7 +136,7 @@ class Site:
         clusters, routes = [], []
         for _, name, addresses in self.backends(is_ours):
             settings = {"cluster": name, "table": table, "reports": reports} | envoy_proxy.HOLDING
-            cluster = envoy_proxy.cluster(settings) if is_ours else {"health_checks": [check]}
+            cluster: dict[str, Any] = envoy_proxy.cluster(settings) if is_ours else {"health_checks": [check]}
             cluster |= {"name": name, "connect_timeout": "1s", "load_assignment": envoy_proxy.assignment(addresses, name)}
             cluster["load_assignment"]["policy"] = {"overprovisioning_factor": 200}
             cluster["outlier_detection"] = {

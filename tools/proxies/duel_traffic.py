@@ -37,10 +37,15 @@ class Origins:
             self.listener = socket.create_server(("", network.ORIGIN_PORT), backlog=4096)
         # A connection is accepted only when its request has arrived.
         self.listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 30)
-        loop.call_soon_threadsafe(loop.add_reader, self.listener, self.serve)
+        self.listener.setblocking(False)
+        loop.call_soon_threadsafe(loop.add_reader, self.listener, self.accept_all)
 
-    def serve(self) -> None:
-        connection, _ = self.listener.accept()
+    def accept_all(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                self.serve(self.listener.accept()[0])
+
+    def serve(self, connection: socket.socket) -> None:
         try:
             path = connection.recv(4096, socket.MSG_DONTWAIT).split(None, 2)[1].decode()
         except (OSError, IndexError):

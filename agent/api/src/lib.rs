@@ -12,6 +12,7 @@ pub mod limits;
 mod local;
 mod origins;
 mod overrides;
+mod overview;
 mod request;
 mod screen;
 mod status;
@@ -22,6 +23,7 @@ pub use events::{Flapper, MemberVote, Record};
 pub use local::{AvoidedOrigin, LocalDown, LocalStatus};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};
+pub use overview::{FollowedProxy, Overview, OwnProbes, Problem, TrialSummary};
 pub use request::{
     AdminCall, ConfirmationResponse, EventsAnswer, EventsQuery, Flapping, FlappingAnswer,
     OriginQuery, OverridesQuery, Reload, WhyQuery,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The origins that this server cannot reach, although the POP considers them Up.
+/// The state that is particular to this server, such as the origins that it alone cannot reach.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct LocalStatus {
@@ -27,6 +27,18 @@ pub struct LocalStatus {
     /// The origins of those checks. The list has the same limits as `down`.
     #[serde(default)]
     pub avoided: Vec<AvoidedOrigin>,
+    /// The probes per hour that the POP schedules for this agent's checks. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scheduled_probes_per_hour: Option<u64>,
+    /// The followed proxies, if there are any. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub followed: Vec<crate::FollowedProxy>,
+    /// The totals of the running trials, if there are any. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trials: Vec<crate::TrialSummary>,
+    /// The problems and the proxies of this server. Only `/v1/screen` has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overview: Option<crate::Overview>,
 }
 
 /// An origin that is Up, but whose last probes have failed or are overdue. Proxies prefer the other

@@ -203,10 +203,25 @@ pub struct IntegrationStatus {
     /// A limitation that the integration reports about itself, or null.
     #[serde(default)]
     pub notice: Option<String>,
+    /// The kind of proxy, such as `nginx`, or null if it is unknown.
+    #[serde(default)]
+    pub kind: Option<String>,
+    /// True if the integration only compares the verdicts with the proxy's own checks.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// True if the integration belongs to a VCL that is loaded, but not active.
+    #[serde(default)]
+    pub standby: bool,
+    /// The probes of the proxy's own checks, or null if the integration does not report them.
+    #[serde(default)]
+    pub own_probes: Option<crate::OwnProbes>,
+    /// For Varnish, the backends of each pool that has no usable origin.
+    #[serde(default)]
+    pub empty_pools: Vec<String>,
 }
 
 /// A lasting difference between a converted check and the proxy's own check.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct Dispute {
     /// The proxy's name for the server.

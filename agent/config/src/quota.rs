@@ -44,8 +44,8 @@ pub(super) type RawQuotas = BTreeMap<Spanned<String>, RawQuota>;
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawQuota {
-    /// The maximum number of checks that the tenant may define. If the key is not set, the number
-    /// is not limited.
+    /// The maximum number of checks that the tenant may define. A check with `addresses = "each"`
+    /// counts as 64, the most addresses that it can have. If the key is not set, the number is not limited.
     ///
     /// - Type: integer
     /// - Range: at least 1

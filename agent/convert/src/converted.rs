@@ -55,6 +55,8 @@ pub struct Converted {
     pub expected_variables: BTreeMap<String, Option<String>>,
     /// Whether the proxy reads this input only when it starts, like Envoy's bootstrap file.
     pub is_bootstrap: bool,
+    /// Whether the input enables Watchfire's module for nginx, Envoy or Varnish.
+    pub uses_module: bool,
     /// Lines that are written as comments at the top of the origins file. They are not remarks.
     pub(super) comments: Vec<String>,
     /// The `FILE:LINE` of each origin that an included file defines, by its index in `origins`.

@@ -175,6 +175,9 @@ bool wf_monitor_start(VRT_CTX, struct wf_vcl *vcl) {
              VCL_Name(ctx->vcl));
     for (struct wf_table *table = vcl->tables; table; table = table->next) {
         table->controller = watchfire_controller_new();
+        if (vcl->is_dry_run) {
+            watchfire_controller_start_trial(table->controller);
+        }
         table->link = watchfire_link_new(table->handle, "varnish", monitor->name, "");
         table->servers = table->matched = 0;
         watchfire_link_report_load(table->link, vcl->read_ms, vcl->read_ms, now_ns);

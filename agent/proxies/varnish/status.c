@@ -147,6 +147,7 @@ static const struct {
     [WATCHFIRE_CONTROL_UP] = {"watchfire", "the origin is up, and Varnish sends no probe"},
     [WATCHFIRE_CONTROL_DOWN] = {"watchfire", "the origin is down or draining, and Varnish sends no probe"},
     [WATCHFIRE_CONTROL_VERIFY] = {"verifying", "the origin is down, and Varnish is verifying that"},
+    [WATCHFIRE_CONTROL_TRIAL] = {"dry_run", "Varnish decides, because this is a dry run"},
 };
 
 void wf_status_attached(VRT_CTX, const struct wf_backend *backend, struct vsb *out) {

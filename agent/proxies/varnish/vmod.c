@@ -129,11 +129,15 @@ static const char *open_paths(VCL_STRING table, VCL_STRING reports, watchfire_re
     return NULL;
 }
 
+#define POOL_IN_DRY_RUN "a pool always steers requests; remove either the pools or dry_run"
+
 VCL_VOID vmod_attach(VRT_CTX, struct vmod_priv *priv, VCL_STRING table, VCL_STRING reports,
-                     VCL_STRING except) {
+                     VCL_STRING except, VCL_BOOL dry_run) {
     struct wf_vcl *state = priv->priv;
     const char *error = "call attach() once, in vcl_init";
-    if (ctx->method == VCL_MET_INIT && !state->attached_table) {
+    if (dry_run && state->pools) {
+        error = POOL_IN_DRY_RUN;
+    } else if (ctx->method == VCL_MET_INIT && !state->attached_table) {
         error = open_paths(table, reports && *reports ? reports : NULL, &state->reports.reporter);
     }
     if (error) {
@@ -142,6 +146,7 @@ VCL_VOID vmod_attach(VRT_CTX, struct vmod_priv *priv, VCL_STRING table, VCL_STRI
     }
     state->attached_table = wf_table_find_or_add(&state->tables, table);
     REPLACE(state->except, except);
+    state->is_dry_run = dry_run;
     state->first_director = wf_directors_first(ctx);
 }
 
@@ -150,7 +155,10 @@ VCL_VOID vmod_pool__init(VRT_CTX, struct vmod_watchfire_pool **result, const cha
                          VCL_INT share_percent, VCL_ENUM when_stale, VCL_STRING reports) {
     const char *error;
     watchfire_reporter *reporter = NULL;
-    if (at_least < 0 || at_least > UINT32_MAX) {
+    struct wf_vcl *state = priv->priv;
+    if (state->is_dry_run) {
+        error = POOL_IN_DRY_RUN;
+    } else if (at_least < 0 || at_least > UINT32_MAX) {
         error = "at_least must be from 0 to 4294967295";
     } else if (share_percent < 0 || share_percent > 100) {
         error = "share_percent must be from 0 to 100";
@@ -162,7 +170,6 @@ VCL_VOID vmod_pool__init(VRT_CTX, struct vmod_watchfire_pool **result, const cha
         return;
     }
 
-    struct wf_vcl *state = priv->priv;
     struct vmod_watchfire_pool *pool = calloc(1, sizeof *pool);
     AN(pool);
     pool->name = strdup(name);

@@ -69,6 +69,7 @@ struct wf_vcl {
     struct wf_table *attached_table;
     struct wf_reports reports;
     char *except;
+    bool is_dry_run;
     /* The first declared backend, from attach() until the hooks are installed. */
     struct vcldir *first_director;
 

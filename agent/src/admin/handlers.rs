@@ -75,7 +75,12 @@ pub(super) async fn get_screen(
     query: QueryResult<ScreenQuery>,
 ) -> JsonResult<Screen> {
     let params = extract_query(query)?;
-    json_or_unavailable(handles.screens.poll_screen(&params).await)
+    json_or_unavailable(
+        handles
+            .screens
+            .poll_screen(&params, handles.collect_status())
+            .await,
+    )
 }
 
 /// Lists the names of all origins that are configured on this agent.

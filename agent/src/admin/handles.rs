@@ -71,6 +71,7 @@ impl Handles {
         status.pop = self.inspector.recorder.labels().pop().map(str::to_owned);
         status.sync_processes = self.inspector.sync_monitor.statuses();
         status.integrations = self.inspector.sync_monitor.integrations();
+        status.local.trials = self.inspector.sync_monitor.links.trials();
         self.config.borrow().add_to_status(status);
         Some(snapshot)
     }

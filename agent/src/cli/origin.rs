@@ -31,7 +31,8 @@ pub(super) enum OriginCommand {
     Up(OverrideOptions),
     /// Mark origins as draining on all servers, regardless of probe results.
     ///
-    /// Proxies send no new requests to a draining origin, but requests in progress can complete.
+    /// Proxies balance no new requests to a draining origin, and requests in progress can complete.
+    /// HAProxy keeps sending it the requests of its sticky sessions; `origin down` moves those too.
     Drain(OverrideOptions),
     /// Remove overrides, so that probe results determine the verdicts again.
     Auto(Auto),

@@ -15,8 +15,9 @@ pub(super) struct RoutingOptions {
     #[arg(long, value_name = "PERCENT", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u8).range(..=100))]
     share_percent: u8,
-    /// Policy for a stale table, whose agent has stopped; unless this option is given, a Down
-    /// verdict also ends when the proxy's own check passes or the other servers fail [default:
+    /// Policy for a stale table, whose agent has stopped; the default is less strict than an explicit
+    /// `static`, because a Down verdict then also ends
+    /// when the proxy's own check passes or the other servers fail [default:
     /// static]
     #[arg(long, value_name = "POLICY", value_enum)]
     when_stale: Option<StalePolicy>,

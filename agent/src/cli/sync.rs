@@ -72,7 +72,7 @@ struct HaproxyOptions {
     #[arg(long, conflicts_with = "dry_run")]
     restore: bool,
     /// Change nothing, and list the servers for which HAProxy's own check disagrees with Watchfire
-    /// whenever that list changes
+    /// whenever that list changes; `watchfire status` shows the totals
     #[arg(long)]
     dry_run: bool,
     /// Print the list once and exit, with status 1 if any server disagrees

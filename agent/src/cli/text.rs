@@ -3,11 +3,13 @@
 use std::io::{ErrorKind, Write as _};
 use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::clock;
+pub(super) use crate::phrases::{
+    count_with_noun, format_age, format_expiry_suffix, format_reason_suffix,
+};
 
 /// The directory in which the packages install the manual.
 pub(super) const MANUAL_DIR: &str = "/usr/share/doc/watchfire";
@@ -88,131 +90,14 @@ pub(super) fn format_columns(rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Returns `count` followed by `noun`, with a plural "s" unless `count` is 1.
-pub(super) fn count_with_noun(count: impl std::fmt::Display, noun: &str) -> String {
-    match count.to_string().as_str() {
-        "1" => format!("1 {noun}"),
-        count => format!("{count} {noun}s"),
-    }
-}
-
 /// Returns a reference to `section` of the installed runbook.
 pub(super) fn runbook_reference(section: &str) -> String {
     format!("{MANUAL_DIR}/operations/runbook.md, section \"{section}\"")
 }
 
-/// Formats the time since the Unix time `since_ms`, such as `3m 20s`. Returns "never" if `since_ms`
-/// is 0.
-pub(super) fn format_age(since_ms: u64) -> String {
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    let age = now.saturating_sub(Duration::from_millis(since_ms));
-    if since_ms == 0 {
-        return "never".to_owned();
-    }
-    humantime::format_duration(Duration::from_secs(age.as_secs())).to_string()
-}
-
-/// Returns " until TIME" for an override's expiry time `ms`, or an empty string if it does not
-/// expire.
-pub(super) fn format_expiry_suffix(ms: Option<u64>) -> String {
-    ms.map_or_else(String::new, |ms| {
-        format!(" until {}", clock::format_rfc3339_seconds(ms))
-    })
-}
-
-/// Returns the operator's reason `why` in parentheses after a space, or an empty string if no
-/// reason was given.
-pub(super) fn format_reason_suffix(why: &str) -> String {
-    match why {
-        "" => String::new(),
-        why => format!(" ({why})"),
-    }
-}
-
 /// Returns the words for `flags`. A *frozen* entry is called held, because the brake sets that flag too.
 pub(super) fn format_flags(flags: watchfire_table::Flags) -> String {
     flags.to_string().replace("frozen", "held")
-}
-
-/// The runbook's section for a server that reaches no origin, unless other servers are known to.
-pub(super) const NO_ORIGIN_REACHABLE: &str = "No origin is reachable";
-
-/// A state that needs an operator's attention.
-pub(super) struct Problem<'a> {
-    pub(super) label: &'static str,
-    pub(super) text: String,
-    /// The section of the runbook, or an empty string.
-    pub(super) section: &'a str,
-}
-
-impl<'a> Problem<'a> {
-    pub(super) const fn new(label: &'static str, text: String, section: &'a str) -> Self {
-        Self {
-            label,
-            text,
-            section,
-        }
-    }
-}
-
-/// Returns both results of `dispute`, and the remedy.
-pub(super) fn describe_dispute(dispute: &watchfire_api::Dispute) -> (String, String) {
-    let watchfire_api::Dispute {
-        server,
-        origin,
-        proxy,
-        watchfire,
-        ..
-    } = dispute;
-    (
-        format!(
-            "the proxy's own check of {server} {proxy}, but the verdict is {watchfire}; the proxy decides"
-        ),
-        format!(
-            "compare the output of `watchfire check {origin}` with the proxy's check, and correct the difference"
-        ),
-    )
-}
-
-/// Returns each difference between this server's view and the POP's. At most `limit` origins are
-/// listed.
-pub(super) fn describe_local_view(
-    local: &watchfire_api::LocalStatus,
-    limit: usize,
-) -> Vec<Problem<'static>> {
-    const SECTION: &str = "WatchfireOriginDownLocally";
-    let mut problems = Vec::new();
-    if !local.unreachable.is_empty() {
-        let (others, section) = match local.cut_off {
-            true => (", although other members do", "WatchfireServerCutOff"),
-            false => ("", NO_ORIGIN_REACHABLE),
-        };
-        let families = local.unreachable.join(" or ");
-        let text = format!(
-            "this server reaches practically no {families} origin{others}, so Up verdicts are not \
-             current here"
-        );
-        problems.push(Problem::new("UNREACHABLE", text, section));
-    }
-    for it in local.down.iter().take(limit) {
-        let text = format!(
-            "{} has failed to reach {} ({}) from {} for {}: {}",
-            it.node,
-            it.origin,
-            it.address,
-            it.source,
-            format_age(it.since_ms),
-            it.reason
-        );
-        problems.push(Problem::new("LOCAL DOWN", text, SECTION));
-    }
-    if let Some(rest @ 1..) = local.down.len().checked_sub(limit) {
-        let text = format!("{rest} more, which `watchfire status --all` lists");
-        problems.push(Problem::new("LOCAL DOWN", text, SECTION));
-    }
-    problems
 }
 
 #[cfg(test)]

@@ -11,10 +11,11 @@ use super::history::{format_timestamp, format_transition, parse_time_ms};
 use super::output::{Failure, print_json};
 use super::probe_history;
 use super::text::{
-    NO_ORIGIN_REACHABLE, count_with_noun, describe_local_view, format_age, format_columns,
-    format_expiry_suffix, format_reason_suffix, runbook_reference,
+    count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
+    runbook_reference,
 };
 use crate::clock;
+use crate::overview::{NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -99,7 +100,7 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
 pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec<String> {
     let mut lines = format_explanation(&details.why, limits);
     for dispute in &details.disputes {
-        let (text, remedy) = super::text::describe_dispute(dispute);
+        let (text, remedy) = describe_dispute(dispute);
         lines.extend([format!("DISPUTED: {text}"), format!("  help: {remedy}")]);
     }
     lines
@@ -191,7 +192,7 @@ fn format_headlines(why: &Why) -> Vec<String> {
         )),
     }
     let local = describe_local_view(&why.local, usize::MAX).into_iter();
-    lines.extend(local.map(|it| format_field(it.label, &it.text)));
+    lines.extend(local.map(|it| format_field(&it.label, &it.text)));
     lines.extend(why.local.avoided.first().map(|avoided| {
         let scope = if avoided.local {
             "on this server"

@@ -122,7 +122,7 @@ fn check_firewall_mark(mark: u32) -> Option<(String, String)> {
     let source = set.err()?;
     Some((
         format!("probe.mark = {mark}: failed to set the firewall mark on a socket: {source}"),
-        "grant the agent CAP_NET_ADMIN (systemd: AmbientCapabilities=CAP_NET_ADMIN), or remove \
+        "grant the agent CAP_NET_ADMIN (systemd: AmbientCapabilities= and CapabilityBoundingSet=), or remove \
          probe.mark"
             .into(),
     ))

@@ -44,6 +44,8 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         host.publisher().verdict_counts(),
     );
     let (certificates, certificates_left_out) = earliest_certificate_expiries(host);
+    let mut local = local::describe(driver, ORIGIN_SERIES, |_| true);
+    local.scheduled_probes_per_hour = Some(catalogue.scheduled_probes_per_hour());
     let status = Status {
         version: crate::version::VERSION.to_owned(),
         node: driver.name.clone(),
@@ -79,7 +81,7 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         gossip_cpu_us: u64::try_from(clock::thread_cpu_time().as_micros()).unwrap_or(u64::MAX),
         backend: driver.prober.backend().to_string(),
         reported_while_up: reports::origins_reported_while_up(host),
-        local: local::describe(driver, ORIGIN_SERIES, |_| true),
+        local,
         counters: by_name.collect(),
         generations,
         keys: key_status(node.keys(), node.members()),

@@ -3,6 +3,7 @@
 mod addresses;
 mod peer;
 mod server;
+mod trials;
 mod users;
 
 use std::collections::BTreeMap;
@@ -10,8 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use nix::sys::eventfd::EventFd;
-use watchfire_api::IntegrationStatus;
+use watchfire_api::{IntegrationStatus, OwnProbes};
 use watchfire_config::AgentConfig;
+use watchfire_config::followed::Proxy;
 use watchfire_table::link::append_record;
 
 pub(crate) use self::peer::Load;
@@ -30,6 +32,7 @@ struct State {
     /// The message that confirms that the table has those checks.
     applied: Option<Arc<str>>,
     rejected: u64,
+    trials: trials::Trials,
     /// Wakes the server's thread. It is `None` unless that thread should run.
     waker: Option<Arc<EventFd>>,
 }
@@ -105,8 +108,32 @@ impl Links {
 
     /// Adds the reports of each integration to the element of `statuses` that has its name.
     pub(crate) fn add_to_statuses(&self, statuses: &mut [IntegrationStatus]) {
-        for peer in self.lock().peers.values() {
+        let state = self.lock();
+        // The last heartbeat of a discarded VCL outlasts its link.
+        if state
+            .peers
+            .values()
+            .any(|peer| peer.proxy == Proxy::Varnish)
+        {
+            statuses.iter_mut().for_each(|status| {
+                status.standby = status.kind.as_deref() == Some(Proxy::Varnish.key())
+            });
+        }
+        for peer in state.peers.values() {
             if let Some(status) = statuses.iter_mut().find(|status| status.name == peer.name) {
+                status.kind = Some(peer.proxy.key().to_owned());
+                status.dry_run |= peer.is_dry_run();
+                status.standby = peer.is_standby();
+                status.own_probes = peer.figures("probes").map(|[running, alone]| {
+                    let mut probes = OwnProbes::default();
+                    probes.running_per_hour = running;
+                    probes.alone_per_hour = alone;
+                    probes
+                });
+                status.empty_pools.extend(
+                    peer.records(Kind::EmptyPool)
+                        .map(|(names, _)| names.to_owned()),
+                );
                 status.disputes.extend(peer.disputes());
                 status.untrusted_user = peer.untrusted_user;
                 status.notice = peer.record(Kind::Property, "notice").map(str::to_owned);

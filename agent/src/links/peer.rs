@@ -33,6 +33,8 @@ pub(super) enum Kind {
     Memory,
     Addresses,
     Property,
+    Figures,
+    EmptyPool,
 }
 
 /// A valid record. An empty value deletes the key.
@@ -52,6 +54,11 @@ pub(super) fn parse(message: &str) -> Option<Vec<Record<'_>>> {
                 parse_hosts(value).all(|host| host.is_some()),
             ),
             "property" => (Kind::Property, !value.contains(char::is_control)),
+            "figures" => (
+                Kind::Figures,
+                value.split(' ').all(|figure| figure.parse::<u64>().is_ok()),
+            ),
+            "empty" => (Kind::EmptyPool, !key.contains(char::is_control)),
             "memory" => (Kind::Memory, true),
             _ => continue,
         };
@@ -172,11 +179,28 @@ impl Peer {
                 .record(Kind::Property, "file")
                 .unwrap_or(instance)
                 .to_owned(),
-            is_standby: self.record(Kind::Property, "standby").is_some(),
+            is_standby: self.is_standby(),
             began_ms,
             ended_ms,
             assumptions: assumptions.collect(),
         })
+    }
+
+    pub(super) fn is_standby(&self) -> bool {
+        self.record(Kind::Property, "standby").is_some()
+    }
+
+    /// Returns the first `N` numbers of the figures `name`.
+    pub(super) fn figures<const N: usize>(&self, name: &str) -> Option<[u64; N]> {
+        let numbers = self
+            .record(Kind::Figures, name)?
+            .split(' ')
+            .flat_map(str::parse);
+        Vec::from_iter(numbers.take(N)).try_into().ok()
+    }
+
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.record(Kind::Figures, "trial").is_some()
     }
 
     pub(super) fn disputes(&self) -> impl Iterator<Item = Dispute> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -62,6 +62,15 @@ impl LinkServer {
             state_dir: agent.state_dir.clone(),
             node: agent.name.clone(),
         };
+        if let Ok(json) = std::fs::read(context.trials_file()) {
+            match serde_json::from_slice(&json) {
+                Ok(trials) => links.lock().trials = trials,
+                Err(error) => tracing::warn!(
+                    "the trial starts again, because {} is invalid: {error}",
+                    context.trials_file().display()
+                ),
+            }
+        }
         let run = move || serve(listener, file, &waker, context);
         let thread = std::thread::Builder::new()
             .name("links".into())
@@ -96,6 +105,21 @@ struct Context {
     users: TrustedUsers,
     state_dir: PathBuf,
     node: String,
+}
+
+impl Context {
+    fn trials_file(&self) -> PathBuf {
+        self.state_dir.join(format!("{}.trials.json", self.node))
+    }
+}
+
+fn persist(file: &Path, json: Vec<u8>) {
+    if let Err(error) = write_atomically(file, json) {
+        tracing::warn!(
+            "failed to write {}: {error}; check node.state_dir",
+            file.display()
+        );
+    }
 }
 
 fn serve(mut listener: Socket, mut file: SocketFile, waker: &EventFd, mut context: Context) {
@@ -211,7 +235,7 @@ impl Connection {
         match (message, self.proxy) {
             (Some(message), None) => self.greet(message, context)?,
             (Some(message), Some(proxy)) if context.users.include(proxy, message.sender) => {
-                if self.apply(message).is_none() {
+                if self.apply(message, context).is_none() {
                     self.links.count_rejection();
                 }
             }
@@ -275,7 +299,7 @@ impl Connection {
     }
 
     /// Applies a trusted `message` completely. Returns `None` if it is invalid.
-    fn apply(&mut self, message: Message) -> Option<()> {
+    fn apply(&mut self, message: Message, context: &Context) -> Option<()> {
         let text = message.into_text(LINK_MESSAGE_BYTES).ok()?;
         let records = peer::parse(&text)?;
         let mut state = self.links.lock();
@@ -287,7 +311,11 @@ impl Connection {
             state.announcements.record_change(self.proxy?, pool);
             self.links.address_events.notify_one();
         }
+        let trials = state.update_trial(self.id);
         drop(state);
+        if let Some(json) = trials {
+            persist(&context.trials_file(), json);
+        }
         self.is_trusted = true;
         if of_kind(Kind::Load)
             .chain(of_kind(Kind::Variable))
@@ -303,12 +331,7 @@ impl Connection {
             memory.extend(of_kind(Kind::Memory).map(|&(_, key, value)| (key.into(), value.into())));
             memory.retain(|_, value| !value.is_empty());
             let json = serde_json::to_vec(&memory).expect("all map keys are strings");
-            if let Err(error) = write_atomically(&self.memory_file, json) {
-                tracing::warn!(
-                    "failed to write {}: {error}; check node.state_dir",
-                    self.memory_file.display()
-                );
-            }
+            persist(&self.memory_file, json);
         }
         Some(())
     }

@@ -140,6 +140,7 @@ impl Page {
         self.encode_configuration(writer)?;
         sources::encode_sources(&status.origin_sources, writer)?;
         sources::encode_sync_processes(&status.sync_processes, writer)?;
+        sources::encode_proxies(status, writer)?;
         let braked = status.braked;
         writer.write_gauges(&[
             (

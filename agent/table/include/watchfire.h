@@ -436,7 +436,8 @@ enum {
     WATCHFIRE_CONTROL_OWN = 3,         /* It has no current verdict. */
     WATCHFIRE_CONTROL_UP = 4,          /* It is up, and its probe pauses. */
     WATCHFIRE_CONTROL_DOWN = 5,        /* It is down, and its probe pauses. */
-    WATCHFIRE_CONTROL_VERIFY = 6       /* It is down until its probe has a result. */
+    WATCHFIRE_CONTROL_VERIFY = 6,      /* It is down until its probe has a result. */
+    WATCHFIRE_CONTROL_TRIAL = 7        /* The proxy decides during a trial. */
 };
 
 /* The flags that describe a server's state in the proxy. */
@@ -449,6 +450,10 @@ enum {
 };
 
 watchfire_controller *watchfire_controller_new(void);
+
+/* Leaves every server to the proxy, and reports to the agent how its probes
+ * compare with the verdicts. Call it before the first poll. */
+void watchfire_controller_start_trial(watchfire_controller *controller);
 
 /* Adds a copy of `server`, for which the callbacks receive the unique `context`.
  * Servers that can replace each other have the same value of `pool`.

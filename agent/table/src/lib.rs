@@ -136,6 +136,8 @@ pub mod server;
 #[cfg(not(loom))]
 mod tracker;
 #[cfg(not(loom))]
+pub mod trial;
+#[cfg(not(loom))]
 pub mod verify;
 #[cfg(not(loom))]
 pub mod view;

@@ -51,6 +51,7 @@ impl Prometheus {
         let at_once = at_once
             .replace("_age_seconds) > 600", "_age_seconds) > 0")
             .replace("_age_seconds) > 86400", "_age_seconds) > 0")
+            .replace("_age_seconds > 3600", "_age_seconds > 0")
             .replace("events_waiting[10m]", "events_waiting[5s]");
         fs::write(folder.join("alerts.yml"), at_once).unwrap();
         let mut config = "global: { scrape_interval: 2s, scrape_timeout: 2s, \
@@ -274,6 +275,28 @@ fn stop_thread(agent: &Agent, thread: &str) -> Child {
         .expect("Python is there")
 }
 
+/// Returns a POP that follows an edited configuration of HAProxy, and has no sync process.
+fn unloaded(at: SocketAddr) -> FaultyPop {
+    let trouble = FaultyPop::new("unloaded", 1);
+    let agent = &trouble.pop.agents[0];
+    let file = agent.home.join("haproxy.cfg");
+    let write =
+        |name| fs::write(&file, format!("backend shop\n server {name} {at} check\n")).unwrap();
+    write("old");
+    agent.edit(
+        "[origins]",
+        &format!(
+            "[[origins.follow]]\nkind = \"haproxy\"\nfiles = [\"{}\"]\n\n[origins]",
+            file.display()
+        ),
+    );
+    agent.write_origins("");
+    let trouble = trouble.start();
+    trouble.pop.wait_for(Up, 1, TIMEOUT);
+    write("new");
+    trouble
+}
+
 #[test]
 fn every_alert_fires_for_its_cause() {
     if !has_program("prometheus") || !has_root("stop threads and mount a tmpfs") {
@@ -303,6 +326,7 @@ fn every_alert_fires_for_its_cause() {
         unscraped(at),
         keys(),
         waits(at),
+        unloaded(at),
         busy.start(),
         hung.start(),
         blocked("denied", port, 1),
@@ -363,7 +387,7 @@ fn every_alert_fires_for_its_cause() {
         }
         assert!(Instant::now() < deadline, "{missing:?} did not fire");
         link.poll(monotonic_ns());
-        reader.send_heartbeat("objector", 1, 1, monotonic_ns());
+        reader.send_heartbeat("objector", 2, 1, monotonic_ns());
         for reporter in reporters {
             all[reporter].pop.agents[0].cli(&["origin", "report", "o0"]);
         }

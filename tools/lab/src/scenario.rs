@@ -52,9 +52,12 @@ pub(crate) struct Scenario {
     /// The agents, checks and network of the POP under test.
     pub(crate) pop: PopSpec,
     /// The steps, in the order in which they run.
-    #[serde(rename = "step")]
+    #[serde(default, rename = "step")]
     pub(crate) steps: Vec<ScenarioStep>,
+    /// The timeout of each wait in the default opening.
+    opening_within: Option<String>,
     /// The bounds that the metrics must meet at the end of a run, by metric name.
+    #[serde(default)]
     pub(crate) expect: BTreeMap<String, Bound>,
 }
 
@@ -321,7 +324,47 @@ impl Scenario {
         let text = fs::read_to_string(&path).with_context(|| {
             format!("cannot read the scenario {name_or_path}: `watchfire-lab list` names those there are")
         })?;
-        Self::parse(&text, &path).with_context(|| format!("in {}", path.display()))
+        Self::parse(&text, &path)
+            .and_then(Self::add_defaults)
+            .with_context(|| format!("in {}", path.display()))
+    }
+
+    /// Adds the default opening and the default bounds, unless the scenario runs no agent.
+    fn add_defaults(mut self) -> Result<Self> {
+        let has_step =
+            |is_wanted: fn(&Action) -> bool| self.steps.iter().any(|step| is_wanted(&step.act));
+        if has_step(|action| matches!(action, Action::Start { .. })) {
+            if self.opening_within.is_some() {
+                bail!("opening_within has no effect beside a `start` step: remove one of them");
+            }
+        } else if self.pop.proxies == Some(ProxyKind::Haproxy)
+            || has_step(|action| matches!(action, Action::Serf { .. }))
+        {
+            return Ok(self);
+        } else {
+            let within = self.opening_within.as_deref().unwrap_or("60s");
+            let wait = |until| {
+                format!("name = '{until}'\ndo = 'wait'\nuntil = '{until}'\nwithin = {within:?}")
+            };
+            let opening = [
+                "do = 'start'\nagents = 'all'".to_owned(),
+                wait("joined"),
+                wait("calm"),
+            ];
+            for (index, step) in opening.iter().enumerate() {
+                self.steps.insert(
+                    index,
+                    toml::from_str(step).context("opening_within is invalid")?,
+                );
+            }
+        }
+        for metric in ["run.false_downs", "run.exits"] {
+            self.expect
+                .entry(metric.to_owned())
+                .or_insert(Bound::deserialize(toml::Value::Integer(0))?);
+        }
+        self.validate()?;
+        Ok(self)
     }
 
     /// Loads all bundled scenarios, sorted by name.

@@ -114,6 +114,7 @@ pub(super) fn convert(
     if checks.is_empty() {
         return skip_unchecked(name, cluster, resources, budget, out);
     }
+    out.uses_module |= cluster.list("health_checks").into_iter().any(is_module);
     field.ignore(UNRELATED);
     report_unsupported(field);
     let (checks_each_address, is_eds) = read_discovery(field, cluster);

@@ -89,6 +89,7 @@ fn convert(
             if upstream.enables_module.is_none() && !is_enabled {
                 converted.pools_without_module.push(upstream.name.into());
             }
+            converted.uses_module |= upstream.enables_module.unwrap_or(is_enabled);
             let is_unchecked = upstream.checks.is_empty();
             if is_unchecked && !upstream.servers.is_empty() {
                 let check = upstream.fallback_check(report);

@@ -1,7 +1,7 @@
 //! Tests a host that is the only member of its POP.
 
 use watchfire_core::node::NodeConfig;
-use watchfire_probe_core::CheckDraft;
+use watchfire_probe_core::{CheckDraft, engine};
 use watchfire_table::{HeapReader, HeapStorage, TableVerdict, WriterOptions};
 use watchfire_wire::Reason;
 

@@ -121,6 +121,30 @@ impl Catalogue {
         record.filter(|record| record.refusal().is_some()).count()
     }
 
+    /// Returns the probes per hour that the intervals of all permitted checks add up to.
+    #[must_use]
+    pub fn scheduled_probes_per_hour(&self) -> u64 {
+        let permitted = self
+            .records
+            .iter()
+            .filter(|record| record.refusal().is_none());
+        let rates = permitted.map(|record| {
+            let spec = record.spec().template();
+            let is_down = |_: &_| {
+                record
+                    .published
+                    .is_some_and(|published| published.verdict == Verdict::Down)
+            };
+            3_600.0
+                / spec
+                    .down_interval
+                    .filter(is_down)
+                    .unwrap_or(spec.interval)
+                    .as_secs_f64()
+        });
+        rates.sum::<f64>().round() as u64
+    }
+
     /// Returns the origin names of the reference checks, which test the POP's uplink. Skips a
     /// reference check that another origin uses as its only check.
     pub fn reference_names(&self) -> impl Iterator<Item = &Arc<str>> {

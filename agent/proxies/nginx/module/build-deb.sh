@@ -43,6 +43,7 @@ build_package() {
     } >"$root/DEBIAN/$script"
     chmod 755 "$root/DEBIAN/$script"
   done
+  sed '1d; s/@PROXY@/nginx/' "$repository/agent/debian/module-references" >>"$root/DEBIAN/prerm"
 
   libc=$(objdump -T "$output/$library" | grep -o 'GLIBC_[0-9.]*' | sort -V | tail -n 1)
   cat >"$root/DEBIAN/control" <<CONTROL

@@ -164,13 +164,17 @@ const by = (it) => it.op + " by " + it.who + ", " + span(seen.now - it.at_ms) + 
   + (it.until_ms ? ", until " + new Date(it.until_ms).toISOString().slice(0, 19) + "Z" : "")
   + (it.why ? " (" + it.why + ")" : "");
 
+// Returns whether the entry describes one address of another entry.
+const isAddress = (name) => seen.origins.has(/^(.*)\/(?:[\d.]+|\[[^/]+\]):\d+$/s.exec(name)?.[1]);
+
 function head() {
   const pop = seen.pop;
   $("node").textContent = pop.node;
   document.title = pop.node + " - Watchfire";
   const counts = [0, 0, 0, 0];
-  for (const origin of seen.origins.values()) counts[origin.verdict]++;
-  const count = seen.origins.size + (seen.left ? " of " + (seen.origins.size + seen.left) : "");
+  for (const origin of seen.origins.values()) if (!isAddress(origin.name)) counts[origin.verdict]++;
+  const total = counts.reduce((sum, count) => sum + count);
+  const count = total + (seen.left ? " of " + (total + seen.left) : "");
   $("about").textContent = count + " origins, " + pop.checks + " checks, " + pop.members.length
     + (pop.members.length === 1 ? " member, uptime " : " members, uptime ") + span(pop.uptime_s * 1000) + ", version " + pop.version;
   VERDICTS.forEach((verdict, code) => {
@@ -188,17 +192,12 @@ function head() {
   });
   const alarms = [];
   if (!seen.fresh) alarms.push("The table is stale because the agent has stopped updating it. The verdicts shown may be out of date.");
-  if (pop.braked) alarms.push("The brake has been engaged for " + span(pop.braked.for_s * 1000) + " because the POP's own uplink may be at fault. The brake prevents "
-    + pop.braked.held + " failing checks from being marked Down.");
-  const others = pop.members.filter((it) => it.braked && it.name !== pop.node).map((it) => it.name);
-  if (others.length) alarms.push("The brake is engaged on these members: " + others.join(", "));
-  if (pop.local.unreachable.length) alarms.push("This server reaches practically no " + pop.local.unreachable.join(" or ") + " origin"
-    + (pop.local.cut_off ? ", although other members do" : "") + ". Its Up verdicts are not current.");
-  for (const it of pop.local.down) alarms.push(it.origin + " is Down on this server only: " + it.node + " cannot reach " + it.address + " from " + it.source + " (" + it.reason + ").");
-  if (pop.overrides.frozen) alarms.push("The POP is frozen, so probe results do not change existing verdicts: " + by(pop.overrides.frozen));
-  if (pop.evicted) alarms.push("This agent was evicted from the POP: " + by(pop.evicted));
-  for (const it of pop.evictions) alarms.push("Member " + it.name + " was evicted from the POP: " + by(it));
-  if (pop.prober_ailment) alarms.push("This agent cannot probe: " + pop.prober_ailment);
+  const overview = pop.local.overview;
+  // The list of origins shows these two kinds.
+  const problems = overview.problems.filter((problem) => !["DOWN", "UNKNOWN"].includes(problem.label));
+  alarms.push(...problems.map((problem) => problem.label + ": " + problem.text));
+  const proxies = overview.proxies.join("\n");
+  if ($("proxies").textContent !== proxies) $("proxies").textContent = proxies;
   if (pop.draining) alarms.push("This agent is draining: it hands over its checks to other members and accepts no new checks.");
   const text = alarms.join("\n");
   if ($("alarms").dataset.text !== text) {

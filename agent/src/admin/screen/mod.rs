@@ -20,12 +20,13 @@ use self::mirror::TableMirror;
 use super::inspector::Inspector;
 use crate::clock;
 use crate::gossip::command::{Command, CommandSender};
-use crate::gossip::status::summarize_latency;
+use crate::gossip::status::{Snapshot, summarize_latency};
 use crate::history::Query;
 use crate::limits::{
     LONG_POLL_CHECK_INTERVAL, LONG_POLL_CLIENTS, LONG_POLL_RETRY_DELAY, LONG_POLL_TIMEOUT,
     SCREEN_CACHE_IDLE_TIMEOUT, SCREEN_EVENTS, SUMMARY_REFRESH_INTERVAL,
 };
+use crate::overview::{LISTED, summarize};
 
 /// The shared state from which `/v1/screen` requests of the status page and `watchfire top` are
 /// answered.
@@ -68,8 +69,12 @@ impl ScreenService {
     /// shutting down.
     ///
     /// If `request.follow` is set and a long-polling slot is free, waits up to [`LONG_POLL_TIMEOUT`] for
-    /// a change.
-    pub(crate) async fn poll_screen(self: &Arc<Self>, request: &ScreenQuery) -> Option<Screen> {
+    /// a change. `status` is awaited only if the summary has expired.
+    pub(crate) async fn poll_screen(
+        self: &Arc<Self>,
+        request: &ScreenQuery,
+        status: impl Future<Output = Option<Box<Snapshot>>>,
+    ) -> Option<Screen> {
         let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let permit = self
             .long_poll_slots
@@ -87,7 +92,7 @@ impl ScreenService {
             }
             sleep(LONG_POLL_CHECK_INTERVAL).await;
         }
-        let pop_summary = self.cached_pop_summary().await?;
+        let pop_summary = self.cached_pop_summary(status).await?;
         let mut screen = self
             .lock_state()
             .build_screen(request, is_same_instance, &self.inspector);
@@ -146,7 +151,10 @@ impl ScreenService {
 
     /// Returns the gossip thread's summary of the POP, which is cached for [`SUMMARY_REFRESH_INTERVAL`].
     /// Returns `None` if the agent is shutting down.
-    async fn cached_pop_summary(&self) -> Option<Arc<AgentSummary>> {
+    async fn cached_pop_summary(
+        &self,
+        status: impl Future<Output = Option<Box<Snapshot>>>,
+    ) -> Option<Arc<AgentSummary>> {
         // The lock is held during the query, so that concurrent requests share one reply.
         let mut cached = self.pop_summary.lock().await;
         if let Some((at, pop_summary)) = &*cached
@@ -154,11 +162,14 @@ impl ScreenService {
         {
             return Some(Arc::clone(pop_summary));
         }
-        let pop_summary: Arc<AgentSummary> = self
-            .gossip
-            .send_and_await_reply(Command::Summary)
-            .await?
-            .into();
+        let mut pop_summary = self.gossip.send_and_await_reply(Command::Summary).await?;
+        let snapshot = status.await?;
+        let rows = rows_to_columns(
+            &self.lock_state().mirror.changes_since(None).rows,
+            &self.inspector.table,
+        );
+        pop_summary.local.overview = Some(summarize(&snapshot.status, &rows, LISTED));
+        let pop_summary: Arc<AgentSummary> = pop_summary.into();
         *cached = Some((Instant::now(), Arc::clone(&pop_summary)));
         self.lock_state().lateness =
             summarize_latency(&self.inspector.statistics.sum().lateness_us);

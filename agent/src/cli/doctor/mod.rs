@@ -51,6 +51,7 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
         Ok(status) => {
             findings.push(Finding::ok("agent", pop::summarize_agent(status)));
             findings.extend(pop::diagnose_agent(status));
+            findings.extend(proxies::diagnose_modules(status));
             findings.extend(proxies::diagnose_integrations(&status.integrations));
             if options.pop {
                 findings.extend(pop::diagnose_pop(status));

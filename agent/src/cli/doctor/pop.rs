@@ -6,8 +6,9 @@ use watchfire_api::{AdminCall, MemberStatus, Status, SyncStatus};
 
 use super::finding::Finding;
 use crate::cli::output::Failure;
-use crate::cli::text::{count_with_noun, describe_local_view, runbook_reference};
+use crate::cli::text::{count_with_noun, runbook_reference};
 use crate::cli::transcript::escape_for_terminal;
+use crate::overview::describe_local_view;
 
 /// The largest offset of a member's clock from the POP's median that is not reported, in
 /// milliseconds.
@@ -104,7 +105,7 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
         ));
     }
     for it in describe_local_view(&status.local, LOCAL_DOWNS_SHOWN) {
-        let next = format!("see {}", runbook_reference(it.section));
+        let next = format!("see {}", runbook_reference(&it.section));
         findings.push(Finding::problem("local view", it.text, next));
     }
     findings.extend(status.sync_processes.iter().map(diagnose_sync_process));

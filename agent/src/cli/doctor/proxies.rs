@@ -1,13 +1,31 @@
 //! The findings of `watchfire doctor` about the integrations that read the agent's table.
 
-use watchfire_api::IntegrationStatus;
+use watchfire_api::{IntegrationStatus, Status};
 
 use super::finding::Finding;
-use crate::cli::text::{MANUAL_DIR, count_with_noun, describe_dispute};
+use crate::cli::text::{MANUAL_DIR, count_with_noun, runbook_reference};
 use crate::cli::transcript::escape_for_terminal;
+use crate::overview::{absent_proxies, describe_dispute};
 
 /// The maximum number of disputes that are listed for one integration.
 const DISPUTES_LISTED: usize = 10;
+
+/// Returns a problem for each followed proxy whose configuration relies on a module that does not report.
+pub(super) fn diagnose_modules(status: &Status) -> impl Iterator<Item = Finding> {
+    absent_proxies(status)
+        .filter(|proxy| proxy.uses_module)
+        .map(|proxy| {
+            let found = format!(
+                "{} enables the module, but the module does not report",
+                escape_for_terminal(proxy.source.as_bytes())
+            );
+            let next = format!(
+                "check that the proxy runs, and that its user can read the table; see {}",
+                runbook_reference("WatchfireIntegrationAbsent")
+            );
+            Finding::problem("proxy", found, next)
+        })
+}
 
 pub(super) fn diagnose_integrations(integrations: &[IntegrationStatus]) -> Vec<Finding> {
     if integrations.is_empty() {
@@ -26,7 +44,10 @@ pub(super) fn diagnose_integrations(integrations: &[IntegrationStatus]) -> Vec<F
             .iter()
             .take(DISPUTES_LISTED)
             .map(describe_dispute);
-        findings.extend(disputes.map(|(text, remedy)| Finding::problem("proxy", text, remedy)));
+        findings.extend(disputes.map(|(text, remedy)| match integration.dry_run {
+            true => Finding::advice("proxy", text, remedy),
+            false => Finding::problem("proxy", text, remedy),
+        }));
         let name = escape_for_terminal(integration.name.as_bytes());
         if let Some(notice) = &integration.notice {
             let found = format!("{name}: {}", escape_for_terminal(notice.as_bytes()));

@@ -127,12 +127,7 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
             ))
         })
     })?;
-    let has_settings = !options.join.is_empty()
-        || options.interface.is_some()
-        || options.pop.is_some()
-        || options.fast
-        || options.avoid;
-    if agent.outcome == Outcome::Kept && has_settings {
+    if agent.outcome == Outcome::Kept && has_settings(options) {
         report.warnings.push(format!(
             "{} already exists, so --join, --interface, --pop, --fast and --avoid were not applied\n  \
              help: set gossip.join, gossip.interface, node.pop and [defaults] in that file",
@@ -166,10 +161,13 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
         }
         (import.converted, import.is_snapshot) = (plan.converted, false);
     }
-    if let Some(import) = &mut import {
-        if options.avoid && import.is_snapshot {
-            import.converted.enable_avoidance();
-        }
+    if let Some(import) = import
+        .as_mut()
+        .filter(|import| options.avoid && import.is_snapshot)
+    {
+        import.converted.enable_avoidance();
+    }
+    if let Some(import) = &import {
         write_converted_origins(options, import, &origins_dir, &mut report)?;
     }
     let warnings = &mut report.warnings;
@@ -189,6 +187,15 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     } else {
         Err(Failure::Negative)
     }
+}
+
+/// Returns whether any option affects `agent.toml`, apart from `--follow`.
+fn has_settings(options: &Options) -> bool {
+    !options.join.is_empty()
+        || options.interface.is_some()
+        || options.pop.is_some()
+        || options.fast
+        || options.avoid
 }
 
 fn import_proxy_config(options: &Options) -> Result<Import, Failure> {

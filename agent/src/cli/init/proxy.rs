@@ -86,7 +86,14 @@ pub(super) fn setup_instructions(program: Program) -> (String, String) {
         ),
     };
     let page = program.name().to_lowercase();
-    let after = format!("{after}\n   For details, see {MANUAL_DIR}/proxies/{page}.md.");
+    let trial = match program {
+        Program::Haproxy => "start `watchfire-trial-haproxy` instead",
+        Program::Varnish => "call `attach(dry_run = true)`",
+        Program::Nginx | Program::Envoy => "postpone this step",
+    };
+    let after = format!(
+        "{after}\n   For a trial that steers no requests, {trial}.\n   For details, see {MANUAL_DIR}/proxies/{page}.md."
+    );
     (before.to_owned(), after)
 }
 

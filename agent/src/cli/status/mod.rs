@@ -1,22 +1,22 @@
 //! `watchfire status`: prints what needs attention, and then the state of the agent and of its POP.
 
 mod details;
-mod problems;
 
 use clap::Args;
-use watchfire_api::{AdminCall, Screen, ScreenQuery, Status};
+use watchfire_api::{AdminCall, Problem, Screen, ScreenQuery, Status};
+use watchfire_table::TableVerdict;
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
-use super::text::{MANUAL_DIR, Problem, count_with_noun, format_columns};
+use super::text::{MANUAL_DIR, count_with_noun, format_columns};
 use super::transcript::escape_for_terminal;
+use crate::overview::{LISTED, summarize};
 
 /// The size of the screen that the output fits without `--all`, excluding the shell's prompt.
 const ROWS: usize = 23;
 const COLUMNS: usize = 80;
-
-/// The number of origins, files or members that are listed for each kind of problem without `--all`.
-const LISTED: usize = 5;
+/// The number of lines about the proxies that problems cannot displace.
+const PROXY_LINES: usize = 5;
 
 #[derive(Args)]
 pub(super) struct Options {
@@ -33,16 +33,25 @@ pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<()
         return print_json(&answer);
     }
     let status: Status = serde_json::from_value(answer)?;
-    let mut screen = Screen::default();
-    if status.down + status.unknown > 0 {
-        let answer = client.send_request(&AdminCall::Screen(ScreenQuery::default()))?;
-        screen = serde_json::from_value(answer)?;
-    }
-    let found = problems::find(
+    let screen: Screen =
+        serde_json::from_value(client.send_request(&AdminCall::Screen(ScreenQuery::default()))?)?;
+    let mut overview = summarize(
         &status,
         &screen.origins,
         if *all { usize::MAX } else { LISTED },
     );
+    // Without host names, the agent's counts mean the same, and are more recent than the rows.
+    if overview.origins.iter().sum::<usize>() == screen.origins.name.len() {
+        overview.origins = [
+            status.unknown,
+            status.up,
+            status.down,
+            status.origins_draining,
+        ];
+    } else {
+        overview.origins[TableVerdict::Up as usize] += screen.left_out;
+    }
+    let found = &overview.problems;
     let problems = Vec::from_iter(found.iter().map(format_problem));
     let mut summary = Vec::new();
     if found.iter().any(|it| !it.section.is_empty()) {
@@ -50,8 +59,13 @@ pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<()
             "The [sections] are in {MANUAL_DIR}/operations/runbook.md.\n"
         ));
     }
-    add_agent_summary(&status, &mut summary);
-    let mut details = details::describe(&status);
+    add_agent_summary(&status, overview.origins, &mut summary);
+    let mut proxies = overview
+        .proxies
+        .iter()
+        .map(|line| escape_for_terminal(line.as_bytes()));
+    summary.extend(proxies.by_ref().take(PROXY_LINES));
+    let mut details = Vec::from_iter(proxies.chain(details::describe(&status)));
     details.push(format_members(&status));
     if !all {
         outln!("{}", fit_to_screen(problems, summary, details).join("\n"));
@@ -63,7 +77,7 @@ pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<()
     Ok(())
 }
 
-fn format_problem(problem: &Problem<'_>) -> String {
+fn format_problem(problem: &Problem) -> String {
     let mut lines = problem
         .text
         .lines()
@@ -102,7 +116,11 @@ fn fit_to_screen(problems: Vec<String>, summary: Vec<String>, details: Vec<Strin
     lines
 }
 
-fn add_agent_summary(status: &Status, lines: &mut Vec<String>) {
+fn add_agent_summary(
+    status: &Status,
+    [unknown, up, down, draining]: [usize; 4],
+    lines: &mut Vec<String>,
+) {
     lines.push(format!(
         "{}{}, uptime {}, watchfire {}{}, {}",
         status.node,
@@ -120,12 +138,9 @@ fn add_agent_summary(status: &Status, lines: &mut Vec<String>) {
         ),
     ));
     lines.push(format!(
-        "{} ({} up, {} down, {} unknown{}), {}, {} probed by this agent (backend: {})",
-        count_with_noun(status.origins, "origin"),
-        status.up,
-        status.down,
-        status.unknown,
-        match status.origins_draining {
+        "{} ({up} up, {down} down, {unknown} unknown{}), {}, {} probed by this agent (backend: {})",
+        count_with_noun(unknown + up + down + draining, "origin"),
+        match draining {
             0 => String::new(),
             draining => format!(", {draining} draining"),
         },

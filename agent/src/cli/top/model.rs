@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use watchfire_api::{AgentSummary, Latency, MemberStatus, Record, Screen};
+use watchfire_api::{AgentSummary, Latency, MemberStatus, Overview, Record, Rows, Screen, Status};
+use watchfire_table::EntryName;
 
 use super::filter::Filter;
 use super::origin::OriginDetail;
+use crate::overview::{LISTED, summarize};
 
 /// The maximum number of transitions that the model keeps. The oldest are dropped first.
 const MAX_EVENTS: usize = 500;
@@ -105,6 +107,7 @@ pub(super) struct Details {
 pub(super) struct Model {
     pub(super) link: ConnectionState,
     pub(super) pop: AgentSummary,
+    pub(super) overview: Overview,
     pub(super) lateness: Latency,
     pub(super) now_ms: u64,
     pub(super) fresh: bool,
@@ -224,12 +227,41 @@ impl Model {
         while self.events.len() > MAX_EVENTS {
             self.events.pop_front();
         }
+        self.update_overview(&screen.pop);
         self.update_members(screen.pop);
         self.lateness = screen.lateness;
         self.now_ms = screen.now_ms;
         self.fresh = screen.fresh;
         self.left_out = screen.left_out;
         self.rebuild_shown_origins();
+    }
+
+    /// Adopts the overview in `pop`. An agent of release 0.3.0 sends none, so it is then derived from
+    /// the other fields.
+    fn update_overview(&mut self, pop: &AgentSummary) {
+        self.overview = pop.local.overview.clone().unwrap_or_else(|| {
+            let AgentSummary {
+                braked,
+                prober_ailment,
+                evictions,
+                evicted,
+                overrides,
+                local,
+                ..
+            } = pop.clone();
+            let status = Status {
+                braked,
+                overrides,
+                evictions,
+                evicted,
+                local,
+                prober_ailment,
+                ..Status::default()
+            };
+            summarize(&status, &Rows::default(), LISTED)
+        });
+        // The rows are more recent than the overview.
+        self.overview.origins = self.verdict_counts();
     }
 
     /// Replaces the POP summary with `pop`, and keeps the cursor on the same member. Unhealthy
@@ -393,8 +425,10 @@ impl Model {
     /// Returns the numbers of origins that are Unknown, Up, Down and Draining, in that order.
     pub(super) fn verdict_counts(&self) -> [usize; 4] {
         let mut counts = [0; 4];
-        for origin in self.origins.values() {
-            counts[origin.verdict as usize] += 1;
+        for (name, origin) in &self.origins {
+            let is_address = EntryName::parse(name.as_bytes())
+                .is_some_and(|name| self.origins.contains_key(name.origin));
+            counts[origin.verdict as usize] += usize::from(!is_address);
         }
         counts
     }

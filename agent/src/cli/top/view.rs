@@ -10,7 +10,7 @@ use watchfire_table::{Flags, TableVerdict};
 
 use super::model::{ConnectionState, Details, Focus, Model, Pane, is_member_unhealthy};
 use super::names::shorten;
-use crate::cli::text::{count_with_noun, format_flags, format_reason_suffix};
+use crate::cli::text::{count_with_noun, format_flags};
 
 /// The row limit of an inactive pane in a small window, excluding the header row. In a larger
 /// window, the limit is the window's height divided by `INACTIVE_PANE_DIVISOR`.
@@ -38,8 +38,8 @@ const HELP: [&str; 16] = [
 
 /// Draws the whole screen of `watchfire top` for `model` into `frame`.
 pub(super) fn draw_screen(model: &Model, frame: &mut Frame<'_>) {
-    let alarms = alarm_lines(model);
-    let alarm_rows = u16::try_from(alarms.len()).unwrap_or(0).min(3);
+    let alarms = overview_lines(model, usize::from(frame.area().height / 6).max(3));
+    let alarm_rows = u16::try_from(alarms.len()).unwrap_or(0);
     let [head, alarm, members, origins, events, help] = {
         let small = INACTIVE_PANE_ROWS.max(frame.area().height / INACTIVE_PANE_DIVISOR);
         let rows = |pane, count: usize| {
@@ -82,7 +82,7 @@ fn draw_help(frame: &mut Frame<'_>) {
 }
 
 fn header_lines(model: &Model) -> Vec<Line<'static>> {
-    let [unknown, up, down, draining] = model.verdict_counts();
+    let [unknown, up, down, draining] = model.overview.origins;
     let pop = &model.pop;
     let link = match &model.link {
         ConnectionState::Connecting => Span::raw("connecting to the agent"),
@@ -116,7 +116,7 @@ fn header_lines(model: &Model) -> Vec<Line<'static>> {
     };
     let mut counts = vec![Span::raw(format!(
         "{}{of}:",
-        count_with_noun(model.origins.len(), "origin")
+        count_with_noun(unknown + up + down + draining, "origin")
     ))];
     let each = [
         (TableVerdict::Up, up),
@@ -141,53 +141,52 @@ fn header_lines(model: &Model) -> Vec<Line<'static>> {
     vec![title, Line::from(counts)]
 }
 
-fn alarm_lines(model: &Model) -> Vec<Line<'static>> {
-    let pop = &model.pop;
-    if model.link == ConnectionState::Connecting || pop.node.is_empty() {
+/// Returns the lines about problems and proxies. Each of the two lists takes at most `rows` rows.
+fn overview_lines(model: &Model, rows: usize) -> Vec<Line<'static>> {
+    if model.link == ConnectionState::Connecting || model.pop.node.is_empty() {
         return Vec::new();
     }
-    let mut alarms = Vec::new();
-    if let Some(braked) = pop.braked {
-        alarms.push(format!(
-            "BRAKED for {}: {} not marked Down; the uplink may have failed",
-            format_duration(braked.for_s * 1_000),
-            count_with_noun(braked.held, "failing check")
-        ));
+    let mut alarms = Vec::from_iter(
+        (!model.fresh)
+            .then(|| "the table is STALE: its heartbeat has not been updated recently".to_owned()),
+    );
+    // The pane of the origins lists these two kinds.
+    let problems = model
+        .overview
+        .problems
+        .iter()
+        .filter(|problem| !matches!(&*problem.label, "DOWN" | "UNKNOWN"));
+    alarms.extend(problems.map(|problem| {
+        format!(
+            "{}: {}",
+            problem.label,
+            problem.text.lines().next().unwrap_or_default()
+        )
+    }));
+    alarms.extend(
+        model
+            .pop
+            .draining
+            .then(|| "this agent is draining".to_owned()),
+    );
+    let mut lines = Vec::new();
+    for (mut texts, style) in [
+        (alarms, alarm_style()),
+        (model.overview.proxies.clone(), Style::new()),
+    ] {
+        if texts.len() > rows {
+            let rest = texts.split_off(rows - 1).len();
+            texts.push(format!(
+                "{rest} more lines, which `watchfire status --all` shows"
+            ));
+        }
+        lines.extend(
+            texts
+                .iter()
+                .map(|text| Line::styled(sanitize_for_terminal(text), style)),
+        );
     }
-    if let Some(it) = &pop.overrides.frozen {
-        let (who, why) = (&it.who, format_reason_suffix(&it.why));
-        alarms.push(format!(
-            "FROZEN by {who}{why}: probe results do not change the tables"
-        ));
-    }
-    if let Some(it) = &pop.evicted {
-        alarms.push(format!(
-            "EVICTED from the POP by {}{}",
-            it.who,
-            format_reason_suffix(&it.why)
-        ));
-    }
-    if !model.fresh {
-        alarms.push("the table is STALE: its heartbeat has not been updated recently".to_owned());
-    }
-    if let Some(ailment) = &pop.prober_ailment {
-        alarms.push(format!("this agent CANNOT PROBE: {ailment}"));
-    }
-    if pop.draining {
-        alarms.push("this agent is draining".to_owned());
-    }
-    for it in &pop.evictions {
-        alarms.push(format!(
-            "member {} was evicted by {}{}",
-            it.name,
-            it.who,
-            format_reason_suffix(&it.why)
-        ));
-    }
-    alarms
-        .into_iter()
-        .map(|text| Line::styled(sanitize_for_terminal(&text), alarm_style()))
-        .collect()
+    lines
 }
 
 fn draw_members(model: &Model, frame: &mut Frame<'_>, area: Rect) {
@@ -539,7 +538,7 @@ mod tests {
         for part in [
             "edge-1",
             "3 origins:  ● 1 up  ✕ 1 down  ? 1 unknown",
-            "BRAKED for 1m 15s: 9 failing checks",
+            "BRAKED: the POP's uplink may have failed; holding 9 failing checks for 1m 15s",
             "? suspect",
             "> shop-2",
             "✕ down",

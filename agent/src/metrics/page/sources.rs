@@ -1,6 +1,6 @@
-//! The metrics of the sources that the agent polls for origins, and of the sync processes.
+//! The metrics of the sources that the agent polls for origins, and of the integrations.
 
-use watchfire_api::{SourceStatus, SyncStatus};
+use watchfire_api::{FollowedProxy, SourceStatus, Status, SyncStatus};
 
 use crate::metrics::writer::{EncodeResult, FamilyWriter, ms_to_seconds, saturating_i64};
 
@@ -45,6 +45,42 @@ pub(super) fn encode_sync_processes(
          it fails, hangs or has crashed. An orderly stop removes the series.",
         &series.collect::<Vec<_>>(),
     )
+}
+
+pub(super) fn encode_proxies(status: &Status, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+    writer.write_labelled_gauge(
+        "integration_absent",
+        "1 if a followed proxy is not in a trial, and no integration reports for it, otherwise 0.",
+        &series_per_proxy(status, |proxy| i64::from(proxy.state == "absent")),
+    )?;
+    writer.write_labelled_gauge(
+        "proxy_in_trial",
+        "1 if Watchfire steers nothing in a followed proxy because of a trial, otherwise 0.",
+        &series_per_proxy(status, |proxy| i64::from(proxy.state == "trial")),
+    )?;
+    let age = |since_ms| ms_to_seconds(crate::clock::wall_ms().saturating_sub(since_ms));
+    writer.write_labelled_seconds_gauge("staged_edit_age", "Time for which a followed proxy's files have differed from the version that it has loaded, \
+         in seconds, or 0.", &series_per_proxy(status, |proxy| proxy.staged_ms.map_or(0.0, age)))?;
+    let steering = status
+        .integrations
+        .iter()
+        .filter(|integration| !integration.dry_run && !integration.standby);
+    let unmatched =
+        steering.map(|integration| integration.servers.saturating_sub(integration.matched));
+    writer.write_gauges(&[
+        ("servers_unmatched", "Servers of the local proxies to which no origin's verdict applies, outside a trial.", unmatched.fold(0, usize::saturating_add)),
+        ("servers_uncovered", "Servers of the followed proxies that get no origin, usually because they have no check.", status.local.followed.iter().map(|proxy| proxy.uncovered).sum()),
+    ])
+}
+
+fn series_per_proxy<V>(
+    status: &Status,
+    value: impl Fn(&FollowedProxy) -> V,
+) -> Vec<([(&'static str, &str); 1], V)> {
+    let proxies = status.local.followed.iter();
+    proxies
+        .map(|proxy| ([("source", proxy.source.as_str())], value(proxy)))
+        .collect()
 }
 
 fn series_per_source<V>(

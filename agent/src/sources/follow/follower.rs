@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use watchfire_api::SourceStatus;
+use watchfire_api::{FollowedProxy, SourceStatus};
 use watchfire_config::followed::{Followed, Proxy};
 use watchfire_config::{AgentConfig, ConfigError, ConfigErrors};
 
@@ -34,7 +34,8 @@ pub(super) struct Follower {
     reporting: Reporting,
     /// The last time at which the origins were known to describe the loaded version.
     verified_ms: Option<u64>,
-    pub(super) is_staged: bool,
+    /// The time since which the files have differed from the loaded version.
+    pub(super) staged_ms: Option<u64>,
     /// Whether the proxy reads the files only when it starts.
     pub(super) is_bootstrap: bool,
     /// Whether a server's conversion has failed, possibly for a missing certificate.
@@ -205,7 +206,10 @@ impl Follower {
         let current = self.versions.current.as_ref().map(|it| &it.json);
         let is_staged =
             self.error.is_none() && !matches!(current, Some(Ok(it)) if it.equals(&json));
-        if !std::mem::replace(&mut self.is_staged, is_staged) && is_staged {
+        if !is_staged {
+            self.staged_ms = None;
+        } else if self.staged_ms.is_none() {
+            self.staged_ms = Some(wall_ms());
             tracing::info!("{}: {STAGED}", followed.proxy);
         }
         (json, is_new)
@@ -286,8 +290,25 @@ impl Follower {
         })
     }
 
+    /// Describes the proxy as if it had neither an integration nor an active origin.
+    pub(super) fn describe_proxy(&self, followed: &Followed, agent: &AgentConfig) -> FollowedProxy {
+        let mut proxy = FollowedProxy::default();
+        proxy.kind = followed.proxy.kind.key().into();
+        proxy.source = followed.proxy.to_string();
+        proxy.uses_module = self.versions.stamps.uses_module;
+        proxy.uncovered = self.versions.stamps.servers;
+        proxy.staged_ms = self.staged_ms;
+        proxy.state = match followed.proxy.kind {
+            Proxy::Haproxy if agent.agent_check_listen.is_some() => "steering",
+            Proxy::Nginx | Proxy::Envoy if !proxy.uses_module => "trial",
+            _ => "absent",
+        }
+        .into();
+        proxy
+    }
+
     pub(super) fn status(&self, followed: &Followed) -> SourceStatus {
-        let staged = self.is_staged.then(|| STAGED.to_owned());
+        let staged = self.staged_ms.map(|_| STAGED.to_owned());
         SourceStatus {
             kind: "file".to_owned(),
             source: followed.proxy.to_string(),

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use watchfire_api::{SourceStatus, Status};
+use watchfire_api::{FollowedProxy, IntegrationStatus, SourceStatus, Status};
 use watchfire_config::followed::{Followed, Proxy};
 use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
 use watchfire_convert::Converted;
@@ -45,7 +45,16 @@ pub(super) struct FollowedFiles {
     sync_monitor: SyncMonitor,
     /// The follower of each section, by the path of its origins file. The lock is held during IO.
     followers: Mutex<BTreeMap<PathBuf, Follower>>,
-    statuses: Mutex<BTreeMap<PathBuf, SourceStatus>>,
+    statuses: Mutex<BTreeMap<PathBuf, Described>>,
+}
+
+/// The last state of a follower.
+#[derive(Clone)]
+struct Described {
+    source: SourceStatus,
+    proxy: FollowedProxy,
+    /// The socket that selects one instance of HAProxy.
+    socket: Option<String>,
 }
 
 /// Returns the file beside `table` whose modification time is the last time at which `proxy` loaded
@@ -199,7 +208,7 @@ impl OriginSource for FollowedFiles {
             refreshed.has_written |= follower.refresh(followed, agent, mode, &evidence);
             let awaits_load =
                 matches!(mode, ReadMode::Reload { .. }) && evidence.reported.is_some();
-            while awaits_load && follower.is_staged && Instant::now() < deadline {
+            while awaits_load && follower.staged_ms.is_some() && Instant::now() < deadline {
                 std::thread::sleep(LOAD_WAIT / 40);
                 let evidence =
                     self.collect_evidence(followed, follower.is_bootstrap, &links.loads());
@@ -207,19 +216,48 @@ impl OriginSource for FollowedFiles {
             }
             refreshed.converted.push(follower.converted.clone());
             refreshed.held.extend(follower.held.clone());
-            lock(&self.statuses).insert(path, follower.status(followed));
+            let described = Described {
+                source: follower.status(followed),
+                proxy: follower.describe_proxy(followed, agent),
+                socket: followed.socket.clone(),
+            };
+            lock(&self.statuses).insert(path, described);
         }
     }
 
     fn source_label(&self, file: &Path) -> Option<String> {
-        Some(lock(&self.statuses).get(file)?.source.clone())
+        Some(lock(&self.statuses).get(file)?.source.source.clone())
     }
 
     fn add_to_status(&self, active: &ActiveFile, status: &mut Status) {
-        if let Some(mut source) = lock(&self.statuses).get(&active.path).cloned() {
+        if let Some(Described {
+            mut source,
+            mut proxy,
+            socket,
+        }) = lock(&self.statuses).get(&active.path).cloned()
+        {
             source.origins = active.origins;
             source.notices.extend(active.notices.lines().cloned());
             status.origin_sources.push(source);
+            let is_its_own = |integration: &&IntegrationStatus| {
+                integration.kind.as_ref() == Some(&proxy.kind)
+                    && socket
+                        .as_ref()
+                        .is_none_or(|socket| integration.name.ends_with(socket))
+            };
+            let own = status.integrations.iter().filter(is_its_own);
+            if let Some(integration) =
+                own.min_by_key(|integration| (integration.standby, integration.dry_run))
+            {
+                proxy.state = if integration.dry_run {
+                    "trial"
+                } else {
+                    "steering"
+                }
+                .into();
+            }
+            proxy.uncovered = proxy.uncovered.saturating_sub(active.origins);
+            status.local.followed.push(proxy);
         }
     }
 }

@@ -162,10 +162,7 @@ pub(super) fn render(
         let kept =
             (!server.has_check && !is_deleted && strikes < 2).then(|| last.get(&server.name));
         let kept = kept.flatten().and_then(|last| {
-            let mut keys = last.clone();
-            keys.remove("addresses");
-            let current = server.keys.to_table().into_iter();
-            keys.extend(current.filter(|it| ["address", "addresses", "tenant"].contains(&&*it.0)));
+            let mut keys = move_check(last, server);
             replace_port(&mut keys, template.and_then(|template| template.port));
             restrict_avoidance(server, &mut keys, defaults);
             file.validate(&keys)
@@ -196,6 +193,17 @@ pub(super) fn render(
         subscriptions,
         rejections: Vec::new(),
     }
+}
+
+/// Returns the keys of the check `last`, with the current address and tenant of `server`.
+fn move_check(last: &Table, server: &Server) -> Table {
+    let mut keys = last.clone();
+    keys.remove("addresses");
+    let current = server.keys.to_table().into_iter();
+    keys.extend(
+        current.filter(|(key, _)| ["address", "addresses", "tenant"].contains(&key.as_str())),
+    );
+    keys
 }
 
 /// Disables early avoidance in `keys` if it is enabled, and does not suit the pool of `server`.

@@ -20,6 +20,10 @@ pub(super) struct Stamps {
     files: Vec<(PathBuf, FileStamp)>,
     /// Whether no file changed while the conversion ran.
     is_settled: bool,
+    /// Whether the last valid version enables Watchfire's module.
+    pub(super) uses_module: bool,
+    /// The number of its servers, with or without an origin.
+    pub(super) servers: usize,
 }
 
 impl Stamps {
@@ -48,6 +52,8 @@ impl Stamps {
         let is_settled = !self.paths().any(|it| during.contains(&changed_ms(it)));
         self.is_settled = is_settled;
         let converted = converted?;
+        self.uses_module = converted.uses_module;
+        self.servers = converted.origins.len() + converted.uncovered.len();
         let remarks = converted.remarks.iter().map(|it| {
             let file = it.file.as_ref().unwrap_or(&proxy.files[0]);
             format!("{}:{}: {}", file.display(), it.line, it.what)
@@ -93,7 +99,7 @@ type ContentId = (u64, u64, i64, i64);
 /// just before an edit.
 #[derive(Default)]
 pub(super) struct Versions {
-    stamps: Stamps,
+    pub(super) stamps: Stamps,
     pub(super) current: Option<Version>,
     previous: Option<Version>,
     /// While the conversion fails, the time since which each file has had its content.

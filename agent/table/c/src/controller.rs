@@ -21,6 +21,12 @@ pub extern "C" fn watchfire_controller_new() -> Box<Controller> {
     Box::new(Controller::new(monotonic_ns()))
 }
 
+/// Makes the controller leave every server to the proxy, and only compare the results.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_controller_start_trial(controller: &mut Controller) {
+    controller.start_trial(watchfire_table::trial::Trial::new(monotonic_ns()));
+}
+
 /// Adds a server, for which the callbacks receive `context`.
 ///
 /// # Safety

@@ -8,15 +8,18 @@ mod server;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use self::server::{ControlledServer, apply_ruling};
-use crate::arbiter::{Arbiter, Candidate};
+use crate::arbiter::Arbiter;
 use crate::link::Link;
-use crate::{Changes, Lookup, Reader, Server, ServerMatch, Tracker};
+use crate::trial::Trial;
+use crate::{Changes, Lookup, Reader, Server, ServerMatch, TableVerdict, Tracker};
 
 /// The minimum interval at which a pool is evaluated while it waits for the results of its probes.
 const RESULT_POLL_MS: u64 = 100;
 /// The interval per server at which the pools are evaluated in turn, because the proxy does not signal
 /// an operator's commands.
 const RESCAN_MS_PER_SERVER: u64 = 20;
+/// The interval at which each pool is evaluated in a trial.
+const TRIAL_POLL_MS: u64 = 500;
 /// The minimum interval between two reports of the disputes and the agreements.
 const REPORT_MS: u64 = 1_000;
 /// The maximum number of disputes that are reported to the agent.
@@ -40,6 +43,8 @@ pub enum Control {
     Down = 5,
     /// The server is down until its probe, which runs, has a result.
     Verify = 6,
+    /// The proxy decides, because the verdicts are only compared with its probes.
+    Trial = 7,
 }
 
 /// The state of a server in the proxy.
@@ -60,6 +65,8 @@ pub struct Observation {
 struct Pool {
     servers: Vec<ControlledServer>,
     due_ms: Option<u64>,
+    /// The probes per hour of the running probes, and of all probes.
+    probes: [u64; 2],
 }
 
 /// The controlled servers of one loaded configuration.
@@ -78,6 +85,11 @@ pub struct Controller {
     next_report_ms: u64,
     disputes: BTreeMap<usize, [String; 4]>,
     changes: Vec<(usize, Control)>,
+    trial: Option<Trial>,
+    /// The sums of the pools' `probes`.
+    probes: [u64; 2],
+    /// The servers' names of each pool without a usable origin.
+    empty_pools: BTreeMap<usize, String>,
     /// Whether another configuration has replaced this one, which then reports nothing to the agent.
     pub is_replaced: bool,
 }
@@ -90,6 +102,11 @@ impl Controller {
             arbiter: Arbiter::new(seed),
             ..Self::default()
         }
+    }
+
+    /// Leaves every server to the proxy, and records the comparisons in `trial`. Call it before the first poll.
+    pub fn start_trial(&mut self, trial: Trial) {
+        self.trial = Some(trial);
     }
 
     /// Adds `server` as `id`. Servers that can replace each other have the same value of `pool`.
@@ -143,7 +160,11 @@ impl Controller {
                 REPORTED_DISPUTES
             };
             link.report_disputes(self.disputes.values().take(limit).cloned());
-            if !self.is_replaced {
+            link.report_empty_pools(self.empty_pools.values().take(limit));
+            link.report_probes(self.probes[0], self.probes[1]);
+            if let Some(trial) = &self.trial {
+                trial.report(link);
+            } else if !self.is_replaced {
                 self.arbiter.save(link);
             }
         }
@@ -220,30 +241,74 @@ impl Controller {
         }));
         let mut candidates =
             Vec::from_iter(proposals.iter().filter_map(|(_, candidate)| *candidate));
-        let due_ms = self
-            .arbiter
-            .decide(&index.to_le_bytes(), &mut candidates, is_serving, now_ms);
+        let due_ms = match self.trial {
+            Some(_) => Some(now_ms + TRIAL_POLL_MS),
+            None => self
+                .arbiter
+                .decide(&index.to_le_bytes(), &mut candidates, is_serving, now_ms),
+        };
+        let mut probes = [0; 2];
         let mut ruled = candidates.iter();
         for ((server, found), (mut control, candidate)) in
             servers.iter_mut().zip(&matches).zip(proposals)
         {
             self.disputes.remove(&server.id);
-            if let Some((candidate, found)) =
+            if let Some(trial) = &mut self.trial {
+                if let Some(found) = found
+                    .as_ref()
+                    .filter(|_| !matches!(control, Control::Unmatched | Control::OtherProbe))
+                {
+                    let observed = observe(server.id);
+                    let results = server::compare(control, found, observed);
+                    let check = candidate.map(|candidate| *candidate.check());
+                    if trial.compare(&server.id.to_le_bytes(), results, check, now_ms) {
+                        self.disputes
+                            .extend(describe_dispute(server, Some(observed.is_up), found));
+                    }
+                    control = Control::Trial;
+                }
+            } else if let Some((candidate, found)) =
                 candidate.and_then(|_| ruled.next()).zip(found.as_ref())
             {
                 control = apply_ruling(control, candidate.ruling, found);
-                self.disputes.extend(
-                    describe_dispute(server, candidate, found).map(|dispute| (server.id, dispute)),
-                );
+                let objection = candidate.own_result.filter(|_| candidate.is_disputed);
+                self.disputes
+                    .extend(describe_dispute(server, objection, found));
             }
+            let rate = candidate.map_or(0, |candidate| candidate.check().probes_per_hour(true));
+            probes[0] += rate * u64::from(!matches!(control, Control::Up | Control::Down));
+            probes[1] += rate;
             if std::mem::replace(&mut server.control, control) != control {
                 self.changes.push((server.id, control));
             }
         }
+        self.record_figures(index, probes, &matches);
         self.set_deadline(
             index,
             due_ms.map(|due_ms| due_ms.max(now_ms + RESULT_POLL_MS)),
         );
+    }
+
+    fn record_figures(&mut self, index: usize, probes: [u64; 2], matches: &[Option<ServerMatch>]) {
+        let pool = &mut self.pools[index];
+        self.probes =
+            std::array::from_fn(|kind| self.probes[kind] - pool.probes[kind] + probes[kind]);
+        pool.probes = probes;
+        let mut verdicts = matches
+            .iter()
+            .map(|found| Some(found.as_ref()?.lookup.entry()?.verdict));
+        if verdicts
+            .all(|verdict| matches!(verdict, Some(TableVerdict::Down | TableVerdict::Draining)))
+        {
+            let names = pool
+                .servers
+                .iter()
+                .map(|server| String::from_utf8_lossy(server.describe().name));
+            self.empty_pools
+                .insert(index, Vec::from_iter(names).join(", "));
+        } else {
+            self.empty_pools.remove(&index);
+        }
     }
 
     fn set_deadline(&mut self, index: usize, due_ms: Option<u64>) {
@@ -254,22 +319,19 @@ impl Controller {
     }
 }
 
-/// Returns the fields for [`Link::report_disputes`], if the check of `server` is disputed.
+/// Returns the ID of `server` and the fields for [`Link::report_disputes`], if its probe has an `objection`.
 fn describe_dispute(
     server: &ControlledServer,
-    candidate: &Candidate,
+    objection: Option<bool>,
     found: &ServerMatch,
-) -> Option<[String; 4]> {
-    let entry = found.lookup.entry().filter(|_| candidate.is_disputed)?;
-    Some([
+) -> Option<(usize, [String; 4])> {
+    let own = if objection? { "passes" } else { "fails" };
+    let entry = found.lookup.entry()?;
+    let fields = [
         String::from_utf8_lossy(server.describe().name).into_owned(),
         String::from_utf8_lossy(found.origin.as_bytes()).into_owned(),
-        if candidate.own_result? {
-            "passes"
-        } else {
-            "fails"
-        }
-        .to_owned(),
+        own.to_owned(),
         format!("{} ({})", entry.verdict, entry.reason.words()),
-    ])
+    ];
+    Some((server.id, fields))
 }

@@ -102,3 +102,15 @@ pub(super) fn apply_ruling(proposed: Control, ruling: Ruling, found: &ServerMatc
         Ruling::Proxy | Ruling::Restore => Control::Unproven,
     }
 }
+
+/// Returns whether a server is up by its `proposed` control and in the proxy, if probes have decided both.
+pub(super) fn compare(
+    proposed: Control,
+    found: &ServerMatch,
+    observed: Observation,
+) -> Option<(bool, bool)> {
+    let is_measured = matches!(proposed, Control::Up | Control::Down)
+        && !found.lookup.entry()?.flags.contains(Flags::FORCED);
+    (is_measured && observed.own_result.is_some())
+        .then_some((proposed == Control::Up, observed.is_up))
+}

@@ -175,6 +175,30 @@ impl Link {
         );
     }
 
+    /// Reports how many probes per hour the proxy's converted checks send, and would send if none were paused.
+    pub fn report_probes(&mut self, running: u64, all: u64) {
+        self.report_figures("probes", &[running, all]);
+    }
+
+    pub(crate) fn report_figures(&mut self, name: &str, figures: &[u64]) {
+        self.set(
+            "figures",
+            name,
+            &Vec::from_iter(figures.iter().map(u64::to_string)).join(" "),
+        );
+    }
+
+    /// Replaces the reported pools without a usable origin, each of which is given by its servers' names.
+    pub(crate) fn report_empty_pools<'a>(&mut self, pools: impl Iterator<Item = &'a String>) {
+        let records = pools.map(|names| {
+            (
+                format!("{:.256}", without_controls(names)),
+                "true".to_owned(),
+            )
+        });
+        self.replace_all("empty", &records.collect());
+    }
+
     /// Withdraws the announcements of the pools for which `exists` returns `false`.
     pub fn retain_pools(&mut self, exists: impl Fn(&str) -> bool) {
         self.retain("addresses", exists);

@@ -11,6 +11,9 @@
 //! | integration | `dispute` | The server | The origin, and the results of the proxy and of Watchfire |
 //! | integration | `addresses` | The pool | For each server, its host name, a space and its address; either can be empty |
 //! | integration | `property` | `file`, `standby` or `notice` | See [`Link::describe`](super::Link::describe) |
+//! | integration | `figures` | `probes` | See [`Link::report_probes`](super::Link::report_probes) |
+//! | integration | `figures` | `trial` | The run, the compared servers, the failures, and those that Watchfire and the proxy saw first |
+//! | integration | `empty` | The servers of a pool without a usable origin, if their names do not include the pool | `true` |
 //! | both | `memory` | A name | Text that the agent persists, and returns after `hello` |
 //! | agent | `welcome` | | Whether the agent accepts this user's records |
 //! | agent | `checks` | | Nothing; the next two kinds of records replace all earlier ones |
@@ -71,6 +74,17 @@ pub struct ConvertedCheck {
 }
 
 impl ConvertedCheck {
+    /// Returns the probes per hour that the proxy's own check sends, or 0 if its interval is unknown.
+    #[must_use]
+    pub fn probes_per_hour(&self, is_up: bool) -> u64 {
+        let interval_ms = if is_up {
+            self.interval_ms
+        } else {
+            self.down_interval_ms
+        };
+        3_600_000_u64.checked_div(interval_ms.into()).unwrap_or(0)
+    }
+
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split(' ');
         let fingerprint = u64::from_str_radix(fields.next()?, 16).ok()?;

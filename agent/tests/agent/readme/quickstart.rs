@@ -106,14 +106,17 @@ fn start_origins(home: &Path) -> Shell {
 /// Runs the guide's commands for the proxy whose configuration is in `file`.
 fn follow_guide(shell: &mut Shell, file: &str) {
     let blocks = blocks_in("docs/start/quickstart.md", "sh");
-    let commands = &blocks
+    let trial = blocks
         .iter()
-        .find(|it| it.text.contains(file))
-        .unwrap()
-        .text;
-    assert!(commands.lines().count() <= 5, "{commands}");
-    assert!(!commands.contains("&&"), "{commands}");
-    shell.succeed(commands);
+        .position(|block| block.text.contains(file))
+        .unwrap();
+    for (block, state) in blocks[trial..].iter().zip(["trial", "steering"]) {
+        let commands = &block.text;
+        assert!(commands.lines().count() <= 5, "{commands}");
+        assert!(!commands.contains("&&"), "{commands}");
+        shell.succeed(commands);
+        shell.wait_for("watchfire status --json", &format!("\"state\":\"{state}\""));
+    }
 }
 
 /// Waits until the responses to 30 consecutive requests come from exactly the `expected` origins.

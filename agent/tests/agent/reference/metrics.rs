@@ -25,7 +25,7 @@ scraper's `Accept` header selects the Prometheus text format, OpenMetrics or Pro
   `watchfire_probe_duration_seconds` and `watchfire_probe_lateness_seconds` are also native
   histograms.
 
-The type and the labels of each metric follow its name. The [glossary](glossary.md) defines the terms.
+The type and the labels of each metric follow its name. The [glossary](../../GLOSSARY.md) defines the terms.
 ";
 
 /// The sections of the page, each with prefixes of metric names. The longest prefix wins.

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::UNIX_EPOCH;
 
 use watchfire_table::link::Link;
-use watchfire_table::monotonic_ns;
+use watchfire_table::{Reader, monotonic_ns};
 
 use super::error::SocketError;
 use super::options::Options;
-use super::servers::Server;
+use super::servers::{Check, Health, Server};
 use super::socket::{Session, parse_info_field};
 
 /// The assumed time until HAProxy has read its files, if it is too old to report its boot time.
@@ -69,6 +69,32 @@ pub(super) fn verify_variables(
     }
     link.verify_variables(&values);
     Ok(())
+}
+
+/// Reports the probes of those checks of `servers` whose intervals the agent knows.
+pub(super) fn report_probes(
+    link: &mut Link,
+    options: &Options,
+    table: &Reader,
+    servers: &[Server],
+) {
+    let now_ns = monotonic_ns();
+    let mut running = 0;
+    let mut all = 0;
+    for server in servers
+        .iter()
+        .filter(|server| server.check != Check::Absent && !server.in_maintenance)
+    {
+        let check = options
+            .find_origin(table, server, now_ns)
+            .and_then(|found| link.converted_check(found.origin.as_bytes()));
+        let rate = check.map_or(0, |check| {
+            check.probes_per_hour(server.health != Health::Down)
+        });
+        running += rate * u64::from(server.check == Check::Enabled);
+        all += rate;
+    }
+    link.report_probes(running, all);
 }
 
 /// Announces the addresses of the `servers` that have a host name.

@@ -22,6 +22,7 @@ mod socket;
 mod state_file;
 mod statistics;
 mod target;
+mod trial;
 mod watchdog;
 
 pub use self::driver::{restore, run, run_supervised};

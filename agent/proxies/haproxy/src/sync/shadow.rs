@@ -17,6 +17,7 @@ use super::servers::{self, Check, Health, Server};
 use super::socket::{Process, Session};
 use super::statistics::{self, Keywords};
 use super::target::{Exception, Found};
+use super::trial::TrialReporter;
 use super::{load, watchdog};
 
 /// The result of comparing HAProxy's health check results with Watchfire's verdicts.
@@ -78,11 +79,11 @@ pub fn compare(options: &Options) -> Result<Report, Error> {
 
 fn compare_supervised(
     options: &Options,
-    link: Option<&mut Link>,
+    trial: Option<&mut TrialReporter>,
     feed_watchdog: &dyn Fn(),
 ) -> Result<Report, Error> {
     let table = Reader::open(&options.table)?;
-    compare_with(options, &table, link, feed_watchdog).map_err(|cause| options.socket_error(cause))
+    compare_with(options, &table, trial, feed_watchdog).map_err(|cause| options.socket_error(cause))
 }
 
 /// Repeats the comparison at the reconciliation interval, until `stop` receives a message or is
@@ -112,10 +113,11 @@ pub fn shadow_supervised<E>(
     let feed_watchdog = &watchdog::throttle(feed_watchdog);
     let mut last: Option<Report> = None;
     let mut problem = Problem::default();
-    let mut link = load::create_link(options);
+    let mut trial = TrialReporter::new(options);
     let mut process = None;
     loop {
-        match compare_supervised(options, Some(&mut link), feed_watchdog) {
+        trial.counts = None;
+        match compare_supervised(options, Some(&mut trial), feed_watchdog) {
             Ok(report) => {
                 if problem.clear() || last.as_ref() != Some(&report) {
                     print(&report)?;
@@ -128,7 +130,8 @@ pub fn shadow_supervised<E>(
         let next_comparison = Instant::now() + interval;
         while Instant::now() < next_comparison {
             // The comparison logs any problem with the socket.
-            let _ = report_load(options, &mut link, &mut process, feed_watchdog);
+            let _ = report_load(options, &mut trial.link, &mut process, feed_watchdog);
+            trial.send_heartbeat_if_due();
             if !watchdog::pause(RELOAD_POLL_INTERVAL, stop, feed_watchdog) {
                 return Ok(());
             }
@@ -157,16 +160,13 @@ fn report_load(
 fn compare_with(
     options: &Options,
     table: &Reader,
-    link: Option<&mut Link>,
+    trial: Option<&mut TrialReporter>,
     feed_watchdog: &dyn Fn(),
 ) -> Result<Report, SocketError> {
     // This request recognizes the master socket, on which a session would only time out.
     Process::query_at(&options.socket, feed_watchdog)?;
     let mut session = Session::open(&options.socket, feed_watchdog)?;
     let servers = servers::parse(&session.query(servers::COMMAND)?)?;
-    if let Some(link) = link {
-        load::announce(link, &servers);
-    }
     let response = session.query(statistics::OF_SERVERS)?;
     let keywords = statistics::parse_keywords(&response)?;
     let now_ns = monotonic_ns();
@@ -176,11 +176,15 @@ fn compare_with(
         Some((name, Found::from(found)))
     });
     report.fresh = table.freshness(now_ns).fresh;
+    let mut reasons = HashMap::new();
     if !report.disagreements.is_empty() {
-        let reasons = parse_reasons(&response)?;
+        reasons = parse_reasons(&response)?;
         for it in &mut report.disagreements {
             it.haproxy_reason = reasons.get(&it.server).cloned().unwrap_or_default();
         }
+    }
+    if let Some(trial) = trial {
+        trial.record(options, table, &servers, &reasons);
     }
     Ok(report)
 }

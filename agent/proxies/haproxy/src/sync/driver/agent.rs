@@ -52,7 +52,7 @@ impl Driver<'_> {
         Ok(due.into_iter().map(|(backend, _)| backend).collect())
     }
 
-    /// Reports the disputes to the agent, and lets it persist the agreements.
+    /// Reports the disputes and the probes to the agent, and lets it persist the agreements.
     pub(super) fn report_to_agent(&mut self) {
         let disputes = self.planner.disputed_servers().filter_map(|server| {
             let found = self
@@ -73,6 +73,9 @@ impl Driver<'_> {
             ])
         });
         self.link.report_disputes(disputes.take(REPORTED_DISPUTES));
+        if let Some(table) = self.table.opened() {
+            load::report_probes(&mut self.link, self.options, table, self.planner.servers());
+        }
         self.planner.authority.arbiter.save(&mut self.link);
     }
 }

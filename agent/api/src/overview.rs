@@ -1,0 +1,91 @@
+//! The state of this server's proxies, and the summary that every display shows.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::Dispute;
+
+/// A proxy whose configuration the agent follows.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct FollowedProxy {
+    /// The kind of proxy: `haproxy`, `nginx`, `envoy` or `varnish`.
+    pub kind: String,
+    /// The `source` of the proxy's entry in `origin_sources`.
+    pub source: String,
+    /// The state of the integration: `steering`, `trial` or `absent`.
+    pub state: String,
+    /// True if the proxy's files enable Watchfire's module.
+    pub uses_module: bool,
+    /// The number of the proxy's servers that get no origin.
+    pub uncovered: usize,
+    /// The time since which the files have differed from the loaded version, in Unix milliseconds, or null.
+    pub staged_ms: Option<u64>,
+}
+
+/// The totals of the dry runs for one kind of proxy on this server.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TrialSummary {
+    /// The kind of proxy: `haproxy` or `varnish`.
+    pub kind: String,
+    /// The start of the first dry run, in Unix milliseconds.
+    pub since_ms: u64,
+    /// The largest number of servers for which both sides have had a result.
+    pub compared: u64,
+    /// The number of failures that both sides saw.
+    pub failures: u64,
+    /// The number of those failures that Watchfire saw first.
+    pub watchfire_first: u64,
+    /// The number of those failures that the proxy saw first.
+    pub proxy_first: u64,
+    /// The last lasting disagreement of each server, even if it has ended, for up to 1,000 servers.
+    pub disagreements: Vec<Dispute>,
+}
+
+/// The probes of a proxy's own checks, as far as the agent has converted them.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct OwnProbes {
+    /// The probes per hour that the proxy sends.
+    pub running_per_hour: u64,
+    /// The probes per hour that it would send without Watchfire.
+    pub alone_per_hour: u64,
+}
+
+/// The summary that `watchfire status`, `watchfire top` and the status page share.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Overview {
+    /// The states that need attention, the most far-reaching first.
+    pub problems: Vec<Problem>,
+    /// Sentences for people about the probe rates, the integrations and the trials.
+    pub proxies: Vec<String>,
+    /// The numbers of unknown, up, down and draining origins. An origin with several addresses counts once.
+    pub origins: [usize; 4],
+}
+
+/// A state that needs attention.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Problem {
+    /// The kind of problem, such as `REJECTED`.
+    pub label: String,
+    /// The description for people, which can have several lines.
+    pub text: String,
+    /// The section of the runbook, or an empty string.
+    pub section: String,
+}
+
+impl Problem {
+    /// Creates a problem from its three fields.
+    #[must_use]
+    pub fn new(label: &str, text: String, section: &str) -> Self {
+        Self {
+            label: label.to_owned(),
+            text,
+            section: section.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Reports the comparisons of a dry run to the agent, which keeps their totals.
+
+use std::collections::HashMap;
+
+use watchfire_table::link::Link;
+use watchfire_table::trial::Trial;
+use watchfire_table::{
+    AddressMatch, Flags, LazyReader, Reader, ServerMatch, TableVerdict, monotonic_ns,
+};
+
+use super::limits::{HEARTBEAT_INTERVAL, REPORTED_DISPUTES};
+use super::load;
+use super::options::Options;
+use super::servers::{Check, Health, Server};
+
+pub(super) struct TrialReporter {
+    pub(super) link: Link,
+    trial: Trial,
+    name: String,
+    table: LazyReader,
+    /// The numbers of all servers and of the matched ones, unless the last comparison has failed.
+    pub(super) counts: Option<(usize, usize)>,
+    next_heartbeat_ns: u64,
+}
+
+impl TrialReporter {
+    pub(super) fn new(options: &Options) -> Self {
+        let name = format!("the dry run for {}", options.socket.display());
+        let mut link = Link::new(
+            &options.table,
+            "haproxy",
+            &name,
+            &options.socket.to_string_lossy(),
+        );
+        let trial = Trial::new(monotonic_ns());
+        trial.report(&mut link);
+        Self {
+            link,
+            trial,
+            name,
+            table: LazyReader::new(&options.table),
+            counts: None,
+            next_heartbeat_ns: 0,
+        }
+    }
+
+    pub(super) fn send_heartbeat_if_due(&mut self) {
+        let now_ns = monotonic_ns();
+        if let Some((servers, matched)) = self.counts.filter(|_| now_ns >= self.next_heartbeat_ns) {
+            self.next_heartbeat_ns = now_ns + HEARTBEAT_INTERVAL.as_nanos() as u64;
+            self.table
+                .send_heartbeat(&self.name, servers, matched, now_ns);
+        }
+    }
+
+    /// Compares `servers` with `table`. `reasons` has the results of HAProxy's checks that differ.
+    pub(super) fn record(
+        &mut self,
+        options: &Options,
+        table: &Reader,
+        servers: &[Server],
+        reasons: &HashMap<String, String>,
+    ) {
+        let now_ns = monotonic_ns();
+        let mut disagreements = Vec::new();
+        let counts = self.counts.insert((0, 0));
+        for server in servers.iter().filter(|server| !server.is_empty_slot()) {
+            let found = options
+                .find_origin(table, server, now_ns)
+                .filter(|found| found.address != AddressMatch::Other);
+            counts.0 += 1;
+            counts.1 += usize::from(found.is_some());
+            let results = found.as_ref().and_then(|found| compare(server, found));
+            let check = found
+                .as_ref()
+                .and_then(|found| self.link.converted_check(found.origin.as_bytes()));
+            if self
+                .trial
+                .compare(server.id.as_bytes(), results, check, now_ns / 1_000_000)
+                && let Some(found) = found
+                && let Some(entry) = found.lookup.entry()
+            {
+                let own = if server.health == Health::Down {
+                    "fails"
+                } else {
+                    "passes"
+                };
+                disagreements.push([
+                    server.id.clone(),
+                    String::from_utf8_lossy(found.origin.as_bytes()).into_owned(),
+                    format!(
+                        "{own} ({})",
+                        reasons
+                            .get(&server.id)
+                            .map_or(server.health.as_str(), String::as_str)
+                    ),
+                    format!("{} ({})", entry.verdict, entry.reason.words()),
+                ]);
+            }
+        }
+        self.trial
+            .retain(servers.iter().map(|server| server.id.as_bytes()));
+        self.trial.report(&mut self.link);
+        self.link
+            .report_disputes(disagreements.into_iter().take(REPORTED_DISPUTES));
+        load::announce(&mut self.link, servers);
+        load::report_probes(&mut self.link, options, table, servers);
+    }
+}
+
+/// Returns whether `server` is up for Watchfire and for HAProxy, if probes have decided both.
+fn compare(server: &Server, found: &ServerMatch) -> Option<(bool, bool)> {
+    let entry = found.lookup.entry()?;
+    let is_measured = found.lookup.freshness().fresh
+        && !found.is_unverified
+        && entry.verdict != TableVerdict::Unknown
+        && !entry.flags.contains(Flags::FORCED);
+    let is_checked = server.check == Check::Enabled
+        && !server.in_maintenance
+        && server.last_probe.result().is_some();
+    (is_measured && is_checked).then_some((
+        entry.verdict == TableVerdict::Up,
+        server.health != Health::Down,
+    ))
+}

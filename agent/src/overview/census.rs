@@ -1,0 +1,86 @@
+//! Groups the table's entries into origins and pools.
+
+use std::collections::HashMap;
+
+use watchfire_api::{RowRef, Rows};
+use watchfire_table::{EntryName, TableVerdict};
+
+#[derive(Default)]
+pub(super) struct Census<'a> {
+    /// The number of origins by the code of their verdict, without the entries of their addresses.
+    pub(super) counts: [usize; 4],
+    /// The entries that are not Up, except for addresses that share their origin's verdict.
+    pub(super) failing: Vec<RowRef<'a>>,
+    /// The pools whose entries `POOL/SERVER` are all Down or draining, sorted by name.
+    pub(super) empty_pools: Vec<&'a str>,
+}
+
+impl<'a> Census<'a> {
+    pub(super) fn new(rows: &'a Rows) -> Self {
+        let verdicts: HashMap<_, _> = rows.iter().map(|row| (row.name, row.verdict)).collect();
+        let mut is_usable = HashMap::<&str, bool>::new();
+        let mut census = Self::default();
+        for row in rows.iter() {
+            let of_origin = EntryName::parse(row.name).and_then(|name| verdicts.get(name.origin));
+            census.counts[row.verdict as usize] += usize::from(of_origin.is_none());
+            if row.verdict != TableVerdict::Up && of_origin != Some(&row.verdict) {
+                census.failing.push(row);
+            }
+            if let Some((pool, _)) = row
+                .name
+                .split_once('/')
+                .filter(|_| !row.name.contains("://"))
+            {
+                *is_usable.entry(pool).or_default() |=
+                    matches!(row.verdict, TableVerdict::Up | TableVerdict::Unknown);
+            }
+        }
+        is_usable.retain(|_, is_usable| !*is_usable);
+        census.empty_pools.extend(is_usable.into_keys());
+        census.empty_pools.sort_unstable();
+        census
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_name_counts_once_and_a_url_is_no_pool() {
+        let entries = [
+            ("a/web", 1),
+            ("a/web/192.0.2.1:80", 1),
+            ("a/web/192.0.2.2:80", 2),
+            ("b/web", 2),
+            ("b/web/192.0.2.3:80", 2),
+            ("b/192.0.2.4:80", 3),
+            ("c/new", 0),
+            ("http://d/", 2),
+        ];
+        let rows = Rows {
+            name: entries.map(|(name, _)| name.to_owned()).into(),
+            verdict: entries.map(|(_, verdict)| verdict).into(),
+            flags: vec![0; 8],
+            reason: vec![0; 8],
+            owner: vec![0; 8],
+            since_ms: vec![0; 8],
+            latency_us: vec![0; 8],
+            reasons: vec![String::new()],
+            owners: vec![String::new()],
+        };
+        let census = Census::new(&rows);
+        assert_eq!(census.counts, [1, 1, 2, 1]);
+        assert_eq!(census.empty_pools, ["b"]);
+        assert_eq!(
+            Vec::from_iter(census.failing.iter().map(|row| row.name)),
+            [
+                "a/web/192.0.2.2:80",
+                "b/web",
+                "b/192.0.2.4:80",
+                "c/new",
+                "http://d/"
+            ]
+        );
+    }
+}

@@ -1,0 +1,36 @@
+//! Derives the summary that `watchfire status`, `watchfire top` and the status page share. This
+//! module does no IO.
+
+mod census;
+mod problems;
+mod proxies;
+
+use watchfire_api::{FollowedProxy, Overview, Rows, Status};
+
+use self::census::Census;
+pub(crate) use self::problems::{NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view};
+
+/// The default number of origins, files or members that are listed for each kind of problem.
+pub(crate) const LISTED: usize = 5;
+
+/// The uptime by which every running integration has sent a heartbeat.
+const FIRST_HEARTBEAT_S: u64 = 5;
+
+/// Summarizes `status` and the table's entries `origins`, with at most `limit` items in each list.
+pub(crate) fn summarize(status: &Status, origins: &Rows, limit: usize) -> Overview {
+    let census = Census::new(origins);
+    let mut overview = Overview::default();
+    overview.problems = problems::find(status, &census, limit);
+    overview.proxies = proxies::describe(status, limit);
+    overview.origins = census.counts;
+    overview
+}
+
+/// Returns the followed proxies that should have an integration, and have none.
+pub(crate) fn absent_proxies(status: &Status) -> impl Iterator<Item = &FollowedProxy> {
+    status
+        .local
+        .followed
+        .iter()
+        .filter(|proxy| proxy.state == "absent" && status.uptime_s >= FIRST_HEARTBEAT_S)
+}

@@ -1,0 +1,165 @@
+//! Describes the probe rates, the integrations and the trials of this server.
+
+use std::collections::BTreeMap;
+
+use watchfire_api::{Status, TrialSummary};
+
+use crate::phrases::{count_with_noun, format_age};
+
+/// Returns one sentence per line. At most `limit` disagreements of a trial are listed.
+pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
+    let mut lines = describe_rates(status).unwrap_or_default();
+    for integration in &status.integrations {
+        let remark = match (integration.standby, integration.dry_run) {
+            (true, _) => ", and is not active",
+            (_, true) => ", and steers nothing",
+            _ => "",
+        };
+        let name = integration
+            .name
+            .strip_prefix("the ")
+            .map_or_else(|| integration.name.clone(), |rest| format!("The {rest}"));
+        lines.push(format!(
+            "{name} matches {} of {}{remark}.",
+            integration.matched,
+            count_with_noun(integration.servers, "server")
+        ));
+    }
+    let followed = status.local.followed.iter();
+    for proxy in
+        followed.filter(|proxy| proxy.state == "trial" && matches!(&*proxy.kind, "nginx" | "envoy"))
+    {
+        let source = status
+            .origin_sources
+            .iter()
+            .find(|source| source.source == proxy.source);
+        let covered = source.map_or(0, |source| source.origins);
+        lines.push(format!(
+            "Trial: {} does not enable the module.",
+            proxy.source
+        ));
+        lines.push(format!(
+            "  It would cover {covered} of {}, and exclude those that are Down.",
+            count_with_noun(covered + proxy.uncovered, "server")
+        ));
+    }
+    lines.extend(
+        status
+            .local
+            .trials
+            .iter()
+            .flat_map(|trial| describe_trial(trial, limit)),
+    );
+    lines
+}
+
+fn describe_trial(trial: &TrialSummary, limit: usize) -> Vec<String> {
+    let mut lines = vec![
+        format!(
+            "Trial: {} compared for {}, with {}.",
+            count_with_noun(trial.compared, "server"),
+            format_age(trial.since_ms),
+            count_with_noun(trial.disagreements.len(), "lasting disagreement")
+        ),
+        format!(
+            "  Both sides saw {}; Watchfire was first in {}, and the proxy in {}.",
+            count_with_noun(trial.failures, "failure"),
+            trial.watchfire_first,
+            trial.proxy_first
+        ),
+    ];
+    let listed = trial.disagreements.iter().take(limit);
+    lines.extend(listed.map(|dispute| {
+        format!(
+            "  {}: the proxy's check {}, and the verdict is {}.",
+            dispute.server, dispute.proxy, dispute.watchfire
+        )
+    }));
+    lines
+}
+
+/// Returns the probes per hour that this server's proxies send, and would send alone, or `None` if
+/// no proxy is known. A proxy that reports no figures is assumed to have the `scheduled` checks.
+fn own_probes(status: &Status, scheduled: f64) -> Option<[f64; 2]> {
+    let mut by_kind = BTreeMap::<&str, [f64; 2]>::new();
+    for integration in &status.integrations {
+        if let Some((kind, probes)) = integration.kind.as_ref().zip(
+            integration
+                .own_probes
+                .filter(|probes| probes.alone_per_hour > 0),
+        ) {
+            let [running, alone] = by_kind.entry(kind).or_default();
+            *running += probes.running_per_hour as f64;
+            *alone += probes.alone_per_hour as f64;
+        }
+    }
+    for proxy in &status.local.followed {
+        let has_no_checks = proxy.kind == "nginx"
+            || status.integrations.iter().any(|integration| {
+                integration.kind.as_ref() == Some(&proxy.kind) && integration.own_probes.is_some()
+            });
+        let is_replaced = proxy.state == "steering" || proxy.kind == "envoy" && proxy.uses_module;
+        let alone = if has_no_checks { 0.0 } else { scheduled };
+        by_kind
+            .entry(&proxy.kind)
+            .or_insert([if is_replaced { 0.0 } else { alone }, alone]);
+    }
+    by_kind
+        .into_values()
+        .reduce(|sum, next| [sum[0] + next[0], sum[1] + next[1]])
+}
+
+/// Estimates the POP's probes, on the assumption that every live member has this server's proxies.
+fn describe_rates(status: &Status) -> Option<Vec<String>> {
+    let scheduled = status.local.scheduled_probes_per_hour? as f64;
+    let agents = scheduled * 100.0 / f64::from(status.interval_stretch_percent.max(100));
+    let servers = status
+        .members
+        .iter()
+        .filter(|member| matches!(&*member.state, "alive" | "suspect"))
+        .count();
+    let Some([running, alone]) =
+        own_probes(status, scheduled).map(|rates| rates.map(|rate| rate * servers as f64))
+    else {
+        return Some(vec![format!(
+            "The POP's agents send {} probes/s.",
+            format_rate(agents)
+        )]);
+    };
+    let proxies = if servers == 1 {
+        "proxy".to_owned()
+    } else {
+        format!("{servers} proxies")
+    };
+    let mut lines = vec![format!(
+        "The POP sends {} probes/s; its {proxies} alone would send {}.",
+        format_rate(agents + running),
+        if alone > 0.0 {
+            format!("about {}", format_rate(alone))
+        } else {
+            "none".to_owned()
+        }
+    )];
+    if running > 0.0 {
+        lines.push(format!(
+            "  The proxies' own checks send {} of them, and Watchfire adds {}.",
+            format_rate(running),
+            format_rate(agents)
+        ));
+    } else if agents > 1.05 * alone {
+        lines.push(format!(
+            "  Watchfire adds {} probes/s.",
+            format_rate(agents - alone)
+        ));
+    }
+    Some(lines)
+}
+
+/// Formats a rate `per_hour` as a rate per second, with about two significant digits or more.
+fn format_rate(per_hour: f64) -> String {
+    match per_hour / 3_600.0 {
+        rate @ 10.0.. => format!("{rate:.0}"),
+        rate @ 1.0.. => format!("{rate:.1}"),
+        rate => format!("{rate:.2}"),
+    }
+}

@@ -1,0 +1,43 @@
+//! Plurals and times in text for people.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::clock;
+
+/// Returns `count` followed by `noun`, with a plural "s" unless `count` is 1.
+pub(crate) fn count_with_noun(count: impl std::fmt::Display, noun: &str) -> String {
+    match count.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        count => format!("{count} {noun}s"),
+    }
+}
+
+/// Formats the time since the Unix time `since_ms`, such as `3m 20s`. Returns "never" if `since_ms`
+/// is 0.
+pub(crate) fn format_age(since_ms: u64) -> String {
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let age = now.saturating_sub(Duration::from_millis(since_ms));
+    if since_ms == 0 {
+        return "never".to_owned();
+    }
+    humantime::format_duration(Duration::from_secs(age.as_secs())).to_string()
+}
+
+/// Returns " until TIME" for an override's expiry time `ms`, or an empty string if it does not
+/// expire.
+pub(crate) fn format_expiry_suffix(ms: Option<u64>) -> String {
+    ms.map_or_else(String::new, |ms| {
+        format!(" until {}", clock::format_rfc3339_seconds(ms))
+    })
+}
+
+/// Returns the operator's reason `why` in parentheses after a space, or an empty string if no
+/// reason was given.
+pub(crate) fn format_reason_suffix(why: &str) -> String {
+    match why {
+        "" => String::new(),
+        why => format!(" ({why})"),
+    }
+}

@@ -1,0 +1,143 @@
+#!/usr/bin/env bash
+# The part of tools/package/trial that installs, tries, adopts and removes Watchfire under traffic.
+# That script defines the variables and the helper functions.
+# shellcheck disable=SC2154
+
+# Runs the block of commands with the number $3 in the section $2 of the manual's page $1.
+run_manual() {
+  local commands
+  commands=$(awk -v heading="## $2" -v wanted="$3" '
+    /^## / { is_section = tolower($0) == heading }
+    /^```/ { prints = is_section && $0 == "```sh" && ++count == wanted; next }
+    prints' "docs/$1")
+  [ -n "$commands" ] && there sh -euc "cd /root/packages; $commands"
+}
+
+# Writes Envoy's configuration, with the cluster's health check from standard input.
+configure_envoy() {
+  { cat <<'YAML'; sed 's/^/    /'; } | there tee /etc/envoy/envoy.yaml > /dev/null
+static_resources:
+  listeners:
+  - address: {socket_address: {address: 127.0.0.1, port_value: 6081}}
+    filter_chains:
+    - filters:
+      - name: proxy
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
+          stat_prefix: shop
+          cluster: shop
+  clusters:
+  - name: shop
+    load_assignment:
+      cluster_name: shop
+      endpoints:
+      - lb_endpoints:
+        - endpoint: {address: {socket_address: {address: 192.0.2.10, port_value: 7000}}}
+        - endpoint: {address: {socket_address: {address: 192.0.2.10, port_value: 7001}}}
+YAML
+}
+ENVOY_CHECK='health_checks: [{timeout: 1s, interval: 1s, no_traffic_interval: 1s, healthy_threshold: 2, unhealthy_threshold: 2, tcp_health_check: {}}]'
+
+# Makes the proxy $1 serve port 6081 from one live origin and one dead origin.
+set_up_proxy() {
+  there systemctl stop haproxy nginx varnish
+  there systemd-run --quiet python3 -m http.server --directory /srv 7000
+  within 10 avoids 7000
+  case $1 in
+    haproxy)
+      printf 'listen shop\n bind :6081\n retries 0\n server one 192.0.2.10:7000 check inter 1s
+        server dead 192.0.2.10:7001 check inter 1s\n' | there tee --append /etc/haproxy/haproxy.cfg ;;
+    nginx)
+      echo 'upstream shop { server 192.0.2.10:7000; server 192.0.2.10:7001; }
+        server { listen 6081; location / { proxy_pass http://shop; } }' | there tee /etc/nginx/conf.d/shop.conf ;;
+    varnish)
+      echo 'vcl 4.1; import directors; probe default { .interval = 1s; }
+        backend one { .host = "192.0.2.10:7000"; } backend dead { .host = "192.0.2.10:7001"; }
+        sub vcl_init { new shop = directors.round_robin(); shop.add_backend(one); shop.add_backend(dead); }
+        sub vcl_recv { set req.backend_hint = shop.backend(); return (pass); }' | there tee /etc/varnish/default.vcl ;;
+    envoy)
+      cp "$(find target/tools/ -type f -name envoy -size +1M -print -quit)" "/proc/$first/root/usr/bin/"
+      there sh -c 'useradd --system envoy; mkdir /etc/envoy; chmod 755 /usr/bin/envoy'
+      printf '%s\n' '[Service]' User=envoy Environment=ENVOY_DYNAMIC_MODULES_SEARCH_PATH=/usr/lib/envoy \
+        'ExecStart=/usr/bin/envoy --disable-hot-restart -c /etc/envoy/envoy.yaml' | there tee /etc/systemd/system/envoy.service
+      configure_envoy <<< "$ENVOY_CHECK" ;;
+  esac
+  there systemctl start "$1" && within 20 avoids 6081
+}
+
+# Runs a command under traffic, and prints the number of failed requests.
+count_failures() {
+  there rm -f /root/stop
+  send_traffic 6081 20 > "$work/statuses" &
+  local client=$!
+  sleep 1
+  holds "$@"
+  holds "  requests succeed" within 20 avoids 6081
+  sleep 2
+  there touch /root/stop
+  wait "$client"
+  failures=$(grep -cv '^200$' "$work/statuses" || true)
+  echo "    $failures of $(wc -l < "$work/statuses") requests failed"
+}
+
+has_state() { within 20 has "\"state\":\"$1\"" there watchfire status --json; }
+
+begin_trial() { run_manual start/quickstart.md "$1" 1 && has_state trial && within 20 has '1 up, 1 down' there watchfire status; }
+
+end_trial() {
+  if [ "$1" = envoy ]; then
+    there watchfire init --json --dir /root/lines --follow --from /etc/envoy/envoy.yaml |
+      python3 -c 'import json, sys; print(json.load(sys.stdin)["proxy_lines"])' > "$work/lines"
+    configure_envoy < "$work/lines"
+    there systemctl restart envoy
+  else
+    run_manual start/quickstart.md "$1" 2
+  fi && has_state steering
+}
+
+remove_watchfire() {
+  [ "$1" != envoy ] || configure_envoy <<< "$ENVOY_CHECK"
+  run_manual operations/removing.md "$1" 1 2>&1 | tee "$work/removal" && ! grep 'will fail to start' "$work/removal"
+}
+
+verify_adoption() {
+  if [ "$1" = haproxy ]; then
+    holds "the trial's unit has stopped" fails there systemctl is-active --quiet watchfire-trial-haproxy
+    there systemctl stop watchfire-sync-haproxy
+    holds "a boot starts the enabled units" there systemctl start multi-user.target
+    holds "with the sync process" there systemctl is-active --quiet watchfire-sync-haproxy
+    return
+  fi
+  local package
+  package=$(there dpkg-query --show --showformat "\${Package}" "*$1*watchfire")
+  holds "an early removal names the lines" has "^/etc/$1/.*:[0-9]*:.*watchfire" there dpkg --no-triggers --remove "$package"
+  holds "the package installs again" there sh -c "dpkg --install /root/packages/${package}_*.deb"
+  [ "$1" = envoy ] || return 0
+  there sh -c 'gpasswd --delete envoy watchfire-readers; systemctl restart envoy' > /dev/null
+  holds "doctor notices an Envoy without access" within 30 has 'module does not report' there watchfire doctor
+  there sh -c 'gpasswd --add envoy watchfire-readers; systemctl restart envoy' > /dev/null
+  holds "and Envoy recovers" within 20 avoids 6081
+}
+
+# A restart fails a varying number of requests, so only the other steps have a bound.
+lifecycle() {
+  local proxy step failures server=1
+  [ $# -gt 0 ] || set -- haproxy nginx varnish envoy
+  for proxy; do
+    [ "$server" = 1 ] || boot "$server"
+    server=$((server + 1))
+    bring "$packages" packages
+    there systemctl disable --quiet nginx varnish 2> /dev/null
+    holds "$proxy runs alone" set_up_proxy "$proxy"
+    count_failures "$proxy restarts alone" there systemctl restart "$proxy"
+    for step in begin_trial end_trial remove_watchfire; do
+      count_failures "$step $proxy" "$step" "$proxy"
+      case $step:$proxy in
+        begin_trial:varnish | end_trial:nginx | end_trial:envoy | remove_watchfire:envoy) echo "    This step restarts $proxy." ;;
+        *) holds "  no request has failed" test "$failures" = 0 ;;
+      esac
+      [ "$step" != end_trial ] || verify_adoption "$proxy"
+    done
+    count_failures "$proxy restarts after the removal" there systemctl restart "$proxy"
+  done
+}
