@@ -36,7 +36,7 @@ static_resources:
         - endpoint: {address: {socket_address: {address: 192.0.2.10, port_value: 7001}}}
 YAML
 }
-ENVOY_CHECK='health_checks: [{timeout: 1s, interval: 1s, no_traffic_interval: 1s, healthy_threshold: 2, unhealthy_threshold: 2, tcp_health_check: {}}]'
+ENVOY_CHECK='health_checks: [{timeout: 1s, interval: 1s, healthy_threshold: 2, unhealthy_threshold: 2, tcp_health_check: {}}]'
 
 # Makes the proxy $1 serve port 6081 from one live origin and one dead origin.
 set_up_proxy() {

@@ -310,10 +310,7 @@ fn find_in_overrides(status: &Status) -> Vec<Problem> {
     if let Some(it) = &status.overrides.frozen {
         add(
             "FROZEN",
-            format!(
-                "probe results do not change the tables; frozen {}",
-                describe(it)
-            ),
+            format!("{}; probe results do not change the tables", describe(it)),
             "",
         );
     }

@@ -164,7 +164,7 @@ fn five_origins_a_hostile_name_among_them_are_shown_and_followed() {
     );
     agent.cli_ok(&["unfreeze"]);
     browser.wait(
-        "document.getElementById('alarms').innerText === ''",
+        "/^POOL: <script>[^\\n]*$/.test(document.getElementById('alarms').innerText)",
         TIMEOUT,
     );
     assert_quiet(&browser, &url);

@@ -145,7 +145,7 @@ fn top_follows_the_pop_and_restores_the_terminal() {
     terminal.wait_for("> shop-1");
     terminal.keys(&["Escape"]);
     pop.agents[1].cli_ok(&["freeze", "--why", "works"]);
-    terminal.wait_for("FROZEN by");
+    terminal.wait_for("FROZEN: by");
     pop.agents[1].cli_ok(&["unfreeze"]);
     terminal.wait("thawed", |screen| !screen.contains("FROZEN"));
 

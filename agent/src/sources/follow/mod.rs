@@ -256,6 +256,16 @@ impl OriginSource for FollowedFiles {
                 }
                 .into();
             }
+            // Such a process has its own alert.
+            let has_process = status.sync_processes.iter().any(|process| {
+                process.state != "stopped"
+                    && socket
+                        .as_ref()
+                        .is_none_or(|socket| *socket == process.socket)
+            });
+            if has_process && proxy.kind == "haproxy" && proxy.state == "absent" {
+                proxy.state = "steering".into();
+            }
             proxy.uncovered = proxy.uncovered.saturating_sub(active.origins);
             status.local.followed.push(proxy);
         }

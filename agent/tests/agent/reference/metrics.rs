@@ -36,6 +36,7 @@ const AREAS: &[(&str, &str)] = &[
     ),
     ("Origins and checks", "origin checks reference"),
     ("Probes", "probe"),
+    ("Proxies", "integration proxy_in servers staged sync_"),
     (
         "Local verdicts",
         "local_ sample_ checks_local origin_local unreachable cut_off",
@@ -136,7 +137,10 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     let listen = agent.serve_metrics(&format!("origins = [\"*\"]\n\n{webhook}"));
     let files = "files = [\"origins.toml\"]\n";
     let proxy = "proxy = [{ kind = 'haproxy', socket = 'absent', pool = [{ match = '*' }] }]\n";
-    agent.edit(files, &format!("{files}{proxy}"));
+    let backend = format!("backend followed\n server a {} check\n", farm.address(1));
+    std::fs::write(agent.home.join("haproxy.cfg"), backend).unwrap();
+    let follow = "follow = [{ kind = 'haproxy', files = ['haproxy.cfg'] }]\n";
+    agent.edit(files, &format!("{files}{proxy}{follow}"));
     agent.edit(
         "[origins]",
         "[reports]\nsocket = \"reports.sock\"\n[origins]",
