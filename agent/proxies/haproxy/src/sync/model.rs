@@ -46,7 +46,10 @@ pub enum Change {
 
 /// The sync process with its default options.
 #[derive(Debug, Default)]
-pub struct ModelledSync {
+pub struct ModelledSync(State);
+
+#[derive(Debug, Default)]
+struct State {
     planner: Planner,
     /// The indexes of the servers in the state `NOLB`.
     stopping: BTreeSet<usize>,
@@ -54,12 +57,12 @@ pub struct ModelledSync {
 
 impl ModelledSync {
     pub const fn set_time(&mut self, now_ms: u64) {
-        self.planner.authority.now_ms = now_ms;
+        self.0.planner.authority.now_ms = now_ms;
     }
 
     /// Returns whether the server at `index` is up, but receives no new clients.
     pub fn is_stopping(&self, index: usize) -> bool {
-        self.stopping.contains(&index)
+        self.0.stopping.contains(&index)
     }
 
     /// Returns the changes that apply the table to `servers`, each with the server's index.
@@ -81,25 +84,27 @@ impl ModelledSync {
         };
         let mut servers = Vec::from_iter(servers.iter().map(read));
         // The server's own check ends that state.
-        self.stopping.retain(|&index| {
+        self.0.stopping.retain(|&index| {
             servers.get(index).is_some_and(|server| {
                 server.health == Health::Up && server.check == Check::Disabled
             })
         });
-        self.stopping
+        self.0
+            .stopping
             .iter()
             .for_each(|&index| servers[index].health = Health::Stopping);
-        self.planner.load(servers, false);
+        self.0.planner.load(servers, false);
         let rule = Rule {
             stale_down_yields: true,
             ..Rule::default()
         };
         let commands = self
+            .0
             .planner
             .plan(|_| rule, |server| find(&server.describe()).map(Found::from));
         let changes = commands.into_iter().map(|command| {
-            self.stopping.remove(&command.index);
-            self.stopping.extend(
+            self.0.stopping.remove(&command.index);
+            self.0.stopping.extend(
                 (command.action == Action::SetHealth(Health::Stopping)).then_some(command.index),
             );
             let change = match command.action {
