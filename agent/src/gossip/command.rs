@@ -94,6 +94,14 @@ pub(crate) enum Command {
 pub(crate) struct CommandSender {
     sender: Sender<Command>,
     waker: Arc<Waker>,
+    /// Closes when the [`CommandReceiver`] is dropped.
+    is_running: tokio::sync::watch::Sender<()>,
+}
+
+/// The gossip thread's end of the command queue.
+pub(crate) struct CommandReceiver {
+    pub(super) queue: Receiver<Command>,
+    _is_running: tokio::sync::watch::Receiver<()>,
 }
 
 impl CommandSender {
@@ -128,12 +136,48 @@ impl CommandSender {
     ) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         self.send(question(reply)).await;
-        answer.await.ok()
+        // The queue keeps an unread command, and thus its reply channel, as long as any sender exists.
+        tokio::select! {
+            biased;
+            answer = answer => answer.ok(),
+            () = self.is_running.closed() => None,
+        }
     }
 }
 
 /// Creates the bounded command queue. Each send wakes the gossip loop through `waker`.
-pub(crate) fn command_channel(waker: Arc<Waker>) -> (CommandSender, Receiver<Command>) {
-    let (sender, receiver) = bounded(COMMANDS);
-    (CommandSender { sender, waker }, receiver)
+pub(crate) fn command_channel(waker: Arc<Waker>) -> (CommandSender, CommandReceiver) {
+    let (sender, queue) = bounded(COMMANDS);
+    let (is_running, guard) = tokio::sync::watch::channel(());
+    (
+        CommandSender {
+            sender,
+            waker,
+            is_running,
+        },
+        CommandReceiver {
+            queue,
+            _is_running: guard,
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Poll};
+
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_unread_when_the_gossip_thread_exits_ends() {
+        let poll = mio::Poll::new().unwrap();
+        let (sender, receiver) = command_channel(Arc::new(
+            Waker::new(poll.registry(), mio::Token(0)).unwrap(),
+        ));
+        let mut request = std::pin::pin!(sender.send_and_await_reply(Command::Peers));
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        assert!(request.as_mut().poll(&mut context).is_pending());
+        drop(receiver);
+        assert!(matches!(request.poll(&mut context), Poll::Ready(None)));
+    }
 }

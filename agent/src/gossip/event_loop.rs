@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use crossbeam::channel::Receiver;
 use mio::{Events, Interest, Poll, Registry, Token};
 use watchfire_core::io::{BulkEvent, Input};
 use watchfire_core::limits::LATE;
@@ -18,7 +17,7 @@ use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::limits::DATAGRAM_READ_BYTES;
 
 use super::bulk::StreamEvent;
-use super::command::Command;
+use super::command::CommandReceiver;
 use super::datagrams::Received;
 use super::driver::{ExitReason, GossipDriver, LoopResult};
 use super::executor::Executor;
@@ -40,7 +39,7 @@ const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(1);
 pub(super) fn run_event_loop(
     mut poll: Poll,
     mut driver: GossipDriver,
-    commands: Receiver<Command>,
+    commands: CommandReceiver,
 ) -> ExitReason {
     let registry = match poll.registry().try_clone() {
         Ok(registry) => registry,
@@ -110,7 +109,7 @@ pub(super) fn run_event_loop(
 
 /// The state that the gossip loop carries from one iteration to the next.
 struct LoopState {
-    commands: Receiver<Command>,
+    commands: CommandReceiver,
     buffer: FrameBuf,
     /// The events that were read from bulk streams but have not been passed to the core yet.
     arrivals: VecDeque<StreamEvent>,
@@ -335,7 +334,7 @@ impl LoopState {
             return Ok(());
         }
         let began = clock::now();
-        while let Ok(command) = self.commands.try_recv() {
+        while let Ok(command) = self.commands.queue.try_recv() {
             executor.handle_command(command, driver);
             executor.execute_effects(driver, registry)?;
             if clock::now().since(began) >= TIME_PER_TURN {
