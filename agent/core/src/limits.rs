@@ -167,6 +167,12 @@ pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_millis(220);
 /// for which a collector keeps its role. After that, a digest comparison finds the update.
 pub(crate) const BATCH_MEMORY: Duration = Duration::from_secs(1);
 
+/// Time after a missed batch for which an agent repeats the heads of all recent batches, and not only of the previous one.
+pub(crate) const BATCH_LOSS_MEMORY: Duration = Duration::from_secs(10);
+
+/// Number of its own digests, and of its peers' digests, among which an agent looks for a match.
+pub(crate) const RECENT_DIGESTS: usize = 8;
+
 /// Maximum number of heads that an agent remembers for repetition. The oldest head is dropped first.
 pub(crate) const BATCH_HEADS: usize = 80;
 

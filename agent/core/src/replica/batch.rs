@@ -32,8 +32,13 @@ pub(crate) struct Broadcast {
     digests: Vec<ChecksUpdate>,
     /// The heads of the recent batches, newest first, each with the time at which it expires.
     recent: VecDeque<(Time, Head)>,
+    /// The time until which this node expects batches to be lost, because it has missed one.
+    lossy_until: Time,
     /// The time of the last batch, and the collector that it named.
     last: Option<(Time, NodeId)>,
+    /// The times of the first datagrams of that batch and of the previous one.
+    current_at: Time,
+    previous_at: Time,
     /// The time of the first submission since that batch, and this node's wait for the next one.
     submission: Option<(Time, Duration)>,
     /// The time at which `pending` must be handled next, and the earliest time that pacing allows.
@@ -82,8 +87,14 @@ impl Broadcast {
         self.recent.iter().any(|it| now < it.0 && covers(&it.1))
     }
 
+    /// Records the `head` of a batch that this node has missed.
+    pub(super) fn remember_missed_head(&mut self, now: Time, head: Head) {
+        self.lossy_until = now + limits::BATCH_LOSS_MEMORY;
+        self.remember_head(now, head);
+    }
+
     /// Records `head` for repetition in later batches.
-    pub(super) fn remember_head(&mut self, now: Time, head: Head) {
+    fn remember_head(&mut self, now: Time, head: Head) {
         (self.recent).retain(|(expires, old)| old.actor != head.actor && now < *expires);
         self.recent.truncate(limits::BATCH_HEADS - 1);
         self.recent.push_front((now + BATCH_MEMORY, head));
@@ -184,6 +195,15 @@ impl Ctx<'_> {
     /// of the datagram is filled with the recent heads that this node can supply.
     pub(super) fn forward_batch(&mut self, mut route: Route, mut packet: BatchPacket) {
         let (now, me, state) = (self.now, self.store.local_actor(), &mut *self.broadcast);
+        // Heads would be half of a busy POP's batches, so only loss justifies repeating them often.
+        let repeats_all = now < state.lossy_until;
+        let is_new_batch = state
+            .last
+            .is_none_or(|(_, collector)| collector != route.collector);
+        if is_new_batch {
+            state.previous_at = core::mem::replace(&mut state.current_at, now);
+        }
+        let min_expiry = state.previous_at + BATCH_MEMORY;
         (state.last, state.submission) = (Some((now, route.collector)), None);
         state.flowing_until = now + BATCH_TIMEOUT * (1 + state.extra_waits);
         // A further datagram of this batch may still contain a submitted delta.
@@ -205,6 +225,7 @@ impl Ctx<'_> {
         let recent = self.broadcast.recent.iter().skip(packet.deltas.len());
         let heads = recent.filter(|(expires, head)| {
             now < *expires
+                && (repeats_all || *expires >= min_expiry)
                 && self.current_actor_of(head.actor.node) == Some(head.actor)
                 && self.store.claim_for_actor(head.actor).seq >= head.seq
         });

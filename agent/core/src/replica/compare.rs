@@ -2,12 +2,14 @@
 //! comparison runs at startup, and whenever a peer's digest keeps differing from this node's.
 
 use core::time::Duration;
+use std::collections::VecDeque;
 
 use watchfire_wire::Time;
 
 use super::context::Ctx;
 use super::output::Peer;
 use crate::budget::Class;
+use crate::limits::RECENT_DIGESTS;
 
 /// The state of this node's anti-entropy comparisons. Only one comparison runs at a time, and it
 /// covers one range of actors per pull.
@@ -19,9 +21,32 @@ pub(super) struct Comparison {
     last: Option<Time>,
     /// The last time at which a peer's digest equalled this node's.
     matched_at: Time,
+    /// The latest digests of this node and of its peers. Members apply a batch at different times, so
+    /// their digests often match only with a delay.
+    own_digests: RecentDigests,
+    peer_digests: RecentDigests,
     /// Whether at least one comparison has completed.
     synced: bool,
     mismatch: Option<DigestMismatch>,
+}
+
+/// Digests with the times at which they were seen, newest first.
+#[derive(Clone, Debug, Default)]
+struct RecentDigests(VecDeque<(Time, u64)>);
+
+impl RecentDigests {
+    fn record(&mut self, now: Time, digest: u64) {
+        self.0.truncate(RECENT_DIGESTS - 1);
+        self.0.push_front((now, digest));
+    }
+
+    /// Returns the last time at which `digest` was seen, or [`Time::ZERO`].
+    fn last_seen(&self, digest: u64) -> Time {
+        self.0
+            .iter()
+            .find(|(_, seen)| *seen == digest)
+            .map_or(Time::ZERO, |&(at, _)| at)
+    }
 }
 
 /// Records that `peer` sent a different digest. The mismatch triggers a comparison at `due` if this
@@ -48,6 +73,12 @@ impl Comparison {
         self.mismatch.map_or(Time::NEVER, |mismatch| mismatch.due)
     }
 
+    /// Records that a batch has changed this node's digest from `before` to `after`.
+    pub(super) fn on_batch_applied(&mut self, now: Time, before: u64, after: u64) {
+        self.own_digests.record(now, before);
+        self.matched_at = self.matched_at.max(self.peer_digests.last_seen(after));
+    }
+
     /// Handles the store `digest` of a live `peer`. If it differs from this node's digest,
     /// schedules a comparison, unless one is pending or a rate limit applies.
     pub(super) fn on_peer_digest(&mut self, ctx: &Ctx<'_>, peer: Peer, digest: u64) {
@@ -59,6 +90,8 @@ impl Comparison {
             }
             return;
         }
+        self.peer_digests.record(now, digest);
+        self.matched_at = self.matched_at.max(self.own_digests.last_seen(digest));
         // Compare less often as the send budget is depleted.
         let spacing = ctx.config.sync_spacing * (1 + 2 * ctx.budget_used_tenths());
         let early = self.last.is_some_and(|last| now.since(last) < spacing);

@@ -1,11 +1,12 @@
 //! Tests the CRDT laws of the store with random histories and delivery orders.
 
 use proptest::prelude::*;
+use watchfire_wire::message::batch::{BatchPacket, Route};
 use watchfire_wire::message::replica::{Delta, Hold, Value};
-use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Time, Verdict};
 
 use super::delta::{MAX_ACTOR, MIN_ACTOR, PullReply, actor_range};
-use super::{Applied, Collect, Peer, Store};
+use super::{Applied, Collect, Peer, ReplicaConfig, Replicator, Store};
 use crate::mutations::Mutations;
 use crate::rng::Rng;
 
@@ -453,4 +454,34 @@ fn memory_is_reused_through_ten_thousand_changes() {
     assert!(store.len() <= 16);
     let (cells, _) = store.allocation_counts();
     assert!(cells <= 32, "{cells} cells");
+}
+
+#[test]
+fn a_peer_that_is_one_batch_behind_or_ahead_causes_no_comparison() {
+    for (lead, mask) in [(-1, 0), (1, 0), (0, 1)] {
+        let peer = test_peer(2);
+        let mut author = Store::new(peer.actor, Mutations::NONE);
+        let history = Vec::from_iter((0..30).map(|n| {
+            author.write_slot(check_id(n), 9, test_value(n));
+            (author.delta_above(peer.actor, n, 1), author.digest())
+        }));
+        let mut replicator = Replicator::new(
+            ReplicaConfig::default(),
+            test_actor(1, 1),
+            Mutations::NONE,
+            Rng::from_seed([1; 32]),
+        );
+        replicator.set_peers(vec![peer]);
+        for (index, (delta, _)) in history.iter().enumerate().take(29) {
+            let now = Time(index as u64 * 100_000);
+            let mut batch = BatchPacket::new(peer.actor);
+            batch.route = Some(Route::new(peer.actor.node, peer.actor.node));
+            batch.deltas.extend(delta.clone());
+            replicator.handle_batch(now, batch, &mut Vec::new());
+            replicator.tick(now, &mut Vec::new());
+            let (_, digest) = history[index.saturating_add_signed(lead)];
+            replicator.on_peer_digest(now, peer, digest ^ mask);
+        }
+        assert_eq!(replicator.counters().syncs > 0, mask != 0, "{lead}");
+    }
 }

@@ -20,6 +20,13 @@ fn a_change_costs_about_one_datagram_per_member() {
 }
 
 #[test]
+fn a_pop_without_loss_spends_few_bytes_on_repeated_heads() {
+    // Repeating each head for a second would add almost 2 KB/s.
+    let bytes_per_s = Churn::new(40, 30).measure(1).bytes_per_s;
+    assert!(bytes_per_s < 9_500.0, "{bytes_per_s}");
+}
+
+#[test]
 fn lost_batches_and_crashed_collectors_delay_a_verdict_by_less_than_a_second() {
     for (loss, crashes) in [(0.05, 0), (0.0, 10)] {
         let mut churn = Churn::new(40, 30);

@@ -16,6 +16,7 @@ impl Fetcher {
     pub(in crate::replica) fn on_batch(&mut self, ctx: &mut Ctx<'_>, packet: BatchPacket) {
         // A batch reaches the other members by itself, whereas a submission must be passed on.
         let (source, relays) = (packet.from.node, packet.route.is_none());
+        let old_digest = ctx.store.digest();
         for delta in packet.deltas.iter().filter(|delta| !delta.snapshot) {
             let (actor, seq) = (delta.actor, delta.hi);
             let (head, is_accepted) = (Head { actor, seq }, !self.suspensions.is_suspended(actor));
@@ -27,6 +28,8 @@ impl Fetcher {
                 _ => {}
             }
         }
+        self.comparison
+            .on_batch_applied(ctx.now, old_digest, ctx.store.digest());
         for recent in &packet.heads {
             let Some(actor) = ctx.current_actor_of(recent.node) else {
                 continue;
@@ -35,7 +38,7 @@ impl Fetcher {
             let head = Head { actor, seq };
             ctx.confirm_sent(head);
             if !is_own && ctx.store.claim_for_actor(actor).seq < seq {
-                ctx.broadcast.remember_head(ctx.now, head);
+                ctx.broadcast.remember_missed_head(ctx.now, head);
                 self.queue_missing_update(ctx, head, source, false, false);
             }
         }
