@@ -250,6 +250,9 @@ impl RunningCheck {
             Outcome::Pass if phases.silent => (true, Reason::Silent),
             Outcome::Pass => (true, Reason::Passed),
         };
+        let may_be_blocked = self.health.verdict() == watchfire_wire::Verdict::Down
+            && reason != self.reason
+            && matches!(reason, Reason::ConnectTimeout | Reason::ConnectRefused);
         self.reason = reason;
         self.unmeasured_in_a_row = 0;
         self.flags.clear(CheckFlags::UNMEASURED);
@@ -276,6 +279,7 @@ impl RunningCheck {
         let contradiction_changed = was_contrary != (self.health.contrary() > 0);
         let needs_report = transition.is_some()
             || contradiction_changed
+            || may_be_blocked
             || was_degraded != self.flags.contains(CheckFlags::DEGRADED)
             || self.flags.contains(CheckFlags::REPORT_NEXT);
         if needs_report {

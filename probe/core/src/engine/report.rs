@@ -23,7 +23,8 @@ pub enum ReportKind {
     /// A probe passed or failed. The first such probe after a start, after
     /// [`Engine::attend`](super::Engine::attend) or after unmeasured probes is always reported.
     /// Others are reported if they change the verdict, start or end a run of contradicting
-    /// outcomes, or change the degraded state.
+    /// outcomes, or change the degraded state. So is the first connect timeout or refusal of a
+    /// check that was Down for another reason.
     Measured {
         /// The verdict after the health rule was applied.
         verdict: Verdict,

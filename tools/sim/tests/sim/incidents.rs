@@ -64,6 +64,12 @@ fn the_failures_of_an_isolated_member_do_not_count_after_its_return() {
 }
 
 #[test]
+fn a_down_origin_that_recovers_but_blocks_its_owner_returns_for_the_others() {
+    let incident = Incident::draw(1_201_223, Settings::Drawn).with_background();
+    assert_eq!(incident.run(History::default()).0.violations, []);
+}
+
+#[test]
 fn flaky_origins_neither_delay_a_down_nor_cause_probes_of_healthy_ones() {
     for (known, servers) in [
         (KnownIncident::FlakyNeighbours, 4.0),

@@ -12,7 +12,7 @@ use watchfire_wire::{Actor, CheckId, Time, Verdict};
 
 pub use self::state::CheckIx;
 pub(crate) use self::state::{
-    Backoff, Basis, Check, Measured, Presence, Probing, Role, Standby, UnmeasuredStreak,
+    Backoff, Basis, Check, Measured, Presence, Probing, Review, Role, Standby, UnmeasuredStreak,
 };
 use self::state::{Meta, SharedMeta};
 pub(crate) use self::streak::Streak;

@@ -160,6 +160,18 @@ pub(crate) enum Standby {
     FirstSince(Time),
 }
 
+/// The schedule of the votes on a lasting Down verdict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Review {
+    pub(crate) due: Time,
+    /// The number of the last request.
+    pub(crate) ask: u64,
+    /// The reason of the last probe.
+    pub(crate) reason: Cause,
+    /// Whether the last request preceded its time, in which case the next one must not.
+    pub(crate) was_early: bool,
+}
+
 /// The state of a check that this node probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Probing {
@@ -189,8 +201,8 @@ pub(crate) struct Probing {
     pub(crate) held_since: Option<Time>,
     /// The time at which to re-evaluate a Down that waits for a test of the path or for the owner.
     pub(crate) waits_until: Option<Time>,
-    /// The time of the next review of a Down verdict, and the request number of the last one.
-    pub(crate) review: Option<(Time, u64)>,
+    /// The review of the verdict, while that is Down.
+    pub(crate) review: Option<Review>,
     pub(crate) streak: Option<Streak>,
     /// The deadline for the result of a probe that a failure report has triggered.
     pub(crate) expedited_until: Option<Time>,
@@ -399,7 +411,7 @@ impl Probing {
     pub(crate) fn next_deadline(&self, now: Time, until: Time, config: &OwnershipConfig) -> Time {
         let mut at = until.min(self.outcome_due);
         let held_until = self.held_since.map(|since| since + LATE_HOLD);
-        let review_at = self.review.map(|(at, _)| at);
+        let review_at = self.review.map(|review| review.due);
         for until in [held_until, self.waits_until, review_at, self.early_vote_at]
             .into_iter()
             .flatten()

@@ -279,6 +279,36 @@ fn a_pass_vote_on_a_lasting_down_moves_the_check() {
 }
 
 #[test]
+fn a_new_kind_of_failed_connection_advances_one_review_of_a_down() {
+    let mut bench = Bench::with_networks(2, [0; 8]);
+    let own = bench.probed_numbers(8)[0];
+    for (reason, needs_vote) in [
+        (Reason::BadStatus, true),
+        (Reason::FirstByteTimeout, false),
+        (Reason::ConnectTimeout, true),
+        (Reason::ConnectRefused, false),
+    ] {
+        bench.report_result(own, Verdict::Down, reason.cause(), 0);
+        bench.with_context(|ownership, ctx| {
+            let questions = ownership
+                .take_vote_requests()
+                .remove(&NodeId(2))
+                .unwrap_or_default();
+            assert_eq!(questions.len(), usize::from(needs_vote), "{reason:?}");
+            for question in questions {
+                let vote = Opinion {
+                    ask: question.ask,
+                    check: question.check,
+                    answer: Vote::Fail,
+                };
+                ownership.on_vote_received(ctx, NodeId(2), vote);
+            }
+        });
+        bench.advance(SECOND);
+    }
+}
+
+#[test]
 fn scheduled_probes_prove_the_path_unless_many_are_missing() {
     for (responding, needs_test) in [(16, false), (9, true)] {
         let mut bench = Bench::with_networks(1, 0..17);
