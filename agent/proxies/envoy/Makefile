@@ -11,7 +11,7 @@ WATCHFIRE_CFLAGS ?= $(shell pkg-config --cflags watchfire-table)
 WATCHFIRE_LIBS ?= $(shell pkg-config --libs watchfire-table)
 SANITIZERS ?= address,undefined
 
-SOURCES = log.c logger.c module.c pool.c results.c settings.c tables.c
+SOURCES = idle.c log.c logger.c module.c pool.c results.c settings.c tables.c
 INPUTS = $(SOURCES) $(wildcard *.h) Makefile
 COMPILE = $(CC) -std=gnu11 -Wall -Wextra -Werror -pthread $(CPPFLAGS) $(CFLAGS) $(WATCHFIRE_CFLAGS)
 LIBS = $(LDFLAGS) $(WATCHFIRE_LIBS) -ljansson

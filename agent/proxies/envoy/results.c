@@ -1,5 +1,6 @@
 #include "results.h"
 
+#include "idle.h"
 #include "log.h"
 #include "tables.h"
 
@@ -8,6 +9,12 @@
 /* The time after which the timer reports a deferred result or replaces a removed pacer. Each added
  * host restarts the former, and each removed cluster the latter. */
 #define DEFERRAL_NS (250 * MILLISECOND_NS)
+/* The interval at which the timer tests whether a starting Envoy has added all hosts. */
+#define START_POLL_NS (2 * MILLISECOND_NS)
+
+static long main_thread_id;
+/* The time of the next such test, or UINT64_MAX if the first results need the whole deferral. */
+static uint64_t start_poll_ns;
 
 /* No pool has an earlier `deferred_until_ns`. 0 if no result is deferred. */
 static uint64_t flush_due_ns;
@@ -93,6 +100,7 @@ static void flush(uint64_t now_ns, uint64_t due_ns) {
         }
     }
     flushed_at_ns = watchfire_now_ns();
+    start_poll_ns = UINT64_MAX;
     is_flush_queued = true;
 }
 
@@ -213,6 +221,11 @@ void results_record_timeout(struct host *host, uint64_t now_ns) {
 }
 
 void results_add_host(const struct host *host, uint64_t now_ns) {
+    if (start_poll_ns != UINT64_MAX) {
+        main_thread_id = current_thread_id();
+        /* Such a pool takes its usual size from its first hosts, so it awaits further DNS replies. */
+        start_poll_ns = host->pool->settings.keeps_removed_hosts ? UINT64_MAX : now_ns + START_POLL_NS;
+    }
     if (host->pool->deferred_until_ns) {
         host->pool->deferred_until_ns = now_ns + DEFERRAL_NS;
     }
@@ -254,12 +267,21 @@ static uint64_t timer_flush_due_ns(void) {
 
 uint64_t results_timer_due_ns(void) {
     uint64_t due_ns = timer_flush_due_ns();
+    if (flush_due_ns && start_poll_ns < due_ns) {
+        due_ns = start_poll_ns;
+    }
     return election_due_ns && election_due_ns < due_ns ? election_due_ns : due_ns;
 }
 
 void results_run_timer(uint64_t now_ns) {
     if (election_due_ns && now_ns >= election_due_ns) {
         elect_pacer(now_ns);
+    }
+    if (flush_due_ns && now_ns >= start_poll_ns) {
+        start_poll_ns = now_ns + START_POLL_NS;
+        if (is_thread_idle(main_thread_id)) {
+            flush(now_ns, UINT64_MAX);
+        }
     }
     if (now_ns >= timer_flush_due_ns()) {
         flush(now_ns, now_ns);

@@ -4,7 +4,8 @@
  * last. The pool rule would take a Down host at the head of the list for a pool in panic mode. The
  * first result of a host is therefore deferred until a later periodic check. If there is none, for
  * example while Envoy starts, results_run_timer reports the result. A new cluster receives no
- * requests until each of its hosts has a result.
+ * requests until each of its hosts has a result, and a starting Envoy does not listen. At the start,
+ * the timer therefore reports the results as soon as Envoy's main thread is idle.
  *
  * Held checks. Envoy starts a host's interval only when its check is answered. With `hold_seconds`,
  * a check stays unanswered until the host's health changes, so an idle host costs nothing.
