@@ -59,11 +59,20 @@ origin = [
     { name = "shop", address = "127.0.0.1:8080", path = "/shop" },
     { name = "named", address = "shop.test:8080" },
     { name = "each", address = "each.test:8080", addresses = "each" },
+    { name = "announced", address = "announced.test:8080", addresses = "announced" },
     { name = "forced", address = "127.0.0.1:8080", path = "/forced" },
     { name = "drained", address = "127.0.0.1:8080", path = "/drained" },
     { name = "expired", address = "127.0.0.1:8080", path = "/expired" },
 ]
 """
+
+# The messages of an integration whose addresses, agreements and trial the agent persists.
+LINK_MESSAGES = (
+    "hello\thaproxy\tsync-haproxy\trecorded\n\0"
+    "addresses\tannounced\tannounced.test 127.0.0.3:8080\n"
+    "memory\tagreed\t 1f 2e \n"
+    "figures\ttrial\t1 21 20 7 6\n\0"
+)
 
 OPERATIONS = [
     "origin add added 127.0.0.1:8080 path=/added",
@@ -91,6 +100,11 @@ def operate(program: Program) -> None:
         with socket.create_connection(("127.0.0.1", 5777)) as haproxy:
             haproxy.sendall(f"{name}\n".encode())
             haproxy.recv(100)
+    with socket.socket(socket.AF_UNIX) as link:
+        link.connect("table.link")
+        link.sendall(LINK_MESSAGES.encode())
+        wait_for_verdict(program, "announced/127.0.0.3:8080", "up")
+        wait_until("the saved announcement", (HOME / "state/edge-1.announced").exists)
 
 
 def main() -> None:

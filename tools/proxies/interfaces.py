@@ -43,7 +43,12 @@ ENVOY_SETTINGS = {
     "share_percent": 50,
     "origin": "up",
     "origins": {"127.0.0.1:1": "down"},
+    "hold_seconds": 0,
+    "new_host_wait_seconds": 5,
+    "keeps_removed_hosts": False,
+    "reports": "/run/watchfire/reports.sock",
 }
+VARNISH_ATTACH = "watchfire.attach(table = TABLE, dry_run = true)"
 VARNISH_POOLS = [
     "watchfire.pool(TABLE)",
     "watchfire.pool(TABLE, 2, 50, open)",
@@ -99,6 +104,7 @@ def build_old_library(directory: Path) -> Path:
 def varnish(pop: Pop, origins: Sequence[Origin]) -> Interface:
     backends = "".join(varnish_proxy.backend(name, origins[0]) for name in ("up", "other", "typo"))
     init = "".join(f"new pool{n} = {pool};\n" for n, pool in enumerate(VARNISH_POOLS))
+    init += f"{VARNISH_ATTACH};\n"
     init = init.replace("TABLE", f'"{pop.table_path}"') + "new shop = directors.round_robin();\n"
     init += "".join(f"shop.add_backend({call});\n" for call in VARNISH_CALLS)
     route = 'if (req.url == "/pool") { return (synth(200)); }\n'
@@ -116,7 +122,7 @@ def varnish(pop: Pop, origins: Sequence[Origin]) -> Interface:
                 "boot.pool0:other"
             ]["probe_message"],
         }
-    return [*VARNISH_POOLS, *VARNISH_CALLS, "beside an old library"], documents
+    return [VARNISH_ATTACH, *VARNISH_POOLS, *VARNISH_CALLS, "beside an old library"], documents
 
 
 def serve(pop: Pop, origins: Sequence[Origin]) -> Interface:

@@ -7,6 +7,7 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc::{Receiver, channel};
@@ -206,17 +207,38 @@ fn the_state_of_84f3b957_is_found() {
     watchfire_testkit::in_sandbox(|| assert_state_is_found("84f3b957", assert_files_since_0_1_1));
 }
 
+/// Asserts that the agent also finds the files that release 0.3.0 added.
+fn assert_files_since_0_3_0() {
+    wait_for_verdict("loaded/one", "up");
+    // The source has this time only if the saved conversion was readable.
+    let status = query("status");
+    let mut sources = status["origin_sources"].as_array().unwrap().iter();
+    let followed = sources.find(|source| source["kind"] == "file").unwrap();
+    assert!(followed["answered_ms"].is_u64(), "{followed}");
+    assert_files_since_0_1_1();
+}
+
 #[test]
 fn the_state_of_0_3_0_is_found() {
-    watchfire_testkit::in_sandbox(|| {
-        assert_state_is_found("0.3.0", || {
-            wait_for_verdict("loaded/one", "up");
-            // The source has this time only if the saved conversion was readable.
-            let status = query("status");
-            let mut sources = status["origin_sources"].as_array().unwrap().iter();
-            let followed = sources.find(|it| it["kind"] == "file").unwrap();
-            assert!(followed["answered_ms"].is_u64(), "{followed}");
-            assert_files_since_0_1_1();
-        });
-    });
+    watchfire_testkit::in_sandbox(|| assert_state_is_found("0.3.0", assert_files_since_0_3_0));
+}
+
+/// Asserts that the agent also finds the announcement, the trial and the agreements of an integration.
+fn assert_files_since_0_4_0() {
+    wait_for_verdict("announced/127.0.0.3:8080", "up");
+    let totals = json!({ "compared": 21, "failures": 20, "watchfire_first": 7, "proxy_first": 6 });
+    assert_includes(&query("status")["local"]["trials"][0], &totals);
+    let mut link = UnixStream::connect("table.link").unwrap();
+    link.set_read_timeout(Some(TIMEOUT)).unwrap();
+    link.write_all(b"hello\thaproxy\tsync-haproxy\trecorded\n\0")
+        .unwrap();
+    let welcome = BufReader::new(link).split(0).next().unwrap().unwrap();
+    let welcome = String::from_utf8(welcome).unwrap();
+    assert!(welcome.contains("memory\tagreed\t 1f 2e \n"), "{welcome}");
+    assert_files_since_0_3_0();
+}
+
+#[test]
+fn the_state_of_0_4_0_is_found() {
+    watchfire_testkit::in_sandbox(|| assert_state_is_found("0.4.0", assert_files_since_0_4_0));
 }

@@ -1,8 +1,8 @@
 //! Tests that this build's readers and writers accept the tables that the releases wrote.
 //!
 //! Each record holds a table's non-zero words with their offsets. `released.txt` has layout 2,
-//! `released_extension.txt` also has its extension, and `released_current.txt` also marks an entry as
-//! not current. To record a new format, run
+//! `released_extension.txt` also has its extension, `released_current.txt` also marks an entry as
+//! not current, and `released_avoided.txt` also has an avoided one. To record a new format, run
 //! `WATCHFIRE_RECORD=FILE cargo test -p watchfire-table --test table released::` in the release.
 
 use std::fs;
@@ -12,7 +12,7 @@ use std::path::Path;
 
 use crate::common::{numbered_entry, temp_table, writer_options};
 use watchfire_table::{
-    AddressMatch, Entry, ExtensionState, ProbedAddress, Reader, Server, Writer, monotonic_ns,
+    AddressMatch, Entry, ExtensionState, Flags, ProbedAddress, Reader, Server, Writer, monotonic_ns,
 };
 use watchfire_wire::NodeId;
 
@@ -59,6 +59,14 @@ fn record_table(file: &Path) {
         written.expect("it fits");
     }
     writer.set_current(b"origin-6", false);
+    let up = Entry {
+        flags: Flags::NONE,
+        ..numbered_entry(1)
+    };
+    for (name, is_avoided) in [("avoided", true), ("used", false)] {
+        writer.set(name.as_bytes(), &up).expect("it fits");
+        writer.set_avoided(name.as_bytes(), is_avoided);
+    }
     drop(writer);
     let bytes = fs::read(path).expect("it was written");
     let words = bytes.chunks_exact(8);
@@ -101,6 +109,19 @@ fn a_table_of_the_last_release_is_read_and_adopted() {
     if let Some(file) = std::env::var_os("WATCHFIRE_RECORD") {
         return record_table(Path::new(&file));
     }
+    let record = include_str!("../released_avoided.txt");
+    assert_read_and_adopted(record, AddressMatch::Other);
+    let (_folder, path) = temp_table();
+    restore_table(record, &path);
+    let reader = Reader::open(&path).expect("this build reads it");
+    for (name, is_avoided) in [("avoided", true), ("used", false)] {
+        let matched = reader.match_server(&Server::new(b"", name.as_bytes(), b""), 1);
+        assert_eq!(matched.map(|found| found.is_avoided), Some(is_avoided));
+    }
+}
+
+#[test]
+fn a_table_with_current_verdicts_is_read_and_adopted() {
     let record = include_str!("../released_current.txt");
     assert_read_and_adopted(record, AddressMatch::Other);
     let (_folder, path) = temp_table();
