@@ -48,7 +48,7 @@ ENVOY_SETTINGS = {
     "keeps_removed_hosts": False,
     "reports": "/run/watchfire/reports.sock",
 }
-VARNISH_ATTACH = "watchfire.attach(table = TABLE, dry_run = true)"
+VARNISH_ATTACH = "watchfire.attach(table = TABLE, dry_run = false)"
 VARNISH_POOLS = [
     "watchfire.pool(TABLE)",
     "watchfire.pool(TABLE, 2, 50, open)",
