@@ -226,15 +226,21 @@ fn the_state_of_0_3_0_is_found() {
 /// Asserts that the agent also finds the announcement, the trial and the agreements of an integration.
 fn assert_files_since_0_4_0() {
     wait_for_verdict("announced/127.0.0.3:8080", "up");
-    let totals = json!({ "compared": 21, "failures": 20, "watchfire_first": 7, "proxy_first": 6 });
-    assert_includes(&query("status")["local"]["trials"][0], &totals);
     let mut link = UnixStream::connect("table.link").unwrap();
     link.set_read_timeout(Some(TIMEOUT)).unwrap();
     link.write_all(b"hello\thaproxy\tsync-haproxy\trecorded\n\0")
         .unwrap();
-    let welcome = BufReader::new(link).split(0).next().unwrap().unwrap();
+    let welcome = BufReader::new(&link).split(0).next().unwrap().unwrap();
     let welcome = String::from_utf8(welcome).unwrap();
     assert!(welcome.contains("memory\tagreed\t 1f 2e \n"), "{welcome}");
+    // The totals are shown only during a dry run. The new address shows that the message was applied.
+    link.write_all(
+        b"figures\ttrial\t2 0 0 0 0\naddresses\tannounced\tannounced.test 127.0.0.4:8080\n\0",
+    )
+    .unwrap();
+    wait_for_verdict("announced/127.0.0.4:8080", "up");
+    let totals = json!({ "compared": 21, "failures": 20, "watchfire_first": 7, "proxy_first": 6 });
+    assert_includes(&query("status")["local"]["trials"][0], &totals);
     assert_files_since_0_3_0();
 }
 
