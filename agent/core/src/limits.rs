@@ -163,7 +163,7 @@ pub(crate) const BATCH_LATE_WAITS: u32 = 2;
 /// Time after a submission at which an author stops waiting for the collector, and sends a batch itself.
 pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_millis(220);
 
-/// Time for which batches repeat the head of a delta, for which an author submits a delta again, and
+/// Time for which batches repeat the head of a delta under loss, for which an author submits a delta again, and
 /// for which a collector keeps its role. After that, a digest comparison finds the update.
 pub(crate) const BATCH_MEMORY: Duration = Duration::from_secs(1);
 
@@ -596,7 +596,7 @@ pub const FAILURES_PER_LOST_PROBE: u8 = 3;
 /// 500 ms extends it by twice the excess.
 pub const UNCONFIRMED_WAIT: Duration = Duration::from_secs(12);
 
-/// Minimum time between two votes that the owner requests on a check that stays Down.
+/// Minimum time between two periodic votes that the owner requests on a check that stays Down.
 pub const DOWN_REVIEW_MIN: Duration = Duration::from_secs(60);
 
 /// Minimum number of a check's intervals between those votes.
