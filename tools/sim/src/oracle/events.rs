@@ -3,7 +3,7 @@
 use watchfire_core::io::Event as NodeEvent;
 use watchfire_wire::{CheckId, Verdict};
 
-use super::{membership, reports};
+use super::{local, membership, reports};
 use crate::action::Phase;
 use crate::limits;
 use crate::measure::SpreadWatch;
@@ -81,8 +81,8 @@ fn on_transition(world: &mut World, host: usize, id: CheckId, old: Verdict, new:
 
 /// Returns whether `host` had no way to tell its own network failure from a failure of the origin
 /// of `check`. That is the case if, since `since_us`, it could reach neither the origins nor any
-/// member that could give a second opinion. Delayed traffic counts as unreachable only if `host`
-/// knows no other member at all.
+/// member that could give a second opinion. Delayed traffic, or the loss of `fall` probes, counts
+/// as unreachable only if `host` knows no other member at all.
 fn is_isolated(world: &World, host: usize, check: u32, since_us: u64) -> bool {
     let it = &world.hosts[host];
     let was_cut = !world.net.is_fully_connected() || world.healed_us > since_us;
@@ -112,5 +112,7 @@ fn is_isolated(world: &World, host: usize, check: u32, since_us: u64) -> bool {
         })
     });
     let was_blind = it.blind || it.unblinded_us > since_us;
-    was_blind && !could_vote || peers.is_empty() && it.delayed_until_us > since_us
+    let lost_probes = world.oracles.local.count_lost_probes(host, check, since_us);
+    let was_impaired = it.delayed_until_us > since_us || lost_probes >= local::FALL;
+    was_blind && !could_vote || peers.is_empty() && was_impaired
 }

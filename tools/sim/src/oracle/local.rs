@@ -16,7 +16,7 @@ use crate::world::World;
 const PASSING_GAPS_S: [u64; 7] = [1, 2, 4, 8, 16, 32, 60];
 
 /// The number of consecutive failures that make a simulated check Down.
-const FALL: usize = 3;
+pub(super) const FALL: usize = 3;
 
 /// The origins that block single servers, and the history of the local probes.
 #[derive(Debug, Default)]
@@ -36,10 +36,10 @@ impl LocalMemory {
         self.lost_us.entry((host, check)).or_default().push(now_us);
     }
 
-    /// Returns whether the network has lost the `FALL` probes and the deciding probe of a local Down.
-    fn has_lost_all_probes(&self, host: usize, check: u32, since_us: u64) -> bool {
+    /// Returns the number of probes of `check` from `host` that the network has lost.
+    pub(super) fn count_lost_probes(&self, host: usize, check: u32, since_us: u64) -> usize {
         let lost_us = self.lost_us.get(&(host, check)).into_iter().flatten();
-        lost_us.filter(|&&at_us| at_us >= since_us).count() > FALL
+        lost_us.filter(|&&at_us| at_us >= since_us).count()
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn on_change(world: &mut World, host: usize, change: LocalChange) {
     let it = &world.hosts[host];
     let has_cause = world.oracles.local.blocked.contains(&(host, check))
         || world.origins.was_unhealthy_since(check, since_us)
-        || (world.oracles.local).has_lost_all_probes(host, check, since_us)
+        || (world.oracles.local).count_lost_probes(host, check, since_us) > FALL
         || it.blind
         || it.unblinded_us > since_us;
     if !has_cause {
