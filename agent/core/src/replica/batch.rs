@@ -89,7 +89,10 @@ impl Broadcast {
 
     /// Records the `head` of a batch that this node has missed.
     pub(super) fn remember_missed_head(&mut self, now: Time, head: Head) {
-        self.lossy_until = now + limits::BATCH_LOSS_MEMORY;
+        // Under overload, batches overtake each other without being lost.
+        if self.extra_waits == 0 {
+            self.lossy_until = now + limits::BATCH_LOSS_MEMORY;
+        }
         self.remember_head(now, head);
     }
 
@@ -254,4 +257,27 @@ fn needs_rounds(packets: &[BatchPacket]) -> bool {
     let slots = deltas.flat_map(|delta| delta.slots.iter().map(|slot| (delta.actor, slot)));
     let changes = slots.filter(|(author, slot)| slot.value.confirmed_by == author.node);
     packets.len() > limits::BATCH_BACKLOG || changes.count() > limits::BATCH_BACKLOG_CHANGES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missed_batch_counts_as_loss_only_without_overload() {
+        let now = Time::from_millis(1_000);
+        let head = Head {
+            actor: crate::replica::MAX_ACTOR,
+            seq: 1,
+        };
+        for (extra_waits, is_lossy) in [(0, true), (limits::BATCH_LATE_WAITS, false)] {
+            let mut broadcast = Broadcast {
+                extra_waits,
+                ..Broadcast::default()
+            };
+            broadcast.remember_missed_head(now, head);
+            assert_eq!(now < broadcast.lossy_until, is_lossy);
+            assert!(broadcast.was_sent(now, head));
+        }
+    }
 }
