@@ -108,7 +108,7 @@ roll_back() {
   first=${hosts[0]} holds "a server switches to socket activation" \
     there sh -ec 'systemctl disable --now watchfire-serve; systemctl enable --now watchfire-serve.socket'
 
-  refuses "a rollback with the newer configuration" old followed 'follow'
+  refuses "a rollback with the newer configuration" old followed '\(avoid\|follow\)'
   holds "the playbook rolls back to $(version_of old)" play old config -e "$services" "${@:2}"
   holds "every service runs that version" on_each runs old
   holds "nginx reloads" on_each there systemctl reload nginx
@@ -137,6 +137,8 @@ configure_checks() {
 write_configurations() {
   local proxy source
   cp -r "$work/config" "$work/followed"
+  # The rollback must meet a key that the previous release does not support.
+  printf '[defaults]\navoid = true\n' >> "$work/followed/agent.toml"
   dpkg-deb --extract "$work"/old/watchfire_*.deb "/proc/$first/root/root/old"
   for source in /etc/haproxy/haproxy.cfg /etc/nginx/nginx.conf; do
     proxy=$(basename "${source%.*}")
