@@ -16,6 +16,12 @@ AGENTS = 3
 EXPIRY_S = 10
 
 
+def have_checks_ended(haproxy):
+    """Returns whether every check is configured, but neither enabled nor running."""
+    rows = haproxy.command("show servers state shop").strip().splitlines()[2:]
+    return {row.split()[13] for row in rows} == {"2"}
+
+
 class RoleCheck(unittest.TestCase):
     def setUp(self):
         stack = self.enterContext(contextlib.ExitStack())
@@ -42,6 +48,8 @@ class RoleCheck(unittest.TestCase):
         haproxy = stack.enter_context(haproxy_proxy.Instance.run(home))
         stack.enter_context(SyncUnit(home, f"--table {self.pop.table_path}").run())
         expected = [("up", "disabled")] + [("down", "disabled")] * len(self.replicas)
+        # A check that is running when it is disabled can still mark its server up.
+        wait_until("the end of HAProxy's checks", lambda: have_checks_ended(haproxy))
         wait_until("the verdicts", lambda: [it[:2] for it in haproxy.servers("shop").values()] == expected)
         self.clients = stack.enter_context(traffic.clients(haproxy_proxy.PORT, rate=50))
         self.clients.sample(10)
