@@ -190,6 +190,8 @@ def egress_rules(scenario: Scenario) -> list[str]:
     """Returns nftables rules that count each group's packets and those with a wrong setting."""
     # The kernel sends some resets without a socket, and therefore without its options.
     rules = ["tcp flags rst accept"]
+    # That also applies to its error for a UDP response that arrives after the socket has closed.
+    rules += [f"{icmp} type destination-unreachable accept" for icmp in ("icmp", "icmpv6")]
     for index, (group, egress) in enumerate(scenario.groups.items()):
         link = egress.interface or "main0"
         hosts = egress.sources or scenario.probe.sources or (network.DEFAULT_SOURCE,)
