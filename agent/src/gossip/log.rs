@@ -60,7 +60,7 @@ pub(super) fn log_event(event: Event, host: &Host<FileStorage>) {
             let origins = origins.cloned().collect::<Vec<_>>().join(", ");
             tracing::warn!(
                 origins,
-                "Down verdict contradicted: probes fail on this agent, but other members can reach \
+                "origin not marked Down: probes fail on this agent, but other members can reach \
                  the origin"
             );
         }

@@ -13,7 +13,7 @@ use watchfire_wire::{CheckId, Reason, Time, Unmeasured, Verdict, Vote};
 
 use super::Host;
 use crate::effect::Effect;
-use crate::local::checks::{Decision, Overruled, ProbeSettings, Step};
+use crate::local::checks::{Decision, ProbeSettings, Step};
 use crate::local::{FailureKind, LocalChange, LocalView};
 
 /// The time beyond a probe's timeouts after which its result counts as lost.
@@ -91,25 +91,18 @@ impl<H: Storage> Host<H> {
         if let Event::Dissent(check) = *event
             && !self.local.is_disabled
             && !self.node.is_probing(check)
-            && let Some(shown) = self.node.published_verdict(check)
+            && (self.node.published_verdict(check))
+                .is_some_and(|shown| shown.verdict == Verdict::Up)
             && let Some(spec) = self.catalogue().unpack_spec(check)
         {
-            let overruled = match (shown.verdict, shown.reason.reason()) {
-                (Verdict::Up, _) if self.node.is_known_to_hang(now, check) => {
-                    Overruled::Failure(Symptom::Hang)
-                }
-                (Verdict::Up, _) => Overruled::Failure(Symptom::Silence),
-                (Verdict::Down, Some(reason))
-                    if !reason.depends_on_verifier()
-                        && !self.local.unreachable[self.family_of(check)] =>
-                {
-                    Overruled::Down(reason)
-                }
-                _ => return,
+            let symptom = if self.node.is_known_to_hang(now, check) {
+                Symptom::Hang
+            } else {
+                Symptom::Silence
             };
             self.local
                 .checks
-                .on_overruled(now, check, ProbeSettings::of(&spec), overruled);
+                .on_overruled(now, check, ProbeSettings::of(&spec), symptom);
         }
     }
 

@@ -67,15 +67,6 @@ pub(crate) struct Decision {
     pub(crate) failures: Option<Failures>,
 }
 
-/// The result of this server that other members have contradicted.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Overruled {
-    /// The failures of an origin that is still Up. One more probe decides on a local Down.
-    Failure(Symptom),
-    /// A shared Down. It continues as a local Down, until one probe passes.
-    Down(Reason),
-}
-
 /// The next step of a check whose timer has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -102,7 +93,7 @@ enum State {
         passes: u8,
         reason: Reason,
     },
-    /// The check is Down here whatever the shared verdict is, and waits for that to become Up.
+    /// The check was Down here before the shared verdict was, and waits for that to become Up.
     Suspended(Reason),
 }
 
@@ -226,7 +217,7 @@ impl LocalChecks {
         now: Time,
         id: CheckId,
         pace: ProbeSettings,
-        overruled: Overruled,
+        symptom: Symptom,
     ) {
         let has_room = self.failing < LOCAL_CHECKS_FAILING;
         self.limited += u64::from(!has_room);
@@ -234,18 +225,13 @@ impl LocalChecks {
             return;
         };
         if check.is_idle() && has_room {
-            check.measured_at = now;
-            (check.state, check.due) = match overruled {
-                Overruled::Failure(symptom) => {
-                    let decision = Decision {
-                        at: now,
-                        tests_at: now,
-                        failures: Some(Failures::extend(None, now, symptom)),
-                    };
-                    (State::Deciding(decision), now)
-                }
-                Overruled::Down(reason) => (State::Suspended(reason), check.expires_at()),
-            };
+            let failures = Some(Failures::extend(None, now, symptom));
+            check.state = State::Deciding(Decision {
+                at: now,
+                tests_at: now,
+                failures,
+            });
+            (check.due, check.measured_at) = (now, now);
         }
         self.insert(id, check);
     }

@@ -66,10 +66,7 @@ fn the_failures_of_an_isolated_member_do_not_count_after_its_return() {
 #[test]
 fn a_down_origin_that_recovers_but_blocks_its_owner_returns_for_the_others() {
     let incident = Incident::draw(1_201_223, Settings::Drawn).with_background();
-    let (outcome, _) = incident.run(History::default());
-    assert_eq!(outcome.violations, []);
-    // If the blocked owner used the origin again, it would add 0.6 s.
-    assert!(outcome.totals.avoidable_s.watchfire < 60.7, "{outcome:?}");
+    assert_eq!(incident.run(History::default()).0.violations, []);
 }
 
 #[test]

@@ -5,7 +5,6 @@ use watchfire_wire::message::replica::Opinion;
 use watchfire_wire::{Reason, Verdict, Vote};
 
 use super::reconcile::Reconciler;
-use crate::io::Event;
 use crate::limits::{DOWN_REVIEW_INTERVALS, DOWN_REVIEW_MIN};
 use crate::ownership::checks::{CheckIx, Review};
 
@@ -57,7 +56,6 @@ impl Reconciler<'_, '_> {
         };
         let review = self.checks[ix].probing().and_then(|probing| probing.review);
         if opinion.answer == Vote::Pass && review.is_some_and(|review| review.ask == opinion.ask) {
-            self.ctx.emit_event(Event::Dissent(opinion.check));
             self.on_overruled(ix, 1);
         }
     }

@@ -100,23 +100,6 @@ fn a_local_down_returns_after_a_shared_down_until_one_probe_passes() {
 }
 
 #[test]
-fn an_overruled_down_continues_locally_until_one_probe_passes() {
-    let reason = Reason::ConnectRefused;
-    let at = Time::from_millis;
-    for (outcome, probes, changes) in [
-        (REFUSED, vec![3, 8], vec![]),
-        (Outcome::Pass, vec![3], vec![None]),
-    ] {
-        let checks = &mut LocalChecks::default();
-        checks.on_overruled(at(0), ID, PACE, Overruled::Down(reason));
-        assert_eq!(run(checks, 0..3, &[], outcome), (vec![], vec![]));
-        let change = checks.on_shared_verdict(at(3_000), ID, true);
-        assert_eq!(change, Some(Some(reason)));
-        assert_eq!(run(checks, 3..10, &[], outcome), (probes, changes));
-    }
-}
-
-#[test]
 fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
     let mut checks = LocalChecks::default();
     let at = Time::from_millis;
