@@ -30,3 +30,28 @@ jobs:
         with:
           name: dist
           path: dist/
+  publish:
+    if: github.event_name == 'push' && github.ref_type == 'tag'
+    needs: run
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+      TAG: ${{ github.ref_name }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      # A release has no directories, so the packages for Debian 13 become one archive.
+      - name: Attach the artefacts to the tag's release
+        working-directory: dist
+        run: |
+          sha256sum --check --quiet SHA256SUMS
+          tar --create --gzip --remove-files --file debian-13.tar.gz debian-13
+          sed -i '/ debian-13\//d' SHA256SUMS
+          sha256sum debian-13.tar.gz >> SHA256SUMS
+          gh release view "$TAG" || gh release create "$TAG" --verify-tag --notes "See CHANGELOG.md."
+          gh release upload "$TAG" --clobber -- *

@@ -34,9 +34,7 @@ class Build:
 
 
 def compile_programs(build: Build) -> None:
-    env = {"CARGO_PROFILE_RELEASE_DEBUG": "false"}
-    if build.processor == "aarch64":
-        env |= prepare_cross_compiler(build)
+    env = prepare_cross_compiler(build) if build.processor == "aarch64" else {}
     options = ("--release", "--locked", "--target", build.target, "--target-dir", WORK / "cargo")
     run("cargo", "build", *options, *SELECTION, env=env)
     for name in ("watchfire", "libwatchfire_table.so"):

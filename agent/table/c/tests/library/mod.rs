@@ -23,6 +23,8 @@ pub(crate) fn build_library_dir() -> &'static Path {
         cargo.args(["--example", "watchfire_table"]);
         if profile.ends_with("release") {
             cargo.arg("--release");
+        } else {
+            cargo.args(["--profile", "test"]);
         }
         let status = cargo
             .arg("--target-dir")
