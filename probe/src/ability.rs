@@ -101,11 +101,18 @@ impl HostCapabilities {
     #[doc(alias = "missing_prerequisite")]
     #[must_use]
     pub fn lack(&self, spec: &CheckSpec) -> Option<MissingPrerequisite> {
-        if spec.tls.as_ref().is_some_and(|tls| tls.verify) && !self.has_trusted_roots() {
+        let needs_roots = spec.tls.as_ref().is_some_and(|tls| {
+            tls.verify
+                && !tls
+                    .options
+                    .as_ref()
+                    .is_some_and(|options| options.has_own_ca())
+        });
+        if needs_roots && !self.has_trusted_roots() {
             return Some(MissingPrerequisite {
                 reason: Unmeasured::Unsupported,
                 because: "this host has no trusted CA certificates; install the ca-certificates \
-                    package, set [probe] tls_roots to a CA file, or set verify = false"
+                    package, or set ca_file or [probe] tls_roots to a CA file"
                     .to_owned(),
             });
         }

@@ -70,6 +70,12 @@ pub struct TlsOptions {
 }
 
 impl TlsOptions {
+    /// Returns whether `ca_file` replaces the system's CA certificates.
+    #[must_use]
+    pub fn has_own_ca(&self) -> bool {
+        !self.ca.is_empty()
+    }
+
     /// The configuration keys that [`read`](Self::read) consumes.
     pub const KEYS: &'static [&'static str] = &[
         "ca_file",
