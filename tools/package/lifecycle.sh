@@ -13,6 +13,16 @@ run_manual() {
   [ -n "$commands" ] && there sh -euc "cd /root/packages; $commands"
 }
 
+# Runs the commands of the phase $1 that `watchfire init` prints for the file $2.
+run_steps() {
+  local commands
+  commands=$(there watchfire init --json --join watchfire.pop1.example.net --avoid --follow --from "$2" | python3 -c '
+import json, sys
+print("\n".join(line for step in json.load(sys.stdin)["steps"] if step["phase"] == sys.argv[1] for line in step["commands"]))' "$1")
+  echo "$commands"
+  there sh -c "cd /root/packages; $commands"
+}
+
 # Writes Envoy's configuration, with the cluster's health check from standard input.
 configure_envoy() {
   { cat <<'YAML'; sed 's/^/    /'; } | there tee /etc/envoy/envoy.yaml > /dev/null
@@ -58,7 +68,7 @@ set_up_proxy() {
     envoy)
       cp "$(find target/tools/ -type f -name envoy -size +1M -print -quit)" "/proc/$first/root/usr/bin/"
       there sh -c 'useradd --system envoy; mkdir /etc/envoy; chmod 755 /usr/bin/envoy'
-      printf '%s\n' '[Service]' User=envoy Environment=ENVOY_DYNAMIC_MODULES_SEARCH_PATH=/usr/lib/envoy \
+      printf '%s\n' '[Service]' User=envoy \
         'ExecStart=/usr/bin/envoy --disable-hot-restart -c /etc/envoy/envoy.yaml' | there tee /etc/systemd/system/envoy.service
       configure_envoy <<< "$ENVOY_CHECK" ;;
   esac
@@ -88,8 +98,11 @@ end_trial() {
   if [ "$1" = envoy ]; then
     there watchfire init --json --dir /root/lines --follow --from /etc/envoy/envoy.yaml |
       python3 -c 'import json, sys; print(json.load(sys.stdin)["proxy_lines"])' > "$work/lines"
+    # The first run prepares the unit, and the second one tests and loads the edit.
+    local commands
+    commands=$(run_steps steering /etc/envoy/envoy.yaml | grep '^if ')
     configure_envoy < "$work/lines"
-    there systemctl restart envoy
+    there sh -c "$commands"
   else
     run_manual start/quickstart.md "$1" 2
   fi && has_state steering
@@ -133,7 +146,7 @@ lifecycle() {
     for step in begin_trial end_trial remove_watchfire; do
       count_failures "$step $proxy" "$step" "$proxy"
       case $step:$proxy in
-        begin_trial:varnish | end_trial:nginx | end_trial:envoy | remove_watchfire:envoy) echo "    This step restarts $proxy." ;;
+        begin_trial:varnish | end_trial:envoy | remove_watchfire:envoy) echo "    This step restarts $proxy." ;;
         *) holds "  no request has failed" test "$failures" = 0 ;;
       esac
       [ "$step" != end_trial ] || verify_adoption "$proxy"
@@ -141,3 +154,52 @@ lifecycle() {
     count_failures "$proxy restarts after the removal" there systemctl restart "$proxy"
   done
 }
+
+# Writes an nginx.conf in the layout $1, whose upstreams have one live origin and one dead origin.
+write_layout() {
+  local servers='server 192.0.2.10:7000; server 192.0.2.10:7001;'
+  local site="upstream shop { $servers } server { listen 6081; location / { proxy_pass http://shop; } }"
+  case $1 in
+    debian | no-package) ;;
+    no-modules-enabled)
+      there useradd --system nginx
+      there sed -i '/modules-enabled/d; s/^user .*/user nginx;/' /etc/nginx/nginx.conf ;;
+    no-conf.d)
+      there sed -i '/conf\.d/d' /etc/nginx/nginx.conf
+      there tee /etc/nginx/sites-enabled/shop <<< "$site" ;;
+    stream)
+      there tee --append /etc/nginx/nginx.conf <<< "stream { upstream relay { $servers } server { listen 6082; proxy_pass relay; } }" ;;
+  esac
+  there systemctl restart nginx
+}
+
+# Adopts nginx with the printed steps, in each layout and without the module's package.
+layouts() {
+  local layout failures count server=1
+  for layout in debian no-modules-enabled no-conf.d stream no-package; do
+    [ "$server" = 1 ] || boot "$server"
+    server=$((server + 1))
+    bring "$packages" packages
+    holds "nginx runs alone" set_up_proxy nginx
+    holds "in the layout $layout" write_layout "$layout"
+    holds "the agent is installed" there sh -c 'dpkg --install /root/packages/watchfire_*.deb'
+    [ "$layout" != no-package ] || there sh -c 'rm /root/packages/libnginx*'
+    count_failures "the trial begins" run_steps trial /etc/nginx/nginx.conf
+    holds "  no request has failed" test "$failures" = 0
+    count_failures "the trial ends" run_steps steering /etc/nginx/nginx.conf
+    holds "  no request has failed" test "$failures" = 0
+    holds "nginx's files are valid" there nginx -t
+    if [ "$layout" = no-package ]; then
+      holds "the trial continues" has_state trial
+      continue
+    fi
+    count=$([ "$layout" = stream ] && echo 4 || echo 2)
+    holds "Watchfire covers $count servers" within 20 has "Watchfire covers $count of $count" there watchfire status
+    holds "each block reads the table" within 20 test_blocks $((count / 2))
+    there watchfire origin down shop/192.0.2.10:7000 > /dev/null
+    there watchfire origin down shop/192.0.2.10:7001 > /dev/null
+    holds "an override reaches nginx" within 5 fails avoids 6081
+  done
+}
+
+test_blocks() { [ "$(there watchfire doctor | grep -c 'nginx (.* reads the table')" = "$1" ]; }

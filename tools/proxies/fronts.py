@@ -212,9 +212,7 @@ class Envoy(Front):
         os.chown(self.file, version.owner, version.owner)
 
     def adopt(self, version: Version) -> None:
-        lines = self.edge.init("--follow", "--from", self.file)["proxy_lines"]
-        # As these lines advise, a cluster without outlier detection does not gain it.
-        self.check_lines = re.sub(r"outlier_detection:\n.*\n", "", lines)
+        self.check_lines = self.edge.init("--follow", "--from", self.file)["proxy_lines"]
         self.write(version)
 
     def reload(self, is_invalid: bool = False) -> None:

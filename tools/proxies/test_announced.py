@@ -117,6 +117,8 @@ class Announced(Case):
         for end in range(16, len(hosts) + 1, 16):
             day.answer_with(hosts[end - 16 : end])
             self.wait_for_entries((HOSTS[:2] + hosts[:end])[-64:])
-        self.wait_for("matches 64 of 64", "doctor")
+        wait_until("64 matches", lambda: any(
+            integration["matched"] == integration["servers"] == 64 for integration in self.edge.status()["integrations"]
+        ), 0.2)
         self.assertEqual(self.edge.agent.log.read_text().count("that is the limit"), 1)
         self.assertEqual(clients.failures, [])

@@ -92,7 +92,7 @@ class Trial(Case):
         self.wait_for("WatchfireIntegrationAbsent", "status")
         self.wait_for("the module does not report", "doctor")
         self.front.start()
-        self.wait_for("matches 2 of 2 servers", "status")
+        self.wait_for("Watchfire covers 2 of 2 servers", "status")
         self.assertNotIn("WatchfireIntegrationAbsent", self.edge.command("status"))
 
 

@@ -23,7 +23,9 @@ pub use events::{Flapper, MemberVote, Record};
 pub use local::{AvoidedOrigin, LocalDown, LocalStatus};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};
-pub use overview::{FollowedProxy, Overview, OwnProbes, Problem, TrialSummary};
+pub use overview::{
+    Coverage, FollowedProxy, Overview, OwnProbes, Problem, TrialSummary, UncoveredServer,
+};
 pub use request::{
     AdminCall, ConfirmationResponse, EventsAnswer, EventsQuery, Flapping, FlappingAnswer,
     OriginQuery, OverridesQuery, Reload, WhyQuery,

@@ -21,6 +21,39 @@ pub struct FollowedProxy {
     pub uncovered: usize,
     /// The time since which the files have differed from the loaded version, in Unix milliseconds, or null.
     pub staged_ms: Option<u64>,
+    /// The servers that the integration steers, or would steer after a trial, or null if that is unknown.
+    #[serde(default)]
+    pub coverage: Option<Coverage>,
+}
+
+/// The servers of a proxy to which verdicts apply and do not apply.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Coverage {
+    /// The number of servers that match a probed origin, whose verdict then decides for them.
+    pub covered: usize,
+    /// The other servers.
+    pub uncovered: Vec<UncoveredServer>,
+}
+
+/// A server, or a group of servers, to which no verdict applies.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct UncoveredServer {
+    /// The name or the address that identifies the server in the proxy's configuration.
+    pub server: String,
+    /// The reason for people, worded to follow "because".
+    pub cause: String,
+}
+
+impl UncoveredServer {
+    /// Records that `server` is not covered because of `cause`.
+    pub fn new(server: &str, cause: &str) -> Self {
+        Self {
+            server: server.to_owned(),
+            cause: cause.to_owned(),
+        }
+    }
 }
 
 /// The totals of the dry runs for one kind of proxy on this server.

@@ -192,7 +192,7 @@ pub struct IntegrationStatus {
     pub servers: usize,
     /// The number of those servers to which an origin's verdict applies.
     pub matched: usize,
-    /// The reason why the integration has no fresh table, or null.
+    /// The reason why the integration does not work, such as a stale table, or null.
     pub problem: Option<String>,
     /// The servers whose own check contradicts their verdict.
     #[serde(default)]

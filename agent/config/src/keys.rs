@@ -52,6 +52,29 @@ impl OriginDefaults {
         self.keys.has(key)
     }
 
+    /// Returns the keys and their values.
+    pub fn entries(&self) -> impl Iterator<Item = (&str, &toml::Value)> {
+        self.keys.keys().filter_map(|key| {
+            let key = key.get_ref().as_str();
+            Some((key, self.keys.get(key)?.get_ref()))
+        })
+    }
+
+    /// Returns a copy of the defaults that lacks `key`.
+    #[must_use]
+    pub fn without(&self, key: &str) -> Self {
+        let mut keys = KeyTable::new();
+        for name in self.keys.keys().filter(|name| name.get_ref() != key) {
+            if let Some(value) = self.keys.get(name.get_ref()) {
+                keys.push(name.clone(), value.clone());
+            }
+        }
+        Self {
+            keys,
+            by: self.by.clone(),
+        }
+    }
+
     /// Marks the defaults as defined in the agent configuration at `file`.
     pub(super) fn with_agent_file(self, file: &Path) -> Self {
         let by = Some(file.to_owned());

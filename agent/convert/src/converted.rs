@@ -57,6 +57,10 @@ pub struct Converted {
     pub is_bootstrap: bool,
     /// Whether the input enables Watchfire's module for nginx, Envoy or Varnish.
     pub uses_module: bool,
+    /// The facts that decide how the integration is added to the configuration.
+    pub layout: super::Layout,
+    /// The number of remarks that only state an assumption, and need no correction.
+    pub(super) assumption_count: usize,
     /// Lines that are written as comments at the top of the origins file. They are not remarks.
     pub(super) comments: Vec<String>,
     /// The `FILE:LINE` of each origin that an included file defines, by its index in `origins`.
@@ -141,6 +145,11 @@ impl Converted {
     /// file. Control characters in the path may be replaced with `?`.
     pub fn location(&self, index: usize) -> Option<&str> {
         self.locations.get(&index).map(String::as_str)
+    }
+
+    /// Returns whether a remark reports an inexact conversion, and not only an assumption.
+    pub fn needs_review(&self) -> bool {
+        self.remarks.len() > self.assumption_count
     }
 
     pub(super) fn remark(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {

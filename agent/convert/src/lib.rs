@@ -17,6 +17,7 @@ mod finish;
 mod haproxy;
 mod input;
 mod keys;
+mod layout;
 mod nginx;
 mod options;
 mod proxy_server;
@@ -36,6 +37,7 @@ pub use self::converted::{
 };
 pub use self::input::Input;
 pub use self::keys::KeyValues;
+pub use self::layout::{AdminSocket, EnvoyCluster, Layout, NginxBlock, NginxLayout};
 pub use self::options::{Checks, Dependency, Options};
 pub use self::proxy_server::ProxyServer;
 pub use self::remark::Remark;

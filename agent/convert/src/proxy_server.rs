@@ -29,6 +29,8 @@ pub struct ProxyServer {
     pub obstacle: Option<&'static str>,
     /// Whether the server belongs to an HAProxy that has no Unix socket with `level admin`.
     pub lacks_socket: bool,
+    /// Whether the configuration does not apply Watchfire's module to this server.
+    pub lacks_module: bool,
     /// The environment variables that affect the check, and were assumed not to be set.
     pub guessed_variables: Vec<String>,
     /// The addresses of the host name that the proxy uses.

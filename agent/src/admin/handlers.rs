@@ -58,7 +58,12 @@ fn extract_query<T>(query: QueryResult<T>) -> Result<T, ApiError> {
     responses((status = 200, body = Status, description = "The status of this agent and its view of the POP."))
 )]
 pub(super) async fn get_status(State(handles): State<Handles>) -> JsonResult<Status> {
-    json_or_unavailable(handles.collect_status().await.map(|it| it.status))
+    json_or_unavailable(
+        handles
+            .collect_status_with_coverage()
+            .await
+            .map(|it| it.status),
+    )
 }
 
 /// Returns the data that `watchfire top` and the status page display.
@@ -78,7 +83,7 @@ pub(super) async fn get_screen(
     json_or_unavailable(
         handles
             .screens
-            .poll_screen(&params, handles.collect_status())
+            .poll_screen(&params, handles.collect_status_with_coverage())
             .await,
     )
 }

@@ -75,4 +75,20 @@ impl Handles {
         self.config.borrow().add_to_status(status);
         Some(snapshot)
     }
+
+    /// Returns the result of [`collect_status`](Self::collect_status) with the coverage of each
+    /// followed proxy, which the metrics do not need.
+    pub(crate) async fn collect_status_with_coverage(&self) -> Option<Box<Snapshot>> {
+        let mut snapshot = self.collect_status().await?;
+        if snapshot.status.local.followed.is_empty() {
+            return Some(snapshot);
+        }
+        let generated = self.config.borrow().generated.clone();
+        let inspector = Arc::clone(&self.inspector);
+        let evaluate = move || {
+            generated.add_coverage(&inspector.table, &mut snapshot.status);
+            snapshot
+        };
+        tokio::task::spawn_blocking(evaluate).await.ok()
+    }
 }

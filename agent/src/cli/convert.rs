@@ -14,7 +14,7 @@ use crate::sources::follow::snapshot;
                         watchfire config convert haproxy /etc/haproxy/haproxy.cfg > \
                         origins.d/haproxy.toml\n\n\
                         Exit status:\n  \
-                        0  all health checks were converted without warnings\n  \
+                        0  all health checks were converted exactly\n  \
                         1  the origins file was written, but there are warnings to review\n  \
                         2  the input is unreadable or invalid or has no checks, and nothing was written")]
 pub(super) struct Options {
@@ -66,10 +66,10 @@ pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
         print_remarks(input.path(), &converted.remarks);
         outln!("{}", toml.trim_end());
     }
-    if converted.remarks.is_empty() {
-        Ok(())
-    } else {
+    if converted.needs_review() {
         Err(Failure::Negative)
+    } else {
+        Ok(())
     }
 }
 

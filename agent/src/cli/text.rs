@@ -100,6 +100,16 @@ pub(super) fn format_flags(flags: watchfire_table::Flags) -> String {
     flags.to_string().replace("frozen", "held")
 }
 
+/// Quotes `word` for a POSIX shell, if necessary.
+pub(super) fn shell_quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/@%+".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,6 +14,9 @@ use crate::state::last_good::LastGood;
 /// The directory from which the packaged service reads its configuration.
 pub(crate) const PACKAGED_DIR: &str = "/etc/watchfire";
 
+/// The directories that the packaged units hide from their processes.
+pub(crate) const HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+
 /// Returns the user that will read the configuration file `config`, if this process is root and the
 /// file's directory belongs to a service's group. That user has the name of the group.
 pub(crate) fn find(config: &Path) -> Option<User> {

@@ -2,6 +2,7 @@
 //! module does no IO.
 
 mod census;
+pub(crate) mod coverage;
 mod problems;
 mod proxies;
 
@@ -28,9 +29,11 @@ pub(crate) fn summarize(status: &Status, origins: &Rows, limit: usize) -> Overvi
 
 /// Returns the followed proxies that should have an integration, and have none.
 pub(crate) fn absent_proxies(status: &Status) -> impl Iterator<Item = &FollowedProxy> {
-    status
-        .local
-        .followed
-        .iter()
-        .filter(|proxy| proxy.state == "absent" && status.uptime_s >= FIRST_HEARTBEAT_S)
+    status.local.followed.iter().filter(|proxy| {
+        // A failing integration is reported with its cause instead.
+        let is_failing = status.integrations.iter().any(|integration| {
+            integration.kind.as_ref() == Some(&proxy.kind) && integration.problem.is_some()
+        });
+        proxy.state == "absent" && !is_failing && status.uptime_s >= FIRST_HEARTBEAT_S
+    })
 }

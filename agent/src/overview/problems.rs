@@ -238,11 +238,7 @@ fn find_in_agent(status: &Status) -> Vec<Problem> {
     }
     for it in &status.integrations {
         if let Some(problem) = &it.problem {
-            add(
-                "PROXY",
-                format!("{} does not read the table: {problem}", it.name),
-                "",
-            );
+            add("PROXY", format!("{} fails: {problem}", it.name), "");
         }
     }
     if let Some(cause) = &status.prober_ailment {

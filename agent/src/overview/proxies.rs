@@ -4,11 +4,39 @@ use std::collections::BTreeMap;
 
 use watchfire_api::{Status, TrialSummary};
 
+use super::coverage;
 use crate::phrases::{count_with_noun, format_age};
 
-/// Returns one sentence per line. At most `limit` disagreements of a trial are listed.
+/// Returns one sentence per line. Each list has at most `limit` servers.
 pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
-    let mut lines = describe_rates(status).unwrap_or_default();
+    // A small screen shows only the first lines, so the results come before the details.
+    let mut lines = Vec::new();
+    let mut details = Vec::new();
+    let mut readers = Vec::new();
+    for trial in &status.local.trials {
+        lines.extend(describe_trial(trial));
+        details.extend(trial.disagreements.iter().take(limit).map(|dispute| {
+            format!(
+                "  {}: the proxy's check {}, and the verdict is {}.",
+                dispute.server, dispute.proxy, dispute.watchfire
+            )
+        }));
+    }
+    for proxy in &status.local.followed {
+        if let Some(covered) = &proxy.coverage {
+            let label = if proxy.state == "trial" {
+                "Trial: "
+            } else {
+                ""
+            };
+            lines.push(format!(
+                "{label}{}.",
+                coverage::describe_count(proxy, covered)
+            ));
+            let causes = coverage::describe_causes(covered, limit).into_iter();
+            details.extend(causes.map(|cause| format!("  {cause}.")));
+        }
+    }
     for integration in &status.integrations {
         let remark = match (integration.standby, integration.dry_run) {
             (true, _) => ", and is not active",
@@ -19,42 +47,27 @@ pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
             .name
             .strip_prefix("the ")
             .map_or_else(|| integration.name.clone(), |rest| format!("The {rest}"));
-        lines.push(format!(
-            "{name} matches {} of {}{remark}.",
-            integration.matched,
-            count_with_noun(integration.servers, "server")
-        ));
+        if !coverage::accounts_for(status, integration) {
+            let servers = count_with_noun(integration.servers, "server");
+            lines.push(format!(
+                "{name} matches {} of {servers}{remark}.",
+                integration.matched
+            ));
+        } else if integration.problem.is_none() {
+            readers.push(format!("{name} reads the table{remark}."));
+        }
     }
-    let followed = status.local.followed.iter();
-    for proxy in
-        followed.filter(|proxy| proxy.state == "trial" && matches!(&*proxy.kind, "nginx" | "envoy"))
-    {
-        let source = status
-            .origin_sources
-            .iter()
-            .find(|source| source.source == proxy.source);
-        let covered = source.map_or(0, |source| source.origins);
-        lines.push(format!(
-            "Trial: {} does not enable the module.",
-            proxy.source
-        ));
-        lines.push(format!(
-            "  It would cover {covered} of {}, and exclude those that are Down.",
-            count_with_noun(covered + proxy.uncovered, "server")
-        ));
-    }
-    lines.extend(
-        status
-            .local
-            .trials
-            .iter()
-            .flat_map(|trial| describe_trial(trial, limit)),
-    );
+    lines.extend(details);
+    lines.extend(describe_rates(status).unwrap_or_default());
+    lines.extend(readers);
     lines
 }
 
-fn describe_trial(trial: &TrialSummary, limit: usize) -> Vec<String> {
-    let mut lines = vec![
+fn describe_trial(trial: &TrialSummary) -> Vec<String> {
+    if trial.compared == 0 {
+        return vec!["Trial: no server has been compared yet.".to_owned()];
+    }
+    vec![
         format!(
             "Trial: {} compared for {}, with {}.",
             count_with_noun(trial.compared, "server"),
@@ -67,15 +80,7 @@ fn describe_trial(trial: &TrialSummary, limit: usize) -> Vec<String> {
             trial.watchfire_first,
             trial.proxy_first
         ),
-    ];
-    let listed = trial.disagreements.iter().take(limit);
-    lines.extend(listed.map(|dispute| {
-        format!(
-            "  {}: the proxy's check {}, and the verdict is {}.",
-            dispute.server, dispute.proxy, dispute.watchfire
-        )
-    }));
-    lines
+    ]
 }
 
 /// Returns the probes per hour that this server's proxies send, and would send alone, or `None` if

@@ -1,19 +1,21 @@
 //! Describes the converted origins to the proxies' integrations.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use toml::{Table, Value};
-use watchfire_config::OriginSet;
+use watchfire_config::generated::GeneratedFile;
+use watchfire_config::{OriginDefaults, OriginSet};
 use watchfire_table::link::{ConvertedCheck, append_record};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::read::HeldFile;
 use crate::dns::Subscription;
 
-/// The keys of a pool's settings that cannot change the result of a probe or of a series of probes.
+/// The keys that cannot change the result of a probe or of a series of probes.
 const NEUTRAL_KEYS: [&str; 5] = [
     "avoid",
     "interval",
@@ -36,7 +38,36 @@ pub(crate) struct ConvertedFile {
     pub(super) subscriptions: Arc<[Subscription]>,
 }
 
-/// Describes the origin that has the converted `keys` and the `settings` of its pool.
+/// Returns the `defaults` that take effect for the origin with `keys` in the file at `path`.
+///
+/// A default has no effect if the origin sets the key, if its kind of check ignores the key, or if
+/// the value is the built-in one. Validating the origin without the default covers all three cases.
+pub(super) fn find_effective_defaults(
+    keys: &Table,
+    defaults: &OriginDefaults,
+    path: &Path,
+) -> Table {
+    let validate =
+        |defaults: &OriginDefaults| GeneratedFile::new(path, defaults).validate(keys).ok();
+    let with_all = LazyCell::new(|| validate(defaults));
+    let mut effective = Table::new();
+    for (key, value) in defaults
+        .entries()
+        .filter(|(key, _)| !keys.contains_key(*key))
+    {
+        let takes_effect = NEUTRAL_KEYS.contains(&key) || {
+            let without = validate(&defaults.without(key));
+            !matches!((&*with_all, &without), (Some(a), Some(b)) if a.has_checks_of(b))
+        };
+        if takes_effect {
+            effective.insert(key.to_owned(), value.clone());
+        }
+    }
+    effective
+}
+
+/// Describes the origin that has the converted `keys`. `settings` are the operator's additions,
+/// which are the settings of its pool and the defaults that take effect.
 pub(super) fn describe_check(keys: &Table, settings: &Table) -> ConvertedCheck {
     let duration =
         |table: &Table, key: &str| humantime::parse_duration(table.get(key)?.as_str()?).ok();
@@ -46,8 +77,9 @@ pub(super) fn describe_check(keys: &Table, settings: &Table) -> ConvertedCheck {
             .unwrap_or_default()
     };
     let count = |key| {
-        keys.get(key)
-            .or_else(|| keys.get("window"))
+        [settings, keys]
+            .into_iter()
+            .find_map(|table| table.get(key).or_else(|| table.get("window")))
             .and_then(Value::as_integer)
             .unwrap_or(3) as u32
     };
@@ -143,5 +175,50 @@ impl Briefing {
             append_record(&mut message, "variable", assumption, "");
         }
         (message.into(), unconfirmed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONVERTED: &str =
+        "address = '192.0.2.1:80'\ninterval = '2s'\ntimeout = '1s'\nrise = 2\nfall = 3\n";
+
+    fn describe(kind: &str, defaults: &str) -> ConvertedCheck {
+        let keys = format!("{CONVERTED}kind = '{kind}'").parse().unwrap();
+        let defaults = toml::from_str(defaults).unwrap();
+        describe_check(
+            &keys,
+            &find_effective_defaults(&keys, &defaults, Path::new("a.toml")),
+        )
+    }
+
+    #[test]
+    fn only_a_default_that_changes_the_check_adjusts_it() {
+        let plain = describe("http", "");
+        let adjusted = describe("http", "expect_body = 'ok'");
+        assert!(adjusted.is_adjusted && adjusted.fingerprint != plain.fingerprint);
+        for (kind, defaults) in [
+            ("tcp", "expect_body = 'ok'"),
+            ("http", "timeout = '5s'\nfall = 1"),
+            ("http", "method = 'GET'"),
+            (
+                "http",
+                "avoid = true\nfast_interval = '200ms'\ndown_interval = '500ms'",
+            ),
+        ] {
+            let check = describe(kind, defaults);
+            assert!(!check.is_adjusted, "{defaults}");
+            assert_eq!(
+                check.fingerprint,
+                describe(kind, "").fingerprint,
+                "{defaults}"
+            );
+        }
+        assert_eq!(
+            describe("http", "down_interval = '10s'").rise_ms,
+            plain.rise_ms + 16_000
+        );
     }
 }

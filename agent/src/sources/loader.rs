@@ -130,7 +130,7 @@ impl Sources {
             errors.extend(held.flat_map(|held| held.errors.clone()));
             return Err(ConfigErrors(errors));
         }
-        sources.update_briefing(&refreshed, read.as_ref());
+        sources.update_briefing(&agent, &refreshed, read.as_ref());
         let reading = Reading {
             briefing: sources.briefing.clone(),
             agent,
@@ -144,9 +144,10 @@ impl Sources {
         Ok((sources, reading))
     }
 
-    fn update_briefing(&mut self, refreshed: &Refreshed, read: Option<&Read>) {
+    fn update_briefing(&mut self, agent: &AgentConfig, refreshed: &Refreshed, read: Option<&Read>) {
         if let Some(read) = read {
-            self.snapshots.set_files(self.files.converted_files());
+            self.snapshots
+                .set_files(self.files.converted_files(), &agent.defaults);
             self.briefing.record_read(&read.held, &read.origins);
         }
         self.briefing.files = self
@@ -285,7 +286,7 @@ impl Sources {
         };
         self.has_unread_file &= read.is_none() || mode == ReadMode::DryRun;
         if mode != ReadMode::DryRun && !self.has_unread_file {
-            self.update_briefing(&refreshed, read.as_ref());
+            self.update_briefing(&agent, &refreshed, read.as_ref());
         }
         let Refreshed {
             mut held,

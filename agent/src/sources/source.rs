@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use watchfire_api::{Diff, Status};
 use watchfire_config::{AgentConfig, ConfigError, OriginSet, Skipped, StoredOrigins};
+use watchfire_table::Reader;
 
 use super::briefing::ConvertedFile;
 use super::notices::Notices;
@@ -59,6 +60,10 @@ pub(crate) trait OriginSource: Send + Sync {
 
     /// Adds the state of one generated file, whose content is `active`, to `status`.
     fn add_to_status(&self, _active: &ActiveFile, _status: &mut Status) {}
+
+    /// Adds the servers that `table` covers to the proxy in `status` that the file `active` follows.
+    /// The cost is proportional to the number of servers.
+    fn add_coverage(&self, _active: &ActiveFile, _table: &Reader, _status: &mut Status) {}
 }
 
 /// The result of [`OriginSource::refresh`].
@@ -227,6 +232,13 @@ impl Generated {
     pub(crate) fn origin_count_for_source(&self, key: &str) -> usize {
         let of_source = self.0.iter().filter(|(_, source)| source.kind_key() == key);
         of_source.map(|(file, _)| file.origins).sum()
+    }
+
+    /// Adds the coverage of every followed proxy to `status`.
+    pub(crate) fn add_coverage(&self, table: &Reader, status: &mut Status) {
+        for (file, source) in &self.0 {
+            source.add_coverage(file, table, status);
+        }
     }
 
     /// Adds the state of every source to `status`.

@@ -17,7 +17,7 @@ pub struct ReaderHeartbeat {
     pub servers: usize,
     /// The number of those servers to which an origin's verdict applies.
     pub matched: usize,
-    /// The reason why the integration has no fresh table, if there is one.
+    /// The reason why the integration does not work, such as a stale table, if there is one.
     pub problem: Option<String>,
 }
 
@@ -48,6 +48,16 @@ impl LazyReader {
             Some(_) => "the table is stale".to_owned(),
             None => self.error().map(|it| it.to_string()).unwrap_or_default(),
         };
+        self.send_state(name, servers, matched, &problem);
+    }
+
+    /// Notifies the table's agent that the integration `name` cannot work because of `problem`. Call
+    /// it instead of [`send_heartbeat`](Self::send_heartbeat).
+    pub fn send_problem(&self, name: &str, problem: &str) {
+        self.send_state(name, 0, 0, problem);
+    }
+
+    fn send_state(&self, name: &str, servers: usize, matched: usize, problem: &str) {
         let name = name.replace('\n', " ");
         let datagram = format!("reader\n{name:.256}\n{servers}\n{matched}\n{problem}");
         let mut path = self.path().as_os_str().to_owned();

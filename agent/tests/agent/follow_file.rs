@@ -381,3 +381,48 @@ fn init_records_variables_and_writes_a_snapshot_of_a_file_that_the_service_canno
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, mode);
     }
 }
+
+#[test]
+fn the_conversion_of_another_release_is_no_waiting_edit() {
+    // Release 0.3.0 keeps no record of the load, and 0.4.0 does not record an edit of a comment.
+    for has_record in [false, true] {
+        let mut pop = follow("nginx", &upstream("shop", ""), "");
+        let agent = &mut pop.agents[0];
+        agent.start();
+        wait_for_names(agent, &["shop/127.0.0.2:9"]);
+        agent.stop();
+        let pattern = format!("{}/**/*.follow-*.json", agent.home.display());
+        let saved = glob::glob(&pattern).unwrap().next().unwrap().unwrap();
+        let mut conversion: Value = serde_json::from_slice(&fs::read(&saved).unwrap()).unwrap();
+        conversion
+            .as_object_mut()
+            .unwrap()
+            .remove("release")
+            .unwrap();
+        fs::write(&saved, conversion.to_string()).unwrap();
+        // After a rollback, this marker dates the load.
+        fs::remove_file(agent.home.join("table.nginx-loaded")).unwrap();
+        if has_record {
+            write(
+                agent,
+                "proxy.conf",
+                &format!("# comment\n{}", upstream("shop", "")),
+            );
+        } else {
+            fs::remove_file(saved.with_extension("load")).unwrap();
+        }
+
+        agent.start();
+        wait_for_names(agent, &["shop/127.0.0.2:9"]);
+        assert_eq!(
+            agent.status()["local"]["followed"][0]["staged_ms"],
+            Value::Null
+        );
+        write(
+            agent,
+            "proxy.conf",
+            &upstream("shop", "server 127.0.0.3:9;"),
+        );
+        wait_for_status(agent, STAGED);
+    }
+}

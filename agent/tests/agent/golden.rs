@@ -75,6 +75,9 @@ fn config(session: &mut Session) {
     let mut mount = std::process::Command::new("mount");
     mount.args(["-t", "tmpfs", "none", "/run"]);
     assert!(mount.status().unwrap().success());
+    // Without a socket, the steps would depend on this host's directories.
+    let socket = "global\n  stats socket /run/haproxy/admin.sock mode 660 level admin\n";
+    write("haproxy.cfg", &format!("{socket}{backend}"));
     session.run("init --dir etc --join pop.example --interface 127.0.0.0/8 --from haproxy.cfg");
     session.run("config check etc/origins.d/haproxy.toml");
     session.run("key new --id 2");

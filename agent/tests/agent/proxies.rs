@@ -35,7 +35,7 @@ macro_rules! modules {
     )*};
 }
 
-modules!([] => nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call authority announced attach avoidance trial);
+modules!([] => nginx haproxy agent_check envoy varnish serve each_address paths restarts follow on_call authority announced attach avoidance trial init);
 
 mod debian_13 {
     modules!(["debian-13"] => nginx haproxy agent_check varnish each_address restarts follow authority announced attach);

@@ -23,7 +23,7 @@ use shell::Shell;
 const CARGO_SHIM: &str = r#"#!/bin/sh
 echo "$*" >> "$HOME/cargo.log"
 case "$*" in
-  "run --release -- "*) shift 3; exec watchfire "$@" ;;
+  "run -- "*) shift 2; exec watchfire "$@" ;;
   *) echo "unexpected arguments for cargo: $*" >&2; exit 2 ;;
 esac
 "#;
@@ -67,12 +67,12 @@ fn every_command_of_the_readme_runs_as_printed() {
         }
         assert_eq!(
             shell.succeed("cat cargo.log"),
-            "run --release -- demo\n\
+            "run -- demo\n\
              tools/test\n\
-             run --release -- run http://127.0.0.1:8000/\n\
-             run --release -- status\n\
-             run --release -- why http://127.0.0.1:8000/\n\
-             run --release -- top\n"
+             run -- run http://127.0.0.1:8000/\n\
+             run -- status\n\
+             run -- why http://127.0.0.1:8000/\n\
+             run -- top\n"
         );
         let report = Regex::new(r"Origins with a wrong verdict: 0\n").unwrap();
         assert!(report.is_match(&output), "{output}");

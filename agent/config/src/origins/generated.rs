@@ -187,6 +187,11 @@ impl<'a> GeneratedFile<'a> {
         Ok(ValidOrigin { text, ..origin })
     }
 
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        self.path
+    }
+
     /// Parses `text`, which holds `keys`. Also returns whether the result depends on no other file.
     fn parse_origin(
         &self,

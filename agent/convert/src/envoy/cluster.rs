@@ -101,6 +101,7 @@ pub(super) fn convert(
     resources: &Resources<'_>,
     budget: &Rc<Budget>,
     mode: Checks,
+    is_aggregated: bool,
     out: &mut Converted,
 ) -> Result<(), ConvertError> {
     let (general, probing) = (Scope::new(budget), Scope::new(budget));
@@ -114,7 +115,8 @@ pub(super) fn convert(
     if checks.is_empty() {
         return skip_unchecked(name, cluster, resources, budget, out);
     }
-    out.uses_module |= cluster.list("health_checks").into_iter().any(is_module);
+    let uses_module = cluster.list("health_checks").into_iter().any(is_module);
+    out.uses_module |= uses_module;
     field.ignore(UNRELATED);
     report_unsupported(field);
     let (checks_each_address, is_eds) = read_discovery(field, cluster);
@@ -171,9 +173,18 @@ pub(super) fn convert(
         .any(|locality| locality.number("priority") > Some(0));
     for origin in &mut out.origins[first..] {
         origin.server.has_several_addresses = checks_each_address;
-        origin.server.avoidance_obstacle =
-            has_priorities.then_some("requests would spill to another priority");
+        origin.server.lacks_module = !uses_module;
+        if is_aggregated {
+            origin.server.avoidance_obstacle =
+                Some("requests would spill to another cluster of an aggregate");
+        } else if has_priorities {
+            origin.server.avoidance_obstacle = Some("requests would spill to another priority");
+        }
     }
+    let spills = is_aggregated || has_priorities;
+    out.layout
+        .clusters
+        .push(super::layout::describe(name, cluster, uses_module, spills));
     Ok(())
 }
 

@@ -7,6 +7,7 @@ mod check;
 mod cluster;
 mod field;
 mod http;
+mod layout;
 mod resources;
 #[cfg(test)]
 mod tests;
@@ -42,10 +43,6 @@ pub(super) fn read(text: &str, checks: Checks) -> Result<Converted, ConvertError
              /config_dump?include_eds from Envoy's admin interface",
         ));
     }
-    for cluster in &resources.clusters {
-        cluster::convert(*cluster, &resources, &budget, checks, &mut out)?;
-        budget.check(cluster.line)?;
-    }
     let aggregates = resources
         .clusters
         .iter()
@@ -54,11 +51,19 @@ pub(super) fn read(text: &str, checks: Checks) -> Result<Converted, ConvertError
         .flat_map(|aggregate| aggregate.list("clusters"))
         .filter_map(Field::as_text)
         .collect();
-    for origin in &mut out.origins {
-        if members.contains(origin.server.pool.as_str()) {
-            origin.server.avoidance_obstacle =
-                Some("requests would spill to another cluster of an aggregate");
-        }
+    for cluster in &resources.clusters {
+        let is_aggregated = cluster
+            .text("name")
+            .is_some_and(|name| members.contains(name));
+        cluster::convert(
+            *cluster,
+            &resources,
+            &budget,
+            checks,
+            is_aggregated,
+            &mut out,
+        )?;
+        budget.check(cluster.line)?;
     }
     Ok(out)
 }

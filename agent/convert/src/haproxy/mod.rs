@@ -81,6 +81,7 @@ pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> 
     }
     converter.out.origins.sort_by_key(|origin| origin.line);
     converter.report_guesses();
+    converter.out.layout.admin_sockets = config.global.admin_sockets.clone();
     Ok(converter.out)
 }
 
@@ -118,6 +119,7 @@ impl Converter<'_> {
         let mut values = self.config.environment.values.clone();
         values.retain(|name, _| lines.contains_key(name) || (self.env)(name).is_some());
         self.out.expected_variables = values;
+        self.out.assumption_count = lines.len();
         self.out.remarks.extend(lines.into_iter().map(|(name, line)| Remark::new(
             line,
             format!("this server's check assumes that the environment variable {name} is not set"),
@@ -312,7 +314,7 @@ fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServ
         is_backup: settings.is_backup,
         has_several_addresses: server.slots.is_some(),
         avoidance_obstacle: config.counted.find_obstacle(&proxy.name, proxy.balancing),
-        lacks_socket: !config.global.has_admin_socket,
+        lacks_socket: config.global.admin_sockets.is_empty(),
         ..ProxyServer::new(&proxy.name, "", host, port)
     }
 }

@@ -9,6 +9,7 @@ use super::lexer::{self, Line};
 use super::proxy::{Proxy, ProxyBuilder};
 use super::server::{Server, Tls, read_verify};
 use super::variables::{Env, Environment};
+use crate::layout::AdminSocket;
 use crate::remark::{ConvertError, Remark};
 
 /// The parts of a configuration that affect health checks.
@@ -37,8 +38,8 @@ pub(super) struct Global {
     pub(super) crt_base: Option<Rc<str>>,
     /// The directory from which relative paths are resolved, from `default-path`.
     pub(super) directory: Option<Rc<str>>,
-    /// Whether there is a runtime socket that `watchfire sync haproxy` can use.
-    pub(super) has_admin_socket: bool,
+    /// The runtime sockets that `watchfire sync haproxy` can use.
+    pub(super) admin_sockets: Vec<AdminSocket>,
 }
 
 enum Section {
@@ -220,7 +221,7 @@ impl Reader {
 impl Config {
     fn read_global(&mut self, line: &Line) {
         let directive = line.word(0);
-        self.global.has_admin_socket |= is_admin_socket(line);
+        self.global.admin_sockets.extend(read_admin_socket(line));
         let is_tls = ["ssl-server-verify", "ca-base", "crt-base", "default-path"]
             .contains(&directive)
             || directive.starts_with("ssl-default-server-");
@@ -253,14 +254,25 @@ impl Config {
     }
 }
 
-/// Returns whether `line` creates a Unix socket with `level admin`.
-fn is_admin_socket(line: &Line) -> bool {
-    let has_pair = |at: usize, pair: [&str; 2]| [line.word(at), line.word(at + 1)] == pair;
+/// Returns the Unix socket with `level admin` that `line` creates, if there is one.
+fn read_admin_socket(line: &Line) -> Option<AdminSocket> {
+    if [line.word(0), line.word(1)] != ["stats", "socket"] || line.is_skipped {
+        return None;
+    }
+    let setting = |keyword: &str| {
+        let at = (3..line.words.len()).rfind(|&at| line.word(at) == keyword)?;
+        Some(line.word(at + 1))
+    };
     let address = line.word(2);
-    has_pair(0, ["stats", "socket"])
-        && !line.is_skipped
-        && (address.starts_with("unix@") || !address.contains([':', '@']))
-        && (3..line.words.len()).any(|at| has_pair(at, ["level", "admin"]))
+    let is_unix = address.starts_with("unix@") || !address.contains([':', '@']);
+    if !is_unix || setting("level") != Some("admin") {
+        return None;
+    }
+    Some(AdminSocket {
+        path: address.trim_start_matches("unix@").to_owned(),
+        mode: setting("mode").and_then(|mode| u32::from_str_radix(mode, 8).ok()),
+        group: setting("group").or(setting("gid")).map(str::to_owned),
+    })
 }
 
 impl Global {

@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use glob::{MatchOptions, Pattern};
 
+use super::layout::Context;
 use super::report::Report;
 use super::syntax::{Directive, Lexer, Statement, syntax_error};
 use crate::options::Dependency;
@@ -69,6 +70,8 @@ pub(super) struct Files {
     dumped: BTreeMap<String, usize>,
     from_disk: HashMap<PathBuf, usize>,
     pub(super) dependencies: Vec<Dependency>,
+    /// The pattern of each `include` directive, with the context that it is in.
+    pub(super) includes: Vec<(Context, PathBuf)>,
     /// The directory that relative paths start from.
     pub(super) prefix: PathBuf,
     next_line: usize,
@@ -119,6 +122,7 @@ impl Files {
             dumped,
             from_disk: HashMap::new(),
             dependencies: Vec::new(),
+            includes: Vec::new(),
             next_line: text.lines().count() + 2,
             include_paths: 0,
             loaded_bytes: 0,
@@ -138,6 +142,18 @@ impl Files {
         let position = format!("{}:{}", file.path.display(), line - file.first_line + 1);
         let position = position.replace(char::is_control, "?");
         (file.included_at.unwrap_or(line), Some(position))
+    }
+
+    /// Maps `line`, in the numbering that all files share, to its file and its line in that file.
+    pub(super) fn find_file(&self, line: usize) -> (&Path, usize) {
+        let index = self.files.partition_point(|file| file.first_line <= line);
+        let file = &self.files[index.saturating_sub(1)];
+        (&file.path, line + 1 - file.first_line)
+    }
+
+    /// Returns whether the input is the output of `nginx -T`.
+    pub(super) fn is_dump(&self) -> bool {
+        !self.dumped.is_empty()
     }
 
     /// Parses the main file. An `include` remains in the tree only if it could not be followed.
@@ -200,7 +216,7 @@ impl Files {
                         self.inspect_lua_file(&directive, report);
                     }
                     // A state file of NGINX Plus contains `server` directives.
-                    if directive.name == "state" && nesting.is_upstream {
+                    if directive.name == "state" && nesting.context == Context::Upstream {
                         self.include(&directive, nesting, into, report)?;
                     }
                     directive
@@ -213,7 +229,7 @@ impl Files {
                 (Statement::Open(mut directive), _) => {
                     let mut inner = nesting.enter(directive.line)?;
                     inner.is_data |= DATA_BLOCKS.contains(&directive.name.as_str());
-                    inner.is_upstream = directive.name == "upstream";
+                    inner.context = nesting.context.enter(&directive.name);
                     let mut block = Vec::new();
                     self.parse_block(lexer, Some(directive.line), inner, &mut block, report)?;
                     directive.block = Some(block);
@@ -258,6 +274,13 @@ impl Files {
         let (name, line) = (directive.arg(0), directive.line);
         if nesting.is_data && self.dumped.is_empty() {
             return Ok(true);
+        }
+        if matches!(
+            nesting.context,
+            Context::Main | Context::Http | Context::Stream
+        ) {
+            self.includes
+                .push((nesting.context, self.prefix.join(name)));
         }
         let found = match self.dumped.is_empty() {
             true => self.find_on_disk(name, line),
@@ -419,7 +442,7 @@ struct Nesting {
     depth: usize,
     /// Whether the position is inside one of [`DATA_BLOCKS`].
     is_data: bool,
-    is_upstream: bool,
+    context: Context,
 }
 
 impl Nesting {

@@ -6,6 +6,7 @@
 
 mod check;
 mod files;
+mod layout;
 mod matches;
 mod plus;
 mod report;
@@ -40,8 +41,11 @@ const LOOPBACK_COMMENT: &str = "\
 pub(super) fn read(text: &str, path: &Path) -> Result<Converted, ConvertError> {
     let mut files = Files::new(text, path)?;
     let mut report = Report::default();
-    let result = (files.parse(&mut report))
-        .and_then(|directives| convert(&directives, &files.prefix, &mut report));
+    let result = files.parse(&mut report).and_then(|directives| {
+        let mut converted = convert(&directives, &files.prefix, &mut report)?;
+        converted.layout.nginx = layout::describe(&directives, &files);
+        Ok(converted)
+    });
     let locate = |line, what: String| match files.locate(line) {
         (line, Some(position)) => (line, format!("{position}: {what}")),
         (line, None) => (line, what),
@@ -86,7 +90,8 @@ fn convert(
             for server in &upstream.skipped {
                 converted.skip(server, "the agents cannot probe the server's address");
             }
-            if upstream.enables_module.is_none() && !is_enabled {
+            let lacks_module = upstream.enables_module.is_none() && !is_enabled;
+            if lacks_module {
                 converted.pools_without_module.push(upstream.name.into());
             }
             converted.uses_module |= upstream.enables_module.unwrap_or(is_enabled);
@@ -100,6 +105,7 @@ fn convert(
                 has_loopback |= server.is_loopback();
                 let mut origin = upstream.origin(server, report);
                 origin.server.is_unchecked = is_unchecked;
+                origin.server.lacks_module = lacks_module;
                 if upstream.enables_module == Some(false) {
                     converted.skip(origin.name, "the upstream has `watchfire off;`");
                     continue;
@@ -110,7 +116,9 @@ fn convert(
                 let is_duplicate = converted.origins.get(index).is_some_and(|it| {
                     (&it.keys, &it.checks, &it.off) == (&origin.keys, &origin.checks, &origin.off)
                 });
-                if !is_duplicate {
+                if is_duplicate {
+                    converted.origins[index].server.lacks_module |= lacks_module;
+                } else {
                     converted.add(origin)?;
                 }
             }

@@ -19,6 +19,8 @@ pub(super) struct Word {
 pub(super) struct Directive {
     pub(super) name: String,
     pub(super) line: usize,
+    /// The line of the `;` or `{` that ends the directive.
+    pub(super) end_line: usize,
     pub(super) args: Vec<Word>,
     pub(super) block: Option<Vec<Directive>>,
 }
@@ -81,6 +83,9 @@ impl<'a> Lexer<'a> {
                 Some(b'#') => self.skip_line(),
                 None | Some(b';' | b'{' | b'}') => {
                     self.advance(1);
+                    if let Some(directive) = &mut directive {
+                        directive.end_line = self.line;
+                    }
                     return match (directive, next) {
                         (Some(directive), Some(b';')) => Ok(Statement::Simple(directive)),
                         (Some(directive), Some(b'{')) => Ok(Statement::Open(directive)),
@@ -104,6 +109,7 @@ impl<'a> Lexer<'a> {
                             directive = Some(Directive {
                                 name: word.text,
                                 line: word.line,
+                                end_line: word.line,
                                 args: Vec::new(),
                                 block: None,
                             });

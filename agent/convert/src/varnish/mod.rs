@@ -3,6 +3,7 @@
 
 mod backend;
 mod include;
+mod module;
 mod pools;
 mod probe;
 mod signature;
@@ -112,6 +113,7 @@ pub(super) fn read(
             );
         }
     }
+    module::find_uses(&tokens, &mut out);
     pools::find_avoidance_obstacles(&tokens, &mut out);
     Ok(out)
 }

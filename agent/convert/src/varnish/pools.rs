@@ -5,8 +5,7 @@ use std::collections::{HashMap, HashSet};
 use super::tokens::{Text, Token};
 use crate::converted::Converted;
 
-/// Records in `out` whether the statements in `tokens` use the VMOD, and each origin's obstacle to
-/// early avoidance.
+/// Records in `out` each origin's obstacle to early avoidance.
 pub(super) fn find_avoidance_obstacles(tokens: &[Token], out: &mut Converted) {
     let mut pools = HashMap::<&str, HashSet<&str>>::new();
     let mut unsuitable = HashMap::new();
@@ -16,9 +15,6 @@ pub(super) fn find_avoidance_obstacles(tokens: &[Token], out: &mut Converted) {
             Text::Word(word) if word != "backend" => Some(word.as_str()),
             _ => None,
         }));
-        out.uses_module |= words
-            .iter()
-            .any(|word| ["watchfire.attach", "watchfire.pool"].contains(word));
         if let ["new", name, class, ..] = words[..] {
             match class.split_once('.') {
                 Some(("watchfire", "pool")) => _ = pools.entry(name).or_default(),

@@ -52,7 +52,8 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
             findings.push(Finding::ok("agent", pop::summarize_agent(status)));
             findings.extend(pop::diagnose_agent(status));
             findings.extend(proxies::diagnose_modules(status));
-            findings.extend(proxies::diagnose_integrations(&status.integrations));
+            findings.extend(proxies::diagnose_integrations(status));
+            findings.extend(proxies::diagnose_coverage(status));
             if options.pop {
                 findings.extend(pop::diagnose_pop(status));
             }

@@ -5,7 +5,7 @@ use watchfire_api::{IntegrationStatus, Status};
 use super::finding::Finding;
 use crate::cli::text::{MANUAL_DIR, count_with_noun, runbook_reference};
 use crate::cli::transcript::escape_for_terminal;
-use crate::overview::{absent_proxies, describe_dispute};
+use crate::overview::{LISTED, absent_proxies, coverage, describe_dispute};
 
 /// The maximum number of disputes that are listed for one integration.
 const DISPUTES_LISTED: usize = 10;
@@ -27,7 +27,31 @@ pub(super) fn diagnose_modules(status: &Status) -> impl Iterator<Item = Finding>
         })
 }
 
-pub(super) fn diagnose_integrations(integrations: &[IntegrationStatus]) -> Vec<Finding> {
+/// Returns the servers of each followed proxy that are steered, and the causes for the others.
+pub(super) fn diagnose_coverage(status: &Status) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for proxy in &status.local.followed {
+        let Some(covered) = &proxy.coverage else {
+            continue;
+        };
+        let count = escape_for_terminal(coverage::describe_count(proxy, covered).as_bytes());
+        if covered.uncovered.is_empty() {
+            findings.push(Finding::ok("proxy", count));
+            continue;
+        }
+        let causes = coverage::describe_causes(covered, LISTED).into_iter();
+        let causes = causes.map(|cause| escape_for_terminal(cause.as_bytes()));
+        findings.push(Finding::advice(
+            "proxy",
+            format!("{count}: {}", Vec::from_iter(causes).join("; ")),
+            "the proxy treats those servers as it does alone; `watchfire status --all` lists them",
+        ));
+    }
+    findings
+}
+
+pub(super) fn diagnose_integrations(status: &Status) -> Vec<Finding> {
+    let integrations = &status.integrations;
     if integrations.is_empty() {
         return vec![Finding::advice(
             "proxy",
@@ -38,7 +62,7 @@ pub(super) fn diagnose_integrations(integrations: &[IntegrationStatus]) -> Vec<F
     }
     let mut findings = Vec::new();
     for integration in integrations {
-        findings.push(diagnose_integration(integration));
+        findings.push(diagnose_integration(status, integration));
         let disputes = integration
             .disputes
             .iter()
@@ -70,12 +94,15 @@ pub(super) fn diagnose_integrations(integrations: &[IntegrationStatus]) -> Vec<F
     findings
 }
 
-fn diagnose_integration(integration: &IntegrationStatus) -> Finding {
+fn diagnose_integration(status: &Status, integration: &IntegrationStatus) -> Finding {
     let name = escape_for_terminal(integration.name.as_bytes());
     if let Some(problem) = &integration.problem {
         let problem = escape_for_terminal(problem.as_bytes());
-        let found = format!("{name} does not read the table: {problem}");
+        let found = format!("{name} fails: {problem}");
         return Finding::problem("proxy", found, "check the integration's log for the remedy");
+    }
+    if coverage::accounts_for(status, integration) {
+        return Finding::ok("proxy", format!("{name} reads the table"));
     }
     let (matched, servers) = (integration.matched, integration.servers);
     let total = count_with_noun(servers, "server");

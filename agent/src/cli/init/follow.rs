@@ -7,16 +7,14 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_config::generated::GeneratedFile;
+use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
 use watchfire_convert::{Checks, Converted};
 
 use super::{Import, Options, PACKAGED_DIR};
-use crate::credentials::service_user;
+use crate::credentials::service_user::{self, HIDDEN_DIRS};
 use crate::sources::follow::conversion::{Conversion, convert, proxy_of};
 use crate::sources::follow::{self, origins};
-
-/// The directories that the packaged unit hides from the agent.
-const HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
 /// A configuration that the agent can follow.
 pub(super) struct Plan {
@@ -85,15 +83,16 @@ impl Plan {
         })
     }
 
-    /// Returns the origins file that an agent with `config` will generate, or `None` if it does not
-    /// follow these files.
-    pub(super) fn preview(&self, config: &Path) -> Option<String> {
+    /// Returns the origins file that an agent with `config` will generate, and its settings for the
+    /// pools. Returns `None` if it does not follow these files.
+    pub(super) fn preview(&self, config: &Path) -> Option<(String, Vec<PoolTemplate>)> {
         let agent = AgentConfig::load(config).ok()?;
         let followed = agent
             .followed
             .iter()
             .find(|it| it.proxy.files == self.proxy.files)?;
-        follow::preview(&self.converted, followed, &agent.defaults).ok()
+        let origins = follow::preview(&self.converted, followed, &agent.defaults).ok()?;
+        Some((origins, followed.pools.clone()))
     }
 }
 

@@ -4,6 +4,7 @@ mod coverage;
 mod files;
 mod follow;
 mod proxy;
+mod steps;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -15,9 +16,10 @@ use watchfire_convert::{Converted, Input, OwnCheck, Program, Remark};
 
 use self::coverage::Coverage;
 use self::files::{Entry, Outcome};
+use self::steps::Step;
 use super::convert::print_remarks;
 use super::output::{Failure, Format, print_json};
-use super::text::{MANUAL_DIR, count_with_noun};
+use super::text::count_with_noun;
 use crate::credentials::service_user::PACKAGED_DIR;
 use crate::sources::follow::snapshot;
 
@@ -83,6 +85,8 @@ struct Report<'a> {
     own_checks: &'a [OwnCheck],
     /// The proxy's servers to which verdicts apply and do not apply.
     coverage: Option<Coverage>,
+    /// The remaining steps for this server, in order.
+    steps: Vec<Step>,
 }
 
 /// The proxy configuration given with `--from`, and the origins that were converted from it.
@@ -118,26 +122,11 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
         None
     });
     let text = render_agent_toml(options) + plan.as_ref().map_or("", |it| &it.section);
-    let agent = files::create_validated_file(&config, &text, |draft| {
-        let errors = AgentConfig::load(draft).err().map(|errors| errors.0);
-        errors.into_iter().flatten().next().map_or(Ok(()), |error| {
-            Err(format!(
-                "invalid option: {}\n  help: {}",
-                error.what, error.hint
-            ))
-        })
-    })?;
-    if agent.outcome == Outcome::Kept && has_settings(options) {
-        report.warnings.push(format!(
-            "{} already exists, so --join, --interface, --pop, --fast and --avoid were not applied\n  \
-             help: set gossip.join, gossip.interface, node.pop and [defaults] in that file",
-            config.display()
-        ));
-    }
+    let agent = write_agent_toml(options, &config, &text, &mut report.warnings)?;
     let key = files::create_gossip_key_file(&options.dir.join("pop.key"))?;
     let is_key_new = key.outcome == Outcome::Created;
     report.files = vec![agent, key, files::create_dir(&origins_dir)?];
-    let followed = plan.as_ref().and_then(|it| it.preview(&config));
+    let (followed, pools) = plan.as_ref().and_then(|it| it.preview(&config)).unzip();
     report.follows = followed.is_some();
     report.origins = followed
         .as_ref()
@@ -172,21 +161,59 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     }
     let warnings = &mut report.warnings;
     let loaded = coverage::check_written_config(&config, followed.as_deref(), warnings);
-    let reached = |it: &Import| Coverage::new(it.program, &it.converted, loaded.as_ref(), warnings);
-    report.coverage = import.as_ref().map(reached);
+    let pools = pools.unwrap_or_default();
+    report.coverage = import.as_ref().map(|import| {
+        Coverage::new(
+            import.program,
+            &import.converted,
+            loaded.as_ref(),
+            &pools,
+            warnings,
+        )
+    });
+    report.steps = steps::plan(options, import.as_ref(), is_key_new);
 
     if options.format.json {
         print_json(&report)?;
     } else {
         print_report(options, &report, import.as_ref());
-        print_next_steps(options, &report, import.as_ref(), is_key_new);
+        steps::print(&report.steps);
         report.coverage.iter().for_each(Coverage::print);
     }
-    if report.remarks.is_empty() && report.warnings.is_empty() {
+    let needs_review = import
+        .as_ref()
+        .is_some_and(|import| import.converted.needs_review());
+    if !needs_review && report.warnings.is_empty() {
         Ok(())
     } else {
         Err(Failure::Negative)
     }
+}
+
+/// Creates the file `config` with `text`. Appends a warning if an existing file overrules `options`.
+fn write_agent_toml(
+    options: &Options,
+    config: &Path,
+    text: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Entry, Failure> {
+    let agent = files::create_validated_file(config, text, |draft| {
+        let errors = AgentConfig::load(draft).err().map(|errors| errors.0);
+        errors.into_iter().flatten().next().map_or(Ok(()), |error| {
+            Err(format!(
+                "invalid option: {}\n  help: {}",
+                error.what, error.hint
+            ))
+        })
+    })?;
+    if agent.outcome == Outcome::Kept && has_settings(options) {
+        warnings.push(format!(
+            "{} already exists, so --join, --interface, --pop, --fast and --avoid were not applied\n  \
+             help: set gossip.join, gossip.interface, node.pop and [defaults] in that file",
+            config.display()
+        ));
+    }
+    Ok(agent)
 }
 
 /// Returns whether any option affects `agent.toml`, apart from `--follow`.
@@ -262,11 +289,7 @@ fn write_converted_origins<'a>(
     let (program, converted) = (import.program, &import.converted);
     report.remarks = &converted.remarks;
     report.own_checks = &converted.own_checks;
-    report.proxy_lines = Some(proxy::proxy_config_snippet(
-        program,
-        converted,
-        !import.is_snapshot,
-    ));
+    report.proxy_lines = Some(steps::proxy_lines(import));
     // An empty file would prevent a second run from writing the origins.
     let active = converted.origins.iter().filter(|it| it.off.is_none());
     if converted.origins.is_empty() || !import.is_snapshot {
@@ -312,44 +335,5 @@ fn print_report(options: &Options, report: &Report<'_>, import: Option<&Import>)
     }
     for warning in &report.warnings {
         errln!("warning: {warning}");
-    }
-}
-
-fn print_next_steps(
-    options: &Options,
-    report: &Report<'_>,
-    import: Option<&Import>,
-    is_key_new: bool,
-) {
-    let dir = options.dir.display();
-    let mut steps = Vec::new();
-    if import.is_none_or(|it| it.converted.origins.is_empty()) {
-        steps.push(format!(
-            "Define origins in a .toml file in {dir}/origins.d (see {MANUAL_DIR}/origins/origins.md)."
-        ));
-    }
-    steps.push(if options.dir == Path::new(PACKAGED_DIR) {
-        "Start the agent with `systemctl enable --now watchfire`.".to_owned()
-    } else {
-        format!("Start the agent with `watchfire run --config {dir}/agent.toml`.")
-    });
-    if let Some((import, lines)) = import.zip(report.proxy_lines.as_ref()) {
-        let (before, after) = proxy::setup_instructions(import.program);
-        let lines: String = lines.lines().flat_map(|it| ["       ", it, "\n"]).collect();
-        steps.push(format!("{before}\n\n{lines}\n   {after}"));
-    }
-    if is_key_new {
-        let join = match options.join.as_slice() {
-            [] => "set gossip.join, and copy",
-            _ => "copy",
-        };
-        steps.push(format!(
-            "To add more servers, {join} {dir} to them. Do not run `watchfire init`\n   \
-             there first, because all agents of a POP need the same key."
-        ));
-    }
-    outln!("\nNext steps:");
-    for (number, step) in (1..).zip(steps) {
-        outln!("{number}. {step}");
     }
 }

@@ -15,6 +15,7 @@ use crate::cli::client::runtime_dir::{CONFIG_FILE, RuntimeDir, SOCKET_FILE, TABL
 use crate::cli::output::{Failure, Format, print_json};
 use crate::cli::table::{entry_to_json, format_entry_cells};
 use crate::cli::text::count_with_noun;
+use crate::cli::text::shell_quote;
 use crate::daemon::{self, RunOptions};
 
 /// The interval at which the temporary agent's table is polled for verdict changes.
@@ -141,15 +142,5 @@ fn print_verdict_changes(
         if !sleep_while_running(stopped) {
             return Ok(());
         }
-    }
-}
-
-/// Quotes `word` for a POSIX shell, if necessary.
-fn shell_quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/@%+".contains(c);
-    if word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }

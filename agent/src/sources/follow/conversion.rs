@@ -19,6 +19,9 @@ const OMITTED_FILES: usize = 32;
 /// that the proxy has loaded, as JSON.
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Conversion {
+    /// The release that made this conversion, or an empty string for 0.4.0 and earlier.
+    #[serde(default)]
+    release: String,
     pub(crate) servers: Vec<Server>,
     /// Every pool of the configuration, including those that have no origin.
     pub(super) pools: BTreeSet<String>,
@@ -123,6 +126,7 @@ impl Conversion {
                 .map(|(name, value)| (name.clone(), format_assumption(name, value.as_deref())))
                 .collect(),
             is_bootstrap: converted.is_bootstrap,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
             ..Self::default()
         };
         // A file belongs to a tenant if another user owns it, or if a tenant's file includes it.
@@ -169,6 +173,25 @@ impl Conversion {
         conversion.pools.extend(pools.map(str::to_owned));
         Ok(conversion)
     }
+}
+
+/// Returns whether `saved` and `current` are the conversions of two releases, and have the same
+/// servers and checks. Releases differ in the other fields, so these cannot reveal an edit.
+pub(super) fn differ_only_by_release(saved: &[u8], current: &[u8]) -> bool {
+    fn definition(server: &Server) -> impl PartialEq {
+        (
+            &server.name,
+            &server.pool,
+            server.keys.to_table(),
+            server.has_check,
+        )
+    }
+    let parse = serde_json::from_slice::<Conversion>;
+    let (Ok(saved), Ok(current)) = (parse(saved), parse(current)) else {
+        return false;
+    };
+    let definitions = saved.servers.iter().map(definition);
+    saved.release != current.release && definitions.eq(current.servers.iter().map(definition))
 }
 
 impl Server {

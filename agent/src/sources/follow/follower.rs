@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use watchfire_api::{FollowedProxy, SourceStatus};
 use watchfire_config::followed::{Followed, Proxy};
-use watchfire_config::{AgentConfig, ConfigError, ConfigErrors};
+use watchfire_config::{AgentConfig, Compressed, ConfigError, ConfigErrors};
 
-use super::conversion::Conversion;
+use super::conversion::{Conversion, differ_only_by_release};
+use super::load_marker_path;
 use super::loaded::{Doubt, Evidence, Loaded, Reporting};
 use super::memo::Memo;
 use super::origins::{Rendered, parse_origins, render_within_quotas};
-use super::version::Versions;
+use super::version::{Version, Versions};
 use crate::clock::wall_ms;
 use crate::limits::NOTICES_PER_SOURCE;
 use crate::sources::briefing::ConvertedFile;
@@ -41,6 +42,8 @@ pub(super) struct Follower {
     /// Whether a server's conversion has failed, possibly for a missing certificate.
     has_defects: bool,
     notices: Notices,
+    /// The [`Inventory`](super::coverage::Inventory) of the loaded version, as JSON.
+    pub(super) inventory: Option<Arc<Compressed>>,
     pub(super) converted: Arc<ConvertedFile>,
     /// The reason why the loaded version is not active.
     error: Option<ConfigError>,
@@ -51,11 +54,11 @@ pub(super) struct Follower {
 
 impl Follower {
     pub(super) fn new(origins_file: &Path) -> Self {
-        let saved = std::fs::read(origins_file.with_extension("load")).unwrap_or_default();
+        let loaded_file = origins_file.with_extension("json");
         Self {
             origins_file: origins_file.to_owned(),
-            loaded_file: origins_file.with_extension("json"),
-            loaded: serde_json::from_slice(&saved).unwrap_or_default(),
+            loaded: Loaded::read(&origins_file.with_extension("load"), &loaded_file),
+            loaded_file,
             ..Self::default()
         }
     }
@@ -90,7 +93,7 @@ impl Follower {
                 self.loaded.begin(wall_ms(), wall_ms(), false);
                 is_new_load = true;
             }
-            let (json, is_new) = self.save_loaded_version(followed, is_new_load);
+            let (json, is_new) = self.save_loaded_version(followed, mode, is_new_load);
             if (is_new || is_forced || !self.loaded.has_doubts_of(&before)) && !json.is_empty() {
                 match self.write_origins(&json, followed, agent) {
                     Ok(has_changed) => has_written = has_changed,
@@ -100,6 +103,19 @@ impl Follower {
             let record = serde_json::to_vec(&self.loaded).expect("all map keys are strings");
             // Without this record, the next start only doubts a load that it cannot date.
             let _ = write_if_changed(&self.origins_file.with_extension("load"), &record);
+            // All sections for one kind of proxy share a marker, so it cannot date one of several.
+            let kind = followed.proxy.kind;
+            if agent
+                .followed
+                .iter()
+                .filter(|other| other.proxy.kind == kind)
+                .count()
+                == 1
+            {
+                let _ = self
+                    .loaded
+                    .update_marker(&load_marker_path(&agent.table.path, kind));
+            }
             self.update_held();
         }
         if self.error.is_none() {
@@ -173,7 +189,12 @@ impl Follower {
 
     /// Saves the conversion of the loaded version, if that is known and valid. Returns the saved
     /// conversion, and whether it has changed.
-    fn save_loaded_version(&mut self, followed: &Followed, is_new_load: bool) -> (Vec<u8>, bool) {
+    fn save_loaded_version(
+        &mut self,
+        followed: &Followed,
+        mode: ReadMode,
+        is_new_load: bool,
+    ) -> (Vec<u8>, bool) {
         let mut json = std::fs::read(&self.loaded_file).unwrap_or_default();
         let mut is_new = false;
         let selected = self.loaded.select(
@@ -183,8 +204,16 @@ impl Follower {
         );
         // The error of a version that is no longer known lasts until the next load.
         self.error.take_if(|_| is_new_load);
+        let replaces_saved = |current: &&Version| {
+            json.is_empty()
+                || mode == ReadMode::Start
+                    && current
+                        .json
+                        .as_ref()
+                        .is_ok_and(|current| differ_only_by_release(&json, &current.decompress()))
+        };
         if let Some(version) =
-            selected.or(self.versions.current.as_ref().filter(|_| json.is_empty()))
+            selected.or_else(|| self.versions.current.as_ref().filter(replaces_saved))
         {
             self.error = match &version.json {
                 Ok(loaded) if !loaded.equals(&json) => {
@@ -206,6 +235,9 @@ impl Follower {
         let current = self.versions.current.as_ref().map(|it| &it.json);
         let is_staged =
             self.error.is_none() && !matches!(current, Some(Ok(it)) if it.equals(&json));
+        if !is_staged || self.inventory.is_none() {
+            self.inventory.clone_from(&self.versions.stamps.inventory);
+        }
         if !is_staged {
             self.staged_ms = None;
         } else if self.staged_ms.is_none() {

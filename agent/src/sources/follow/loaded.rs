@@ -1,7 +1,9 @@
 //! Tracks the proxy's last load, and how well the agent knows its content.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::fs::File;
+use std::path::Path;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +19,13 @@ pub(super) struct Evidence {
     pub(super) reported: Option<Load>,
     /// The time of the last `watchfire reload --loaded-by`, or 0.
     pub(super) marked_ms: u64,
+}
+
+/// Returns the modification time of `path` in Unix milliseconds, or 0 if it is unknown.
+pub(super) fn modified_ms(path: &Path) -> u64 {
+    let modified = path.metadata().and_then(|file| file.modified()).ok();
+    let age = modified.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    age.map_or(0, |age| age.as_millis() as u64)
 }
 
 /// The part of the saved conversion that may differ from the loaded configuration.
@@ -64,6 +73,31 @@ impl Reporting {
 }
 
 impl Loaded {
+    /// Reads the record at `path`, which belongs to the saved conversion at `conversion`.
+    pub(super) fn read(path: &Path, conversion: &Path) -> Self {
+        let saved = std::fs::read(path).unwrap_or_default();
+        serde_json::from_slice(&saved).unwrap_or_else(|_| {
+            // Release 0.3.0 keeps no record, but it writes the conversion when the proxy loads it.
+            let written_ms = modified_ms(conversion);
+            Self {
+                began_ms: written_ms,
+                ended_ms: written_ms,
+                ..Self::default()
+            }
+        })
+    }
+
+    /// Sets the time of the `marker` to that of this load, unless it is later. After a rollback, the
+    /// marker is the only evidence of the load that release 0.3.0 understands.
+    pub(super) fn update_marker(&self, marker: &Path) -> std::io::Result<()> {
+        if self.doubt != Doubt::None || modified_ms(marker) >= self.began_ms {
+            return Ok(());
+        }
+        // Root may own the file, but the agent owns its directory.
+        let _ = std::fs::remove_file(marker);
+        File::create_new(marker)?.set_modified(UNIX_EPOCH + Duration::from_millis(self.began_ms))
+    }
+
     /// Adopts the last load in `evidence`, and returns whether it is new. A marker only proves that a
     /// reload was requested, so it does not count while the proxy `is_reporting`.
     pub(super) fn update(&mut self, evidence: &Evidence, is_reporting: bool) -> bool {

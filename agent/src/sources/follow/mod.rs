@@ -6,6 +6,7 @@
 //! a staged edit.
 
 pub(crate) mod conversion;
+pub(crate) mod coverage;
 mod follower;
 mod keys;
 mod loaded;
@@ -17,15 +18,17 @@ mod version;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use watchfire_api::{FollowedProxy, IntegrationStatus, SourceStatus, Status};
 use watchfire_config::followed::{Followed, Proxy};
-use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
+use watchfire_config::{AgentConfig, Compressed, ConfigError, OriginDefaults};
 use watchfire_convert::Converted;
+use watchfire_table::{Reader, monotonic_ns};
 
 use self::conversion::Conversion;
+use self::coverage::Inventory;
 use self::follower::Follower;
 use self::loaded::Evidence;
 use super::files::ReadMode;
@@ -53,8 +56,17 @@ pub(super) struct FollowedFiles {
 struct Described {
     source: SourceStatus,
     proxy: FollowedProxy,
-    /// The socket that selects one instance of HAProxy.
-    socket: Option<String>,
+    followed: Arc<Followed>,
+    inventory: Option<Arc<Compressed>>,
+}
+
+impl Described {
+    /// Returns whether `integration` belongs to this proxy.
+    fn has(&self, integration: &IntegrationStatus) -> bool {
+        let socket = self.followed.socket.as_ref();
+        integration.kind.as_ref() == Some(&self.proxy.kind)
+            && socket.is_none_or(|socket| integration.name.ends_with(socket))
+    }
 }
 
 /// Returns the file beside `table` whose modification time is the last time at which `proxy` loaded
@@ -161,13 +173,9 @@ impl FollowedFiles {
                 assumptions: BTreeMap::new(),
             });
         }
-        let marker = load_marker_path(&self.table, followed.proxy.kind).metadata();
-        let marked = marker.and_then(|it| it.modified()).ok();
-        let marked = marked.and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
-        let marked_ms = marked.and_then(|it| u64::try_from(it.as_millis()).ok());
         Evidence {
             reported,
-            marked_ms: marked_ms.unwrap_or(0),
+            marked_ms: loaded::modified_ms(&load_marker_path(&self.table, proxy)),
         }
     }
 }
@@ -219,7 +227,8 @@ impl OriginSource for FollowedFiles {
             let described = Described {
                 source: follower.status(followed),
                 proxy: follower.describe_proxy(followed, agent),
-                socket: followed.socket.clone(),
+                followed: Arc::new(followed.clone()),
+                inventory: follower.inventory.clone(),
             };
             lock(&self.statuses).insert(path, described);
         }
@@ -230,45 +239,79 @@ impl OriginSource for FollowedFiles {
     }
 
     fn add_to_status(&self, active: &ActiveFile, status: &mut Status) {
-        if let Some(Described {
-            mut source,
-            mut proxy,
-            socket,
-        }) = lock(&self.statuses).get(&active.path).cloned()
+        let Some(described) = lock(&self.statuses).get(&active.path).cloned() else {
+            return;
+        };
+        let mut source = described.source.clone();
+        source.origins = active.origins;
+        source.notices.extend(active.notices.lines().cloned());
+        status.origin_sources.push(source);
+
+        let mut proxy = described.proxy.clone();
+        let own = status.integrations.iter().filter(|integration| {
+            // A dry run that cannot reach HAProxy compares nothing.
+            described.has(integration)
+                && (integration.problem.is_none()
+                    || integration.servers > 0
+                    || !integration.dry_run)
+        });
+        if let Some(integration) =
+            own.min_by_key(|integration| (integration.standby, integration.dry_run))
         {
-            source.origins = active.origins;
-            source.notices.extend(active.notices.lines().cloned());
-            status.origin_sources.push(source);
-            let is_its_own = |integration: &&IntegrationStatus| {
-                integration.kind.as_ref() == Some(&proxy.kind)
-                    && socket
-                        .as_ref()
-                        .is_none_or(|socket| integration.name.ends_with(socket))
-            };
-            let own = status.integrations.iter().filter(is_its_own);
-            if let Some(integration) =
-                own.min_by_key(|integration| (integration.standby, integration.dry_run))
-            {
-                proxy.state = if integration.dry_run {
-                    "trial"
-                } else {
-                    "steering"
-                }
-                .into();
+            proxy.state = if integration.dry_run {
+                "trial"
+            } else {
+                "steering"
             }
-            // Such a process has its own alert.
-            let has_process = status.sync_processes.iter().any(|process| {
-                process.state != "stopped"
-                    && socket
-                        .as_ref()
-                        .is_none_or(|socket| *socket == process.socket)
-            });
-            if has_process && proxy.kind == "haproxy" && proxy.state == "absent" {
-                proxy.state = "steering".into();
-            }
-            proxy.uncovered = proxy.uncovered.saturating_sub(active.origins);
-            status.local.followed.push(proxy);
+            .into();
         }
+        // Such a process has its own alert.
+        let socket = described.followed.socket.as_ref();
+        let has_process = status.sync_processes.iter().any(|process| {
+            process.state != "stopped" && socket.is_none_or(|socket| *socket == process.socket)
+        });
+        if has_process && proxy.kind == "haproxy" && proxy.state == "absent" {
+            proxy.state = "steering".into();
+        }
+        proxy.uncovered = proxy.uncovered.saturating_sub(active.origins);
+        status.local.followed.push(proxy);
+    }
+
+    fn add_coverage(&self, active: &ActiveFile, table: &Reader, status: &mut Status) {
+        let Some(described) = lock(&self.statuses).get(&active.path).cloned() else {
+            return;
+        };
+        let json = described.inventory.as_ref().map(|json| json.decompress());
+        let Ok(inventory) = serde_json::from_slice::<Inventory>(&json.unwrap_or_default()) else {
+            return;
+        };
+        let mut proxies = status.local.followed.iter_mut();
+        let Some(proxy) = proxies.find(|proxy| proxy.source == described.proxy.source) else {
+            return;
+        };
+        let has_integration = status
+            .integrations
+            .iter()
+            .any(|integration| described.has(integration));
+        if described.proxy.state == "steering" && !has_integration {
+            // HAProxy uses agent-check, whose names are not in the inventory.
+            return;
+        }
+        // A failure leaves the last table in use.
+        let _ = table.refresh();
+        let now_ns = monotonic_ns();
+        let agent = coverage::Agent {
+            match_server: &|server| table.match_server(server, now_ns),
+            list_entries: &|| table.entries(),
+            will_deny: &|_| false,
+            pools: &described.followed.pools,
+            has_integration: proxy.state != "absent",
+        };
+        proxy.coverage = Some(
+            inventory
+                .evaluate(described.followed.proxy.kind, &agent)
+                .coverage,
+        );
     }
 }
 

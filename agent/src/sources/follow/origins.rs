@@ -17,7 +17,7 @@ use super::conversion::{Conversion, Server};
 use super::memo::{Memo, Outcome};
 use super::pools::PoolIndex;
 use crate::dns::Subscription;
-use crate::sources::briefing::describe_check;
+use crate::sources::briefing::{describe_check, find_effective_defaults};
 use crate::sources::notices::Notices;
 
 /// The keys that refer to secrets, which a tenant's server must not inherit.
@@ -247,7 +247,9 @@ fn validate(
     let is_converted =
         server.has_check && !defines_check && matches!(proxy, Proxy::Haproxy | Proxy::Varnish);
     let check = is_converted.then(|| {
-        let mut check = describe_check(&server.keys, settings);
+        let mut additions = find_effective_defaults(&keys, defaults, file.path());
+        additions.extend(settings.clone());
+        let mut check = describe_check(&server.keys, &additions);
         check.is_followed = true;
         check.is_adjusted |= port.is_some();
         check

@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use toml::Table;
-use watchfire_config::StoredOrigins;
 use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_config::generated::CONVERTED_FROM;
+use watchfire_config::{OriginDefaults, StoredOrigins};
 use watchfire_convert::{Checks, Converted, Program};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::conversion::{Conversion, convert, proxy_of};
 use super::origins::parse_origins;
 use super::version::Stamps;
-use crate::sources::briefing::{ConvertedFile, describe_check};
+use crate::sources::briefing::{ConvertedFile, describe_check, find_effective_defaults};
 
 /// The content of the comment.
 #[derive(Deserialize, Serialize)]
@@ -42,14 +42,19 @@ fn hash_origins(origins: &BTreeMap<String, Table>) -> String {
 
 impl Record {
     /// Returns the checks of `content`, unless it was edited or its proxy keeps no checks of its own.
-    fn find_converted(&self, content: &StoredOrigins) -> Option<Arc<ConvertedFile>> {
+    fn find_converted(
+        &self,
+        content: &StoredOrigins,
+        defaults: &OriginDefaults,
+    ) -> Option<Arc<ConvertedFile>> {
         matches!(self.proxy.kind, Proxy::Haproxy | Proxy::Varnish).then_some(())?;
         let origins = parse_origins(&content.text());
         (hash_origins(&origins) == *self.origins.as_ref().unwrap_or(&self.digest.checks))
             .then_some(())?;
-        let checks = origins
-            .into_iter()
-            .map(|(name, keys)| (name.into(), describe_check(&keys, &Table::new())));
+        let checks = origins.into_iter().map(|(name, keys)| {
+            let additions = find_effective_defaults(&keys, defaults, content.path());
+            (name.into(), describe_check(&keys, &additions))
+        });
         Some(Arc::new(ConvertedFile {
             path: content.path().to_owned(),
             checks: checks.collect(),
@@ -147,12 +152,24 @@ struct Snapshot {
 
 /// The active snapshots.
 #[derive(Default)]
-pub(crate) struct Snapshots(Vec<Snapshot>);
+pub(crate) struct Snapshots {
+    files: Vec<Snapshot>,
+    /// The agent's defaults, on which the descriptions of the checks depend.
+    defaults: OriginDefaults,
+}
 
 impl Snapshots {
     /// Replaces the list with `files`, each of which has its content and the text of its comment.
-    pub(crate) fn set_files(&mut self, files: Vec<(Arc<StoredOrigins>, String)>) {
-        let mut known = std::mem::take(&mut self.0);
+    pub(crate) fn set_files(
+        &mut self,
+        files: Vec<(Arc<StoredOrigins>, String)>,
+        defaults: &OriginDefaults,
+    ) {
+        let mut known = std::mem::take(&mut self.files);
+        if !self.defaults.entries().eq(defaults.entries()) {
+            self.defaults = defaults.clone();
+            known.clear();
+        }
         for (content, comment) in files {
             if let Some(index) = known
                 .iter()
@@ -162,13 +179,13 @@ impl Snapshots {
                 if snapshot.warning.is_some() {
                     snapshot.stamps = Stamps::default();
                 }
-                self.0.push(snapshot);
+                self.files.push(snapshot);
             } else if let Ok(record) = serde_json::from_str::<Record>(&comment)
                 && !record.proxy.files.is_empty()
             {
                 let (stamps, warning) = Default::default();
-                self.0.push(Snapshot {
-                    converted: record.find_converted(&content),
+                self.files.push(Snapshot {
+                    converted: record.find_converted(&content, defaults),
                     content,
                     record,
                     stamps,
@@ -180,7 +197,7 @@ impl Snapshots {
 
     /// Examines each source that has changed, and logs the new warnings.
     pub(crate) fn compare_with_sources(&mut self) {
-        for it in &mut self.0 {
+        for it in &mut self.files {
             let (proxy, path) = (&it.record.proxy, it.content.path().display());
             let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
             let is_newer = || {
@@ -221,12 +238,15 @@ impl Snapshots {
 
     /// Returns the checks of the snapshots that are still as the converter wrote them.
     pub(crate) fn unedited(&self) -> impl Iterator<Item = &Arc<ConvertedFile>> {
-        self.0
+        self.files
             .iter()
             .filter_map(|snapshot| snapshot.converted.as_ref())
     }
 
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.0.iter().filter_map(|it| it.warning.clone()).collect()
+        self.files
+            .iter()
+            .filter_map(|it| it.warning.clone())
+            .collect()
     }
 }

@@ -3,12 +3,14 @@
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use watchfire_config::followed::ProxyFiles;
 use watchfire_config::{Compressed, ConfigError, FileStamp, is_operators_file};
 use watchfire_convert::Checks;
 
 use super::conversion::{Conversion, convert, label};
+use super::coverage::Inventory;
 use crate::clock::wall_ms;
 
 /// The maximum lag of a file's timestamps behind the wall clock, in milliseconds.
@@ -24,6 +26,8 @@ pub(super) struct Stamps {
     pub(super) uses_module: bool,
     /// The number of its servers, with or without an origin.
     pub(super) servers: usize,
+    /// Its [`Inventory`](super::coverage::Inventory), as JSON.
+    pub(super) inventory: Option<Arc<Compressed>>,
 }
 
 impl Stamps {
@@ -58,7 +62,10 @@ impl Stamps {
             let file = it.file.as_ref().unwrap_or(&proxy.files[0]);
             format!("{}:{}: {}", file.display(), it.line, it.what)
         });
-        Ok((Conversion::new(&converted)?, remarks.collect()))
+        let conversion = Conversion::new(&converted)?;
+        let inventory = serde_json::to_vec(&Inventory::new(&converted)).expect("it has no map");
+        self.inventory = Some(Arc::new(Compressed::new(&inventory)));
+        Ok((conversion, remarks.collect()))
     }
 
     fn paths(&self) -> impl Iterator<Item = &Path> {

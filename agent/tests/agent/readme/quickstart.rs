@@ -35,10 +35,8 @@ done
 
 apt-get() { :; }
 systemctl() {
-  if [ "$*" = "restart nginx" ]; then
-    nginx -s stop
-    while [ -e /run/nginx.pid ]; do sleep 0.05; done
-    nginx
+  if [ "$*" = "reload nginx" ]; then
+    nginx -s reload
     return
   fi
   [ "$1 $2" = "enable --now" ] || return 1
@@ -103,18 +101,27 @@ fn start_origins(home: &Path) -> Shell {
     shell
 }
 
-/// Runs the guide's commands for the proxy whose configuration is in `file`.
+/// Runs the guide's commands for the proxy whose configuration is in `file`. After the first two,
+/// they must be the ones that `watchfire init` prints.
 fn follow_guide(shell: &mut Shell, file: &str) {
     let blocks = blocks_in("docs/start/quickstart.md", "sh");
     let trial = blocks
         .iter()
         .position(|block| block.text.contains(file))
         .unwrap();
-    for (block, state) in blocks[trial..].iter().zip(["trial", "steering"]) {
-        let commands = &block.text;
-        assert!(commands.lines().count() <= 5, "{commands}");
-        assert!(!commands.contains("&&"), "{commands}");
-        shell.succeed(commands);
+    let printed = shell.succeed(&Vec::from_iter(blocks[trial].text.lines().take(2)).join("\n"));
+    let printed = Vec::from_iter(
+        printed
+            .lines()
+            .filter_map(|line| line.strip_prefix("       ")),
+    );
+    let steps = [2, 0].into_iter().zip(&blocks[trial..]);
+    let steps = Vec::from_iter(
+        steps.map(|(skipped, block)| Vec::from_iter(block.text.lines().skip(skipped))),
+    );
+    assert_eq!(printed, steps.concat());
+    for (commands, state) in steps.iter().zip(["trial", "steering"]) {
+        shell.succeed(&commands.join("\n"));
         shell.wait_for("watchfire status --json", &format!("\"state\":\"{state}\""));
     }
 }

@@ -116,7 +116,6 @@ pub fn shadow_supervised<E>(
     let mut trial = TrialReporter::new(options);
     let mut process = None;
     loop {
-        trial.counts = None;
         match compare_supervised(options, Some(&mut trial), feed_watchdog) {
             Ok(report) => {
                 if problem.clear() || last.as_ref() != Some(&report) {
@@ -124,7 +123,10 @@ pub fn shadow_supervised<E>(
                 }
                 last = Some(report);
             }
-            Err(error) => problem.report(error),
+            Err(error) => {
+                trial.counts = Err(error.to_string());
+                problem.report(error);
+            }
         }
         let interval = options.reconcile_interval_for(last.as_ref().map_or(0, |it| it.servers));
         let next_comparison = Instant::now() + interval;

@@ -18,8 +18,8 @@ pub(super) struct TrialReporter {
     trial: Trial,
     name: String,
     table: LazyReader,
-    /// The numbers of all servers and of the matched ones, unless the last comparison has failed.
-    pub(super) counts: Option<(usize, usize)>,
+    /// The numbers of all servers and of the matched ones, or the error of the last comparison.
+    pub(super) counts: Result<(usize, usize), String>,
     next_heartbeat_ns: u64,
 }
 
@@ -39,17 +39,22 @@ impl TrialReporter {
             trial,
             name,
             table: LazyReader::new(&options.table),
-            counts: None,
+            counts: Ok((0, 0)),
             next_heartbeat_ns: 0,
         }
     }
 
     pub(super) fn send_heartbeat_if_due(&mut self) {
         let now_ns = monotonic_ns();
-        if let Some((servers, matched)) = self.counts.filter(|_| now_ns >= self.next_heartbeat_ns) {
-            self.next_heartbeat_ns = now_ns + HEARTBEAT_INTERVAL.as_nanos() as u64;
-            self.table
-                .send_heartbeat(&self.name, servers, matched, now_ns);
+        if now_ns < self.next_heartbeat_ns {
+            return;
+        }
+        self.next_heartbeat_ns = now_ns + HEARTBEAT_INTERVAL.as_nanos() as u64;
+        match &self.counts {
+            Ok((servers, matched)) => self
+                .table
+                .send_heartbeat(&self.name, *servers, *matched, now_ns),
+            Err(problem) => self.table.send_problem(&self.name, problem),
         }
     }
 
@@ -63,7 +68,7 @@ impl TrialReporter {
     ) {
         let now_ns = monotonic_ns();
         let mut disagreements = Vec::new();
-        let counts = self.counts.insert((0, 0));
+        let mut counts = (0, 0);
         for server in servers.iter().filter(|server| !server.is_empty_slot()) {
             let found = options
                 .find_origin(table, server, now_ns)
@@ -98,6 +103,7 @@ impl TrialReporter {
                 ]);
             }
         }
+        self.counts = Ok(counts);
         self.trial
             .retain(servers.iter().map(|server| server.id.as_bytes()));
         self.trial.report(&mut self.link);

@@ -1,0 +1,170 @@
+//! The steps for Envoy, whose module replaces the health check of each cluster.
+
+use std::collections::HashMap;
+use std::fmt::Write as _;
+use std::path::Path;
+
+use watchfire_convert::EnvoyCluster;
+
+use super::{
+    Edit, Host, Import, Phase, Step, add_drop_in, grant_access, guard, install, quote_path,
+};
+
+const USER: &str = "envoy";
+const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH=/usr/lib/envoy";
+
+const HEALTH_CHECK: &str = r#"health_checks:
+- timeout: 3600s
+  interval: 0.02s
+  no_traffic_interval: 0.02s
+  healthy_threshold: 1
+  unhealthy_threshold: 1
+  custom_health_check:
+    name: envoy.health_checkers.dynamic_modules
+    typed_config:
+      "@type": type.googleapis.com/envoy.extensions.health_checkers.dynamic_modules.v3.DynamicModuleHealthCheck
+      dynamic_module_config: {name: watchfire}
+      health_checker_name: watchfire
+      health_checker_config:
+        "@type": type.googleapis.com/google.protobuf.Struct
+"#;
+
+pub(super) const LOGGER: &str = r#"upstream_log:
+- name: envoy.access_loggers.dynamic_modules
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.access_loggers.dynamic_modules.v3.DynamicModuleAccessLog
+    dynamic_module_config: {name: watchfire}
+    logger_name: watchfire
+"#;
+
+/// `main` is the file that `watchfire init` has read, unless that was a pipe.
+pub(super) fn plan(import: &Import, main: Option<&Path>, host: &dyn Host) -> Vec<Step> {
+    let edits = Vec::from_iter(
+        list_clusters(import)
+            .filter(|(cluster, _)| !cluster.uses_module)
+            .map(|(cluster, is_announced)| Edit {
+                target: "cluster",
+                name: cluster.name.clone(),
+                lines: cluster_lines(cluster, is_announced),
+            }),
+    );
+    if edits.is_empty() {
+        return Vec::new();
+    }
+    // Only a bootstrap file can be validated. Envoy itself rejects an invalid CDS file.
+    let bootstrap = main
+        .filter(|_| import.converted.is_bootstrap)
+        .map(quote_path);
+    let backup = main.map(|main| quote_path(main) + ".before-watchfire");
+
+    let mut commands = Vec::new();
+    if !host.has_file("/usr/lib/envoy/libwatchfire.so") {
+        commands.push(install(&["envoy-mod-watchfire"]));
+    }
+    commands.extend(grant_access(USER, host));
+    commands.extend(add_drop_in(
+        "envoy",
+        "watchfire-module",
+        &[format!("Environment={SEARCH_PATH}")],
+    ));
+    commands.push("systemctl daemon-reload".to_owned());
+    let mut text = "Prepare the unit `envoy` and its user `envoy` for the module, and keep a copy of the configuration.".to_owned();
+    if let Some((main, backup)) = main.zip(backup.as_ref()) {
+        commands.push(format!("cp {} {backup}", quote_path(main)));
+    }
+    if bootstrap.is_none() {
+        text +=
+            " Then test Envoy's bootstrap file with `envoy --mode validate`, and restart Envoy.";
+    }
+    let mut steps = vec![Step::new(Phase::Steering, text, commands)];
+
+    let text = "Replace these fields in each cluster. Do not keep a second health check beside the module, \
+                because Envoy 1.40 can then crash.";
+    steps.push(Step {
+        edits,
+        ..Step::new(Phase::Steering, text, [])
+    });
+    let text = "To report failed requests, add this to the `typed_config` of each router filter.";
+    let edits = vec![Edit {
+        target: "router",
+        name: String::new(),
+        lines: LOGGER.to_owned(),
+    }];
+    steps.push(Step {
+        edits,
+        ..Step::new(Phase::Steering, text, [])
+    });
+
+    if let Some((file, backup)) = bootstrap.zip(backup) {
+        let test = format!("{SEARCH_PATH} envoy --mode validate -c {file}");
+        let undo = format!("cp {file} {file}.rejected; cp {backup} {file}");
+        let text = "Restart Envoy, which closes its connections. If the test fails, the command restores the \
+                    copy, and keeps your edit with the suffix .rejected.";
+        steps.push(Step::new(
+            Phase::Steering,
+            text,
+            [guard(&test, "systemctl restart envoy", &undo)],
+        ));
+    }
+    steps
+}
+
+/// Returns the lines for the first cluster that has an origin.
+pub(super) fn first_cluster_lines(import: &Import) -> String {
+    let mut example = EnvoyCluster::default();
+    example.name = "NAME".to_owned();
+    example.panic_percent = 50;
+    let (cluster, is_announced) = list_clusters(import).next().unwrap_or((&example, false));
+    cluster_lines(cluster, is_announced)
+}
+
+/// Returns each cluster that has an origin, and whether the module announces its hosts.
+fn list_clusters(import: &Import) -> impl Iterator<Item = (&EnvoyCluster, bool)> {
+    let mut is_announced = HashMap::<&str, bool>::new();
+    for origin in &import.converted.origins {
+        *is_announced
+            .entry(&origin.server.pool)
+            .or_insert(!import.is_snapshot) &= !origin.server.hides_addresses;
+    }
+    let clusters = import.converted.layout.clusters.iter();
+    clusters.filter_map(move |cluster| Some((cluster, *is_announced.get(cluster.name.as_str())?)))
+}
+
+/// Returns the fields that make `cluster` use the module. Envoy uses the last of two equal keys, so
+/// each field repeats the cluster's other settings, and the lines can also be appended.
+fn cluster_lines(cluster: &EnvoyCluster, is_announced: bool) -> String {
+    let mut lines = String::new();
+    let mut settings = format!(
+        "cluster: {}, hold_seconds: 30, new_host_wait_seconds: 15",
+        serde_json::Value::from(cluster.name.as_str())
+    );
+    // The module's panic mode spares drained origins, but it can only count the verdicts.
+    let envoy_percent = if cluster.has_complex_panic || cluster.panic_percent == 0 {
+        settings += ", at_least: 0";
+        cluster.panic_percent
+    } else {
+        let _ = write!(settings, ", share_percent: {}", cluster.panic_percent);
+        0
+    };
+    // Only announced hosts may stay after DNS has removed them, because nothing checks the others.
+    if is_announced {
+        settings += ", keeps_removed_hosts: true";
+    } else {
+        lines += "ignore_health_on_host_removal: true\n";
+    }
+    let _ = write!(
+        lines,
+        "common_lb_config:\n  update_merge_window: 0s\n  healthy_panic_threshold: {{value: {envoy_percent}}}\n"
+    );
+    for field in &cluster.load_balancing {
+        let _ = writeln!(lines, "  {field}");
+    }
+    if let Some(fields) = &cluster.outlier_detection {
+        let fields = String::from_iter(fields.iter().map(|field| format!("{field}, ")));
+        let _ = writeln!(
+            lines,
+            "outlier_detection: {{{fields}successful_active_health_check_uneject_host: false}}"
+        );
+    }
+    format!("{lines}{HEALTH_CHECK}        value: {{{settings}}}\n")
+}

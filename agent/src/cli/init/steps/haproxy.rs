@@ -1,0 +1,147 @@
+//! The steps for HAProxy, whose integration needs an admin socket that its unit can open.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use watchfire_convert::AdminSocket;
+
+use super::{
+    Edit, Host, MARK, Phase, Step, add_drop_in, guard, quote_path, quote_target,
+    remove_marked_lines,
+};
+use crate::credentials::service_user::HIDDEN_DIRS;
+
+/// The socket that the packaged units use.
+pub(super) const DEFAULT_SOCKET: &str = "/run/haproxy/admin.sock";
+/// The socket to add if the default one is taken or has no directory.
+const SPARE_SOCKET: &str = "/run/haproxy-watchfire.sock";
+/// The group that the packaged units have.
+const DEFAULT_GROUP: &str = "haproxy";
+const UNITS: [&str; 2] = ["watchfire-trial-haproxy", "watchfire-sync-haproxy"];
+
+pub(super) fn socket_lines(path: &str) -> String {
+    format!("global\n    stats socket {path} mode 660 group {DEFAULT_GROUP} level admin\n")
+}
+
+pub(super) fn plan(sockets: &[AdminSocket], files: &[PathBuf], host: &dyn Host) -> Vec<Step> {
+    let mut steps = Vec::new();
+    let usable = sockets
+        .iter()
+        .filter_map(|socket| Some((&*socket.path, find_group(socket)?)));
+    let (path, group) = usable
+        .min_by_key(|(path, _)| *path != DEFAULT_SOCKET)
+        .unwrap_or_else(|| {
+            let is_taken = host.has_file(DEFAULT_SOCKET)
+                || sockets.iter().any(|socket| socket.path == DEFAULT_SOCKET);
+            let path = if is_taken || !host.has_file("/run/haproxy") {
+                SPARE_SOCKET
+            } else {
+                DEFAULT_SOCKET
+            };
+            steps.push(add_socket(path, files));
+            (path, DEFAULT_GROUP.to_owned())
+        });
+
+    let mut settings = Vec::new();
+    if path != DEFAULT_SOCKET {
+        settings.push(format!("Environment=SOCKET={path}"));
+    }
+    if group != DEFAULT_GROUP {
+        settings.push(format!("SupplementaryGroups={group}"));
+    }
+    if !settings.is_empty() {
+        let drop_ins = UNITS
+            .iter()
+            .flat_map(|unit| add_drop_in(unit, "socket", &settings));
+        let commands = drop_ins.chain(["systemctl daemon-reload".to_owned()]);
+        steps.push(Step::new(
+            Phase::Trial,
+            "Let Watchfire's units use HAProxy's admin socket.",
+            commands,
+        ));
+    }
+    let [trial, sync] = UNITS.map(|unit| [format!("systemctl enable --now {unit}")]);
+    steps.push(Step::new(
+        Phase::Trial,
+        "Compare the verdicts with HAProxy's checks. `watchfire status` shows the result.",
+        trial,
+    ));
+    steps.push(Step::new(
+        Phase::Steering,
+        "Start the sync process, which pauses HAProxy's checks. `show stat` then lists a healthy server as \
+         `no check` instead of `UP`, so first adapt any tool that waits for `UP`.",
+        sync,
+    ));
+    steps
+}
+
+/// Returns the group with which the units can open `socket`, or `None` if they cannot.
+fn find_group(socket: &AdminSocket) -> Option<String> {
+    const SET_GROUP_ID: u32 = 0o2000;
+    // Other characters would need the quoting rules of both the shell and systemd.
+    let is_plain = |text: &str| {
+        text.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+    };
+    let path = Path::new(&socket.path);
+    if !path.is_absolute()
+        || !is_plain(&socket.path)
+        || HIDDEN_DIRS.iter().any(|dir| path.starts_with(dir))
+    {
+        return None;
+    }
+    match (socket.mode?, &socket.group) {
+        (mode, _) if mode & 0o002 != 0 => Some(DEFAULT_GROUP.to_owned()),
+        (mode, _) if mode & 0o020 == 0 => None,
+        (_, Some(group)) => {
+            Some(group.clone()).filter(|group| is_plain(group) && !matches!(&**group, "root" | "0"))
+        }
+        // Debian's directory passes the group haproxy on to its sockets.
+        (_, None) if path.starts_with("/run/haproxy") || path.starts_with("/var/run/haproxy") => {
+            Some(DEFAULT_GROUP.to_owned())
+        }
+        (_, None) => {
+            let directory = path.parent()?.metadata().ok()?;
+            let has_group = directory.mode() & SET_GROUP_ID != 0 && directory.gid() != 0;
+            has_group.then(|| directory.gid().to_string())
+        }
+    }
+}
+
+fn add_socket(path: &str, files: &[PathBuf]) -> Step {
+    let lines = socket_lines(path);
+    let Some(file) = files
+        .iter()
+        .find(|file| file.is_file())
+        .cloned()
+        .or_else(|| Some(files.first()?.join("watchfire.cfg")))
+    else {
+        let mut step = Step::new(
+            Phase::Trial,
+            "Add an admin socket for Watchfire. Test the configuration with `haproxy -c`, and then reload HAProxy.",
+            [],
+        );
+        step.edits.push(Edit {
+            target: "global",
+            name: String::new(),
+            lines,
+        });
+        return step;
+    };
+    let file = quote_target(&file);
+    let marked = lines.lines().map(|line| format!(" '{line} {MARK}'"));
+    let options = files.iter().map(|file| format!(" -f {}", quote_path(file)));
+    let test = format!("haproxy -c{}", String::from_iter(options));
+    Step::new(
+        Phase::Trial,
+        "Add an admin socket that Watchfire can open, and reload HAProxy.",
+        [
+            format!("printf '%s\\n' ''{} >> {file}", String::from_iter(marked)),
+            guard(
+                &test,
+                "systemctl reload haproxy",
+                &remove_marked_lines(MARK, &file),
+            ),
+        ],
+    )
+}

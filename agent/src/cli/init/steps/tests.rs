@@ -1,0 +1,172 @@
+use std::path::PathBuf;
+
+use watchfire_config::Source;
+
+use super::*;
+
+/// A server that has these files, and on which no user can read the table yet.
+struct Files(&'static [&'static str]);
+
+impl Host for Files {
+    fn has_file(&self, path: &str) -> bool {
+        self.0.contains(&path)
+    }
+
+    fn is_reader(&self, _user: &str) -> bool {
+        false
+    }
+}
+
+fn import(program: Program, text: &str) -> Import {
+    let from = PathBuf::from("-");
+    Import {
+        program,
+        converted: watchfire_convert::convert(
+            program,
+            &Source::from_text(&from, format!("{text}\n")).unwrap(),
+        )
+        .unwrap(),
+        from,
+        is_snapshot: false,
+    }
+}
+
+fn haproxy_commands(global: &str, host: &Files) -> String {
+    let text = format!("global\n {global}\nbackend shop\n server a 192.0.2.1:80 check\n");
+    let sockets = import(Program::Haproxy, &text)
+        .converted
+        .layout
+        .admin_sockets;
+    let steps = haproxy::plan(&sockets, &["/etc/lb".into()], host);
+    Vec::from_iter(steps.into_iter().flat_map(|step| step.commands)).join("\n")
+}
+
+#[test]
+fn the_units_get_a_socket_that_they_can_open() {
+    let debian = Files(&["/run/haproxy"]);
+    let plain = "systemctl enable --now watchfire-trial-haproxy\nsystemctl enable --now watchfire-sync-haproxy";
+    assert_eq!(
+        haproxy_commands(
+            "stats socket /run/haproxy/admin.sock mode 660 level admin",
+            &debian
+        ),
+        plain
+    );
+
+    let other = haproxy_commands(
+        "stats socket unix@/srv/lb.sock mode 660 group lb level admin",
+        &debian,
+    );
+    assert_eq!(
+        other
+            .matches("Environment=SOCKET=/srv/lb.sock SupplementaryGroups=lb")
+            .count(),
+        2
+    );
+    assert!(!other.contains("stats socket"), "{other}");
+
+    for (global, added) in [
+        ("", "/run/haproxy/admin.sock"),
+        (
+            "stats socket /srv/lb.sock mode 660 level operator",
+            "/run/haproxy/admin.sock",
+        ),
+        (
+            "stats socket /tmp/lb.sock mode 666 level admin",
+            "/run/haproxy/admin.sock",
+        ),
+        (
+            "stats socket /run/haproxy/admin.sock mode 600 level admin",
+            "/run/haproxy-watchfire.sock",
+        ),
+    ] {
+        let commands = haproxy_commands(global, &debian);
+        assert!(
+            commands.contains(&format!("stats socket {added} mode 660")),
+            "{commands}"
+        );
+        assert!(
+            commands.contains("if haproxy -c -f /etc/lb; then systemctl reload"),
+            "{commands}"
+        );
+    }
+    assert!(haproxy_commands("", &Files(&[])).contains("SOCKET=/run/haproxy-watchfire.sock"));
+}
+
+fn envoy_lines(fields: &str) -> String {
+    let text = format!(
+        "
+static_resources:
+  clusters:
+  - name: shop
+    {fields}
+    health_checks: [{{timeout: 1s, interval: 1s, healthy_threshold: 1, unhealthy_threshold: 1, tcp_health_check: {{}}}}]
+    load_assignment:
+      endpoints:
+      - lb_endpoints: [{{endpoint: {{address: {{socket_address: {{address: 192.0.2.1, port_value: 80}}}}}}}}]"
+    );
+    proxy_lines(&import(Program::Envoy, &text))
+}
+
+#[test]
+fn envoys_lines_keep_the_panic_threshold_and_the_other_settings() {
+    for (fields, expected) in [
+        ("", ["{value: 0}", "share_percent: 50"]),
+        (
+            "common_lb_config: {healthy_panic_threshold: {value: 24.6}}",
+            ["{value: 0}", "share_percent: 25"],
+        ),
+        (
+            "common_lb_config: {healthy_panic_threshold: {}}",
+            ["{value: 0}", "at_least: 0"],
+        ),
+        ("outlier_detection: {}", ["{value: 50}", "at_least: 0"]),
+        (
+            "outlier_detection: {consecutive_5xx: 3, interval: \"1s\"}",
+            [
+                "{consecutive_5xx: 3, interval: \"1s\", successful_active",
+                "at_least: 0",
+            ],
+        ),
+        (
+            "common_lb_config: {zone_aware_lb_config: {fail_traffic_on_panic: true}}",
+            [
+                "{value: 50}",
+                "\n  zone_aware_lb_config: {fail_traffic_on_panic: true}\n",
+            ],
+        ),
+    ] {
+        let lines = envoy_lines(fields);
+        assert!(
+            expected.iter().all(|part| lines.contains(part)),
+            "{fields}\n{lines}"
+        );
+        assert_eq!(lines.contains("outlier"), fields.contains("outlier"));
+    }
+}
+
+/// Each proxy's tests run the example in its guide.
+#[test]
+fn the_lines_match_the_guides() {
+    let envoy_guide = include_str!("../../../../../docs/proxies/envoy.md");
+    for (lines, guide) in [
+        (
+            haproxy::socket_lines(haproxy::DEFAULT_SOCKET),
+            include_str!("../../../../../docs/proxies/haproxy.md"),
+        ),
+        (
+            nginx::HTTP_DIRECTIVES.join("\n"),
+            include_str!("../../../../../docs/proxies/nginx.md"),
+        ),
+        (envoy_lines("").replace("\"shop\"", "shop"), envoy_guide),
+        (envoy::LOGGER.to_owned(), envoy_guide),
+        (
+            varnish::lines("").join("\n"),
+            include_str!("../../../../../docs/proxies/varnish.md"),
+        ),
+    ] {
+        for line in lines.lines().map(str::trim) {
+            assert!(guide.lines().any(|other| other.trim() == line), "{line}");
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Determines which of a proxy's servers Watchfire steers, and why it does not steer the others.
+//!
+//! `watchfire init` evaluates the table that an agent would write, and the agent evaluates its real
+//! table, so all displays give the same answer.
+
+use std::cell::LazyCell;
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hasher as _};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+use watchfire_api::{Coverage, UncoveredServer};
+use watchfire_config::followed::Proxy;
+use watchfire_config::proxy_source::PoolTemplate;
+use watchfire_convert::{Converted, ConvertedOrigin};
+use watchfire_table::{AddressMatch, Entry, EntryName, Server, ServerMatch, TableVerdict};
+use watchfire_wire::Unmeasured;
+
+use super::pools::PoolIndex;
+
+/// The port that represents the ports of an SRV name's targets.
+const PLACEHOLDER_PORT: u16 = 80;
+
+/// Every server of a configuration, with the names by which an integration matches it.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Inventory {
+    servers: Vec<Listed>,
+    /// The name of each server that gets no origin, and the cause.
+    without_origin: Vec<(String, String)>,
+    uses_module: bool,
+}
+
+/// The relevant fields of a [`ProxyServer`](watchfire_convert::ProxyServer) and of its origin.
+#[derive(Deserialize, Serialize)]
+struct Listed {
+    origin: String,
+    pool: String,
+    name: String,
+    host: String,
+    port: Option<u16>,
+    explicit_origin: String,
+    check: Option<(String, u16)>,
+    /// The reason why the origin is commented out.
+    off: Option<String>,
+    obstacle: Option<String>,
+    needs_address_entries: bool,
+    is_unchecked: bool,
+    lacks_module: bool,
+    lacks_socket: bool,
+}
+
+/// An agent's table, and the settings that decide which servers have an entry in it.
+pub(crate) struct Agent<'a> {
+    pub(crate) match_server: &'a dyn Fn(&Server<'_>) -> Option<ServerMatch>,
+    pub(crate) list_entries: &'a dyn Fn() -> Vec<(Vec<u8>, Entry)>,
+    /// Returns whether the agent will refuse to probe an origin, although its entry does not show that yet.
+    pub(crate) will_deny: &'a dyn Fn(&str) -> bool,
+    pub(crate) pools: &'a [PoolTemplate],
+    /// Whether an integration is running, which proves that it has found a socket.
+    pub(crate) has_integration: bool,
+}
+
+/// The result of [`Inventory::evaluate`].
+pub(crate) struct Evaluation {
+    pub(crate) coverage: Coverage,
+    /// The number of servers whose converted check has no effect.
+    pub(crate) wasted: usize,
+}
+
+/// The reason why a server is not steered.
+enum Cause {
+    /// The configuration leaves the server out, or a setup step is still to be done.
+    Expected(String),
+    /// The server's check was converted, but no verdict applies.
+    Wasted(String),
+}
+
+impl Inventory {
+    pub(crate) fn new(converted: &Converted) -> Self {
+        let uncovered = converted.uncovered.iter();
+        Self {
+            servers: converted.origins.iter().map(Listed::new).collect(),
+            without_origin: uncovered
+                .map(|server| (server.server.clone(), server.cause.clone()))
+                .collect(),
+            uses_module: converted.uses_module,
+        }
+    }
+
+    /// Matches each server to the table of `agent`, as the integration of `proxy` does. If the
+    /// configuration does not use the module yet, the result predicts the state after the trial.
+    pub(crate) fn evaluate(&self, proxy: Proxy, agent: &Agent<'_>) -> Evaluation {
+        let mut coverage = Coverage::default();
+        let mut wasted = 0;
+        for (server, cause) in &self.without_origin {
+            // The sync process also steers a server without `check` if the operator defines its origin.
+            let by_name = Server::new(b"", b"", b"").with_origin(server.as_bytes());
+            if proxy == Proxy::Haproxy && (agent.match_server)(&by_name).is_some() {
+                coverage.covered += 1;
+            } else {
+                coverage.uncovered.push(UncoveredServer::new(server, cause));
+            }
+        }
+        let addresses = LazyCell::new(|| find_one_address_per_origin(&(agent.list_entries)()));
+        let pools = PoolIndex::new(agent.pools);
+        for server in &self.servers {
+            let resolve = |host: &str, port| match host.parse() {
+                Ok(ip) => SocketAddr::new(ip, port),
+                Err(_) => match addresses.get(&server.origin) {
+                    Some(&address) if port == 0 => address,
+                    Some(address) if server.is_probed_host(host) => {
+                        SocketAddr::new(address.ip(), port)
+                    }
+                    _ => placeholder_address(host, port),
+                },
+            };
+            let cause = match server.find_origin(agent, &resolve) {
+                Some(found) => server
+                    .find_obstacle(proxy, agent, &found)
+                    .or_else(|| self.find_missing_step(proxy, agent, server)),
+                None => {
+                    let pool = if server.pool.is_empty() {
+                        &server.origin
+                    } else {
+                        &server.pool
+                    };
+                    let is_skipped = pools
+                        .find(pool)
+                        .is_some_and(|index| agent.pools[index].skip);
+                    Some(server.explain_missing_origin(proxy, is_skipped))
+                }
+            };
+            let cause = match cause {
+                None => {
+                    coverage.covered += 1;
+                    continue;
+                }
+                Some(Cause::Expected(cause)) => cause,
+                Some(Cause::Wasted(cause)) => {
+                    wasted += 1;
+                    cause
+                }
+            };
+            coverage
+                .uncovered
+                .push(UncoveredServer::new(&server.origin, &cause));
+        }
+        Evaluation { coverage, wasted }
+    }
+
+    /// Returns the part of the proxy's setup that is missing for `server`, if there is one.
+    fn find_missing_step(&self, proxy: Proxy, agent: &Agent<'_>, server: &Listed) -> Option<Cause> {
+        let cause = if server.lacks_socket && !agent.has_integration {
+            "HAProxy has no Unix socket with `level admin` yet"
+        } else if server.lacks_module && self.uses_module {
+            match proxy {
+                Proxy::Nginx => {
+                    "neither the upstream nor its `http` or `stream` block has `watchfire;`"
+                }
+                Proxy::Varnish => {
+                    "the VCL neither wraps the backend nor calls `watchfire.attach()`"
+                }
+                _ => "the cluster does not use the module",
+            }
+        } else {
+            return None;
+        };
+        Some(Cause::Expected(cause.to_owned()))
+    }
+}
+
+impl Listed {
+    fn new(origin: &ConvertedOrigin) -> Self {
+        let server = &origin.server;
+        Self {
+            origin: origin.name.clone(),
+            pool: server.pool.clone(),
+            name: server.name.clone(),
+            host: server.host.clone(),
+            port: server.port,
+            explicit_origin: server.origin.clone(),
+            check: server.check.clone(),
+            off: origin.off.clone(),
+            obstacle: server.obstacle.map(str::to_owned),
+            needs_address_entries: server.needs_address_entries,
+            is_unchecked: server.is_unchecked,
+            lacks_module: server.lacks_module,
+            lacks_socket: server.lacks_socket,
+        }
+    }
+
+    /// Returns whether the check probes the server's host name `host`, and not another one.
+    fn is_probed_host(&self, host: &str) -> bool {
+        self.check
+            .as_ref()
+            .is_none_or(|(checked, _)| checked == host)
+    }
+
+    fn find_origin(
+        &self,
+        agent: &Agent<'_>,
+        resolve: &dyn Fn(&str, u16) -> SocketAddr,
+    ) -> Option<ServerMatch> {
+        let address = self.port.map(|port| resolve(&self.host, port).to_string());
+        let check = self
+            .check
+            .as_ref()
+            .map(|(host, port)| resolve(host, *port).to_string());
+        let address = address.unwrap_or_default();
+        let check = check.unwrap_or_default();
+        let server = Server::new(
+            self.pool.as_bytes(),
+            self.name.as_bytes(),
+            address.as_bytes(),
+        )
+        .with_origin(self.explicit_origin.as_bytes())
+        .with_check_address(check.as_bytes());
+        (agent.match_server)(&server)
+    }
+
+    fn explain_missing_origin(&self, proxy: Proxy, is_skipped: bool) -> Cause {
+        if is_skipped {
+            Cause::Expected("[[origins.follow.pool]] skips the pool".to_owned())
+        } else if let Some(cause) = &self.off {
+            Cause::Expected(format!("the origin is commented out: {cause}"))
+        } else if self.is_unchecked && proxy != Proxy::Nginx {
+            let remedy = "add one to the proxy's configuration or to [[origins.follow.pool]]";
+            Cause::Expected(format!("the server has no check; {remedy}"))
+        } else {
+            Cause::Wasted("no origin that the agent loads matches the server".to_owned())
+        }
+    }
+
+    /// Returns the reason why the entry `found` does not decide for this server, if there is one.
+    fn find_obstacle(&self, proxy: Proxy, agent: &Agent<'_>, found: &ServerMatch) -> Option<Cause> {
+        let entry_name = String::from_utf8_lossy(found.origin.as_bytes());
+        let per_address = EntryName::parse(&*entry_name);
+        let will_deny = (agent.will_deny)(&entry_name)
+            || per_address.is_some_and(|name| (agent.will_deny)(name.origin));
+        let refusal = match found.lookup.entry().and_then(|entry| find_refusal(&entry)) {
+            None if will_deny => Some(Unmeasured::Denied),
+            refusal => refusal,
+        };
+        let cause = match (refusal, found.address, proxy) {
+            (Some(reason), ..) => reason.words(),
+            (_, AddressMatch::Other, _) => "the origin probes another address",
+            (_, AddressMatch::Unknown, Proxy::Haproxy | Proxy::Varnish) if !self.is_unchecked => {
+                "the origin probes another port, or a host name without addresses = \"each\", so \
+                 the proxy's own check decides"
+            }
+            (_, AddressMatch::Unknown, _)
+                if self.needs_address_entries && per_address.is_none() =>
+            {
+                "the origin lacks addresses = \"each\""
+            }
+            _ => self.obstacle.as_deref()?,
+        };
+        Some(Cause::Wasted(cause.to_owned()))
+    }
+}
+
+/// Returns the reason why the agent never probes the origin of `entry`, if there is one.
+fn find_refusal(entry: &Entry) -> Option<Unmeasured> {
+    let refusals = [Unmeasured::Denied, Unmeasured::Unsupported];
+    let is_cause = |reason: &Unmeasured| {
+        entry.verdict == TableVerdict::Unknown && entry.reason == reason.cause()
+    };
+    refusals.into_iter().find(is_cause)
+}
+
+/// Returns one address for each origin that has an entry per address, if possible one that is probed.
+fn find_one_address_per_origin(entries: &[(Vec<u8>, Entry)]) -> HashMap<String, SocketAddr> {
+    let mut addresses = HashMap::new();
+    for (name, entry) in entries {
+        if let Some(name) = EntryName::parse(name)
+            && (find_refusal(entry).is_none() || !addresses.contains_key(name.origin))
+        {
+            addresses.insert(name.origin.to_owned(), name.address);
+        }
+    }
+    addresses
+}
+
+/// Returns the address of `host`. A host name gets an address of its own in the discard prefix, on
+/// the assumption that the proxy and the agent resolve it alike, so no DNS query is needed.
+pub(crate) fn placeholder_address(host: &str, port: u16) -> SocketAddr {
+    let ip: IpAddr = host.parse().unwrap_or_else(|_| {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(host.trim_end_matches('.').to_ascii_lowercase().as_bytes());
+        Ipv6Addr::from(0x100 << 112 | u128::from(hasher.finish())).into()
+    });
+    SocketAddr::new(ip, if port == 0 { PLACEHOLDER_PORT } else { port })
+}
