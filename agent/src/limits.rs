@@ -408,3 +408,7 @@ pub(crate) const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(3);
 
 /// Maximum size of the reports of one integration, in bytes. A message that exceeds it is rejected.
 pub(crate) const LINK_STATE_BYTES: usize = 128 << 20;
+
+/// Maximum number of log lines per second about early avoidances. The burst is ten times that. At the
+/// limit, the next line counts the omitted ones.
+pub(crate) const AVOIDANCE_LINES_PER_S: u32 = 1;

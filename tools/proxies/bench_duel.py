@@ -27,7 +27,7 @@ if __name__ == "__main__":
 import network
 import traffic
 from duel_faults import Faults, Pool
-from duel_site import KEYWORDS, PAIR, SETTINGS, Site, has_watchfire
+from duel_site import KEYWORDS, PAIR, PROXIES, Site, has_watchfire
 from duel_traffic import CLIENT_TIMEOUT_S, Origins, send_request
 
 WARM_UP_S = 15
@@ -58,14 +58,12 @@ class Duel:
     async def send_requests(self, pool: Pool) -> None:
         """Sends the pool's requests of all contenders together, each time to a random server."""
         rng = random.Random(pool.number)
-        sides = itertools.product(range(len(self.servers)), (True, False))
-        sockets = {side: self.site.home(*side) / "clients.sock" for side in sides}
         for due in itertools.count(time.monotonic() + rng.random(), 1 / pool.rate):
             await asyncio.sleep(due - time.monotonic())
             server = rng.randrange(len(self.servers))
             for name in self.contenders:
                 record = functools.partial(self.add, name, pool.label)
-                send_request(sockets[server, has_watchfire(name)], f"{name}_{pool.number}", record)
+                send_request(self.site.servers[has_watchfire(name)][server].socket, f"{name}_{pool.number}", record)
 
     def count_origins(self, label: str) -> int:
         return sum(len(pool.hosts) for pool in self.pools if pool.label == label)
@@ -133,7 +131,7 @@ def print_table(result: dict[str, Any]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("proxy", choices=SETTINGS)
+    parser.add_argument("proxy", choices=PROXIES)
     parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3], help="the seeds, which share the pools")
     parser.add_argument("--seconds", type=int, default=600, help="the length of the run; a pool has a fault every 32 s")
     parser.add_argument("--pools", type=int, default=9, choices=range(4, 200), metavar="N", help="the number of pools")

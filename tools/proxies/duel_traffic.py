@@ -52,6 +52,8 @@ class Origins:
             connection.close()
             return
         host = connection.getsockname()[0]
+        # The quick start for nginx has a path that names no contender.
+        path = "/health/watchfire-avoid" if path == "/health" else path
         is_probe = path.startswith("/health/")
         contender = path.rpartition("/")[2].partition("_")[0]
         self.probes[contender, host] += is_probe

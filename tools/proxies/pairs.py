@@ -95,7 +95,7 @@ def start_nginx(stack: contextlib.ExitStack, side: Side, setup: Setup, pop: Pop)
         proxy_next_upstream error timeout {"http_503" if setup.passive else ""};
         server {{ listen 127.0.0.1:{side.port}; location / {{ proxy_pass http://shop; }} }}"""
     if side.has_watchfire:
-        http += f"watchfire_reports {pop.reports_path}; watchfire_report_statuses 403 502-504;"
+        http += f"watchfire_reports {pop.reports_path}; watchfire_report_statuses 403 500 502-504;"
     table = pop.table_path if side.has_watchfire else None
     server = nginx_proxy.Server(side.home, table, http, main="", status_port=side.port + 100)
     stack.enter_context(server.run())

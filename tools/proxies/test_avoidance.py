@@ -2,6 +2,8 @@
 
 import contextlib
 import json
+import re
+import subprocess
 import unittest
 
 import envoy_proxy
@@ -10,7 +12,7 @@ import nginx_proxy
 import varnish_proxy
 from edge import Edge
 from pop import UP, Pop, origins_file
-from sandbox import wait_until
+from sandbox import WATCHFIRE, need, wait_until
 from scenarios import PORT, expect_only
 from traffic import Origin, clients
 
@@ -68,6 +70,34 @@ class Avoidance(unittest.TestCase):
                 return all(("in the whole POP, because" in text) == (status == 503) for text in texts)
 
             wait_until("both agents", is_shown, 0.1)
+        texts = [self.pop.command("why", self.names[0], index=index).stdout for index in (0, 1)]
+        self.assertRegex("".join(texts), r"avoided .* ago for .*: probes got a wrong answer")
+        self.assertIn("origin is avoided, because", (self.pop.home / "agent-0.log").read_text())
+
+    def test_every_keyword_of_haproxy_is_classified(self):
+        def dump(section):
+            command = [need("haproxy", "apt install haproxy"), f"-dK{section}", "-q", "-c", "-f", "/dev/null"]
+            return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+        def convert(line):
+            text = f"backend a\n server a 192.0.2.1:80 check\n server b 192.0.2.2:80 check {line}\n"
+            command = [WATCHFIRE, "config", "convert", "haproxy", "--avoid", "--json", "-"]
+            return subprocess.run(command, input=text, capture_output=True, text=True, check=False).stdout
+
+        # Each of these fetches takes a backend or a server, so an avoidance can change its result.
+        fetches = re.findall(r"\] (\w+)\((?:\[?backend|server)", dump("smp"))
+        self.assertIn("nbsrv", fetches)
+        for fetch in fetches:
+            self.assertNotIn('"avoid":true', convert(f"\n acl x {fetch}(a/a) gt 0"), fetch)
+        listen = re.search(r"^listen\n((?:\t.*\n)+)", dump("cfg"), re.MULTILINE)[1]
+        lines = [f"\n {word}" for word in re.findall(r"^\t([\w-]+)$", listen, re.MULTILINE)]
+        lines += [f"\n option {word}" for word in re.findall(r"^\t(?:\[no\] )?option ([\w-]+)", listen, re.MULTILINE)]
+        values = {"ssl-max-ver": "TLSv1.3", "ssl-min-ver": "TLSv1.2", "verify": "none"}
+        for word, count in re.findall(r"^\tserver .*? ([a-z][\w-]+)(?: \+(\d))?$", listen, re.MULTILINE):
+            lines.append("source 192.0.2.9 " * (word == "usesrc") + word + f" {values.get(word, 1)}" * int(count or word == "usesrc"))
+        self.assertGreater(len(lines), 100)
+        unknown = [line for line in lines if not line.endswith(("check", "timeout")) and "not understood" in convert(line)]
+        self.assertEqual(unknown, [])
 
     def test_init_enables_avoidance_only_for_the_pools_that_it_suits(self):
         pools = {"plain": "", "hashed": " balance uri\n", "counted": " acl few nbsrv lt 2\n"}
@@ -78,9 +108,11 @@ class Avoidance(unittest.TestCase):
                 edge = Edge(stack)
                 file = edge.home / "haproxy.cfg"
                 file.write_text(text + "backend single\n server a 10.20.0.1:80 check\n")
-                edge.init("--avoid", *follow, "--from", file)
+                report = edge.init("--avoid", *follow, "--from", file)
                 edge.start_agent()
                 wait_until("the origins", lambda edge=edge: edge.status()["origins"] == 7, 0.1)
-                avoiding = [name for name in (*pools, "single") if "early avoidance" in edge.command("why", f"{name}/a")]
-                self.assertEqual(avoiding, ["plain"])
+                texts = {name: edge.command("why", f"{name}/a") for name in (*pools, "single")}
+                self.assertEqual([name for name, text in texts.items() if re.search("avoidance +on", text)], ["plain"])
+                self.assertEqual([pool["pool"] for pool in report["avoidance"] if pool["enabled"]], ["plain"])
+                self.assertEqual("`nbsrv`" in texts["counted"], bool(follow))
                 self.assertEqual(json.loads(edge.command("status", "--json"))["outdated_snapshots"], [])

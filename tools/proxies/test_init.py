@@ -67,7 +67,7 @@ class Nginx(Init):
         self.nginx = self.edge.service("nginx", [nginx_proxy.binary(), "-c", self.file], self.env)
         self.nginx.start()
         wait_until("nginx", (home / "pid").exists)
-        self.report = self.edge.init("--avoid", "--follow", "--from", self.file)
+        self.report = self.edge.init("--avoid", "--health-path", "/health", "--follow", "--from", self.file)
         self.edge.start_agent()
 
     def end_trial(self):
@@ -103,12 +103,25 @@ class Nginx(Init):
                     self.assertNotIn("watchfire", subprocess.check_output(test, text=True).lower())
                 self.assertEqual(load.failures, [])
 
+    def test_an_upstream_without_the_health_path_is_named_and_keeps_its_requests(self):
+        self.start_nginx(LAYOUTS["one line"])
+        for origin in self.origins:
+            origin.status = 404
+        self.wait_for("the health path returns a 4xx status in shop,", "status")
+        self.assertIn("tcp", self.edge.command("why", "relay/10.20.0.1:8080"))
+        with clients(8000, 100) as load:
+            self.end_trial()
+            self.wait_for("Watchfire covers 4 of 4 servers", "status")
+            self.assertEqual(len(load.sample()), 2)
+        self.assertEqual(load.failures, [])
+
     def test_a_block_without_the_module_is_not_covered(self):
         layout = LAYOUTS["one line"].replace("HTTP", "HTTP watchfire;")
         self.start_nginx(f"load_module {MODULES}/ngx_http_watchfire_module.so; {layout}")
         self.wait_for("Watchfire covers", "status")
         self.assert_count(self.report, "2 of 4 servers")
         self.wait_for("`stream` block", "status")
+        self.wait_for("sends no failure reports", "doctor")
 
 
 class Displays(Init):

@@ -27,6 +27,15 @@ pub struct LocalStatus {
     /// The origins of those checks. The list has the same limits as `down`.
     #[serde(default)]
     pub avoided: Vec<AvoidedOrigin>,
+    /// True if the origin has early avoidance. Only an explanation has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_avoidance: Option<bool>,
+    /// The reason why a followed origin cannot have early avoidance. Only an explanation has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub avoidance_obstacle: Option<String>,
+    /// The origin's last avoidances on this server, if there are any. Only an explanation has this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recent_avoidances: Vec<RecentAvoidance>,
     /// The probes per hour that the POP schedules for this agent's checks. Only the status has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled_probes_per_hour: Option<u64>,
@@ -50,6 +59,20 @@ pub struct AvoidedOrigin {
     pub origin: String,
     /// True if only this server avoids the origin.
     pub local: bool,
+}
+
+/// A period in which this server's table has flagged an origin as avoided.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct RecentAvoidance {
+    /// The start, in Unix milliseconds.
+    pub began_ms: u64,
+    /// The end, or null while the avoidance lasts.
+    pub ended_ms: Option<u64>,
+    /// True if only this server began to avoid the origin.
+    pub local: bool,
+    /// The evidence for people, worded to follow "because".
+    pub cause: String,
 }
 
 /// An origin with a check that is Down in this server's table only.

@@ -34,6 +34,9 @@ pub struct Coverage {
     pub covered: usize,
     /// The other servers.
     pub uncovered: Vec<UncoveredServer>,
+    /// The servers that answer the `health_path` with a 4xx status, if there are any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without_health_path: Vec<String>,
 }
 
 /// A server, or a group of servers, to which no verdict applies.
@@ -73,6 +76,12 @@ pub struct TrialSummary {
     pub watchfire_first: u64,
     /// The number of those failures that the proxy saw first.
     pub proxy_first: u64,
+    /// The number of times that early avoidance flagged a server that the proxy still used.
+    pub avoidances: u64,
+    /// The number of those after which the proxy marked the server down itself.
+    pub avoidances_confirmed: u64,
+    /// The total time by which those avoidances preceded the proxy's own Down, in milliseconds.
+    pub avoidance_lead_ms: u64,
     /// The last lasting disagreement of each server, even if it has ended, for up to 1,000 servers.
     pub disagreements: Vec<Dispute>,
 }

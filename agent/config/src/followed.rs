@@ -65,6 +65,9 @@ pub struct ProxyFiles {
     /// HAProxy's environment variables.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
+    /// The path to request from nginx's upstreams that have no check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_path: Option<String>,
 }
 
 impl ProxyFiles {
@@ -72,7 +75,12 @@ impl ProxyFiles {
     pub fn new(kind: Proxy, files: &[PathBuf], env: BTreeMap<String, String>) -> Self {
         let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
         let files = files.iter().map(absolute).collect();
-        Self { kind, files, env }
+        Self {
+            kind,
+            files,
+            env,
+            health_path: None,
+        }
     }
 }
 
@@ -122,6 +130,14 @@ pub(crate) struct RawFollowed {
     /// - Example: `{ APP_PORT = "8080" }`
     #[serde(default)]
     env: BTreeMap<String, String>,
+    /// The path that the agent requests from each nginx upstream that has no check, if the configuration
+    /// shows that the upstream uses HTTP or HTTPS. A 4xx status marks the origin as degraded and not as
+    /// Down, so an upstream that lacks the path keeps its requests.
+    ///
+    /// - Type: string
+    /// - Default: none, so such upstreams get a TCP check
+    /// - Example: `"/health"`
+    health_path: Option<Spanned<String>>,
     /// If this server runs several instances of HAProxy, the socket with which
     /// `watchfire sync haproxy` is started for this one. Without it, a reload of any instance
     /// applies the files.
@@ -158,7 +174,20 @@ pub(crate) fn parse_followed(
     let mut all: Vec<Followed> = Vec::new();
     for raw in raw {
         let files = Vec::from_iter(raw.files.get_ref().iter().map(|it| base.join(it)));
-        let proxy = ProxyFiles::new(raw.kind, &files, raw.env.clone());
+        let mut proxy = ProxyFiles::new(raw.kind, &files, raw.env.clone());
+        if let Some(path) = &raw.health_path {
+            let is_valid = path.get_ref().starts_with('/')
+                && path.get_ref().bytes().all(|byte| byte.is_ascii_graphic());
+            if raw.kind != Proxy::Nginx || !is_valid {
+                let what = "origins.follow.health_path applies only to nginx, and must be a path without spaces";
+                return Err(source.error(
+                    path.span(),
+                    what,
+                    "use a path such as \"/health\", or remove it",
+                ));
+            }
+            proxy.health_path = Some(path.get_ref().clone());
+        }
         let error = |what: &str, hint| Err(source.error(raw.files.span(), what, hint));
         if files.is_empty() || files.len() > 1 && raw.kind != Proxy::Haproxy {
             return error(

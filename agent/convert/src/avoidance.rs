@@ -6,6 +6,27 @@ use std::net::IpAddr;
 use crate::converted::Converted;
 
 pub(super) const HASHING: &str = "the pool's hashing is not consistent";
+pub(super) const AFFINITY: &str = "clients would move to another server";
+pub(super) const SLOW_START: &str = "the server's slow start would begin again";
+
+/// The reason why a pool must not be avoided early, and the proxy's setting that causes it.
+#[derive(Clone, Debug)]
+pub(super) struct Obstacle {
+    pub(super) reason: &'static str,
+    pub(super) setting: String,
+}
+
+impl Obstacle {
+    pub(super) fn new(reason: &'static str, setting: &str) -> Self {
+        let setting = crate::remark::printable(&format!("{setting:.80}"));
+        Self { reason, setting }
+    }
+
+    /// Returns the obstacle for a `setting` that is on no list of safe ones.
+    pub(super) fn unknown(setting: &str) -> Self {
+        Self::new("a setting is not known to be safe", setting)
+    }
+}
 
 impl Converted {
     /// Records the obstacle of each backup, and of each server that is alone in its pool.
@@ -41,109 +62,4 @@ impl Converted {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use crate::{Input, Program};
-
-    /// Returns whether the first server in `text` can be avoided.
-    fn can_avoid(program: Program, text: &str) -> bool {
-        let converted = Input::from_text(Path::new("-"), text)
-            .convert(program)
-            .unwrap();
-        converted.origins[0].server.avoidance_obstacle.is_none()
-    }
-
-    #[test]
-    fn haproxy_needs_two_primaries_consistent_hashing_and_no_count_of_its_servers() {
-        for (before, after, expected) in [
-            ("", "", true),
-            ("", " backup", false),
-            ("", "\n balance uri", false),
-            ("defaults\n balance hdr(host)\n", "", false),
-            ("defaults\n balance source\n", "\n balance random(2)", true),
-            ("defaults\n hash-type consistent\n", "\n balance uri", true),
-            ("", "\n acl few nbsrv lt 2", false),
-            (
-                "",
-                "\nfrontend f\n monitor fail if { nbsrv(shop) lt 2 }",
-                false,
-            ),
-            (
-                "frontend f\n monitor fail if { nbsrv(other) lt 2 }\n",
-                "",
-                true,
-            ),
-            ("frontend f\n acl few var(txn.pool),nbsrv lt 2\n", "", false),
-            (
-                "",
-                "\nbackend other\n server a 192.0.2.1:81 track shop/a",
-                false,
-            ),
-        ] {
-            let text = format!(
-                "{before}backend shop\n server a 192.0.2.1:80 check\n server b 192.0.2.2:80 check{after}\n"
-            );
-            assert_eq!(can_avoid(Program::Haproxy, &text), expected, "{text}");
-        }
-    }
-
-    #[test]
-    fn nginx_needs_two_primaries_and_no_affinity_that_would_break() {
-        for (rest, expected) in [
-            (";", true),
-            (" backup;", false),
-            ("; ip_hash;", false),
-            ("; hash $uri;", false),
-            ("; hash $uri consistent;", true),
-            ("; sticky cookie id;", false),
-        ] {
-            let text = format!("upstream shop {{ server 192.0.2.1; server 192.0.2.2{rest} }}");
-            assert_eq!(can_avoid(Program::Nginx, &text), expected, "{text}");
-        }
-        assert!(can_avoid(
-            Program::Nginx,
-            "upstream shop { server shop.example; }"
-        ));
-    }
-
-    #[test]
-    fn envoy_needs_a_single_priority() {
-        let text = "
-static_resources:
-  clusters:
-  - name: shop
-    health_checks: [{timeout: 1s, interval: 1s, healthy_threshold: 1, unhealthy_threshold: 1, tcp_health_check: {}}]
-    load_assignment:
-      endpoints:
-      - lb_endpoints: [{endpoint: {address: {socket_address: {address: 192.0.2.1, port_value: 80}}}}]
-      - lb_endpoints: [{endpoint: {address: {socket_address: {address: 192.0.2.2, port_value: 80}}}}]
-        priority:";
-        assert!(can_avoid(Program::Envoy, &format!("{text} 0")));
-        assert!(!can_avoid(Program::Envoy, &format!("{text} 1")));
-        let aggregate = "  - {name: all, cluster_type: {typed_config: {clusters: [shop]}}}";
-        assert!(!can_avoid(
-            Program::Envoy,
-            &format!("{text} 0\n{aggregate}")
-        ));
-    }
-
-    #[test]
-    fn varnish_needs_a_pool_and_a_director_that_spreads_the_load() {
-        let both = "d.add_backend(p.wrap(a)); d.add_backend(p.wrap(b));";
-        for (director, members, expected) in [
-            ("round_robin", both, true),
-            ("shard", both, true),
-            ("fallback", both, false),
-            ("hash", both, false),
-            ("round_robin", "d.add_backend(p.wrap(a));", false),
-            ("round_robin", "d.add_backend(a); d.add_backend(b);", false),
-        ] {
-            let text = format!(
-                "vcl 4.1; probe default {{}} backend a {{ .host = \"192.0.2.1\"; }} backend b {{ .host = \"192.0.2.2\"; }} \
-                 sub vcl_init {{ new p = watchfire.pool(); new d = directors.{director}(); {members} }}"
-            );
-            assert_eq!(can_avoid(Program::Varnish, &text), expected, "{text}");
-        }
-    }
-}
+mod tests;

@@ -130,7 +130,7 @@ fn convert_text(
         Program::Haproxy => haproxy::read(text, &look_up),
         Program::Envoy => envoy::read(text, options.checks),
         Program::Varnish => varnish::read(text, positions, options.checks),
-        Program::Nginx => nginx::read(text, path),
+        Program::Nginx => nginx::read(text, path, options.health_path.as_deref()),
     };
     let mut converted = read.map_err(|error| ConfigError {
         file: path.to_owned(),
@@ -143,6 +143,7 @@ fn convert_text(
         haproxy::relevance::retain_relevant(&mut variables, text, &converted);
     }
     converted.variables = variables;
+    converted.health_path.clone_from(&options.health_path);
     converted.is_bootstrap = program == Program::Envoy
         && ["static_resources", "staticResources"]
             .iter()

@@ -11,6 +11,8 @@ pub struct Options {
     pub variables: Option<BTreeMap<String, String>>,
     /// The treatment of Envoy's and Varnish's checks.
     pub checks: Checks,
+    /// The path to request from the nginx upstreams that use HTTP or HTTPS and have no check.
+    pub health_path: Option<String>,
 }
 
 /// Selects the servers of Envoy and Varnish that become origins without a check.

@@ -2,6 +2,8 @@
 
 use watchfire_config::followed::AddressFamily;
 
+use crate::avoidance::Obstacle;
+
 /// The names and addresses by which an integration matches a server to an origin.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -45,9 +47,30 @@ pub struct ProxyServer {
     pub(crate) has_several_addresses: bool,
     /// The reason why early avoidance is useless or harmful for this server, worded to follow "because".
     pub avoidance_obstacle: Option<&'static str>,
+    /// The proxy's setting that causes that obstacle, or an empty string.
+    pub(crate) avoidance_setting: String,
+    /// Whether the server's check is a request for [`Options::health_path`](crate::Options::health_path).
+    pub has_health_path: bool,
 }
 
 impl ProxyServer {
+    /// Returns the reason why early avoidance is off for this server, with the setting that causes it.
+    pub fn describe_avoidance_obstacle(&self) -> Option<String> {
+        let reason = self.avoidance_obstacle?;
+        Some(match &*self.avoidance_setting {
+            "" => reason.to_owned(),
+            setting => format!("{reason} (`{setting}`)"),
+        })
+    }
+
+    /// Records `obstacle`, unless the server has one already.
+    pub(super) fn set_avoidance_obstacle(&mut self, obstacle: Option<&Obstacle>) {
+        if let (None, Some(obstacle)) = (self.avoidance_obstacle, obstacle) {
+            self.avoidance_obstacle = Some(obstacle.reason);
+            self.avoidance_setting.clone_from(&obstacle.setting);
+        }
+    }
+
     pub(super) fn new(pool: &str, name: &str, host: &str, port: Option<u16>) -> Self {
         Self {
             pool: pool.to_owned(),

@@ -64,6 +64,7 @@ mod origins;
 mod probing;
 mod publish;
 
+pub use avoidance::{AvoidanceCause, AvoidanceRecord};
 pub use cpu_budget::CpuBudget;
 pub use dns::demand::NameDemand;
 // These modules were released at the crate root.

@@ -117,6 +117,21 @@ pub const AVOIDANCE_VOTERS: usize = 2;
 /// avoided.
 pub const AVOIDANCE_CHECKS: usize = 4_096;
 
-/// Maximum number of intervals for which the probes of a flapping origin must be timely to end its
-/// avoidance. The backoff starts again after the same time without an avoidance.
+/// Maximum number of intervals after a bad probe for which an agent remembers how the origin's
+/// avoidances have ended.
 pub const AVOIDANCE_BACKOFF_INTERVALS: u32 = 16;
+
+/// Maximum time for which an origin stays avoided because requests failed again after its last
+/// avoidance.
+pub const AVOIDANCE_BACKOFF_MAX: Duration = Duration::from_secs(16);
+
+/// Maximum number of extra probes with which an agent looks for the recovery of an avoided origin.
+/// Afterwards, the next regular pass ends the avoidance.
+pub const AVOIDANCE_RETRIES: u32 = 6;
+
+/// Maximum number of those extra probes per second. At the limit, a probe is skipped.
+pub const AVOIDANCE_RETRIES_PER_S: u32 = 50;
+
+/// Maximum number of recent avoidances that an agent keeps for `watchfire why`. At the limit, the
+/// oldest one is dropped.
+pub const AVOIDANCE_HISTORY: usize = 256;

@@ -39,7 +39,7 @@ bool logger_queue_failure(void *envoy_logger) {
                                                                   &status);
     envoy_buffer cluster, ip;
     uint32_t port;
-    if (!(flags & FAILURE_FLAGS || status == 403 || (status >= 502 && status <= 504)) ||
+    if (!(flags & FAILURE_FLAGS || status == 403 || status == 500 || (status >= 502 && status <= 504)) ||
         !envoy_dynamic_module_callback_access_logger_get_upstream_cluster(envoy_logger, &cluster) ||
         !envoy_dynamic_module_callback_access_logger_get_upstream_remote_address(envoy_logger, &ip,
                                                                                  &port)) {

@@ -151,6 +151,7 @@ void *envoy_dynamic_module_on_access_logger_config_new(void *envoy_config, envoy
                                     "and set `reports` in each cluster's health_checker_config");
         return NULL;
     }
+    tables_record_logger();
     return start_thread() ? &wakeups : NULL;
 }
 

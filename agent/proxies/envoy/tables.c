@@ -31,6 +31,11 @@ static uint64_t first_load_ms, last_load_ms;
 /* Whether Envoy has started a check. It starts none if it only validates or rejects its bootstrap. */
 static bool is_serving;
 static uint64_t links_due_ns;
+static _Atomic bool has_logger;
+
+#define NO_LOGGER_NOTICE                                                                     \
+    "it sends no failure reports, so an origin that answers with errors is not avoided early; " \
+    "add the module's logger to the router's upstream_log"
 
 static void log_attempt(void *path, const char *error) {
     if (error) {
@@ -112,10 +117,15 @@ uint64_t tables_links_due_ns(void) {
     return is_serving ? links_due_ns : UINT64_MAX;
 }
 
+void tables_record_logger(void) {
+    has_logger = true;
+}
+
 void tables_poll_links(uint64_t now_ns) {
     bool is_busy = false;
     for (struct table *table = LIST_FIRST(&tables); table; table = LIST_NEXT(table, link)) {
         watchfire_link_report_load(table->agent, first_load_ms, last_load_ms, now_ns);
+        watchfire_link_describe(table->agent, "", false, has_logger ? "" : NO_LOGGER_NOTICE);
         is_busy |= watchfire_link_poll(table->agent, now_ns);
     }
     links_due_ns = now_ns + (is_busy ? LINK_BUSY_NS : LINK_IDLE_NS);

@@ -43,4 +43,7 @@ void table_announce(struct table *table, const char *cluster, const watchfire_se
 json_t *table_find_by_host_name(struct table *table, const watchfire_server *host, bool is_only_host,
                                 uint64_t now_ns);
 
+/* Records that Envoy has the module's logger. Any thread may call this function. */
+void tables_record_logger(void);
+
 #endif

@@ -38,7 +38,7 @@ void wf_report(struct wf_reports *reports, struct wf_backend *backend, bool is_c
 }
 
 bool wf_is_reported_status(int status) {
-    return status == 403 || (status >= 502 && status <= 504);
+    return status == 403 || status == 500 || (status >= 502 && status <= 504);
 }
 
 static void record_outcome(VRT_CTX, struct attempt *attempt, bool has_failed, bool is_reported) {

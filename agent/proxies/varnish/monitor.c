@@ -77,9 +77,20 @@ static void log_backends(const struct wf_vcl *vcl, int control, const char *caus
     VSB_destroy(&names);
 }
 
+#define NO_REPORTS_NOTICE                                                                    \
+    "it sends no failure reports, so an origin that answers with errors is not avoided early; " \
+    "pass `reports`"
+
 /* A replaced VCL stays warm for minutes. It withdraws its addresses, so that they page nobody. */
 static void describe_vcl(const struct wf_vcl *vcl) {
-    const char *notice = vcl->attached_table && !WF_CAN_HOOK ? UNTESTED_NOTICE : "";
+    bool has_reports = vcl->reports.reporter != NULL;
+    for (const struct vmod_watchfire_pool *pool = vcl->pools; pool; pool = pool->next) {
+        has_reports |= pool->reports.reporter != NULL;
+    }
+    const char *notice = has_reports ? "" : NO_REPORTS_NOTICE;
+    if (vcl->attached_table && !WF_CAN_HOOK) {
+        notice = UNTESTED_NOTICE;
+    }
     for (struct wf_table *table = vcl->tables; table; table = table->next) {
         watchfire_link_describe(table->link, vcl->file, !vcl->monitor->is_active, notice);
     }

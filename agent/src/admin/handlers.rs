@@ -183,11 +183,11 @@ pub(super) async fn explain_verdict(
         );
     }
     let configured = entry_of.unwrap_or(&origin);
-    why.told_by = handles
-        .config
-        .borrow()
-        .generated
-        .source_label_for(configured);
+    let generated = handles.config.borrow().generated.clone();
+    why.told_by = generated.source_label_for(configured);
+    if why.local.has_avoidance == Some(false) {
+        why.local.avoidance_obstacle = generated.find_avoidance_obstacle(configured);
+    }
     let mut details = WhyDetails::from(why);
     let integrations = handles.inspector.sync_monitor.integrations().into_iter();
     details.disputes = integrations

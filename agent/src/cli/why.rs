@@ -193,17 +193,7 @@ fn format_headlines(why: &Why) -> Vec<String> {
     }
     let local = describe_local_view(&why.local, usize::MAX).into_iter();
     lines.extend(local.map(|it| format_field(&it.label, &it.text)));
-    lines.extend(why.local.avoided.first().map(|avoided| {
-        let scope = if avoided.local {
-            "on this server"
-        } else {
-            "in the whole POP"
-        };
-        format_field(
-            "AVOIDED",
-            &format!("{scope}, because probes have failed or are overdue"),
-        )
-    }));
+    lines.extend(describe_avoidance(&why.local));
     if let Some(it) = &why.frozen {
         let by = format!(
             "by {} {} ago{}{}: probe results do not change the tables",
@@ -445,4 +435,55 @@ pub(super) fn op_display_name(op: &str) -> &str {
         "drain" => "draining",
         op => op,
     }
+}
+
+/// The number of an origin's last avoidances that the text lists. `--json` lists all known ones.
+const AVOIDANCES_SHOWN: usize = 5;
+
+/// Returns the lines about the origin's early avoidance, and about its last avoidances.
+fn describe_avoidance(local: &watchfire_api::LocalStatus) -> Vec<String> {
+    let scope = |is_local| {
+        if is_local {
+            "on this server"
+        } else {
+            "in the whole POP"
+        }
+    };
+    let mut lines = Vec::new();
+    if let Some(avoided) = local.avoided.first() {
+        let current = local
+            .recent_avoidances
+            .last()
+            .filter(|last| last.ended_ms.is_none());
+        let cause = current.map_or("probes have failed or are overdue", |current| {
+            &current.cause
+        });
+        lines.push(format_field(
+            "AVOIDED",
+            &format!("{}, because {cause}", scope(avoided.local)),
+        ));
+    }
+    match (local.has_avoidance, &local.avoidance_obstacle) {
+        (Some(true), _) => lines.push(format_field("avoidance", "on")),
+        (_, Some(cause)) => lines.push(format_field("avoidance", &format!("off, because {cause}"))),
+        _ => {}
+    }
+    let ended = local
+        .recent_avoidances
+        .iter()
+        .rev()
+        .filter_map(|past| Some((past, past.ended_ms?)));
+    lines.extend(ended.take(AVOIDANCES_SHOWN).map(|(past, ended_ms)| {
+        let seconds = ended_ms.saturating_sub(past.began_ms) as f64 / 1_000.0;
+        let age = format_age(past.began_ms);
+        format_field(
+            "avoided",
+            &format!(
+                "{age} ago for {seconds:.1} s {}: {}",
+                scope(past.local),
+                past.cause
+            ),
+        )
+    }));
+    lines
 }

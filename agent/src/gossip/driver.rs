@@ -47,6 +47,7 @@ pub(super) struct GossipDriver {
     pub(super) prober: Prober,
     pub(super) host: Host<FileStorage>,
     pub(super) sources: super::local::SourceAddresses,
+    pub(super) avoidance_log: super::local::AvoidanceLog,
     pub(super) epoch: watch::Sender<u64>,
     pub(super) kept: watch::Sender<Arc<PersistedOverrides>>,
     pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,

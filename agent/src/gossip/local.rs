@@ -4,14 +4,58 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 
-use watchfire_api::{AvoidedOrigin, LocalDown, LocalStatus};
+use watchfire_api::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance};
 use watchfire_core::counters::Counter;
-use watchfire_host::LocalChange;
+use watchfire_core::rate::TokenBucket;
+use watchfire_host::{AvoidanceRecord, LocalChange};
 use watchfire_probe::CheckSpec;
 use watchfire_wire::CheckId;
 
 use super::driver::GossipDriver;
 use crate::clock;
+use crate::limits::AVOIDANCE_LINES_PER_S;
+
+/// Limits the log lines about avoidances.
+pub(super) struct AvoidanceLog {
+    rate: TokenBucket,
+    /// The number of avoidances since the last line, which the next one reports.
+    suppressed: u64,
+}
+
+impl Default for AvoidanceLog {
+    fn default() -> Self {
+        Self {
+            rate: TokenBucket::new(AVOIDANCE_LINES_PER_S, 10 * AVOIDANCE_LINES_PER_S),
+            suppressed: 0,
+        }
+    }
+}
+
+fn describe_cause(record: &AvoidanceRecord) -> String {
+    let requests = if record.is_reported {
+        ", and requests failed"
+    } else {
+        ""
+    };
+    format!("{}{requests}", record.cause.words())
+}
+
+/// Returns the last avoidances of `checks` in this server's table, oldest first.
+pub(super) fn list_avoidances(driver: &GossipDriver, checks: &[CheckId]) -> Vec<RecentAvoidance> {
+    let records = driver
+        .host
+        .recent_avoidances()
+        .filter(|record| checks.contains(&record.check));
+    let describe = |record: &AvoidanceRecord| {
+        let mut avoidance = RecentAvoidance::default();
+        avoidance.began_ms = record.began_ms;
+        avoidance.ended_ms = record.ended_ms;
+        avoidance.local = record.is_local;
+        avoidance.cause = describe_cause(record);
+        avoidance
+    };
+    records.map(describe).collect()
+}
 
 /// The source addresses from which this server probes.
 pub(super) struct SourceAddresses {
@@ -83,6 +127,20 @@ pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
                 "origin is no longer Down on this server only"
             );
             driver.sources.of_downs.remove(&check);
+        }
+        LocalChange::Avoided(record) => {
+            let log = &mut driver.avoidance_log;
+            if !log.rate.try_acquire(clock::now()) {
+                log.suppressed += 1;
+                return;
+            }
+            tracing::info!(
+                origin = origin_of(record.check),
+                scope = if record.is_local { "server" } else { "pop" },
+                unlogged = std::mem::take(&mut log.suppressed),
+                "origin is avoided, because {}",
+                describe_cause(&record)
+            );
         }
         LocalChange::Unreachable([false, false]) => {
             tracing::info!("a sample of origins responds to this server again");

@@ -127,6 +127,7 @@ impl Gossip {
             host.configure_origins(now, change);
         });
         host.set_local_verdicts(crate::clock::now(), config.local_verdicts);
+        host.set_has_reports(config.reports.is_some());
         let sources = local::SourceAddresses::new(config.probe.source_addrs.clone());
         let name = config.name.clone();
         let statistics = prober.statistics().clone();
@@ -151,6 +152,7 @@ impl Gossip {
                     prober,
                     host,
                     sources,
+                    avoidance_log: local::AvoidanceLog::default(),
                     epoch: epoch_sender,
                     kept: kept_sender,
                     name_demand: demand_sender,

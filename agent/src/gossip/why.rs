@@ -132,7 +132,19 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
         frozen: frozen.map(|it| describe_override("", it, true, host)),
         told_by: None,
         history: Vec::new(),
-        local: super::local::describe(driver, checks.ids().len(), |it| **it == *name),
+        local: {
+            let mut local = super::local::describe(driver, checks.ids().len(), |it| **it == *name);
+            local.recent_avoidances = super::local::list_avoidances(driver, checks.ids());
+            let has_avoidance = |id: &CheckId| {
+                driver
+                    .host
+                    .catalogue()
+                    .unpack_spec(*id)
+                    .is_some_and(|spec| spec.has_avoidance())
+            };
+            local.has_avoidance = Some(checks.ids().iter().any(has_avoidance));
+            local
+        },
     };
     Some(Explanation {
         why,

@@ -18,28 +18,34 @@ pub(super) struct Totals {
     summary: TrialSummary,
     /// The last counts of the most recent runs, which a run repeats when it reconnects.
     runs: VecDeque<(u64, [u64; 3])>,
+    /// The same for the counts about avoidance, which release 0.4.0 could not read in `runs`.
+    #[serde(default)]
+    avoidance_runs: VecDeque<(u64, [u64; 3])>,
+}
+
+/// Stores the `counts` of `run` in `runs`, and returns their increase.
+fn advance(runs: &mut VecDeque<(u64, [u64; 3])>, run: u64, counts: [u64; 3]) -> [u64; 3] {
+    let position = runs.iter().position(|(known, _)| *known == run);
+    let (_, before) = position
+        .and_then(|index| runs.remove(index))
+        .unwrap_or_default();
+    runs.push_front((run, counts));
+    runs.truncate(LINKS);
+    std::array::from_fn(|index| counts[index].saturating_sub(before[index]))
 }
 
 impl Totals {
-    /// Stores the `counts` of `run`, and returns their increase.
-    fn advance(&mut self, run: u64, counts: [u64; 3]) -> [u64; 3] {
-        let position = self.runs.iter().position(|(known, _)| *known == run);
-        let (_, before) = position
-            .and_then(|index| self.runs.remove(index))
-            .unwrap_or_default();
-        self.runs.push_front((run, counts));
-        self.runs.truncate(LINKS);
-        std::array::from_fn(|index| counts[index].saturating_sub(before[index]))
-    }
-
-    fn add(&mut self, increase: [u64; 3], peer: &Peer) {
+    fn add(&mut self, increase: [[u64; 3]; 2], peer: &Peer) {
         let summary = &mut self.summary;
         let totals = [
             &mut summary.failures,
             &mut summary.watchfire_first,
             &mut summary.proxy_first,
+            &mut summary.avoidances,
+            &mut summary.avoidances_confirmed,
+            &mut summary.avoidance_lead_ms,
         ];
-        for (total, increase) in totals.into_iter().zip(increase) {
+        for (total, increase) in totals.into_iter().zip(increase.concat()) {
             *total = total.saturating_add(increase);
         }
         let known = &mut summary.disagreements;
@@ -82,7 +88,11 @@ impl State {
             .map(|[_, servers]| servers)
             .fold(0, u64::saturating_add)
             .max(before.summary.compared);
-        let increase = totals.advance(run, counts);
+        let [_, _, _, _, _, avoidances @ ..] = peer.figures::<8>("trial").unwrap_or_default();
+        let increase = [
+            advance(&mut totals.runs, run, counts),
+            advance(&mut totals.avoidance_runs, run, avoidances),
+        ];
         if is_counted(&peer) {
             totals.add(increase, peer);
         }

@@ -1,5 +1,6 @@
 //! The states that need attention, with which every display begins.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use watchfire_api::{OverrideStatus, Problem, RowRef, Status};
@@ -149,7 +150,23 @@ fn find_in_followed_proxies(status: &Status) -> Vec<Problem> {
         );
         Some(Problem::new("STAGED", text, "WatchfireEditWaiting"))
     });
-    absent.chain(staged).collect()
+    let without_path = status.local.followed.iter().filter_map(|proxy| {
+        let servers = &proxy.coverage.as_ref()?.without_health_path;
+        let pools =
+            BTreeSet::from_iter(servers.iter().filter_map(|server| server.split('/').next()));
+        let text = format!(
+            "the health path returns a 4xx status in {}, so those servers are degraded\n  \
+             help: set their `path` in [[origins.follow.pool]]",
+            Vec::from_iter(pools.iter().take(super::LISTED).copied()).join(", ")
+                + if pools.len() > super::LISTED {
+                    " and other upstreams"
+                } else {
+                    ""
+                }
+        );
+        (!pools.is_empty()).then(|| Problem::new("PATH", text, ""))
+    });
+    absent.chain(staged).chain(without_path).collect()
 }
 
 /// The runbook's section for a server that reaches no origin, unless other servers are known to.

@@ -67,7 +67,7 @@ fn describe_trial(trial: &TrialSummary) -> Vec<String> {
     if trial.compared == 0 {
         return vec!["Trial: no server has been compared yet.".to_owned()];
     }
-    vec![
+    let mut lines = vec![
         format!(
             "Trial: {} compared for {}, with {}.",
             count_with_noun(trial.compared, "server"),
@@ -80,7 +80,17 @@ fn describe_trial(trial: &TrialSummary) -> Vec<String> {
             trial.watchfire_first,
             trial.proxy_first
         ),
-    ]
+    ];
+    if trial.avoidances > 0 {
+        let lead_s =
+            trial.avoidance_lead_ms as f64 / 1_000.0 / trial.avoidances_confirmed.max(1) as f64;
+        lines.push(format!(
+            "  {}; {} preceded the proxy's Down, by {lead_s:.1} s on average.",
+            count_with_noun(trial.avoidances, "early avoidance"),
+            trial.avoidances_confirmed
+        ));
+    }
+    lines
 }
 
 /// Returns the probes per hour that this server's proxies send, and would send alone, or `None` if

@@ -61,6 +61,12 @@ pub(crate) trait OriginSource: Send + Sync {
     /// Adds the state of one generated file, whose content is `active`, to `status`.
     fn add_to_status(&self, _active: &ActiveFile, _status: &mut Status) {}
 
+    /// Returns the reason why `origin` in the generated `file` cannot have early avoidance, if this
+    /// source knows one.
+    fn find_avoidance_obstacle(&self, _file: &Path, _origin: &str) -> Option<String> {
+        None
+    }
+
     /// Adds the servers that `table` covers to the proxy in `status` that the file `active` follows.
     /// The cost is proportional to the number of servers.
     fn add_coverage(&self, _active: &ActiveFile, _table: &Reader, _status: &mut Status) {}
@@ -226,6 +232,15 @@ impl Generated {
             file.provides_origin(origin)
                 .then(|| source.source_label(&file.path))?
         })
+    }
+
+    /// Returns the reason why the generated `origin` cannot have early avoidance, if there is one.
+    pub(crate) fn find_avoidance_obstacle(&self, origin: &str) -> Option<String> {
+        let (file, source) = self
+            .0
+            .iter()
+            .rfind(|(file, _)| file.provides_origin(origin))?;
+        source.find_avoidance_obstacle(&file.path, origin)
     }
 
     /// Returns the number of active origins that the source with this `kind_key` generated.

@@ -264,6 +264,14 @@ int watchfire_avoid(watchfire_avoidance *state, const watchfire_table *table,
                     const watchfire_server *servers, size_t count, size_t lost,
                     uint64_t now_ns, const watchfire_rule *rule, uint8_t *usages);
 
+/* The same as watchfire_avoid, but half of the servers' weights stays in use. If
+ * weights is NULL, each is 1. Give a server that the proxy has taken out itself
+ * the weight 0, and add its real weight to lost_weight. */
+int watchfire_avoid_weighted(watchfire_avoidance *state, const watchfire_table *table,
+                             const watchfire_server *servers, const uint32_t *weights,
+                             size_t count, uint64_t lost_weight, uint64_t now_ns,
+                             const watchfire_rule *rule, uint8_t *usages);
+
 /* Returns a value that changes whenever the result of a lookup may have
  * changed: after a write, a move to another file, a restart of the agent, or a
  * change of freshness. Read the version before the lookups whose results you

@@ -10,7 +10,7 @@ const MEMORY_S: u32 = 30;
 
 /// The state of early avoidance in one pool. It has the layout of `watchfire_avoidance`.
 ///
-/// At least half of the primary servers stay in use. If too many qualify, the cause is common to them
+/// At least half of the primary servers' weight stays in use. If too many qualify, the cause is common to them
 /// or is the load that avoidance has moved, so the pool uses all of them for a growing time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
@@ -36,17 +36,48 @@ impl Avoidance {
         now_ns: u64,
         is_avoided: impl Fn(usize) -> bool,
     ) -> bool {
-        let used = (0..usages.len()).filter(|&index| usages[index] == Usage::Use);
-        let avoided = Vec::from_iter(used.clone().filter(|&index| is_avoided(index)));
-        let share = primaries
-            .saturating_mul(rule.share_percent.clamp(50, 100).into())
-            .div_ceil(100);
-        let can_spare = used.count() - avoided.len() >= share.max(rule.at_least as usize).max(1);
+        let lost = primaries.saturating_sub(usages.len()) as u64;
+        self.apply_weighted(rule, lost, usages, now_ns, |_| 1, is_avoided)
+    }
+
+    /// Applies avoidance like [`apply`](Self::apply), to a pool whose servers have a `weight`.
+    ///
+    /// `lost_weight` is the weight of the primary servers that the proxy itself has taken out. They
+    /// must either be missing from `usages`, or have the weight 0.
+    pub fn apply_weighted(
+        &mut self,
+        rule: &PoolRule,
+        lost_weight: u64,
+        usages: &mut [Usage],
+        now_ns: u64,
+        weight: impl Fn(usize) -> u32,
+        is_avoided: impl Fn(usize) -> bool,
+    ) -> bool {
+        let mut total_weight = lost_weight;
+        let mut kept_weight = 0;
+        let mut kept_count = 0;
+        let mut avoided = Vec::new();
+        for (index, usage) in usages.iter().enumerate() {
+            let weight = u64::from(weight(index));
+            total_weight = total_weight.saturating_add(weight);
+            if *usage != Usage::Use || weight == 0 {
+                continue;
+            }
+            if is_avoided(index) {
+                avoided.push(index);
+            } else {
+                kept_weight += weight;
+                kept_count += 1;
+            }
+        }
+        let percent = u64::from(rule.share_percent.clamp(50, 100));
+        let can_spare = kept_weight >= total_weight.saturating_mul(percent).div_ceil(100)
+            && kept_count >= rule.at_least.max(1);
         self.update_suspension(!can_spare && avoided.len() > 1, now_ns);
         if can_spare && now_ns >= self.resumes_at_ns {
-            avoided
-                .iter()
-                .for_each(|&index| usages[index] = Usage::TryLast);
+            for &index in &avoided {
+                usages[index] = Usage::TryLast;
+            }
         }
         !avoided.is_empty()
     }
@@ -117,6 +148,28 @@ mod tests {
                 used,
                 "{pool}"
             );
+        }
+    }
+
+    #[test]
+    fn half_of_the_weight_stays_in_use() {
+        for (weights, lost_weight, is_spared) in [
+            ([95, 5, 0], 0, false),
+            ([5, 95, 0], 0, true),
+            ([2, 1, 1], 0, true),
+            ([1, 1, 0], 1, false),
+        ] {
+            let mut usages = [Usage::Use; 3];
+            let (rule, weight) = (PoolRule::default(), |index: usize| weights[index]);
+            Avoidance::default().apply_weighted(
+                &rule,
+                lost_weight,
+                &mut usages,
+                0,
+                weight,
+                |index| index == 0,
+            );
+            assert_eq!(usages[0] == Usage::TryLast, is_spared, "{weights:?}");
         }
     }
 

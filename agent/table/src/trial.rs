@@ -15,6 +15,8 @@ struct ServerState {
     difference: Option<(u64, bool)>,
     /// Whether both sides have been down since both were last up.
     is_counted: bool,
+    /// The start of an avoidance that the proxy's own Down has not followed yet.
+    avoided_since_ms: Option<u64>,
 }
 
 /// The comparisons of one process. The agent adds up those of all processes.
@@ -25,6 +27,9 @@ pub struct Trial {
     failures: u64,
     watchfire_first: u64,
     proxy_first: u64,
+    avoidances: u64,
+    avoidances_confirmed: u64,
+    avoidance_lead_ms: u64,
 }
 
 impl Trial {
@@ -58,6 +63,7 @@ impl Trial {
         let state = self.servers.entry(id).or_insert(ServerState {
             difference: None,
             is_counted: !ours,
+            avoided_since_ms: None,
         });
         if ours != own {
             state.difference.take_if(|(_, was_up)| *was_up != ours);
@@ -74,6 +80,35 @@ impl Trial {
             }
         }
         false
+    }
+
+    /// Records whether `server` is avoided, after [`compare`](Self::compare) with the same `results`.
+    pub fn compare_avoidance(
+        &mut self,
+        server: &[u8],
+        is_avoided: bool,
+        results: Option<(bool, bool)>,
+        now_ms: u64,
+    ) {
+        let (Some(state), Some((ours, own))) =
+            (self.servers.get_mut(&hash_name(0, server)), results)
+        else {
+            return;
+        };
+        match state.avoided_since_ms {
+            None if is_avoided && own => {
+                state.avoided_since_ms = Some(now_ms);
+                self.avoidances += 1;
+            }
+            Some(since_ms) if !own => {
+                state.avoided_since_ms = None;
+                self.avoidances_confirmed += 1;
+                self.avoidance_lead_ms += now_ms.saturating_sub(since_ms);
+            }
+            // A Down verdict continues the avoidance until the proxy agrees.
+            Some(_) if ours && !is_avoided => state.avoided_since_ms = None,
+            _ => {}
+        }
     }
 
     /// Forgets all servers except `servers`.
@@ -94,6 +129,9 @@ impl Trial {
                 self.failures,
                 self.watchfire_first,
                 self.proxy_first,
+                self.avoidances,
+                self.avoidances_confirmed,
+                self.avoidance_lead_ms,
             ],
         );
     }
@@ -132,6 +170,24 @@ mod tests {
         assert_eq!(play("uwdwuwdpupdudu"), ([4, 2, 1], false));
         assert_eq!(play("uwd?wdpdu"), ([1, 1, 0], false));
         assert_eq!(play("wdduwupu"), ([0, 0, 0], false));
+    }
+
+    #[test]
+    fn an_avoidance_counts_once_with_its_lead_over_the_proxys_down() {
+        let mut trial = Trial::default();
+        for (step, letter) in (0..).zip("uaauaawdduad".chars()) {
+            let results = Some(("ua".contains(letter), letter != 'd'));
+            trial.compare(b"a", results, None, step * 1_000);
+            trial.compare_avoidance(b"a", letter == 'a', results, step * 1_000);
+        }
+        assert_eq!(
+            [
+                trial.avoidances,
+                trial.avoidances_confirmed,
+                trial.avoidance_lead_ms
+            ],
+            [3, 2, 4_000]
+        );
     }
 
     #[test]

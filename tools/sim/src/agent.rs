@@ -132,10 +132,9 @@ impl Agent {
         };
         let writer = Writer::open_in(table.clone(), &options, now.0.saturating_mul(1_000))
             .expect("the heap has room for a table");
-        Self {
-            host: Host::new(node, &boot.name, writer),
-            table,
-        }
+        let mut host = Host::new(node, &boot.name, writer);
+        host.set_has_reports(true);
+        Self { host, table }
     }
 
     /// Passes `input` to the agent. See [`Host::handle`].

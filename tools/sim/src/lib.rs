@@ -52,6 +52,7 @@ mod driver;
 mod endpoint;
 pub mod endure;
 pub mod faults;
+pub mod flaky;
 pub mod incident;
 pub mod limits;
 pub mod load;

@@ -47,7 +47,7 @@ reports.socket = "reports.sock"
 origins.files = []
 origins.remote.url = "http://control.example/"
 origins.proxy = [{ kind = "haproxy", socket = "haproxy.sock", pool = [{ match = "*" }] }]
-origins.follow = [{ kind = "haproxy", files = ["haproxy.cfg"] }]
+origins.follow = [{ kind = "nginx", files = ["nginx.conf"] }]
 tenants.NAME = {}
 events.webhook.url = "http://events.example/"
 events.nats = { servers = ["nats.example"], subject = "events" }

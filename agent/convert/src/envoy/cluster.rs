@@ -5,11 +5,13 @@ use std::rc::Rc;
 
 use watchfire_config::followed::AddressFamily;
 
+use super::balancing;
 use super::budget::Budget;
 use super::check::Check;
 use super::field::{Field, Scope, Unknown};
 use super::resources::Resources;
 use super::transport::{Binding, Transports};
+use crate::avoidance::Obstacle;
 use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::{KeyValues, join};
 use crate::options::Checks;
@@ -163,23 +165,41 @@ pub(super) fn convert(
     shared.off =
         (probing.finish(Unknown::Disables, out)).or(general.finish(Unknown::IsReported, out));
     let first = out.origins.len();
+    let weight_of = |member: Field<'_>| member.number("load_balancing_weight").unwrap_or(1);
+    let total_weight = members
+        .iter()
+        .map(|(member, _)| weight_of(*member))
+        .fold(0, u64::saturating_add);
     for (member, locality) in members {
+        let index = out.origins.len();
         shared.add_endpoint(member, locality.as_deref().map(Vec::as_slice), out)?;
+        if let Some(origin) = out.origins.get_mut(index) {
+            let obstacle = balancing::find_weight_obstacle(weight_of(member), total_weight);
+            origin.server.set_avoidance_obstacle(obstacle.as_ref());
+        }
         budget.check(member.line)?;
     }
     let assignments = cluster.get("load_assignment").into_iter().chain(discovered);
     let has_priorities = assignments
         .flat_map(|assignment| assignment.list("endpoints"))
         .any(|locality| locality.number("priority") > Some(0));
+    let obstacle = if is_aggregated {
+        Some(Obstacle::new(
+            "requests would spill to another cluster of an aggregate",
+            "",
+        ))
+    } else if has_priorities {
+        Some(Obstacle::new(
+            "requests would spill to another priority",
+            "priority",
+        ))
+    } else {
+        balancing::find_obstacle(cluster)
+    };
     for origin in &mut out.origins[first..] {
         origin.server.has_several_addresses = checks_each_address;
         origin.server.lacks_module = !uses_module;
-        if is_aggregated {
-            origin.server.avoidance_obstacle =
-                Some("requests would spill to another cluster of an aggregate");
-        } else if has_priorities {
-            origin.server.avoidance_obstacle = Some("requests would spill to another priority");
-        }
+        origin.server.set_avoidance_obstacle(obstacle.as_ref());
     }
     let spills = is_aggregated || has_priorities;
     out.layout

@@ -31,6 +31,9 @@ pub(super) fn describe(
         uses_module,
         panic_percent: threshold.map_or(DEFAULT_PANIC_PERCENT, percent),
         has_complex_panic: spills || outliers.is_some() || changes_panic,
+        overprovisioning_factor: cluster
+            .at(&["load_assignment", "policy"])
+            .and_then(|policy| policy.number("overprovisioning_factor")),
         load_balancing: balancing
             .map(|block| other_fields(block, &["update_merge_window", "healthy_panic_threshold"]))
             .unwrap_or_default(),

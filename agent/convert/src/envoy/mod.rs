@@ -2,6 +2,7 @@
 //! becomes an origin named `CLUSTER/ADDRESS:PORT`. If the only endpoint is a host name whose
 //! addresses are checked separately, the origin is named `CLUSTER`.
 
+mod balancing;
 mod budget;
 mod check;
 mod cluster;

@@ -1,84 +1,193 @@
-//! Reads the directives that make early avoidance harmful for a backend.
+//! Decides whether the settings of a backend are known to be safe for early avoidance.
+//!
+//! An avoided server is in the state `NOLB`. HAProxy then moves the requests in its queue, stops
+//! counting it, and treats its return as a recovery.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
+use super::keywords::affects_balancing;
 use super::lexer::Line;
+use super::server::Server;
+use crate::avoidance::{AFFINITY, HASHING, Obstacle, SLOW_START};
 
-/// The sample fetches whose results change if a server takes no new clients.
-const COUNTING_FETCHES: [&str; 2] = ["nbsrv", "avg_queue"];
+/// The methods that only spread the load.
+const SPREADING: [&str; 5] = ["", "roundrobin", "static-rr", "leastconn", "random"];
+
+/// The fetches that `balance hash` may use, because a cache only loses a few hits if their keys move.
+const URL_FETCHES: [&str; 5] = ["base", "baseq", "path", "pathq", "url"];
+
+/// The fetches and converters whose results depend on the state or the load of a backend's servers,
+/// in addition to those that start with `srv_` or `be_`.
+const READERS: [&str; 4] = ["avg_queue", "connslots", "nbsrv", "queue"];
+
+/// The fetches with those prefixes that only identify a backend or a server, or return a setting.
+const HARMLESS: &str = "be_connect_timeout be_id be_name be_queue_timeout be_server_timeout be_tarpit_timeout \
+    be_tunnel_timeout srv_id srv_name";
 
 /// The relevant settings of one section.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Balancing {
-    hashes: bool,
+    method: Method,
     is_consistent: bool,
-    counts_own_servers: bool,
+    /// The directive that binds clients to servers.
+    persistence: Option<String>,
+    prefers_last_server: bool,
+    obstacle: Option<Obstacle>,
+}
+
+#[derive(Clone, Default)]
+enum Method {
+    #[default]
+    Spreading,
+    UrlHash(String),
+    Other(String),
 }
 
 impl Balancing {
+    /// Reads a `line` that is known not to affect health checks.
     pub(super) fn read(&mut self, line: &Line) {
-        let method = line.word(1).split('(').next().unwrap_or_default();
-        match line.word(0) {
-            "balance" => {
-                self.hashes = ![
-                    "",
-                    "roundrobin",
-                    "static-rr",
-                    "leastconn",
-                    "first",
-                    "random",
-                ]
-                .contains(&method)
+        if let Some((fetch, _)) = find_readers(line).find(|(_, backend)| *backend == Some("")) {
+            self.reject(Obstacle::new(READS_SERVERS, fetch));
+        }
+        if (1..line.words.len()).any(|index| line.word(index).contains("lua.")) {
+            self.reject(Obstacle::unknown("lua"));
+        }
+        if !affects_balancing(line) {
+            return;
+        }
+        match (line.word(0), line.word(1)) {
+            ("balance", method) => self.method = Method::new(method, line.word(2)),
+            ("hash-type", kind) => self.is_consistent = kind == "consistent",
+            ("no", "option") => self.prefers_last_server &= line.word(2) != "prefer-last-server",
+            ("option", "prefer-last-server") => self.prefers_last_server = true,
+            ("cookie" | "stick" | "persist" | "force-persist" | "use-server", _)
+            | ("option", "persist") => {
+                self.persistence
+                    .get_or_insert_with(|| line.word(0).to_owned());
             }
-            "hash-type" => self.is_consistent = method == "consistent",
-            _ => self.counts_own_servers |= find_counted(line).any(|backend| backend == Some("")),
+            ("option", name) => self.reject(Obstacle::unknown(&format!("option {name}"))),
+            (directive, _) => self.reject(Obstacle::unknown(directive)),
+        }
+    }
+
+    pub(super) fn reject(&mut self, obstacle: Obstacle) {
+        self.obstacle.get_or_insert(obstacle);
+    }
+
+    /// Returns the reason why the `servers` of this backend must not be avoided, if there is one.
+    pub(super) fn find_obstacle(&self, servers: &[Server]) -> Option<Obstacle> {
+        let mut keywords = servers
+            .iter()
+            .flat_map(|server| &server.settings.balancing_keywords);
+        let by_keyword = keywords.find_map(|keyword| match (&**keyword, &self.persistence) {
+            ("slowstart", _) => Some(Obstacle::new(SLOW_START, keyword)),
+            ("maxconn" | "minconn" | "maxqueue", None) => None,
+            ("maxconn" | "minconn" | "maxqueue", Some(persistence)) => Some(Obstacle::new(
+                "HAProxy would move the sessions in a server's queue",
+                &format!("{persistence}` with `{keyword}"),
+            )),
+            _ => Some(Obstacle::unknown(keyword)),
+        });
+        let by_method = match &self.method {
+            _ if self.prefers_last_server => {
+                Some(Obstacle::new(AFFINITY, "option prefer-last-server"))
+            }
+            Method::Spreading => None,
+            Method::UrlHash(_) if self.is_consistent => None,
+            Method::UrlHash(setting) => Some(Obstacle::new(HASHING, setting)),
+            Method::Other(setting) => Some(Obstacle::new(AFFINITY, setting)),
+        };
+        self.obstacle.clone().or(by_method).or(by_keyword)
+    }
+}
+
+impl Method {
+    fn new(method: &str, argument: &str) -> Self {
+        let setting = format!("balance {method}");
+        match method.split('(').next().unwrap_or_default() {
+            name if SPREADING.contains(&name) => Self::Spreading,
+            "uri" => Self::UrlHash(setting),
+            "hash" if URL_FETCHES.contains(&argument) => Self::UrlHash(setting),
+            _ => Self::Other(setting),
         }
     }
 }
 
-/// The backends whose servers the rules of any section count. `None` stands for all backends.
+const READS_SERVERS: &str = "a rule reads the state of the pool's servers";
+
+/// The fetch with which a rule of any section reads each backend. `None` stands for all backends.
 #[derive(Default)]
-pub(super) struct CountedBackends(HashSet<Option<String>>);
+pub(super) struct ReadBackends(HashMap<Option<String>, String>);
 
-impl CountedBackends {
+impl ReadBackends {
     pub(super) fn read(&mut self, line: &Line) {
-        self.0
-            .extend(find_counted(line).map(|backend| backend.map(str::to_owned)));
+        for (fetch, backend) in find_readers(line) {
+            self.0.insert(backend.map(str::to_owned), fetch.to_owned());
+        }
     }
 
-    /// Returns the reason why the servers of `backend` must not be avoided, if there is one.
-    pub(super) fn find_obstacle(
-        &self,
-        backend: &str,
-        balancing: Balancing,
-    ) -> Option<&'static str> {
-        if balancing.counts_own_servers
-            || self.0.contains(&None)
-            || self.0.contains(&Some(backend.to_owned()))
-        {
-            return Some("a rule such as `nbsrv` counts the pool's servers");
-        }
-        (balancing.hashes && !balancing.is_consistent).then_some(crate::avoidance::HASHING)
+    pub(super) fn find_obstacle(&self, backend: &str) -> Option<Obstacle> {
+        let fetch = self
+            .0
+            .get(&None)
+            .or_else(|| self.0.get(&Some(backend.to_owned())))?;
+        Some(Obstacle::new(READS_SERVERS, fetch))
     }
 }
 
-/// Returns the backend of each count in `line`: its name, `""` for the current one, or `None` if a
-/// converter computes it.
-fn find_counted(line: &Line) -> impl Iterator<Item = Option<&str>> {
-    let length = if line.word(0) == "server" {
-        0
+/// Returns whether the result of the fetch or converter `name` can change if a server is avoided.
+pub(super) fn reads_servers(name: &str) -> bool {
+    let has_prefix = name.starts_with("srv_") || name.starts_with("be_");
+    READERS.contains(&name) || has_prefix && !HARMLESS.split(' ').any(|harmless| harmless == name)
+}
+
+/// Returns each fetch in `line` that reads servers, with their backend: its name, `""` for the current
+/// one, or `None` if a converter computes it.
+fn find_readers(line: &Line) -> impl Iterator<Item = (&str, Option<&str>)> {
+    // The second word of these lines is a name, and no other word is an expression.
+    let has_expressions = !matches!(
+        line.word(0),
+        "server" | "server-template" | "timeout" | "default_backend" | "description"
+    );
+    let first = if matches!(line.word(0), "acl" | "use-server") {
+        2
     } else {
-        line.words.len()
+        1
     };
-    (1..length).map(|index| line.word(index)).flat_map(|word| {
-        COUNTING_FETCHES
-            .into_iter()
-            .flat_map(move |fetch| word.match_indices(fetch))
-            .map(move |(at, fetch)| {
-                let argument = word[at + fetch.len()..]
-                    .strip_prefix('(')
-                    .and_then(|rest| rest.split(['(', ')']).next());
-                (!word[..at].ends_with(',')).then_some(argument.unwrap_or_default())
-            })
+    let words = (first..line.words.len())
+        .map(|index| line.word(index))
+        .take_while(move |_| has_expressions);
+    words.enumerate().flat_map(move |(index, word)| {
+        let is_in_name = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+        let starts = word
+            .char_indices()
+            .filter(move |&(at, _)| at == 0 || word[..at].ends_with(['[', ',']));
+        starts.filter_map(move |(at, _)| {
+            let rest = &word[at..];
+            let (name, rest) = rest.split_at(rest.find(|c| !is_in_name(c)).unwrap_or(rest.len()));
+            // A bare word is a fetch only where an expression starts. Elsewhere, it can be the name of
+            // a backend or an ACL, such as `be_shop`.
+            let starts_expression = line.word(first + index - 1).ends_with('{')
+                || line.word(0) == "acl" && index == 0
+                || line.word(first + index - 1).contains("set-var");
+            if !reads_servers(name)
+                || !(at > 0 || starts_expression || rest.starts_with(['(', ',']))
+            {
+                return None;
+            }
+            if word[..at].ends_with(',') {
+                return Some((name, None));
+            }
+            let argument = rest
+                .strip_prefix('(')
+                .and_then(|rest| rest.split(')').next())
+                .unwrap_or_default();
+            let backend = match argument.split_once('/') {
+                Some((backend, _server)) => backend,
+                None if name.starts_with("srv_") => "",
+                None => argument,
+            };
+            Some((name, Some(backend)))
+        })
     })
 }

@@ -39,6 +39,7 @@ use self::proxy::Proxy;
 use self::sections::Config;
 use self::server::Server;
 use self::variables::Env;
+use crate::avoidance::Obstacle;
 use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::KeyValues;
 use crate::remark::{ConvertError, Remark};
@@ -61,6 +62,7 @@ pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> 
     let mut trackers = Vec::new();
     for (proxy, servers) in &config.backends {
         let mut is_pool_name_free = true;
+        let first = converter.out.origins.len();
         for server in servers {
             if let Some(target) = &server.settings.track {
                 trackers.push((proxy, server, full_name(proxy, target)));
@@ -69,6 +71,13 @@ pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> 
             } else {
                 converter.skip_unchecked(proxy, server);
             }
+        }
+        let obstacle = proxy
+            .balancing
+            .find_obstacle(servers)
+            .or_else(|| config.read_backends.find_obstacle(&proxy.name));
+        for origin in &mut converter.out.origins[first..] {
+            origin.server.set_avoidance_obstacle(obstacle.as_ref());
         }
     }
     converter.add_trackers(&trackers)?;
@@ -259,7 +268,10 @@ impl Converter<'_> {
         while let Some(target) = self.out.origins.get(next) {
             let indexes = waiting.remove(target.name.as_str()).unwrap_or_default();
             for (proxy, server, _) in indexes.into_iter().map(|index| &trackers[index]) {
-                self.out.origins[next].server.avoidance_obstacle = Some("another server tracks it");
+                let obstacle = Obstacle::new("another server follows its state", "track");
+                self.out.origins[next]
+                    .server
+                    .set_avoidance_obstacle(Some(&obstacle));
                 let off = self.report(proxy, server, &[]);
                 for name in slot_names(server) {
                     let target = &self.out.origins[next];
@@ -313,7 +325,6 @@ fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServ
         },
         is_backup: settings.is_backup,
         has_several_addresses: server.slots.is_some(),
-        avoidance_obstacle: config.counted.find_obstacle(&proxy.name, proxy.balancing),
         lacks_socket: config.global.admin_sockets.is_empty(),
         ..ProxyServer::new(&proxy.name, "", host, port)
     }

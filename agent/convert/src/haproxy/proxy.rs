@@ -8,6 +8,7 @@ use super::keywords::mentions_checks;
 use super::lexer::Line;
 use super::plan::RuleSet;
 use super::server::{Server, Settings, SourceAddress};
+use crate::avoidance::Obstacle;
 use crate::remark::Remark;
 
 /// The options that select a kind of check.
@@ -78,10 +79,14 @@ impl ProxyBuilder {
     /// `general`.
     pub(super) fn read(&mut self, line: Line, general: &mut Findings) {
         self.has_indentation |= line.is_indented;
-        if !line.is_skipped {
-            self.proxy.balancing.read(&line);
-        }
         if super::keywords::is_unrelated(&line) {
+            match line.uncertainty {
+                Some(_) if super::keywords::affects_balancing(&line) => {
+                    self.proxy.balancing.reject(Obstacle::unknown(".if"));
+                }
+                None if line.is_skipped => {}
+                _ => self.proxy.balancing.read(&line),
+            }
             return;
         }
         let is_server = matches!(line.word(0), "server" | "server-template");
@@ -160,6 +165,7 @@ impl ProxyBuilder {
         };
         let words: Vec<_> = line.words.iter().take(length).map(|it| it.text()).collect();
         let name = words.join(" ");
+        self.proxy.balancing.reject(Obstacle::unknown(&name));
         let remark = Remark::new(
             line.number,
             format!("the directive \"{name}\" is not understood"),

@@ -26,7 +26,7 @@ pub(super) struct Config {
     /// The conversion remarks that affect no specific origin. They are always reported.
     pub(super) general: Findings,
     pub(super) environment: Environment,
-    pub(super) counted: super::balancing::CountedBackends,
+    pub(super) read_backends: super::balancing::ReadBackends,
 }
 
 /// The settings of the `global` section.
@@ -92,7 +92,7 @@ impl Reader {
             return;
         }
         let config = &mut self.config;
-        config.counted.read(&line);
+        config.read_backends.read(&line);
         if let Some((section, uncertainty)) = self.skipped_section.as_deref().zip(line.uncertainty)
         {
             return match section {

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::findings::{Findings, Words, leading_number};
-use super::keywords::unrelated_server_values;
+use super::keywords::{is_balancing_setting, unrelated_server_values};
 use super::lexer::Line;
 use crate::remark::Remark;
 
@@ -75,6 +75,8 @@ pub(super) struct Settings {
     pub(super) check: bool,
     pub(super) disabled: bool,
     pub(super) is_backup: bool,
+    /// The keywords that can change how an avoidance affects requests.
+    pub(super) balancing_keywords: Vec<Rc<str>>,
     pub(super) observes: bool,
     pub(super) has_agent_check: bool,
     pub(super) inter: Option<Duration>,
@@ -185,6 +187,14 @@ impl Settings {
         findings: &mut Findings,
     ) -> Result<(), Remark> {
         self.observes |= keyword == "observe";
+        if is_balancing_setting(keyword)
+            && self
+                .balancing_keywords
+                .iter()
+                .all(|known| **known != *keyword)
+        {
+            self.balancing_keywords.push(keyword.into());
+        }
         if let "agent-check" | "no-agent-check" = keyword {
             self.has_agent_check = keyword == "agent-check";
         }

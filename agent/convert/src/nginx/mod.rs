@@ -2,10 +2,12 @@
 //!
 //! Each server becomes an origin named `UPSTREAM/SERVER`, which Watchfire's nginx module looks up
 //! by default. Its checks come from `health_check` or `check` directives. An upstream without
-//! either gets a TCP check.
+//! either gets a TCP check, or a request for the health path.
 
+mod balancing;
 mod check;
 mod files;
+mod health_path;
 mod layout;
 mod matches;
 mod plus;
@@ -38,11 +40,15 @@ const LOOPBACK_COMMENT: &str = "\
     All members of a POP share one verdict, so use such an origin only with a single agent.";
 
 /// Converts `text`, which is the file at `path` or the output of `nginx -T`.
-pub(super) fn read(text: &str, path: &Path) -> Result<Converted, ConvertError> {
+pub(super) fn read(
+    text: &str,
+    path: &Path,
+    health_path: Option<&str>,
+) -> Result<Converted, ConvertError> {
     let mut files = Files::new(text, path)?;
     let mut report = Report::default();
     let result = files.parse(&mut report).and_then(|directives| {
-        let mut converted = convert(&directives, &files.prefix, &mut report)?;
+        let mut converted = convert(&directives, &files.prefix, health_path, &mut report)?;
         converted.layout.nginx = layout::describe(&directives, &files);
         Ok(converted)
     });
@@ -70,6 +76,7 @@ pub(super) fn read(text: &str, path: &Path) -> Result<Converted, ConvertError> {
 fn convert(
     directives: &[Directive],
     prefix: &Path,
+    health_path: Option<&str>,
     report: &mut Report,
 ) -> Result<Converted, ConvertError> {
     // A file from conf.d has the content of an `http` or `stream` block at its top level.
@@ -97,8 +104,8 @@ fn convert(
             converted.uses_module |= upstream.enables_module.unwrap_or(is_enabled);
             let is_unchecked = upstream.checks.is_empty();
             if is_unchecked && !upstream.servers.is_empty() {
-                let check = upstream.fallback_check(report);
-                uses_fallback |= check.defect.is_none();
+                let check = upstream.fallback_check(health_path, report);
+                uses_fallback |= check.defect.is_none() && check.keys.get("path").is_none();
                 upstream.checks.push(check);
             }
             for server in &upstream.servers {
@@ -106,6 +113,7 @@ fn convert(
                 let mut origin = upstream.origin(server, report);
                 origin.server.is_unchecked = is_unchecked;
                 origin.server.lacks_module = lacks_module;
+                origin.server.has_health_path = is_unchecked && origin.keys.get("path").is_some();
                 if upstream.enables_module == Some(false) {
                     converted.skip(origin.name, "the upstream has `watchfire off;`");
                     continue;

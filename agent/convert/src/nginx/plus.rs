@@ -39,7 +39,7 @@ pub(super) struct Pass<'a> {
     /// The first part of the directive's name, such as `proxy` or `grpc`.
     pub(super) module: &'a str,
     pub(super) upstream: &'a str,
-    has_tls_scheme: bool,
+    pub(super) has_tls_scheme: bool,
 }
 
 impl<'a> Pass<'a> {

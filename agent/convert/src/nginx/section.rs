@@ -176,6 +176,7 @@ impl<'a, 'b> Section<'a, 'b> {
             }
             return;
         };
+        upstream.protocol.add(scope, pass);
         upstream.udp_listener = upstream.udp_listener.or(udp_listener);
         upstream.has_tcp_listener |=
             udp_listener.is_none() || !listeners.iter().all(|it| is_udp(it));

@@ -56,6 +56,15 @@ impl<'a> Scope<'a> {
         }
     }
 
+    /// Returns the same directives as [`inherited`](Self::inherited), without consuming them.
+    pub(super) fn peek(&self, name: &str) -> &[&'a Directive] {
+        match (self.by_name.get(name), self.parent) {
+            (Some(group), _) => &group.directives,
+            (None, Some(parent)) => parent.peek(name),
+            (None, None) => &[],
+        }
+    }
+
     /// Parses the argument of the directive `name` that applies in this block.
     pub(super) fn value<T>(
         &self,

@@ -6,11 +6,13 @@ use std::net::{IpAddr, Ipv6Addr};
 use watchfire_config::followed::AddressFamily;
 
 use super::check::Check;
+use super::health_path::Protocol;
 use super::report::Report;
 use super::syntax::{Directive, parse_port};
 use super::tengine;
 use super::tracking::{Parameters, Scope};
 use crate::ProxyServer;
+use crate::avoidance::Obstacle;
 use crate::converted::ConvertedOrigin;
 use crate::keys::{KeyValues, join};
 
@@ -32,7 +34,8 @@ pub(super) struct Upstream<'a> {
     /// Whether the upstream's own `watchfire` directive enables the module, if it has one.
     pub(super) enables_module: Option<bool>,
     pub(super) checks: Vec<Check>,
-    avoidance_obstacle: Option<&'static str>,
+    avoidance_obstacle: Option<Obstacle>,
+    pub(super) protocol: Protocol,
     /// The reason to comment out all origins of this upstream, if their verdicts could be wrong.
     pub(super) defect: Option<String>,
     /// Whether a server is resolved by the `resolver` of the enclosing block.
@@ -61,14 +64,6 @@ pub(super) struct Server<'a> {
 enum Target<'a> {
     Host(&'a str, u16),
     Srv(String),
-}
-
-fn find_avoidance_obstacle(directive: &Directive) -> Option<&'static str> {
-    match (directive.name.as_str(), directive.arg(1)) {
-        ("hash", "") | ("ip_hash", _) => Some(crate::avoidance::HASHING),
-        ("sticky" | "session_sticky", _) => Some("nginx would move its sticky sessions"),
-        _ => None,
-    }
 }
 
 impl<'a> Upstream<'a> {
@@ -136,7 +131,8 @@ impl<'a> Upstream<'a> {
             servers,
             skipped,
             enables_module: enables_module(block.children()),
-            avoidance_obstacle: block.children().iter().find_map(find_avoidance_obstacle),
+            avoidance_obstacle: super::balancing::find_obstacle(block.children()),
+            protocol: Protocol::Unused,
             checks,
             defect: report.defect.take(),
             family: resolvers
@@ -150,10 +146,10 @@ impl<'a> Upstream<'a> {
         }
     }
 
-    /// Returns the default check for an upstream that has no health check in nginx. The check only
-    /// connects, because the servers' protocol is unknown and a guessed request could fail on a
-    /// healthy server.
-    pub(super) fn fallback_check(&self, report: &mut Report) -> Check {
+    /// Returns the default check for an upstream that has no health check in nginx. Without a
+    /// `health_path` or evidence of HTTP, the check only connects, because a guessed request could
+    /// fail on a healthy server.
+    pub(super) fn fallback_check(&self, health_path: Option<&str>, report: &mut Report) -> Check {
         let mut check = Check::default();
         if let Some(line) = self.udp_listener.filter(|_| !self.has_tcp_listener) {
             check.keys.set("kind", "udp");
@@ -168,6 +164,9 @@ impl<'a> Upstream<'a> {
             check.defect = report.defect.take();
         } else {
             check.keys.set("kind", "tcp");
+            if let (Some(path), Protocol::Http(request)) = (health_path, &self.protocol) {
+                request.apply(path, &mut check);
+            }
             // This is long enough for a distant origin and one retransmitted SYN.
             check.keys.set("timeout", "2s");
         }
@@ -216,7 +215,7 @@ impl<'a> Upstream<'a> {
         described.is_disabled = server.is_down;
         described.is_backup = server.is_backup;
         described.has_several_addresses = true;
-        described.avoidance_obstacle = self.avoidance_obstacle;
+        described.set_avoidance_obstacle(self.avoidance_obstacle.as_ref());
         if server.resolves {
             // Only the workers know these addresses, and the agent does not trust them.
             described.hides_addresses = true;

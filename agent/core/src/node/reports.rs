@@ -18,6 +18,12 @@ impl Node {
         &self.reports
     }
 
+    /// Removes and returns a check that this node probes, and that the last datagram of another
+    /// member's proxy has reported.
+    pub fn poll_member_report(&mut self) -> Option<CheckId> {
+        self.reports.received.pop()
+    }
+
     /// Handles the local proxy's report that a request to an origin of `check` has failed.
     pub(super) fn handle_local_report(&mut self, now: Time, check: CheckId) {
         let me = self.own.actor.node;
@@ -65,9 +71,14 @@ impl Node {
         if !self.accept_member_packet(sender, from) {
             return;
         }
+        // The driver polls after each input, so one datagram bounds the list.
+        self.reports.received.clear();
         for check in packet.checks.iter() {
             if let Ok(check) = rkyv::deserialize::<CheckId, Failure>(check) {
                 self.reports.counters.from_members += 1;
+                if self.is_probing(check) {
+                    self.reports.received.push(check);
+                }
                 self.trigger_probe(now, check, sender.node);
             }
         }

@@ -78,6 +78,8 @@ pub struct FailureReports {
     triggered: Holdoffs<Trigger>,
     /// The reports that wait to be forwarded, grouped into one datagram per prober, oldest first.
     queue: VecDeque<(NodeId, Vec<CheckId>)>,
+    /// The checks that other members have reported to this prober, until the driver polls them.
+    pub(crate) received: Vec<CheckId>,
     send_rate: TokenBucket,
     trigger_rate: TokenBucket,
     send_at: Time,
@@ -97,6 +99,7 @@ impl FailureReports {
             forwarded: Holdoffs::new(forward, backs_off),
             triggered: Holdoffs::new(trigger, backs_off),
             queue: VecDeque::new(),
+            received: Vec::new(),
             send_rate: TokenBucket::new(REPORT_DATAGRAMS_PER_SECOND, REPORT_DATAGRAMS_PER_SECOND),
             trigger_rate: TokenBucket::new(TRIGGERS_PER_SECOND, TRIGGER_BURST),
             send_at: Time::ZERO,

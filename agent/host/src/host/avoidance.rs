@@ -7,14 +7,14 @@ use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::Timeliness;
 use watchfire_probe_core::limits::OVERDUE_MARGIN_MIN;
 use watchfire_table::Storage;
-use watchfire_wire::{CheckId, Time, Verdict, Vote};
+use watchfire_wire::{CheckId, Time, Verdict};
 
 use super::Host;
-use crate::avoidance::{Evidence, Scope, Suspect};
-use crate::limits::AVOIDANCE_VOTERS;
-
-/// The time for a request and its vote to travel, after which the next member is asked.
-const VOTE_SLACK: Duration = Duration::from_millis(200);
+use crate::avoidance::suspect::{Action, Event, Role, Scope, Source, Suspect};
+use crate::avoidance::{AvoidanceCause, AvoidanceRecord};
+use crate::effect::Effect;
+use crate::limits::AVOIDANCE_CHECKS;
+use crate::local::LocalChange;
 
 impl<H: Storage> Host<H> {
     /// Returns the checks that are avoided in this server's table, and whether only this server avoids
@@ -25,120 +25,245 @@ impl<H: Storage> Host<H> {
             .map(|check| (check, !self.node.avoided_checks().contains(&check)))
     }
 
-    /// Handles a `signal` about a scheduled probe of `check`. A further probe is overdue after `limit`.
+    /// Returns the last avoidances in this server's table, oldest first.
+    pub fn recent_avoidances(&self) -> impl Iterator<Item = &AvoidanceRecord> {
+        self.suspects.history.iter()
+    }
+
+    /// Sets whether proxies can report failed requests to this agent. If they can, a wrong answer to a
+    /// probe causes an avoidance only together with such reports. The default is `false`.
+    pub const fn set_has_reports(&mut self, has_reports: bool) {
+        self.suspects.has_reports = has_reports;
+    }
+
+    /// Handles a `signal` about a scheduled probe of `check`, which has `outcome` if it has failed. A
+    /// further probe is overdue after `limit`.
     pub(super) fn observe_timeliness(
         &mut self,
         now: Time,
         check: CheckId,
-        signal: Timeliness,
-        limit: Duration,
+        (signal, limit): (Timeliness, Duration),
+        outcome: Outcome,
     ) {
-        match (signal, self.suspects.all.get_mut(&check)) {
-            _ if !self.node.is_probing(check) => {}
-            (Timeliness::Timely, Some(_)) => {
-                self.suspects.record_timely_probe(now, check);
-                self.apply_avoidance(now, check);
-            }
-            (Timeliness::Late, Some(suspect)) => suspect.has_passed = true,
-            (Timeliness::Overdue | Timeliness::Failed, _) => {
-                let Some(suspect) = self.track_suspect(now, check, limit) else {
-                    return;
-                };
-                suspect.record_bad_probe();
-                if suspect.evidence().is_none() && suspect.scope != Some(Scope::Pop) {
-                    self.request_confirmation(now, check, 0);
-                }
-            }
-            _ => {}
+        if !self.node.is_probing(check) {
+            return;
         }
+        let event = match signal {
+            Timeliness::Overdue => Event::Bad(Source::Regular, AvoidanceCause::Overdue),
+            Timeliness::Failed => classify(Source::Regular, outcome),
+            _ => Event::Pass(Source::Regular),
+        };
+        if matches!(event, Event::Bad(..)) {
+            self.track_suspect(now, check, AVOIDANCE_CHECKS);
+        }
+        self.suspects.update(check, |suspect| suspect.limit = limit);
+        self.advance_suspect(now, check, event);
     }
 
-    /// Starts the deadline of a local check's probe. Only the owner knows the usual latency, so the
-    /// deadline is generous.
+    /// Handles a proxy's report about `check`, from this server or from another member.
+    pub(super) fn observe_report(&mut self, now: Time, check: CheckId) {
+        // Half of the entries stay available for bad probes, because clients can provoke reports.
+        self.track_suspect(now, check, AVOIDANCE_CHECKS / 2);
+        self.advance_suspect(now, check, Event::Report);
+    }
+
+    /// Starts the deadline of a local check's probe.
     pub(super) fn watch_local_probe(&mut self, now: Time, check: CheckId) {
-        let latency_us = self
-            .node
-            .published_verdict(check)
-            .map_or(0, |shown| shown.latency_us);
-        let limit = 2 * OVERDUE_MARGIN_MIN + 4 * Duration::from_micros(latency_us.into());
-        if !self.node.is_probing(check) && self.track_suspect(now, check, limit).is_some() {
-            self.suspects
-                .set_pending(check, Some((now + limit, Evidence::Probe)));
+        if !self.node.is_probing(check) {
+            self.track_suspect(now, check, AVOIDANCE_CHECKS);
+            self.advance_suspect(now, check, Event::LocalProbeStarted);
         }
     }
 
-    /// Handles the `outcome` of a one-off probe of `check` that this server sent for itself.
-    pub(super) fn observe_local_outcome(&mut self, now: Time, check: CheckId, outcome: Outcome) {
-        if self.suspects.all.get(&check).and_then(Suspect::evidence) == Some(Evidence::Probe) {
-            self.suspects.set_pending(check, None);
-            if matches!(outcome, Outcome::Fail(_)) {
-                self.suspects.avoid(check, Scope::Server);
-            }
-            self.publish_avoidance(now, check);
+    /// Handles the `outcome` of the one-off probe `ask` of `check`, which this server sent for itself.
+    /// Returns whether the probe belongs to early avoidance, and not to a local check.
+    pub(super) fn observe_local_outcome(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        ask: u64,
+        outcome: Outcome,
+    ) -> bool {
+        let is_extra = self.suspects.probes.remove(&ask);
+        if is_extra {
+            self.advance_suspect(now, check, classify(Source::Extra, outcome));
+        } else if !self.node.is_probing(check) {
+            self.advance_suspect(now, check, classify(Source::Regular, outcome));
         }
+        is_extra
     }
 
-    /// Handles the prompt votes that have arrived, and the timers that are due.
+    /// Handles the prompt votes and the reports that have arrived, and the timers that are due.
     pub(super) fn run_avoidance(&mut self, now: Time) {
+        while let Some(check) = self.node.poll_member_report() {
+            self.observe_report(now, check);
+        }
         while let Some(vote) = self.node.poll_prompt_vote() {
-            let check = vote.check;
-            if let Some(Evidence::Vote { ask, rank }) =
-                self.suspects.all.get(&check).and_then(Suspect::evidence)
-                && ask == vote.ask
+            if self
+                .suspects
+                .get(vote.check)
+                .is_some_and(|suspect| suspect.vote_request == vote.ask)
             {
-                self.suspects.set_pending(check, None);
-                match vote.answer {
-                    Vote::Fail => self.suspects.avoid(check, Scope::Pop),
-                    Vote::Silent => self.request_confirmation(now, check, rank + 1),
-                    Vote::Pass => self.request_confirmation(now, check, AVOIDANCE_VOTERS),
-                }
-                self.apply_avoidance(now, check);
+                self.advance_suspect(now, vote.check, Event::Vote(Some(vote.answer)));
             }
         }
-        while let Some((check, evidence)) = self.suspects.take_overdue(now) {
-            match evidence {
-                Evidence::Vote { rank, .. } => self.request_confirmation(now, check, rank + 1),
-                Evidence::Probe if self.is_overloaded(now) => {}
-                Evidence::Probe => self.suspects.avoid(check, Scope::Server),
-            }
-            self.apply_avoidance(now, check);
+        while let Some(check) = self.suspects.find_due(now) {
+            // On an overloaded agent, a missed deadline is no evidence about the origin.
+            let is_own_delay = self.is_overloaded(now) && self.suspects.scope(check).is_none();
+            self.advance_suspect(
+                now,
+                check,
+                if is_own_delay {
+                    Event::Cancel
+                } else {
+                    Event::Timer
+                },
+            );
         }
         if !self.suspects.take_review(now) {
             return;
         }
-        let is_sound = self.sound_families(now);
-        let mut checks = Vec::from_iter(self.suspects.all.keys().copied());
-        if std::mem::replace(&mut self.suspects.was_sound, is_sound) != is_sound {
-            checks.extend(self.node.avoided_checks());
+        for check in self.suspects.ids() {
+            let is_observed = self.node.is_probing(check) || self.local.checks.is_active(check);
+            let is_abandoned = !is_observed && self.suspects.scope(check).is_some();
+            self.advance_suspect(
+                now,
+                check,
+                if is_abandoned {
+                    Event::Cancel
+                } else {
+                    Event::Review
+                },
+            );
         }
-        checks
-            .into_iter()
-            .for_each(|check| self.review_avoidance(now, check));
-        if !self.node.avoided_checks().is_empty() || is_sound != [true; 2] {
+        self.suspects.forget_idle(now);
+        let is_sound = self.sound_families(now);
+        if std::mem::replace(&mut self.suspects.was_sound, is_sound) != is_sound {
+            for check in self.node.avoided_checks().clone() {
+                self.publish_avoidance(now, check);
+            }
+        }
+        if self.suspects.has_entries()
+            || !self.node.avoided_checks().is_empty()
+            || is_sound != [true; 2]
+        {
             self.suspects.schedule_review(now);
         }
     }
 
     /// Writes to the table whether the origins of `check` are avoided.
     pub(super) fn publish_avoidance(&mut self, now: Time, check: CheckId) {
-        let is_flagged =
-            self.node.avoided_checks().contains(&check) || self.suspects.scope(check).is_some();
-        self.publisher
-            .set_check_avoided(check, is_flagged && self.may_avoid(now, check));
+        let scope = self.suspects.scope(check);
+        let is_flagged = self.node.avoided_checks().contains(&check) || scope.is_some();
+        let is_avoided = is_flagged && self.may_avoid(now, check);
         self.suspects.schedule_review(now);
+        if !self.publisher.set_check_avoided(check, is_avoided) {
+            return;
+        }
+        let wall_ms = self.wall_ms(now);
+        if !is_avoided {
+            return self.suspects.record_end(check, wall_ms);
+        }
+        let own = scope.and_then(|_| self.suspects.get(check)?.evidence());
+        let (cause, is_reported) = own.unwrap_or((AvoidanceCause::Owner, false));
+        let record = AvoidanceRecord {
+            check,
+            cause,
+            is_reported,
+            is_local: scope == Some(Scope::Server),
+            began_ms: wall_ms,
+            ended_ms: None,
+        };
+        self.suspects.record_start(record);
+        self.out
+            .push_back(Effect::Local(LocalChange::Avoided(record)));
     }
 
-    fn track_suspect(
-        &mut self,
-        now: Time,
-        check: CheckId,
-        limit: Duration,
-    ) -> Option<&mut Suspect> {
-        let meta = self
-            .node
-            .check_meta(check)
-            .filter(|_| self.may_avoid(now, check))?;
-        self.suspects.track(now, check, meta.interval, limit)
+    /// Creates the entry of `check` if it can be avoided, unless there are `capacity` entries.
+    fn track_suspect(&mut self, now: Time, check: CheckId, capacity: usize) {
+        if self.suspects.get(check).is_none()
+            && self.may_avoid(now, check)
+            && let Some(meta) = self.node.check_meta(check)
+        {
+            // Only the owner knows the usual latency, so this deadline is generous.
+            let latency_us = self
+                .node
+                .published_verdict(check)
+                .map_or(0, |shown| shown.latency_us);
+            let limit = 2 * OVERDUE_MARGIN_MIN + 4 * Duration::from_micros(latency_us.into());
+            self.suspects.track(
+                now,
+                check,
+                Suspect::new(now, meta.interval, limit),
+                capacity,
+            );
+        }
+    }
+
+    /// Passes `event` to the entry of `check`, if there is one, and carries out the result.
+    fn advance_suspect(&mut self, now: Time, check: CheckId, event: Event) {
+        if self.suspects.get(check).is_none() {
+            return;
+        }
+        let role = Role {
+            is_owner: self.node.is_probing(check),
+            has_reports: self.suspects.has_reports,
+            may_act_alone: !self.local.is_disabled,
+        };
+        let scope_before = self.suspects.scope(check);
+        let mut next = Some(if self.may_avoid(now, check) {
+            event
+        } else {
+            Event::Cancel
+        });
+        while let Some(event) = next {
+            let action = self
+                .suspects
+                .update(check, |suspect| suspect.handle(now, event, role));
+            next = action
+                .flatten()
+                .and_then(|action| self.start_action(now, check, action).err());
+        }
+        let scope = self.suspects.scope(check);
+        if scope.is_none() && scope_before.is_none() {
+            return;
+        }
+        if self.node.set_avoided(now, check, scope == Some(Scope::Pop)) {
+            self.process_core_outputs(now);
+        }
+        self.publish_avoidance(now, check);
+    }
+
+    /// Starts `action` for `check`. If that is impossible, returns the event that takes its place.
+    fn start_action(&mut self, now: Time, check: CheckId, action: Action) -> Result<(), Event> {
+        let tenant = self.tenant_of(check);
+        let rate = match action {
+            Action::Retry => &mut self.suspects.retry_rate,
+            Action::RequestVote(_) | Action::Confirm => &mut self.suspects.confirmation_rate,
+        };
+        let is_allowed =
+            self.probes
+                .trigger_quotas
+                .try_acquire(now, tenant, self.node.live_member_count())
+                && rate.try_acquire(now);
+        let Action::RequestVote(rank) = action else {
+            if !is_allowed {
+                return Err(Event::Unmeasured);
+            }
+            let ask = self.start_local_probe(now, check, true);
+            self.suspects.probes.insert(ask);
+            return Ok(());
+        };
+        let limit = self
+            .suspects
+            .get(check)
+            .filter(|_| is_allowed)
+            .map(|suspect| suspect.limit);
+        let ask = limit.and_then(|limit| self.node.request_prompt_vote(check, limit, rank));
+        let ask = ask.ok_or(Event::Vote(None))?;
+        self.suspects
+            .update(check, |suspect| suspect.vote_request = ask);
+        Ok(())
     }
 
     /// Returns whether this agent and its path work, for IPv4 and for IPv6.
@@ -159,60 +284,16 @@ impl<H: Storage> Host<H> {
                 .is_some_and(|shown| shown.verdict == Verdict::Up)
             && self.sound_families(now)[self.family_of(check)]
     }
+}
 
-    /// Requests a probe of `check` from the other member with the given `rank`. If no voter is left,
-    /// repeats the probe from this server.
-    fn request_confirmation(&mut self, now: Time, check: CheckId, rank: usize) {
-        let Some(suspect) = self.suspects.all.get(&check) else {
-            return;
-        };
-        let limit = suspect.limit;
-        let may_repeat = suspect.scope.is_none()
-            && !suspect.has_passed
-            && !self.local.is_disabled
-            && !self.local.checks.is_active(check);
-        let has_voter = rank < AVOIDANCE_VOTERS;
-        let tenant = self.tenant_of(check);
-        let is_allowed = (has_voter || may_repeat)
-            && self
-                .probes
-                .trigger_quotas
-                .try_acquire(now, tenant, self.node.live_member_count())
-            && self.suspects.rate.try_acquire(now);
-        if !is_allowed {
-            return;
+/// Returns the event for a probe that has ended with `outcome`.
+const fn classify(source: Source, outcome: Outcome) -> Event {
+    match outcome {
+        Outcome::Pass => Event::Pass(source),
+        Outcome::Fail(reason) if reason.is_answer() => {
+            Event::Bad(source, AvoidanceCause::WrongAnswer)
         }
-        if has_voter && let Some(ask) = self.node.request_prompt_vote(check, limit, rank) {
-            self.suspects.set_pending(
-                check,
-                Some((now + limit + VOTE_SLACK, Evidence::Vote { ask, rank })),
-            );
-        } else if may_repeat {
-            self.suspects
-                .set_pending(check, Some((now + limit, Evidence::Probe)));
-            self.start_local_probe(now, check, true);
-        }
-    }
-
-    /// Ends the avoidance of `check` if its cause or its backoff has ended.
-    fn review_avoidance(&mut self, now: Time, check: CheckId) {
-        if !self.may_avoid(now, check) {
-            self.suspects.end(now, check);
-        } else if !self.node.is_probing(check) && !self.local.checks.is_active(check) {
-            self.suspects.record_timely_probe(now, check);
-        }
-        self.suspects.expire(now, check);
-        self.apply_avoidance(now, check);
-    }
-
-    /// Passes this agent's decision on `check` to the other members and to the table.
-    fn apply_avoidance(&mut self, now: Time, check: CheckId) {
-        if self
-            .node
-            .set_avoided(now, check, self.suspects.scope(check) == Some(Scope::Pop))
-        {
-            self.process_core_outputs(now);
-        }
-        self.publish_avoidance(now, check);
+        Outcome::Fail(_) => Event::Bad(source, AvoidanceCause::NoResponse),
+        Outcome::NotMeasured(_) => Event::Unmeasured,
     }
 }

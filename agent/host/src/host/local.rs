@@ -112,7 +112,7 @@ impl<H: Storage> Host<H> {
             return false;
         };
         if let Some(check) = self.local.take_probe(ask) {
-            self.finish_local_probe(now, check, outcome);
+            self.finish_local_probe(now, check, ask, outcome);
             self.run_local_view(now);
         }
         LocalView::is_own_ask(ask)
@@ -183,8 +183,8 @@ impl<H: Storage> Host<H> {
 
     /// Runs the timers of the local checks, and starts their probes.
     pub(super) fn run_local_view(&mut self, now: Time) {
-        while let Some(check) = self.local.take_overdue_probe(now) {
-            self.finish_local_probe(now, check, Outcome::NotMeasured(Unmeasured::Late));
+        while let Some((check, ask)) = self.local.take_overdue_probe(now) {
+            self.finish_local_probe(now, check, ask, Outcome::NotMeasured(Unmeasured::Late));
         }
         while let Some((check, step)) = self.local.checks.poll_due(now) {
             let clearance = match step {
@@ -227,7 +227,8 @@ impl<H: Storage> Host<H> {
         self.node.is_behind_schedule(now) || self.probes.stretch() != Stretch::NONE
     }
 
-    pub(super) fn start_local_probe(&mut self, now: Time, check: CheckId, is_single: bool) {
+    /// Starts a one-off probe of `check` for this server, and returns its request ID.
+    pub(super) fn start_local_probe(&mut self, now: Time, check: CheckId, is_single: bool) -> u64 {
         // A probe may wait for a concurrency slot, and may try further addresses.
         let timeout = self.node.check_meta(check).map(|it| it.timeout);
         let wait = 4 * timeout.unwrap_or_default() + RESULT_SLACK;
@@ -236,9 +237,10 @@ impl<H: Storage> Host<H> {
         if let Some(command) = self.one_off_probe_command(check, ask) {
             self.probes.handle_command(now, command, &mut self.out);
         }
+        ask
     }
 
-    fn finish_local_probe(&mut self, now: Time, check: CheckId, outcome: Outcome) {
+    fn finish_local_probe(&mut self, now: Time, check: CheckId, ask: u64, outcome: Outcome) {
         let outcome = match outcome {
             // Other members accept the certificate, so the agent's trust store or clock is at fault.
             Outcome::Fail(reason) if reason.depends_on_verifier() => Outcome::Pass,
@@ -249,7 +251,9 @@ impl<H: Storage> Host<H> {
             }
             other => other,
         };
-        self.observe_local_outcome(now, check, outcome);
+        if self.observe_local_outcome(now, check, ask, outcome) {
+            return;
+        }
         let is_overloaded = self.is_overloaded(now);
         let clearance = |decision| match is_overloaded {
             true => Clearance::Pending,

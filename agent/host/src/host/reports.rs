@@ -37,6 +37,9 @@ impl<H: Storage> Host<H> {
             checks.extend(known.flat_map(|it| it.ids().iter().take(CHECKS_PER_REPORT)));
             for check in &checks[first..] {
                 self.report_to_local_check(now, *check, kind);
+                if self.node.is_probing(*check) || !self.local.is_disabled {
+                    self.observe_report(now, *check);
+                }
             }
         }
         self.handle(now, Input::Failures(&checks));

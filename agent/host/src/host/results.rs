@@ -21,8 +21,10 @@ const EARLY_VOTE_DELAY: Duration = Duration::from_millis(50);
 impl<H: Storage> Host<H> {
     /// Handles a report from a probe thread, and queues the resulting effects.
     pub fn handle_probe_report(&mut self, now: Time, report: engine::Report) {
-        if let Some((signal, limit)) = report.timeliness() {
-            return self.observe_timeliness(now, report.check, signal, limit);
+        if let Some(signal) = report.timeliness()
+            && let engine::ReportKind::Opinion { outcome, .. } = report.kind
+        {
+            return self.observe_timeliness(now, report.check, signal, outcome);
         }
         self.causes.record_report(&report);
         if let Some(report) = self.probes.handle_report(now, report, &mut self.out) {

@@ -12,6 +12,7 @@ use watchfire_core::ownership::PATH_PROBE_FLAG;
 use watchfire_wire::{Cause, CheckId, Time};
 
 use self::checks::LocalChecks;
+use crate::avoidance::AvoidanceRecord;
 
 /// The flag in the request ID of the one-off probes of this module.
 pub(crate) const ASK_FLAG: u64 = 1 << 61;
@@ -36,6 +37,8 @@ pub enum LocalChange {
     Ended(CheckId),
     /// Whether this server reaches no origin has changed, for IPv4 or for IPv6.
     Unreachable([bool; 2]),
+    /// This server's table has begun to flag a check as avoided.
+    Avoided(AvoidanceRecord),
 }
 
 /// The state of all local checks.
@@ -88,9 +91,9 @@ impl LocalView {
         Some(check)
     }
 
-    /// Removes a probe whose result is overdue, and returns its check.
-    pub(crate) fn take_overdue_probe(&mut self, now: Time) -> Option<CheckId> {
+    /// Removes a probe whose result is overdue, and returns its check and its request ID.
+    pub(crate) fn take_overdue_probe(&mut self, now: Time) -> Option<(CheckId, u64)> {
         let &(_, ask) = self.deadlines.first().filter(|it| it.0 <= now)?;
-        self.take_probe(ask)
+        Some((self.take_probe(ask)?, ask))
     }
 }

@@ -50,6 +50,8 @@ typedef struct {
     /* A field that records that the module has set NGX_WATCHFIRE_DRAINING, because any further bit
      * in `down` would end the sticky sessions. It is NULL if nginx has no sticky sessions. */
     ngx_msec_t *drain_owner;
+    uint32_t weight;
+    unsigned has_failed:1; /* nginx skips the peer because of `max_fails` */
     unsigned backup:1;
     unsigned resolves:1; /* the workers resolve its name */
 } ngx_watchfire_peer_t;
@@ -149,6 +151,7 @@ struct ngx_watchfire_s {
     ngx_array_t peers;   /* ngx_watchfire_peer_t */
     ngx_array_t servers; /* watchfire_server */
     ngx_array_t usages;  /* uint8_t */
+    ngx_array_t weights; /* uint32_t */
 
     /* The state that the log last reported. */
     uint64_t logged_unmatched_hash;

@@ -69,6 +69,11 @@ ngx_watchfire_record_load(ngx_watchfire_t *module, ngx_cycle_t *cycle)
     watchfire_lazy_free(table);
     watchfire_link_report_load(module->link, module->created_ms, ngx_watchfire_wall_ms(),
                                watchfire_now_ns());
+    if (!module->reports.enabled) {
+        watchfire_link_describe(module->link, (char *) cycle->conf_file.data, 0,
+                                "it sends no failure reports, so an origin that answers with "
+                                "errors is not avoided early; add watchfire_reports");
+    }
 
     ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
 

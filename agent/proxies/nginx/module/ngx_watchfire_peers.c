@@ -117,13 +117,16 @@ mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t no
     const ngx_watchfire_peer_t *peers = module->peers.elts;
     ngx_uint_t count = module->peers.nelts;
     ngx_uint_t members = 0, primaries = 0;
+    uint64_t lost_weight = 0;
     watchfire_rule rule = upstream->rule;
 
     module->servers.nelts = 0;
     module->usages.nelts = 0;
+    module->weights.nelts = 0;
     watchfire_server *servers = ngx_array_push_n(&module->servers, count);
     uint8_t *usages = ngx_array_push_n(&module->usages, count);
-    if (servers == NULL || usages == NULL) {
+    uint32_t *weights = ngx_array_push_n(&module->weights, count);
+    if (servers == NULL || usages == NULL || weights == NULL) {
         return NGX_ERROR;
     }
 
@@ -143,14 +146,17 @@ mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t no
     }
     for (ngx_uint_t i = 0; i < count; i++) {
         if (is_in_pool(&peers[i])) {
+            weights[members] = peers[i].has_failed ? 0 : peers[i].weight;
+            lost_weight += peers[i].has_failed && !peers[i].backup ? peers[i].weight : 0;
             servers[members++] = peers[i].server;
             primaries += !peers[i].backup;
         }
     }
     upstream->panic = watchfire_route(module->table, servers, members, now_ns, &rule, usages) == 1;
     upstream->has_avoided = !upstream->panic
-                            && watchfire_avoid(&upstream->avoidance, module->table, servers,
-                                               primaries, 0, now_ns, &rule, usages);
+                            && watchfire_avoid_weighted(&upstream->avoidance, module->table,
+                                                        servers, weights, primaries, lost_weight,
+                                                        now_ns, &rule, usages);
 
     /* nginx uses backup servers only if no other is available, so they displace no primary. */
     const ngx_flag_t has_better[] = {

@@ -100,6 +100,9 @@ add_peers(ngx_watchfire_upstream_t *upstream)
 #else
             added->drain_owner = NULL;
 #endif
+            added->weight = (uint32_t) peer->weight;
+            added->has_failed = peer->max_fails != 0 && peer->fails >= peer->max_fails
+                                && ngx_time() - peer->checked <= peer->fail_timeout;
             added->backup = peers != primary;
 #if HAS_RESOLVE
             added->resolves = peer->host != NULL;

@@ -93,16 +93,20 @@ impl Coverage {
                 "Not covered, because {}:",
                 escape_for_terminal(cause.as_bytes())
             );
-            for name in servers.iter().take(NAMES_SHOWN) {
-                outln!("    {}", escape_for_terminal(name.as_bytes()));
-            }
-            if servers.len() > NAMES_SHOWN {
-                outln!(
-                    "    and {} more; --json lists all",
-                    servers.len() - NAMES_SHOWN
-                );
-            }
+            print_names(&servers);
         }
+    }
+}
+
+pub(super) fn print_names(names: &[&str]) {
+    for name in names.iter().take(NAMES_SHOWN) {
+        outln!("    {}", escape_for_terminal(name.as_bytes()));
+    }
+    if names.len() > NAMES_SHOWN {
+        outln!(
+            "    and {} more; --json lists all",
+            names.len() - NAMES_SHOWN
+        );
     }
 }
 

@@ -33,7 +33,8 @@ impl Plan {
     /// Returns the reason why the agent could not follow the input.
     pub(super) fn new(options: &Options, import: &Import, config: &Path) -> Result<Self, String> {
         let variables = import.converted.variables.clone();
-        let proxy = ProxyFiles::new(proxy_of(import.program), &options.from, variables);
+        let mut proxy = ProxyFiles::new(proxy_of(import.program), &options.from, variables);
+        proxy.health_path.clone_from(&options.health_path);
         if !follow::are_files(&options.from) || proxy.files.iter().any(|it| it.to_str().is_none()) {
             return Err("the input is not a regular file with a UTF-8 path".to_owned());
         }
@@ -64,6 +65,9 @@ impl Plan {
         let files = Value::try_from(&proxy.files).map_err(|it| it.to_string())?;
         let kind = proxy.kind.key();
         let mut section = format!("\n[[origins.follow]]\nkind = \"{kind}\"\nfiles = {files}\n");
+        if let Some(path) = &proxy.health_path {
+            let _ = writeln!(section, "health_path = {}", Value::from(&**path));
+        }
         if !proxy.env.is_empty() {
             let _ = writeln!(section, "env = {}", Value::from(proxy.env.clone()));
         }

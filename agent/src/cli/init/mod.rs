@@ -1,5 +1,6 @@
 //! `watchfire init`: creates the configuration directory that all servers of a POP share.
 
+mod avoidance;
 mod coverage;
 mod files;
 mod follow;
@@ -57,6 +58,10 @@ pub(super) struct Options {
     /// Program that the file given with --from belongs to; by default, the file's content decides
     #[arg(long, requires = "from")]
     proxy: Option<Program>,
+    /// Request this path from each nginx upstream that uses HTTP or HTTPS and has no check, instead of
+    /// only connecting to it
+    #[arg(long, value_name = "PATH", requires = "from")]
+    health_path: Option<String>,
     /// Confirm failures and notice recoveries within about a second, by setting `fast_interval` and
     /// `down_interval` for all origins
     #[arg(long)]
@@ -85,6 +90,8 @@ struct Report<'a> {
     own_checks: &'a [OwnCheck],
     /// The proxy's servers to which verdicts apply and do not apply.
     coverage: Option<Coverage>,
+    /// With --avoid, the state of early avoidance in each pool.
+    avoidance: Vec<avoidance::Pool>,
     /// The remaining steps for this server, in order.
     steps: Vec<Step>,
 }
@@ -171,6 +178,9 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
             warnings,
         )
     });
+    if let Some(import) = import.as_ref().filter(|_| options.avoid) {
+        report.avoidance = avoidance::list_pools(&import.converted);
+    }
     report.steps = steps::plan(options, import.as_ref(), is_key_new);
 
     if options.format.json {
@@ -179,6 +189,7 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
         print_report(options, &report, import.as_ref());
         steps::print(&report.steps);
         report.coverage.iter().for_each(Coverage::print);
+        avoidance::print(&report.avoidance);
     }
     let needs_review = import
         .as_ref()
@@ -235,15 +246,23 @@ fn import_proxy_config(options: &Options) -> Result<Import, Failure> {
         let from = from.display();
         format!("failed to determine which program {from} belongs to\n  help: {HELP}")
     })?;
-    let converted = input.convert(program).map_err(|mut error| {
-        if options.proxy.is_none() {
-            error.hint += &format!(
-                "\n  help: if the file is not for {}, {HELP}",
-                program.name()
-            );
-        }
-        error
-    })?;
+    if options.health_path.is_some() && program != Program::Nginx {
+        let name = program.name();
+        return Err(format!("--health-path applies only to nginx\n  help: omit it, and set the path in {name}'s own check").into());
+    }
+    let mut settings = watchfire_convert::Options::default();
+    settings.health_path.clone_from(&options.health_path);
+    let converted = input
+        .convert_with(program, &settings)
+        .map_err(|mut error| {
+            if options.proxy.is_none() {
+                error.hint += &format!(
+                    "\n  help: if the file is not for {}, {HELP}",
+                    program.name()
+                );
+            }
+            error
+        })?;
     Ok(Import {
         program,
         from,

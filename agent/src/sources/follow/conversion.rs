@@ -92,6 +92,7 @@ pub(crate) fn convert(proxy: &ProxyFiles, checks: Checks) -> Result<Converted, C
     let program = all.into_iter().find(|it| proxy_of(*it) == proxy.kind);
     let mut options = Options::default();
     (options.variables, options.checks) = (Some(proxy.env.clone()), checks);
+    options.health_path.clone_from(&proxy.health_path);
     let mut omitted: Vec<ConfigError> = Vec::new();
     loop {
         let input = Input::read_without(&proxy.files, &omitted);

@@ -13,7 +13,7 @@ use watchfire_api::{Coverage, UncoveredServer};
 use watchfire_config::followed::Proxy;
 use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_convert::{Converted, ConvertedOrigin};
-use watchfire_table::{AddressMatch, Entry, EntryName, Server, ServerMatch, TableVerdict};
+use watchfire_table::{AddressMatch, Entry, EntryName, Flags, Server, ServerMatch, TableVerdict};
 use watchfire_wire::Unmeasured;
 
 use super::pools::PoolIndex;
@@ -43,6 +43,8 @@ struct Listed {
     /// The reason why the origin is commented out.
     off: Option<String>,
     obstacle: Option<String>,
+    avoidance_obstacle: Option<String>,
+    has_health_path: bool,
     needs_address_entries: bool,
     is_unchecked: bool,
     lacks_module: bool,
@@ -87,6 +89,13 @@ impl Inventory {
         }
     }
 
+    pub(super) fn find_avoidance_obstacle(self, origin: &str) -> Option<String> {
+        let mut servers = self.servers.into_iter();
+        servers
+            .find(|server| server.origin == origin)?
+            .avoidance_obstacle
+    }
+
     /// Matches each server to the table of `agent`, as the integration of `proxy` does. If the
     /// configuration does not use the module yet, the result predicts the state after the trial.
     pub(crate) fn evaluate(&self, proxy: Proxy, agent: &Agent<'_>) -> Evaluation {
@@ -114,7 +123,14 @@ impl Inventory {
                     _ => placeholder_address(host, port),
                 },
             };
-            let cause = match server.find_origin(agent, &resolve) {
+            let found = server.find_origin(agent, &resolve);
+            let entry = found.as_ref().and_then(|found| found.lookup.entry());
+            if server.has_health_path
+                && entry.is_some_and(|entry| entry.flags.contains(Flags::DEGRADED))
+            {
+                coverage.without_health_path.push(server.origin.clone());
+            }
+            let cause = match found {
                 Some(found) => server
                     .find_obstacle(proxy, agent, &found)
                     .or_else(|| self.find_missing_step(proxy, agent, server)),
@@ -182,6 +198,8 @@ impl Listed {
             check: server.check.clone(),
             off: origin.off.clone(),
             obstacle: server.obstacle.map(str::to_owned),
+            avoidance_obstacle: server.describe_avoidance_obstacle(),
+            has_health_path: server.has_health_path,
             needs_address_entries: server.needs_address_entries,
             is_unchecked: server.is_unchecked,
             lacks_module: server.lacks_module,

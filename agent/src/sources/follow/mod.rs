@@ -61,6 +61,10 @@ struct Described {
 }
 
 impl Described {
+    fn inventory(&self) -> Option<Inventory> {
+        serde_json::from_slice(&self.inventory.as_ref()?.decompress()).ok()
+    }
+
     /// Returns whether `integration` belongs to this proxy.
     fn has(&self, integration: &IntegrationStatus) -> bool {
         let socket = self.followed.socket.as_ref();
@@ -277,12 +281,16 @@ impl OriginSource for FollowedFiles {
         status.local.followed.push(proxy);
     }
 
+    fn find_avoidance_obstacle(&self, file: &Path, origin: &str) -> Option<String> {
+        let described = lock(&self.statuses).get(file).cloned()?;
+        described.inventory()?.find_avoidance_obstacle(origin)
+    }
+
     fn add_coverage(&self, active: &ActiveFile, table: &Reader, status: &mut Status) {
         let Some(described) = lock(&self.statuses).get(&active.path).cloned() else {
             return;
         };
-        let json = described.inventory.as_ref().map(|json| json.decompress());
-        let Ok(inventory) = serde_json::from_slice::<Inventory>(&json.unwrap_or_default()) else {
+        let Some(inventory) = described.inventory() else {
             return;
         };
         let mut proxies = status.local.followed.iter_mut();

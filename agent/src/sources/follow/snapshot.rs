@@ -116,7 +116,8 @@ pub(crate) fn render(
     first: &Path,
 ) -> String {
     let text = watchfire_convert::file(converted, program, first);
-    let proxy = ProxyFiles::new(proxy_of(program), paths, converted.variables.clone());
+    let mut proxy = ProxyFiles::new(proxy_of(program), paths, converted.variables.clone());
+    proxy.health_path.clone_from(&converted.health_path);
     let record = || {
         super::are_files(paths).then_some(())?;
         let conversion = match proxy.kind {

@@ -23,6 +23,38 @@ pub unsafe extern "C" fn watchfire_avoid(
     rule: *const Rule,
     usages: *mut u8,
 ) -> c_int {
+    // SAFETY: The requirements are the same, and null weights are allowed.
+    unsafe {
+        watchfire_avoid_weighted(
+            state,
+            table,
+            servers,
+            std::ptr::null(),
+            count,
+            lost as u64,
+            now_ns,
+            rule,
+            usages,
+        )
+    }
+}
+
+/// Changes the `usages` like [`watchfire_avoid`], in a pool whose servers have `weights`.
+///
+/// # Safety
+/// The requirements of [`watchfire_avoid`] apply, and `weights` must be null or hold `count` values.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_avoid_weighted(
+    state: *mut Avoidance,
+    table: *const Reader,
+    servers: *const ServerNames,
+    weights: *const u32,
+    count: usize,
+    lost_weight: u64,
+    now_ns: u64,
+    rule: *const Rule,
+    usages: *mut u8,
+) -> c_int {
     if count == 0 {
         return 0;
     }
@@ -42,11 +74,19 @@ pub unsafe extern "C" fn watchfire_avoid(
         table?.match_server(&unsafe { (*servers.add(index)).as_server() }, now_ns)
     };
     let is_avoided = |index| find(index).is_some_and(|found| found.is_avoided);
-    c_int::from(state.apply(
+    let weight = |index: usize| {
+        if weights.is_null() {
+            return 1;
+        }
+        // SAFETY: `index` is less than `count`, and the caller guarantees `count` weights.
+        unsafe { *weights.add(index) }
+    };
+    c_int::from(state.apply_weighted(
         &rule.to_pool_rule(),
-        count + lost,
+        lost_weight,
         usages,
         now_ns,
+        weight,
         is_avoided,
     ))
 }

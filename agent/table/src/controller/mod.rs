@@ -265,6 +265,12 @@ impl Controller {
                         self.disputes
                             .extend(describe_dispute(server, Some(observed.is_up), found));
                     }
+                    trial.compare_avoidance(
+                        &server.id.to_le_bytes(),
+                        found.is_avoided,
+                        results,
+                        now_ms,
+                    );
                     control = Control::Trial;
                 }
             } else if let Some((candidate, found)) =

@@ -282,7 +282,8 @@ impl Dispatcher {
                 until = until.min(overdue_at);
             } else {
                 watch.mark_overdue();
-                self.reports.enqueue_signal(entry, Timeliness::Overdue);
+                self.reports
+                    .enqueue_signal(entry, Timeliness::Overdue, None);
             }
         }
         self.slots.set_deadline(slot, until);
@@ -554,7 +555,7 @@ impl Dispatcher {
             .as_mut()
             .and_then(|watch| watch.record(outcome, &phases))
         {
-            self.reports.enqueue_signal(entry, signal);
+            self.reports.enqueue_signal(entry, signal, Some(outcome));
         }
         if needs_report {
             self.reports.enqueue_check(index, entry);

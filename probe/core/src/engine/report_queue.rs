@@ -38,7 +38,12 @@ impl ReportQueue {
     }
 
     /// Queues `signal` for the check `entry`. Bad probes matter only while the check is Up.
-    pub(super) fn enqueue_signal(&mut self, entry: &mut RunningCheck, signal: Timeliness) {
+    pub(super) fn enqueue_signal(
+        &mut self,
+        entry: &mut RunningCheck,
+        signal: Timeliness,
+        outcome: Option<Outcome>,
+    ) {
         let Some(watch) = &mut entry.latency else {
             return;
         };
@@ -46,7 +51,8 @@ impl ReportQueue {
             // The next timely probe repeats the signal that ends an avoidance.
             watch.is_settled = false;
         } else if signal == Timeliness::Timely || entry.health.verdict() == Verdict::Up {
-            self.opinions.push_back(signal.to_report(entry.id, watch));
+            self.opinions
+                .push_back(signal.to_report(entry.id, watch, outcome));
         }
     }
 

@@ -20,7 +20,7 @@ pub enum Timeliness {
     Overdue,
     /// An overdue probe has passed.
     Late,
-    /// The probe failed, and the check is still Up.
+    /// The probe failed with the report's outcome, and the check is still Up.
     Failed,
 }
 
@@ -28,7 +28,13 @@ impl Timeliness {
     const ALL: [Self; 4] = [Self::Timely, Self::Overdue, Self::Late, Self::Failed];
 
     /// Encodes the signal under a reserved request ID, because [`ReportKind`] cannot grow.
-    pub(super) fn to_report(self, check: CheckId, watch: &LatencyWatch) -> Report {
+    /// The report of a failure has its `outcome`.
+    pub(super) fn to_report(
+        self,
+        check: CheckId,
+        watch: &LatencyWatch,
+        outcome: Option<Outcome>,
+    ) -> Report {
         let phases = Phases {
             total_us: watch.new_connection_limit_us(),
             ..Phases::default()
@@ -36,7 +42,10 @@ impl Timeliness {
         Report::second_opinion(
             check,
             !(self as u64),
-            Outcome::NotMeasured(Unmeasured::NotYet),
+            match (self, outcome) {
+                (Self::Failed, Some(outcome)) => outcome,
+                _ => Outcome::NotMeasured(Unmeasured::NotYet),
+            },
             phases,
         )
     }
@@ -179,7 +188,9 @@ mod tests {
         let check = CheckId([1; 16]);
         for signal in Timeliness::ALL {
             assert_eq!(
-                signal.to_report(check, &LatencyWatch::NEW).timeliness(),
+                signal
+                    .to_report(check, &LatencyWatch::NEW, None)
+                    .timeliness(),
                 Some((signal, OVERDUE_MARGIN_MIN))
             );
         }

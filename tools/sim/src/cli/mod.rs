@@ -7,6 +7,7 @@ mod costs;
 mod endure;
 mod exhaustive;
 mod explore;
+mod flaky;
 mod incidents;
 mod mutations;
 mod names;
@@ -78,6 +79,8 @@ enum Command {
     /// The output also has the gossip traffic of one agent. The command fails if a verdict does not
     /// reach every table.
     Churn(churn::ChurnArgs),
+    /// Measure the gossip while origins with early avoidance keep failing briefly.
+    Flaky(flaky::FlakyArgs),
     /// Measure gossip and probes while the announced addresses of host names differ and move.
     Names(names::NamesArgs),
     /// Verify that the simulator detects deliberately injected bugs.
@@ -134,6 +137,10 @@ impl Cli {
             Command::Explore(explore) => explore.run(),
             Command::Incidents(incidents) => incidents.run(),
             Command::Churn(churn) => churn.run(),
+            Command::Flaky(flaky) => {
+                flaky.run();
+                Ok(true)
+            }
             Command::Names(names) => {
                 names.run();
                 Ok(true)

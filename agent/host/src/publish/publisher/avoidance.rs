@@ -11,8 +11,9 @@ impl<H: Storage> Publisher<H> {
         self.avoided.iter().copied()
     }
 
-    /// Records whether the check `id` is avoided, and updates its origins' entries.
-    pub(crate) fn set_check_avoided(&mut self, id: CheckId, is_avoided: bool) {
+    /// Records whether the check `id` is avoided, and updates its origins' entries. Returns whether
+    /// that is a change.
+    pub(crate) fn set_check_avoided(&mut self, id: CheckId, is_avoided: bool) -> bool {
         let has_changed = if is_avoided {
             self.avoided.insert(id)
         } else {
@@ -23,6 +24,7 @@ impl<H: Storage> Publisher<H> {
                 self.writer.set_avoided(name, self.is_avoided(name));
             }
         }
+        has_changed
     }
 
     /// Stores whether the origin `name` is avoided, after a change of its checks or their verdicts.

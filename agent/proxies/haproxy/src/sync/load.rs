@@ -21,12 +21,17 @@ pub(super) fn integration_name(options: &Options) -> String {
 
 pub(super) fn create_link(options: &Options) -> Link {
     let socket = options.socket.to_string_lossy();
-    Link::new(
+    let mut link = Link::new(
         &options.table,
         "haproxy",
         &integration_name(options),
         &socket,
-    )
+    );
+    if options.reports.is_none() {
+        let notice = "it sends no failure reports, so an origin that answers with errors is not avoided early; add --reports";
+        link.describe(&socket, false, notice);
+    }
+    link
 }
 
 /// Reports the load of the process behind `session`. Returns its start in Unix milliseconds.

@@ -108,6 +108,7 @@ pub(super) struct Server {
     pub(super) in_maintenance: bool,
     /// Whether the server is in drain mode or has the weight 0.
     pub(super) is_drained: bool,
+    pub(super) weight: u16,
     pub(super) check: Check,
     pub(super) is_check_paused: bool,
     pub(super) last_probe: LastProbe,
@@ -129,6 +130,7 @@ impl Server {
             health: Health::Up,
             in_maintenance: false,
             is_drained: false,
+            weight: 1,
             check: Check::Absent,
             is_check_paused: false,
             last_probe: LastProbe::default(),
@@ -250,6 +252,7 @@ fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
         },
         in_maintenance: admin & ADMIN_MAINTENANCE != 0,
         is_drained: admin & ADMIN_DRAIN != 0 || weight? == 0,
+        weight: weight?,
         check: match (check & CHECK_CONFIGURED != 0, check & CHECK_ENABLED != 0) {
             (false, _) => Check::Absent,
             (true, true) => Check::Enabled,

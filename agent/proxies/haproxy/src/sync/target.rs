@@ -134,6 +134,7 @@ pub(super) struct Member {
     is_in_pool: bool,
     /// Whether HAProxy keeps the server out, if it is left to HAProxy.
     stays_out: bool,
+    weight: u16,
     usage: Usage,
     is_avoided: bool,
 }
@@ -146,6 +147,7 @@ impl Member {
             keywords,
             is_in_pool: !server.in_maintenance && !server.is_drained,
             stays_out,
+            weight: server.weight,
             usage: Usage::Use,
             is_avoided: false,
         }
@@ -299,8 +301,14 @@ pub(super) fn avoid_members(
                 false => Usage::DoNotUse,
             }),
     );
-    let primaries = members.iter().filter(|member| member.is_primary()).count();
-    state.apply(&rule.pool, primaries, usages, now_ns, |index| {
+    let weight = |index: usize| {
+        if members[index].is_primary() {
+            members[index].weight.into()
+        } else {
+            0
+        }
+    };
+    state.apply_weighted(&rule.pool, 0, usages, now_ns, weight, |index| {
         members[index].is_avoided && members[index].has_entry()
     });
     for (member, usage) in members.iter_mut().zip(usages) {

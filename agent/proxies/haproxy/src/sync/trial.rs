@@ -79,9 +79,12 @@ impl TrialReporter {
             let check = found
                 .as_ref()
                 .and_then(|found| self.link.converted_check(found.origin.as_bytes()));
-            if self
-                .trial
-                .compare(server.id.as_bytes(), results, check, now_ns / 1_000_000)
+            let (id, now_ms) = (server.id.as_bytes(), now_ns / 1_000_000);
+            let disagrees = self.trial.compare(id, results, check, now_ms);
+            let is_avoided = found.as_ref().is_some_and(|found| found.is_avoided);
+            self.trial
+                .compare_avoidance(id, is_avoided, results, now_ms);
+            if disagrees
                 && let Some(found) = found
                 && let Some(entry) = found.lookup.entry()
             {

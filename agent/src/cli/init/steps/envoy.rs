@@ -1,6 +1,6 @@
 //! The steps for Envoy, whose module replaces the health check of each cluster.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -11,6 +11,8 @@ use super::{
 };
 
 const USER: &str = "envoy";
+/// The factor with which half of a cluster's hosts receive all of its requests.
+const OVERPROVISIONING: u64 = 200;
 const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH=/usr/lib/envoy";
 
 const HEALTH_CHECK: &str = r#"health_checks:
@@ -38,7 +40,12 @@ pub(super) const LOGGER: &str = r#"upstream_log:
 "#;
 
 /// `main` is the file that `watchfire init` has read, unless that was a pipe.
-pub(super) fn plan(import: &Import, main: Option<&Path>, host: &dyn Host) -> Vec<Step> {
+pub(super) fn plan(
+    import: &Import,
+    avoids: bool,
+    main: Option<&Path>,
+    host: &dyn Host,
+) -> Vec<Step> {
     let edits = Vec::from_iter(
         list_clusters(import)
             .filter(|(cluster, _)| !cluster.uses_module)
@@ -84,6 +91,9 @@ pub(super) fn plan(import: &Import, main: Option<&Path>, host: &dyn Host) -> Vec
         edits,
         ..Step::new(Phase::Steering, text, [])
     });
+    if avoids {
+        steps.extend(raise_overprovisioning(import));
+    }
     let text = "To report failed requests, add this to the `typed_config` of each router filter.";
     let edits = vec![Edit {
         target: "router",
@@ -107,6 +117,38 @@ pub(super) fn plan(import: &Import, main: Option<&Path>, host: &dyn Host) -> Vec
         ));
     }
     steps
+}
+
+/// Returns the step that keeps Envoy from sending requests to an avoided host, if a cluster needs it.
+fn raise_overprovisioning(import: &Import) -> Option<Step> {
+    let servers = import.converted.origins.iter().map(|origin| &origin.server);
+    let avoiding: HashSet<_> = servers
+        .filter(|server| server.avoidance_obstacle.is_none())
+        .map(|server| &server.pool)
+        .collect();
+    let clusters = list_clusters(import)
+        .map(|(cluster, _)| cluster)
+        .filter(|cluster| {
+            // The factor would disable a higher panic threshold of Envoy's own.
+            let keeps_panic = !cluster.has_complex_panic || cluster.panic_percent <= 50;
+            avoiding.contains(&cluster.name)
+                && keeps_panic
+                && cluster.overprovisioning_factor < Some(OVERPROVISIONING)
+        });
+    let edits = Vec::from_iter(clusters.map(|cluster| Edit {
+        target: "load_assignment",
+        name: cluster.name.clone(),
+        lines: format!("policy: {{overprovisioning_factor: {OVERPROVISIONING}}}\n"),
+    }));
+    if edits.is_empty() {
+        return None;
+    }
+    let text = "Set this field in the `load_assignment` of each cluster with early avoidance. Otherwise, an \
+                avoided host still receives some requests.";
+    Some(Step {
+        edits,
+        ..Step::new(Phase::Steering, text, [])
+    })
 }
 
 /// Returns the lines for the first cluster that has an origin.

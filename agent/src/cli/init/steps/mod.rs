@@ -113,7 +113,7 @@ pub(super) fn plan(options: &Options, import: Option<&Import>, is_key_new: bool)
     };
     steps.push(Step::new(Phase::Trial, "Start the agent.", [start]));
     if let Some(import) = import {
-        steps.extend(plan_for_proxy(import, &options.from, &ThisHost));
+        steps.extend(plan_for_proxy(import, options, &ThisHost));
     }
     if is_key_new {
         let join = if options.join.is_empty() {
@@ -129,7 +129,8 @@ pub(super) fn plan(options: &Options, import: Option<&Import>, is_key_new: bool)
     steps
 }
 
-fn plan_for_proxy(import: &Import, from: &[std::path::PathBuf], host: &dyn Host) -> Vec<Step> {
+fn plan_for_proxy(import: &Import, options: &Options, host: &dyn Host) -> Vec<Step> {
+    let from = &options.from;
     let absolute = from
         .iter()
         .map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
@@ -143,7 +144,12 @@ fn plan_for_proxy(import: &Import, from: &[std::path::PathBuf], host: &dyn Host)
     match import.program {
         Program::Haproxy => haproxy::plan(&converted.layout.admin_sockets, &files, host),
         Program::Nginx => nginx::plan(converted, files.first().map(|file| &**file), host),
-        Program::Envoy => envoy::plan(import, files.first().map(|file| &**file), host),
+        Program::Envoy => envoy::plan(
+            import,
+            options.avoid,
+            files.first().map(|file| &**file),
+            host,
+        ),
         Program::Varnish => varnish::plan(converted, files.first().map(|file| &**file), host),
     }
 }

@@ -14,7 +14,7 @@ use super::{
 pub(super) const HTTP_DIRECTIVES: [&str; 3] = [
     "watchfire;",
     "watchfire_reports /run/watchfire/reports.sock;",
-    "watchfire_report_statuses 403 502-504;",
+    "watchfire_report_statuses 403 500 502-504;",
 ];
 /// The number of [`HTTP_DIRECTIVES`] that also exist in a `stream` block.
 const STREAM_DIRECTIVE_COUNT: usize = 2;

@@ -1,0 +1,222 @@
+"""Draws pools with the options in each proxy's manual, and writes their configuration."""
+
+import dataclasses
+import math
+import random
+from collections.abc import Sequence
+from typing import Any, TypeVar
+
+import envoy_proxy
+import quickstart
+
+T = TypeVar("T")
+# The shortest and the longest time for which a request occupies a worker.
+COST_S = (0.05, 0.25)
+CLIENT_TIMEOUT_S = 4
+
+
+def pick(rng: random.Random, *choices: tuple[float, T]) -> T:
+    """Returns the value of one of `choices`, each of which is a weight and a value."""
+    return rng.choices([value for _, value in choices], [weight for weight, _ in choices])[0]
+
+
+@dataclasses.dataclass
+class Member:
+    host: str
+    weight: int
+    is_backup: bool
+    workers: int = 1
+    cost_s: float = 0
+    # The share of its requests that it always fails.
+    error_rate: float = 0
+
+
+class Shape:
+    """One pool: its origins, its load, and the settings of `proxy`."""
+
+    def __init__(self, proxy: str, seed: int, number: int, proxies: int) -> None:
+        rng = self.rng = random.Random(f"{proxy}/{seed}/{number}")
+        self.name = f"p{number}"
+        self.proxies = proxies
+        self.rate = rng.uniform(8, 16)
+        self.load = rng.uniform(0.1, 0.8)
+        # The origins reject a request that would wait for longer.
+        self.backlog_s = rng.uniform(1, 4)
+        self.interval_s = rng.choice([1, 2, 2, 3, 5, 10])
+        self.timeout_s = rng.choice([1, 2, 5])
+        self.fall = rng.choice([2, 3, 3, 5])
+        self.rise = rng.choice([1, 2, 3])
+        # The number of wrong statuses that take an origin out, if it differs from `fall`.
+        self.fall_on_status = 0
+        # Whether a returning user must reach the same origin.
+        self.has_sessions = False
+        count = rng.choice([2, 2, 3, 3, 4, 5, 6, 8])
+        weights = pick(
+            rng, (6, [1] * count), (3, [rng.randint(1, 4) for _ in range(count)]), (1, [19 * count] + [1] * (count - 1))
+        )
+        backups = int(count > 2 and rng.random() < 0.2)
+        self.members = [
+            Member(f"10.20.{(number + index) % 16}.{number + 1}", weight, index >= count - backups)
+            for index, weight in enumerate(weights)
+        ]
+        self.primaries = self.members[: count - backups]
+        self.size_origins()
+        # The text or the fields for the proxy, in which PORT stands for the port of one side's origins.
+        self.config: Any = getattr(self, f"draw_{proxy}")()
+
+    def size_origins(self) -> None:
+        cost_s = self.rng.uniform(*COST_S)
+        for member in self.members:
+            share = 1 if member.is_backup else self.share(member)
+            capacity = self.rate * share / self.load
+            member.workers = math.ceil(capacity * cost_s)
+            member.cost_s = min(member.workers / capacity, COST_S[1])
+            member.error_rate = 0.01 * (self.rng.random() < 0.2)
+
+    def share(self, member: Member) -> float:
+        return member.weight / sum(primary.weight for primary in self.primaries)
+
+    def can_spare(self, member: Member) -> bool:
+        """Returns whether the other origins have half of the weight, and the capacity for all requests."""
+        return self.share(member) <= 0.5 and self.load <= 1 - self.share(member)
+
+    def limit(self, member: Member) -> int:
+        """Returns a limit on one proxy's connections that lets the origin use all its workers."""
+        return math.ceil(member.workers / self.proxies) + 1
+
+    def use_first_only(self) -> None:
+        """Gives each origin the capacity for the whole pool, as a standby needs."""
+        for member in self.members:
+            member.workers = math.ceil(self.rate / self.load * member.cost_s)
+        self.has_sessions = True
+
+    def draw_haproxy(self) -> str:
+        rng = self.rng
+        consistent = "\n hash-type consistent"
+        balance = pick(
+            rng, (10, "roundrobin"), (4, "leastconn"), (1, "static-rr"), (2, "random(2)"), (1, "first"), (1, "uri"),
+            (2, "uri" + consistent), (1, "hash path" + consistent), (1, "hdr(X-User)"), (1, "hdr(X-User)" + consistent),
+        )
+        persistence = pick(
+            rng, (14, ""), (4, "cookie S insert indirect nocache"),
+            (2, "stick-table type string size 10k\n stick on req.hdr(X-User)"),
+        )
+        self.has_sessions = bool(persistence) or "X-User" in balance
+        if balance == "first":
+            self.use_first_only()
+        has_limit = balance != "first" and rng.random() < 0.35
+        lines = [
+            f"balance {balance}",
+            persistence,
+            f"timeout check {self.timeout_s}s",
+            f"timeout connect {rng.choice([1, 5])}s",
+            f"timeout server {rng.choice([5, 30])}s",
+            f"timeout queue {rng.choice([2, 5])}s",
+            pick(rng, (5, ""), (2, "option redispatch"), (2, "option redispatch 1"), (1, "retries 0"),
+                 (1, "option redispatch 1\n retry-on conn-failure 503")),
+            pick(rng, (24, ""), (1, f"http-request deny deny_status 503 if {{ nbsrv lt {len(self.primaries)} }}"),
+                 (1, f"http-request deny deny_status 503 if !{{ srv_is_up({self.name}/s0) }}"),
+                 (has_limit, "http-request deny deny_status 503 if { be_conn_free eq 0 }")),
+            pick(rng, (16, ""), (2, "option allbackups"), (2, "http-reuse always"), (1, "option prefer-last-server"),
+                 (1, "option abortonclose"), (1, "fullconn 10")),
+            f"default-server check inter {self.interval_s}s rise {self.rise} fall {self.fall} "
+            + pick(rng, (16, ""), (3, "slowstart 30s"), (2, "on-marked-down shutdown-sessions"),
+                   (1, "on-marked-up shutdown-backup-sessions"), (has_limit, "maxqueue 5")),
+        ]
+        for index, member in enumerate(self.members):
+            words = [f"server s{index} {member.host}:PORT weight {member.weight}", "backup" * member.is_backup]
+            words += [f"cookie s{index}" * ("cookie" in persistence), f"maxconn {self.limit(member)}" * has_limit]
+            lines.append(" ".join(filter(None, words)))
+        return f"backend {self.name}\n option httpchk GET /health\n" + "".join(f" {line}\n" for line in lines if line)
+
+    def draw_nginx(self) -> str:
+        rng = self.rng
+        # The quick start's check has these settings.
+        self.interval_s, self.timeout_s, self.rise, self.fall = 1, 2, 2, 3
+        method = pick(
+            rng, (10, ""), (4, "least_conn;"), (2, "random two least_conn;"), (2, "hash $request_uri consistent;"),
+            (1, "hash $uri;"), (1, "hash $http_x_user consistent;"), (1, "hash $http_x_user;"),
+        )
+        self.has_sessions = "x_user" in method
+        if method.startswith(("hash", "random")):
+            # These methods allow no backup.
+            self.members = self.primaries
+        passive = pick(rng, (5, ""), (2, "max_fails=3 fail_timeout=5s"), (2, "max_fails=0"))
+        has_limit = rng.random() < 0.25
+        servers = "".join(
+            f" server {member.host}:PORT weight={member.weight} {passive}"
+            + " backup" * member.is_backup + f" max_conns={4 * self.limit(member)}" * has_limit + ";\n"
+            for member in self.members
+        )
+        extras = pick(rng, (4, ""), (2, f"zone {self.name} 64k;"), (2, "keepalive 8;"))
+        retries = pick(rng, (5, "error timeout"), (3, "error timeout http_500 http_503"), (1, "off"))
+        timeouts = f"proxy_connect_timeout {rng.choice([1, 5])}s; proxy_read_timeout {rng.choice([1, 2, 60])}s;"
+        return (
+            f"upstream {self.name} {{ {method} {extras}\n{servers}}}\n#"
+            f"location /{self.name}/ {{ proxy_pass http://{self.name}; proxy_next_upstream {retries}; {timeouts} }}\n"
+        )
+
+    def draw_envoy(self) -> dict[str, Any]:
+        rng = self.rng
+        policy = pick(rng, (10, "ROUND_ROBIN"), (4, "LEAST_REQUEST"), (2, "RANDOM"), (1, "RING_HASH"), (1, "MAGLEV"))
+        self.has_sessions = policy in ("RING_HASH", "MAGLEV")
+        if policy == "RANDOM":
+            # This policy ignores weights.
+            for member in self.members:
+                member.weight = 1
+            self.size_origins()
+        timing = dict.fromkeys(["interval", "no_traffic_interval"], f"{self.interval_s}s")
+        check = timing | {"timeout": f"{self.timeout_s}s", "healthy_threshold": self.rise, "unhealthy_threshold": self.fall}
+        # Without this range, one wrong status makes a host unhealthy at once.
+        statuses = pick(rng, (3, {"retriable_statuses": [{"start": 500, "end": 600}]}), (1, {}))
+        if not statuses:
+            self.fall_on_status = 1
+        cluster: dict[str, Any] = {
+            "name": self.name,
+            "connect_timeout": f"{rng.choice([1, 5])}s",
+            "lb_policy": policy,
+            "health_checks": [check | {"http_health_check": {"path": "/health"} | statuses}],
+        }
+        outliers = {"consecutive_5xx": rng.choice([2, 5]), "interval": "1s", "base_ejection_time": "10s", "max_ejection_percent": 50}
+        cluster |= pick(rng, (1, {}), (1, {"outlier_detection": outliers}))
+        cluster |= pick(
+            rng, (12, {}), (1, {"common_lb_config": {"healthy_panic_threshold": {"value": 0}}}),
+            (1, {"common_lb_config": {"healthy_panic_threshold": {"value": 25}}}),
+            (2 * (policy == "ROUND_ROBIN"), {"round_robin_lb_config": {"slow_start_config": {"slow_start_window": "10s"}}}),
+            (2, {"circuit_breakers": {"thresholds": [{"max_connections": 4 * sum(map(self.limit, self.primaries))}]}}),
+        )
+        retries = pick(rng, (3, {}), (3, {"retry_on": "connect-failure"}), (2, {"retry_on": "5xx", "per_try_timeout": "2s"}))
+        action = {"cluster": self.name, "timeout": f"{rng.choice([3.5, 15])}s", "hash_policy": [{"header": {"header_name": "x-user"}}]}
+        route = {"match": {"prefix": f"/{self.name}/"}, "route": action | ({"retry_policy": retries} if retries else {})}
+        return {"cluster": cluster, "route": route}
+
+    def describe(self) -> str:
+        origins = ", ".join(
+            f"{member.host} (weight {member.weight}, {member.workers} x {member.cost_s:.2f} s"
+            + ", backup" * member.is_backup + ", 1 % errors" * bool(member.error_rate) + ")"
+            for member in self.members
+        )
+        load = f"{self.rate:.1f} requests/s, {self.load:.0%} load, backlog {self.backlog_s:.1f} s"
+        return f"{self.name}: {load}; {origins}\n{self.config}"
+
+
+def render(proxy: str, shapes: Sequence[Shape], port: int) -> str:
+    """Returns the configuration of `proxy` for the origins at `port`."""
+    if proxy == "envoy":
+        clusters = [shape.config["cluster"] | {"load_assignment": assign(shape, port)} for shape in shapes]
+        return quickstart.render_envoy(clusters, [shape.config["route"] for shape in shapes])
+    texts = [shape.config.replace("PORT", str(port)) for shape in shapes]
+    if proxy == "haproxy":
+        frontend = f"frontend web\n bind {quickstart.CLIENT_SOCKET}\n use_backend %[path,field(2,/)]\n"
+        return f"{quickstart.HAPROXY_HEAD}defaults\n mode http\n timeout client 30s\n{frontend}{''.join(texts)}"
+    upstreams, locations = ("".join(parts) for parts in zip(*(text.split("#") for text in texts), strict=True))
+    return f"{quickstart.NGINX_HEAD}{upstreams}server {{ listen unix:{quickstart.CLIENT_SOCKET} backlog=4096;\n{locations}}} }}\n"
+
+
+def assign(shape: Shape, port: int) -> dict[str, Any]:
+    def endpoint(member: Member) -> dict[str, Any]:
+        return {"load_balancing_weight": member.weight, "endpoint": {"address": envoy_proxy.socket_address(f"{member.host}:{port}")}}
+
+    levels = ([member for member in shape.members if member.is_backup == is_backup] for is_backup in (False, True))
+    localities = [{"priority": level, "lb_endpoints": list(map(endpoint, members))} for level, members in enumerate(levels) if members]
+    return {"cluster_name": shape.name, "endpoints": localities}
