@@ -47,14 +47,15 @@ reports.socket = "reports.sock"
 origins.files = []
 origins.remote.url = "http://control.example/"
 origins.proxy = [{ kind = "haproxy", socket = "haproxy.sock", pool = [{ match = "*" }] }]
-origins.follow = [{ kind = "nginx", files = ["nginx.conf"] }]
+origins.follow = [{ kind = "haproxy", files = ["haproxy.cfg"] }]
 tenants.NAME = {}
 events.webhook.url = "http://events.example/"
 events.nats = { servers = ["nats.example"], subject = "events" }
 "#;
 
 /// Keys that are valid or effective only together with another key, and that key's value.
-const COMPANIONS: [(&str, &str, &str); 11] = [
+const COMPANIONS: [(&str, &str, &str); 12] = [
+    ("origins.follow.health_path", "origins.follow.kind", "nginx"),
     ("admin.group", "table.group", "proxies"),
     ("reports.group", "table.group", "proxies"),
     ("admin.listen", "admin.token_file", "token"),
