@@ -42,8 +42,8 @@ from pool_traffic import PORTS, RETURNING_USERS, Origins, Tally, Users
 
 # The time in which every user gets a session, and both sides agree on every converted check.
 WARM_UP_S = 25
-# The bounds on the sums, relative to the proxy alone. HAProxy's slow requests do not count.
-SPARED_BOUNDS = {"haproxy": 0.4, "nginx": 0.6, "envoy": 0.7}
+# The bounds on the sums, relative to the proxy alone. Slow requests count only for nginx and Envoy.
+SPARED_BOUNDS = {"haproxy": 0.4, "varnish": 0.4, "nginx": 0.6, "envoy": 0.7}
 OTHER_BOUND = 1.05
 # The bound on the extra failures in harmless events, relative to their requests.
 HARMLESS_BOUND = 0.001

@@ -11,14 +11,16 @@ from typing import Any
 
 import traffic
 from edge import TENANT_USER, Edge, Service, replace_file
-from fronts import FALL, FRONTS, INTERVAL_S, ORIGIN_PORT, RISE, Front, Haproxy, Version
+from fronts import FRONTS, INTERVAL_S, ORIGIN_PORT, Front, Haproxy, Varnish, Version
 from sandbox import wait_until
 
-# A request that the proxy alone serves may fail only this long after a change.
-BOUND_S = (FALL + RISE) * INTERVAL_S + 2
+# A request that the proxy alone serves may fail only until this long after its check could have changed twice.
+MARGIN_S = 2
 # The proxy alone counts as serving unless one of its requests fails within this time.
 WINDOW_S = 1
-SETTLE = f"wait {BOUND_S + 2 * WINDOW_S}"
+SETTLE = "wait"
+# An origin that has just restarted passes its probes, but answers its clients with this status.
+WARMING_UP = 425
 RATE = 8
 HOSTS = [f"10.20.0.{n}" for n in range(1, 5)]
 PATHS = "abc"
@@ -32,6 +34,7 @@ def generate(seed: int, length: int) -> list[str]:
         path = f"path {draw.choice(PATHS)}"
         edit = draw.choice([path, path, path, f"hosts {' '.join(draw.sample(HOSTS, draw.randint(1, 3)))}"])
         process = draw.choice(["agent", "sync"])
+        timing = f"timing {draw.choice([1, 2, 3, 5])} {draw.randint(1, 3)} {draw.choice([0.2, INTERVAL_S, 1.5])}"
         steps += draw.choice(
             [
                 [edit, "reload"],
@@ -48,6 +51,8 @@ def generate(seed: int, length: int) -> list[str]:
                 [f"stop {process}", f"start {process}"],
                 [f"stop {process}", edit, "reload", "wait 1.5", "rewrite", f"start {process}"],
                 [f"origin {draw.choice(HOSTS)} {draw.choice([200, 503])}"],
+                [timing, "reload"],
+                [*draw.choice([[], [timing, "reload"]]), f"deploy {draw.choice(['maintenance', 'restart'])}"],
             ]
         )
         retirement = ["retire_unused", SETTLE, "restore_paths"]
@@ -81,6 +86,8 @@ class Day:
         self.edge.start_agent()
         self.wait_for_takeover()
         self.failures: dict[Front, list[float]] = {front: [] for front in self.fronts}
+        # The proxies that have sent a request to an origin that was warming up.
+        self.hasty: set[Front] = set()
 
     def prepare(self) -> None:
         """Runs before the first process starts."""
@@ -97,8 +104,11 @@ class Day:
     async def send_requests(self) -> None:
         async def send(front: Front) -> None:
             began = time.monotonic()
-            if not (await traffic.request(front.port, 0)).origin:
+            response = await traffic.request(front.port, 0)
+            if not response.origin:
                 self.failures[front].append(began)
+            if response.status == str(WARMING_UP):
+                self.hasty.add(front)
 
         async with asyncio.TaskGroup() as tasks:
             while True:
@@ -113,20 +123,63 @@ class Day:
         changed = time.monotonic()
         for count, step in enumerate([*steps, SETTLE], start=1):
             name, *arguments = step.split()
-            getattr(self, name)(*arguments)
-            if name != "wait":
+            violation = getattr(self, name)(*arguments)
+            if name == "wait":
+                violation = self.find_failure(changed + self.bound_s(), self.fronts[::2])
+            else:
                 changed = time.monotonic()
-            elif violation := self.find_violation(changed):
+            if violation:
                 return count, violation
         return None
 
-    def find_violation(self, changed: float) -> str | None:
-        for ours, alone in zip(self.fronts[::2], self.fronts[1::2], strict=True):
+    def bound_s(self) -> float:
+        return max(version.change_s for version in self.loads[-2:]) + MARGIN_S
+
+    def find_failure(self, since: float, fronts: Sequence[Front]) -> str | None:
+        """Describes a request after `since` that failed in one of `fronts`, but not in the same proxy alone."""
+        for ours in fronts:
+            alone = self.fronts[self.fronts.index(ours) + 1]
             for failed in self.failures[ours]:
                 is_shared = any(abs(failed - other) <= WINDOW_S for other in self.failures[alone])
-                if changed + BOUND_S < failed < time.monotonic() - WINDOW_S and not is_shared:
-                    return f"{ours.name} failed a request {failed - changed:.1f} s after the last change"
+                if since < failed < time.monotonic() - WINDOW_S and not is_shared:
+                    return f"{ours.name} failed a request {failed - since:.1f} s after it should have settled"
         return None
+
+    def deploy(self, method: str) -> str | None:
+        """Restarts the loaded origins in turn, with or without a maintenance. Returns a violation."""
+        self.restore_paths()
+        for host in HOSTS:
+            self.origin(host, "200")
+        self.wait(str(self.bound_s()))
+        loaded = self.loads[-1]
+        began = time.monotonic()
+        judged = [front for front in self.fronts[::2] if isinstance(front, Haproxy | Varnish)]
+        for index, host in enumerate(loaded.hosts):
+            if method == "maintenance":
+                self.set_maintenance(index, True)
+            self.origin(host, "503")
+            time.sleep(loaded.change_s + 0.5)
+            if method == "restart" and loaded.rise > 1:
+                # No check can count `rise` passes in this time.
+                self.origins[host].client_status = WARMING_UP
+                self.origins[host].status = 200
+                time.sleep((loaded.rise - 1.5) * INTERVAL_S)
+            self.origin(host, "200")
+            # HAProxy uses a server as soon as its maintenance ends.
+            if method == "restart" or not all(isinstance(front, Haproxy) for front in judged):
+                time.sleep(loaded.change_s + 0.5)
+            if method == "maintenance":
+                self.set_maintenance(index, False)
+        time.sleep(2 * WINDOW_S)
+        for front in self.hasty.intersection(judged):
+            return f"{front.name} used an origin before its `rise`"
+        return self.find_failure(began, judged) if method == "maintenance" else None
+
+    def set_maintenance(self, index: int, begins: bool) -> None:
+        for front in self.fronts:
+            front.set_maintenance(index, begins)
+        # The requests that are under way must end before the origin stops.
+        time.sleep(0.2 * begins)
 
     def repair(self) -> None:
         """Ends every problem, after which Watchfire must replace the proxies' checks again."""
@@ -146,8 +199,8 @@ class Day:
         for front in self.fronts:
             front.write(self.version)
 
-    def wait(self, seconds: str) -> None:
-        time.sleep(float(seconds))
+    def wait(self, seconds: str = "") -> None:
+        time.sleep(float(seconds or self.bound_s() + 2 * WINDOW_S))
 
     def rewrite(self) -> None:
         self.edit()
@@ -157,6 +210,9 @@ class Day:
 
     def hosts(self, *hosts: str) -> None:
         self.edit(hosts=hosts)
+
+    def timing(self, rise: str, fall: str, down_interval_s: str) -> None:
+        self.edit(rise=int(rise), fall=int(fall), down_interval_s=float(down_interval_s))
 
     def toggle(self, field: str) -> None:
         self.edit(**{field: not getattr(self.version, field)})

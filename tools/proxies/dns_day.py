@@ -33,7 +33,9 @@ def generate(seed: int, length: int) -> list[str]:
         if step.startswith(("hosts", "retire")):
             steps.append(change([*HEALTHY_MODES, "empty", "unroutable"]))
             steps += draw.choice([[], [f"origin {draw.choice(HOSTS)} {draw.choice([200, 503])}"]])
-        steps.append(step)
+        # A deployment needs a fixed list of servers.
+        if not step.startswith("deploy"):
+            steps.append(step)
     return [*steps, SETTLE, change(HEALTHY_MODES)]
 
 

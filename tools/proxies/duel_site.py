@@ -24,7 +24,7 @@ KEYWORDS = {
     "watchfire-avoid": "",
 }
 PAIR = ("alone", "watchfire-avoid")
-PROXIES = ("haproxy", "nginx", "envoy")
+PROXIES = ("haproxy", "nginx", "envoy", "varnish")
 # Two of HAProxy's contenders use Watchfire without early avoidance.
 WITHOUT_AVOIDANCE = '[[origins.follow.pool]]\nmatch = ["watchfire_*", "watchfire-fast_*"]\navoid = false\n'
 
@@ -92,3 +92,15 @@ class Site:
             action = {"cluster": name, "timeout": "1.5s", "retry_policy": {"retry_on": "connect-failure"}}
             routes.append({"match": {"path": f"/{name}"}, "route": action})
         return quickstart.render_envoy(clusters, routes)
+
+    def varnish(self, is_ours: bool) -> str:
+        backends = init = routes = ""
+        for contender, name, addresses in self.backends(is_ours):
+            probe = f'.probe = {{ .url = "/health/{contender}"; .interval = 2s; .timeout = 2s; .window = 4; .threshold = 2; }}'
+            pool = name.replace("-", "_")
+            init += f"new {pool} = directors.round_robin();\n"
+            for index, address in enumerate(addresses):
+                backends += f'backend {pool}_s{index} {{ .host = "{address}"; .connect_timeout = 1s; {probe} }}\n'
+                init += f"{pool}.add_backend({pool}_s{index});\n"
+            routes += f'if (req.url == "/{name}") {{ set req.backend_hint = {pool}.backend(); return (pass); }}\n'
+        return f"vcl 4.1;\nimport directors;\n{backends}sub vcl_init {{\n{init}}}\nsub vcl_recv {{\n{routes}}}\n"

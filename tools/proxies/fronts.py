@@ -39,6 +39,15 @@ class Version:
     is_invalid: bool = False
     mode: int = 0o644
     owner: int = 0
+    # The check's thresholds in HAProxy and Varnish, and HAProxy's `downinter`.
+    rise: int = RISE
+    fall: int = FALL
+    down_interval_s: float = INTERVAL_S
+
+    @property
+    def change_s(self) -> float:
+        """The time in which the proxy's own check can mark a server down and up again."""
+        return (self.fall + self.rise - 1) * INTERVAL_S + max(INTERVAL_S, self.down_interval_s)
 
 
 class Front(abc.ABC):
@@ -86,6 +95,9 @@ class Front(abc.ABC):
         """Returns the servers that the proxy checks itself."""
         return []
 
+    def set_maintenance(self, index: int, begins: bool) -> None:
+        """Takes a server out of service or returns it, if the proxy has such a command."""
+
 
 class Haproxy(Front):
     file_name = "haproxy.cfg"
@@ -108,7 +120,9 @@ class Haproxy(Front):
             + "resolvers dns\n parse-resolv-conf\n" * version.uses_name
             + haproxy_proxy.DEFAULTS
             + f"listen shop\n bind 127.0.0.1:{self.port}\n balance roundrobin\n option httpchk GET {path}\n"
-            + f" timeout check 1s\n default-server inter {INTERVAL_S * 1000:.0f} rise {RISE} fall {FALL}\n"
+            + f" timeout check 1s\n default-server inter {INTERVAL_S * 1000:.0f} rise {version.rise} fall {version.fall}"
+            + f" downinter {version.down_interval_s * 1000:.0f}" * (version.down_interval_s != INTERVAL_S)
+            + "\n"
             + "".join(line.format(*server) + " check\n" for server in enumerate(self.servers(version)))
             + " use_backend missing\n" * version.is_invalid
         )
@@ -137,6 +151,9 @@ class Haproxy(Front):
     def checked_servers(self) -> list[str]:
         rows = csv.DictReader(self.instance.command("show stat shop 4 -1").splitlines())
         return [row["svname"] for row in rows if row["check_status"] and not row["status"].startswith("MAINT")]
+
+    def set_maintenance(self, index: int, begins: bool) -> None:
+        self.instance.command(f"{'disable' if begins else 'enable'} server shop/s{index}")
 
 
 class Nginx(Front):
@@ -238,7 +255,7 @@ class Varnish(Front):
         return (
             f"vcl 4.1;\nimport directors;\n{self.lines}"
             f'probe default {{ .url = "{version.path}"; .interval = {INTERVAL_S}s; .timeout = 1s; '
-            f".window = {RISE + FALL - 1}; .threshold = {RISE}; }}\n"
+            f".window = {version.rise + version.fall - 1}; .threshold = {version.rise}; }}\n"
             + "".join(f'backend web{n} {{ .host = "{server}"; }}\n' for n, server in servers.items())
             + "sub vcl_init { new shop = directors.round_robin();"
             + "".join(f" shop.add_backend(web{n});" for n in servers)
@@ -263,6 +280,9 @@ class Varnish(Front):
 
     def checked_servers(self) -> list[str]:
         return re.findall(r"\.(web\d+) +\w+ +(?:\d|resuming)", self.instance.admin("backend.list"))
+
+    def set_maintenance(self, index: int, begins: bool) -> None:
+        self.instance.admin("backend.set_health", f"web{index}", "sick" if begins else "auto")
 
 
 FRONTS: dict[str, type[Front]] = {"haproxy": Haproxy, "nginx": Nginx, "envoy": Envoy, "varnish": Varnish}

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Plays generated sequences of edits, reloads and restarts against real proxies.
+"""Plays generated sequences of edits, reloads, restarts and deployments against real proxies.
 
 Each proxy runs with Watchfire and alone. The exit status is 1 if, long after a change, only the side
 with Watchfire fails a request. The command then prints the shortest sequence that it can find.

@@ -190,6 +190,42 @@ class Shape:
         route = {"match": {"prefix": f"/{self.name}/"}, "route": action | ({"retry_policy": retries} if retries else {})}
         return {"cluster": cluster, "route": route}
 
+    def draw_varnish(self) -> dict[str, str]:
+        rng, name = self.rng, self.name
+        # Each choice has the director, the further arguments of add_backend(), and those of backend().
+        director, added, selected = pick(
+            rng, (8, ("round_robin", "", "")), (5, ("random", ", WEIGHT", "")), (3, ("shard", "", "by = URL")),
+            (1, ("shard", ", rampup = 10s", "by = URL")), (1, ("shard", "", f"by = KEY, key = {name}.key(req.http.X-User)")),
+            (1, ("hash", ", WEIGHT", "req.url")), (1, ("hash", ", WEIGHT", "req.http.X-User")), (1, ("fallback", "", "")),
+        )
+        self.has_sessions = "X-User" in selected
+        if "WEIGHT" not in added:
+            for member in self.members:
+                member.weight = 1
+            self.size_origins()
+        if director == "fallback":
+            self.use_first_only()
+        if selected:
+            # A hash cannot be nested in a director for the backup.
+            self.members = self.primaries
+        has_limit = director != "fallback" and rng.random() < 0.25
+        probe = f'.url = "/health"; .interval = {self.interval_s}s; .timeout = {self.timeout_s}s;'
+        probe += f" .window = {self.rise + self.fall - 1}; .threshold = {self.rise};"
+        timeouts = f".connect_timeout = {rng.choice([1, 3.5])}s; .first_byte_timeout = {rng.choice([2, 5, 60])}s;"
+        backends, init = "", f"new {name} = directors.{director}();\n"
+        hint = f"{name}.backend({selected})"
+        for index, member in enumerate(self.members):
+            limit = f" .max_connections = {4 * self.limit(member)};" * has_limit
+            backends += f'backend {name}_s{index} {{ .host = "{member.host}:PORT"; {timeouts}{limit} .probe = {{ {probe} }} }}\n'
+            if member.is_backup:
+                init += f"new {name}_all = directors.fallback(); {name}_all.add_backend({hint}); {name}_all.add_backend({name}_s{index});\n"
+                hint = f"{name}_all.backend()"
+            else:
+                init += f"{name}.add_backend({name}_s{index}{added.replace('WEIGHT', str(member.weight))});\n"
+        retry = f'if (bereq.url ~ "^/{name}/" && bereq.retries == 0) {{ return (retry); }}\n' * (rng.random() < 0.4)
+        route = f'if (req.url ~ "^/{name}/") {{ set req.backend_hint = {hint}; return (pass); }}\n'
+        return {"": backends, "vcl_init": init, "vcl_recv": route, "vcl_backend_error": retry}
+
     def describe(self) -> str:
         origins = ", ".join(
             f"{member.host} (weight {member.weight}, {member.workers} x {member.cost_s:.2f} s"
@@ -205,6 +241,10 @@ def render(proxy: str, shapes: Sequence[Shape], port: int) -> str:
     if proxy == "envoy":
         clusters = [shape.config["cluster"] | {"load_assignment": assign(shape, port)} for shape in shapes]
         return quickstart.render_envoy(clusters, [shape.config["route"] for shape in shapes])
+    if proxy == "varnish":
+        parts = {part: "".join(shape.config[part] for shape in shapes) for part in shapes[0].config}
+        backends = parts.pop("").replace("PORT", str(port))
+        return f"vcl 4.1;\nimport directors;\n{backends}" + "".join(f"sub {name} {{\n{text}}}\n" for name, text in parts.items())
     texts = [shape.config.replace("PORT", str(port)) for shape in shapes]
     if proxy == "haproxy":
         frontend = f"frontend web\n bind {quickstart.CLIENT_SOCKET}\n use_backend %[path,field(2,/)]\n"

@@ -133,9 +133,8 @@ def appears_in_doctor(proxy: Proxy, name: str) -> None:
 
         def shows(weight: str, start: str, end: str = "") -> bool:
             report = json.loads(pop.command("doctor", "--json", check=False).stdout)
-            (finding,) = (it for it in report["findings"] if it["what"] == "proxy")
-            found = str(finding["found"])
-            return finding["weight"] == weight and found.startswith(start) and found.endswith(end)
+            texts = [it["found"] for it in report["findings"] if it["what"] == "proxy" and it["weight"] == weight]
+            return any(text.startswith(start) and text.endswith(end) for text in texts)
 
         assert shows("advice", "no proxy module")
         with proxy.run(pop, list(named.values())):

@@ -1,6 +1,7 @@
 """`watchfire.attach()` replaces Varnish's probes exactly while their verdicts are current."""
 
 import contextlib
+import itertools
 import json
 import os
 import random
@@ -78,6 +79,36 @@ class Attached(Case):
         self.day.stop("agent")
         self.origins[0].status = 200
         self.wait_until_used(0)
+
+    def test_a_resumed_probe_needs_its_whole_threshold(self):
+        self.use(self.vcl.replace("3; .threshold = 2;", "4; .threshold = 4;"))
+        self.day.wait_for_takeover()
+        self.day.origin(HOSTS[0], "503")
+        self.wait_until_used(1)
+        statuses = itertools.cycle([200, 200, 503])
+        with traffic.clients(8000, 50) as clients:
+            self.day.stop("agent")
+            self.origins[0].answer_probe = lambda _: next(statuses)
+            probes = len(self.origins[0].probe_times)
+            wait_until("four probes", lambda: len(self.origins[0].probe_times) > probes + 3)
+        self.assertEqual(clients.failures, [])
+
+    def test_a_silent_backend_is_avoided_unless_the_vcl_names_it(self):
+        self.edge.configure('[[origins.follow.pool]]\nmatch = "*"\navoid = true')
+        self.day.watchfire_reload()
+        slow = self.vcl.replace("3; .threshold = 2;", "60; .threshold = 1;")
+        named = slow.replace("sub vcl_recv {", 'sub vcl_recv { if (req.url == "/x") { set req.backend_hint = web0; }')
+        for vcl, is_avoided in ((slow, True), (named, False)):
+            self.use(vcl)
+            self.wait_for_controls("watchfire", "watchfire")
+            self.day.wait("2")
+            self.origins[0].hangs = True
+            self.day.wait("2")
+            self.assertEqual("is avoided" in self.varnish.admin("backend.list", "-p"), is_avoided)
+            if is_avoided:
+                self.wait_until_used(1)
+            self.origins[0].hangs = False
+            self.wait_until_used(0, 1)
 
     def test_a_verdict_applies_only_to_a_vcl_that_has_its_probe(self):
         self.day.retire("b")

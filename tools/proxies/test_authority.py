@@ -8,9 +8,9 @@ import unittest
 from pathlib import Path
 
 import traffic
-from day import Day
+from day import HOSTS, Day
 from edge import TABLE, TENANT_USER, Edge, as_user
-from fronts import INTERVAL_S, Haproxy, Version
+from fronts import INTERVAL_S, RISE, Haproxy, Version
 from nginx_proxy import get
 from sandbox import wait_until
 
@@ -119,6 +119,31 @@ class Loads(Case):
             self.wait_for("web/10.20.0.3", "table", "dump")
 
 
+class Switches(Case):
+    def test_a_deployment_fails_no_more_requests_than_with_the_proxy_alone(self):
+        day = self.begin("haproxy")
+        steps = ["timing 4 1 0.5", "reload", "deploy maintenance", f"hosts {HOSTS[0]}", "reload", "deploy restart"]
+        self.assertIsNone(day.play(steps))
+
+    def test_overrides_act_alike_in_both_proxies(self):
+        day = Day(self.enterContext(contextlib.ExitStack()), ["haproxy", "varnish"])
+
+        def wait_until_reached(host):
+            for front in day.fronts[::2]:
+                wait_until(f"{front.name}", lambda port=front.port: {get(port)[1] for _ in range(4)} == {f"{host}:8080"}, 0.1)
+
+        # The forced origin fails its probes, and the other one passes them.
+        day.origins[HOSTS[0]].status = 503
+        wait_until_reached(HOSTS[1])
+        for verb, names in (("up", ["shop/s0", "web0"]), ("down", ["shop/s1", "web1"])):
+            for name in names:
+                day.edge.command("origin", verb, name, "--yes")
+        wait_until_reached(HOSTS[0])
+        day.stop("agent")
+        time.sleep(3 + day.bound_s())
+        wait_until_reached(HOSTS[0])
+
+
 # The agent converts a copy of HAProxy's file, in which each backend has one of these replacements.
 CORRUPTIONS = {
     "path": ("/health?role", "/health?other"),
@@ -192,7 +217,7 @@ class WrongConversions(Case):
         self.wait_for_disputes(4)
         self.assertNotIn("disabled HAProxy's own check", self.front.sync.log.read_text())
 
-    def test_a_later_difference_ends_with_the_first_own_probe(self):
+    def test_a_later_difference_ends_after_rise_own_probes(self):
         self.start([(200, 200)] * 2, "--follow")
         self.edge.start_agent()
         wait_until("the agreement", lambda: self.count_replaced() == 8)
@@ -200,7 +225,7 @@ class WrongConversions(Case):
         self.wait_for("8 down", "status")
         began = time.monotonic()
         wait_until("the recovery", lambda: not self.count_replaced() and 503 not in self.reached())
-        self.assertLess(time.monotonic() - began, 2 * INTERVAL_S + 2)
+        self.assertLess(time.monotonic() - began, (RISE + 1) * INTERVAL_S + 2)
         self.wait_for_disputes(8)
         self.answers = [(200, 200)] * 2
         wait_until("the new agreement", lambda: self.count_replaced() == 8)

@@ -85,18 +85,20 @@ class Response(NamedTuple):
 
     origin: str
     seconds: float
+    status: str = ""
 
 
 async def request(port: int, number: int) -> Response:
-    began, origin = time.monotonic(), ""
+    began, origin, status = time.monotonic(), "", ""
     with contextlib.suppress(*ERRORS, TimeoutError):
         async with asyncio.timeout(CLIENT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             with contextlib.closing(writer):
                 writer.write(f"GET /{number} HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n".encode())
                 head, _, body = (await reader.read()).decode().partition("\r\n\r\n")
-                origin = body if head[9:12] == "200" else ""
-    return Response(origin, time.monotonic() - began)
+                status = head[9:12]
+                origin = body if status == "200" else ""
+    return Response(origin, time.monotonic() - began, status)
 
 
 class Clients:

@@ -1,5 +1,7 @@
 //! A server as the running proxy presents it to its integration.
 
+use std::time::Duration;
+
 use watchfire_config::followed::AddressFamily;
 
 use crate::avoidance::Obstacle;
@@ -39,6 +41,8 @@ pub struct ProxyServer {
     pub family: AddressFamily,
     /// Whether the integration cannot tell which addresses belong to this server's host name.
     pub hides_addresses: bool,
+    /// The period at which the proxy resolves the host name, if a failed check makes it do so earlier.
+    pub resolve_period: Option<Duration>,
     /// The hash by which the integration recognizes the server's probe, or `None` if it cannot.
     pub probe_signature: Option<u64>,
     /// Whether the proxy uses the server only if the others have failed.

@@ -1,8 +1,7 @@
 /* Replaces the methods of an attached backend, so that its verdict can stand in for its probe.
  *
- * Pausing or resuming a probe resets its window to `.initial`. The hook therefore sets the health
- * before a pause. After a resumption, it keeps that health until the first result, and then
- * follows the latest result until the window agrees. */
+ * The hook sets the health before it pauses or resumes a probe, and the probe's window is then filled
+ * to match. After a resumption, the hook keeps that health until the first result. */
 #include "vmod_watchfire.h"
 
 #include <vtim.h>
@@ -54,9 +53,14 @@ void wf_hook_apply(struct wf_backend *backend) {
         return;
     }
     int control = atomic_load(&backend->control);
-    if (wf_has_verdict(control) || control == WATCHFIRE_CONTROL_VERIFY) {
-        set_health(backend, control == WATCHFIRE_CONTROL_UP);
+    if (wf_has_verdict(control) || control == WATCHFIRE_CONTROL_VERIFY ||
+        control == WATCHFIRE_CONTROL_RESTORE) {
+        bool is_healthy = control != WATCHFIRE_CONTROL_DOWN && control != WATCHFIRE_CONTROL_VERIFY;
+        bool has_changed = wf_hook_is_healthy(backend) != is_healthy;
+        set_health(backend, is_healthy);
         __atomic_store_n(&backend->director->vdir->methods, &backend->methods, __ATOMIC_RELEASE);
+        /* The window of a running probe can only be refilled by a pause. */
+        wf_probe_switch(backend, backend->is_probing && !has_changed);
     } else if (!backend->details->probe) {
         set_health(backend, true);
         atomic_store(&backend->health, WF_OWN_HEALTH);
@@ -68,17 +72,14 @@ void wf_hook_apply(struct wf_backend *backend) {
 void wf_hook_poll(struct wf_vcl *vcl) {
     for (struct wf_backend *backend = VTAILQ_FIRST(&vcl->resuming), *next; backend; backend = next) {
         next = VTAILQ_NEXT(backend, resuming);
-        int result = wf_probe_result(backend);
-        if (result == 0) {
+        if (wf_probe_result(backend) == 0) {
             continue;
         }
-        bool has_passed = result == WATCHFIRE_PROBE_PASSED;
-        set_health(backend, has_passed);
-        if (has_passed == !backend->details->sick) {
+        if (atomic_load(&backend->health) == !backend->details->sick) {
             backend->details->changed = atomic_load(&backend->changed);
-            atomic_store(&backend->health, WF_OWN_HEALTH);
-            set_resuming(backend, false);
         }
+        atomic_store(&backend->health, WF_OWN_HEALTH);
+        set_resuming(backend, false);
     }
 }
 
@@ -89,12 +90,14 @@ static VCL_BOOL hook_healthy(VRT_CTX, VCL_BACKEND director, VCL_TIME *changed) {
     }
     if (!ctx->bo && wf_listed_director) {
         wf_backend_join(backend, wf_listed_director);
+        backend->is_balanced |= wf_director_balances(wf_listed_director);
         return false;
     }
-    if (wf_hook_is_healthy(backend)) {
-        return true;
-    }
     bool is_connecting = ctx->bo && ctx->method == 0 && ctx->bo->director_state == DIR_S_HDRS;
+    if (wf_hook_is_healthy(backend)) {
+        /* An avoided backend is not selected, but it serves every fetch that reaches it. */
+        return is_connecting || atomic_load(&backend->control) != WATCHFIRE_CONTROL_AVOIDED;
+    }
     return is_connecting && VTIM_real() < atomic_load(&backend->changed) + SELECTION_GRACE_S;
 }
 

@@ -162,9 +162,11 @@ static void add_backends(struct wf_vcl *vcl) {
         wf_probe_describe(backend, probe);
         AZ(VSB_finish(probe));
         watchfire_server server = wf_backend_describe(backend);
-        watchfire_controller_add(backend->table->controller, backend,
-                                 backend->group ? backend->group : (uintptr_t)backend, &server,
-                                 (watchfire_name){VSB_data(probe), VSB_len(probe)});
+        /* The directors do not reveal their weights. A pool avoids its own members. */
+        uint32_t weight = backend->is_balanced && backend->wrappers == 0;
+        watchfire_controller_add_weighted(backend->table->controller, backend,
+                                          backend->group ? backend->group : (uintptr_t)backend, &server,
+                                          (watchfire_name){VSB_data(probe), VSB_len(probe)}, weight);
         backend->table->servers += count_servers(backend);
         atomic_store(&backend->control, WATCHFIRE_CONTROL_UNMATCHED);
         atomic_store(&backend->health, WF_OWN_HEALTH);

@@ -39,6 +39,7 @@ void wf_pool_add(struct vmod_watchfire_pool *pool, struct wf_member *member) {
 static bool is_verdict_rejected(const struct wf_backend *backend) {
     int control = atomic_load(&backend->control);
     return control == WATCHFIRE_CONTROL_OTHER_PROBE || control == WATCHFIRE_CONTROL_UNPROVEN ||
+           control == WATCHFIRE_CONTROL_RESTORE ||
            (control == WATCHFIRE_CONTROL_UNMATCHED && backend->details->probe);
 }
 

@@ -5,7 +5,7 @@
 /* A value of the counter `happy` that the first result of a probe cannot produce. */
 #define NO_RESULT (UINT64_C(1) << 63)
 
-/* The immutable start of a probe's state, which no installed header declares. */
+/* The start of a probe's state, which no installed header declares. */
 struct probe_head {
     unsigned magic;
     VRT_BACKEND_PROBE_FIELDS()
@@ -15,9 +15,9 @@ struct probe_head {
 };
 
 /* Returns NULL if this version of Varnish has another layout. */
-static const struct probe_head *find_head(const struct wf_backend *backend) {
+static struct probe_head *find_head(const struct wf_backend *backend) {
     const struct backend *details = backend->details;
-    const struct probe_head *head = (const void *)details->probe;
+    struct probe_head *head = (void *)details->probe;
     bool is_known = head->magic == PROBE_MAGIC && head->backend == details &&
                     head->connections == details->conn_pool;
     return is_known ? head : NULL;
@@ -28,11 +28,21 @@ static _Atomic uint64_t *happy_counter(const struct wf_backend *backend) {
     return (void *)backend->details->vsc;
 }
 
-/* Returns the value of that counter before the first result. */
-static uint64_t initial_results(const struct wf_backend *backend) {
-    const struct probe_head *head = find_head(backend);
-    unsigned initial = head ? head->initial : 0;
-    return initial < 64 ? (UINT64_C(1) << initial) - 1 : UINT64_MAX;
+/* Pauses or resumes the probe. Varnish then fills its window with `.initial` passes, which would revive a
+ * sick backend early. If the hook has set a health, the window becomes empty or full instead. */
+static void control_probe(struct wf_backend *backend, bool runs) {
+    struct probe_head *head = find_head(backend);
+    struct probe_head unknown = {0};
+    head = head ? head : &unknown;
+    unsigned initial = head->initial;
+    int health = atomic_load(&backend->health);
+    if (health != WF_OWN_HEALTH) {
+        /* The counter must still change with the first pass. */
+        head->initial = health ? (head->window < 64 ? head->window : 63) : 0;
+    }
+    backend->initial_results = head->initial < 64 ? (UINT64_C(1) << head->initial) - 1 : UINT64_MAX;
+    VBP_Control(backend->details, runs);
+    head->initial = initial;
 }
 
 void wf_probe_describe(const struct wf_backend *backend, struct vsb *out) {
@@ -57,8 +67,8 @@ void wf_probe_switch(struct wf_backend *backend, bool runs) {
     if (backend->is_probing != runs) {
         backend->is_probing = runs;
         backend->has_result = false;
-        VBP_Control(backend->details, runs);
-        /* With `.initial = 0`, a failure would not change the counter. */
+        control_probe(backend, runs);
+        /* With an empty window, a failure would not change the counter. */
         uint64_t none = 0;
         atomic_compare_exchange_strong(happy_counter(backend), &none, NO_RESULT);
     }
@@ -73,7 +83,7 @@ int wf_probe_result(struct wf_backend *backend) {
     }
     /* A failed probe that began before the switch also leaves the initial value. */
     uint64_t results = atomic_load(happy_counter(backend));
-    bool is_initial = results == initial_results(backend) && results != 0 && results != UINT64_MAX;
+    bool is_initial = results == backend->initial_results && results != 0 && results != UINT64_MAX;
     backend->has_result |= results != NO_RESULT && !is_initial;
     if (!backend->has_result) {
         return 0;

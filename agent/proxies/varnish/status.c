@@ -148,6 +148,8 @@ static const struct {
     [WATCHFIRE_CONTROL_DOWN] = {"watchfire", "the origin is down or draining, and Varnish sends no probe"},
     [WATCHFIRE_CONTROL_VERIFY] = {"verifying", "the origin is down, and Varnish is verifying that"},
     [WATCHFIRE_CONTROL_TRIAL] = {"dry_run", "Varnish decides, because this is a dry run"},
+    [WATCHFIRE_CONTROL_RESTORE] = {"unproven", "Varnish decides, because the Down came from another probe"},
+    [WATCHFIRE_CONTROL_AVOIDED] = {"watchfire", "the origin is avoided, and Varnish sends no probe"},
 };
 
 void wf_status_attached(VRT_CTX, const struct wf_backend *backend, struct vsb *out) {
@@ -166,7 +168,7 @@ void wf_status_attached(VRT_CTX, const struct wf_backend *backend, struct vsb *o
 void wf_status_list_attached(VRT_CTX, const struct wf_backend *backend, struct vsb *out, int details,
                              int json) {
     int control = atomic_load(&backend->control);
-    int health = atomic_load(&backend->health);
+    int health = control == WATCHFIRE_CONTROL_AVOIDED ? 0 : atomic_load(&backend->health);
     const char *health_name = health ? "healthy" : "sick";
     if (health == WF_OWN_HEALTH || (details && (json || !wf_has_verdict(control)))) {
         backend->own_methods->list(ctx, backend->director, out, details, json);

@@ -102,6 +102,8 @@ struct wf_backend {
     size_t wrappers;
     /* A hash of the pools and directors that contain the backend, or 0. */
     uint64_t group;
+    /* Whether one of those directors spreads requests over its healthy members. */
+    bool is_balanced;
 
     /* Requests access these four fields without a lock. */
     _Atomic uint64_t reported_ns[2]; /* The last report of a response and of a failed connection. */
@@ -113,6 +115,7 @@ struct wf_backend {
     bool is_warm;
     bool is_probing;
     bool has_result;
+    uint64_t initial_results; /* The counter `happy` before the first result. */
     bool is_resuming;
     VTAILQ_ENTRY(wf_backend) resuming;
 };
@@ -174,7 +177,8 @@ struct vmod_watchfire_pool {
 };
 
 static inline bool wf_has_verdict(int control) {
-    return control == WATCHFIRE_CONTROL_UP || control == WATCHFIRE_CONTROL_DOWN;
+    return control == WATCHFIRE_CONTROL_UP || control == WATCHFIRE_CONTROL_DOWN ||
+           control == WATCHFIRE_CONTROL_AVOIDED;
 }
 
 static inline bool wf_is_matched(int control) {
@@ -202,6 +206,8 @@ void wf_backends_free(struct wf_vcl *vcl);
 
 /* The director whose members this thread is listing, or NULL. */
 extern _Thread_local VCL_BACKEND wf_listed_director;
+/* Returns whether a standard director can move requests away from an avoided backend. */
+bool wf_director_balances(VCL_BACKEND director);
 /* Returns the first backend that the VCL of ctx declares, or NULL. */
 struct vcldir *wf_directors_first(VRT_CTX);
 /* Attaches the declared backends if that is pending, and groups them by their directors. */
@@ -226,7 +232,7 @@ void wf_hook_install(struct wf_backend *backend);
 bool wf_hook_is_healthy(const struct wf_backend *backend);
 /* Applies the control of backend, if it is attached and warm. The caller holds the VCL's lock. */
 void wf_hook_apply(struct wf_backend *backend);
-/* Follows the results of the resumed probes. The caller holds the VCL's lock. */
+/* Lets each resumed probe decide once it has a result. The caller holds the VCL's lock. */
 void wf_hook_poll(struct wf_vcl *vcl);
 
 /* monitor.c */

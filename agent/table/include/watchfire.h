@@ -445,7 +445,10 @@ enum {
     WATCHFIRE_CONTROL_UP = 4,          /* It is up, and its probe pauses. */
     WATCHFIRE_CONTROL_DOWN = 5,        /* It is down, and its probe pauses. */
     WATCHFIRE_CONTROL_VERIFY = 6,      /* It is down until its probe has a result. */
-    WATCHFIRE_CONTROL_TRIAL = 7        /* The proxy decides during a trial. */
+    WATCHFIRE_CONTROL_TRIAL = 7,       /* The proxy decides during a trial. */
+    /* Only a server from watchfire_controller_add_weighted receives the next two. */
+    WATCHFIRE_CONTROL_RESTORE = 8,     /* It is marked up, and its probe then decides. */
+    WATCHFIRE_CONTROL_AVOIDED = 9      /* It is up and its probe pauses, but others are preferred. */
 };
 
 /* The flags that describe a server's state in the proxy. */
@@ -472,6 +475,13 @@ void watchfire_controller_start_trial(watchfire_controller *controller);
  * protocol, or 0, follow. */
 void watchfire_controller_add(watchfire_controller *controller, void *context, uint64_t pool,
                               const watchfire_server *server, watchfire_name probe);
+
+/* Adds a server like watchfire_controller_add, for a caller that can apply every
+ * control. Avoidance keeps half of a pool's weight in use, and never affects a
+ * server whose `weight` is 0. */
+void watchfire_controller_add_weighted(watchfire_controller *controller, void *context,
+                                       uint64_t pool, const watchfire_server *server,
+                                       watchfire_name probe, uint32_t weight);
 
 /* Polls `link`, in place of watchfire_link_poll, and `table`, which may be NULL.
  * `observe` returns a server's flags, and `apply` receives each changed control.

@@ -98,6 +98,10 @@ pub(crate) const LOAD_GRACE_PER_CHECK_NS: u64 = 200_000;
 /// The gaps between the proxy's own checks of a pool that Watchfire has emptied. The last one repeats.
 pub(crate) const VERIFICATION_GAPS_MS: [u64; 4] = [10_000, 40_000, 160_000, 300_000];
 
+/// Time after a maintenance for which the Down verdict of a hand-written origin is ignored, unless the
+/// proxy's own check fails, in milliseconds. A converted check waits as long as its `rise` can take.
+pub(crate) const MAINTENANCE_GRACE_MS: u32 = 10_000;
+
 /// Time for which a pool first suspends early avoidance after too many of its origins have qualified, in
 /// seconds. It doubles with each further suspension.
 pub const AVOIDANCE_SUSPENSION_MIN_S: u32 = 5;

@@ -71,6 +71,7 @@ pub mod retention;
 pub mod run;
 pub mod stats;
 pub mod storm;
+pub mod switches;
 pub mod trace;
 pub mod uplink;
 mod workload;

@@ -165,19 +165,94 @@ static_resources:
 }
 
 #[test]
-fn varnish_needs_a_pool_and_a_director_that_spreads_the_load() {
-    let both = "d.add_backend(p.wrap(a)); d.add_backend(p.wrap(b));";
-    for (director, members, expected) in [
-        ("round_robin", both, true),
-        ("shard", both, true),
-        ("fallback", both, false),
-        ("hash", both, false),
-        ("round_robin", "d.add_backend(p.wrap(a));", false),
-        ("round_robin", "d.add_backend(a); d.add_backend(b);", false),
+fn varnish_needs_directors_that_spread_the_load() {
+    let plain = "d.add_backend(a); d.add_backend(b);";
+    let wrapped = "d.add_backend(p.wrap(a)); d.add_backend(p.wrap(b));";
+    let select = "set req.backend_hint = d.backend();";
+    let query = "if (std.healthy(req.backend_hint)) { set req.grace = 1s; }";
+    for (director, members, receive, expected) in [
+        ("round_robin", plain, select, true),
+        ("round_robin", wrapped, select, true),
+        ("round_robin", plain, &format!("{select} {query}"), true),
+        (
+            "round_robin",
+            plain,
+            &format!("if (req.url) {{ {select} }}"),
+            true,
+        ),
+        (
+            "round_robin",
+            plain,
+            &format!("if (req.url) {{ {select} }} {query}"),
+            false,
+        ),
+        ("round_robin", plain, "set req.backend_hint = a;", false),
+        ("round_robin", wrapped, "set req.backend_hint = a;", true),
+        ("round_robin", "d.add_backend(a);", select, false),
+        ("round_robin", "d.add_backend(p.wrap(a));", select, false),
+        ("round_robin", plain, "d.remove_backend(b);", false),
+        (
+            "round_robin",
+            &format!("{plain} new e = directors.fallback(); e.add_backend(d.backend());"),
+            select,
+            true,
+        ),
+        (
+            "round_robin",
+            &format!("{plain} new e = directors.fallback(); e.add_backend(a);"),
+            select,
+            false,
+        ),
+        (
+            "random",
+            "d.add_backend(a, 2.0); d.add_backend(b, 2);",
+            select,
+            true,
+        ),
+        (
+            "random",
+            "d.add_backend(a, 9); d.add_backend(b, 1);",
+            select,
+            false,
+        ),
+        (
+            "shard",
+            plain,
+            "set req.backend_hint = d.backend(by = URL);",
+            true,
+        ),
+        (
+            "shard",
+            plain,
+            "set req.backend_hint = d.backend(KEY, d.key(client.ip));",
+            false,
+        ),
+        (
+            "shard",
+            plain,
+            "set req.backend_hint = d.backend(alt = 1);",
+            false,
+        ),
+        (
+            "shard",
+            &format!("{wrapped} d.set_rampup(30s);"),
+            select,
+            false,
+        ),
+        (
+            "shard",
+            "d.add_backend(a); d.add_backend(b, rampup = 1m);",
+            select,
+            false,
+        ),
+        ("fallback", plain, select, false),
+        ("hash", wrapped, select, false),
     ] {
         let text = format!(
-            "vcl 4.1; probe default {{}} backend a {{ .host = \"192.0.2.1\"; }} backend b {{ .host = \"192.0.2.2\"; }} \
-                 sub vcl_init {{ new p = watchfire.pool(); new d = directors.{director}(); {members} }}"
+            "vcl 4.1; probe default {{}} backend a {{ .host = \"192.0.2.1\"; }} \
+             backend b {{ .host = \"192.0.2.2\"; }} \
+             sub vcl_init {{ new p = watchfire.pool(); new d = directors.{director}(); {members} }} \
+             sub vcl_recv {{ {receive} }}"
         );
         assert_eq!(can_avoid(Program::Varnish, &text), expected, "{text}");
     }

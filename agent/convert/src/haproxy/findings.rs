@@ -268,7 +268,7 @@ impl<'a> Words<'a> {
     /// Consumes a duration (configuration manual, section 2.5).
     pub(super) fn duration(&mut self, after: &str) -> Result<Duration, Remark> {
         let text = self.text(after)?;
-        duration(&text).ok_or_else(|| {
+        parse_duration(&text).ok_or_else(|| {
             self.remark(
                 format!("{after} {text}: the value is not a valid duration"),
                 "use a number followed by us, ms, s, m, h or d; the default unit is ms",
@@ -285,7 +285,7 @@ pub(super) fn leading_number(text: &str) -> Option<(u64, &str)> {
 
 /// Parses an HAProxy duration, and rounds it up to whole milliseconds. As in HAProxy, only the
 /// start of the unit is read, so `2sec` and `1min` are valid.
-fn duration(text: &str) -> Option<Duration> {
+pub(super) fn parse_duration(text: &str) -> Option<Duration> {
     let (count, unit) = leading_number(text)?;
     let millis = match unit.as_bytes() {
         [b'u', b's', ..] => count.div_ceil(1_000),

@@ -78,6 +78,7 @@ pub(super) fn read(
     let mut variables = Variables::new(env);
     let mut blocks = Blocks::default();
     for (index, text) in text.lines().enumerate() {
+        variables.start_line();
         let mut line = split(text, index + 1, &variables);
         variables.check_limit(line.number)?;
         if line.words.is_empty() || blocks.apply(&line, &variables)? {

@@ -323,6 +323,10 @@ fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServ
             Some(_) if settings.prefers_ipv4 => AddressFamily::PreferIpv4,
             Some(_) => AddressFamily::PreferIpv6,
         },
+        resolve_period: settings.resolvers.as_deref().map(|name| {
+            let period = config.resolve_periods.get(name);
+            period.copied().unwrap_or(std::time::Duration::from_secs(1))
+        }),
         is_backup: settings.is_backup,
         has_several_addresses: server.slots.is_some(),
         lacks_socket: config.global.admin_sockets.is_empty(),

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::time::Duration;
 
-use super::findings::{Findings, Words};
+use super::findings::{Findings, Words, parse_duration};
 use super::keywords::{is_section, is_unrelated, mentions_checks, unrelated_server_values};
 use super::lexer::{self, Line};
 use super::proxy::{Proxy, ProxyBuilder};
@@ -21,6 +22,8 @@ pub(super) struct Config {
     pub(super) healthchecks: HashMap<Rc<str>, Proxy>,
     /// The conversion remarks about each `resolvers` section, by section name.
     pub(super) resolvers: HashMap<String, Findings>,
+    /// The `timeout resolve` of those sections that set it.
+    pub(super) resolve_periods: HashMap<String, Duration>,
     /// The conversion remarks that affect every origin.
     pub(super) findings: Findings,
     /// The conversion remarks that affect no specific origin. They are always reported.
@@ -116,6 +119,11 @@ impl Reader {
                 self.section = Section::Other;
             }
             Section::Global => config.read_global(&line),
+            Section::Resolvers(name) if line.word(0) == "timeout" && line.word(1) == "resolve" => {
+                // An unknown period may be long.
+                let period = parse_duration(line.word(2)).unwrap_or(Duration::MAX);
+                config.resolve_periods.insert(name.clone(), period);
+            }
             Section::Resolvers(name) if line.word(0) == "nameserver" => {
                 let mut findings = Findings::default();
                 findings.warn(Remark::new(
@@ -124,8 +132,7 @@ impl Reader {
                     "if the system's resolver cannot resolve the servers' names, set \
                      resolver.nameservers in agent.toml",
                 ));
-                config.resolvers.insert(std::mem::take(name), findings);
-                self.section = Section::Other;
+                config.resolvers.entry(name.clone()).or_insert(findings);
             }
             Section::Resolvers(_) | Section::Other => {}
         }

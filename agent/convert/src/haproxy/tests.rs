@@ -402,6 +402,58 @@ proptest! {
 }
 
 #[test]
+fn a_variable_that_the_file_erases_cannot_be_confirmed() {
+    for (before, after, is_confirmable) in [
+        ("", "", true),
+        ("", "resetenv X", true),
+        ("", "unsetenv Y", true),
+        ("presetenv X /a", "", true),
+        ("setenv X \"${X-/a}\"", "", true),
+        ("", "resetenv", false),
+        ("", "unsetenv X", false),
+        ("", "setenv X /a", false),
+        ("", "presetenv X /a", false),
+        ("", ".if defined(X)\nunsetenv X\n.endif", false),
+    ] {
+        let text = format!(
+            "global\n{before}\nbackend shop\noption httpchk GET \"${{X-/}}\"\n\
+             server a 192.0.2.1:80 check\nglobal\n{after}\n"
+        );
+        let converted = super::read(&text, &|_| None).unwrap();
+        assert_eq!(
+            converted.origins[0].server.guessed_variables,
+            ["X"],
+            "{text}"
+        );
+        assert_eq!(
+            converted.expected_variables.contains_key("X"),
+            is_confirmable,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_server_has_the_period_of_its_resolvers() {
+    for (keywords, lines, expected_s) in [
+        ("", "timeout resolve 2m", None),
+        ("resolvers dns", "", Some(1)),
+        (
+            "resolvers dns",
+            "nameserver a 192.0.2.1:53\ntimeout resolve 2m",
+            Some(120),
+        ),
+    ] {
+        let text = format!(
+            "backend shop\nserver a a.example:80 check {keywords}\nresolvers dns\n{lines}\n"
+        );
+        let converted = super::read(&text, &|_| None).unwrap();
+        let period = converted.origins[0].server.resolve_period;
+        assert_eq!(period.map(|period| period.as_secs()), expected_s, "{text}");
+    }
+}
+
+#[test]
 fn a_default_that_affects_a_check_is_a_guess() {
     for (lines, is_guess) in [
         ("option httpchk GET \"${X-/health}\"", true),

@@ -1,7 +1,7 @@
 //! Environment variables, and the directives that change them (configuration manual, section 3.1).
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::conditions::{Uncertainty, VERSION_VARIABLE};
 use super::lexer::Line;
@@ -24,6 +24,7 @@ pub(super) struct Environment {
     /// The variables that were not set, in the order of their first use.
     unset: Vec<String>,
     /// The value of each variable that was looked up, after the configuration's own directives.
+    /// A variable is missing if those directives erase the value that was looked up.
     pub(super) values: BTreeMap<String, Option<String>>,
 }
 
@@ -53,6 +54,8 @@ pub(super) struct Variables<'a> {
     changed: HashMap<String, Result<String, String>>,
     /// The variables that are changed under an `.if` condition whose result is uncertain.
     doubts: HashMap<String, Uncertainty>,
+    /// The variables whose original values a running HAProxy may no longer reveal.
+    erased: HashSet<String>,
     /// Whether `resetenv` has removed the environment.
     is_reset: bool,
     expanded_bytes: Cell<usize>,
@@ -61,6 +64,8 @@ pub(super) struct Variables<'a> {
     guesses: RefCell<HashMap<String, Guesses>>,
     /// The guesses of all lookups since the last call of `take_guesses`.
     used: Cell<Guesses>,
+    /// The variables that the current line is the first to look up.
+    new_names: RefCell<Vec<String>>,
 }
 
 impl<'a> Variables<'a> {
@@ -69,11 +74,13 @@ impl<'a> Variables<'a> {
             env,
             changed: HashMap::new(),
             doubts: HashMap::new(),
+            erased: HashSet::new(),
             is_reset: false,
             expanded_bytes: Cell::new(0),
             environment: RefCell::default(),
             guesses: RefCell::default(),
             used: Cell::new(0),
+            new_names: RefCell::default(),
         }
     }
 
@@ -104,9 +111,12 @@ impl<'a> Variables<'a> {
         if environment
             .values
             .insert(name.to_owned(), value.clone())
-            .is_none()
-            && value.is_none()
+            .is_some()
         {
+            return value;
+        }
+        self.new_names.borrow_mut().push(name.to_owned());
+        if value.is_none() {
             self.guesses
                 .borrow_mut()
                 .insert(name.to_owned(), guess_at(environment.unset.len()));
@@ -123,12 +133,12 @@ impl<'a> Variables<'a> {
 
     pub(super) fn finish(self) -> Environment {
         let mut environment = self.environment.into_inner();
+        environment
+            .values
+            .retain(|name, _| !self.erased.contains(name));
         for (name, value) in &mut environment.values {
-            if self.is_reset || self.changed.contains_key(name) {
-                *value = self
-                    .changed
-                    .get(name)
-                    .and_then(|changed| changed.clone().ok());
+            if let Some(changed) = self.changed.get(name) {
+                *value = changed.clone().ok();
             }
         }
         environment
@@ -152,6 +162,30 @@ impl<'a> Variables<'a> {
         self.changed.insert(".SECTION".to_owned(), name);
     }
 
+    /// Forgets the lookups of the previous line.
+    pub(super) fn start_line(&mut self) {
+        self.new_names.get_mut().clear();
+    }
+
+    /// Records the variables whose original values `directive` makes unrecognizable. A value that is
+    /// derived from the variable's first lookup still reveals it.
+    fn record_erasure(&mut self, directive: &str, names: &[String]) {
+        let new_names = self.new_names.get_mut();
+        let known = self.environment.get_mut().values.keys();
+        match directive {
+            "resetenv" => self
+                .erased
+                .extend(known.filter(|name| !names.contains(name)).cloned()),
+            "unsetenv" => self.erased.extend(names.iter().cloned()),
+            _ => self.erased.extend(
+                names
+                    .iter()
+                    .filter(|name| !new_names.contains(name))
+                    .cloned(),
+            ),
+        }
+    }
+
     /// Applies `line` if it is `setenv`, `presetenv`, `unsetenv` or `resetenv`.
     pub(super) fn apply(&mut self, line: &Line) {
         let directive = line.word(0);
@@ -162,6 +196,7 @@ impl<'a> Variables<'a> {
             _ => return,
         };
         let names = names.iter().map(|name| name.keyword().to_owned());
+        self.record_erasure(directive, &Vec::from_iter(names.clone()));
         if let Some(uncertainty) = line.uncertainty {
             self.doubts
                 .extend(names.clone().map(|name| (name, uncertainty)));

@@ -2,9 +2,9 @@
 //! becomes an origin with the backend's name.
 
 mod backend;
+mod balancing;
 mod include;
 mod module;
-mod pools;
 mod probe;
 mod signature;
 mod syntax;
@@ -114,6 +114,6 @@ pub(super) fn read(
         }
     }
     module::find_uses(&tokens, &mut out);
-    pools::find_avoidance_obstacles(&tokens, &mut out);
+    balancing::find_avoidance_obstacles(&tokens, &mut out);
     Ok(out)
 }

@@ -65,6 +65,9 @@ pub(super) struct Resolution {
     /// The key of the address family.
     pub(super) family: String,
     pub(super) is_announced: bool,
+    /// The period of the proxy's queries in milliseconds, if a failed check causes an earlier one, or 0.
+    #[serde(default)]
+    pub(super) period_ms: u32,
 }
 
 pub(crate) fn proxy_of(program: Program) -> Proxy {
@@ -232,6 +235,9 @@ impl Server {
                     port: origin.server.port.unwrap_or(0),
                     family: origin.server.family.key().to_owned(),
                     is_announced: !origin.server.hides_addresses,
+                    period_ms: origin.server.resolve_period.map_or(0, |period| {
+                        u32::try_from(period.as_millis()).unwrap_or(u32::MAX)
+                    }),
                 }),
             can_avoid: origin.server.avoidance_obstacle.is_none(),
             probe_signature: origin.server.probe_signature,

@@ -261,6 +261,11 @@ impl Follower {
         let checks = rendered.checks.into_iter().map(|(index, mut check)| {
             let server = &conversion.servers[index];
             check.signature = server.probe_signature.unwrap_or(0);
+            let period_ms = server
+                .resolution
+                .as_ref()
+                .map_or(0, |resolution| resolution.period_ms);
+            check.runs_while_down = period_ms > check.down_interval_ms;
             if let Some(cause) = self
                 .loaded
                 .doubt_about(server, &conversion, &followed.proxy.env)

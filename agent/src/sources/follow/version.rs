@@ -26,7 +26,7 @@ pub(super) struct Stamps {
     pub(super) uses_module: bool,
     /// The number of its servers, with or without an origin.
     pub(super) servers: usize,
-    /// Its [`Inventory`](super::coverage::Inventory), as JSON.
+    /// Its [`Inventory`], as JSON.
     pub(super) inventory: Option<Arc<Compressed>>,
 }
 

@@ -46,6 +46,26 @@ pub unsafe extern "C" fn watchfire_controller_add(
     controller.add(context.expose_provenance(), pool, &server, probe);
 }
 
+/// Adds a server that can also be restored and, unless `weight` is 0, avoided.
+///
+/// # Safety
+/// `probe` and each name of `server` must point to as many bytes as their lengths state.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_controller_add_weighted(
+    controller: &mut Controller,
+    context: *mut c_void,
+    pool: u64,
+    server: &ServerNames,
+    probe: Name,
+    weight: u32,
+) {
+    // SAFETY: The caller guarantees that the names are readable.
+    let server = unsafe { server.as_server() };
+    // SAFETY: The caller guarantees that the text is readable.
+    let probe = unsafe { bytes_from_raw(probe.bytes, probe.length) };
+    controller.add_weighted(context.expose_provenance(), pool, &server, probe, weight);
+}
+
 /// Polls the link and the table. Returns 1 while the agent's first reply is pending.
 #[unsafe(no_mangle)]
 pub extern "C" fn watchfire_controller_poll(

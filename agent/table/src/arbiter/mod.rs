@@ -1,23 +1,27 @@
 //! Decides whether a verdict or the proxy's own check controls a server. This module does no IO.
 //!
-//! A converted check can be wrong, so it must earn its authority:
-//!
-//! - It replaces a server's check after both sides have passed it, on that server or on another one
-//!   of the pool, and while the results for the server agree.
-//! - If its Down verdicts empty a pool, the proxy verifies them, with a growing gap.
-//! - If the results differ for longer than Watchfire's probes need to change a verdict, the check is
-//!   disputed. Its servers belong to the proxy until the results agree again.
+//! An integration describes the servers of a pool as [`Candidate`]s, and applies the [`Ruling`] of each.
+//! A decision compares the results of both sides (`trust.rs`), and then moves each server to its next
+//! state (`state.rs`). If Down verdicts empty a pool, the proxy verifies them, with a growing gap.
 
+mod candidate;
+mod state;
 #[cfg(test)]
 mod tests;
+mod trust;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+pub use self::candidate::Candidate;
+#[doc(hidden)]
+pub use self::candidate::Found;
+use self::candidate::Memory;
+use self::state::{State, Supply};
+use self::trust::{Comparison, Standing, Trust};
 use crate::layout::hash_name;
-use crate::limits::VERIFICATION_GAPS_MS;
-use crate::link::{ConvertedCheck, Link};
-use crate::{Flags, ServerMatch, TableVerdict};
+use crate::limits::{MAINTENANCE_GRACE_MS, VERIFICATION_GAPS_MS};
+use crate::link::Link;
 
 /// The side that controls a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,143 +38,48 @@ pub enum Ruling {
     Restore,
 }
 
-/// A server that has its own check and a converted origin.
-#[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
-pub struct Candidate {
-    /// A hash of the names of the pool and of the server.
-    id: u64,
-    check: ConvertedCheck,
-    /// Whether the origin is Up, or `None` without a current verdict or under an override.
-    pub verdict: Option<bool>,
-    /// Whether the verdict may come from an earlier version of the check.
-    is_carried: bool,
-    /// Whether the proxy's last probe passed, or `None` if it has sent none since its check resumed.
-    pub own_result: Option<bool>,
-    /// Whether the server is up in the proxy.
-    pub is_up: bool,
-    /// Whether the proxy would balance requests to the server if it were up, unlike a backup.
-    pub is_primary: bool,
-    /// The decision of [`Arbiter::decide`].
-    pub ruling: Ruling,
-    /// Whether that call found the server's check disputed, and its results different.
-    pub is_disputed: bool,
-}
+/// The remaining milliseconds of a timer, if it has started. Unlike deadlines, such timers give the
+/// arbiter a finite number of states.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Countdown(Option<u64>);
 
-impl Candidate {
-    /// Describes the server `name`, which includes its pool and has matched `found`. Returns `None` if
-    /// the origin was not converted.
-    #[must_use]
-    pub fn new(link: &Link, name: &[u8], found: &ServerMatch) -> Option<Self> {
-        let check = link.converted_check(found.origin.as_bytes())?;
-        let is_current = found.lookup.freshness().fresh && !found.is_unverified;
-        let entry = found.lookup.entry().filter(|entry| {
-            is_current
-                && !entry.flags.contains(Flags::FORCED)
-                && entry.verdict != TableVerdict::Unknown
-        });
-        Some(Self {
-            id: hash_name(0, name),
-            check,
-            verdict: entry.map(|entry| entry.verdict == TableVerdict::Up),
-            is_carried: !link.is_settled()
-                || entry.is_some_and(|entry| entry.flags.contains(Flags::CARRIED)),
-            is_primary: true,
-            ..Self::default()
-        })
+impl Countdown {
+    fn or_start(self, length_ms: u32) -> Self {
+        Self(self.0.or(Some(length_ms.into())))
     }
 
-    /// Makes the server share agreements and disputes with the pool's other servers in `group`, although
-    /// their checks differ.
-    pub(crate) fn join_group(&mut self, group: u64) {
-        self.id = self.token();
-        self.check.fingerprint = group;
+    fn advance(&mut self, elapsed_ms: u64) {
+        self.0 = self.0.map(|left_ms| left_ms.saturating_sub(elapsed_ms));
     }
 
-    /// Returns the server's converted check.
-    #[must_use]
-    pub const fn check(&self) -> &ConvertedCheck {
-        &self.check
-    }
-
-    /// Returns the value that records an agreement on this server and this version of its check.
-    fn token(&self) -> u64 {
-        hash_name(self.id, &self.check.fingerprint.to_le_bytes())
-    }
-
-    /// Returns the verdict, if it is known to come from the loaded check.
-    fn measured(&self) -> Option<bool> {
-        self.verdict
-            .filter(|_| !self.is_carried && !self.check.is_unconfirmed)
-    }
-
-    /// Returns Watchfire's result and the proxy's, if they can be compared.
-    fn results(&self) -> Option<(bool, bool)> {
-        self.measured()
-            .zip(self.own_result)
-            .filter(|_| !self.check.is_adjusted)
-    }
-
-    /// Returns whether the server is out of service, so that no result can be expected.
-    fn is_idle(&self) -> bool {
-        !self.is_primary && self.verdict.is_none()
-    }
-
-    fn agrees(&self) -> Option<bool> {
-        self.results().map(|(ours, own)| ours == own)
+    fn has_expired(self) -> bool {
+        self.0 == Some(0)
     }
 }
 
-#[derive(Debug, Default)]
-struct ServerState {
-    token: u64,
-    /// The time since which the results have differed.
-    differs_since_ms: Option<u64>,
-    /// Whether the last comparison showed a difference, even if there is no result now.
-    objects: bool,
-    /// Whether both sides fail a check that has never passed.
-    fails_on_both: bool,
-    is_verifying: bool,
-    /// Whether a verdict has marked the server down, and it has not been up since.
-    is_held_down: bool,
-    /// Whether the proxy's own check has failed since then.
-    has_failed: bool,
-    /// Whether the check that marked the server down is no longer known to be loaded.
-    is_down_outdated: bool,
-    /// Whether the server was marked up without a result, so that its first failure is decisive.
-    is_on_probation: bool,
-    is_seen: bool,
-}
-
-/// The state of one check within a pool.
-#[derive(Debug, Default)]
-struct CheckState {
-    /// The time at which the check first passed on both sides, while it has replaced no server's.
-    passed_ms: Option<u64>,
-    has_differed: bool,
-    is_disputed: bool,
-    was_disputed: bool,
-    /// The time since which all results of a disputed check have agreed.
-    agrees_since_ms: Option<u64>,
-}
-
-#[derive(Debug, Default)]
-struct PoolState {
-    checks: HashMap<u64, CheckState>,
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Pool {
+    /// The servers by their ID, in ascending order.
+    servers: Vec<(u64, Memory)>,
+    /// The converted checks by their fingerprint.
+    checks: BTreeMap<u64, Trust>,
+    /// The number of verifications since the pool has last served for long.
     verifications: usize,
-    next_verification_ms: u64,
+    /// The gap before the next verification, plus the longest gap. At 0, `verifications` is reset.
+    calm_in_ms: u64,
+    decided_ms: u64,
     is_seen: bool,
 }
 
-/// The agreements and disputes of one proxy.
-#[derive(Debug, Default)]
+/// The state of all servers of one proxy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Arbiter {
     seed: u64,
-    pools: HashMap<u64, PoolState>,
-    servers: HashMap<u64, ServerState>,
+    pools: BTreeMap<u64, Pool>,
     /// The tokens of the servers whose checks Watchfire may replace.
     agreed: BTreeSet<u64>,
-    has_unsaved_changes: bool,
+    /// The sum of the tokens that were last saved.
+    saved_sum: u64,
 }
 
 impl Arbiter {
@@ -183,18 +92,32 @@ impl Arbiter {
         }
     }
 
+    /// Returns the arbiter of a later process that has restored this one's agreements.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restarted(self) -> Self {
+        Self {
+            pools: BTreeMap::new(),
+            ..self
+        }
+    }
+
     /// Adopts the agreements of an earlier process, if `link` has just received them.
     pub fn restore(&mut self, link: &mut Link) {
         let text = link.recall("agreed").unwrap_or_default();
-        self.agreed.extend(
-            text.split(' ')
-                .flat_map(|token| u64::from_str_radix(token, 16)),
-        );
+        for token in text
+            .split(' ')
+            .flat_map(|token| u64::from_str_radix(token, 16))
+        {
+            self.agreed.insert(token);
+            self.saved_sum = self.saved_sum.wrapping_add(token);
+        }
     }
 
     /// Passes the agreements to `link` if they have changed.
     pub fn save(&mut self, link: &mut Link) {
-        if link.is_settled() && std::mem::take(&mut self.has_unsaved_changes) {
+        let sum = self.agreed.iter().copied().fold(0, u64::wrapping_add);
+        if link.is_settled() && std::mem::replace(&mut self.saved_sum, sum) != sum {
             let mut text = String::from(" ");
             for token in &self.agreed {
                 let _ = write!(text, "{token:x} ");
@@ -207,12 +130,9 @@ impl Arbiter {
     pub fn forget_unused(&mut self) {
         self.pools
             .retain(|_, pool| std::mem::take(&mut pool.is_seen));
-        self.servers
-            .retain(|_, server| std::mem::take(&mut server.is_seen));
-        let tokens = self.servers.values().map(|server| server.token);
-        let used = BTreeSet::from_iter(tokens.filter(|token| self.agreed.contains(token)));
-        self.has_unsaved_changes |= used.len() != self.agreed.len();
-        self.agreed = used;
+        let servers = self.pools.values().flat_map(|pool| &pool.servers);
+        let tokens = servers.map(|(_, memory)| memory.token);
+        self.agreed = tokens.filter(|token| self.agreed.contains(token)).collect();
     }
 
     /// Sets the ruling of each of the `servers` of `pool`. `is_serving` means that the pool has a
@@ -228,221 +148,107 @@ impl Arbiter {
         now_ms: u64,
     ) -> Option<u64> {
         let key = hash_name(self.seed, pool);
-        let mut pool = self.pools.remove(&key).unwrap_or_default();
+        let pool = self.pools.entry(key).or_default();
         pool.is_seen = true;
-        servers
-            .iter()
-            .for_each(|server| self.observe(server, now_ms));
-        let mut sorted = Vec::from_iter(&*servers);
-        sorted.sort_by_key(|server| server.check.fingerprint);
-        let mut known = std::mem::take(&mut pool.checks);
-        for group in sorted.chunk_by(|a, b| a.check.fingerprint == b.check.fingerprint) {
-            let fingerprint = group[0].check.fingerprint;
-            let mut check = known.remove(&fingerprint).unwrap_or_default();
-            self.update_dispute(&mut check, group, now_ms);
-            self.update_agreements(&mut check, group, now_ms);
-            pool.checks.insert(fingerprint, check);
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut pool.decided_ms, now_ms));
+        pool.calm_in_ms = pool.calm_in_ms.saturating_sub(elapsed_ms);
+        if pool.calm_in_ms == 0 {
+            pool.verifications = 0;
         }
-
-        let is_usable = |server: &Candidate| {
-            let fails = self.servers[&server.id].fails_on_both;
-            server.is_primary
-                && self
-                    .agreed_verdict(server)
-                    .unwrap_or(server.is_up && !fails)
-        };
-        let is_empty = !is_serving && !servers.iter().any(is_usable);
         for server in &mut *servers {
-            let check = &pool.checks[&server.check.fingerprint];
-            let is_provisional =
-                is_empty && !check.was_disputed && self.servers[&server.id].fails_on_both;
-            server.ruling = match is_provisional || self.agreed_verdict(server).is_some() {
-                true => Ruling::Watchfire,
-                false => Ruling::Proxy,
-            };
-            server.is_disputed = check.is_disputed && self.servers[&server.id].objects;
+            pool.recall(server, elapsed_ms);
         }
-        let needs_verification = |server: &Candidate| {
-            let is_down = server.ruling == Ruling::Watchfire && server.verdict == Some(false);
+        pool.update_trust(servers, &mut self.agreed, elapsed_ms);
+
+        let next = |server: &Candidate, supply| server.memory.state.next(server, supply);
+        let serves =
+            |server: &Candidate| server.is_primary && next(server, Supply::Serving).serves(server);
+        let is_verifiable = |server: &Candidate| {
+            let is_down = matches!(next(server, Supply::Empty), State::Down | State::Verifying);
             is_down && !server.check.is_adjusted
         };
-        let is_emptied = is_empty && servers.iter().any(needs_verification);
-        let starts = is_emptied && pool.start_verification_if_due(key, now_ms);
-        let mut is_waiting = false;
-        for server in servers {
-            let state = self.servers.entry(server.id).or_default();
-            // The first restored server must not end the verification of the others.
-            state.is_verifying = (state.is_verifying || starts)
-                && needs_verification(server)
-                && server.own_result.is_none();
-            server.ruling = state.refine(server, is_empty);
-            let is_pending = server.measured().is_some()
-                || state.is_held_down && !state.has_failed
-                || state.is_on_probation;
-            is_waiting |= server.ruling != Ruling::Watchfire && is_pending;
+        let mut supply = Supply::Serving;
+        let mut due_ms = None;
+        if !is_serving && !servers.iter().any(serves) {
+            supply = Supply::Empty;
+            if servers.iter().any(is_verifiable) {
+                if pool.start_verification_if_due(key) {
+                    supply = Supply::Doubted;
+                }
+                due_ms = Some(now_ms + pool.verification_in_ms());
+            }
         }
-        let due_ms = is_waiting
-            .then_some(now_ms)
-            .or(is_emptied.then_some(pool.next_verification_ms));
-        self.pools.insert(key, pool);
+        pool.servers.clear();
+        for server in servers {
+            server.memory.state = next(server, supply);
+            server.ruling = server.memory.state.ruling();
+            if server.memory.state.is_waiting(server) {
+                due_ms = Some(now_ms);
+            }
+            pool.servers.push((server.id, server.memory));
+        }
+        pool.servers.sort_unstable_by_key(|(id, _)| *id);
         due_ms
     }
-
-    /// Returns the verdict of `server`, if it may replace the proxy's check.
-    fn agreed_verdict(&self, server: &Candidate) -> Option<bool> {
-        let state = &self.servers[&server.id];
-        let applies = self.agreed.contains(&state.token) && !state.objects;
-        server
-            .verdict
-            .filter(|_| applies && !server.check.is_unconfirmed)
-    }
-
-    fn observe(&mut self, server: &Candidate, now_ms: u64) {
-        let state = self.servers.entry(server.id).or_default();
-        if state.token != server.token() {
-            self.has_unsaved_changes |= self.agreed.remove(&state.token);
-            *state = ServerState {
-                token: server.token(),
-                is_held_down: state.is_held_down,
-                is_down_outdated: true,
-                ..ServerState::default()
-            };
-        }
-        state.is_seen = true;
-        state.is_down_outdated |= server.check.is_unconfirmed;
-        state.has_failed |= server.own_result == Some(false);
-        state.fails_on_both &= server.verdict == Some(false) && !server.check.is_unconfirmed;
-        if server.verdict.is_none() {
-            state.differs_since_ms = None;
-            state.objects &= !server.is_idle();
-        }
-        if let Some((ours, own)) = server.results() {
-            state.objects = ours != own;
-            state.differs_since_ms = state
-                .objects
-                .then(|| state.differs_since_ms.unwrap_or(now_ms));
-            state.fails_on_both = !ours && !own;
-        }
-    }
-
-    fn update_dispute(&mut self, check: &mut CheckState, group: &[&Candidate], now_ms: u64) {
-        let differs_for_long = |server: &&Candidate| {
-            let delay_ms = match server.results() {
-                Some((false, true)) => server.check.rise_ms,
-                Some((true, false)) => server.check.fall_ms,
-                _ => return false,
-            };
-            let since_ms = self.servers[&server.id].differs_since_ms;
-            since_ms.is_some_and(|since_ms| now_ms >= since_ms + u64::from(delay_ms))
-        };
-        if group.iter().any(differs_for_long) {
-            *check = CheckState {
-                is_disputed: true,
-                was_disputed: true,
-                ..CheckState::default()
-            };
-            for server in group {
-                self.has_unsaved_changes |= self.agreed.remove(&server.token());
-            }
-        }
-        let differs = group.iter().any(|server| self.servers[&server.id].objects);
-        if check.is_disputed {
-            // During a failover, a role check can pass on two servers for a moment.
-            check.agrees_since_ms = (!differs).then(|| check.agrees_since_ms.unwrap_or(now_ms));
-            let hold_ms = u64::from(group[0].check.fall_ms);
-            check.is_disputed = check
-                .agrees_since_ms
-                .is_none_or(|since_ms| now_ms < since_ms + hold_ms);
-        } else {
-            // Only a verdict that is too lenient can hide behind an agreement on another server.
-            check.has_differed |= group
-                .iter()
-                .any(|server| server.results() == Some((true, false)));
-        }
-    }
-
-    fn update_agreements(&mut self, check: &mut CheckState, group: &[&Candidate], now_ms: u64) {
-        if check.is_disputed {
-            return;
-        }
-        let mut is_proven = group
-            .iter()
-            .any(|server| self.agreed.contains(&server.token()));
-        if !is_proven
-            && group
-                .iter()
-                .any(|server| server.results() == Some((true, true)))
-        {
-            // A dispute about another server must have time to arise first.
-            let times = group[0].check;
-            let wait_ms = u64::from(times.interval_ms) + u64::from(times.fall_ms);
-            let is_complete = group
-                .iter()
-                .all(|server| server.agrees() == Some(true) || server.is_idle());
-            is_proven = is_complete && !check.has_differed
-                || now_ms >= *check.passed_ms.get_or_insert(now_ms) + wait_ms;
-        }
-        for server in group {
-            let is_exempt = server.check.is_adjusted && server.measured().is_some();
-            if is_exempt || is_proven && server.agrees() == Some(true) {
-                self.has_unsaved_changes |= self.agreed.insert(server.token());
-            }
-        }
-    }
 }
 
-impl PoolState {
-    /// Returns `true` if the proxy must now verify the verdicts that leave the pool empty.
-    fn start_verification_if_due(&mut self, seed: u64, now_ms: u64) -> bool {
-        let [.., longest_ms] = VERIFICATION_GAPS_MS;
-        if now_ms > self.next_verification_ms + longest_ms {
-            self.verifications = 0;
+const LONGEST_GAP_MS: u64 = VERIFICATION_GAPS_MS[VERIFICATION_GAPS_MS.len() - 1];
+
+impl Pool {
+    /// Gives `server` the memory of the previous decision, which was `elapsed_ms` ago.
+    fn recall(&self, server: &mut Candidate, elapsed_ms: u64) {
+        let index = self.servers.binary_search_by_key(&server.id, |(id, _)| *id);
+        let mut memory = index.map(|index| self.servers[index].1).unwrap_or_default();
+        server.standing = Standing::Rejected;
+        server.is_replaced = server.is_converted && memory.token != server.token();
+        if server.is_replaced {
+            memory.token = server.token();
+            memory.comparison = Comparison::NoObjection;
         }
-        if now_ms < self.next_verification_ms {
+        memory.grace.advance(elapsed_ms);
+        memory.grace = match memory.state {
+            State::Maintenance if server.is_in_maintenance => Countdown::default(),
+            State::Maintenance if server.is_converted => {
+                memory.grace.or_start(server.check.rise_ms)
+            }
+            State::Maintenance => memory.grace.or_start(MAINTENANCE_GRACE_MS),
+            _ => Countdown::default(),
+        };
+        server.memory = memory;
+    }
+
+    fn update_trust(
+        &mut self,
+        servers: &mut [Candidate],
+        agreed: &mut BTreeSet<u64>,
+        elapsed_ms: u64,
+    ) {
+        let mut converted = Vec::from_iter(servers.iter_mut().filter(|server| server.is_converted));
+        converted.sort_by_key(|server| server.check.fingerprint);
+        let known = std::mem::take(&mut self.checks);
+        for group in converted.chunk_by_mut(|a, b| a.check.fingerprint == b.check.fingerprint) {
+            let fingerprint = group[0].check.fingerprint;
+            let mut trust = known.get(&fingerprint).copied().unwrap_or_default();
+            trust.update(group, agreed, elapsed_ms);
+            self.checks.insert(fingerprint, trust);
+        }
+    }
+
+    const fn verification_in_ms(&self) -> u64 {
+        self.calm_in_ms.saturating_sub(LONGEST_GAP_MS)
+    }
+
+    /// Returns `true` if the proxy must now verify the verdicts that leave the pool empty.
+    fn start_verification_if_due(&mut self, seed: u64) -> bool {
+        if self.verification_in_ms() > 0 {
             return false;
         }
+        let random = hash_name(seed, &self.verifications.to_le_bytes());
         let gap_ms = *VERIFICATION_GAPS_MS
             .get(self.verifications)
-            .unwrap_or(&longest_ms);
-        let jitter_ms = hash_name(seed, &now_ms.to_le_bytes()) % (gap_ms / 5);
-        self.next_verification_ms = now_ms + gap_ms - jitter_ms;
+            .unwrap_or(&LONGEST_GAP_MS);
+        self.calm_in_ms = gap_ms - random % (gap_ms / 5) + LONGEST_GAP_MS;
         self.verifications += 1;
         true
-    }
-}
-
-impl ServerState {
-    /// Returns the final ruling for `server`, whose present one only selects the side.
-    fn refine(&mut self, server: &Candidate, is_pool_empty: bool) -> Ruling {
-        if server.ruling == Ruling::Watchfire {
-            self.is_held_down = server.verdict == Some(false);
-            self.has_failed &= self.is_held_down;
-            self.is_down_outdated = false;
-            self.is_on_probation = false;
-            return if self.is_verifying {
-                Ruling::Verify
-            } else {
-                Ruling::Watchfire
-            };
-        }
-        if server.own_result.is_some()
-            && std::mem::take(&mut self.is_on_probation)
-            && self.has_failed
-        {
-            return Ruling::Verify;
-        }
-        self.is_held_down &= !server.is_up;
-        // If the proxy has seen the failure too, its own threshold decides about the recovery.
-        let restores = self.is_held_down
-            && match server.own_result {
-                Some(passed) => passed && (!self.has_failed || server.is_disputed),
-                None => self.is_down_outdated && is_pool_empty,
-            };
-        if !restores {
-            return Ruling::Proxy;
-        }
-        self.has_failed = false;
-        self.is_on_probation = server.own_result.is_none();
-        Ruling::Restore
     }
 }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::link::ConvertedCheck;
 
 /// A proxy that probes once a second, and changes a server's state after three equal results.
 struct Proxy {
@@ -20,6 +21,7 @@ impl Proxy {
         let server = |id| Candidate {
             id,
             check,
+            is_converted: true,
             is_up: true,
             is_primary: true,
             ..Candidate::default()
@@ -105,10 +107,10 @@ fn a_lenient_check_keeps_no_replica_up_whenever_the_failover_happens() {
 }
 
 #[test]
-fn a_wrongly_emptied_pool_returns_with_the_first_probe() {
+fn a_wrongly_emptied_pool_returns_after_rise_probes() {
     let mut proxy = Proxy::new(2);
     assert_eq!(proxy.run(5, "++", "++"), "UU");
-    assert_eq!(proxy.run(1, "--", "++"), "dd");
+    assert_eq!(proxy.run(3, "--", "++"), "dd");
     assert_eq!(proxy.run(1, "--", "++"), "uu");
     proxy.run(4, "--", "++");
     assert!(proxy.is_disputed());

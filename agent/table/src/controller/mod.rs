@@ -3,21 +3,25 @@
 //!
 //! While nothing changes, a poll evaluates at most one pool, and those that wait for a probe.
 
+mod avoidance;
 mod server;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use self::server::{ControlledServer, apply_ruling};
-use crate::arbiter::Arbiter;
+use self::avoidance::Member;
+use self::server::ControlledServer;
+use crate::arbiter::{Arbiter, Candidate, Found};
 use crate::link::Link;
 use crate::trial::Trial;
-use crate::{Changes, Lookup, Reader, Server, ServerMatch, TableVerdict, Tracker};
+use crate::{Avoidance, Changes, Reader, Server, ServerMatch, TableVerdict, Tracker};
 
 /// The minimum interval at which a pool is evaluated while it waits for the results of its probes.
 const RESULT_POLL_MS: u64 = 100;
 /// The interval per server at which the pools are evaluated in turn, because the proxy does not signal
 /// an operator's commands.
 const RESCAN_MS_PER_SERVER: u64 = 20;
+/// The interval at which a pool is evaluated while one of its origins is flagged as avoided.
+const AVOIDANCE_POLL_MS: u64 = 1_000;
 /// The interval at which each pool is evaluated in a trial.
 const TRIAL_POLL_MS: u64 = 500;
 /// The minimum interval between two reports of the disputes and the agreements.
@@ -45,6 +49,11 @@ pub enum Control {
     Verify = 6,
     /// The proxy decides, because the verdicts are only compared with its probes.
     Trial = 7,
+    /// The server is marked up, and its probe then decides. Only [`Controller::add_weighted`] enables this.
+    Restore = 8,
+    /// The server is up and its probe pauses, but the proxy should select other servers. Only
+    /// [`Controller::add_weighted`] enables this.
+    Avoided = 9,
 }
 
 /// The state of a server in the proxy.
@@ -65,6 +74,7 @@ pub struct Observation {
 struct Pool {
     servers: Vec<ControlledServer>,
     due_ms: Option<u64>,
+    avoidance: Avoidance,
     /// The probes per hour of the running probes, and of all probes.
     probes: [u64; 2],
 }
@@ -115,13 +125,28 @@ impl Controller {
     /// timeout in milliseconds, the expected status, the window and the threshold, separated by spaces.
     /// The request and the version of the PROXY protocol, or 0, follow.
     pub fn add(&mut self, id: usize, pool: u64, server: &Server<'_>, probe: &[u8]) {
+        self.insert(pool, ControlledServer::new(id, server, probe, None));
+    }
+
+    /// Adds a server like [`add`](Self::add), for a caller that can apply [`Control::Restore`] and
+    /// [`Control::Avoided`]. A server whose `weight` is 0 is never avoided.
+    pub fn add_weighted(
+        &mut self,
+        id: usize,
+        pool: u64,
+        server: &Server<'_>,
+        probe: &[u8],
+        weight: u32,
+    ) {
+        self.insert(pool, ControlledServer::new(id, server, probe, Some(weight)));
+    }
+
+    fn insert(&mut self, pool: u64, server: ControlledServer) {
         let index = *self.pools_by_key.entry(pool).or_insert_with(|| {
             self.pools.push(Pool::default());
             self.pools.len() - 1
         });
-        self.pools[index]
-            .servers
-            .push(ControlledServer::new(id, server, probe));
+        self.pools[index].servers.push(server);
         self.is_watching = false;
     }
 
@@ -146,8 +171,9 @@ impl Controller {
             self.arbiter.forget_unused();
         }
         // Servers go up before others go down, so that no pool is empty in between.
-        self.changes
-            .sort_by_key(|(_, control)| matches!(control, Control::Down | Control::Verify));
+        self.changes.sort_by_key(|(_, control)| {
+            matches!(control, Control::Down | Control::Verify | Control::Avoided)
+        });
         self.changes
             .drain(..)
             .for_each(|(id, control)| apply(id, control));
@@ -225,67 +251,61 @@ impl Controller {
         if matches
             .iter()
             .flatten()
-            .any(|found| matches!(found.lookup, Lookup::Busy { freshness } if freshness.fresh))
+            .any(|found| Found::new(found, None).is_being_written())
         {
             return self.set_deadline(index, Some(now_ms));
         }
-        let mut is_serving = false;
-        let proposals = Vec::from_iter(servers.iter().zip(&matches).map(|(server, found)| {
-            let observed = observe(server.id);
-            let (control, candidate) = found.as_ref().map_or((Control::Unmatched, None), |found| {
-                server.classify(found, link, observed)
-            });
-            let is_up = control == Control::Up || control != Control::Down && observed.is_up;
-            is_serving |= candidate.is_none() && is_up && !observed.is_disabled;
-            (control, candidate)
-        }));
-        let mut candidates =
-            Vec::from_iter(proposals.iter().filter_map(|(_, candidate)| *candidate));
-        let due_ms = match self.trial {
-            Some(_) => Some(now_ms + TRIAL_POLL_MS),
-            None => self
+        let observations = Vec::from_iter(servers.iter().map(|server| observe(server.id)));
+        let (mut candidates, mut controls): (Vec<_>, Vec<_>) = (servers.iter_mut().enumerate())
+            .map(|(at, server)| server.classify(matches[at].as_ref(), link, observations[at]))
+            .unzip();
+        let mut due_ms = Some(now_ms + TRIAL_POLL_MS);
+        if self.trial.is_none() {
+            due_ms = self
                 .arbiter
-                .decide(&index.to_le_bytes(), &mut candidates, is_serving, now_ms),
-        };
-        let mut probes = [0; 2];
-        let mut ruled = candidates.iter();
-        for ((server, found), (mut control, candidate)) in
-            servers.iter_mut().zip(&matches).zip(proposals)
-        {
-            self.disputes.remove(&server.id);
-            if let Some(trial) = &mut self.trial {
-                if let Some(found) = found
-                    .as_ref()
-                    .filter(|_| !matches!(control, Control::Unmatched | Control::OtherProbe))
-                {
-                    let observed = observe(server.id);
-                    let results = server::compare(control, found, observed);
-                    let check = candidate.map(|candidate| *candidate.check());
-                    if trial.compare(&server.id.to_le_bytes(), results, check, now_ms) {
-                        self.disputes
-                            .extend(describe_dispute(server, Some(observed.is_up), found));
-                    }
-                    trial.compare_avoidance(
-                        &server.id.to_le_bytes(),
-                        found.is_avoided,
-                        results,
-                        now_ms,
-                    );
-                    control = Control::Trial;
+                .decide(&index.to_le_bytes(), &mut candidates, false, now_ms);
+        }
+        let mut members = Vec::new();
+        for (at, server) in servers.iter().enumerate() {
+            let (candidate, observed) = (&candidates[at], observations[at]);
+            let is_avoided = matches[at].is_some_and(|found| found.is_avoided);
+            let objection = match (&mut self.trial, controls[at]) {
+                (Some(_), Control::Unmatched | Control::OtherProbe) => None,
+                (Some(trial), _) => {
+                    controls[at] = Control::Trial;
+                    record_in_trial(trial, server.id, candidate, is_avoided, now_ms)
                 }
-            } else if let Some((candidate, found)) =
-                candidate.and_then(|_| ruled.next()).zip(found.as_ref())
-            {
-                control = apply_ruling(control, candidate.ruling, found);
-                let objection = candidate.own_result.filter(|_| candidate.is_disputed);
-                self.disputes
-                    .extend(describe_dispute(server, objection, found));
-            }
-            let rate = candidate.map_or(0, |candidate| candidate.check().probes_per_hour(true));
-            probes[0] += rate * u64::from(!matches!(control, Control::Up | Control::Down));
+                (None, fallback) => {
+                    controls[at] = server.translate(candidate, fallback);
+                    candidate.own_result.filter(|_| candidate.is_disputed)
+                }
+            };
+            self.disputes.remove(&server.id);
+            self.disputes
+                .extend(describe_dispute(server, objection, matches[at].as_ref()));
+            members.push(Member {
+                weight: server.weight.unwrap_or(0),
+                is_usable: !observed.is_disabled && (observed.is_up || controls[at] == Control::Up),
+                is_avoided: is_avoided && candidate.converted_check().is_some(),
+            });
+        }
+        if avoidance::avoid(
+            &mut self.pools[index].avoidance,
+            &members,
+            &mut controls,
+            now_ns,
+        ) {
+            due_ms = due_ms.into_iter().chain([now_ms + AVOIDANCE_POLL_MS]).min();
+        }
+        let mut probes = [0; 2];
+        for (at, server) in self.pools[index].servers.iter_mut().enumerate() {
+            let rate = candidates[at].check().probes_per_hour(true);
             probes[1] += rate;
-            if std::mem::replace(&mut server.control, control) != control {
-                self.changes.push((server.id, control));
+            if !matches!(controls[at], Control::Up | Control::Down | Control::Avoided) {
+                probes[0] += rate;
+            }
+            if std::mem::replace(&mut server.control, controls[at]) != controls[at] {
+                self.changes.push((server.id, controls[at]));
             }
         }
         self.record_figures(index, probes, &matches);
@@ -325,12 +345,30 @@ impl Controller {
     }
 }
 
+/// Compares both sides of the server `id`. Returns whether it is up in the proxy, if they disagree.
+fn record_in_trial(
+    trial: &mut Trial,
+    id: usize,
+    server: &Candidate,
+    is_avoided: bool,
+    now_ms: u64,
+) -> Option<bool> {
+    let id = id.to_le_bytes();
+    let results = server
+        .verdict
+        .zip(server.own_result.and(Some(server.is_up)));
+    let disagrees = trial.compare(&id, results, server.converted_check(), now_ms);
+    trial.compare_avoidance(&id, is_avoided, results, now_ms);
+    disagrees.then_some(server.is_up)
+}
+
 /// Returns the ID of `server` and the fields for [`Link::report_disputes`], if its probe has an `objection`.
 fn describe_dispute(
     server: &ControlledServer,
     objection: Option<bool>,
-    found: &ServerMatch,
+    found: Option<&ServerMatch>,
 ) -> Option<(usize, [String; 4])> {
+    let found = found?;
     let own = if objection? { "passes" } else { "fails" };
     let entry = found.lookup.entry()?;
     let fields = [

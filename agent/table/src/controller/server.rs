@@ -1,10 +1,10 @@
-//! Derives the control of one server from its table entry. This module does no IO.
+//! Translates between the arbiter and one server of a controller. This module does no IO.
 
 use super::{Control, Observation};
-use crate::arbiter::{Candidate, Ruling};
+use crate::arbiter::{Candidate, Found, Ruling};
 use crate::layout::hash_name;
 use crate::link::Link;
-use crate::{AddressMatch, Flags, Server, ServerMatch, TableVerdict};
+use crate::{AddressMatch, Server, ServerMatch};
 
 #[derive(Debug)]
 pub(super) struct ControlledServer {
@@ -15,11 +15,15 @@ pub(super) struct ControlledServer {
     signature: Option<u64>,
     /// That hash without the `Host` header, which by default differs between the servers of a pool.
     group: u64,
+    /// The weight for avoidance, or `None` if the caller only knows the controls of release 0.4.0.
+    pub(super) weight: Option<u32>,
+    /// Whether a probe or a verdict has described the server since it was loaded.
+    is_known: bool,
     pub(super) control: Control,
 }
 
 impl ControlledServer {
-    pub(super) fn new(id: usize, server: &Server<'_>, probe: &[u8]) -> Self {
+    pub(super) fn new(id: usize, server: &Server<'_>, probe: &[u8], weight: Option<u32>) -> Self {
         let lines = probe.split(|&byte| byte == b'\n');
         Self {
             id,
@@ -28,6 +32,8 @@ impl ControlledServer {
             group: lines
                 .filter(|line| !line.starts_with(b"Host: "))
                 .fold(0, hash_name),
+            weight,
+            is_known: false,
             control: Control::Unmatched,
         }
     }
@@ -37,80 +43,58 @@ impl ControlledServer {
         Server::new(pool, name, address).with_origin(origin)
     }
 
-    /// Returns the control that follows from the entry `found`, and a candidate if the arbiter must
-    /// approve that control.
+    /// Returns the server as a candidate, and its control in case the ruling is for the proxy.
     pub(super) fn classify(
-        &self,
-        found: &ServerMatch,
+        &mut self,
+        found: Option<&ServerMatch>,
         link: &Link,
         observed: Observation,
-    ) -> (Control, Option<Candidate>) {
-        let has_probe = self.signature.is_some();
-        if found.address == AddressMatch::Other
-            || found.address == AddressMatch::Unknown && has_probe
-        {
-            return (Control::Unmatched, None);
-        }
-        let is_fresh = found.lookup.freshness().fresh;
-        let entry = found.lookup.entry();
-        let is_forced = entry.is_some_and(|entry| entry.flags.contains(Flags::FORCED));
-        let control = match entry.map(|entry| entry.verdict) {
-            Some(TableVerdict::Down | TableVerdict::Draining) if is_forced => Control::Down,
-            _ if !is_fresh || found.is_unverified && has_probe => Control::Own,
-            Some(TableVerdict::Up) => Control::Up,
-            Some(TableVerdict::Down) if observed.has_second_address && has_probe => Control::Own,
-            Some(TableVerdict::Down | TableVerdict::Draining) => Control::Down,
-            _ => Control::Own,
-        };
+    ) -> (Candidate, Control) {
         let server = self.describe();
         let is_redirected = !server.origin.is_empty() && server.origin != server.name;
-        let id = [server.pool, server.name, server.origin].join(&b'/');
-        let Some(mut candidate) = Candidate::new(link, &id, found).filter(|_| !is_redirected)
-        else {
-            return (control, None);
-        };
-        if candidate.check().is_followed && self.signature != Some(candidate.check().signature) {
-            return (
-                if is_forced {
-                    control
-                } else {
+        let found = found.map(|found| Found::new(found, (!is_redirected).then_some(link)));
+        let has_probe = self.signature.is_some();
+        let fallback = found.map_or(Control::Unmatched, |found| {
+            match (found.address, found.check) {
+                (AddressMatch::Other, _) => Control::Unmatched,
+                (AddressMatch::Unknown, _) if has_probe => Control::Unmatched,
+                (_, Some(check))
+                    if check.is_followed && self.signature != Some(check.signature) =>
+                {
                     Control::OtherProbe
-                },
-                None,
-            );
-        }
+                }
+                (_, Some(_)) if has_probe && found.lookup.freshness().fresh => Control::Unproven,
+                _ => Control::Own,
+            }
+        });
+        let name = [server.pool, server.name, server.origin].join(&b'/');
+        let is_comparable = has_probe && fallback != Control::OtherProbe;
+        let mut candidate = Candidate::classify(&name, found.as_ref(), is_comparable);
         candidate.join_group(self.group);
-        candidate.verdict.take_if(|_| control == Control::Own);
+        let is_inconclusive =
+            has_probe && observed.has_second_address && candidate.verdict == Some(false);
+        if is_inconclusive || fallback == Control::OtherProbe {
+            candidate.verdict = None;
+        }
+        self.is_known |= observed.own_result.is_some()
+            || matches!(self.control, Control::Up | Control::Down | Control::Verify);
         candidate.own_result = observed.own_result;
-        candidate.is_up = observed.is_up;
-        candidate.is_primary = !(observed.is_disabled || is_forced && control == Control::Down);
-        (control, has_probe.then_some(candidate))
+        // Varnish loads a backend as sick, but an Up verdict must survive a reload.
+        candidate.is_up = observed.is_up || !self.is_known;
+        candidate.is_primary = !observed.is_disabled;
+        (candidate, fallback)
     }
-}
 
-/// Returns the control of a server with the entry `found`, after the arbiter has ruled on its `proposed` one.
-pub(super) fn apply_ruling(proposed: Control, ruling: Ruling, found: &ServerMatch) -> Control {
-    let is_forced = found
-        .lookup
-        .entry()
-        .is_some_and(|entry| entry.flags.contains(Flags::FORCED));
-    match ruling {
-        _ if is_forced || !found.lookup.freshness().fresh => proposed,
-        Ruling::Watchfire => proposed,
-        Ruling::Verify => Control::Verify,
-        // The resumed probe starts at once, and its first pass restores the server.
-        Ruling::Proxy | Ruling::Restore => Control::Unproven,
+    /// Returns the control that follows from the ruling on `candidate`.
+    pub(super) fn translate(&self, candidate: &Candidate, fallback: Control) -> Control {
+        match candidate.ruling {
+            Ruling::Watchfire if candidate.pinned.or(candidate.verdict) == Some(true) => {
+                Control::Up
+            }
+            Ruling::Watchfire => Control::Down,
+            Ruling::Verify => Control::Verify,
+            Ruling::Restore if self.weight.is_some() => Control::Restore,
+            Ruling::Restore | Ruling::Proxy => fallback,
+        }
     }
-}
-
-/// Returns whether a server is up by its `proposed` control and in the proxy, if probes have decided both.
-pub(super) fn compare(
-    proposed: Control,
-    found: &ServerMatch,
-    observed: Observation,
-) -> Option<(bool, bool)> {
-    let is_measured = matches!(proposed, Control::Up | Control::Down)
-        && !found.lookup.entry()?.flags.contains(Flags::FORCED);
-    (is_measured && observed.own_result.is_some())
-        .then_some((proposed == Control::Up, observed.is_up))
 }

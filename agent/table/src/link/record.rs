@@ -71,6 +71,9 @@ pub struct ConvertedCheck {
     /// The XXH3 hash of the [followed probe](crate::controller::Controller::add), or 0 if the converter
     /// supplies none.
     pub signature: u64,
+    /// Whether the proxy's own check must keep running while the server is down, because its failures
+    /// make the proxy resolve the server's host name again.
+    pub runs_while_down: bool,
 }
 
 impl ConvertedCheck {
@@ -99,6 +102,7 @@ impl ConvertedCheck {
             is_adjusted: number()? == 1,
             is_unconfirmed: number()? == 1,
             signature: u64::from_str_radix(fields.next().unwrap_or("0"), 16).ok()?,
+            runs_while_down: fields.next() == Some("1"),
         })
     }
 }
@@ -118,6 +122,11 @@ impl fmt::Display for ConvertedCheck {
             .iter()
             .chain(&flags)
             .try_for_each(|number| write!(f, " {number}"))?;
-        write!(f, " {:x}", self.signature)
+        write!(
+            f,
+            " {:x} {}",
+            self.signature,
+            u8::from(self.runs_while_down)
+        )
     }
 }

@@ -1,6 +1,7 @@
 //! The integration tests of the table's writer and reader.
 
 mod common;
+mod controller;
 mod entries;
 mod extension;
 mod files;

@@ -17,6 +17,7 @@ mod retention;
 mod run;
 mod storm;
 mod storms;
+mod switches;
 
 use clap::{Parser, Subcommand};
 
@@ -81,6 +82,10 @@ enum Command {
     Churn(churn::ChurnArgs),
     /// Measure the gossip while origins with early avoidance keep failing briefly.
     Flaky(flaky::FlakyArgs),
+    /// Verify the switches between a verdict and a proxy's own check, in every reachable state.
+    ///
+    /// The command fails if a sequence of events breaks a property, or if a seeded bug is not found.
+    Switches(switches::SwitchesArgs),
     /// Measure gossip and probes while the announced addresses of host names differ and move.
     Names(names::NamesArgs),
     /// Verify that the simulator detects deliberately injected bugs.
@@ -141,6 +146,7 @@ impl Cli {
                 flaky.run();
                 Ok(true)
             }
+            Command::Switches(switches) => Ok(switches.run()),
             Command::Names(names) => {
                 names.run();
                 Ok(true)

@@ -2,23 +2,23 @@
 
 use std::ops::Range;
 
+use watchfire_haproxy::sync::model::Reading;
 use watchfire_testkit::SeededRng;
 
 use super::site::{FALL, ProxyTiming, RISE};
 use super::timeline::Timeline;
+use crate::switches::Checker;
 use crate::world::reach::Reachability;
 
 /// The number of steps in which [`falls_in_any_phase`] varies the phase.
 const PHASES: u64 = 100;
 
-/// HAProxy's health counter of a server whose checks all pass.
-const FULL_HEALTH: u64 = RISE + FALL - 1;
-
 /// One server of an HAProxy backend, with its own check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CheckedServer {
-    /// HAProxy's health counter. The server is up from [`RISE`] on.
-    health: u64,
+    counter: Checker,
+    /// Whether the last check passed.
+    last_result: Option<bool>,
     pub(super) is_enabled: bool,
     /// The time at which the running check ends, or else the next one starts.
     due_us: u64,
@@ -29,29 +29,42 @@ pub(super) struct CheckedServer {
 impl CheckedServer {
     /// Creates a healthy server whose first check starts at `first_us`.
     pub(super) const fn new(first_us: u64) -> Self {
+        let mut server = Self::reloaded(first_us);
+        server.set_health(true);
+        server
+    }
+
+    /// Creates the server of a reloaded HAProxy, which one failed check marks down.
+    pub(super) const fn reloaded(first_us: u64) -> Self {
         Self {
-            health: FULL_HEALTH,
+            counter: Checker::haproxy(RISE as u8, FALL as u8),
+            last_result: None,
             is_enabled: true,
             due_us: first_us,
             result: None,
         }
     }
 
-    /// Creates the server of a reloaded HAProxy, which one failed check marks down.
-    pub(super) const fn reloaded(first_us: u64) -> Self {
-        Self {
-            health: RISE,
-            ..Self::new(first_us)
-        }
-    }
-
     pub(super) const fn is_up(&self) -> bool {
-        self.health >= RISE
+        self.counter.is_up()
     }
 
     /// Performs `set server ... health up` or `down`.
     pub(super) const fn set_health(&mut self, is_up: bool) {
-        self.health = if is_up { FULL_HEALTH } else { 0 };
+        self.counter.set(is_up);
+    }
+
+    /// Performs `show servers state`.
+    pub(super) fn read(&self) -> Reading {
+        let mut reading = Reading::default();
+        reading.is_up = self.is_up();
+        reading.is_check_enabled = self.is_enabled;
+        reading.is_probing = self.result.is_some();
+        reading.last_result = self.last_result;
+        if let Checker::Counter { health, .. } = self.counter {
+            reading.credit = health.into();
+        }
+        reading
     }
 
     /// Moves the next check to `at_us`, unless a failing check is running.
@@ -67,13 +80,10 @@ impl CheckedServer {
     /// Ends the running check.
     const fn record_result(&mut self, has_passed: bool) {
         self.result = None;
-        self.health = match has_passed {
-            _ if !self.is_enabled => self.health,
-            true if self.health + 1 == RISE || self.health == FULL_HEALTH => FULL_HEALTH,
-            true => self.health + 1,
-            false if self.health > RISE => self.health - 1,
-            false => 0,
-        };
+        if self.is_enabled {
+            self.counter.record(has_passed);
+            self.last_result = Some(has_passed);
+        }
     }
 
     /// Runs the checks of the address in `route` up to `now_us`, and returns how many it started.

@@ -1,7 +1,10 @@
 //! The proxies of one server: one that Watchfire drives, and the controls that check by themselves.
 
+use std::cell::Cell;
+
 use watchfire_haproxy::sync::limits::COUNTER_POLL_INTERVAL;
-use watchfire_haproxy::sync::model::{Change, ModelledServer, ModelledSync};
+use watchfire_haproxy::sync::model::{Change, ModelledServer, ModelledSync, Scope};
+use watchfire_table::arbiter::Found;
 use watchfire_table::{AddressMatch, HeapReader, Server};
 use watchfire_testkit::SeededRng;
 
@@ -36,7 +39,7 @@ pub(super) struct OriginState {
 pub(super) struct ProxyServer {
     index: usize,
     pub(super) origins: Vec<OriginState>,
-    /// The names, addresses and states that the sync process reads from the driven proxy.
+    /// The names and addresses that the sync process reads from the driven proxy.
     listed: Vec<ModelledServer>,
     pub(super) sync: ModelledSync,
     /// The table's version when it was last applied, or `None` if it must be applied again.
@@ -125,29 +128,32 @@ impl ProxyServer {
         let now_ns = world.monotonic_time(self.index).0 * 1_000;
         let version = Some(table.version(now_ns));
         let reconciles = self.has_avoided && world.now_us.is_multiple_of(crate::clock::SECOND_US);
-        if std::mem::replace(&mut self.applied_version, version) != version || reconciles {
-            self.sync.set_time(now_ns / 1_000_000);
-            let has_avoided = std::cell::Cell::new(false);
-            for (listed, state) in self.listed.iter_mut().zip(&self.origins) {
-                listed.is_up = state.proxies[DRIVEN].is_up();
-                listed.is_check_enabled = state.proxies[DRIVEN].is_enabled;
+        let has_changed = std::mem::replace(&mut self.applied_version, version) != version;
+        let scope = if has_changed || reconciles {
+            self.has_avoided = false;
+            Scope::All
+        } else {
+            Scope::Due
+        };
+        self.sync.set_time(now_ns / 1_000_000);
+        let has_avoided = Cell::new(self.has_avoided);
+        let read = |origin: usize| self.origins[origin].proxies[DRIVEN].read();
+        let find = |server: &Server<'_>| {
+            let mut found = Found::new(&table.match_server(server, now_ns)?, None);
+            found.check = Some(site.converted_check());
+            has_avoided.set(has_avoided.get() || found.is_avoided);
+            Some(found)
+        };
+        for (origin, change) in self.sync.step(scope, &self.listed, read, find) {
+            let name = &self.listed[origin].name;
+            world.write_trace(self.index, || format!("HAProxy: {change:?} for {name}"));
+            let proxy = &mut self.origins[origin].proxies[DRIVEN];
+            match change {
+                Change::Health { is_up } => proxy.set_health(is_up),
+                Change::Check { is_enabled } => proxy.is_enabled = is_enabled,
             }
-            let find = |server: &Server<'_>| {
-                table
-                    .match_server(server, now_ns)
-                    .inspect(|found| has_avoided.set(has_avoided.get() || found.is_avoided))
-            };
-            for (origin, change) in self.sync.plan(&self.listed, find) {
-                let name = &self.listed[origin].name;
-                world.write_trace(self.index, || format!("HAProxy: {change:?} for {name}"));
-                let proxy = &mut self.origins[origin].proxies[DRIVEN];
-                match change {
-                    Change::Health { is_up } => proxy.set_health(is_up),
-                    Change::Check { is_enabled } => proxy.is_enabled = is_enabled,
-                }
-            }
-            self.has_avoided = has_avoided.get();
         }
+        self.has_avoided = has_avoided.get();
         self.report_failures(world, site, &table, now_ns);
     }
 

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use watchfire_probe_core::{CheckDraft, CheckSpec, HostName};
+use watchfire_table::link::ConvertedCheck;
 use watchfire_testkit::SeededRng;
 
 use super::background::Defect;
@@ -218,6 +219,21 @@ impl Site {
         let spec = draft.build().expect("the drawn settings are valid");
         spec.with_avoidance(self.avoids && self.pools[self.pool_of(origin)].origins.len() > 1)
             .with_connect_timeout(Some(Duration::from_micros(self.timing.connect_limit_us())))
+    }
+
+    /// Returns what the agent tells the sync process about each of its converted checks.
+    pub(super) fn converted_check(&self) -> ConvertedCheck {
+        const VERDICT_DELAY_US: u64 = 2 * SECOND_US;
+        let to_ms = |us: u64| (us / 1_000) as u32;
+        let interval_us = self.agent_interval_us();
+        let timeout_us = self.timing.converted_timeout_us();
+        let mut check = ConvertedCheck::default();
+        check.interval_ms = to_ms(self.timing.inter_us);
+        check.down_interval_ms = check.interval_ms;
+        check.rise_ms = to_ms(interval_us * RISE + timeout_us + VERDICT_DELAY_US);
+        check.fall_ms = to_ms((interval_us + timeout_us) * FALL + VERDICT_DELAY_US);
+        check.is_followed = true;
+        check
     }
 
     pub(super) fn agent_interval_us(&self) -> u64 {

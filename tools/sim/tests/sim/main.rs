@@ -1,5 +1,6 @@
 //! The scenarios that run the production cores in the simulator.
 
+mod checkers;
 mod churn;
 mod incidents;
 mod pop;

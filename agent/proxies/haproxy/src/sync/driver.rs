@@ -8,7 +8,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
-use watchfire_table::arbiter::{Arbiter, Candidate};
+use watchfire_table::arbiter::{Arbiter, Found};
 use watchfire_table::link::Link;
 use watchfire_table::{
     AddressMatch, Changes, ExtensionState, LazyReader, Reader, ReportError, Reporter, Tracker,
@@ -26,9 +26,9 @@ use super::log::{self, Problem};
 use super::options::Options;
 use super::plan::{Command, Outcome, Planner};
 use super::reports::Counters;
-use super::servers::{self, Check};
+use super::servers;
 use super::socket::{Process, Session};
-use super::target::{Found, Rule};
+use super::target::Rule;
 use super::{load, state_file, statistics, watchdog};
 
 /// Applies the table to HAProxy until `stop` receives a message or is disconnected, and then undoes
@@ -417,14 +417,8 @@ impl<'a> Driver<'a> {
         };
         let commands = self.planner.plan_backends(includes, rule_of, |server| {
             let found = options.find_origin(table?, server, now_ns)?;
-            let has_converted_check =
-                server.check != Check::Absent && !options.origins.contains_key(&server.id);
-            let candidate = has_converted_check
-                .then(|| Candidate::new(&self.link, server.id.as_bytes(), &found));
-            Some(Found {
-                candidate: candidate.flatten(),
-                ..found.into()
-            })
+            let is_redirected = options.origins.contains_key(&server.id);
+            Some(Found::new(&found, (!is_redirected).then_some(&self.link)))
         });
         self.send_commands(&commands)
     }

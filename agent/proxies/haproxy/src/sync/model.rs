@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use watchfire_table::ServerMatch;
+use watchfire_table::arbiter::Found;
 
 use super::plan::{Action, Planner};
-use super::servers::{Check, Health, Server};
-use super::target::{Found, Rule};
+use super::servers::{Check, Health, LastProbe, Server};
+use super::target::Rule;
 
 /// A server that has its own check.
 #[derive(Clone, Debug)]
@@ -35,6 +36,28 @@ impl ModelledServer {
         let [pool, name, address] = [&self.backend, &self.name, &self.address];
         watchfire_table::Server::new(pool.as_bytes(), name.as_bytes(), address.as_bytes())
     }
+}
+
+/// The state of a server and its check, as `show servers state` reports it.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Reading {
+    pub is_up: bool,
+    pub is_check_enabled: bool,
+    pub is_probing: bool,
+    /// Whether the last probe passed.
+    pub last_result: Option<bool>,
+    /// The counter for `rise` and `fall`.
+    pub credit: u32,
+}
+
+/// The backends that one step of the sync process reads and plans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Scope {
+    All,
+    /// Those for which a decision waits.
+    Due,
 }
 
 /// The effect of a runtime API command.
@@ -65,48 +88,66 @@ impl ModelledSync {
         self.0.stopping.contains(&index)
     }
 
-    /// Returns the changes that apply the table to `servers`, each with the server's index.
+    /// Returns the changes that apply hand-written origins to `servers`, each with the server's index.
     pub fn plan(
         &mut self,
         servers: &[ModelledServer],
         find: impl Fn(&watchfire_table::Server<'_>) -> Option<ServerMatch>,
     ) -> Vec<(usize, Change)> {
-        let read = |it: &ModelledServer| {
-            let mut server = Server::new(&it.backend, &it.name);
-            server.address.clone_from(&it.address);
-            server.health = if it.is_up { Health::Up } else { Health::Down };
-            server.check = if it.is_check_enabled {
-                Check::Enabled
-            } else {
-                Check::Disabled
-            };
+        let read = |index: usize| Reading {
+            is_up: servers[index].is_up,
+            is_check_enabled: servers[index].is_check_enabled,
+            ..Reading::default()
+        };
+        self.step(Scope::All, servers, read, |server| {
+            Some(Found::new(&find(server)?, None))
+        })
+    }
+
+    /// Returns the changes for the backends in `scope`, each with the server's index. `servers` supplies
+    /// only the names and the addresses, and `read` returns the state of the server at an index.
+    pub fn step(
+        &mut self,
+        scope: Scope,
+        servers: &[ModelledServer],
+        read: impl Fn(usize) -> Reading,
+        find: impl Fn(&watchfire_table::Server<'_>) -> Option<Found>,
+    ) -> Vec<(usize, Change)> {
+        let State { planner, stopping } = &mut self.0;
+        let mut list = |index: usize| {
+            let mut server = list_server(&servers[index], read(index));
+            // The server's own check ends the state `NOLB`.
+            if server.health != Health::Up || server.check != Check::Disabled {
+                stopping.remove(&index);
+            } else if stopping.contains(&index) {
+                server.health = Health::Stopping;
+            }
             server
         };
-        let mut servers = Vec::from_iter(servers.iter().map(read));
-        // The server's own check ends that state.
-        self.0.stopping.retain(|&index| {
-            servers.get(index).is_some_and(|server| {
-                server.health == Health::Up && server.check == Check::Disabled
-            })
-        });
-        self.0
-            .stopping
-            .iter()
-            .for_each(|&index| servers[index].health = Health::Stopping);
-        self.0.planner.load(servers, false);
+        let mut due = BTreeSet::new();
+        if scope == Scope::All {
+            planner.load((0..servers.len()).map(&mut list).collect(), false);
+        }
+        for (backend, name) in planner.due_backends() {
+            let indexes = (0..servers.len()).filter(|&index| servers[index].backend == name);
+            planner.update_backend(backend, indexes.map(&mut list).collect());
+            due.insert(backend);
+        }
+        if scope == Scope::Due && due.is_empty() {
+            return Vec::new();
+        }
         let rule = Rule {
             stale_down_yields: true,
             ..Rule::default()
         };
-        let commands = self
-            .0
-            .planner
-            .plan(|_| rule, |server| find(&server.describe()).map(Found::from));
+        let includes = |backend| scope == Scope::All || due.contains(&backend);
+        let commands = planner.plan_backends(includes, |_| rule, |server| find(&server.describe()));
         let changes = commands.into_iter().map(|command| {
-            self.0.stopping.remove(&command.index);
-            self.0.stopping.extend(
-                (command.action == Action::SetHealth(Health::Stopping)).then_some(command.index),
-            );
+            planner.record_response(command, "");
+            match command.action {
+                Action::SetHealth(Health::Stopping) => stopping.insert(command.index),
+                _ => stopping.remove(&command.index),
+            };
             let change = match command.action {
                 Action::SetHealth(health) => Change::Health {
                     is_up: health != Health::Down,
@@ -119,4 +160,31 @@ impl ModelledSync {
         });
         changes.collect()
     }
+}
+
+fn list_server(names: &ModelledServer, reading: Reading) -> Server {
+    const L7OK: u16 = 15;
+    const L7STS: u16 = 17;
+    let mut server = Server::new(&names.backend, &names.name);
+    server.address.clone_from(&names.address);
+    server.health = if reading.is_up {
+        Health::Up
+    } else {
+        Health::Down
+    };
+    server.check = if reading.is_check_enabled {
+        Check::Enabled
+    } else {
+        Check::Disabled
+    };
+    server.is_probing = reading.is_probing;
+    server.last_probe = LastProbe {
+        status: match reading.last_result {
+            Some(true) => L7OK,
+            Some(false) => L7STS,
+            None => 0,
+        },
+        credit: reading.credit,
+    };
+    server
 }

@@ -2,7 +2,8 @@
 //!
 //! After `enable health`, HAProxy shows its old result until the next probe, and it reports neither
 //! the time nor the number of its probes. A result is therefore fresh once it has changed, or once
-//! the check has run for a whole interval.
+//! a probe must have run. `enable health` does not wake the check. A disabled check wakes once per
+//! `inter`, and first at the time that its last probe had scheduled, which can be `downinter` later.
 
 use watchfire_table::link::ConvertedCheck;
 
@@ -49,14 +50,19 @@ impl OwnCheck {
         }
     }
 
-    /// Returns whether the last probe of `server` passed, or `None` if that result may be old.
-    pub(super) fn fresh_result(&self, server: &Server, check: &ConvertedCheck) -> Option<bool> {
-        let interval_ms = u64::from(match server.health {
-            Health::Down => check.down_interval_ms,
-            _ => check.interval_ms,
+    /// Returns whether the last probe of `server` passed, or `None` if that result may be old. Without
+    /// a converted `check`, the intervals are unknown.
+    pub(super) fn fresh_result(
+        &self,
+        server: &Server,
+        check: Option<ConvertedCheck>,
+    ) -> Option<bool> {
+        let enabled_ms = self.enabled_ms?;
+        let interval_ms = check.map_or(0, |check| {
+            u64::from(check.interval_ms.max(check.down_interval_ms))
         });
-        // The margin covers the usual values of `spread-checks`.
-        let has_run = self.idle_ms > self.enabled_ms? + interval_ms + interval_ms / 10;
+        // `spread-checks` can lengthen an interval by half.
+        let has_run = interval_ms > 0 && self.idle_ms > enabled_ms + interval_ms * 3 / 2;
         let (has_passed, _) = server.last_probe.result()?;
         let is_contradicted = has_passed && server.last_probe.credit == 0;
         ((self.has_changed || has_run) && !is_contradicted).then_some(has_passed)
@@ -72,13 +78,14 @@ mod tests {
         const PASSED: u16 = 15;
         const FAILED: u16 = 17;
         let mut check = ConvertedCheck::default();
-        check.down_interval_ms = 1_000;
+        check.interval_ms = 1_000;
+        check.down_interval_ms = 100;
         for (old, status, credit, now_ms, expected) in [
             (PASSED, PASSED, 0, 9_000, None),
             (PASSED, PASSED, 1, 200, Some(true)),
             (PASSED, FAILED, 0, 200, Some(false)),
-            (FAILED, FAILED, 0, 900, None),
-            (FAILED, FAILED, 0, 1_200, Some(false)),
+            (FAILED, FAILED, 0, 1_400, None),
+            (FAILED, FAILED, 0, 1_600, Some(false)),
         ] {
             let mut server = Server::new("shop", "web1");
             server.health = Health::Down;
@@ -88,7 +95,11 @@ mod tests {
             own.observe(&server, 100);
             server.last_probe = LastProbe { status, credit };
             own.observe(&server, now_ms);
-            assert_eq!(own.fresh_result(&server, &check), expected, "{server:?}");
+            assert_eq!(
+                own.fresh_result(&server, Some(check)),
+                expected,
+                "{server:?}"
+            );
         }
     }
 }

@@ -3,14 +3,14 @@
 use std::collections::{BTreeSet, HashMap};
 
 use watchfire_table::Avoidance;
-use watchfire_table::arbiter::{Candidate, Ruling};
+use watchfire_table::arbiter::{Found, Ruling};
 
 use self::authority::Authority;
 use super::limits::REJECTED_RECONCILIATIONS;
 use super::own_check::OwnCheck;
 use super::servers::{Check, Health, Server};
 use super::statistics::Keywords;
-use super::target::{Exception, Found, Member, Rule, avoid_members, evaluate_backend};
+use super::target::{Exception, Rule, avoid_members, evaluate_backend};
 
 mod authority;
 #[cfg(test)]
@@ -56,7 +56,8 @@ struct ServerState {
     is_in_panic: bool,
     has_stale_down: bool,
     own_check: OwnCheck,
-    candidate: Option<Candidate>,
+    ruling: Ruling,
+    is_disputed: bool,
     /// The state of the backend, if this is its first server.
     avoidance: Avoidance,
 }
@@ -217,7 +218,8 @@ impl Planner {
         rule_of: impl Fn(&str) -> Rule,
         mut find: impl FnMut(&Server) -> Option<Found>,
     ) -> Vec<Command> {
-        let (mut steps, mut members, mut scratch) = (Vec::new(), Vec::new(), Default::default());
+        let mut steps = Vec::new();
+        let mut scratch = Default::default();
         let mut index = 0;
         for (backend, servers) in self.servers.chunk_by(is_same_backend).enumerate() {
             if !includes(backend) {
@@ -226,13 +228,20 @@ impl Planner {
             }
             let rule = rule_of(servers[0].backend());
             let states = &mut self.states[index..][..servers.len()];
-            members.clear();
-            for (server, state) in servers.iter().zip(&mut *states) {
-                let found = (!server.is_empty_slot()).then(|| find(server)).flatten();
-                members.push(classify(server, state, found, rule));
+            let entries =
+                Vec::from_iter(servers.iter().map(|server| match server.is_empty_slot() {
+                    true => None,
+                    false => find(server),
+                }));
+            let place = (backend, index..index + servers.len());
+            if entries.iter().flatten().any(Found::is_being_written) {
+                self.authority
+                    .schedule(place, Some(self.authority.now_ms), true);
+                index += servers.len();
+                continue;
             }
-            self.authority
-                .arbitrate((backend, index), servers, states, &mut members, rule);
+            let (mut members, mut due_ms) =
+                self.authority.arbitrate(servers, states, &entries, rule);
             let is_in_panic = evaluate_backend(&mut members, rule, &mut scratch);
             if !is_in_panic {
                 avoid_members(
@@ -247,10 +256,22 @@ impl Planner {
                 let (was_claimed, target) = (state.is_claimed, member.target(server));
                 (state.is_in_panic, state.has_stale_down) = (is_in_panic, member.has_stale_down());
                 let actions = match target {
+                    _ if server.in_maintenance
+                        && state.exception.is_none()
+                        && state.obstacle.is_none() =>
+                    {
+                        plan_maintenance(server, state)
+                    }
                     Some(health) => plan_health_change(server, state, health),
                     None => plan_release(server, state),
                 };
                 self.claims_changed |= was_claimed != state.is_claimed;
+                // The server may be in a maintenance that has not been read yet, and a probe that is in
+                // progress can still mark it up.
+                let is_marked_down = actions.contains(&Some(Action::SetHealth(Health::Down)));
+                if is_marked_down || target == Some(Health::Down) && server.is_probing {
+                    due_ms = Some(self.authority.now_ms);
+                }
                 if actions[0].is_some() || actions[1].is_some() {
                     // Servers go up before others go down, so that no backend is empty in between.
                     // Changes of health precede the bulk of commands that only switch a check.
@@ -259,6 +280,14 @@ impl Planner {
                 }
                 index += 1;
             }
+            let is_empty = !members
+                .iter()
+                .any(|member| member.is_primary() && member.is_usable());
+            let due_ms = due_ms
+                .into_iter()
+                .chain(self.authority.next_poll_ms(servers))
+                .min();
+            self.authority.schedule(place, due_ms, is_empty);
         }
         steps.sort_by_key(|(priority, ..)| *priority);
         let commands = steps.into_iter().flat_map(|(_, index, actions)| {
@@ -394,27 +423,13 @@ pub(super) enum Outcome {
     Rejected,
 }
 
-/// Records why `server` is left to HAProxy, if it is, and returns it as a member of its backend.
-fn classify(server: &Server, state: &mut ServerState, found: Option<Found>, rule: Rule) -> Member {
-    let keywords = state.keywords.unwrap_or_default();
-    state.candidate = found.and_then(|found| found.candidate);
-    state.exception = match found {
-        _ if server.is_malformed => Some(Exception::Malformed),
-        None => Some(Exception::Unmatched),
-        Some(_) if state.obstacle == Some(BlockReason::Name) => Some(Exception::Uncontrollable),
-        Some(found) => Exception::of(server, keywords, found.address),
-    };
-    let stays_out = server.health != Health::Up && !needs_health_restored(server, state);
-    let mut member = Member::new(server, keywords, stays_out);
-    let is_controllable = state.obstacle.is_none()
-        && !matches!(
-            state.exception,
-            Some(Exception::Malformed | Exception::Uncontrollable)
-        );
-    if let Some(found) = found.filter(|_| is_controllable) {
-        member.apply(server, found, state.exception.is_some(), rule);
-    }
-    member
+/// Returns the actions for a server in maintenance, which must receive no probe.
+fn plan_maintenance(server: &Server, state: &mut ServerState) -> [Option<Action>; 2] {
+    // HAProxy resumes a paused check only if it is enabled when the maintenance ends, and
+    // `enable health` does not resume it later. A paused check must therefore stay enabled.
+    let is_stuck = server.check == Check::Disabled && server.is_check_paused;
+    state.is_claimed |= server.check == Check::Disabled;
+    [is_stuck.then_some(Action::EnableCheck), None]
 }
 
 /// Returns the actions that put `server` into the state `health` and keep it there.
@@ -423,13 +438,6 @@ fn plan_health_change(
     state: &mut ServerState,
     health: Health,
 ) -> [Option<Action>; 2] {
-    if server.in_maintenance {
-        // HAProxy resumes a paused check only if it is enabled when the maintenance ends, and
-        // `enable health` does not resume it later. A paused check must therefore stay enabled.
-        let is_stuck = server.check == Check::Disabled && server.is_check_paused;
-        state.is_claimed |= server.check == Check::Disabled;
-        return [is_stuck.then_some(Action::EnableCheck), None];
-    }
     let is_checked = server.check == Check::Enabled;
     state.is_claimed = true;
     // An enabled check may have changed the server's health since it was read.
@@ -444,10 +452,10 @@ fn plan_health_change(
 /// once no action remains.
 fn plan_release(server: &Server, state: &mut ServerState) -> [Option<Action>; 2] {
     let enables = server.check == Check::Disabled && is_managed_by_watchfire(server, state);
-    let health = match state.candidate.map(|candidate| candidate.ruling) {
+    let health = match state.ruling {
         _ if server.in_maintenance || !state.accepts_commands() => None,
-        Some(Ruling::Verify) => Some(Health::Down),
-        Some(Ruling::Restore) => Some(Health::Up),
+        Ruling::Verify => Some(Health::Down),
+        Ruling::Restore => Some(Health::Up),
         _ => needs_health_restored(server, state).then_some(Health::Up),
     };
     let health = health.filter(|health| *health != server.health);

@@ -6,6 +6,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
 use serde::Serialize;
+use watchfire_table::arbiter::Found;
 use watchfire_table::link::Link;
 use watchfire_table::{AddressMatch, Entry, Flags, Reader, TableVerdict, monotonic_ns};
 
@@ -16,7 +17,7 @@ use super::options::Options;
 use super::servers::{self, Check, Health, Server};
 use super::socket::{Process, Session};
 use super::statistics::{self, Keywords};
-use super::target::{Exception, Found};
+use super::target::Exception;
 use super::trial::TrialReporter;
 use super::{load, watchdog};
 
@@ -175,7 +176,7 @@ fn compare_with(
     let mut report = build_report(&servers, &keywords, |server| {
         let found = options.find_origin(table, server, now_ns)?;
         let name = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
-        Some((name, Found::from(found)))
+        Some((name, Found::new(&found, None)))
     });
     report.fresh = table.freshness(now_ns).fresh;
     let mut reasons = HashMap::new();
@@ -310,16 +311,7 @@ mod tests {
                 fresh: true,
             };
             let lookup = Lookup::Found { entry, freshness };
-            Some((
-                server.id.clone(),
-                Found {
-                    candidate: None,
-                    lookup,
-                    address: AddressMatch::Same,
-                    is_current: true,
-                    is_avoided: false,
-                },
-            ))
+            Some((server.id.clone(), Found::from_lookup(lookup)))
         });
         let listed: Vec<_> = report.disagreements.iter().map(|it| &it.server).collect();
         assert_eq!(listed, ["differs/down", "differs/up"]);

@@ -1,10 +1,10 @@
 //! Decides which of a backend's servers Watchfire controls, and which health they should have.
 
 use watchfire_table::agentcheck::is_down_while_draining;
-use watchfire_table::arbiter::Candidate;
+use watchfire_table::arbiter::Found;
 use watchfire_table::{
-    AddressMatch, Avoidance, Entry, Flags, Freshness, Lookup, PoolRule, ServerMatch, TableVerdict,
-    Usage, WhenStale, rule,
+    AddressMatch, Avoidance, Entry, Flags, Freshness, Lookup, PoolRule, TableVerdict, Usage,
+    WhenStale, rule,
 };
 
 use super::servers::{Check, Health, Server};
@@ -26,29 +26,6 @@ const FAILED: Lookup = Lookup::Found {
         owner: None,
     },
 };
-
-/// The table entry of a server's origin, and whether it describes the server's address.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Found {
-    pub(super) lookup: Lookup,
-    pub(super) address: AddressMatch,
-    pub(super) is_current: bool,
-    pub(super) is_avoided: bool,
-    /// The arbiter's view of the server, if its origin was converted from its own check.
-    pub(super) candidate: Option<Candidate>,
-}
-
-impl From<ServerMatch> for Found {
-    fn from(found: ServerMatch) -> Self {
-        Self {
-            lookup: found.lookup,
-            address: found.address,
-            is_current: !found.is_unverified,
-            is_avoided: found.is_avoided,
-            candidate: None,
-        }
-    }
-}
 
 /// The reason why a server is left to HAProxy, whatever its origin's verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +102,21 @@ pub(super) struct Rule {
     pub(super) stale_down_yields: bool,
 }
 
+impl Rule {
+    /// Returns whether `server` stays in use, if this rule keeps its entry `found` of a stale table.
+    pub(super) fn pin_stale(self, server: &Server, found: &Found) -> Option<bool> {
+        let usage = rule::usage(Some(&found.lookup), self.pool.when_stale);
+        let has_check = server.check != Check::Absent;
+        let is_kept = match usage {
+            _ if found.lookup.freshness().fresh || found.is_unverified && has_check => false,
+            Usage::Use => false,
+            Usage::TryLast => !self.stale_down_yields,
+            Usage::DoNotUse => !(self.stale_down_yields && has_check),
+        };
+        is_kept.then_some(usage != Usage::DoNotUse)
+    }
+}
+
 /// One server of a backend, and the decision for it.
 pub(super) struct Member {
     /// The entry that determines the server's health, or `None` to leave the server to HAProxy.
@@ -153,39 +145,14 @@ impl Member {
         }
     }
 
-    /// Makes `found` determine the server's health, if it is an override or current knowledge of
-    /// the server. `has_exception` leaves all but overrides to HAProxy.
-    pub(super) fn apply(
-        &mut self,
-        server: &Server,
-        Found {
-            lookup: found,
-            is_current,
-            is_avoided,
-            ..
-        }: Found,
-        has_exception: bool,
-        rule: Rule,
-    ) {
-        let is_forced = found
-            .entry()
-            .is_some_and(|it| it.flags.contains(Flags::FORCED));
-        let usage = rule::usage(Some(&found), rule.pool.when_stale);
-        let applies = match found.entry().map(|it| it.verdict) {
-            _ if is_forced => true,
-            _ if has_exception || !is_current && server.check != Check::Absent => false,
-            None => true,
-            Some(verdict) if found.freshness().fresh => verdict != TableVerdict::Unknown,
-            _ if rule.stale_down_yields => {
-                usage == Usage::DoNotUse && server.check == Check::Absent
-            }
-            _ => usage != Usage::Use,
-        };
+    /// Makes `found` determine the server's health.
+    pub(super) fn apply(&mut self, found: &Found, has_exception: bool, rule: Rule) {
         // A drain must not return sticky sessions to a server that its own check found dead.
-        self.stays_out &= !applies || has_exception;
-        self.entry = applies.then_some(found);
-        self.usage = usage;
-        self.is_avoided = is_avoided;
+        self.stays_out &= has_exception;
+        self.entry = Some(found.lookup);
+        // The pool rule replaces this, except for a drained server.
+        self.usage = rule::usage(Some(&found.lookup), rule.pool.when_stale);
+        self.is_avoided = found.is_avoided;
     }
 
     /// Returns the health to set, or `None` to leave the server to HAProxy.
@@ -210,28 +177,7 @@ impl Member {
         self.is_in_pool && !self.keywords.is_backup
     }
 
-    /// Returns whether the server can receive requests, before the pool rule is applied.
-    pub(super) fn can_serve(&self) -> bool {
-        self.entry
-            .map_or(!self.stays_out, |_| self.usage != Usage::DoNotUse)
-    }
-
-    pub(super) fn is_forced(&self) -> bool {
-        let entry = self.entry.and_then(|found| found.entry());
-        entry.is_some_and(|entry| entry.flags.contains(Flags::FORCED))
-    }
-
-    pub(super) const fn has_entry(&self) -> bool {
-        self.entry.is_some()
-    }
-
-    /// Leaves the server to HAProxy's own check, with the given state.
-    pub(super) const fn release(&mut self, is_up: bool) {
-        self.entry = None;
-        self.stays_out = !is_up;
-    }
-
-    fn is_usable(&self) -> bool {
+    pub(super) fn is_usable(&self) -> bool {
         let is_up = self
             .entry
             .map_or(!self.stays_out, |_| self.usage == Usage::Use);
@@ -309,7 +255,7 @@ pub(super) fn avoid_members(
         }
     };
     state.apply_weighted(&rule.pool, 0, usages, now_ns, weight, |index| {
-        members[index].is_avoided && members[index].has_entry()
+        members[index].is_avoided
     });
     for (member, usage) in members.iter_mut().zip(usages) {
         if *usage == Usage::TryLast {

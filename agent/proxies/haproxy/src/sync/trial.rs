@@ -2,11 +2,10 @@
 
 use std::collections::HashMap;
 
+use watchfire_table::arbiter::{Candidate, Found};
 use watchfire_table::link::Link;
 use watchfire_table::trial::Trial;
-use watchfire_table::{
-    AddressMatch, Flags, LazyReader, Reader, ServerMatch, TableVerdict, monotonic_ns,
-};
+use watchfire_table::{AddressMatch, LazyReader, Reader, ServerMatch, monotonic_ns};
 
 use super::limits::{HEARTBEAT_INTERVAL, REPORTED_DISPUTES};
 use super::load;
@@ -119,16 +118,9 @@ impl TrialReporter {
 
 /// Returns whether `server` is up for Watchfire and for HAProxy, if probes have decided both.
 fn compare(server: &Server, found: &ServerMatch) -> Option<(bool, bool)> {
-    let entry = found.lookup.entry()?;
-    let is_measured = found.lookup.freshness().fresh
-        && !found.is_unverified
-        && entry.verdict != TableVerdict::Unknown
-        && !entry.flags.contains(Flags::FORCED);
+    let verdict = Candidate::classify(&[], Some(&Found::new(found, None)), true).verdict?;
     let is_checked = server.check == Check::Enabled
         && !server.in_maintenance
         && server.last_probe.result().is_some();
-    (is_measured && is_checked).then_some((
-        entry.verdict == TableVerdict::Up,
-        server.health != Health::Down,
-    ))
+    is_checked.then_some((verdict, server.health != Health::Down))
 }

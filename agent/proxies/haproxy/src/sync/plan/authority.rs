@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use watchfire_table::arbiter::{Arbiter, Ruling};
+use watchfire_table::arbiter::{Arbiter, Candidate, Found, Ruling};
 
-use super::{Planner, ServerState, is_same_backend};
+use super::{BlockReason, Planner, ServerState, is_same_backend, needs_health_restored};
 use crate::sync::limits::{RECONCILE_INTERVAL_PER_SERVER, RESULT_POLL_MS, RESULTS_PER_MS};
-use crate::sync::servers::{Health, Server};
-use crate::sync::target::{Member, Rule};
+use crate::sync::servers::{Check, Health, Server};
+use crate::sync::target::{Exception, Member, Rule};
 
 /// A backend that must be planned again even if the table does not change.
 #[derive(Debug)]
@@ -28,92 +28,132 @@ pub(in crate::sync) struct Authority {
     pub(in crate::sync) now_ms: u64,
     /// The pending backends by their index.
     pending: BTreeMap<usize, Pending>,
-    /// The number of servers in the backends whose addresses DNS can change.
-    named_servers: u64,
+    /// The number of servers in the backends that are [polled](is_polled).
+    polled_servers: u64,
 }
 
-fn has_host_name(servers: &[Server]) -> bool {
-    servers.iter().any(|server| !server.host.is_empty())
+/// Returns whether the backend of `servers` awaits a change that HAProxy does not signal: a new address
+/// from DNS, or the end of a maintenance, after which a disabled check must resume.
+fn is_polled(servers: &[Server]) -> bool {
+    let is_unchecked = |server: &Server| server.in_maintenance && server.check == Check::Disabled;
+    servers
+        .iter()
+        .any(|server| !server.host.is_empty() || is_unchecked(server))
+}
+
+/// Records why `server` is left to HAProxy, if it is, and describes it to the arbiter.
+fn classify(
+    server: &Server,
+    state: &mut ServerState,
+    found: Option<&Found>,
+    rule: Rule,
+) -> Candidate {
+    let keywords = state.keywords.unwrap_or_default();
+    state.exception = match found {
+        _ if server.is_malformed => Some(Exception::Malformed),
+        None => Some(Exception::Unmatched),
+        Some(_) if state.obstacle == Some(BlockReason::Name) => Some(Exception::Uncontrollable),
+        Some(found) => Exception::of(server, keywords, found.address),
+    };
+    let is_controllable = state.obstacle.is_none()
+        && !matches!(
+            state.exception,
+            Some(Exception::Malformed | Exception::Uncontrollable)
+        );
+    let found = if is_controllable { found } else { None };
+    let has_check = server.check != Check::Absent;
+    let mut candidate = Candidate::classify(server.id.as_bytes(), found, has_check);
+    if state.exception.is_some() {
+        candidate.verdict = None;
+    } else if let Some(found) = found
+        // A stale verdict of a converted check can stay in place, but cannot take a server over.
+        && (state.is_claimed || !has_check || found.check.is_none())
+    {
+        candidate.pinned = candidate.pinned.or(rule.pin_stale(server, found));
+    }
+    candidate.own_result = state
+        .own_check
+        .fresh_result(server, found.and_then(|found| found.check));
+    candidate.is_up = server.health != Health::Down || needs_health_restored(server, state);
+    candidate.is_primary = !(server.in_maintenance || server.is_drained || keywords.is_backup);
+    candidate.is_in_maintenance = server.in_maintenance && !server.is_empty_slot();
+    candidate
 }
 
 impl Authority {
     pub(super) fn replace_backends(&mut self, servers: &[Server]) {
         self.pending.clear();
-        let named = servers
+        let polled = servers
             .chunk_by(is_same_backend)
-            .filter(|servers| has_host_name(servers));
-        self.named_servers = named.flatten().count() as u64;
+            .filter(|servers| is_polled(servers));
+        self.polled_servers = polled.flatten().count() as u64;
     }
 
-    /// Releases those `members` of a backend whose own checks must run. The first argument has the
-    /// indexes of the backend and of its first server.
+    /// Decides who controls each of the `servers` of one backend, whose table entries are `entries`.
+    /// Returns them as members, and the time at which to decide again.
     pub(super) fn arbitrate(
         &mut self,
-        (backend, first): (usize, usize),
         servers: &[Server],
         states: &mut [ServerState],
-        members: &mut [Member],
+        entries: &[Option<Found>],
         rule: Rule,
-    ) {
-        self.pending.remove(&backend);
+    ) -> (Vec<Member>, Option<u64>) {
+        let mut candidates = Vec::from_iter(
+            (0..servers.len())
+                .map(|at| classify(&servers[at], &mut states[at], entries[at].as_ref(), rule)),
+        );
         // Panic mode keeps a pool in use whatever the verdicts are.
-        let mut is_serving = rule.pool.at_least > 0 || rule.pool.share_percent > 0;
-        let mut candidates = Vec::new();
-        for ((server, state), member) in servers.iter().zip(&*states).zip(&*members) {
-            let is_fixed = state.candidate.is_none() || member.is_forced();
-            is_serving |= is_fixed && member.is_primary() && member.can_serve();
-            if let Some(mut candidate) = state.candidate {
-                candidate
-                    .verdict
-                    .take_if(|_| !member.has_entry() || server.in_maintenance);
-                candidate.own_result = state.own_check.fresh_result(server, candidate.check());
-                candidate.is_up = server.health != Health::Down;
-                candidate.is_primary = member.is_primary() && !is_fixed;
-                candidates.push(candidate);
-            }
-        }
-        let due_ms = match candidates.is_empty() {
-            true => None,
-            false => self.arbiter.decide(
-                servers[0].backend().as_bytes(),
-                &mut candidates,
-                is_serving,
-                self.now_ms,
-            ),
-        };
-        let arbitrated = states
-            .iter_mut()
-            .zip(&mut *members)
-            .filter(|(state, _)| state.candidate.is_some());
-        for ((state, member), candidate) in arbitrated.zip(candidates) {
-            state.candidate = Some(candidate);
-            // The operator's policy for a stale table can keep a Down that has already applied.
-            let stays_down = member.has_stale_down() && state.is_claimed;
-            match candidate.ruling {
-                _ if member.is_forced() || stays_down => {}
-                Ruling::Watchfire => {}
-                Ruling::Proxy => member.release(candidate.is_up),
-                ruling => member.release(ruling == Ruling::Restore),
-            }
-        }
-        let is_urgent = !members
+        let is_serving = rule.pool.at_least > 0 || rule.pool.share_percent > 0;
+        let name = servers[0].backend().as_bytes();
+        let due_ms = self
+            .arbiter
+            .decide(name, &mut candidates, is_serving, self.now_ms);
+        let members = candidates
             .iter()
-            .any(|member| member.is_primary() && member.can_serve());
-        // HAProxy does not signal a new address. Polling for one costs at most as much as reconciling.
-        let pause_ms = self.named_servers * RECONCILE_INTERVAL_PER_SERVER.as_millis() as u64;
-        let poll_ms = has_host_name(servers).then_some(self.now_ms + pause_ms);
-        let due_ms = due_ms.into_iter().chain(poll_ms).min();
-        let servers = first..first + servers.len();
-        self.pending.extend(due_ms.map(|due_ms| {
-            (
+            .zip(states)
+            .enumerate()
+            .map(|(at, (candidate, state))| {
+                state.ruling = candidate.ruling;
+                state.is_disputed = candidate.is_disputed;
+                let stays_out = match candidate.ruling {
+                    Ruling::Verify => true,
+                    Ruling::Restore => false,
+                    _ => !candidate.is_up,
+                };
+                let mut member =
+                    Member::new(&servers[at], state.keywords.unwrap_or_default(), stays_out);
+                if let (Ruling::Watchfire, Some(found)) = (candidate.ruling, &entries[at]) {
+                    member.apply(found, state.exception.is_some(), rule);
+                }
+                member
+            });
+        (members.collect(), due_ms)
+    }
+
+    /// Returns the time of the next poll of a backend. All polls cost at most as much as reconciling.
+    pub(super) fn next_poll_ms(&self, servers: &[Server]) -> Option<u64> {
+        let pause_ms = self.polled_servers * RECONCILE_INTERVAL_PER_SERVER.as_millis() as u64;
+        is_polled(servers).then_some(self.now_ms + pause_ms)
+    }
+
+    /// Sets the time at which a backend is read again. The first argument has its index and its servers'.
+    pub(super) fn schedule(
+        &mut self,
+        (backend, servers): (usize, Range<usize>),
+        due_ms: Option<u64>,
+        is_urgent: bool,
+    ) {
+        match due_ms {
+            Some(due_ms) => self.pending.insert(
                 backend,
                 Pending {
                     servers,
                     due_ms,
                     is_urgent,
                 },
-            )
-        }));
+            ),
+            None => self.pending.remove(&backend),
+        };
     }
 }
 
@@ -160,9 +200,7 @@ impl Planner {
     }
 
     pub(in crate::sync) fn disputed_servers(&self) -> impl Iterator<Item = &Server> {
-        let entries = self
-            .entries()
-            .filter(|(_, state)| state.candidate.is_some_and(|server| server.is_disputed));
+        let entries = self.entries().filter(|(_, state)| state.is_disputed);
         entries.map(|(server, _)| server)
     }
 }

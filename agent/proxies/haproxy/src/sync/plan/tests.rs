@@ -96,13 +96,10 @@ fn make_lookup(description: &str) -> Option<Found> {
         ..Entry::default()
     };
     let freshness = Freshness { age_ns: 0, fresh };
-    Some(Found {
-        is_avoided: false,
-        candidate: None,
-        lookup: Lookup::Found { entry, freshness },
-        address,
-        is_current: !description.contains("unverified"),
-    })
+    let mut found = Found::from_lookup(Lookup::Found { entry, freshness });
+    found.address = address;
+    found.is_unverified = description.contains("unverified");
+    Some(found)
 }
 
 /// Plans with one of `entries` per server, records each command as successful, and returns the
@@ -260,13 +257,29 @@ fn a_stale_table_resumes_the_checks_of_the_servers_in_use() {
 }
 
 #[test]
-fn a_server_in_maintenance_is_marked_down_when_it_returns() {
-    let mut planner = make_planner(&["b/1", "b/2 maint check paused"]);
-    assert_eq!(apply_panic_rule(&mut planner, &["up", "down"]), NOTHING);
-    planner.load(make_servers(&["b/1", "b/2 check"]), false);
+fn a_down_from_a_maintenance_waits_for_a_failed_probe_or_the_grace_period() {
+    const FAILED: u16 = 17;
+    let entries = ["up", "down", "down"];
+    let mut planner = make_planner(&["b/1", "b/2 maint disabled-check", "b/3 maint"]);
+    assert_eq!(apply_panic_rule(&mut planner, &entries), NOTHING);
+    planner.load(make_servers(&["b/1", "b/2 disabled-check", "b/3"]), false);
     assert_eq!(
-        apply_panic_rule(&mut planner, &["up", "down"]),
+        apply_panic_rule(&mut planner, &entries),
+        ["enable health b/2"]
+    );
+
+    let mut servers = make_servers(&["b/1", "b/2 check", "b/3"]);
+    planner.load(servers.clone(), false);
+    servers[1].last_probe.status = FAILED;
+    planner.load(servers, false);
+    assert_eq!(
+        apply_panic_rule(&mut planner, &entries),
         ["disable health b/2", "set server b/2 health down"]
+    );
+    planner.authority.now_ms += 10_000;
+    assert_eq!(
+        apply_panic_rule(&mut planner, &entries),
+        ["set server b/3 health down"]
     );
 }
 

@@ -1,0 +1,135 @@
+//! The states of a server, and the transitions between them.
+//!
+//! A switch between the verdict and the proxy's own check never brings a server back sooner than the
+//! proxy's own thresholds would. `watchfire-sim switches` verifies that in every reachable state, and
+//! `docs/proxies/proxies.md` has the same states as a table.
+
+use super::{Candidate, Ruling};
+
+/// Who checks a server, and why.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum State {
+    /// The proxy's own check decides.
+    #[default]
+    Proxy,
+    /// An override or the policy for a stale table decides.
+    Pinned,
+    /// An Up verdict decides, and the proxy's check pauses.
+    Up,
+    /// A Down verdict decides, and the proxy's check pauses.
+    Down,
+    /// A Down verdict decides, but the proxy's check runs.
+    Verifying,
+    /// Both sides count passes after a Down verdict. The first side to reach `rise` ends that.
+    Recovering,
+    /// A Down verdict has stopped being current, and the proxy's check has no result yet.
+    Released,
+    /// The server was marked up without a result, because its Down came from an outdated check.
+    Probation,
+    /// The first probe of a probation has failed, so the server is marked down again.
+    Relapsed,
+    /// The server is in maintenance, or its Down verdict may be left over from one.
+    Maintenance,
+}
+
+/// The condition of a server's pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Supply {
+    /// The pool has a usable primary server.
+    Serving,
+    Empty,
+    /// The pool is empty, and the proxy must now verify its Down verdicts.
+    Doubted,
+}
+
+impl State {
+    /// Returns the state that follows for `server`.
+    pub(super) fn next(self, server: &Candidate, supply: Supply) -> Self {
+        if server.is_in_maintenance {
+            return Self::Maintenance;
+        }
+        if server.pinned.is_some() {
+            return Self::Pinned;
+        }
+        let has_evidence = server.verdict == Some(true) || server.own_result == Some(false);
+        if self == Self::Maintenance && !has_evidence && !server.memory.grace.has_expired() {
+            return Self::Maintenance;
+        }
+        match server.accepted_verdict(supply) {
+            Some(true) if self.accepts_up(server) => Self::Up,
+            Some(false) if self.needs_check(server, supply) => Self::Verifying,
+            Some(false) => Self::Down,
+            _ => self.next_in_proxy(server, supply),
+        }
+    }
+
+    /// Returns whether an Up verdict may apply. If the proxy's own check has taken the server out, the
+    /// verdict may never have seen that failure, so its `rise` has not been counted.
+    fn accepts_up(self, server: &Candidate) -> bool {
+        let has_counted = matches!(
+            self,
+            Self::Pinned | Self::Up | Self::Down | Self::Verifying | Self::Recovering
+        );
+        server.is_up || has_counted || server.check.is_adjusted
+    }
+
+    /// Returns whether the proxy's check must run although a Down verdict applies.
+    fn needs_check(self, server: &Candidate, supply: Supply) -> bool {
+        if server.check.is_adjusted {
+            // A passing check would contradict the verdict on purpose, so it pauses after one pass.
+            return server.check.runs_while_down
+                && self != Self::Down
+                && server.own_result != Some(true);
+        }
+        let is_asked = self == Self::Verifying || supply == Supply::Doubted;
+        server.check.runs_while_down || is_asked && server.own_result.is_none()
+    }
+
+    /// Returns the next state of a server to which no verdict applies.
+    fn next_in_proxy(self, server: &Candidate, supply: Supply) -> Self {
+        let follows_verdict = matches!(self, Self::Down | Self::Verifying | Self::Recovering);
+        let is_held_down = !server.is_up && (follows_verdict || self == Self::Released);
+        let is_outdated = server.is_replaced || server.check.is_unconfirmed;
+        let is_counting = follows_verdict && server.measured().is_some() && !is_outdated;
+        match server.own_result {
+            None if self == Self::Probation => Self::Probation,
+            Some(false) if self == Self::Probation => Self::Relapsed,
+            _ if !is_held_down => Self::Proxy,
+            None if is_outdated && supply != Supply::Serving => Self::Probation,
+            None | Some(true) if is_counting => Self::Recovering,
+            None => Self::Released,
+            Some(_) => Self::Proxy,
+        }
+    }
+
+    /// Returns what the integration must do with a server in this state.
+    pub(super) const fn ruling(self) -> Ruling {
+        match self {
+            Self::Pinned | Self::Up | Self::Down => Ruling::Watchfire,
+            Self::Verifying | Self::Relapsed => Ruling::Verify,
+            Self::Probation => Ruling::Restore,
+            Self::Proxy | Self::Recovering | Self::Released | Self::Maintenance => Ruling::Proxy,
+        }
+    }
+
+    /// Returns whether `server` can receive requests in this state.
+    pub(super) fn serves(self, server: &Candidate) -> bool {
+        match self {
+            Self::Up => true,
+            Self::Pinned => server.pinned == Some(true),
+            Self::Down | Self::Verifying | Self::Relapsed => false,
+            _ => server.is_up && !server.fails_on_both(),
+        }
+    }
+
+    /// Returns whether a result of the proxy's check or a timer can end this state.
+    pub(super) fn is_waiting(self, server: &Candidate) -> bool {
+        match self {
+            Self::Pinned | Self::Up | Self::Down => false,
+            Self::Verifying => server.own_result.is_none(),
+            Self::Proxy => server.measured().is_some(),
+            Self::Maintenance => !server.is_in_maintenance,
+            Self::Recovering | Self::Released | Self::Probation | Self::Relapsed => true,
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Decides whether a converted check has earned the right to replace the proxy's own.
+//!
+//! - It earns that after both sides have passed it, on that server or on another one of the pool, and
+//!   keeps it while the results for the server agree.
+//! - If the results differ for longer than Watchfire's probes need to change a verdict, the check is
+//!   disputed. Its servers belong to the proxy until the results agree again.
+
+use std::collections::BTreeSet;
+
+use super::state::Supply;
+use super::{Candidate, Countdown};
+
+/// The outcome of the last comparison of a server's results. It outlasts a pause of the proxy's check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Comparison {
+    #[default]
+    NoObjection,
+    BothFail,
+    /// The results differ. The countdown ends with a dispute.
+    Differs(Countdown),
+}
+
+/// The right of a server's verdict to replace the proxy's check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Standing {
+    #[default]
+    Rejected,
+    /// The check has never passed, but both sides fail it, which is enough for an empty pool.
+    Provisional,
+    Accepted,
+}
+
+impl Candidate {
+    /// Returns the verdict, if it may replace the proxy's check.
+    pub(super) fn accepted_verdict(&self, supply: Supply) -> Option<bool> {
+        match self.standing {
+            _ if !self.is_converted => self.verdict,
+            Standing::Accepted => self.verdict,
+            Standing::Provisional if supply != Supply::Serving => self.verdict,
+            _ => None,
+        }
+    }
+
+    pub(super) fn fails_on_both(&self) -> bool {
+        self.memory.comparison == Comparison::BothFail
+    }
+
+    const fn differs(&self) -> bool {
+        matches!(self.memory.comparison, Comparison::Differs(_))
+    }
+
+    /// Returns Watchfire's result and the proxy's, if they can be compared.
+    fn results(&self) -> Option<(bool, bool)> {
+        if self.check.is_adjusted {
+            return None;
+        }
+        self.measured().zip(self.own_result)
+    }
+
+    fn agrees(&self) -> bool {
+        self.results().is_some_and(|(ours, own)| ours == own)
+    }
+
+    /// Returns whether the server is out of service, so that no result can be expected.
+    const fn is_idle(&self) -> bool {
+        self.is_in_maintenance
+            || self.pinned.is_some()
+            || !self.is_primary && self.verdict.is_none()
+    }
+
+    /// Updates the comparison. Returns `true` if the results have differed for long enough for a dispute.
+    fn compare(&mut self, elapsed_ms: u64) -> bool {
+        let mut delay = match self.memory.comparison {
+            Comparison::Differs(delay) if self.verdict.is_some() => delay,
+            _ => Countdown::default(),
+        };
+        delay.advance(elapsed_ms);
+        let is_still_down = self.verdict == Some(false) && !self.check.is_unconfirmed;
+        self.memory.comparison = match (self.results(), self.memory.comparison) {
+            (Some((true, true)), _) => Comparison::NoObjection,
+            (Some((false, false)), _) => Comparison::BothFail,
+            (Some((true, false)), _) => Comparison::Differs(delay.or_start(self.check.fall_ms)),
+            (Some((false, true)), _) => Comparison::Differs(delay.or_start(self.check.rise_ms)),
+            (None, Comparison::Differs(_)) if !self.is_idle() => Comparison::Differs(delay),
+            (None, Comparison::BothFail) if is_still_down => Comparison::BothFail,
+            (None, _) => Comparison::NoObjection,
+        };
+        self.results().is_some() && self.differs() && delay.has_expired()
+    }
+}
+
+/// The agreements and disputes about one check within a pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Trust {
+    /// The wait after the first pass on both sides, in which a dispute about another server can arise.
+    proof: Countdown,
+    /// Whether an Up verdict has met a failed probe. Only such a check can hide behind another server.
+    was_lenient: bool,
+    is_disputed: bool,
+    was_disputed: bool,
+    /// The time for which all results of a disputed check must still agree. During a failover, a role
+    /// check can pass on two servers for a moment.
+    settlement: Countdown,
+}
+
+impl Trust {
+    /// Sets the standing of the servers that have this check. `agreed` has the tokens of the servers on
+    /// which it is proven.
+    pub(super) fn update(
+        &mut self,
+        group: &mut [&mut Candidate],
+        agreed: &mut BTreeSet<u64>,
+        elapsed_ms: u64,
+    ) {
+        self.proof.advance(elapsed_ms);
+        self.settlement.advance(elapsed_ms);
+        let mut has_new_dispute = false;
+        for server in &mut *group {
+            has_new_dispute |= server.compare(elapsed_ms);
+        }
+        if has_new_dispute {
+            *self = Self {
+                is_disputed: true,
+                was_disputed: true,
+                ..Self::default()
+            };
+            for server in &*group {
+                agreed.remove(&server.token());
+            }
+        }
+        if !self.is_disputed {
+            self.was_lenient |= group
+                .iter()
+                .any(|server| server.results() == Some((true, false)));
+        } else if group.iter().any(|server| server.differs()) {
+            self.settlement = Countdown::default();
+        } else {
+            self.settlement = self.settlement.or_start(group[0].check.fall_ms);
+            self.is_disputed = !self.settlement.has_expired();
+        }
+        let is_proven = !self.is_disputed && self.is_proven(group, agreed);
+        for server in group {
+            let is_exempt = server.check.is_adjusted && server.measured().is_some();
+            if is_exempt || is_proven && server.agrees() {
+                agreed.insert(server.token());
+            }
+            let is_usable = !server.differs() && !server.check.is_unconfirmed;
+            if is_usable && agreed.contains(&server.token()) {
+                server.standing = Standing::Accepted;
+            } else if server.fails_on_both() && !self.was_disputed {
+                server.standing = Standing::Provisional;
+            }
+            server.is_disputed = self.is_disputed && server.differs();
+        }
+    }
+
+    /// Returns whether the check has passed on both sides, and no server can still contradict it.
+    fn is_proven(&mut self, group: &[&mut Candidate], agreed: &BTreeSet<u64>) -> bool {
+        if group.iter().any(|server| agreed.contains(&server.token())) {
+            return true;
+        }
+        if !group
+            .iter()
+            .any(|server| server.results() == Some((true, true)))
+        {
+            return false;
+        }
+        let check = group[0].check;
+        self.proof = self
+            .proof
+            .or_start(check.interval_ms.saturating_add(check.fall_ms));
+        let is_complete = group
+            .iter()
+            .all(|server| server.agrees() || server.is_idle());
+        is_complete && !self.was_lenient || self.proof.has_expired()
+    }
+}

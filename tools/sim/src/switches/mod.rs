@@ -1,0 +1,122 @@
+//! Verifies the switches between a verdict and a proxy's own check.
+//!
+//! The production arbiter (`machine.rs`) controls a modelled pool (`pool.rs`), whose servers have the
+//! checker of HAProxy or Varnish (`checker.rs`). `explore.rs` applies every event in every state.
+
+mod checker;
+mod explore;
+mod machine;
+mod pool;
+
+use std::fmt;
+
+pub use self::checker::{Checker, Interval};
+pub use self::explore::walk;
+use self::pool::{Event, Integration};
+
+/// A promise of the arbiter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Property {
+    /// A switch never brings a server back sooner than the proxy's own thresholds would.
+    Thresholds,
+    /// A Down verdict that may be left over from a maintenance does not take the server out.
+    Maintenance,
+    /// An override applies, even from a stale table.
+    Override,
+    /// The current verdict of a proven check survives a reload and a restart.
+    Reload,
+    /// A wrong verdict cannot keep a pool empty for ever.
+    NotEmpty,
+    /// A steady pool ends with the proxy's checks paused.
+    Paused,
+    /// The decisions that follow an event come to an end.
+    Settles,
+}
+
+/// A deliberate fault of the modelled integration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Bug {
+    /// The arbiter is not told about a maintenance.
+    HiddenMaintenance,
+    /// One passed probe marks a server up against its Down verdict.
+    RestoreAfterOnePass,
+    /// Varnish resumes the probe of a sick backend with `.initial` passes.
+    InitialWindow,
+    /// An override of a stale table is ignored.
+    StaleOverride,
+    /// A restart loses the agreements.
+    LostAgreements,
+    /// An empty pool counts as serving.
+    NoVerification,
+    /// The proxy's results are never read.
+    UnreadResults,
+}
+
+impl Bug {
+    /// Each bug, with the property that it breaks.
+    pub const ALL: [(Self, Property); 7] = [
+        (Self::HiddenMaintenance, Property::Maintenance),
+        (Self::RestoreAfterOnePass, Property::Thresholds),
+        (Self::InitialWindow, Property::Thresholds),
+        (Self::StaleOverride, Property::Override),
+        (Self::LostAgreements, Property::Reload),
+        (Self::NoVerification, Property::NotEmpty),
+        (Self::UnreadResults, Property::Paused),
+    ];
+
+    /// Returns the shortest sequence of events that exposes the bug.
+    #[must_use]
+    pub fn find(self) -> Option<Violation> {
+        let checker = match self {
+            Self::InitialWindow => Checker::varnish(3, 2),
+            _ => Checker::haproxy(2, 3),
+        };
+        explore::explore(checker, &mut Integration::new(Some(self))).err()
+    }
+}
+
+/// A sequence of events that breaks a property.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Violation {
+    /// The broken property.
+    pub property: Property,
+    checker: Checker,
+    story: Vec<Event>,
+}
+
+impl Violation {
+    fn new(property: Property, checker: Checker, story: &[Event]) -> Self {
+        Self {
+            property,
+            checker,
+            story: story.to_vec(),
+        }
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:?} is broken in {}, by {:?}",
+            self.property, self.checker, self.story
+        )
+    }
+}
+
+/// Visits every reachable state of two servers, for each `rise`, `fall` and window up to `most`. Yields
+/// each checker with its number of states, or the shortest sequence that breaks a property.
+pub fn explore(most: u8) -> impl Iterator<Item = Result<(Checker, usize), Violation>> {
+    let mut checkers = Vec::new();
+    for first in 1..=most {
+        checkers.extend((1..=most).map(|fall| Checker::haproxy(first, fall)));
+        checkers.extend((1..=first).map(|threshold| Checker::varnish(first, threshold)));
+    }
+    let mut integration = Integration::new(None);
+    checkers
+        .into_iter()
+        .map(move |checker| Ok((checker, explore::explore(checker, &mut integration)?)))
+}

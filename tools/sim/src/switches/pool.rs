@@ -1,0 +1,334 @@
+//! One pool of a modelled proxy, the events that change it, and the properties of each step.
+
+use watchfire_table::arbiter::Ruling;
+
+use super::checker::Checker;
+use super::machine::{Input, Machine, Occasion, Question, StateId};
+use super::{Bug, Property};
+
+/// A time after which every timer of the arbiter has expired.
+pub(super) const LONG_MS: u32 = 1_000_000;
+/// The decisions that may follow one event, each of which sees the effects of the previous one.
+const DECISIONS: usize = 6;
+
+/// A change outside the integration. The number is a server's index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Event {
+    /// A probe of the proxy passes or fails.
+    Probe(usize, bool),
+    /// The verdict becomes Up or Down, or stops being current.
+    Verdict(usize, Option<bool>),
+    /// An operator forces the origin Up or Down, or ends that.
+    Override(usize, Option<bool>),
+    /// A maintenance begins or ends.
+    Maintenance(usize, bool),
+    /// This many milliseconds pass.
+    Wait(u32),
+    /// The proxy reloads an unchanged configuration.
+    Reload,
+    /// The sync process restarts.
+    Restart,
+    /// The agent loads another check, whose verdicts are not known yet.
+    Replace,
+}
+
+/// What the oracle knows about a server, independently of the arbiter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Evidence {
+    /// The proxy's own results, counted from the last state that a verdict or an override has set.
+    counted: Checker,
+    /// Whether Watchfire has seen the server's current outage, so that its Up verdict took `rise` passes.
+    has_seen_outage: bool,
+    /// Whether a Down verdict may only describe a maintenance that has ended.
+    is_after_maintenance: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Server {
+    input: Input,
+    checker: Checker,
+    is_paused: bool,
+    evidence: Evidence,
+}
+
+/// The complete state of a pool of `N` servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Pool<const N: usize> {
+    servers: [Server; N],
+    arbiter: StateId,
+}
+
+/// The arbiter, and the integration around it.
+pub(super) struct Integration<const N: usize> {
+    machine: Machine<N>,
+    bug: Option<Bug>,
+}
+
+impl<const N: usize> Integration<N> {
+    pub(super) fn new(bug: Option<Bug>) -> Self {
+        Self {
+            machine: Machine::new(),
+            bug,
+        }
+    }
+}
+
+impl<const N: usize> Pool<N> {
+    /// Returns a pool that the proxy has just loaded. The servers after the first `primaries` are backups.
+    pub(super) fn new(checker: Checker, primaries: usize) -> Self {
+        let server = |index| Server {
+            input: Input {
+                verdict: None,
+                forced: None,
+                own_result: None,
+                is_up: checker.is_up(),
+                is_primary: index < primaries,
+                is_in_maintenance: false,
+            },
+            checker,
+            is_paused: false,
+            evidence: Evidence {
+                counted: checker,
+                has_seen_outage: false,
+                is_after_maintenance: false,
+            },
+        };
+        Self {
+            servers: std::array::from_fn(server),
+            arbiter: 0,
+        }
+    }
+
+    pub(super) fn has_usable_primary(&self) -> bool {
+        let mut primaries = self.servers.iter().filter(|server| server.input.is_primary);
+        primaries.any(|server| server.checker.is_up())
+    }
+
+    /// Returns whether all verdicts are Up or all are Down, if they are, and no operator intervenes.
+    pub(super) fn steady_verdict(&self) -> Option<bool> {
+        let verdict = self.servers[0].input.verdict;
+        let mut inputs = self.servers.iter().map(|server| server.input);
+        if inputs.any(|input| {
+            input.verdict != verdict || input.forced.is_some() || input.is_in_maintenance
+        }) {
+            return None;
+        }
+        verdict
+    }
+
+    pub(super) fn is_up_and_paused(&self) -> bool {
+        let mut servers = self.servers.iter();
+        servers.all(|server| server.is_paused && server.checker.is_up())
+    }
+
+    /// Returns `false` if `event` cannot happen now, or would change nothing.
+    pub(super) fn allows(&self, event: Event) -> bool {
+        let is_haproxy = matches!(self.servers[0].checker, Checker::Counter { .. });
+        let input = |index: usize| self.servers[index].input;
+        match event {
+            Event::Probe(index, _) => {
+                !self.servers[index].is_paused && !input(index).is_in_maintenance
+            }
+            Event::Verdict(index, verdict) => input(index).verdict != verdict,
+            Event::Override(index, forced) => input(index).forced != forced,
+            // Varnish keeps probing a backend that an operator has taken out, and the VMOD has no process.
+            Event::Maintenance(index, begins) => {
+                is_haproxy && input(index).is_in_maintenance != begins
+            }
+            Event::Restart => is_haproxy,
+            Event::Wait(_) | Event::Reload | Event::Replace => true,
+        }
+    }
+
+    /// Performs `event` and the decisions that follow it. Returns the property that they break, if any.
+    pub(super) fn step(
+        &mut self,
+        event: Event,
+        integration: &mut Integration<N>,
+    ) -> Result<(), Property> {
+        let before = self.servers;
+        let mut occasion = self.perform(event, integration.bug);
+        let mut inputs = self.servers.map(|server| server.observe(integration.bug));
+        for _ in 0..DECISIONS {
+            let (arbiter, rulings) = integration.machine.decide(Question {
+                state: self.arbiter,
+                occasion,
+                inputs,
+                is_serving: integration.bug == Some(Bug::NoVerification),
+            });
+            self.arbiter = arbiter;
+            for (index, server) in self.servers.iter_mut().enumerate() {
+                let was_up = server.checker.is_up();
+                server.apply(rulings[index], inputs[index], integration.bug);
+                server.judge(event, was_up, inputs[index])?;
+            }
+            let changed = self.servers.map(|server| server.observe(integration.bug));
+            if std::mem::replace(&mut inputs, changed) == changed {
+                return self.judge_outcome(event, &before);
+            }
+            occasion = Occasion::Elapsed(0);
+        }
+        Err(Property::Settles)
+    }
+
+    /// Changes the proxy or the table, as `event` would without an integration.
+    fn perform(&mut self, event: Event, bug: Option<Bug>) -> Occasion {
+        let restarted = match bug {
+            Some(Bug::LostAgreements) => Occasion::Reset,
+            _ => Occasion::Restarted,
+        };
+        match event {
+            Event::Probe(index, has_passed) => self.servers[index].record(has_passed),
+            Event::Verdict(index, verdict) => self.servers[index].input.verdict = verdict,
+            Event::Override(index, forced) => self.servers[index].input.forced = forced,
+            Event::Maintenance(index, begins) => self.servers[index].set_maintenance(begins),
+            Event::Wait(elapsed_ms) => return Occasion::Elapsed(elapsed_ms),
+            Event::Restart => {
+                for server in &mut self.servers {
+                    server.input.own_result = None;
+                    server.evidence.is_after_maintenance = false;
+                }
+                return restarted;
+            }
+            Event::Reload => {
+                self.servers.iter_mut().for_each(Server::reload);
+                // Each VCL has its own arbiter.
+                if matches!(self.servers[0].checker, Checker::Window { .. }) {
+                    return restarted;
+                }
+            }
+            Event::Replace => {
+                for server in &mut self.servers {
+                    server.input.verdict = None;
+                }
+                return Occasion::Replaced;
+            }
+        }
+        Occasion::Elapsed(0)
+    }
+
+    /// Checks the properties that hold once the decisions have settled.
+    fn judge_outcome(&self, event: Event, before: &[Server; N]) -> Result<(), Property> {
+        for (server, before) in self.servers.iter().zip(before) {
+            let is_up = server.checker.is_up();
+            if server.input.is_in_maintenance {
+                continue;
+            }
+            if server.input.forced.is_some_and(|forced| forced != is_up) {
+                return Err(Property::Override);
+            }
+            // A check that has only ever failed has no agreement, and a reload tries it again.
+            let had_proven_verdict = before.is_paused && before.checker.is_up();
+            let is_lost = had_proven_verdict && !(server.is_paused && is_up);
+            if is_lost && matches!(event, Event::Reload | Event::Restart) {
+                return Err(Property::Reload);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Server {
+    fn record(&mut self, has_passed: bool) {
+        self.checker.record(has_passed);
+        self.evidence.counted.record(has_passed);
+        self.evidence.is_after_maintenance &= has_passed;
+        self.input.own_result = Some(has_passed);
+        self.input.is_up = self.checker.is_up();
+    }
+
+    fn set_maintenance(&mut self, begins: bool) {
+        self.checker = self.checker.reloaded();
+        self.checker_changed_by_proxy(begins);
+        self.input.is_in_maintenance = begins;
+        self.evidence.is_after_maintenance = !begins;
+    }
+
+    fn reload(&mut self) {
+        self.checker = self.checker.reloaded();
+        self.checker_changed_by_proxy(self.input.is_in_maintenance);
+        self.is_paused = false;
+    }
+
+    /// Records that the proxy has reset the checker. A server that `stays_out` is down regardless.
+    fn checker_changed_by_proxy(&mut self, stays_out: bool) {
+        if stays_out {
+            self.checker.set(false);
+        }
+        self.evidence.counted = self.checker;
+        self.input.own_result = None;
+        // The VMOD presents a backend as up until its first result or verdict.
+        self.input.is_up = !stays_out;
+    }
+
+    fn observe(&self, bug: Option<Bug>) -> Input {
+        let mut input = self.input;
+        match bug {
+            Some(Bug::HiddenMaintenance) => input.is_in_maintenance = false,
+            Some(Bug::UnreadResults) => input.own_result = None,
+            Some(Bug::StaleOverride) if input.verdict.is_none() => input.forced = None,
+            _ => {}
+        }
+        input
+    }
+
+    /// Applies `ruling` as both integrations do. `observed` is what the arbiter was told.
+    fn apply(&mut self, ruling: Ruling, observed: Input, bug: Option<Bug>) {
+        if self.input.is_in_maintenance {
+            return;
+        }
+        let has_objection = observed.verdict == Some(false) && observed.own_result == Some(true);
+        let health = match ruling {
+            Ruling::Watchfire => observed.forced.or(observed.verdict),
+            Ruling::Verify if self.checker.is_up() => Some(false),
+            Ruling::Restore if !self.checker.is_up() => Some(true),
+            _ if bug == Some(Bug::RestoreAfterOnePass) && has_objection => Some(true),
+            _ => None,
+        };
+        if let Some(is_up) = health {
+            self.checker.set(is_up);
+            self.input.is_up = is_up;
+        }
+        let pauses = ruling == Ruling::Watchfire;
+        let is_window = matches!(self.checker, Checker::Window { .. });
+        if bug == Some(Bug::InitialWindow)
+            && is_window
+            && self.is_paused
+            && !pauses
+            && !self.checker.is_up()
+        {
+            self.checker = self.checker.reloaded();
+        }
+        if pauses {
+            self.input.own_result = None;
+        }
+        self.is_paused = pauses;
+    }
+
+    /// Checks one decision, before which the proxy used the server if it `was_up`.
+    fn judge(&mut self, event: Event, was_up: bool, observed: Input) -> Result<(), Property> {
+        let Input {
+            verdict, forced, ..
+        } = self.input;
+        let is_up = self.checker.is_up();
+        let evidence = &mut self.evidence;
+        if verdict == Some(true) || matches!(event, Event::Wait(_)) || forced.is_some() {
+            evidence.is_after_maintenance = false;
+        }
+        if was_up && !is_up && evidence.is_after_maintenance {
+            return Err(Property::Maintenance);
+        }
+        let is_exempt = forced == Some(true) || event == Event::Replace;
+        // A backend that Varnish has just loaded is sick without having failed.
+        let has_risen = verdict == Some(true) && (evidence.has_seen_outage || observed.is_up);
+        if is_up && !evidence.counted.is_up() && !is_exempt && !has_risen {
+            return Err(Property::Thresholds);
+        }
+        if self.is_paused || is_up != evidence.counted.is_up() {
+            evidence.counted.set(is_up);
+        }
+        evidence.has_seen_outage =
+            !is_up && (evidence.has_seen_outage || verdict == Some(false) || forced.is_some());
+        Ok(())
+    }
+}
