@@ -51,7 +51,10 @@ impl Proxy {
                 } else {
                     0
                 };
-                server.is_up ^= self.streaks[index] == 3;
+                if self.streaks[index] == 3 {
+                    server.is_up = passes;
+                    self.streaks[index] = 0;
+                }
             }
             self.arbiter
                 .decide(b"shop", &mut self.servers, false, self.now_ms);
@@ -92,6 +95,7 @@ fn a_check_that_only_watchfire_fails_never_applies() {
     }
     assert_eq!(proxy.run(60, "--", "--"), "dd");
     assert!(!proxy.is_disputed());
+    assert_eq!(proxy.run(2, "++", "++"), "dd");
     assert_eq!(proxy.run(1, "++", "++"), "UU");
 }
 

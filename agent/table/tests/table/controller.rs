@@ -62,6 +62,7 @@ impl Proxy {
         assert_eq!(proxy.poll(), [Control::Unproven; 2]);
         for observation in &mut proxy.observations {
             observation.own_result = Some(true);
+            observation.is_up = true;
         }
         assert_eq!(proxy.poll(), [Control::Up; 2]);
         proxy

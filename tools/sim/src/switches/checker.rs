@@ -102,7 +102,7 @@ impl Checker {
             Self::Counter { rise, fall, health } => {
                 let full = *rise + *fall - 1;
                 *health = match has_passed {
-                    true if *health + 1 == *rise || *health == full => full,
+                    true if *health + 1 >= *rise => full,
                     true => *health + 1,
                     false if *health > *rise => *health - 1,
                     false => 0,
