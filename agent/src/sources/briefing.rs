@@ -32,6 +32,8 @@ const VERDICT_DELAY: Duration = Duration::from_secs(2);
 pub(crate) struct ConvertedFile {
     pub(super) path: PathBuf,
     pub(super) checks: Vec<(Arc<str>, ConvertedCheck)>,
+    /// The operator's servers that have their own check, but no origin in this file.
+    pub(super) skipped: Vec<Arc<str>>,
     /// The assumptions about the proxy's environment.
     pub(super) assumptions: Vec<String>,
     /// The servers that have a host name, in any followed proxy.
@@ -131,6 +133,7 @@ pub(crate) struct Briefing {
     /// The files whose new checks are not active.
     rejected: Vec<PathBuf>,
     shadowed: Vec<(PathBuf, Arc<str>)>,
+    names_of_tenants: Arc<[Arc<str>]>,
 }
 
 impl Briefing {
@@ -145,6 +148,7 @@ impl Briefing {
     pub(super) fn record_read(&mut self, held: &[HeldFile], origins: &OriginSet) {
         let rejected = held.iter().filter(|file| !file.only_delays_removals());
         self.rejected = rejected.map(|file| file.file.clone()).collect();
+        self.names_of_tenants = Arc::clone(&origins.names_of_tenants);
         self.shadowed = origins
             .shadowed
             .iter()
@@ -169,6 +173,14 @@ impl Briefing {
                 check.is_unconfirmed |= is_rejected && check.is_followed;
                 unconfirmed.extend(check.is_unconfirmed.then(|| Arc::clone(name)));
                 append_record(&mut message, "check", name, check);
+            }
+            // A tenant must not steer such a server by defining its name.
+            for name in &file.skipped {
+                if self.names_of_tenants.binary_search(name).is_ok() {
+                    let mut check = ConvertedCheck::default();
+                    check.is_unconfirmed = true;
+                    append_record(&mut message, "check", name, check);
+                }
             }
         }
         for assumption in self.files.iter().flat_map(|file| &file.assumptions) {

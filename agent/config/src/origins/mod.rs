@@ -61,6 +61,8 @@ pub struct OriginSet {
     /// The origin names from proxies or service discovery that were omitted, because other origins
     /// already use them.
     pub shadowed: Vec<ShadowedName>,
+    /// The origin names that come from tenants' files, in ascending order.
+    pub names_of_tenants: Arc<[Arc<str>]>,
     /// The fixed-address checks that have egress settings or use ICMP. This host can gain or lose
     /// the ability to probe them at run time.
     host_dependent: Vec<CheckId>,
@@ -195,6 +197,13 @@ impl OriginSet {
     /// [`take_fixed`](Self::take_fixed) may have removed checks. The scope must include all reference
     /// addresses.
     pub fn replace_part(&mut self, old: &Origins, mut new: Self) {
+        let kept = self
+            .names_of_tenants
+            .iter()
+            .filter(|name| !old.names.contains_key(*name));
+        let mut names = Vec::from_iter(kept.chain(&*new.names_of_tenants).cloned());
+        names.sort();
+        self.names_of_tenants = names.into();
         let all = &mut self.origins;
         for name in old.names.keys() {
             all.names.remove(name);
@@ -334,6 +343,10 @@ pub fn merge(
         return Err(conflict);
     }
     set.origins = build_origins(&all);
+    let of_tenants = all.iter().filter(|entry| entry.is_in_tenant_file());
+    let mut names = Vec::from_iter(of_tenants.map(|entry| Arc::clone(&entry.name)));
+    names.sort_unstable();
+    set.names_of_tenants = names.into();
     let pools = files.iter().filter_map(|file| file.pools()).flatten();
     set.origins.followed_pools = Arc::new(pools.cloned().collect());
     let places = |name: &Arc<str>| {

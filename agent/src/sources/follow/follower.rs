@@ -280,6 +280,7 @@ impl Follower {
         self.converted = Arc::new(ConvertedFile {
             path: self.origins_file.clone(),
             checks: checks.collect(),
+            skipped: rendered.skipped,
             subscriptions: rendered.subscriptions.into(),
             assumptions: conversion.assumptions.into_values().collect(),
         });

@@ -32,6 +32,8 @@ pub(super) struct Rendered {
     pub(super) notices: Notices,
     /// The servers whose own checks were converted, by their index in the conversion.
     pub(super) checks: Vec<(usize, ConvertedCheck)>,
+    /// The operator's servers that have their own check, but no origin.
+    pub(super) skipped: Vec<Arc<str>>,
     pub(super) subscriptions: Vec<Subscription>,
     /// One error for each tenant whose origins were omitted because of its quota.
     pub(super) rejections: Vec<ConfigError>,
@@ -101,6 +103,7 @@ pub(super) fn render(
     memo: &mut Memo,
 ) -> Rendered {
     let mut checks = Vec::new();
+    let mut skipped = Vec::new();
     let mut subscriptions = Vec::new();
     let (mut file, mut notices) = (GeneratedFile::new(path, defaults), Notices::default());
     let last = LazyCell::new(|| parse_origins(&std::fs::read_to_string(path).unwrap_or_default()));
@@ -175,6 +178,9 @@ pub(super) fn render(
             _ => "the server is not checked",
         };
         notices.record_skipped_target(&server.name, &cause, outcome);
+        if server.has_check && server.tenant().is_none() {
+            skipped.push(server.name.as_str().into());
+        }
     }
     *memo = outcomes.close();
     subscriptions.sort_unstable();
@@ -190,6 +196,7 @@ pub(super) fn render(
         text: file.render(&followed.proxy.to_string()),
         notices,
         checks,
+        skipped,
         subscriptions,
         rejections: Vec::new(),
     }

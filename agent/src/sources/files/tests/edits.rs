@@ -142,6 +142,7 @@ proptest! {
             let errors = |it: &Read| Vec::from_iter(it.held.iter().map(|it| it.errors.clone()));
             prop_assert_eq!(errors(&read), errors(&expected));
             prop_assert_eq!(&read.origins.shadowed, &expected.origins.shadowed);
+            prop_assert_eq!(&read.origins.names_of_tenants, &expected.origins.names_of_tenants);
             if expected.held.is_empty() {
                 prop_assert_eq!(&poll(&mut new_reader(), agent).origins, &expected.origins);
             }
