@@ -162,16 +162,12 @@ pub(super) fn render(
         };
         // In Varnish, deleting a probe is the way to stop checking a backend.
         let is_deleted = proxy == Proxy::Varnish && !template.is_some_and(defines_check);
-        let kept =
-            (!server.has_check && !is_deleted && strikes < 2).then(|| last.get(&server.name));
-        let kept = kept.flatten().and_then(|last| {
-            let mut keys = move_check(last, server);
-            replace_port(&mut keys, template.and_then(|template| template.port));
-            restrict_avoidance(server, &mut keys, defaults);
-            file.validate(&keys)
-                .ok()
-                .filter(|origin| restrict_tenant(server, &keys, origin, defaults).is_ok())
-        });
+        let mut kept = None;
+        if !server.has_check && !is_deleted && strikes < 2 {
+            let port = template.and_then(|template| template.port);
+            let keys = last.get(&server.name);
+            kept = keys.and_then(|keys| keep_last_check(keys, server, port, &file, defaults));
+        }
         let outcome = match kept.map(|origin| insert(&mut file, origin)) {
             Some(Ok(())) => "the server keeps its last check",
             _ if server.has_check => "the proxy's own check applies",
@@ -184,11 +180,7 @@ pub(super) fn render(
     }
     *memo = outcomes.close();
     subscriptions.sort_unstable();
-    let templates = followed.pools.iter().zip(is_used);
-    for (template, _) in templates.filter(|(it, is_used)| !is_used && !it.skip) {
-        let pool = template.patterns[0].as_str();
-        notices.record_warning(&format!("the settings for {pool:?} apply to no server"));
-    }
+    warn_of_unused_settings(followed, &is_used, &mut notices);
     (conversion.warnings.iter()).for_each(|it| notices.record_warning(it));
     // A pool whose servers have returned to the proxy's own check does not count as removed.
     file.set_pools(conversion.pools.clone());
@@ -200,6 +192,31 @@ pub(super) fn render(
         subscriptions,
         rejections: Vec::new(),
     }
+}
+
+fn warn_of_unused_settings(followed: &Followed, is_used: &[bool], notices: &mut Notices) {
+    for (template, is_used) in followed.pools.iter().zip(is_used) {
+        if !is_used && !template.skip {
+            let pool = template.patterns[0].as_str();
+            notices.record_warning(&format!("the settings for {pool:?} apply to no server"));
+        }
+    }
+}
+
+/// Returns the origin that applies the check `last` to `server`, if that is valid.
+fn keep_last_check(
+    last: &Table,
+    server: &Server,
+    port: Option<u16>,
+    file: &GeneratedFile<'_>,
+    defaults: &OriginDefaults,
+) -> Option<ValidOrigin> {
+    let mut keys = move_check(last, server);
+    replace_port(&mut keys, port);
+    restrict_avoidance(server, &mut keys, defaults);
+    let origin = file.validate(&keys).ok()?;
+    restrict_tenant(server, &keys, &origin, defaults).ok()?;
+    Some(origin)
 }
 
 /// Returns the keys of the check `last`, with the current address and tenant of `server`.
