@@ -178,7 +178,7 @@ def adopt(servers: Sequence[Server], hosts: Sequence[Host], settings: str = "") 
     for server in servers:
         server.install_modules()
         names = "".join(f"{host.gossip.split(':')[0]} watchfire.pop1.example.net\n" for host in hosts[:3])
-        server.run(f"umount /etc/hosts 2> /dev/null; printf '{names}' > /etc/hosts")
+        server.run(f"umount /etc/hosts 2> /dev/null; printf '127.0.0.1 localhost\n{names}' > /etc/hosts")
         if server is not servers[0]:
             server.path("/etc/watchfire").mkdir(exist_ok=True)
             shutil.copy(servers[0].path("/etc/watchfire/pop.key"), server.path("/etc/watchfire"))
