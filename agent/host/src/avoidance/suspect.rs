@@ -375,18 +375,17 @@ impl Suspect {
             Source::Regular => None,
             Source::Extra => self.probed_while_failing.map(|_| now),
         };
-        match self
-            .episode
-            .as_mut()
-            .and_then(|episode| episode.avoidance.as_mut())
+        // An overdue probe that passes shows a pause. A backoff would keep a working origin out, and
+        // could overload the rest of its pool.
+        if let Some(episode) = &mut self.episode
+            && episode.cause != AvoidanceCause::Overdue
+            && let Some(avoidance) = &mut episode.avoidance
+            && now < avoidance.since + avoidance.backoff
         {
-            Some(avoidance) if now < avoidance.since + avoidance.backoff => {
-                avoidance.has_passed = true
-            }
-            _ => {
-                self.end_avoidance(now);
-                self.episode = None;
-            }
+            avoidance.has_passed = true;
+        } else {
+            self.end_avoidance(now);
+            self.episode = None;
         }
     }
 

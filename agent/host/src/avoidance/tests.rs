@@ -133,6 +133,18 @@ fn only_reports_lengthen_the_backoff() {
 }
 
 #[test]
+fn a_late_pass_ends_an_avoidance_even_if_requests_have_timed_out() {
+    let mut owner = Owner::new();
+    for _ in 0..3 {
+        owner.send(Event::Bad(Regular, Overdue));
+        owner.report();
+        assert!(owner.is_avoided());
+        owner.send(Event::Pass(Regular));
+        assert!(!owner.is_avoided());
+    }
+}
+
+#[test]
 fn a_background_of_errors_is_no_evidence() {
     for gap_ms in [500, 2_500, 7_000] {
         let mut owner = Owner::new();
