@@ -88,6 +88,8 @@ class Server:
     def start_proxy(self) -> None:
         file = FILES[self.proxy]
         varnish = ["-F", "-j", "none", "-s", "malloc,16m", "-p", "thread_pool_min=300", "-p", "debug=+vclrel"]
+        # The VCL of the trial would otherwise keep probing for ten minutes.
+        varnish += ["-p", "vcl_cooldown=1"]
         arguments = {
             "haproxy": ["-db", "-f", file],
             "nginx": ["-e", "stderr"],
