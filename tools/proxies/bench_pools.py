@@ -47,6 +47,8 @@ SPARED_BOUNDS = {"haproxy": 0.4, "varnish": 0.4, "nginx": 0.6, "envoy": 0.7}
 OTHER_BOUND = 1.05
 # The bound on the extra failures in harmless events, relative to their requests.
 HARMLESS_BOUND = 0.001
+# The requests from which that bound applies. In fewer, it is within the noise of the origins that always fail 1 %.
+HARMLESS_SAMPLE = 20_000
 # The longest delay of this process that leaves a result valid, because it is every origin.
 STALL_S = 0.3
 
@@ -173,7 +175,8 @@ def run_seed(args: argparse.Namespace, seed: int) -> dict[str, Any]:
 def find_violations(proxy: str, total: dict[str, Any]) -> list[str]:
     sums = total["sums"]
     violations = [f"{len(total['harmed'])} pools are harmed"] * bool(total["harmed"])
-    if sums["harmless"][0] - sums["harmless"][1] > HARMLESS_BOUND * sums["harmless requests"][0]:
+    requests = sums["harmless requests"][0]
+    if requests >= HARMLESS_SAMPLE and sums["harmless"][0] - sums["harmless"][1] > HARMLESS_BOUND * requests:
         violations.append("harmless events fail too many further requests")
     for group, bound in (("spared", SPARED_BOUNDS[proxy]), ("other", OTHER_BOUND)):
         if sums[group][0] > bound * sums[group][1]:
