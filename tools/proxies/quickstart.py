@@ -138,7 +138,7 @@ class Server:
                 self.env.update(re.findall(r"^Environment=(\w+)=(.*)", drop_in.read_text(), re.MULTILINE))
             self.start_proxy()
         elif verb == "reload" and self.proxy == "varnish":
-            self.run(f"varnishadm vcl.load reloaded {FILES['varnish']} && varnishadm vcl.use reloaded")
+            self.run(f"varnishadm -t 120 vcl.load reloaded {FILES['varnish']} && varnishadm vcl.use reloaded")
         elif verb == "reload":
             self.process.send_signal(signal.SIGHUP)
 

@@ -39,7 +39,7 @@ pub(super) fn plan(converted: &Converted, main: Option<&Path>, host: &dyn Host) 
     };
     // The running Varnish compiles the file with its own search paths, and does not use it.
     let test = format!(
-        "varnishadm vcl.load watchfire-test {file} cold && varnishadm vcl.discard watchfire-test"
+        "varnishadm -t 120 vcl.load watchfire-test {file} cold && varnishadm vcl.discard watchfire-test"
     );
     let mut steps = Vec::new();
     if !converted.uses_module {
