@@ -32,7 +32,7 @@ const VERDICT_DELAY: Duration = Duration::from_secs(2);
 pub(crate) struct ConvertedFile {
     pub(super) path: PathBuf,
     pub(super) checks: Vec<(Arc<str>, ConvertedCheck)>,
-    /// The operator's servers that have their own check, but no origin in this file.
+    /// The servers that have their own check, but no origin in this file.
     pub(super) skipped: Vec<Arc<str>>,
     /// The assumptions about the proxy's environment.
     pub(super) assumptions: Vec<String>,

@@ -32,7 +32,7 @@ pub(super) struct Rendered {
     pub(super) notices: Notices,
     /// The servers whose own checks were converted, by their index in the conversion.
     pub(super) checks: Vec<(usize, ConvertedCheck)>,
-    /// The operator's servers that have their own check, but no origin.
+    /// The servers that have their own check, but no origin.
     pub(super) skipped: Vec<Arc<str>>,
     pub(super) subscriptions: Vec<Subscription>,
     /// One error for each tenant whose origins were omitted because of its quota.
@@ -174,7 +174,7 @@ pub(super) fn render(
             _ => "the server is not checked",
         };
         notices.record_skipped_target(&server.name, &cause, outcome);
-        if server.has_check && server.tenant().is_none() {
+        if server.has_check {
             skipped.push(server.name.as_str().into());
         }
     }
