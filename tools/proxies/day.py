@@ -34,7 +34,7 @@ def generate(seed: int, length: int) -> list[str]:
         path = f"path {draw.choice(PATHS)}"
         edit = draw.choice([path, path, path, f"hosts {' '.join(draw.sample(HOSTS, draw.randint(1, 3)))}"])
         process = draw.choice(["agent", "sync"])
-        timing = f"timing {draw.choice([1, 2, 3, 5])} {draw.randint(1, 3)} {draw.choice([0.2, 0.4, INTERVAL_S, 1.5])}"
+        timing = f"timing {draw.choice([1, 2, 3, 5])} {draw.randint(1, 3)} {draw.choice([0.2, INTERVAL_S, 1.5])}"
         steps += draw.choice(
             [
                 [edit, "reload"],
