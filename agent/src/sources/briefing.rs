@@ -148,12 +148,16 @@ impl Briefing {
     pub(super) fn record_read(&mut self, held: &[HeldFile], origins: &OriginSet) {
         let rejected = held.iter().filter(|file| !file.only_delays_removals());
         self.rejected = rejected.map(|file| file.file.clone()).collect();
-        self.names_of_tenants = Arc::clone(&origins.names_of_tenants);
+        self.record_tenants(origins);
         self.shadowed = origins
             .shadowed
             .iter()
             .map(|entry| (entry.file.clone(), entry.name.clone()))
             .collect();
+    }
+
+    pub(super) fn record_tenants(&mut self, origins: &OriginSet) {
+        self.names_of_tenants = Arc::clone(&origins.names_of_tenants);
     }
 
     /// Returns the message for the integrations, and the origins whose verdicts are not current.

@@ -125,6 +125,7 @@ impl Configuration {
         active.set.denied = denied;
         active.set.log_denied(None, |line| tracing::warn!("{line}"));
         active.set.denied = Vec::new();
+        let briefing = sources.complete_briefing(&active.set);
         let all_held = [reading.held, held.clone()].concat();
         let state = ConfigState {
             loaded_ms: crate::clock::wall_ms(),
@@ -150,7 +151,7 @@ impl Configuration {
             addresses_changed: false,
             usage,
             heap_trim: None,
-            briefing: reading.briefing,
+            briefing,
         }
     }
 

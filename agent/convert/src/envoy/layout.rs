@@ -1,11 +1,16 @@
 //! Reads the settings of a cluster that the lines for Watchfire's module must preserve.
 
+use std::time::Duration;
+
 use super::field::Field;
 use super::tree::Value;
 use crate::layout::EnvoyCluster;
 
 /// Envoy's `healthy_panic_threshold` if a cluster sets none.
 const DEFAULT_PANIC_PERCENT: u8 = 50;
+
+/// The field of `outlier_detection` with which a healthy result ends an ejection.
+const UNEJECT: &str = "successful_active_health_check_uneject_host";
 
 /// Describes the untracked `cluster`. `spills` is set if its requests can move to another priority
 /// or, within an aggregate, to another cluster.
@@ -37,9 +42,39 @@ pub(super) fn describe(
         load_balancing: balancing
             .map(|block| other_fields(block, &["update_merge_window", "healthy_panic_threshold"]))
             .unwrap_or_default(),
-        outlier_detection: outliers
-            .map(|block| other_fields(block, &["successful_active_health_check_uneject_host"])),
+        outlier_detection: outliers.map(|block| list_outlier_fields(block, cluster)),
     }
+}
+
+/// Returns the fields of the `outlier_detection` of `cluster`, without [`UNEJECT`].
+///
+/// In Envoy alone, the next passed check ends an ejection, on average after half an interval. The
+/// module's results are not probes and must not do that, so the durations are shortened to the same
+/// average. Repeated ejections grow until a failing host would be Down.
+fn list_outlier_fields(outliers: Field<'_>, cluster: Field<'_>) -> Vec<String> {
+    let mut replaced = vec![UNEJECT];
+    let mut shortened = Vec::new();
+    if outliers.boolean(UNEJECT) != Some(false)
+        && let Some(check) = cluster.list("health_checks").first()
+        && let Some(interval) = check.get("interval").and_then(Field::as_duration)
+    {
+        let fall = check.number("unhealthy_threshold").unwrap_or(1);
+        let time_to_down = interval.saturating_mul(u32::try_from(fall.max(1)).unwrap_or(u32::MAX));
+        // An ejection ends at the first sweep, in each `interval`, after its duration has passed.
+        for (name, default_s, limit) in [
+            ("interval", 10, interval / 2),
+            ("base_ejection_time", 30, interval / 4),
+            ("max_ejection_time", 300, time_to_down),
+        ] {
+            let own = outliers.get(name).and_then(Field::as_duration);
+            if own.unwrap_or(Duration::from_secs(default_s)) > limit {
+                replaced.push(name);
+                let limit_ms = limit.as_millis().max(1);
+                shortened.push(format!("{name}: {}s", limit_ms as f64 / 1e3));
+            }
+        }
+    }
+    [other_fields(outliers, &replaced), shortened].concat()
 }
 
 /// Returns each field of `block` that is not one of `replaced`, as `KEY: VALUE`.

@@ -122,13 +122,6 @@ fn envoys_lines_keep_the_panic_threshold_and_the_other_settings() {
         ),
         ("outlier_detection: {}", ["{value: 50}", "at_least: 0"]),
         (
-            "outlier_detection: {consecutive_5xx: 3, interval: \"1s\"}",
-            [
-                "{consecutive_5xx: 3, interval: \"1s\", successful_active",
-                "at_least: 0",
-            ],
-        ),
-        (
             "common_lb_config: {zone_aware_lb_config: {fail_traffic_on_panic: true}}",
             [
                 "{value: 50}",
@@ -142,6 +135,26 @@ fn envoys_lines_keep_the_panic_threshold_and_the_other_settings() {
             "{fields}\n{lines}"
         );
         assert_eq!(lines.contains("outlier"), fields.contains("outlier"));
+    }
+}
+
+#[test]
+fn envoys_ejections_last_as_long_as_with_its_own_check() {
+    const UNEJECT: &str = "successful_active_health_check_uneject_host: false";
+    for (own, expected) in [
+        (
+            "consecutive_5xx: 3",
+            "consecutive_5xx: 3, interval: 0.5s, base_ejection_time: 0.25s, max_ejection_time: 1s, ",
+        ),
+        (
+            "interval: \"0.1s\", baseEjectionTime: 10s",
+            "interval: \"0.1s\", base_ejection_time: 0.25s, max_ejection_time: 1s, ",
+        ),
+        (UNEJECT, ""),
+    ] {
+        let lines = envoy_lines(&format!("outlier_detection: {{{own}}}"));
+        let expected = format!("outlier_detection: {{{expected}{UNEJECT}}}\n");
+        assert!(lines.contains(&expected), "{own}\n{lines}");
     }
 }
 
