@@ -396,7 +396,7 @@ pub(crate) const SYNC_PROCESSES: usize = 32;
 pub(crate) const TRIAL_DISAGREEMENTS: usize = 1_000;
 
 /// Maximum number of links from trusted integrations, and separately from other users. At the limit,
-/// the oldest link of that class is closed.
+/// a link of that class is closed: that of a replaced VCL if there is one, or else that of the oldest load.
 pub(crate) const LINKS: usize = 64;
 
 /// Time for which the addresses that an integration has announced stay in use after it or the agent has

@@ -11,7 +11,7 @@ from typing import Any
 
 import traffic
 from edge import TENANT_USER, Edge, Service, replace_file
-from fronts import FRONTS, INTERVAL_S, ORIGIN_PORT, Front, Haproxy, Varnish, Version
+from fronts import FRONTS, INTERVAL_S, ORIGIN_PORT, Envoy, Front, Haproxy, Varnish, Version
 from sandbox import wait_until
 
 # A request that the proxy alone serves may fail only until this long after its check could have changed twice.
@@ -24,6 +24,8 @@ WARMING_UP = 425
 RATE = 8
 HOSTS = [f"10.20.0.{n}" for n in range(1, 5)]
 PATHS = "abc"
+# One in this many sequences ends with a burst of reloads.
+BURST_SEEDS = 25
 
 
 def generate(seed: int, length: int) -> list[str]:
@@ -57,7 +59,24 @@ def generate(seed: int, length: int) -> list[str]:
         )
         retirement = ["retire_unused", SETTLE, "restore_paths"]
         steps += draw.choice([retirement, retirement, [f"retire {draw.choice(PATHS)}", SETTLE], ["wait 0.5"], []])
-    return steps
+    return keep_old_versions(seed, steps)
+
+
+def keep_old_versions(seed: int, steps: Sequence[str]) -> list[str]:
+    """Replaces some of the loads in `steps` with ones after which a proxy runs several versions."""
+    draw = random.Random(f"versions {seed}")
+    varied = []
+    for step in steps:
+        if step == "reload" and draw.random() < 0.25:
+            variant = "hot_restart"
+        elif step == "rejected_reload" and draw.random() < 0.7:
+            variant = "partly_rejected_reload"
+        else:
+            varied.append(step)
+            continue
+        # The new version lacks some hosts, of which one may be failing.
+        varied += [f"origin {draw.choice(HOSTS)} 503", f"hosts {' '.join(draw.sample(HOSTS, 2))}", variant, SETTLE]
+    return [*varied, "reload_many_times"] if seed % BURST_SEEDS == 0 else varied
 
 
 class Day:
@@ -105,7 +124,7 @@ class Day:
         async def send(front: Front) -> None:
             began = time.monotonic()
             response = await traffic.request(front.port, 0)
-            if not response.origin:
+            if not response.origin or await asyncio.to_thread(front.fails_on_old_connection):
                 self.failures[front].append(began)
             if response.status == str(WARMING_UP):
                 self.hasty.add(front)
@@ -193,6 +212,9 @@ class Day:
         self.reload()
         self.wait("1")
         self.wait_for_takeover()
+        for front in self.fronts[::2]:
+            if isinstance(front, Varnish):
+                wait_until("the active VCL", front.is_seen_as_active, 0.2)
 
     def edit(self, **changes: Any) -> None:
         self.version = dataclasses.replace(self.version, **changes)
@@ -242,6 +264,26 @@ class Day:
             front.reload(is_invalid=True)
         self.edge.command("reload", "--loaded-by", "nginx")
         self.edit(is_invalid=False)
+
+    def partly_rejected_reload(self) -> None:
+        self.version = dataclasses.replace(self.version, is_partly_invalid=True)
+        for front in self.fronts:
+            if isinstance(front, Envoy):
+                front.write(self.version)
+                front.reload()
+        # The agent must read the file before the operator corrects it.
+        self.wait("2")
+        self.edit(is_partly_invalid=False)
+
+    def hot_restart(self) -> None:
+        self.loads.append(self.version)
+        for front in self.fronts:
+            front.hot_restart()
+
+    def reload_many_times(self) -> None:
+        self.loads.append(self.version)
+        for front in self.fronts:
+            front.reload_many_times()
 
     def restart_proxies(self) -> None:
         self.loads.append(self.version)

@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import re
 import subprocess
 import time
 from collections.abc import Sequence
@@ -19,6 +20,9 @@ UNROUTABLE_HOST = "fd21::1"
 AGENT_RESOLVER = "127.0.0.2"
 HEALTHY_MODES = ["fixed", "rotating", "partial", "per_server", "both_families"]
 COUNT_S = 8
+# The modes in which the answers stay the same, so that the displayed rate does too.
+STEADY_MODES = ["fixed", "per_server", "both_families"]
+RATE_TOLERANCE = 0.1
 
 
 def generate(seed: int, length: int) -> list[str]:
@@ -132,3 +136,12 @@ class DnsDay(Day):
             limit = sum(map(count_scheduled, times[alone])) + additions + sum(map(bool, times[alone]))
             sent = sum(map(len, times[ours]))
             assert ours.kind == "nginx" or sent <= limit, f"{ours.name} caused {sent} probes, but the limit is {limit}"
+        if zone[0] in STEADY_MODES:
+            self.compare_displayed_rate([series for front in self.fronts[::2] for series in times[front]])
+
+    def compare_displayed_rate(self, times: Sequence[Sequence[float]]) -> None:
+        """Verifies that `status` shows the rate of the probes, whose `times` are given for each address."""
+        real = sum((len(series) - 1) / (series[-1] - series[0]) for series in times if len(series) > 1)
+        real += sum(front.other_probes_per_s for front in self.fronts[::2])
+        shown = float(re.findall(r"The POP sends ([\d.]+) probes/s", self.edge.command("status"))[0])
+        assert abs(shown - real) <= RATE_TOLERANCE * real, f"status shows {shown} probes/s, but the origins receive {real:.1f}"

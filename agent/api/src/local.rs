@@ -39,6 +39,12 @@ pub struct LocalStatus {
     /// The probes per hour that the POP schedules for this agent's checks. Only the status has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled_probes_per_hour: Option<u64>,
+    /// An estimate of the further probes per hour for addresses that only other members have. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign_probes_per_hour: Option<u64>,
+    /// The number of this agent's checks that other members can still take over. Only the status of a draining agent has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checks_to_hand_over: Option<usize>,
     /// The followed proxies, if there are any. Only the status has this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followed: Vec<crate::FollowedProxy>,

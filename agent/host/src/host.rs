@@ -56,6 +56,7 @@ pub struct Host<H: Storage> {
     suspects: Suspects,
     /// The announced checks to whose addresses this server has no route.
     unroutable: BTreeSet<CheckId>,
+    own_addresses: addresses::OwnAddresses,
     causes: causes::CauseCounts,
     out: VecDeque<Effect>,
 }
@@ -73,6 +74,7 @@ impl<H: Storage> Host<H> {
             demands: NameDemands::default(),
             local: LocalView::default(),
             suspects: Suspects::default(),
+            own_addresses: addresses::OwnAddresses::default(),
             unroutable: BTreeSet::new(),
             causes: causes::CauseCounts::default(),
             out: VecDeque::new(),

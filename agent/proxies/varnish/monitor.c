@@ -13,7 +13,7 @@
 /* The time for which backends must stay without a verdict before they are logged. */
 #define LOG_DELAY_NS (5 * NS_PER_S)
 
-/* No VMOD event signals `vcl.use`. */
+/* No VMOD event signals `vcl.use` or `vcl.label`. */
 extern struct vcl *vcl_active;
 
 struct wf_monitor {
@@ -117,9 +117,23 @@ static bool poll_tables(struct wf_vcl *vcl) {
     return is_pending;
 }
 
+/* Returns whether `vcl` is the active VCL, or has the active label. */
+static bool is_serving(const struct vcl *vcl) {
+    const struct vcl *active = __atomic_load_n(&vcl_active, __ATOMIC_RELAXED);
+    if (active == vcl || !active) {
+        return active == vcl;
+    }
+    /* A worker takes the same reference for a request, and receives the VCL behind the label. */
+    struct vcl *serving = NULL;
+    VCL_Refresh(&serving);
+    bool is_labelled = serving == vcl;
+    VCL_Rel(&serving);
+    return is_labelled;
+}
+
 static void report_state(const struct wf_vcl *vcl, uint64_t now_ns) {
     struct wf_monitor *monitor = vcl->monitor;
-    bool is_active = __atomic_load_n(&vcl_active, __ATOMIC_RELAXED) == monitor->vcl;
+    bool is_active = is_serving(monitor->vcl);
     if (is_active != monitor->is_active) {
         monitor->is_active = is_active;
         monitor->is_replaced = !is_active;

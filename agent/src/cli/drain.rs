@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
                         2  the wait timed out, the drain was cancelled, or the agent is \
                         unreachable")]
 pub(super) struct Options {
-    /// Wait until other members have taken over all checks, and fail if the handover takes longer
+    /// Wait until other members have taken over all checks that they can, and fail if the handover takes longer
     /// than TIME (30s if TIME is omitted)
     #[arg(
         long,
@@ -52,9 +52,9 @@ pub(super) fn run_drain_command(options: &Options) -> Result<(), Failure> {
     let mut last_printed = usize::MAX;
     loop {
         let now = status()?;
-        let left = now.checks_probed;
+        let left = now.local.checks_to_hand_over.unwrap_or(now.checks_probed);
         if left == 0 && now.draining {
-            return print_drain_complete(client, first, began.elapsed());
+            return print_drain_complete(client, first, now.checks_probed, began.elapsed());
         }
         if !now.draining {
             return Err("the drain was cancelled before it completed\n  \
@@ -77,13 +77,15 @@ pub(super) fn run_drain_command(options: &Options) -> Result<(), Failure> {
 
 fn print_drain_complete(
     client: &ClientOptions,
-    checks: usize,
+    probed: usize,
+    kept: usize,
     took: Duration,
 ) -> Result<(), Failure> {
+    let checks = probed.saturating_sub(kept);
     if client.format.json {
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         return print_json(&serde_json::json!({
-            "ok": "drained", "checks": checks, "took_ms": ms
+            "ok": "drained", "checks": checks, "checks_kept": kept, "took_ms": ms
         }));
     }
     outln!(
@@ -91,6 +93,12 @@ fn print_drain_complete(
         count_with_noun(checks, "check"),
         took.as_secs_f64()
     );
+    if kept > 0 {
+        outln!(
+            "This agent keeps probing {} that no other member can take.",
+            count_with_noun(kept, "check")
+        );
+    }
     Ok(())
 }
 
@@ -106,8 +114,7 @@ fn drain_timeout_message(status: &Status) -> String {
               probe"
             .to_owned(),
         others => format!(
-            "the POP has {} available, but a member takes over a check only if it has the check \
-             in its configuration and can reach the origin",
+            "the POP has {} available, but the handover needs one probe of each check",
             count_with_noun(others, "other member")
         ),
     };

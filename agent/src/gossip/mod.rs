@@ -120,6 +120,7 @@ impl Gossip {
         let table = table().map_err(GossipError::Table)?;
         let (commands, receiver) = command::command_channel(waker);
         let mut host = Host::new(node, &config.name, table);
+        host.set_policy(config.policy.clone());
         let loaded = load(&mut |marks, change| {
             let now = crate::clock::now();
             host.record_load_time(now, now.since(began));

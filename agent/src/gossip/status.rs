@@ -46,6 +46,8 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
     let (certificates, certificates_left_out) = earliest_certificate_expiries(host);
     let mut local = local::describe(driver, ORIGIN_SERIES, |_| true);
     local.scheduled_probes_per_hour = Some(catalogue.scheduled_probes_per_hour());
+    local.foreign_probes_per_hour = Some(host.foreign_probes_per_hour());
+    local.checks_to_hand_over = node.count_checks_to_hand_over(crate::clock::now());
     let status = Status {
         version: crate::version::VERSION.to_owned(),
         node: driver.name.clone(),

@@ -11,6 +11,13 @@ use super::peer::{Kind, Peer, parse_hosts};
 use super::{Links, State};
 use crate::limits::ANNOUNCEMENT_RETENTION;
 
+/// The hosts that one process of a proxy has in a pool.
+pub(crate) struct PoolUse {
+    pub(crate) hosts: BTreeSet<SocketAddr>,
+    /// Whether another process of the proxy has started later.
+    pub(crate) is_replaced: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Announcements {
     /// The records of closed connections by proxy and pool, each with its expiry.
@@ -84,6 +91,22 @@ impl Links {
             .peekable();
         servers.peek()?;
         Some(servers.filter_map(|(_, address)| address).collect())
+    }
+
+    /// Returns the hosts of `pool` in each connected process of `proxy` that has it.
+    pub(crate) fn find_pool_uses(&self, proxy: Proxy, pool: &str) -> Vec<PoolUse> {
+        let state = self.lock();
+        let peers = state.peers.values().filter(|peer| peer.proxy == proxy);
+        let start_of = |peer: &Peer| peer.load().map(|load| load.began_ms);
+        let last_start = peers.clone().filter_map(start_of).max();
+        let uses = peers.filter_map(|peer| {
+            let hosts = parse_hosts(peer.record(Kind::Addresses, pool)?).flatten();
+            Some(PoolUse {
+                hosts: hosts.filter_map(|(_, address)| address).collect(),
+                is_replaced: start_of(peer) < last_start,
+            })
+        });
+        uses.collect()
     }
 
     /// Returns whether a trusted integration is still sending its first records, which can be large.

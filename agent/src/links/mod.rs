@@ -16,6 +16,7 @@ use watchfire_config::AgentConfig;
 use watchfire_config::followed::Proxy;
 use watchfire_table::link::append_record;
 
+pub(crate) use self::addresses::PoolUse;
 pub(crate) use self::peer::Load;
 use self::peer::{Kind, Peer};
 pub(crate) use self::server::LinkServer;

@@ -186,6 +186,23 @@ impl Peer {
         })
     }
 
+    /// Returns a value that is lowest for the link that is needed least, or `None` before the first
+    /// records. A replaced VCL is on standby and announces nothing.
+    pub(super) fn importance(&self) -> Option<(bool, bool, u64)> {
+        if self.silent_since.is_some() {
+            return None;
+        }
+        let announces = self.records(Kind::Addresses).next().is_some();
+        let load = self
+            .records(Kind::Load)
+            .find_map(|(_, times)| parse_times(times));
+        Some((
+            !self.is_standby(),
+            announces,
+            load.map_or(0, |(began_ms, _)| began_ms),
+        ))
+    }
+
     pub(super) fn is_standby(&self) -> bool {
         self.record(Kind::Property, "standby").is_some()
     }

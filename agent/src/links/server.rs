@@ -154,20 +154,36 @@ fn serve(mut listener: Socket, mut file: SocketFile, waker: &EventFd, mut contex
             result.is_ok()
                 && (connection.is_trusted || connection.since.elapsed() < UNTRUSTED_LIFETIME)
         });
-        for is_trusted in [false, true] {
-            let mut class = connections
-                .iter()
-                .enumerate()
-                .filter(|(_, link)| link.is_trusted == is_trusted);
-            if let Some((oldest, _)) = class.nth_back(LINKS) {
-                connections.remove(oldest);
-            }
-        }
+        close_excess(&mut connections, &context.links);
         std::thread::sleep(ROUND_PAUSE);
         let own = [listener.as_fd(), waker.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         let mut fds = Vec::from_iter(connections.iter().map(Connection::poll_fd).chain(own));
         // A channel can hold further messages, which `poll` does not report.
         let _ = poll(&mut fds, if has_received { 0 } else { IDLE_TIMEOUT_MS });
+    }
+}
+
+/// Closes one link of each class that exceeds [`LINKS`]: untrusted, starting and established links.
+///
+/// An integration reconnects, so the choice among the established links must not depend on the age of
+/// the connection. Otherwise, they would displace each other in turn.
+fn close_excess(connections: &mut Vec<Connection>, links: &Links) {
+    let mut classes = [Vec::new(), Vec::new(), Vec::new()];
+    let state = links.lock();
+    for connection in &*connections {
+        let peer = state.peers.get(&connection.id);
+        let importance = peer.and_then(Peer::importance);
+        let class = match importance {
+            _ if !connection.is_trusted => 0,
+            None => 1,
+            Some(_) => 2,
+        };
+        classes[class].push((importance, connection.id));
+    }
+    drop(state);
+    for class in classes.iter().filter(|class| class.len() > LINKS) {
+        let least = class.iter().min().map(|(_, id)| *id);
+        connections.retain(|connection| Some(connection.id) != least);
     }
 }
 
@@ -317,12 +333,13 @@ impl Connection {
             persist(&context.trials_file(), json);
         }
         self.is_trusted = true;
-        if of_kind(Kind::Load)
-            .chain(of_kind(Kind::Variable))
-            .chain(of_kind(Kind::Property))
-            .next()
-            .is_some()
-        {
+        // The hosts of Envoy's clusters show which versions it runs.
+        let shows_load = |&(kind, ..): &peer::Record<'_>| match kind {
+            Kind::Load | Kind::Variable | Kind::Property => true,
+            Kind::Addresses => self.proxy == Some(Proxy::Envoy),
+            _ => false,
+        };
+        if records.iter().any(shows_load) {
             // If the queue is full, an event is already pending.
             let _ = self.links.load_sender.try_send(());
         }

@@ -47,14 +47,20 @@ pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
             .name
             .strip_prefix("the ")
             .map_or_else(|| integration.name.clone(), |rest| format!("The {rest}"));
+        let servers = count_with_noun(integration.servers, "server");
         if !coverage::accounts_for(status, integration) {
-            let servers = count_with_noun(integration.servers, "server");
             lines.push(format!(
                 "{name} matches {} of {servers}{remark}.",
                 integration.matched
             ));
         } else if integration.problem.is_none() {
-            readers.push(format!("{name} reads the table{remark}."));
+            // The coverage above explains any server that does not match.
+            let matched = integration.matched;
+            readers.push(if remark.is_empty() && matched == integration.servers {
+                format!("{name} reads the table, and matches {matched} of {servers}.")
+            } else {
+                format!("{name} reads the table{remark}.")
+            });
         }
     }
     lines.extend(details);
@@ -127,7 +133,9 @@ fn own_probes(status: &Status, scheduled: f64) -> Option<[f64; 2]> {
 /// Estimates the POP's probes, on the assumption that every live member has this server's proxies.
 fn describe_rates(status: &Status) -> Option<Vec<String>> {
     let scheduled = status.local.scheduled_probes_per_hour? as f64;
-    let agents = scheduled * 100.0 / f64::from(status.interval_stretch_percent.max(100));
+    let foreign = status.local.foreign_probes_per_hour.unwrap_or(0) as f64;
+    let agents =
+        (scheduled + foreign) * 100.0 / f64::from(status.interval_stretch_percent.max(100));
     let servers = status
         .members
         .iter()

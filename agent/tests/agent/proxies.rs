@@ -58,6 +58,20 @@ fn operator_day_with_dns() {
 }
 
 #[test]
+fn operator_day_counts_probes() {
+    if watchfire_testkit::has_root("act as other users") {
+        run(&[
+            "operator_day.py",
+            "--proxies",
+            "haproxy",
+            "envoy",
+            "--steps",
+            "dns per_server 2 1, count_probes",
+        ]);
+    }
+}
+
+#[test]
 fn operator_day() {
     if watchfire_testkit::has_root("act as other users") {
         run(&[

@@ -162,6 +162,10 @@ impl Agent {
         self.host.report_failures_by_kind(now, reports);
     }
 
+    pub(crate) fn estimate_probes_per_hour(&self) -> u64 {
+        self.host.catalogue().scheduled_probes_per_hour() + self.host.foreign_probes_per_hour()
+    }
+
     pub(crate) fn set_announced(&mut self, now: Time, template: watchfire_wire::CheckId) {
         self.host.set_announced(now, template, Some(Box::default()));
     }

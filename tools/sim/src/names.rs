@@ -104,6 +104,11 @@ impl NamedPop {
         });
     }
 
+    /// Returns the POP's probe rate as the status of `host` shows it.
+    pub fn estimate_probes_per_hour(&self, host: usize) -> u64 {
+        self.pop.agent(host).estimate_probes_per_hour()
+    }
+
     pub fn check(&self, address: usize) -> CheckId {
         self.pop.0.catalog.ids[address]
     }

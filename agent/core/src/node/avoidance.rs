@@ -17,7 +17,8 @@ impl Node {
         limit: Duration,
         rank: usize,
     ) -> Option<u64> {
-        self.ownership.request_prompt_vote(check, limit, rank)
+        self.ownership
+            .request_prompt_vote(self.replicator.store(), check, limit, rank)
     }
 
     /// Removes and returns a reply to [`request_prompt_vote`](Self::request_prompt_vote).

@@ -1,10 +1,12 @@
-//! Passes the checks of address entries to the POP core, and times their first probes.
+//! Passes the checks that differ between members to the POP core, and times their first probes.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use watchfire_core::io::Inherit;
 use watchfire_probe_core::engine::Inherited;
+use watchfire_probe_core::policy::{Denial, Policy};
 use watchfire_table::Storage;
 use watchfire_wire::{CheckId, First, Reason, Time};
 
@@ -13,7 +15,46 @@ use super::convert::inherited_from_carried;
 use crate::origins::addresses::AnnouncedCheck;
 use crate::origins::change::OriginChange;
 
+/// The checks that the policy denies because they probe a server of the POP itself. Each server denies
+/// other ones, so the configuration digest includes them, or equal files would have different digests.
+#[derive(Debug, Default)]
+pub(super) struct OwnAddresses {
+    policy: Policy,
+    listed: BTreeSet<CheckId>,
+}
+
 impl<H: Storage> Host<H> {
+    /// Sets the address policy from which the refusals of later changes come.
+    pub fn set_policy(&mut self, policy: Policy) {
+        self.own_addresses.policy = policy;
+    }
+
+    /// Removes the checks that `change` affects from the [`OwnAddresses`].
+    fn unlist_own_addresses(&mut self, now: Time, change: &OriginChange) {
+        let refused = change.refused.iter().map(|(check, _)| check);
+        for check in refused
+            .chain(&change.checks_removed)
+            .chain(&change.accepted)
+        {
+            if self.own_addresses.listed.remove(check) {
+                self.node.set_listed(now, *check, false);
+            }
+        }
+    }
+
+    /// Adds the checks that the applied `change` refuses to the [`OwnAddresses`], if they belong there.
+    fn list_own_addresses(&mut self, now: Time, change: &OriginChange) {
+        for &(check, _) in &change.refused {
+            let record = self.catalogue().check_record(check);
+            let judgement =
+                record.map(|record| self.own_addresses.policy.judge(record.spec().target()));
+            if let Some(Err(Denial::Member(_))) = judgement {
+                self.own_addresses.listed.insert(check);
+                self.node.set_listed(now, check, true);
+            }
+        }
+    }
+
     /// Marks `template` as one whose addresses the local proxy may announce, so that they can differ
     /// between members. Its `unroutable` addresses are Down on this server. `None` removes the mark.
     ///
@@ -45,7 +86,9 @@ impl<H: Storage> Host<H> {
                 self.set_local_down(now, check, None);
             }
         }
+        self.unlist_own_addresses(now, change);
         self.apply_expanded_change(now, change);
+        self.list_own_addresses(now, change);
         for (check, state) in updates {
             match state {
                 AnnouncedCheck::No => self.node.set_announced(now, check, false),
@@ -57,6 +100,20 @@ impl<H: Storage> Host<H> {
             }
         }
         change.checks_removed.clone()
+    }
+
+    /// Estimates the probes per hour with which other members check the addresses that only their
+    /// proxies have announced. Their intervals are unknown, and assumed to equal those on this server.
+    #[must_use]
+    pub fn foreign_probes_per_hour(&self) -> u64 {
+        let (count, _) = self.node.count_announced_checks();
+        if count == 0 {
+            return 0;
+        }
+        let own = self
+            .catalogue()
+            .sum_probes_per_hour(|check| self.node.is_announced(check));
+        own * self.node.count_foreign_checks() as u64 / count as u64
     }
 
     /// Removes and returns the origins that have begun to lack address entries, because all origins

@@ -12,6 +12,7 @@ use watchfire_table::ProbedAddress;
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
 use super::addresses::Expansion;
+use super::addresses::per_address::is_template;
 use super::change::{OriginChange, Refusal};
 use super::check_record::CheckRecord;
 use super::combine::{CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts};
@@ -124,10 +125,16 @@ impl Catalogue {
     /// Returns the probes per hour that the intervals of all permitted checks add up to.
     #[must_use]
     pub fn scheduled_probes_per_hour(&self) -> u64 {
-        let permitted = self
-            .records
-            .iter()
-            .filter(|record| record.refusal().is_none());
+        self.sum_probes_per_hour(|_| true)
+    }
+
+    /// Returns the probes per hour of the permitted checks that `is_counted` accepts.
+    pub(crate) fn sum_probes_per_hour(&self, is_counted: impl Fn(CheckId) -> bool) -> u64 {
+        let permitted = self.records.iter().filter(|record| {
+            record.refusal().is_none()
+                && !is_template(record.spec().template())
+                && is_counted(record.id())
+        });
         let rates = permitted.map(|record| {
             let spec = record.spec().template();
             let is_down = |_: &_| {

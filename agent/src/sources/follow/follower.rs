@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use watchfire_api::{FollowedProxy, SourceStatus};
 use watchfire_config::followed::{Followed, Proxy};
@@ -12,6 +13,7 @@ use super::load_marker_path;
 use super::loaded::{Doubt, Evidence, Loaded, Reporting};
 use super::memo::Memo;
 use super::origins::{Rendered, parse_origins, render_within_quotas};
+use super::retained::Retained;
 use super::version::{Version, Versions};
 use crate::clock::wall_ms;
 use crate::limits::NOTICES_PER_SOURCE;
@@ -32,6 +34,7 @@ pub(super) struct Follower {
     versions: Versions,
     memo: Memo,
     loaded: Loaded,
+    retained: Retained,
     reporting: Reporting,
     /// The last time at which the origins were known to describe the loaded version.
     verified_ms: Option<u64>,
@@ -55,8 +58,10 @@ pub(super) struct Follower {
 impl Follower {
     pub(super) fn new(origins_file: &Path) -> Self {
         let loaded_file = origins_file.with_extension("json");
+        let retained = std::fs::read(origins_file.with_extension("retained")).unwrap_or_default();
         Self {
             origins_file: origins_file.to_owned(),
+            retained: serde_json::from_slice(&retained).unwrap_or_default(),
             loaded: Loaded::read(&origins_file.with_extension("load"), &loaded_file),
             loaded_file,
             ..Self::default()
@@ -80,7 +85,9 @@ impl Follower {
         }
         let mut is_new_load = self.loaded.update(evidence, is_reporting);
         let is_reload = matches!(mode, ReadMode::Reload { .. });
-        let is_forced = is_reload
+        let find_uses = |pool: &str| evidence.links.find_pool_uses(followed.proxy.kind, pool);
+        let is_forced = self.retained.update(Instant::now(), find_uses)
+            || is_reload
             || mode == ReadMode::Start
             || is_new_load && (self.has_defects || self.error.is_some());
         if is_reload {
@@ -93,7 +100,7 @@ impl Follower {
                 self.loaded.begin(wall_ms(), wall_ms(), false);
                 is_new_load = true;
             }
-            let (json, is_new) = self.save_loaded_version(followed, mode, is_new_load);
+            let (json, is_new) = self.save_loaded_version(followed, mode, is_new_load, evidence);
             if (is_new || is_forced || !self.loaded.has_doubts_of(&before)) && !json.is_empty() {
                 match self.write_origins(&json, followed, agent) {
                     Ok(has_changed) => has_written = has_changed,
@@ -128,7 +135,9 @@ impl Follower {
     pub(super) fn discard(&self) {
         // The files are absent if no version was ever valid.
         let _ = std::fs::remove_file(&self.loaded_file);
-        let _ = std::fs::remove_file(self.origins_file.with_extension("load"));
+        for extension in ["load", "retained"] {
+            let _ = std::fs::remove_file(self.origins_file.with_extension(extension));
+        }
     }
 
     /// Adds the changes that a reload would make to `refreshed`.
@@ -179,10 +188,11 @@ impl Follower {
         agent: &AgentConfig,
         memo: &mut Memo,
     ) -> Result<(Conversion, Rendered), ConfigError> {
-        let conversion = serde_json::from_slice(json).map_err(|error| {
+        let mut conversion = serde_json::from_slice(json).map_err(|error| {
             let what = format!("failed to parse the saved conversion: {error}");
             ConfigError::for_file(&self.loaded_file, what, "run `watchfire reload`")
         })?;
+        self.retained.merge_into(&mut conversion);
         let rendered = render_within_quotas(&conversion, followed, &self.origins_file, agent, memo);
         Ok((conversion, rendered))
     }
@@ -194,6 +204,7 @@ impl Follower {
         followed: &Followed,
         mode: ReadMode,
         is_new_load: bool,
+        evidence: &Evidence,
     ) -> (Vec<u8>, bool) {
         let mut json = std::fs::read(&self.loaded_file).unwrap_or_default();
         let mut is_new = false;
@@ -217,7 +228,15 @@ impl Follower {
         {
             self.error = match &version.json {
                 Ok(loaded) if !loaded.equals(&json) => {
-                    json = loaded.decompress();
+                    let replaced = std::mem::replace(&mut json, loaded.decompress());
+                    let parse = serde_json::from_slice::<Conversion>;
+                    if followed.proxy.kind == Proxy::Envoy
+                        && let (Ok(old), Ok(new)) = (parse(&replaced), parse(&json))
+                    {
+                        let find_uses =
+                            |pool: &str| evidence.links.find_pool_uses(Proxy::Envoy, pool);
+                        self.retained.replace(&old, &new, find_uses);
+                    }
                     is_new = true;
                     version
                         .remarks
@@ -258,6 +277,10 @@ impl Follower {
         let (conversion, mut rendered) = self.render(json, followed, agent, &mut memo)?;
         self.memo = memo;
         let has_changed = write_if_changed(&self.origins_file, rendered.text.as_bytes())?;
+        if followed.proxy.kind == Proxy::Envoy {
+            let retained = serde_json::to_vec(&self.retained).expect("all map keys are strings");
+            write_if_changed(&self.origins_file.with_extension("retained"), &retained)?;
+        }
         let checks = rendered.checks.into_iter().map(|(index, mut check)| {
             let server = &conversion.servers[index];
             check.signature = server.probe_signature.unwrap_or(0);

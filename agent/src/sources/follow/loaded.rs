@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::conversion::{Conversion, Server};
 use super::version::{Version, Versions};
-use crate::links::Load;
+use crate::links::{Links, Load};
 
 /// The time for which an integration may be disconnected and still count as one that reports loads.
 const RECONNECT_GRACE: Duration = Duration::from_secs(3);
@@ -17,6 +17,7 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 /// The evidence of a proxy's loads.
 pub(super) struct Evidence {
     pub(super) reported: Option<Load>,
+    pub(super) links: Links,
     /// The time of the last `watchfire reload --loaded-by`, or 0.
     pub(super) marked_ms: u64,
 }

@@ -13,6 +13,7 @@ mod loaded;
 mod memo;
 pub(crate) mod origins;
 mod pools;
+mod retained;
 pub(crate) mod snapshot;
 mod version;
 
@@ -146,7 +147,7 @@ impl FollowedFiles {
                     .as_ref()
                     .is_none_or(|socket| *socket == load.instance),
                 Proxy::Nginx => has_file(load),
-                // The active VCL can be a copy, and a VCL with a label is never the active one.
+                // The active VCL can be a copy, and a VCL that another one selects by its label is never active.
                 Proxy::Varnish => !load.is_standby || has_file(load),
                 _ => true,
             });
@@ -179,6 +180,7 @@ impl FollowedFiles {
         }
         Evidence {
             reported,
+            links: self.sync_monitor.links.clone(),
             marked_ms: loaded::modified_ms(&load_marker_path(&self.table, proxy)),
         }
     }

@@ -31,6 +31,9 @@ pub(super) struct IncidentsArgs {
     /// Start from a healthy site, without origins that are always dead, slow, flapping or flaky
     #[arg(long)]
     no_background: bool,
+    /// Give every server every address, in place of announced addresses that only some servers have
+    #[arg(long)]
+    same_addresses: bool,
     /// Enable early avoidance
     #[arg(long)]
     avoid: bool,
@@ -160,6 +163,9 @@ impl IncidentsArgs {
             None if self.no_background => Incident::draw(seed, self.settings),
             None => Incident::draw(seed, self.settings).with_background(),
         };
+        if self.known.is_none() && !self.same_addresses {
+            incident = incident.with_partial_holders();
+        }
         if self.no_background {
             incident.repair_background();
         }
@@ -193,6 +199,7 @@ impl IncidentsArgs {
             "watchfire-sim incidents --{flag} {}{} --seeds 1 --first-seed {seed} --trace history.txt",
             value.get_name(),
             " --no-background".repeat(self.no_background.into())
+                + &" --same-addresses".repeat(self.same_addresses.into())
                 + &" --avoid".repeat(self.avoid.into())
         )
     }

@@ -179,8 +179,12 @@ fn apply_check_changes(world: &mut World, host: usize, add: &[u32], remove: &[u3
         return resolver::configure_named_origins(world, host, add, remove, first);
     }
     if let Some(origins) = &world.script.origins {
-        let change = OriginChange::between(None, origins);
+        let change = OriginChange::between(None, &world.script.select_origins(origins, host));
+        let announced = Vec::from_iter(world.script.holders.keys().copied());
         return inputs::with_agent(world, host, |agent, now| {
+            for template in announced {
+                agent.set_announced(now, template);
+            }
             agent.configure_origins(now, &change)
         });
     }

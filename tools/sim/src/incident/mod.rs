@@ -9,6 +9,7 @@ mod background;
 mod bound;
 mod event;
 mod haproxy;
+mod holders;
 mod known;
 mod pop;
 mod server;
@@ -292,7 +293,9 @@ impl<'a> Run<'a> {
                 proxies.synchronize(&mut self.world, self.site);
                 if now_us >= self.begin_us {
                     for pool in 0..self.site.pools.len() {
-                        self.count_failures(server, pool, &changed);
+                        if self.site.pools[pool].is_on_server(server) {
+                            self.count_failures(server, pool, &changed);
+                        }
                     }
                 }
             }
@@ -435,9 +438,10 @@ impl Violation {
             false_downs,
         } = &self.excess;
         let origins = &incident.site.pools[self.pool].origins;
+        let holders = incident.site.describe_holders(self.pool);
         format!(
             "From {} s to {} s, edge-{} avoidably fails {failed_s:.1} s of the traffic to the pool of s{} to s{}. \
-             HAProxy alone fails {control_s:.1} s, and the allowance is {allowance_s:.1} s.{}",
+             HAProxy alone fails {control_s:.1} s, and the allowance is {allowance_s:.1} s.{}{}",
             seconds(during_us.start),
             seconds(during_us.end),
             self.server,
@@ -448,6 +452,7 @@ impl Violation {
             } else {
                 ""
             },
+            holders.map(|line| format!(" {line}")).unwrap_or_default(),
         )
     }
 }

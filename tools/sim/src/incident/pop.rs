@@ -53,6 +53,15 @@ pub(super) fn start_pop(
     world.script.connections = vec![0; options.checks];
     world.script.addresses = Some(timeline.addresses.clone());
     world.script.origins = Some(configured_origins(site, |_| false));
+    for pool in &site.pools {
+        for origin in pool.origins.clone() {
+            let template = site.configured_check(origin, false).id();
+            world
+                .script
+                .holders
+                .extend(pool.holders.map(|hosts| (template, hosts)));
+        }
+    }
     world.script.configure = Some(Box::new(move |config| {
         let production = NodeConfig::new(String::new(), config.addr);
         (config.protocol, config.ownership) = (production.protocol, production.ownership);
@@ -81,9 +90,15 @@ pub(super) fn perform_step(world: &mut World, site: &Site, timeline: &Timeline, 
         Step::Action(action) => actions::execute_action(world, action),
         Step::ReloadOrigins => {
             let new = configured_origins(site, |origin| timeline.moved_us[origin] <= world.now_us);
-            let change = OriginChange::between(world.script.origins.as_ref(), &new);
-            world.script.origins = Some(new);
+            let old = world
+                .script
+                .origins
+                .replace(new.clone())
+                .unwrap_or_default();
             for host in 0..site.servers {
+                let [old, new] =
+                    [&old, &new].map(|origins| world.script.select_origins(origins, host));
+                let change = OriginChange::between(Some(&old), &new);
                 inputs::with_agent(world, host, |agent, now| {
                     agent.configure_origins(now, &change)
                 });

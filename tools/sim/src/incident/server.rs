@@ -30,6 +30,8 @@ pub(super) const EARLY: usize = 3;
 pub(super) struct OriginState {
     pub(super) proxies: [CheckedServer; 4],
     pub(super) reach: Reach,
+    /// Whether this server has the origin's pool.
+    is_in_use: bool,
     address: usize,
     /// The time since which the driven proxy has sent requests that fail.
     failing_since_us: Option<u64>,
@@ -53,7 +55,8 @@ pub(super) struct ProxyServer {
 
 impl ProxyServer {
     pub(super) fn new(index: usize, site: &Site, rng: &mut SeededRng) -> Self {
-        let state = |_| OriginState {
+        let state = |origin| OriginState {
+            is_in_use: site.pools[site.pool_of(origin)].is_on_server(index),
             proxies: [CheckedServer::new(rng.below(site.timing.inter_us)); 4],
             reach: Reach::Healthy,
             address: 0,
@@ -99,6 +102,9 @@ impl ProxyServer {
     ) {
         let late_us = now_us + site.timing.inter_us - 1;
         for (origin, state) in self.origins.iter_mut().enumerate() {
+            if !state.is_in_use {
+                continue;
+            }
             let reach = timeline.reach(self.index, origin, now_us);
             let address = timeline.address_in_use(origin, now_us);
             let has_moved = std::mem::replace(&mut state.address, address) != address;
@@ -168,7 +174,8 @@ impl ProxyServer {
             .zip(&site.origins)
             .enumerate()
         {
-            if state.reach.works() && !origin.service.is_flaky
+            if !state.is_in_use
+                || state.reach.works() && !origin.service.is_flaky
                 || !state.proxies[DRIVEN].is_up()
                 || self.sync.is_stopping(index)
             {

@@ -51,10 +51,12 @@ impl Incident {
         }
         add(&|it| it.site.ipv6_networks = 0);
         add(&|it| {
-            it.site
-                .origins
-                .iter_mut()
-                .for_each(|origin| origin.has_host_name = false)
+            for pool in &mut it.site.pools {
+                pool.holders = None;
+            }
+            for origin in &mut it.site.origins {
+                origin.has_host_name = false;
+            }
         });
         add(&|it| {
             it.site
@@ -73,6 +75,15 @@ impl Incident {
     }
 
     fn keep_servers(&mut self, count: usize) {
+        for holders in self
+            .site
+            .pools
+            .iter_mut()
+            .flat_map(|pool| &mut pool.holders)
+        {
+            let servers = (0..self.site.servers).filter(|server| *holders >> server & 1 == 1);
+            *holders = servers.fold(0, |bits, server| bits | 1 << (server % count));
+        }
         self.site.servers = count;
         for event in &mut self.events {
             match &mut event.fault {
@@ -99,6 +110,9 @@ impl Incident {
         {
             kept.extend(pool.origins.clone());
             (self.site).add_pool(old.origins[pool.origins.clone()].to_vec(), pool.has_quota);
+            if let Some(added) = self.site.pools.last_mut() {
+                added.holders = pool.holders;
+            }
         }
         for origins in self
             .events

@@ -77,6 +77,16 @@ pub(super) struct Pool {
     pub(super) has_quota: bool,
     /// The number of the tenant of a pool without a quota, or 0 for the operator.
     pub(super) tenant: u64,
+    /// One bit per server whose proxy has the pool and announces its addresses, or `None` if all agents
+    /// have the addresses in their configuration.
+    pub(super) holders: Option<u32>,
+}
+
+impl Pool {
+    pub(super) fn is_on_server(&self, server: usize) -> bool {
+        self.holders
+            .is_none_or(|servers| servers >> server & 1 == 1)
+    }
 }
 
 /// The servers of a POP, and the origins behind them.
@@ -162,6 +172,7 @@ impl Site {
             origins,
             has_quota,
             tenant: 0,
+            holders: None,
         });
     }
 

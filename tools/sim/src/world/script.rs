@@ -1,6 +1,6 @@
 //! The additional faults and records of a run that a test or an [incident](crate::incident) drives.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use watchfire_core::io::Event;
 use watchfire_core::node::NodeConfig;
@@ -31,10 +31,26 @@ pub(crate) struct Script {
     pub(crate) bulk_bytes: u64,
     /// The origins with which an agent starts, in place of its checks in the catalog.
     pub(crate) origins: Option<Origins>,
+    /// The templates of `origins` whose addresses are announced, each with one bit per host that has them.
+    pub(crate) holders: BTreeMap<CheckId, u32>,
     /// The fate of HTTP probes, in place of the world's origins.
     pub(crate) addresses: Option<Reachability>,
     /// The number of probes of each of those addresses.
     pub(crate) connections: Vec<u64>,
+}
+
+impl Script {
+    /// Returns the `origins` without the addresses that `host` lacks.
+    pub(crate) fn select_origins(&self, origins: &Origins, host: usize) -> Origins {
+        let mut own = origins.clone();
+        let has_address = |template: &CheckId| {
+            self.holders
+                .get(template)
+                .is_none_or(|hosts| hosts >> host & 1 == 1)
+        };
+        own.alternates.retain(|template, _| has_address(template));
+        own
+    }
 }
 
 /// Records `effect` of the agent on `host`, and applies the script's faults to it. Returns `false`

@@ -164,8 +164,9 @@ pub(crate) enum Standby {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Review {
     pub(crate) due: Time,
-    /// The number of the last request.
+    /// The number of the last request, and the index of its recipient among the voters.
     pub(crate) ask: u64,
+    pub(crate) voter: usize,
     /// The reason of the last probe.
     pub(crate) reason: Cause,
     /// Whether the last request preceded its time, in which case the next one must not.

@@ -5,13 +5,17 @@
 
 use std::collections::BTreeSet;
 
-use watchfire_wire::{CheckId, Time};
+use watchfire_wire::{CheckId, Time, Verdict};
 
 use super::Ownership;
+use super::reconcile::Reconciler;
+use crate::io::Event;
 use crate::limits::NEW_ADDRESSES_PER_S;
-use crate::ownership::checks::{Check, Presence};
+use crate::ownership::checks::{Check, CheckIx, Presence};
 use crate::ownership::context::Ctx;
+use crate::ownership::placement::slot_view::{SlotView, is_lone_down, is_unconfirmed};
 use crate::rate::TokenBucket;
+use crate::replica::AuthoredSlot;
 
 #[derive(Clone, Debug)]
 pub(super) struct AnnouncedChecks {
@@ -71,5 +75,39 @@ impl Ownership {
             self.checks.iter().filter(counts).count(),
             self.checks.probed_checks().filter(counts).count(),
         )
+    }
+}
+
+impl Reconciler<'_, '_> {
+    /// Returns whether `slots` have the lone Down of a member that still measures the check.
+    pub(super) fn has_lone_down_as_vote(&self, slots: &SlotView) -> bool {
+        (slots.lone_down).is_some_and(|down| self.is_measuring(down) && !is_unconfirmed(down))
+    }
+
+    /// Gives up the check at `ix` if another holder has answered this node's lone Down with an Up.
+    /// That slot counts like a pass vote.
+    pub(super) fn give_up_if_lone_down_is_refuted(&mut self, ix: CheckIx) {
+        let check = &self.checks[ix];
+        if !check.is_announced() || !check.is_probed() {
+            return;
+        }
+        let (id, actor) = (check.id, self.ctx.store.local_actor());
+        let Some(slot) = self.ctx.store.find_slot(actor, id) else {
+            return;
+        };
+        let own = AuthoredSlot { actor, slot };
+        let is_refutation = |winner: AuthoredSlot| {
+            winner.slot.value.verdict == Verdict::Up
+                && self.is_measuring(winner)
+                && !is_unconfirmed(winner)
+        };
+        if is_lone_down(check, own)
+            && self.is_measuring(own)
+            && self.slot_view(ix).winner.is_some_and(is_refutation)
+        {
+            self.ctx.emit_event(Event::Dissent(id));
+            self.ctx.counters.overruled += 1;
+            self.on_overruled(ix, 1);
+        }
     }
 }

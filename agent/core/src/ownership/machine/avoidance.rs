@@ -14,18 +14,20 @@ use crate::ownership::context::Ctx;
 use crate::ownership::path::family_of;
 use crate::ownership::placement::slot_view::SlotView;
 use crate::ownership::second_opinion::prompt;
+use crate::replica::Store;
 
 impl Ownership {
     /// See [`Node::request_prompt_vote`](crate::node::Node::request_prompt_vote).
     pub(crate) fn request_prompt_vote(
         &mut self,
+        store: &Store,
         check: CheckId,
         limit: Duration,
         rank: usize,
     ) -> Option<u64> {
         let voters =
             self.roster
-                .select_voters(self.checks.index_of(check)?, &[], &|_| false, rank + 1);
+                .select_voters(self.find_check(check)?, store, &|_| false, rank + 1);
         let voter = *voters.get(rank)?;
         let ask =
             self.opinions

@@ -3,6 +3,7 @@
 mod announced;
 mod avoidance;
 mod backlog;
+mod drain;
 mod early_vote;
 mod expedite;
 mod path;
@@ -64,6 +65,7 @@ pub struct Ownership {
     paths: Paths,
     summaries: Summaries,
     is_blind: bool,
+    draining_since: Option<Time>,
     /// The time at which the limits on second opinions were last adapted to the probe rate.
     limits_scaled_at: Option<Time>,
 }
@@ -90,6 +92,7 @@ impl Ownership {
             paths: Paths::default(),
             summaries: Summaries::default(),
             is_blind: false,
+            draining_since: None,
             limits_scaled_at: None,
         }
     }
@@ -375,6 +378,10 @@ impl Ownership {
             .members
             .queue_change(ctx.now, node, view, gather);
         if node == self.roster.me {
+            self.draining_since = match view {
+                Some(view) if view.draining => self.draining_since.or(Some(ctx.now)),
+                _ => None,
+            };
             self.roster.members.make_changes_due(ctx.now);
             self.apply_member_changes(ctx);
         }

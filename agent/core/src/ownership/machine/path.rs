@@ -104,7 +104,7 @@ impl Ownership {
                 .get(node)
                 .is_some_and(|member| member.is_frozen(family))
         };
-        for voter in self.roster.select_voters(check.ix, &[], &is_braked, 1) {
+        for voter in self.roster.select_voters(check, ctx.store, &is_braked, 1) {
             let wait = ctx.config.opinion_deadline(check.meta.timeout, false);
             self.opinions
                 .rounds

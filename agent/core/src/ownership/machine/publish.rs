@@ -139,7 +139,7 @@ impl Reconciler<'_, '_> {
     }
 
     /// Returns whether the author of `authored` is alive and measures the check.
-    fn is_measuring(&self, authored: AuthoredSlot) -> bool {
+    pub(super) fn is_measuring(&self, authored: AuthoredSlot) -> bool {
         authored.slot.hold == Hold::Live
             && !is_weak(authored)
             && self.roster.members.is_live_instance(authored.actor)

@@ -51,6 +51,7 @@ impl Reconciler<'_, '_> {
     pub(super) fn reconcile(&mut self, ix: CheckIx) {
         if self.checks.is_configured(ix) {
             self.handle_deadlines(ix);
+            self.give_up_if_lone_down_is_refuted(ix);
             self.update_role_and_publish(ix);
         }
     }
@@ -151,10 +152,10 @@ impl Reconciler<'_, '_> {
         if !self.checks[ix].is_probed() {
             return;
         }
-        let winner = verdict_slot(&self.checks[ix], self.ctx.store, self.roster);
+        let slots = self.slot_view(ix);
         self.opinions.rounds.cancel_round(ix);
         let check = &mut self.checks[ix];
-        self.assignments.restart_probing(self.ctx, check, winner);
+        self.assignments.restart_probing(self.ctx, check, &slots);
         self.set_timer(ix, Time::NEVER);
     }
 
@@ -276,7 +277,7 @@ impl Reconciler<'_, '_> {
             Basis::Owner => counters.takeovers += u64::from(was_abandoned),
         }
         self.checks.change_role(ix, |check| {
-            (self.assignments).start_probing(self.ctx, check, slots.winner, basis, timing);
+            (self.assignments).start_probing(self.ctx, check, slots, basis, timing);
         });
         self.set_timer(ix, Time::NEVER);
     }
@@ -307,6 +308,10 @@ impl Reconciler<'_, '_> {
         let Some(measured) = probing.measured else {
             return;
         };
+        if slots.lone_down.is_some() && measured.contrary > 0 {
+            // Such a result neither confirms nor refutes the other member's Down.
+            return Assignments::request_next_result(self.ctx, check);
+        }
         let store = &self.ctx.store;
         let own = store.find_slot(me, id);
         let known = WriteFacts {
@@ -340,7 +345,7 @@ impl Reconciler<'_, '_> {
             WriteDecision::Restart => return self.restart_probing(ix),
             WriteDecision::Later => return Assignments::request_next_result(self.ctx, check),
             WriteDecision::Verdict => (0, 0),
-            WriteDecision::Down => match self.try_confirm_down(ix, held_since) {
+            WriteDecision::Down => match self.try_confirm_down(ix, slots, held_since) {
                 Some(votes) => votes,
                 None => return,
             },
@@ -349,6 +354,9 @@ impl Reconciler<'_, '_> {
             slot_writes::measured_value(&measured, votes, slots, carried, self.current_stamp());
         // A result that contradicts the verdict does not make it current again.
         value.contrary = u8::from(measured.contrary > 0 && !self.checks[ix].is_current);
+        if value.verdict == Verdict::Down && self.has_lone_down_as_vote(slots) {
+            value.agreed = value.agreed.max(1);
+        }
         self.write_slot(ix, value);
         if let Some(probing) = self.checks[ix].probing_mut() {
             probing.fresh = false;
@@ -361,7 +369,16 @@ impl Reconciler<'_, '_> {
     /// Returns the agreeing and dissenting votes if the check at `ix` may be marked Down now.
     /// Returns `None` while overload or the path delays the verdict, or while a second opinion is
     /// pending. Requests the second opinion if necessary.
-    fn try_confirm_down(&mut self, ix: CheckIx, held_since: Option<Time>) -> Option<(u8, u8)> {
+    fn try_confirm_down(
+        &mut self,
+        ix: CheckIx,
+        slots: &SlotView,
+        held_since: Option<Time>,
+    ) -> Option<(u8, u8)> {
+        if self.has_lone_down_as_vote(slots) {
+            self.opinions.rounds.cancel_round(ix);
+            self.checks[ix].probing_mut()?.confirmed = Some((1, 0));
+        }
         if let Some(votes) = self.opinions.take_early_votes(self.ctx, ix, self.checks) {
             self.checks[ix].probing_mut()?.confirmed = Some(votes);
         }

@@ -5,7 +5,7 @@ use watchfire_wire::message::replica::Opinion;
 use watchfire_wire::{Reason, Verdict, Vote};
 
 use super::reconcile::Reconciler;
-use crate::limits::{DOWN_REVIEW_INTERVALS, DOWN_REVIEW_MIN};
+use crate::limits::{DOWN_REVIEW_INTERVALS, DOWN_REVIEW_MIN, PEERS_CALLED};
 use crate::ownership::checks::{CheckIx, Review};
 
 impl Reconciler<'_, '_> {
@@ -14,7 +14,6 @@ impl Reconciler<'_, '_> {
     pub(super) fn review_down_if_due(&mut self, ix: CheckIx) {
         let (now, check) = (self.ctx.now, &mut self.checks[ix]);
         let period = DOWN_REVIEW_MIN.max(check.meta.interval * DOWN_REVIEW_INTERVALS);
-        let (id, timeout) = (check.id, check.meta.timeout);
         let Some(probing) = check.probing_mut() else {
             return;
         };
@@ -28,6 +27,7 @@ impl Reconciler<'_, '_> {
         let review = probing.review.get_or_insert(Review {
             due: now + period,
             ask: 0,
+            voter: 0,
             reason: last.reason,
             was_early: false,
         });
@@ -40,23 +40,51 @@ impl Reconciler<'_, '_> {
             review.was_early = now < review.due;
             review.due = now + period;
             // The voter changes, because the origin may block it too.
-            let voters = self.roster.select_voters(ix, &[], &|_| false, 3);
             let turn = (now.0 / period.as_micros() as u64) as usize;
-            if let Some(&voter) = voters.get(turn % voters.len().max(1)) {
-                let wait = self.ctx.config.opinion_deadline(timeout, true);
-                review.ask = self.opinions.rounds.queue_single_request(voter, id, wait);
-            }
+            let holders = self
+                .roster
+                .count_likely_holders(&self.checks[ix], self.ctx.store);
+            self.request_review_vote(ix, turn % holders.clamp(1, 3));
         }
     }
 
-    /// Gives up a check if `opinion` is a pass vote in its review.
+    /// Requests the vote of the voter with `index`, if there is one.
+    fn request_review_vote(&mut self, ix: CheckIx, index: usize) {
+        let check = &self.checks[ix];
+        let voters = self
+            .roster
+            .select_voters(check, self.ctx.store, &|_| false, index + 1);
+        let Some(&voter) = voters.get(index) else {
+            return;
+        };
+        let wait = self.ctx.config.opinion_deadline(check.meta.timeout, true);
+        let ask = self
+            .opinions
+            .rounds
+            .queue_single_request(voter, check.id, wait);
+        if let Some(probing) = self.checks[ix].probing_mut()
+            && let Some(review) = &mut probing.review
+        {
+            review.ask = ask;
+            review.voter = index;
+        }
+    }
+
+    /// Gives up a check if `opinion` is a pass vote in its review, and replaces a voter that abstains.
     pub(super) fn on_review_vote(&mut self, opinion: Opinion) {
         let Some(ix) = self.checks.index_of(opinion.check) else {
             return;
         };
         let review = self.checks[ix].probing().and_then(|probing| probing.review);
-        if opinion.answer == Vote::Pass && review.is_some_and(|review| review.ask == opinion.ask) {
-            self.on_overruled(ix, 1);
+        let Some(review) = review.filter(|review| review.ask == opinion.ask) else {
+            return;
+        };
+        match opinion.answer {
+            Vote::Pass => self.on_overruled(ix, 1),
+            Vote::Silent if review.voter + 1 < PEERS_CALLED => {
+                self.request_review_vote(ix, review.voter + 1);
+            }
+            _ => {}
         }
     }
 }

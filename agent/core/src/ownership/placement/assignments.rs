@@ -8,8 +8,7 @@ use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
 use crate::io::{Inherit, Output, Report, ReportKind};
 use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
 use crate::ownership::context::Ctx;
-use crate::ownership::placement::slot_view::is_unconfirmed;
-use crate::replica::AuthoredSlot;
+use crate::ownership::placement::slot_view::{SlotView, is_unconfirmed};
 
 /// Starts and stops the probing of checks, and tracks their number and the rate limits for backup
 /// and shadow probes.
@@ -62,12 +61,12 @@ impl Assignments {
         self.probing
     }
 
-    /// Starts probing `check`, continuing from the verdict in the replicated record `winner`.
+    /// Starts probing `check`, continuing from the verdict in its `slots`.
     pub(crate) fn start_probing(
         &mut self,
         ctx: &mut Ctx<'_>,
         check: &mut Check,
-        winner: Option<AuthoredSlot>,
+        slots: &SlotView,
         basis: Basis,
         timing: FirstProbe,
     ) {
@@ -98,7 +97,7 @@ impl Assignments {
         ctx.out.push_back(Output::Start {
             check: check.id,
             generation: check.generation,
-            inherit: winner.and_then(|winner| inherited_state(winner, timing)),
+            inherit: inherited_state(slots, timing),
             first,
         });
     }
@@ -124,14 +123,14 @@ impl Assignments {
         &mut self,
         ctx: &mut Ctx<'_>,
         check: &mut Check,
-        winner: Option<AuthoredSlot>,
+        slots: &SlotView,
     ) {
         let Some(&Probing { basis, .. }) = check.probing() else {
             return;
         };
         self.send_stop(ctx, check, basis);
         ctx.counters.starts += 1;
-        self.start_probing(ctx, check, winner, basis, FirstProbe::AtPhase);
+        self.start_probing(ctx, check, slots, basis, FirstProbe::AtPhase);
     }
 
     /// Stops probing `check`, and marks this node's verdict record as released for the next owner.
@@ -230,10 +229,18 @@ impl Assignments {
     }
 }
 
-/// Returns the state from which a check's new owner continues: the verdict in `authored`, and the
+/// Returns the state from which a check's new owner continues: the verdict in `slots`, and the
 /// number of consecutive results that contradicted it. A catch-up probe replaces the last of those,
 /// because two results from one interval would change the verdict too early.
-fn inherited_state(authored: AuthoredSlot, timing: FirstProbe) -> Option<Inherit> {
+fn inherited_state(slots: &SlotView, timing: FirstProbe) -> Option<Inherit> {
+    if slots.lone_down.is_some() {
+        // The author has counted `fall` failures, so one probe decides.
+        return Some(Inherit {
+            verdict: Verdict::Up,
+            contrary: u8::MAX,
+        });
+    }
+    let authored = slots.winner?;
     let value = authored.slot.value;
     // A Down that is not current needs `fall` failures again.
     let is_expired = value.verdict == Verdict::Down && is_unconfirmed(authored);

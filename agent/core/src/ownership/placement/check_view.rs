@@ -7,21 +7,16 @@ use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{NodeId, Time, Verdict};
 
 use super::assignments::{Assignments, FirstProbe};
+use super::holders::{NEW_ADDRESS_STEP, RELEASED_ADDRESS_STEP};
 use super::hrw;
 use super::roster::Roster;
 use super::rules::{Announced, Evidence, Facts};
 use super::slot_view::SlotView;
 use crate::limits::RANKS_WITHOUT_EVIDENCE;
-use crate::mutations::Mutation;
 use crate::ownership::checks::{Basis, Check, CheckIx, Checks, Presence};
 use crate::ownership::config::OwnershipConfig;
 use crate::ownership::context::Ctx;
 use crate::replica::AuthoredSlot;
-
-/// The time by which each tier of ranks precedes the next one, for a new announced address and for one
-/// whose owner has released it. Each covers a probe of a nearby origin and the gossip of its result.
-const NEW_ADDRESS_STEP: Duration = Duration::from_millis(100);
-const RELEASED_ADDRESS_STEP: Duration = Duration::from_millis(400);
 
 /// A read-only view of all that this node knows about one check at one instant.
 #[derive(Clone, Copy)]
@@ -130,23 +125,33 @@ impl<'a> CheckView<'a> {
         if self.check.is_probed() || matches!(evidence, Evidence::Other { .. }) {
             return Announced::StartsAfter(Duration::ZERO);
         }
+        if self.check.rare_state().backoff.is_active(self.now) {
+            // This node takes the check back early only if no other member turns out to have it.
+            return Announced::StartsAfter(self.unhurried_start(self.roster.last_tier() + 1));
+        }
         let above = ranks.count_ranked_above(self.check.ix, *me, usize::MAX, |node| {
             self.is_candidate(node)
         });
         let tier = (above + 1).ilog2();
-        let is_released_up = |last: &AuthoredSlot| {
-            last.slot.hold == Hold::Declined && last.slot.value.verdict == Verdict::Up
+        let is_handed_over = |last: &AuthoredSlot| {
+            let author = members.get(last.actor.node);
+            author.is_some_and(|author| author.draining)
+                || last.slot.hold == Hold::Declined && last.slot.value.verdict == Verdict::Up
         };
         let is_prompt = !self.roster.is_pop_overloaded(self.now);
         Announced::StartsAfter(match &self.slots.winner {
             _ if tier == 0 => Duration::ZERO,
+            _ if self.slots.lone_down.is_some() => NEW_ADDRESS_STEP * tier,
             None if self.check.presence == Presence::Urgent => NEW_ADDRESS_STEP * tier,
-            Some(last) if is_prompt && is_released_up(last) => RELEASED_ADDRESS_STEP * tier,
-            _ => {
-                self.checks.load.stretch.apply(self.first_probe_delay())
-                    + (self.check.meta.timeout + self.config.patience) * tier
-            }
+            Some(last) if is_prompt && is_handed_over(last) => RELEASED_ADDRESS_STEP * tier,
+            _ => self.unhurried_start(tier),
         })
+    }
+
+    /// Returns the delay of `tier` that leaves each earlier tier the time for a whole probe.
+    fn unhurried_start(&self, tier: u32) -> Duration {
+        self.checks.load.stretch.apply(self.first_probe_delay())
+            + (self.check.meta.timeout + self.config.patience) * tier
     }
 
     /// Returns whether another eligible member could take over the check.
@@ -183,6 +188,7 @@ impl<'a> CheckView<'a> {
         let interval = self.check.meta.interval;
         match (&self.slots.winner, basis) {
             (_, Basis::Backup | Basis::Shadow) => FirstProbe::CatchUp,
+            _ if self.slots.lone_down.is_some() => FirstProbe::CatchUp,
             (None, Basis::Owner) if self.check.rare_state().carried.is_some() => {
                 FirstProbe::AtPhase
             }
@@ -284,17 +290,9 @@ impl<'a> CheckView<'a> {
         !self.slots.declined.contains(&node) && self.may_have_check(node)
     }
 
-    /// Returns whether `node` may have the check configured. A new check is assumed to be on all
-    /// members, because they reload at the same time but their announcements arrive later.
     fn may_have_check(&self, node: NodeId) -> bool {
-        let holdings = &self.roster.holdings;
-        if self.config.mutations.is_enabled(Mutation::SilenceIsANo) {
-            return holdings.is_known_to_have_check(node, self.check.id);
-        }
-        holdings.are_all_sets_identical()
-            || self.check.is_announced()
-            || self.now < self.grace_deadline()
-            || holdings.may_have_check(node, self.check.id)
+        self.roster
+            .may_hold(node, self.check, self.now, self.config)
     }
 
     fn grace_deadline(&self) -> Time {

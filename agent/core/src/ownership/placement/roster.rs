@@ -274,33 +274,4 @@ impl Roster {
     pub(super) fn is_eligible_instance(&self, actor: Actor) -> bool {
         self.members.is_live_instance(actor) && self.ranks.is_eligible(actor.node)
     }
-
-    /// Returns up to `room` peers to vote on the check at `ix`, in rank order. Skips peers that
-    /// have `declined` it or were already `asked`. Suspect peers are used only if there are too few
-    /// others, because a node that suspects all its peers may itself be the faulty one.
-    pub(crate) fn select_voters(
-        &self,
-        ix: CheckIx,
-        declined: &[NodeId],
-        asked: &dyn Fn(NodeId) -> bool,
-        room: usize,
-    ) -> Vec<NodeId> {
-        let mut found = Vec::with_capacity(room);
-        for suspects in [false, true] {
-            if found.len() == room {
-                break;
-            }
-            let _ = self.ranks.find_first(ix, |node| {
-                if node != self.me
-                    && self.members.is_suspect(node) == suspects
-                    && !declined.contains(&node)
-                    && !asked(node)
-                {
-                    found.push(node);
-                }
-                found.len() == room
-            });
-        }
-        found
-    }
 }

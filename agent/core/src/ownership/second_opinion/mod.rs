@@ -56,6 +56,9 @@ impl SecondOpinions {
         pool: VoterPool<'_>,
         ix: CheckIx,
     ) -> bool {
+        if pool.is_only_holder(ctx, ix) {
+            return true;
+        }
         let subject = pool.round_subject(ix, ctx.now);
         let ask = |env: RoundEnv<'_>| self.rounds.start_round(env, subject);
         match pool.with_round_env(ctx, ask) {
@@ -77,6 +80,9 @@ impl SecondOpinions {
         pool: VoterPool<'_>,
         ix: CheckIx,
     ) {
+        if pool.is_only_holder(ctx, ix) {
+            return;
+        }
         let subject = pool.round_subject(ix, ctx.now);
         let start = pool.with_round_env(ctx, |env| self.rounds.start_round(env, subject));
         ctx.counters.second_opinions += u64::from(start == RoundStart::Running { new: true });
@@ -93,10 +99,16 @@ impl SecondOpinions {
         let round = self.rounds.early.remove(&ix)?;
         let is_recent = ctx.now.since(round.asked_at)
             <= ctx.config.opinion_deadline(checks[ix].meta.timeout, true);
-        (is_recent && round.complete && round.agreed > 0 && round.dissented == 0).then(|| {
-            ctx.emit_event(Event::Opinions(checks[ix].id, round.votes));
-            (round.agreed, 0)
-        })
+        let is_decisive = match round.agreed {
+            // The result is a lone Down, which needs no vote.
+            0 => checks[ix].is_announced(),
+            _ => round.complete,
+        };
+        if !is_recent || !is_decisive || round.dissented > 0 {
+            return None;
+        }
+        ctx.emit_event(Event::Opinions(checks[ix].id, round.votes));
+        Some((round.agreed, 0))
     }
 
     /// Records a vote from the peer `from`. Returns the round's result if the vote completes it.
@@ -197,6 +209,10 @@ impl SecondOpinions {
             .tally
             .decide_down(ctx.now, round, contact, (subject.timeout, failure));
         if finding == Confirmation::Held {
+            if check.is_announced() {
+                // There may be no member that can vote, and a lone Down affects no other server.
+                return Confirmation::Confirmed((0, round.dissented));
+            }
             self.rounds.schedule_retry(ctx.now, subject, ctx.config);
         }
         finding
@@ -217,6 +233,11 @@ fn recent_silence(ctx: &Ctx<'_>, timeout: Duration) -> Duration {
 }
 
 impl VoterPool<'_> {
+    fn is_only_holder(&self, ctx: &Ctx<'_>, ix: CheckIx) -> bool {
+        self.roster
+            .is_only_holder(&self.checks[ix], ctx.now, ctx.config)
+    }
+
     fn round_subject(&self, ix: CheckIx, since: Time) -> Subject {
         let check = &self.checks[ix];
         Subject {
@@ -232,8 +253,11 @@ impl VoterPool<'_> {
     /// check.
     fn with_round_env<T>(&self, ctx: &Ctx<'_>, act: impl FnOnce(RoundEnv<'_>) -> T) -> T {
         let peers = |ix: CheckIx, asked: &dyn Fn(NodeId) -> bool, room: usize| {
-            let declined = declining_members(&self.checks[ix], ctx.store, self.roster);
-            self.roster.select_voters(ix, &declined, asked, room)
+            let check = &self.checks[ix];
+            let declined = declining_members(check, ctx.store, self.roster);
+            let is_excluded = |node| declined.contains(&node) || asked(node);
+            self.roster
+                .select_voters(check, ctx.store, &is_excluded, room)
         };
         act(RoundEnv {
             now: ctx.now,

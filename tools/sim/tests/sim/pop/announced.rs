@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use watchfire_core::io::Input;
 use watchfire_sim::names::{NamedPop, measure};
-use watchfire_wire::Verdict;
+use watchfire_wire::{CheckId, Verdict};
 
 const SECOND: Duration = Duration::from_secs(1);
 const NODES: usize = 12;
@@ -86,5 +87,69 @@ fn moving_names_do_not_disturb_the_fixed_ones() {
     );
     for name in ["fixed_probes_per_interval", "differing_probes_per_interval"] {
         assert!((0.99..1.05).contains(&figure(name)), "{figures}");
+    }
+}
+
+/// Starts a POP in which only the hosts 0 and 1 have the addresses, and returns their checks.
+fn start_with_two_holders() -> (NamedPop, Vec<CheckId>) {
+    let mut site = NamedPop::new(2 * NODES, NAMES, NAMES, SECOND, 1);
+    (0..2 * NODES).for_each(|host| site.start_host(host, true));
+    site.pop.run_for(8 * SECOND);
+    for host in [0, 1] {
+        site.announce(host, (0..NAMES).map(|name| (name, name)));
+    }
+    site.pop.run_for(15 * SECOND);
+    let checks = Vec::from_iter((0..NAMES).map(|name| site.check(name)));
+    (site, checks)
+}
+
+#[test]
+fn a_dead_address_is_down_on_both_of_its_holders() {
+    let (mut site, checks) = start_with_two_holders();
+    for check in checks.chunks(1).take(8) {
+        site.pop.set_down(check);
+        // These are `fall` intervals, and one more for the second holder.
+        site.pop.run_for(4 * SECOND + SECOND / 2);
+        assert!(site.pop.shows(0, check, Verdict::Down) && site.pop.shows(1, check, Verdict::Down));
+    }
+    site.pop.run_for(5 * SECOND);
+    assert!(
+        checks
+            .iter()
+            .all(|&check| site.pop.probing_hosts(check).len() == 1)
+    );
+}
+
+#[test]
+fn the_estimated_probe_rate_includes_the_addresses_of_other_members() {
+    let mut site = start(0);
+    announce_all(&mut site);
+    site.pop.run_for(25 * SECOND);
+    let real = site.pop.count_probes_for(10 * SECOND) as f64 / 10.0;
+    for host in 0..NODES {
+        let ratio = site.estimate_probes_per_hour(host) as f64 / 3_600.0 / real;
+        assert!((0.98..1.02).contains(&ratio), "{ratio}");
+    }
+}
+
+#[test]
+fn a_drain_waits_only_for_the_addresses_that_another_member_has() {
+    let mut site = start(0);
+    announce_all(&mut site);
+    site.pop.run_for(25 * SECOND);
+    let host = NODES - 1;
+    site.pop.feed_input(host, Input::Drain(true));
+    site.pop.run_for(4 * SECOND);
+    assert_eq!(
+        site.pop
+            .node(host)
+            .count_checks_to_hand_over(site.pop.now()),
+        Some(0)
+    );
+    for name in 0..NAMES {
+        let address = address_of(name, host);
+        let is_shared = (0..host).any(|other| address_of(name, other) == address);
+        let probers = site.pop.probing_hosts(site.check(address));
+        assert_eq!((probers.len(), probers.contains(&host)), (1, !is_shared));
     }
 }

@@ -215,8 +215,7 @@ fn decide_on_standby(facts: &Facts, standby: &Standby, config: &OwnershipConfig)
                     overlap: weak,
                 };
             }
-            if let Some(Announced::StartsAfter(delay)) = facts.announced.filter(|_| !facts.given_up)
-            {
+            if let Some(Announced::StartsAfter(delay)) = facts.announced {
                 return match lost_at + delay {
                     due if due > now => wait_until(standby, due),
                     _ => RoleChange::Start {
