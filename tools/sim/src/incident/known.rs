@@ -6,7 +6,7 @@ use super::site::{Origin, ProxyTiming, Site};
 use crate::clock::SECOND_US;
 use crate::world::reach::Reach;
 
-/// An incident with a fixed story, on four servers.
+/// An incident with a fixed story, on four servers unless it specifies another number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[non_exhaustive]
 pub enum KnownIncident {
@@ -36,6 +36,8 @@ pub enum KnownIncident {
     FlakyNeighbours,
     /// While 36 of 120 origins are flaky, another one drops the packets of one server.
     FlakyNeighboursAndBlock,
+    /// Two of 24 servers have the addresses, and one origin of each pool refuses one of the two.
+    BlockedHolder,
 }
 
 impl KnownIncident {
@@ -53,7 +55,7 @@ impl KnownIncident {
             Self::AgentsStart => (1, 2, 1),
             Self::DeadHost | Self::NewAddresses | Self::CutOff => (1, 3, 1),
             Self::PartialRecovery => (1, 9, 9),
-            Self::Reunion => (12, 2, 2),
+            Self::Reunion | Self::BlockedHolder => (12, 2, 2),
             Self::TenthDown | Self::Crash | Self::AgentRestart => (10, 5, 5),
             Self::FlakyNeighbours | Self::FlakyNeighboursAndBlock => (60, 2, 2),
         };
@@ -87,6 +89,15 @@ impl KnownIncident {
                     origin.service.is_flaky = index >= 84;
                 }
             }
+            Self::BlockedHolder => {
+                site.servers = 24;
+                site.pools
+                    .iter_mut()
+                    .for_each(|pool| pool.holders = Some(0b11));
+                site.origins
+                    .iter_mut()
+                    .for_each(|origin| origin.has_host_name = true);
+            }
             _ => {}
         }
         site
@@ -113,6 +124,15 @@ impl KnownIncident {
                     servers: vec![0],
                     origins: vec![0],
                     reach: Reach::Dropped,
+                },
+            )],
+            Self::BlockedHolder => vec![event(
+                0,
+                60_000,
+                Fault::Blocked {
+                    servers: vec![0],
+                    origins: (0..24).step_by(2).collect(),
+                    reach: Reach::Refused,
                 },
             )],
             Self::BriefError => vec![event(0, 3_400, fail(&[0], Reach::Error))],

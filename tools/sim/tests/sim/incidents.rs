@@ -10,7 +10,8 @@ fn outcomes(known: KnownIncident) -> impl Iterator<Item = Outcome> {
 #[test]
 fn known_incidents_keep_the_bound() {
     use KnownIncident::{
-        AgentsStart, BriefError, CutOff, DeadHost, NewAddresses, PartialRecovery, Reunion,
+        AgentsStart, BlockedHolder, BriefError, CutOff, DeadHost, NewAddresses, PartialRecovery,
+        Reunion,
     };
     for known in [
         DeadHost,
@@ -20,6 +21,7 @@ fn known_incidents_keep_the_bound() {
         PartialRecovery,
         Reunion,
         CutOff,
+        BlockedHolder,
     ] {
         for outcome in outcomes(known) {
             assert_eq!(outcome.violations, [], "{known:?}");
