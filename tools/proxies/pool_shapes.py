@@ -255,7 +255,10 @@ def render(proxy: str, shapes: Sequence[Shape], port: int) -> str:
 
 def assign(shape: Shape, port: int) -> dict[str, Any]:
     def endpoint(member: Member) -> dict[str, Any]:
-        return {"load_balancing_weight": member.weight, "endpoint": {"address": envoy_proxy.socket_address(f"{member.host}:{port}")}}
+        address = envoy_proxy.socket_address(f"{member.host}:{port}")
+        # A hash would otherwise include the port, and give the origins different users on each side.
+        metadata = {"filter_metadata": {"envoy.lb": {"hash_key": member.host}}}
+        return {"load_balancing_weight": member.weight, "endpoint": {"address": address}, "metadata": metadata}
 
     levels = ([member for member in shape.members if member.is_backup == is_backup] for is_backup in (False, True))
     localities = [{"priority": level, "lb_endpoints": list(map(endpoint, members))} for level, members in enumerate(levels) if members]
