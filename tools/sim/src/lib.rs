@@ -69,6 +69,7 @@ pub mod report;
 pub mod reports;
 pub mod retention;
 pub mod run;
+pub mod shortage;
 pub mod stats;
 pub mod storm;
 pub mod switches;

@@ -15,6 +15,7 @@ mod progress;
 mod report;
 mod retention;
 mod run;
+mod shortage;
 mod storm;
 mod storms;
 mod switches;
@@ -104,6 +105,11 @@ enum Command {
     /// The seed selects the scenario, the size of the POP, and whether the agents have one core
     /// each or share two cores. For each failed run, the output includes a command that replays it.
     Storms(storms::StormsArgs),
+    /// Play the lab's full-size workload while the agents get only a part of the CPU time that they need.
+    ///
+    /// The command fails if a verdict is lost, if a running member is declared dead, if the gossip
+    /// grows by more than half, or if the delays are not normal 30 s after the shortage.
+    Shortage(shortage::ShortageArgs),
     /// Measure the CPU costs that `storm` simulates.
     ///
     /// The command measures encryption, decryption, replication and membership changes on this
@@ -155,6 +161,7 @@ impl Cli {
             Command::Mutations(mutations) => mutations.run(),
             Command::Storm(storm) => storm.run(),
             Command::Storms(storms) => storms.run(),
+            Command::Shortage(shortage) => shortage.run(),
             Command::Costs(costs) => costs.run(),
             Command::Exhaustive(exhaustive) => exhaustive.run(),
             Command::Endure(endure) => endure.run(),

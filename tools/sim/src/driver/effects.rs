@@ -195,6 +195,11 @@ fn record_published_verdict(world: &mut World, host: usize, id: CheckId, what: O
     let now_us = world.now_us;
     let old = std::mem::replace(&mut world.hosts[host].table.verdicts[check as usize], what);
     truth::check_verdict_survives_dns_changes(world, host, check, old, what);
+    // The table keeps its verdict while a new prober is still undecided.
+    let is_unknown = |shown: Published| shown.verdict == Verdict::Unknown && !shown.is_undecided();
+    if old.is_some_and(|old| old.verdict != Verdict::Unknown) && what.is_none_or(is_unknown) {
+        world.load.lost.insert(check);
+    }
     let Some(new) = what else { return };
     if world.host_index(new.owner) == Some(host) {
         writes::check_write_has_outcome(world, host, check);

@@ -34,6 +34,8 @@ pub(crate) struct LoadMonitor {
     pub(crate) died: u64,
     /// The number of Down verdicts that were written for healthy origins.
     pub(crate) false_downs: u64,
+    /// The checks whose verdict some table has lost.
+    pub(crate) lost: std::collections::BTreeSet<u32>,
     /// For each check, the last time at which a probe left its verdict Unknown.
     pub(crate) undecided_us: Vec<u64>,
     /// For each check with a failed origin, the start of the first probe after the failure.
@@ -190,6 +192,7 @@ impl LoadMonitor {
             suspected: 0,
             died: 0,
             false_downs: 0,
+            lost: std::collections::BTreeSet::new(),
             undecided_us: vec![0; options.checks],
             dead_us: std::collections::BTreeMap::new(),
             slowest_down_us: None,

@@ -302,7 +302,7 @@ fn count_wrong_table_entries(world: &World) -> (usize, usize) {
     found
 }
 
-fn collect_totals(world: &World) -> Totals {
+pub(crate) fn collect_totals(world: &World) -> Totals {
     let (sent, bytes, bulk) = world.load.traffic_totals();
     let mut totals = Totals {
         sent,

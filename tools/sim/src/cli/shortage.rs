@@ -1,0 +1,91 @@
+//! The `shortage` subcommand, which plays the full-size workload through a shortage of CPU time.
+
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use clap::Args;
+use serde_json::json;
+use watchfire_sim::shortage::{Period, Shortage, ShortageResult};
+use watchfire_sim::trace::History;
+
+/// Options of `shortage`.
+#[derive(Debug, Args)]
+pub(crate) struct ShortageArgs {
+    #[command(flatten)]
+    shortage: Shortage,
+    /// Seed of the random number generator.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Write the events of the run to this file.
+    #[arg(long, value_name = "FILE")]
+    trace: Option<PathBuf>,
+    /// Print the result as one JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+impl ShortageArgs {
+    pub(crate) fn run(self) -> anyhow::Result<bool> {
+        let Shortage { nodes, seconds, .. } = self.shortage;
+        eprintln!("simulating {nodes} agents through a shortage of {seconds} s");
+        let trace = match &self.trace {
+            Some(path) => {
+                let file = File::create(path)
+                    .with_context(|| format!("cannot write the history to {}", path.display()))?;
+                History::with_sink(Box::new(BufWriter::new(file)))
+            }
+            None => History::default(),
+        };
+        let (result, trace) = self.shortage.run(self.seed, trace);
+        trace.finish().context("cannot write the history")?;
+        if self.json {
+            let mut all = serde_json::to_value(&result)?;
+            all["gossip_ratio"] = json!(result.gossip_ratio());
+            all["passed"] = json!(result.has_passed());
+            println!("{all}");
+        } else {
+            print_result(&result);
+        }
+        Ok(result.has_passed())
+    }
+}
+
+fn print_result(result: &ShortageResult) {
+    println!(
+        "Period    Bytes/s  Probes/s  Extra/s  Busy  Gossip  Suspicions/s  Changes  p50 (ms)  p99 (ms)"
+    );
+    result.periods.iter().for_each(print_period);
+    for period in &result.periods[..2] {
+        let kinds = period
+            .datagrams_per_s
+            .iter()
+            .filter(|(_, rate)| *rate >= 0.05);
+        let kinds = Vec::from_iter(kinds.map(|(kind, rate)| format!("{kind} {rate:.1}")));
+        println!("Datagrams/s, {}: {}", period.name, kinds.join(", "));
+    }
+    println!(
+        "The gossip grows by a factor of {:.2}. Lost verdicts: {}. False deaths: {}. False Downs: {}.",
+        result.gossip_ratio(),
+        result.lost_verdicts,
+        result.false_deaths,
+        result.false_downs
+    );
+}
+
+fn print_period(period: &Period) {
+    println!(
+        "{:<9}{:>8.0}{:>10.2}{:>9.2}{:>5.0}%{:>7.0}%{:>14.2}{:>9}{:>10.0}{:>10.0}",
+        period.name,
+        period.bytes_per_s,
+        period.probes_per_s,
+        period.extra_probes_per_s,
+        period.busy_percent,
+        period.gossip_percent,
+        period.suspicions_per_s,
+        period.changes,
+        period.spread_p50_ms.unwrap_or(f64::NAN),
+        period.spread_p99_ms.unwrap_or(f64::NAN),
+    );
+}
