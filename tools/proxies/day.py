@@ -66,8 +66,11 @@ def keep_old_versions(seed: int, steps: Sequence[str]) -> list[str]:
     """Replaces some of the loads in `steps` with ones after which a proxy runs several versions."""
     draw = random.Random(f"versions {seed}")
     varied = []
+    is_agent_stopped = False
     for step in steps:
-        if step == "reload" and draw.random() < 0.25:
+        is_agent_stopped = step == "stop agent" or is_agent_stopped and step != "start agent"
+        # Without an agent, nothing checks the hosts of Envoy, so the bound cannot apply.
+        if step == "reload" and draw.random() < 0.25 and not is_agent_stopped:
             variant = "hot_restart"
         elif step == "rejected_reload" and draw.random() < 0.7:
             variant = "partly_rejected_reload"

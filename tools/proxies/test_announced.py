@@ -122,3 +122,8 @@ class Announced(Case):
         ), 0.2)
         self.assertEqual(self.edge.agent.log.read_text().count("that is the limit"), 1)
         self.assertEqual(clients.failures, [])
+
+    def test_envoy_drops_a_removed_host_in_panic_mode(self):
+        day = self.begin("envoy")
+        steps = "origin 10.20.0.2 503, dns fixed 5 272, origin 10.20.0.3 503, hot_restart, dns unroutable 10 133, wait 2, dns fixed 2 275"
+        self.assertIsNone(day.play(steps.split(", ")))

@@ -74,7 +74,8 @@ class Loads(Case):
     def test_a_tenant_cannot_steer_a_server_that_has_no_origin(self):
         day = self.begin("haproxy")
         # This `downinter` is below the quota's minimum.
-        self.assertIsNone(day.play(["tenant_file", "timing 1 1 0.2", "reload", "wait 2", "stop agent", "start agent", "wait"]))
+        steps = "tenant_file, timing 1 1 0.2, reload, wait 2, stop agent, start agent, wait, tenant_file"
+        self.assertIsNone(day.play(steps.split(", ")))
         self.wait_for("its tenant exceeds a quota", "status", "--all")
 
     def test_a_dry_run_reports_loads(self):

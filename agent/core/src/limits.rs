@@ -406,6 +406,9 @@ pub const LATE_HOLD: Duration = Duration::from_secs(1);
 /// further.
 pub const LATE_LONG: Duration = Duration::from_secs(3);
 
+/// Maximum factor by which an agent that has been late for [`LATE_LONG`] slows its batches and repairs down.
+pub(crate) const SLOWDOWN_MAX: u32 = 10;
+
 /// Maximum duration of an override that expires. A longer duration is rejected; an override without
 /// a duration never expires.
 pub const OVERRIDE_LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);

@@ -133,7 +133,8 @@ pub(crate) struct Briefing {
     /// The files whose new checks are not active.
     rejected: Vec<PathBuf>,
     shadowed: Vec<(PathBuf, Arc<str>)>,
-    names_of_tenants: Arc<[Arc<str>]>,
+    /// The skipped servers whose names a tenant has defined.
+    taken_names: Vec<Arc<str>>,
 }
 
 impl Briefing {
@@ -148,7 +149,6 @@ impl Briefing {
     pub(super) fn record_read(&mut self, held: &[HeldFile], origins: &OriginSet) {
         let rejected = held.iter().filter(|file| !file.only_delays_removals());
         self.rejected = rejected.map(|file| file.file.clone()).collect();
-        self.record_tenants(origins);
         self.shadowed = origins
             .shadowed
             .iter()
@@ -156,8 +156,15 @@ impl Briefing {
             .collect();
     }
 
-    pub(super) fn record_tenants(&mut self, origins: &OriginSet) {
-        self.names_of_tenants = Arc::clone(&origins.names_of_tenants);
+    /// Finds the skipped servers that a tenant defines in one of `sets`. Returns whether they have changed.
+    pub(super) fn find_taken_names(&mut self, sets: &[&OriginSet]) -> bool {
+        let is_taken = |name: &&Arc<str>| {
+            sets.iter()
+                .any(|set| set.names_of_tenants.binary_search(name).is_ok())
+        };
+        let skipped = self.files.iter().flat_map(|file| &file.skipped);
+        let taken = Vec::from_iter(skipped.filter(is_taken).cloned());
+        std::mem::replace(&mut self.taken_names, taken) != self.taken_names
     }
 
     /// Returns the message for the integrations, and the origins whose verdicts are not current.
@@ -178,14 +185,12 @@ impl Briefing {
                 unconfirmed.extend(check.is_unconfirmed.then(|| Arc::clone(name)));
                 append_record(&mut message, "check", name, check);
             }
-            // A tenant must not steer such a server by defining its name.
-            for name in &file.skipped {
-                if self.names_of_tenants.binary_search(name).is_ok() {
-                    let mut check = ConvertedCheck::default();
-                    check.is_unconfirmed = true;
-                    append_record(&mut message, "check", name, check);
-                }
-            }
+        }
+        // A tenant must not steer such a server by defining its name.
+        for name in &self.taken_names {
+            let mut check = ConvertedCheck::default();
+            check.is_unconfirmed = true;
+            append_record(&mut message, "check", name, check);
         }
         for assumption in self.files.iter().flat_map(|file| &file.assumptions) {
             append_record(&mut message, "variable", assumption, "");

@@ -169,12 +169,6 @@ impl Sources {
         self.files.load_deferred(scope, agent, apply);
     }
 
-    /// Returns the briefing for `origins`, which complete those of the initial read.
-    pub(super) fn complete_briefing(&mut self, origins: &OriginSet) -> Briefing {
-        self.briefing.record_tenants(origins);
-        self.briefing.clone()
-    }
-
     pub(crate) fn origin_sources(&self) -> &OriginSources {
         &self.origin_sources
     }

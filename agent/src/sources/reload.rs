@@ -125,7 +125,8 @@ impl Configuration {
         active.set.denied = denied;
         active.set.log_denied(None, |line| tracing::warn!("{line}"));
         active.set.denied = Vec::new();
-        let briefing = sources.complete_briefing(&active.set);
+        let mut briefing = reading.briefing;
+        briefing.find_taken_names(&[&active.set]);
         let all_held = [reading.held, held.clone()].concat();
         let state = ConfigState {
             loaded_ms: crate::clock::wall_ms(),
@@ -351,9 +352,13 @@ impl Configuration {
         let mut waiting = Vec::new();
         let mut summary = None;
         let mut held = reading.held;
-        let has_new_checks =
-            std::mem::replace(&mut self.briefing, reading.briefing) != self.briefing;
-        let unconfirmed = has_new_checks.then(|| self.publish_checks());
+        // A read has only the origins that its change can affect.
+        let mut sets = vec![&self.active.set];
+        sets.extend(reading.read.as_ref().map(|read| &read.origins));
+        let mut briefing = reading.briefing;
+        briefing.find_taken_names(&sets);
+        let has_new_checks = std::mem::replace(&mut self.briefing, briefing) != self.briefing;
+        let mut unconfirmed = has_new_checks.then(|| self.publish_checks());
         self.names.subscribe(self.briefing.subscriptions());
         if let Some(read) = reading.read {
             waiting = read.waiting;
@@ -364,6 +369,9 @@ impl Configuration {
                 self.apply_origins((read.origins, read.scope), read.files, gossip)
                     .await,
             );
+        }
+        if self.briefing.find_taken_names(&[&self.active.set]) {
+            unconfirmed = Some(self.publish_checks());
         }
         if let Some(unconfirmed) = unconfirmed {
             self.confirm_checks(unconfirmed, gossip).await;

@@ -5,6 +5,7 @@
 
 mod workload;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,6 +64,8 @@ pub struct Period {
     pub name: &'static str,
     /// The bytes of datagrams and of streams.
     pub bytes_per_s: f64,
+    /// The streams' part of that.
+    pub stream_bytes_per_s: f64,
     /// The datagrams of each kind.
     pub datagrams_per_s: Vec<(&'static str, f64)>,
     /// The scheduled probes.
@@ -81,6 +84,8 @@ pub struct Period {
     pub spread_p50_ms: Option<f64>,
     /// The p99 of that time.
     pub spread_p99_ms: Option<f64>,
+    /// The growth of the agents' counters.
+    pub counters_per_s: BTreeMap<&'static str, f64>,
 }
 
 /// The result of a run.
@@ -95,8 +100,6 @@ pub struct ShortageResult {
     pub false_deaths: u64,
     /// The Down verdicts of healthy origins.
     pub false_downs: u64,
-    /// The agents' counters, summed over the POP and the whole run.
-    pub counters: std::collections::BTreeMap<&'static str, u64>,
 }
 
 impl ShortageResult {
@@ -146,16 +149,11 @@ impl Shortage {
         let after = measure(&mut world, "after", |world| {
             workload.run_for(world, PERIOD_S)
         });
-        let mut counters = std::collections::BTreeMap::new();
-        for (name, count) in world.agents().flat_map(|agent| agent.node().counters()) {
-            *counters.entry(name).or_default() += count;
-        }
         let result = ShortageResult {
             periods: [normal, shortage, recovery, after],
             lost_verdicts: world.load.lost.len(),
             false_deaths: world.load.died - before.died,
             false_downs: world.load.false_downs - before.false_downs,
-            counters,
         };
         (result, world.trace)
     }
@@ -210,9 +208,18 @@ fn set_slowness(world: &mut World, factor: f64) {
         .for_each(|host| host.slowness = factor);
 }
 
+fn sum_counters(world: &World) -> BTreeMap<&'static str, u64> {
+    let mut sums = BTreeMap::new();
+    for (name, count) in world.agents().flat_map(|agent| agent.node().counters()) {
+        *sums.entry(name).or_default() += count;
+    }
+    sums
+}
+
 /// Measures the period that `run` plays.
 fn measure(world: &mut World, name: &'static str, run: impl FnOnce(&mut World)) -> Period {
     let (began_us, before, kinds) = (world.now_us, collect_totals(world), world.load.by_kind);
+    let counters_before = sum_counters(world);
     run(world);
     let after = collect_totals(world);
     let seconds = (world.now_us - began_us) as f64 / SECOND_US as f64;
@@ -223,10 +230,16 @@ fn measure(world: &mut World, name: &'static str, run: impl FnOnce(&mut World)) 
         let sent = world.load.by_kind[kind] - kinds[kind];
         (MESSAGE_KINDS[kind], sent as f64 / agent_seconds)
     });
+    let counters = sum_counters(world).into_iter().map(|(name, count)| {
+        let grown = count.saturating_sub(counters_before[name]);
+        (name, grown as f64 / agent_seconds)
+    });
+    let counters_per_s = counters.collect();
     let spread_ms = std::mem::take(&mut world.measures.spread_ms);
     Period {
         name,
         bytes_per_s: grown(|totals| totals.bytes + totals.bulk) / agent_seconds,
+        stream_bytes_per_s: grown(|totals| totals.bulk) / agent_seconds,
         datagrams_per_s: datagrams.filter(|(_, rate)| *rate > 0.0).collect(),
         probes_per_s: grown(|totals| totals.probes) / agent_seconds,
         extra_probes_per_s: grown(|totals| totals.asked) / agent_seconds,
@@ -236,5 +249,6 @@ fn measure(world: &mut World, name: &'static str, run: impl FnOnce(&mut World)) 
         changes: spread_ms.len(),
         spread_p50_ms: spread_ms.median(),
         spread_p99_ms: spread_ms.percentile(0.99),
+        counters_per_s,
     }
 }

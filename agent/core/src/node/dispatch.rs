@@ -15,7 +15,7 @@ use crate::io::{Event, Output};
 use crate::limits;
 use crate::mutations::Mutation;
 use crate::ownership::{Candidacy, Ctx, Load, Ownership};
-use crate::replica::{Peer, ReplicaOutput};
+use crate::replica::{Peer, ReplicaOutput, Slowdown};
 use crate::swim::{self, Member, State};
 
 impl Node {
@@ -26,8 +26,12 @@ impl Node {
         self.swim.set_send_allowance(spare);
         self.swim.set_overload_level(self.load.lateness_level(now));
         self.replicator.set_send_budget(spare);
+        let slowdown = self.load.slowdown(now, self.replicator.member_count());
+        self.swim.set_slowdown(slowdown);
+        self.overrides.set_slowdown(slowdown);
+        self.replicator.broadcast.slowdown = Slowdown(slowdown);
         self.replicator.broadcast.extra_waits =
-            u32::from(self.load.is_behind_schedule(now)) * limits::BATCH_LATE_WAITS;
+            u32::from(self.load.is_behind_schedule(now)) * limits::BATCH_LATE_WAITS * slowdown;
         self.swim
             .set_pop_time(now, self.overrides.clock().now_ms(now));
         let pop_ms = self.overrides.clock().now_or_local_ms(now);

@@ -3,12 +3,18 @@
 //! A node that is late processes acks, refutations and its own probe results late. A missing
 //! message is then more likely caused by the node itself than by a peer. The node therefore
 //! suspects members and takes over checks more slowly, until it has been on time for a while.
+//!
+//! If a whole POP is short of CPU time, every message is late, and repairs of supposed losses would
+//! add to the load. A lasting delay therefore also [slows](LoadMeter::slowdown) all gossip down.
 
 use core::time::Duration;
 
 use watchfire_wire::Time;
 
-use crate::limits::{LATE, LATE_HOLD, LATE_LONG};
+use crate::limits::{LATE, LATE_HOLD, LATE_LONG, SLOWDOWN_MAX};
+
+/// The number of members for each step of the slowdown. The gossip of a smaller POP costs little.
+const MEMBERS_PER_SLOWDOWN: usize = 16;
 
 /// Tracks the episodes in which this node runs behind schedule.
 #[derive(Clone, Copy, Debug, Default)]
@@ -80,6 +86,15 @@ impl LoadMeter {
             1
         } else {
             2
+        }
+    }
+
+    /// Returns the factor by which this node lengthens the gaps between its batches, pings and repairs
+    /// in a POP of `members`. It is 1 unless the node has been late for [`LATE_LONG`].
+    pub(super) fn slowdown(&self, now: Time, members: usize) -> u32 {
+        match self.lateness_level(now) {
+            0 | 1 => 1,
+            _ => (members / MEMBERS_PER_SLOWDOWN).clamp(1, SLOWDOWN_MAX as usize) as u32,
         }
     }
 

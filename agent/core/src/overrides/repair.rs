@@ -39,6 +39,8 @@ pub(super) struct Repair {
     compared: u8,
     next_compare: Time,
     next_answer: Time,
+    /// The factor by which a lasting overload lengthens the intervals.
+    slowdown: u32,
 }
 
 impl Repair {
@@ -48,6 +50,7 @@ impl Repair {
             compared: 0,
             next_compare: now,
             next_answer: now,
+            slowdown: 1,
         }
     }
 
@@ -65,12 +68,12 @@ impl Repair {
         }
         let soon = self.compared < FAST_COMPARISONS;
         self.compared += u8::from(soon);
-        self.next_compare = now
-            + if soon {
-                FAST_COMPARE_INTERVAL
-            } else {
-                COMPARE_INTERVAL
-            };
+        let interval = if soon {
+            FAST_COMPARE_INTERVAL
+        } else {
+            COMPARE_INTERVAL
+        };
+        self.next_compare = now + interval * self.slowdown;
         true
     }
 
@@ -91,6 +94,10 @@ impl Repair {
 }
 
 impl Overrides {
+    pub(crate) const fn set_slowdown(&mut self, slowdown: u32) {
+        self.repair.slowdown = slowdown;
+    }
+
     pub(super) fn send_bucket_hashes(&mut self, to: Peer, answer: bool) {
         let sums = self.map.bucket_hashes().to_vec();
         self.queue_message(Class::Pull, to.addr, Body::Compare { sums, answer });

@@ -26,6 +26,7 @@ pub(crate) struct Broadcast {
     pub(super) flowing_until: Time,
     /// The multiple of each wait that is added while this node, and probably the collector, is overloaded.
     pub(crate) extra_waits: u32,
+    pub(crate) slowdown: Slowdown,
     /// The batches and submissions that the node must send.
     pub(crate) outbox: Vec<(SocketAddr, BatchPacket)>,
     pending: BTreeMap<Actor, Update>,
@@ -44,6 +45,23 @@ pub(crate) struct Broadcast {
     /// The time at which `pending` must be handled next, and the earliest time that pacing allows.
     due: Time,
     paused_until: Time,
+}
+
+/// The factor by which a lasting overload of this node slows replication down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Slowdown(pub(crate) u32);
+
+impl Default for Slowdown {
+    fn default() -> Self {
+        Self(1)
+    }
+}
+
+impl Slowdown {
+    /// Returns the time for which a missing update is assumed to be on its way in a batch.
+    pub(super) fn repair_delay(self) -> Duration {
+        BATCH_TIMEOUT * (self.0 - 1)
+    }
 }
 
 /// The slots of one log above the sequence number `above`.
@@ -109,7 +127,7 @@ impl Ctx<'_> {
     pub(super) fn batch_interval(&self) -> Duration {
         let members = self.peers.len() as u32 + 1;
         let interval = self.config.notify_spacing * members * (1 + self.budget_used_tenths());
-        interval.min(self.config.mass_spacing)
+        interval.min(self.config.mass_spacing) * self.broadcast.slowdown.0
     }
 
     /// Returns whether this node's updates travel in batches.

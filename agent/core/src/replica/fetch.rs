@@ -11,6 +11,7 @@ use watchfire_wire::message::replica::{
 };
 use watchfire_wire::{Actor, NodeId, Time};
 
+use super::batch::Slowdown;
 use super::compare::Comparison;
 use super::context::Ctx;
 use super::delta::MIN_ACTOR;
@@ -35,6 +36,8 @@ pub(super) struct Fetcher {
     epoch_max: u64,
     /// The time at which to retry the pulls that the send budget has withheld.
     retry_at: Time,
+    /// The time since which a slowdown has delayed the next pulls.
+    delayed_since: Option<Time>,
     last_conn: u64,
     /// The measured time from sending a pull to receiving its complete reply.
     answer_time: RttEstimator,
@@ -48,6 +51,7 @@ impl Fetcher {
             suspensions: Suspensions::default(),
             epoch_max: crate::swim::limits::EPOCH_MAX,
             retry_at: Time::NEVER,
+            delayed_since: None,
             last_conn: 0,
             answer_time: RttEstimator::default(),
         }
@@ -226,16 +230,24 @@ impl Fetcher {
     /// event, leaves all updates to the rounds.
     pub(super) fn send_pending_pulls(&mut self, ctx: &mut Ctx<'_>) {
         self.retry_at = Time::NEVER;
+        let delayed_since = self.delayed_since.take().unwrap_or(ctx.now);
         if self.pulls.wanted.is_empty() {
             return;
         }
-        if self.pulls.wanted.len() > limits::MASS_HEADS
-            || ctx.budget_level_tenths() < limits::STREAM_TENTHS && !ctx.are_batches_flowing()
+        let slowdown = ctx.broadcast.slowdown;
+        let is_budget_low = ctx.budget_level_tenths() < limits::STREAM_TENTHS;
+        if self.pulls.wanted.len() > limits::MASS_HEADS * slowdown.0 as usize
+            || is_budget_low && !ctx.are_batches_flowing() && slowdown == Slowdown::default()
         {
             ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
         if ctx.is_mass_event() {
             return self.pulls.wanted.clear();
+        }
+        if ctx.now < delayed_since + slowdown.repair_delay() {
+            self.delayed_since = Some(delayed_since);
+            self.retry_at = delayed_since + slowdown.repair_delay();
+            return;
         }
         if !ctx.spare.allows(Class::Pull) {
             self.retry_at = ctx.now + ctx.config.mass_spacing;
@@ -278,7 +290,8 @@ impl Fetcher {
         // Space the rounds so that requests use at most half of the TCP bandwidth limit.
         let bytes = size_of_val(claims.as_slice()) as u64;
         let paid_in = Duration::from_millis(2_000 * bytes / limits::BULK_BYTES_PER_SECOND);
-        ctx.rounds.postpone_next_round(ctx.now + paid_in);
+        let gap = paid_in.max(ctx.broadcast.slowdown.repair_delay());
+        ctx.rounds.postpone_next_round(ctx.now + gap);
         let (id, cover) = (ctx.rng.next_u64(), Some(cover));
         let conn = allocate_conn_id(&mut self.last_conn);
         let deadline = ctx.now + ctx.config.bulk_timeout;

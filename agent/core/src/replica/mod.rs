@@ -33,6 +33,7 @@ mod store;
 mod suspension;
 mod tables;
 
+pub(crate) use self::batch::Slowdown;
 pub use self::cells::AuthoredSlot;
 pub use self::config::{ReplicaConfig, ReplicaCounters};
 pub use self::delta::{MAX_ACTOR, MIN_ACTOR, PullReply, next_actor};

@@ -129,6 +129,11 @@ impl Replicator {
         self.peers = peers;
     }
 
+    /// Returns the number of live members, including this node.
+    pub(crate) const fn member_count(&self) -> usize {
+        self.peers.len() + 1
+    }
+
     /// Returns whether this node's updates travel in batches.
     pub(crate) fn uses_batches(&mut self, now: Time) -> bool {
         self.split_borrow(now, &mut Vec::new()).0.uses_batches()

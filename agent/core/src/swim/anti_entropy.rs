@@ -31,7 +31,10 @@ pub(crate) fn send_view_if_different(outbox: &mut Outbox<'_>, addr: SocketAddr, 
     // so that the other traffic still gets a share.
     let is_busy = !allowance.allows(Class::Repair);
     let gap = if is_busy { VIEW_GAP_BUSY } else { VIEW_GAP };
-    outbox.dissemination.view_cooldown.start(now, gap);
+    outbox
+        .dissemination
+        .view_cooldown
+        .start(now, gap * outbox.ctx.shared.slowdown);
     send_view(outbox, addr, false);
 }
 

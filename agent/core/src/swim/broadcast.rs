@@ -35,7 +35,9 @@ impl Membership {
         }
         self.set_profile(now, profile.clone(), out);
         self.router.dissemination.withdraw(me);
-        self.router.dissemination.expect_differing_views(now);
+        self.router
+            .dissemination
+            .expect_differing_views(now, self.router.shared.slowdown);
         Some(ChecksUpdate::new(self.actor(), self.incarnation(), checks))
     }
 
@@ -50,7 +52,9 @@ impl Membership {
         if digests.is_empty() || self.has_stopped() {
             return;
         }
-        self.router.dissemination.expect_differing_views(now);
+        self.router
+            .dissemination
+            .expect_differing_views(now, self.router.shared.slowdown);
         for update in digests.iter().filter(|it| it.incarnation < u32::MAX) {
             let (members, rng) = (&mut self.router.members, &mut self.router.shared.rng);
             if let Some(known) = members.get(update.node)

@@ -22,6 +22,8 @@ pub(crate) struct Shared {
     pub(crate) allowance: Allowance,
     /// How overloaded this node is, as reported by the caller. Zero means not overloaded.
     pub(crate) overload_level: u32,
+    /// The factor by which a lasting overload lengthens the gaps between tests and comparisons.
+    pub(crate) slowdown: u32,
     last_seq: u32,
 }
 
@@ -41,6 +43,7 @@ impl Shared {
             counters: SwimCounters::default(),
             allowance: Allowance::FULL,
             overload_level: 0,
+            slowdown: 1,
             last_seq: rng.next_u32(),
             rng,
         }

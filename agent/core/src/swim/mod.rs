@@ -375,6 +375,10 @@ impl Membership {
         self.router.shared.allowance = allowance;
     }
 
+    pub(crate) const fn set_slowdown(&mut self, slowdown: u32) {
+        self.router.shared.slowdown = slowdown;
+    }
+
     /// Sets how overloaded this node is, where zero means not overloaded. An overloaded node starts
     /// no roll calls, and its suspicions last longer.
     pub const fn set_overload_level(&mut self, overload_level: u32) {

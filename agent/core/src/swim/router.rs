@@ -100,9 +100,7 @@ impl Router {
             Timer::Join => self.identity.joining.next_deadline(),
             Timer::DeadMember => self.next_dead_retry,
             Timer::ConnectivityTest if self.members.living_count() > 1 && self.is_admitted() => {
-                self.detector
-                    .isolation
-                    .next_test_deadline(&self.shared.config)
+                self.detector.isolation.next_test_deadline(&self.shared)
             }
             Timer::ConnectivityTest => Time::NEVER,
             Timer::Sweep => self.next_sweep,
@@ -392,7 +390,8 @@ impl Router {
         let (me, period) = (self.local.node(), self.shared.config.period);
         let window = self
             .detector
-            .round_duration(&self.shared.config, self.shared.overload_level);
+            .round_duration(&self.shared.config, self.shared.overload_level)
+            .max(period * self.shared.slowdown / 2);
         let period_index = self
             .detector
             .rounds

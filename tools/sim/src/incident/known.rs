@@ -36,7 +36,7 @@ pub enum KnownIncident {
     FlakyNeighbours,
     /// While 36 of 120 origins are flaky, another one drops the packets of one server.
     FlakyNeighboursAndBlock,
-    /// Two of 24 servers have the addresses, and one origin of each pool refuses one of the two.
+    /// Three of 24 servers have the addresses, and one origin of each pool refuses one of the three.
     BlockedHolder,
 }
 
@@ -93,7 +93,7 @@ impl KnownIncident {
                 site.servers = 24;
                 site.pools
                     .iter_mut()
-                    .for_each(|pool| pool.holders = Some(0b11));
+                    .for_each(|pool| pool.holders = Some(0b111));
                 site.origins
                     .iter_mut()
                     .for_each(|origin| origin.has_host_name = true);

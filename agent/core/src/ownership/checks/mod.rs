@@ -3,6 +3,7 @@
 mod state;
 mod streak;
 mod stretch;
+mod witnesses;
 
 use core::ops::{Index, IndexMut, Range};
 use core::time::Duration;
@@ -18,6 +19,7 @@ use self::state::{Meta, SharedMeta};
 pub(crate) use self::streak::Streak;
 pub(crate) use self::stretch::ProbeLoad;
 pub use self::stretch::Stretch;
+use self::witnesses::{Standing, Witnesses};
 use super::config::OwnershipConfig;
 use crate::compact::{self, CheckIndex, Interner};
 use crate::io::{Carried, CheckMeta, Published};
@@ -40,6 +42,7 @@ pub struct Checks {
     references: Vec<CheckIx>,
     /// The number of checks that have no published verdict.
     unpublished: usize,
+    pub(crate) witnesses: Witnesses,
     /// The load of the threads that probe these checks.
     pub(crate) load: ProbeLoad,
 }
@@ -204,12 +207,15 @@ impl Checks {
             self.references.push(ix);
         }
         self.unpublished += 1;
+        self.witnesses.update(None, &self.all[ix as usize]);
         ix
     }
 
     pub(crate) fn set_meta(&mut self, ix: CheckIx, meta: CheckMeta) {
+        let before = Standing::of(&self[ix]);
         self[ix].meta = Meta::new(meta, &mut self.metas);
         self[ix].update_rare_state(|rare| rare.carried = meta.carried);
+        self.witnesses.update(Some(before), &self.all[ix as usize]);
         self.references.retain(|&other| other != ix);
         if meta.reference {
             self.references.push(ix);
@@ -219,12 +225,14 @@ impl Checks {
     /// Removes the check at `ix` and frees its index. Probing must already have stopped.
     pub(crate) fn remove(&mut self, ix: CheckIx) {
         let check = &mut self.all[ix as usize];
+        let before = Standing::of(check);
         self.by_id.remove(check.id, ix);
         check.configured = false;
         if check.published.take().is_none() {
             self.unpublished -= 1;
         }
         check.role = Role::Standby(Standby::Idle);
+        self.witnesses.update(Some(before), check);
         self.references.retain(|&other| other != ix);
         self.free.push(ix);
     }
@@ -232,6 +240,7 @@ impl Checks {
     /// Records the published verdict of the check at `ix`. Returns `true` if it has changed.
     pub(crate) fn set_published(&mut self, ix: CheckIx, what: Option<Published>) -> bool {
         let check = &mut self.all[ix as usize];
+        let before = Standing::of(check);
         if what.is_some() {
             check.update_rare_state(|rare| rare.outdated = None);
         }
@@ -248,6 +257,7 @@ impl Checks {
             check.update_rare_state(|rare| rare.carried = Some(Carried { verdict, since_ms }));
         }
         if check.published == what {
+            self.witnesses.update(Some(before), check);
             return false;
         }
         if check.published.is_none() {
@@ -258,6 +268,7 @@ impl Checks {
         check.published = what;
         check.was_down |= check.is_down();
         check.was_up |= what.is_some_and(|what| what.verdict == Verdict::Up);
+        self.witnesses.update(Some(before), check);
         true
     }
 

@@ -332,6 +332,7 @@ impl Ownership {
             ctx.store.set_check_configured(id, false);
             self.checks.remove(ix);
             self.avoided.set(id, false);
+            self.shedder.forget(id);
             self.opinions.rounds.cancel_round(ix);
             self.timers.cancel(ix);
             self.roster.ranks.remove(ix);

@@ -3,8 +3,8 @@
 //! A verdict is current while its check has an owner that holds back no failure. An owner announces
 //! a held failure with a [mark](is_unconfirmed) on its slot, which older agents ignore.
 
-use watchfire_wire::Verdict;
 use watchfire_wire::message::replica::{Hold, Value};
+use watchfire_wire::{Unmeasured, Verdict};
 
 use super::reconcile::Reconciler;
 use crate::io::{Output, Published};
@@ -12,7 +12,7 @@ use crate::limits::OWNERLESS_GRACE;
 use crate::ownership::avoided::is_avoided;
 use crate::ownership::checks::CheckIx;
 use crate::ownership::path::{PathState, family_of};
-use crate::ownership::placement::slot_view::{is_unconfirmed, is_weak};
+use crate::ownership::placement::slot_view::{is_lone_down, is_unconfirmed, is_weak};
 use crate::ownership::timeouts::{timeout_excess, timeout_period};
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
@@ -58,6 +58,21 @@ impl Reconciler<'_, '_> {
                 frozen: false,
             }
         });
+        // An overloaded member can write its first slot before the verdict of another one reaches it.
+        let is_only_late = |new: Published| {
+            (new.verdict, new.reason) == (Verdict::Unknown, Unmeasured::Late.cause())
+        };
+        let has_peers = self.roster.ranks.eligible_count() > 1;
+        let what = match self.checks[ix].published {
+            Some(shown)
+                if has_peers
+                    && shown.verdict != Verdict::Unknown
+                    && what.is_some_and(is_only_late) =>
+            {
+                Some(shown)
+            }
+            _ => what,
+        };
         let is_current = self.evaluate_currency(ix, effective);
         if !is_current {
             self.set_current(ix, false);
@@ -123,7 +138,9 @@ impl Reconciler<'_, '_> {
         let incumbent = other.filter(|&other| {
             let verdict = other.slot.value.verdict;
             let disagrees = verdict != value.verdict || is_unconfirmed(winner);
+            let applies_here = other.actor.node == self.roster.me || !is_lone_down(check, other);
             other.actor.node != author
+                && applies_here
                 && verdict != Verdict::Unknown
                 && disagrees
                 && self.is_measuring(other)

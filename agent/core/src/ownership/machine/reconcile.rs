@@ -177,10 +177,7 @@ impl Reconciler<'_, '_> {
 
     /// Gives up one check that another member could probe, if this node is persistently overloaded.
     pub(super) fn shed_check_if_late(&mut self) {
-        let (now, load) = (self.ctx.now, self.ctx.load);
-        if !self.shedder.should_shed(now, load, self.ctx.config)
-            || (self.shedder).is_overload_pop_wide(load, &self.roster.members)
-        {
+        if !self.shedder.should_shed(self.ctx, &self.roster.members) {
             return;
         }
         let many = self.checks.indices().end;
@@ -529,7 +526,7 @@ impl Reconciler<'_, '_> {
         let elsewhere = slots.is_measured_by_other(me);
         if (is_new_here || in_a_row >= config.unmeasured_limit)
             && (elsewhere || self.check_view(ix, &slots).has_other_candidate())
-            && (self.shedder).try_give_up(now, self.ctx.load.late, config)
+            && self.shedder.try_give_up(self.ctx, &self.roster.members)
         {
             self.ctx.counters.unmeasurable += 1;
             self.give_up_check(ix, &slots, reason, 0);
@@ -548,7 +545,10 @@ impl Reconciler<'_, '_> {
     fn expire_verdict(&mut self, ix: CheckIx, reason: Cause) {
         let slots = self.slot_view(ix);
         let weak = slots.evidence == Some(self.ctx.local_id()) && slots.is_weak();
-        if !weak || slots.verdict() == Verdict::Unknown {
+        // Overload only delays probes. The weak slot already shows that the verdict is not current.
+        let is_overloaded = self.ctx.load.late || self.roster.is_pop_overloaded(self.ctx.now);
+        let is_delayed = is_overloaded && reason == Unmeasured::Late.cause();
+        if !weak || is_delayed || slots.verdict() == Verdict::Unknown {
             return;
         }
         let reason = if self.roster.ranks.eligible_count() > 1 {
@@ -587,6 +587,9 @@ impl Reconciler<'_, '_> {
             rare.backoff.was_overruled = dissented > 0;
         });
         let id = check.id;
+        if reason == Unmeasured::Late.cause() {
+            self.shedder.record_given_up(id);
+        }
         let priority = self.roster.ranks.score(self.ctx.local_id(), id);
         let value = slot_writes::decline_value(reason, dissented, slots, self.current_stamp());
         if self.ctx.store.decline_check(id, priority, value).is_some() {

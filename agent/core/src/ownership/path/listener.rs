@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use watchfire_wire::{CheckId, Time};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::panel::{Witness, can_testify, discount_common_trouble};
+use super::panel::{Witness, discount_common_trouble};
 use super::{Failures, Symptom, family_of};
 use crate::io::Output;
 use crate::limits::{PATH_FIRST_PROBES, PATH_INSIDE_PERCENT, PATH_LISTENED, PATH_REPEATS};
@@ -82,7 +82,7 @@ impl Listener {
             return;
         }
         let is_candidate =
-            |check: &&Check| is_in_family(check) && check.has_passed() && can_testify(check);
+            |check: &&Check| is_in_family(check) && check.has_passed() && check.can_testify();
         let own = checks
             .probed_checks()
             .filter(is_candidate)
@@ -102,17 +102,9 @@ impl Listener {
         self.sample.extend(drawn.take(PATH_LISTENED));
 
         // A few responses suffice only if that many networks cannot all be inside the POP.
-        self.networks_needed = networks.len() / 2 + 1;
-        let mut all = BTreeSet::new();
-        let mut candidates = checks.iter().filter(is_candidate);
-        while self.networks_needed < PATH_FIRST_PROBES
-            && let Some(check) = candidates.next()
-        {
-            all.insert(check.meta.network);
-            self.networks_needed = self
-                .networks_needed
-                .max(all.len() * PATH_INSIDE_PERCENT / 100 + 1);
-        }
+        let all = checks.witnesses.passed[family_of(subject.meta.network)].network_count();
+        let inside = (all * PATH_INSIDE_PERCENT / 100 + 1).min(PATH_FIRST_PROBES);
+        self.networks_needed = inside.max(networks.len() / 2 + 1);
     }
 
     /// Records a scheduled probe of `check` that began at `started_at`. It got a response unless it has a `symptom`.

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use watchfire_wire::{CheckId, Reason, Verdict};
+use watchfire_wire::CheckId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::family_of;
@@ -10,6 +10,9 @@ use crate::limits::{PATH_PANEL, PATH_PANEL_PER_NETWORK, PATH_UNRELIABLE_FOR};
 use crate::mutations::Mutation;
 use crate::ownership::checks::{Check, Checks};
 use crate::ownership::context::Ctx;
+
+/// The number of a network's origins among which a panel prefers those that are likely to respond.
+const EXAMINED_PER_NETWORK: usize = 2 * PATH_PANEL_PER_NETWORK;
 
 /// An origin of a panel.
 #[derive(Clone, Copy, Debug)]
@@ -55,51 +58,54 @@ impl Panel {
     /// likely, so that one large customer cannot decide the result.
     pub(super) fn draw(ctx: &Ctx<'_>, checks: &Checks, family: usize, walk: Walk) -> Self {
         let hash = |value: u64| xxh3_64_with_seed(&value.to_le_bytes(), walk.seed);
-        let is_biased = ctx
+        let candidates = checks.witnesses.candidates(family);
+        let networks = candidates
+            .walk_networks(walk.seed)
+            .skip(walk.probed)
+            .take(PATH_PANEL);
+        let examine = |network| {
+            candidates
+                .walk_checks(network, walk.seed)
+                .take(EXAMINED_PER_NETWORK)
+        };
+        let mut sample = Vec::from_iter(networks.flat_map(examine));
+        if ctx
             .config
             .mutations
-            .is_enabled(Mutation::ReportsBiasTheBrake);
-        let mut ranked = [Vec::new(), Vec::new()];
-        // Origins that have never passed count only if no other has, so that a POP can start during an outage.
-        let mut has_any_passed = [false; 2];
-        for check in checks
-            .iter()
-            .filter(|check| check.has_passed() && !check.meta.reference)
+            .is_enabled(Mutation::ReportsBiasTheBrake)
         {
-            has_any_passed[family_of(check.meta.network)] = true;
+            let failing = checks.probed_checks().filter(|check| {
+                check.is_failing_silently()
+                    && check.can_testify()
+                    && family_of(check.meta.network) == family
+            });
+            sample = failing.map(|check| check.ix).collect();
         }
-        let is_candidate = |check: &&Check| {
-            can_testify(check)
-                && (check.has_passed() || !has_any_passed[family_of(check.meta.network)])
-        };
-        for check in checks.iter().filter(is_candidate) {
-            if !is_biased || check.is_failing_silently() {
-                // Within a network, the origins that are most likely to respond come first.
-                let is_suspect =
-                    check.is_failing_silently() || !check.is_current || is_unreliable(check, ctx);
-                let order = (is_suspect, hash(check.id.prefix()));
-                let network = check.meta.network;
-                ranked[family_of(network)].push((hash(network), order, check.ix));
-            }
-        }
-        ranked.iter_mut().for_each(|all| all.sort_unstable());
-        let by_network = |family: usize| ranked[family].chunk_by(|a, b| a.0 == b.0);
+        let mut ranked = Vec::from_iter(sample.into_iter().map(|ix| {
+            let check = &checks[ix];
+            // Within a network, the origins that are most likely to respond come first.
+            let is_suspect =
+                check.is_failing_silently() || !check.is_current || is_unreliable(check, ctx);
+            (
+                hash(check.meta.network),
+                (is_suspect, hash(check.id.prefix())),
+                ix,
+            )
+        }));
+        ranked.sort_unstable();
         let population = |family: usize| Population {
-            origins: ranked[family].len(),
-            networks: by_network(family).count(),
+            origins: checks.witnesses.candidates(family).check_count(),
+            networks: checks.witnesses.candidates(family).network_count(),
         };
         let references = checks.reference_checks().filter(|check| {
-            check.was_up && can_probe(check) && family_of(check.meta.network) == family
+            check.was_up && check.is_probeable() && family_of(check.meta.network) == family
         });
         let mut witnesses: Vec<_> = references
             .take(PATH_PANEL / 4)
             .map(|check| Witness::of(check, ctx))
             .collect();
         let references = witnesses.len();
-        let networks: Vec<_> = by_network(family)
-            .skip(walk.probed)
-            .take(PATH_PANEL)
-            .collect();
+        let networks = Vec::from_iter(ranked.chunk_by(|a, b| a.0 == b.0));
         let drawn = (0..PATH_PANEL_PER_NETWORK)
             .flat_map(|turn| networks.iter().filter_map(move |network| network.get(turn)))
             .map(|&(_, _, ix)| Witness::of(&checks[ix], ctx));
@@ -149,17 +155,4 @@ pub(super) fn discount_common_trouble(witnesses: &mut [Witness]) {
             .iter_mut()
             .for_each(|witness| witness.is_unreliable = false);
     }
-}
-
-fn can_probe(check: &Check) -> bool {
-    check.configured && check.meta.able && !check.meta.unresolved
-}
-
-/// Returns whether the origin of `check` is expected to respond.
-pub(super) fn can_testify(check: &Check) -> bool {
-    let should_respond = check.published.is_none_or(|shown| match shown.verdict {
-        Verdict::Up => shown.reason != Reason::Silent.cause(),
-        verdict => verdict != Verdict::Down && shown.is_undecided(),
-    });
-    should_respond && can_probe(check) && !check.meta.reference
 }

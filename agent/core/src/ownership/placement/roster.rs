@@ -240,7 +240,7 @@ impl Roster {
     }
 
     /// Returns whether the POP counts as overloaded, so that updates propagate slowly.
-    pub(super) fn is_pop_overloaded(&self, now: Time) -> bool {
+    pub(crate) fn is_pop_overloaded(&self, now: Time) -> bool {
         now < self.strained.1
     }
 

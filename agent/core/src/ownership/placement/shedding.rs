@@ -17,6 +17,8 @@ pub(crate) struct LoadShedder {
     persistent_from: Option<Time>,
     /// The earliest time at which this node may give up another check while it is overloaded.
     give_up_at: Time,
+    /// The check that this node has last given up while it was overloaded.
+    given_up: Option<CheckId>,
     /// The index after which the search for the next check to shed starts.
     last: CheckIx,
     /// The time at which each other member last declined a check while this node was overloaded.
@@ -37,9 +39,9 @@ impl LoadShedder {
     }
 
     /// Records the current `load`. Returns `true` if this node should shed a check now.
-    pub(crate) fn should_shed(&mut self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
-        self.persistent_from = self.persistent_from(now, load, config);
-        self.is_persistent(now, load, config) && self.try_give_up(now, load.late, config)
+    pub(crate) fn should_shed(&mut self, ctx: &Ctx<'_>, members: &Candidates) -> bool {
+        self.persistent_from = self.persistent_from(ctx.now, ctx.load, ctx.config);
+        self.is_persistent(ctx.now, ctx.load, ctx.config) && self.try_give_up(ctx, members)
     }
 
     /// Records the other members that have just declined one of the `changed` checks.
@@ -47,17 +49,19 @@ impl LoadShedder {
         if !ctx.load.late {
             return;
         }
-        let winners = (changed.iter()).filter_map(|&check| ctx.store.winning_slot(check));
-        for winner in winners.filter(|winner| winner.slot.hold == Hold::Declined) {
-            if winner.actor.node != ctx.local_id() {
-                self.peer_declines.insert(winner.actor.node, ctx.now);
+        for actor in changed
+            .iter()
+            .flat_map(|&check| ctx.store.declining_actors(check))
+        {
+            if actor.node != ctx.local_id() {
+                self.peer_declines.insert(actor.node, ctx.now);
             }
         }
     }
 
     /// Returns whether most other members have declined a check during this node's overload. They
     /// are then probably overloaded too, and the handovers of shedding would prolong that.
-    pub(crate) fn is_overload_pop_wide(&mut self, load: Load, members: &Candidates) -> bool {
+    fn is_overload_pop_wide(&mut self, load: Load, members: &Candidates) -> bool {
         self.peer_declines.retain(|&peer, at| {
             *at >= load.behind_since && members.get(peer).is_some_and(|view| view.living)
         });
@@ -72,17 +76,35 @@ impl LoadShedder {
             .then(|| noted.max(load.behind_since + config.late_long))
     }
 
-    /// Returns whether this node may give up a check now. While it is overloaded (`late`), it gives
-    /// up only one check per `late_pace`, because the overload explains its unmeasured probes.
-    pub(crate) fn try_give_up(&mut self, now: Time, late: bool, config: &OwnershipConfig) -> bool {
-        if !late {
+    /// Returns whether this node may give up a check now.
+    ///
+    /// While it is overloaded, it gives up only one check per `late_pace`, and only after another member
+    /// has taken the previous one. A POP that is short of CPU time as a whole then moves few checks.
+    pub(crate) fn try_give_up(&mut self, ctx: &Ctx<'_>, members: &Candidates) -> bool {
+        if !ctx.load.late {
             return true;
         }
-        if self.give_up_at > now {
+        if self.give_up_at > ctx.now {
             return false;
         }
-        self.give_up_at = now + config.late_pace;
-        true
+        self.give_up_at = ctx.now + ctx.config.late_pace;
+        let previous = self
+            .given_up
+            .and_then(|check| ctx.store.winning_slot(check));
+        let is_pending = previous.is_some_and(|winner| {
+            winner.actor == ctx.store.local_actor() && winner.slot.hold == Hold::Declined
+        });
+        !is_pending && !self.is_overload_pop_wide(ctx.load, members)
+    }
+
+    /// Records that this node has given up `check`, which it still has, because of overload.
+    pub(crate) const fn record_given_up(&mut self, check: CheckId) {
+        self.given_up = Some(check);
+    }
+
+    /// Stops waiting for the takeover of `check`, which this node no longer has.
+    pub(crate) fn forget(&mut self, check: CheckId) {
+        self.given_up.take_if(|given_up| *given_up == check);
     }
 
     /// Advances the round-robin cursor over `many` checks, and returns the new index.

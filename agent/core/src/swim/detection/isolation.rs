@@ -140,8 +140,9 @@ impl IsolationDetector {
     }
 
     /// Returns the time of the next connectivity test, assuming that no packet arrives before then.
-    pub(crate) fn next_test_deadline(&self, config: &SwimConfig) -> Time {
-        let delay = config.period * CONNECTIVITY_TEST_HALF_PERIODS / 2;
+    pub(crate) fn next_test_deadline(&self, shared: &Shared) -> Time {
+        // A late node runs its timers before it reads the packets that would end the silence.
+        let delay = shared.config.period * CONNECTIVITY_TEST_HALF_PERIODS / 2 * shared.slowdown;
         (self.last_received + delay).max(self.next_test)
     }
 

@@ -181,7 +181,8 @@ fn cluster_lines(cluster: &EnvoyCluster, is_announced: bool) -> String {
         serde_json::Value::from(cluster.name.as_str())
     );
     // The module's panic mode spares drained origins, but it can only count the verdicts.
-    let envoy_percent = if cluster.has_complex_panic || cluster.panic_percent == 0 {
+    // It also reports Down hosts as healthy, which would keep Envoy from dropping a removed one.
+    let envoy_percent = if cluster.has_complex_panic || cluster.panic_percent == 0 || is_announced {
         settings += ", at_least: 0";
         cluster.panic_percent
     } else {
