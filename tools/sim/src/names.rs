@@ -109,6 +109,12 @@ impl NamedPop {
         self.pop.agent(host).estimate_probes_per_hour()
     }
 
+    /// Returns the number of checks for which a drain of `host` still waits.
+    pub fn count_checks_to_hand_over(&self, host: usize) -> Option<usize> {
+        let now = self.pop.0.monotonic_time(host);
+        self.pop.node(host).count_checks_to_hand_over(now)
+    }
+
     pub fn check(&self, address: usize) -> CheckId {
         self.pop.0.catalog.ids[address]
     }

@@ -58,6 +58,15 @@ impl Default for Slowdown {
 }
 
 impl Slowdown {
+    pub(super) const fn is_active(self) -> bool {
+        self.0 > 1
+    }
+
+    /// Returns the greatest size of a batch. Forwarding it must fit into the send budget's burst.
+    fn batch_datagrams(self) -> usize {
+        BATCH_DATAGRAMS * self.0.min(3) as usize
+    }
+
     /// Returns the time for which a missing update is assumed to be on its way in a batch.
     pub(super) fn repair_delay(self) -> Duration {
         BATCH_TIMEOUT * (self.0 - 1)
@@ -186,7 +195,7 @@ impl Ctx<'_> {
         // No author must always lose its turn in a backlog.
         self.rng.shuffle(&mut deltas);
         let packets = BatchPacket::pack(me, deltas, digests, bytes);
-        match collector.filter(|_| !needs_rounds(&packets)) {
+        match collector.filter(|_| !needs_rounds(&packets, state.slowdown)) {
             Some(peer) => (state.outbox).extend(packets.into_iter().map(|it| (peer.addr, it))),
             None => self.start_batch(packets),
         }
@@ -199,10 +208,11 @@ impl Ctx<'_> {
         let successor = peers.partition_point(|peer| peer.actor.node < me.node);
         let next = successor + peers.len() * 3 / 8 + self.rng.random_below(2);
         let mut route = Route::new(me.node, peers[next % peers.len()].actor.node);
-        if needs_rounds(&packets) {
+        let slowdown = self.broadcast.slowdown;
+        if needs_rounds(&packets, slowdown) {
             (route.is_mass_event, packets) = (true, vec![BatchPacket::new(me)]);
         }
-        let later = packets.split_off(packets.len().min(BATCH_DATAGRAMS));
+        let later = packets.split_off(packets.len().min(slowdown.batch_datagrams()));
         (self.broadcast.digests).extend(later.into_iter().flat_map(|packet| packet.digests));
         // Other authors submit again what this batch omits.
         self.broadcast.pending.retain(|actor, _| *actor == me);
@@ -270,11 +280,13 @@ impl Ctx<'_> {
 }
 
 /// Returns whether pull rounds would spread `packets` sooner than batches.
-fn needs_rounds(packets: &[BatchPacket]) -> bool {
+fn needs_rounds(packets: &[BatchPacket], slowdown: Slowdown) -> bool {
     let deltas = packets.iter().flat_map(|packet| &packet.deltas);
     let slots = deltas.flat_map(|delta| delta.slots.iter().map(|slot| (delta.actor, slot)));
     let changes = slots.filter(|(author, slot)| slot.value.confirmed_by == author.node);
-    packets.len() > limits::BATCH_BACKLOG || changes.count() > limits::BATCH_BACKLOG_CHANGES
+    let factor = slowdown.0 as usize;
+    packets.len() > limits::BATCH_BACKLOG * factor
+        || changes.count() > limits::BATCH_BACKLOG_CHANGES * factor
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ use watchfire_wire::message::replica::{
 };
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::batch::Slowdown;
 use super::compare::Comparison;
 use super::context::Ctx;
 use super::delta::MIN_ACTOR;
@@ -237,7 +236,7 @@ impl Fetcher {
         let slowdown = ctx.broadcast.slowdown;
         let is_budget_low = ctx.budget_level_tenths() < limits::STREAM_TENTHS;
         if self.pulls.wanted.len() > limits::MASS_HEADS * slowdown.0 as usize
-            || is_budget_low && !ctx.are_batches_flowing() && slowdown == Slowdown::default()
+            || is_budget_low && !ctx.are_batches_flowing() && !slowdown.is_active()
         {
             ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }

@@ -116,3 +116,39 @@ fn is_isolated(world: &World, host: usize, check: u32, since_us: u64) -> bool {
     let was_impaired = it.delayed_until_us > since_us || lost_probes >= local::FALL;
     was_blind && !could_vote || peers.is_empty() && was_impaired
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::pop::{Pop, check_ids};
+
+    #[test]
+    fn lost_probes_of_an_agent_without_members_count_as_an_isolated_down() {
+        let mut pop = Pop::new(2, 1);
+        pop.partition(&[1], false);
+        pop.start_all_hosts(&check_ids(2));
+        pop.run_for(Duration::from_secs(20));
+        let world = &mut pop.0;
+        for (check, lost) in [(0, local::FALL - 1), (1, local::FALL)] {
+            for _ in 0..lost {
+                world
+                    .oracles
+                    .local
+                    .record_lost_probe(1, check, world.now_us);
+            }
+            on_transition(
+                world,
+                1,
+                world.catalog.check_id(check),
+                Verdict::Up,
+                Verdict::Down,
+            );
+            assert_eq!(
+                (world.measures.false_downs, world.measures.isolated_downs),
+                (1, u64::from(check))
+            );
+        }
+    }
+}

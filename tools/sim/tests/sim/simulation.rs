@@ -300,17 +300,3 @@ fn the_brake_waits_for_references_that_no_peer_can_confirm() {
     };
     assert_no_violations(options, 1);
 }
-
-/// In this seed, an agent restarts in a partition without a seed member, and then loses `fall`
-/// consecutive probes of one origin.
-#[test]
-fn lost_probes_of_an_agent_without_members_count_as_an_isolated_down() {
-    let options = Options {
-        nodes: 24,
-        checks: 200,
-        faults: FaultSet::ALL,
-        ..Options::default()
-    };
-    let result = assert_no_violations(options, 401_716);
-    assert_eq!(result.measures.isolated_downs, 1);
-}

@@ -588,7 +588,7 @@ impl Reconciler<'_, '_> {
         });
         let id = check.id;
         if reason == Unmeasured::Late.cause() {
-            self.shedder.record_given_up(id);
+            self.shedder.record_given_up(id, now);
         }
         let priority = self.roster.ranks.score(self.ctx.local_id(), id);
         let value = slot_writes::decline_value(reason, dissented, slots, self.current_stamp());

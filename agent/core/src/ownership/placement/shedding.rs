@@ -17,8 +17,8 @@ pub(crate) struct LoadShedder {
     persistent_from: Option<Time>,
     /// The earliest time at which this node may give up another check while it is overloaded.
     give_up_at: Time,
-    /// The check that this node has last given up while it was overloaded.
-    given_up: Option<CheckId>,
+    /// The check that this node has last given up because of overload, and the time of that.
+    given_up: Option<(CheckId, Time)>,
     /// The index after which the search for the next check to shed starts.
     last: CheckIx,
     /// The time at which each other member last declined a check while this node was overloaded.
@@ -88,9 +88,8 @@ impl LoadShedder {
             return false;
         }
         self.give_up_at = ctx.now + ctx.config.late_pace;
-        let previous = self
-            .given_up
-            .and_then(|check| ctx.store.winning_slot(check));
+        let previous = self.given_up.filter(|(_, at)| *at >= ctx.load.behind_since);
+        let previous = previous.and_then(|(check, _)| ctx.store.winning_slot(check));
         let is_pending = previous.is_some_and(|winner| {
             winner.actor == ctx.store.local_actor() && winner.slot.hold == Hold::Declined
         });
@@ -98,13 +97,13 @@ impl LoadShedder {
     }
 
     /// Records that this node has given up `check`, which it still has, because of overload.
-    pub(crate) const fn record_given_up(&mut self, check: CheckId) {
-        self.given_up = Some(check);
+    pub(crate) const fn record_given_up(&mut self, check: CheckId, now: Time) {
+        self.given_up = Some((check, now));
     }
 
     /// Stops waiting for the takeover of `check`, which this node no longer has.
     pub(crate) fn forget(&mut self, check: CheckId) {
-        self.given_up.take_if(|given_up| *given_up == check);
+        self.given_up.take_if(|(given_up, _)| *given_up == check);
     }
 
     /// Advances the round-robin cursor over `many` checks, and returns the new index.

@@ -56,9 +56,6 @@ impl SecondOpinions {
         pool: VoterPool<'_>,
         ix: CheckIx,
     ) -> bool {
-        if pool.is_only_holder(ctx, ix) {
-            return true;
-        }
         let subject = pool.round_subject(ix, ctx.now);
         let ask = |env: RoundEnv<'_>| self.rounds.start_round(env, subject);
         match pool.with_round_env(ctx, ask) {
@@ -80,9 +77,6 @@ impl SecondOpinions {
         pool: VoterPool<'_>,
         ix: CheckIx,
     ) {
-        if pool.is_only_holder(ctx, ix) {
-            return;
-        }
         let subject = pool.round_subject(ix, ctx.now);
         let start = pool.with_round_env(ctx, |env| self.rounds.start_round(env, subject));
         ctx.counters.second_opinions += u64::from(start == RoundStart::Running { new: true });
@@ -209,8 +203,12 @@ impl SecondOpinions {
             .tally
             .decide_down(ctx.now, round, contact, (subject.timeout, failure));
         if finding == Confirmation::Held {
-            if check.is_announced() {
-                // There may be no member that can vote, and a lone Down affects no other server.
+            // If no other member has the check, the abstentions only show that this node's network works.
+            let is_connected = contact == Contact::Normal && round.complete;
+            let needs_no_vote =
+                is_connected && pool.roster.is_only_holder(check, ctx.now, ctx.config);
+            // No member may be able to vote on an announced address, and its lone Down stays local.
+            if needs_no_vote || check.is_announced() {
                 return Confirmation::Confirmed((0, round.dissented));
             }
             self.rounds.schedule_retry(ctx.now, subject, ctx.config);
@@ -233,11 +231,6 @@ fn recent_silence(ctx: &Ctx<'_>, timeout: Duration) -> Duration {
 }
 
 impl VoterPool<'_> {
-    fn is_only_holder(&self, ctx: &Ctx<'_>, ix: CheckIx) -> bool {
-        self.roster
-            .is_only_holder(&self.checks[ix], ctx.now, ctx.config)
-    }
-
     fn round_subject(&self, ix: CheckIx, since: Time) -> Subject {
         let check = &self.checks[ix];
         Subject {

@@ -408,8 +408,14 @@ fn a_late_node_gives_up_checks_at_a_limited_rate() {
         bench.send_report(n, kind);
     }
     assert_eq!(bench.ownership.probed_count(), held - 1);
+    bench.advance(Duration::from_secs(5));
+    assert_eq!(
+        bench.ownership.probed_count(),
+        held - 1,
+        "no member has taken that check yet"
+    );
     // No further results arrive, so the node keeps giving up checks at the limited pace.
-    bench.advance(Duration::from_secs(10));
+    bench.advance_with_takeovers(10, 200);
     let left = bench.ownership.probed_count();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
 }
@@ -444,7 +450,7 @@ fn a_persistently_late_node_sheds_checks() {
     bench.with_context(Ownership::tick);
     bench.advance(Duration::from_secs(29));
     assert_eq!(bench.ownership.probed_count(), held);
-    bench.advance(Duration::from_secs(11));
+    bench.advance_with_takeovers(11, 200);
     let left = bench.ownership.probed_count();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
     assert!(bench.counters.given_away >= 4);

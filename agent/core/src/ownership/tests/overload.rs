@@ -101,7 +101,7 @@ fn shedding_stops_while_most_members_are_overloaded() {
     let sheds_within = |bench: &mut Bench, seconds: u32| {
         let before = bench.counters.given_away;
         bench.with_context(Ownership::tick);
-        bench.advance(seconds * SECOND);
+        bench.advance_with_takeovers(seconds, 400);
         bench.counters.given_away > before
     };
     bench.late_since = Some(bench.now);
@@ -111,4 +111,38 @@ fn shedding_stops_while_most_members_are_overloaded() {
     assert!(!sheds_within(&mut bench, 10), "two of three peers");
     bench.late_since = Some(bench.now);
     assert!(sheds_within(&mut bench, 35), "a new overload");
+}
+
+impl Bench {
+    /// Advances by `seconds`, while the last member takes over each of the first `checks` that this node declines.
+    pub(super) fn advance_with_takeovers(&mut self, seconds: u32, checks: u32) {
+        let peer = actor(self.ownership.member_ids().count() as u64);
+        for _ in 0..seconds {
+            for check in (0..checks).map(check_id) {
+                let winner = self.store.winning_slot(check);
+                let Some(own) = winner.filter(|winner| {
+                    winner.actor == actor(1) && winner.slot.hold == Hold::Declined
+                }) else {
+                    continue;
+                };
+                let lo = self.store.claim_for_actor(peer).seq;
+                let slot = Slot {
+                    seq: lo + 1,
+                    term: own.slot.term + 1,
+                    hold: Hold::Live,
+                    ..own.slot
+                };
+                self.store.apply_delta(&Delta {
+                    actor: peer,
+                    lo,
+                    hi: lo + 1,
+                    trim: 0,
+                    snapshot: lo == 0,
+                    slots: vec![slot],
+                });
+                self.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check]));
+            }
+            self.advance(SECOND);
+        }
+    }
 }

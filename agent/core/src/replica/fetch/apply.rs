@@ -115,7 +115,10 @@ impl Fetcher {
             let relays = want.map_or(is_news && self.comparison.is_synced(), |want| want.relays);
             self.apply_received_delta(ctx, delta, relays && !pull.is_round && !ctx.is_mass_event());
         }
-        if pull.is_round && deltas.len() > limits::TREE_HEADS && ctx.counters.slots_taken > before {
+        // Slow rounds find many changed logs even without a mass event, and would never end.
+        let has_many_logs =
+            deltas.len() > limits::TREE_HEADS && !ctx.broadcast.slowdown.is_active();
+        if pull.is_round && has_many_logs && ctx.counters.slots_taken > before {
             ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
         self.pulls.on_reply_applied(id, ctx.store);

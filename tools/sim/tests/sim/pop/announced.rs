@@ -140,12 +140,7 @@ fn a_drain_waits_only_for_the_addresses_that_another_member_has() {
     let host = NODES - 1;
     site.pop.feed_input(host, Input::Drain(true));
     site.pop.run_for(4 * SECOND);
-    assert_eq!(
-        site.pop
-            .node(host)
-            .count_checks_to_hand_over(site.pop.now()),
-        Some(0)
-    );
+    assert_eq!(site.count_checks_to_hand_over(host), Some(0));
     for name in 0..NAMES {
         let address = address_of(name, host);
         let is_shared = (0..host).any(|other| address_of(name, other) == address);
