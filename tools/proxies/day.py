@@ -11,7 +11,16 @@ from typing import Any
 
 import traffic
 from edge import TENANT_USER, Edge, Service, replace_file
-from fronts import FRONTS, INTERVAL_S, ORIGIN_PORT, Envoy, Front, Haproxy, Varnish, Version
+from fronts import (
+    FRONTS,
+    INTERVAL_S,
+    ORIGIN_PORT,
+    Envoy,
+    Front,
+    Haproxy,
+    Varnish,
+    Version,
+)
 from sandbox import wait_until
 
 # A request that the proxy alone serves may fail only until this long after its check could have changed twice.

@@ -19,6 +19,7 @@ use self::state::{Meta, SharedMeta};
 pub(crate) use self::streak::Streak;
 pub(crate) use self::stretch::ProbeLoad;
 pub use self::stretch::Stretch;
+pub(crate) use self::witnesses::family_of;
 use self::witnesses::{Standing, Witnesses};
 use super::config::OwnershipConfig;
 use crate::compact::{self, CheckIndex, Interner};

@@ -6,7 +6,11 @@ use watchfire_wire::{Reason, Verdict};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Check, CheckIx};
-use crate::ownership::path::family_of;
+
+/// Returns the index of the address family of `network`, which is the top bit of its ID.
+pub(crate) const fn family_of(network: u64) -> usize {
+    (network >> 63) as usize
+}
 
 impl Check {
     pub(crate) fn is_probeable(&self) -> bool {

@@ -16,6 +16,7 @@ use self::listener::Listener;
 use self::panel::Population;
 use self::sampler::Sampler;
 pub(crate) use self::summary::Summaries;
+pub(crate) use super::checks::family_of;
 use super::checks::{Check, Checks};
 use super::config::BrakeConfig;
 use super::context::Ctx;
@@ -53,11 +54,6 @@ pub(crate) type Requests = Vec<CheckId>;
 #[must_use]
 pub const fn is_path_probe(ask: u64) -> bool {
     ask / PATH_PROBE_FLAG == 1
-}
-
-/// Returns the index of the address family of `network`, which is the top bit of its ID.
-pub(crate) const fn family_of(network: u64) -> usize {
-    (network >> 63) as usize
 }
 
 /// The state of a node's path to the origins of one address family.
