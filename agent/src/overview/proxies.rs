@@ -47,16 +47,22 @@ pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
             .name
             .strip_prefix("the ")
             .map_or_else(|| integration.name.clone(), |rest| format!("The {rest}"));
-        let servers = count_with_noun(integration.servers, "server");
         if !coverage::accounts_for(status, integration) {
+            let servers = count_with_noun(integration.servers, "server");
             lines.push(format!(
                 "{name} matches {} of {servers}{remark}.",
                 integration.matched
             ));
         } else if integration.problem.is_none() {
-            // The coverage above explains any server that does not match.
-            let matched = integration.matched;
-            readers.push(if remark.is_empty() && matched == integration.servers {
+            // A second count must not contradict the coverage above.
+            let mut coverages = status
+                .local
+                .followed
+                .iter()
+                .flat_map(|proxy| &proxy.coverage);
+            let is_complete = coverages.all(|coverage| coverage.uncovered.is_empty());
+            let (matched, servers) = (integration.matched, integration.servers);
+            readers.push(if is_complete && remark.is_empty() {
                 format!("{name} reads the table, and matches {matched} of {servers}.")
             } else {
                 format!("{name} reads the table{remark}.")
