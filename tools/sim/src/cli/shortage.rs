@@ -1,14 +1,11 @@
 //! The `shortage` subcommand, which plays the full-size workload through a shortage of CPU time.
 
-use std::fs::File;
-use std::io::BufWriter;
 use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 use watchfire_sim::shortage::{Period, Shortage, ShortageResult};
-use watchfire_sim::trace::History;
 
 /// Options of `shortage`.
 #[derive(Debug, Args)]
@@ -30,14 +27,7 @@ impl ShortageArgs {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         let Shortage { nodes, seconds, .. } = self.shortage;
         eprintln!("simulating {nodes} agents through a shortage of {seconds} s");
-        let trace = match &self.trace {
-            Some(path) => {
-                let file = File::create(path)
-                    .with_context(|| format!("cannot write the history to {}", path.display()))?;
-                History::with_sink(Box::new(BufWriter::new(file)))
-            }
-            None => History::default(),
-        };
+        let trace = super::storm::open_history(self.trace.as_deref())?;
         let (result, trace) = self.shortage.run(self.seed, trace);
         trace.finish().context("cannot write the history")?;
         if self.json {

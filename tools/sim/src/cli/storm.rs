@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::BufWriter;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::Context;
@@ -106,14 +106,7 @@ impl StormArgs {
             until_s: self.until_s,
         };
         let began = Instant::now();
-        let trace = match &self.trace {
-            Some(path) => {
-                let file = File::create(path)
-                    .with_context(|| format!("cannot write the history to {}", path.display()))?;
-                History::with_sink(Box::new(BufWriter::new(file)))
-            }
-            None => History::default(),
-        };
+        let trace = open_history(self.trace.as_deref())?;
         let (result, trace) = storm::run_storm(&storm, self.seed, trace);
         trace.finish().context("cannot write the history")?;
         let took_s = began.elapsed().as_secs_f64();
@@ -143,6 +136,16 @@ impl StormArgs {
         }
         Ok(result.has_passed())
     }
+}
+
+/// Returns a history that is written to `path`, or one that is discarded.
+pub(super) fn open_history(path: Option<&Path>) -> anyhow::Result<History> {
+    let Some(path) = path else {
+        return Ok(History::default());
+    };
+    let file = File::create(path)
+        .with_context(|| format!("cannot write the history to {}", path.display()))?;
+    Ok(History::with_sink(Box::new(BufWriter::new(file))))
 }
 
 fn print_result(result: &StormResult) {
