@@ -23,6 +23,8 @@ pub(super) struct LoadMeter {
     late_since: Time,
     /// The earliest scheduled time of any work that was delayed in the current episode.
     behind_since: Time,
+    /// The longest delay in the current episode.
+    longest_delay: Duration,
     /// The time at which a delay last counted against this node's local health.
     counted: Option<Time>,
     episodes: u64,
@@ -40,7 +42,9 @@ impl LoadMeter {
             self.episodes += 1;
             self.late_since = now;
             self.behind_since = now;
+            self.longest_delay = delay;
         }
+        self.longest_delay = self.longest_delay.max(delay);
         self.behind_since = self.behind_since.min(now - delay);
         self.late_until = Some(now + LATE_HOLD);
         let due = self
@@ -90,12 +94,14 @@ impl LoadMeter {
     }
 
     /// Returns the factor by which this node lengthens the gaps between its batches, pings and repairs
-    /// in a POP of `members`. It is 1 unless the node has been late for [`LATE_LONG`].
+    /// in a POP of `members`. It is 1 unless the node has been late for [`LATE_LONG`], and then grows
+    /// with the delay.
     pub(super) fn slowdown(&self, now: Time, members: usize) -> u32 {
-        match self.lateness_level(now) {
-            0 | 1 => 1,
-            _ => (members / MEMBERS_PER_SLOWDOWN).clamp(1, SLOWDOWN_MAX as usize) as u32,
+        if self.lateness_level(now) < 2 {
+            return 1;
         }
+        let limit = (members / MEMBERS_PER_SLOWDOWN).clamp(1, SLOWDOWN_MAX as usize) as u32;
+        limit.min(1 + self.longest_delay.div_duration_f32(LATE) as u32)
     }
 
     /// Returns the number of times that this node has started to run behind schedule.
@@ -123,6 +129,21 @@ mod tests {
         assert!(!load.is_behind_schedule(at(20) + LATE_HOLD));
         assert!(load.record_delay(at(20) + LATE_HOLD, LATE));
         assert_eq!(load.late_episode_count(), 2);
+    }
+
+    #[test]
+    fn the_slowdown_follows_the_delay_up_to_the_limit_for_the_size_of_the_pop() {
+        for (delay_ms, members, expected) in
+            [(60, 168, 2), (900, 168, 10), (900, 64, 4), (900, 16, 1)]
+        {
+            let (mut load, delay) = (LoadMeter::default(), Duration::from_millis(delay_ms));
+            for now in (10..16).map(|step| Time::from_millis(500 * step)) {
+                load.record_delay(now, delay);
+                assert_eq!(load.slowdown(now, members), 1);
+            }
+            assert_eq!(load.slowdown(Time::from_millis(8_000), members), expected);
+            assert_eq!(load.slowdown(Time::from_millis(8_500), members), 1);
+        }
     }
 
     #[test]

@@ -3,6 +3,8 @@
 //! In an idle POP, an author sends a batch at once. Each batch names a *collector*, to which
 //! authors submit their deltas until it sends the next batch. An author submits its delta again if
 //! that batch lacks it, and sends a batch itself if none arrives.
+//!
+//! A [slowdown](super::slowdown) replaces the named collector and that fallback with a schedule.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -14,8 +16,10 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use super::context::Ctx;
 use super::notify::broadcast_tree_children;
+use super::output::Peer;
+use super::slowdown::Slowdown;
 use crate::budget::Class;
-use crate::limits::{self, BATCH_DATAGRAMS, BATCH_MEMORY, BATCH_TIMEOUT};
+use crate::limits::{self, BATCH_MEMORY, BATCH_TIMEOUT};
 
 /// The updates that this node must send to the POP, and what it knows of the recent batches.
 #[derive(Clone, Debug, Default)]
@@ -47,39 +51,24 @@ pub(crate) struct Broadcast {
     paused_until: Time,
 }
 
-/// The factor by which a lasting overload of this node slows replication down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Slowdown(pub(crate) u32);
-
-impl Default for Slowdown {
-    fn default() -> Self {
-        Self(1)
-    }
-}
-
-impl Slowdown {
-    pub(super) const fn is_active(self) -> bool {
-        self.0 > 1
-    }
-
-    /// Returns the greatest size of a batch. Forwarding it must fit into the send budget's burst.
-    fn batch_datagrams(self) -> usize {
-        BATCH_DATAGRAMS * self.0.min(3) as usize
-    }
-
-    /// Returns the time for which a missing update is assumed to be on its way in a batch.
-    pub(super) fn repair_delay(self) -> Duration {
-        BATCH_TIMEOUT * (self.0 - 1)
-    }
-}
-
 /// The slots of one log above the sequence number `above`.
 #[derive(Clone, Copy, Debug)]
 struct Update {
     above: u64,
     /// The sequence number up to which the current collector has been sent the log.
     submitted: u64,
+    submitted_at: Time,
     expires: Time,
+}
+
+/// Who sends the next batch, and when.
+struct Turn {
+    /// The peer to which this node submits its updates, or `None` if it sends the batch itself.
+    collector: Option<Peer>,
+    /// The earliest time for a batch from this node.
+    batch_at: Time,
+    /// The time at which updates that no batch has carried are handled again.
+    retry_at: Time,
 }
 
 impl Broadcast {
@@ -88,6 +77,7 @@ impl Broadcast {
         let update = self.pending.entry(actor).or_insert(Update {
             above,
             submitted: 0,
+            submitted_at: now,
             expires: now + BATCH_MEMORY * (1 + self.extra_waits),
         });
         (update.above, self.due) = (update.above.min(above), now);
@@ -150,14 +140,17 @@ impl Ctx<'_> {
         if now < self.broadcast.next_timeout() {
             return;
         }
-        let (state, factor) = (&*self.broadcast, 1 + self.broadcast.extra_waits);
+        let slowdown = self.broadcast.slowdown;
         let jitter = config.echo_spacing / 64 * self.rng.random_below(64) as u32;
-        let (since, wait) = state.submission.unwrap_or((now, BATCH_TIMEOUT + jitter));
-        let timeout = since + wait * factor;
-        let is_valid = |(at, _): &(Time, _)| now < timeout && since < *at + BATCH_MEMORY * factor;
-        let last = state.last.filter(is_valid);
-        let batch_at = last.map_or(now, |(at, _)| at + self.batch_interval());
-        let collector = last.and_then(|(_, collector)| self.find_live_peer(collector));
+        let submission = (self.broadcast.submission).unwrap_or((now, BATCH_TIMEOUT + jitter));
+        let Turn {
+            collector,
+            batch_at,
+            retry_at,
+        } = match slowdown.is_active() {
+            true => self.find_scheduled_turn(),
+            false => self.find_named_turn(submission),
+        };
         if self.peers.is_empty() {
             self.broadcast.digests.clear();
             return self.broadcast.pending.clear();
@@ -173,8 +166,11 @@ impl Ctx<'_> {
             let seq = self.store.claim_for_actor(actor).seq;
             let slots_max = BatchPacket::slot_capacity(bytes);
             let delta = is_batched.then(|| self.store.delta_above(actor, update.above, slots_max));
-            let is_new = collector.is_none() || seq > update.submitted;
-            update.submitted = seq;
+            let is_lost = slowdown.is_submission_lost(now.since(update.submitted_at));
+            let is_new = collector.is_none() || seq > update.submitted || is_lost;
+            if is_new {
+                (update.submitted, update.submitted_at) = (seq, now);
+            }
             let Some(delta) = delta.flatten() else {
                 announced.extend((seq > update.above).then_some(Head { actor, seq }));
                 return false;
@@ -185,19 +181,49 @@ impl Ctx<'_> {
         self.send_notifications(&announced);
         let pause = match self.is_mass_event() && !is_batched {
             true => config.mass_spacing / 4 * (4 + self.budget_used_tenths()),
+            false if slowdown.is_active() && collector.is_none() => self.batch_interval(),
             false => config.notify_spacing * (1 + 2 * self.budget_used_tenths()),
         };
         let state = &mut *self.broadcast;
-        (state.due, state.paused_until) = (last.map_or(now, |_| timeout), now + pause);
-        state.submission = Some((since, wait));
+        (state.due, state.paused_until) = (retry_at, now + pause);
+        state.submission = Some(submission);
         let mut digests = core::mem::take(&mut state.digests);
         digests.retain(|_| state.is_supported);
         // No author must always lose its turn in a backlog.
         self.rng.shuffle(&mut deltas);
         let packets = BatchPacket::pack(me, deltas, digests, bytes);
-        match collector.filter(|_| !needs_rounds(&packets, state.slowdown)) {
+        match collector.filter(|_| !needs_rounds(&packets, slowdown)) {
             Some(peer) => (state.outbox).extend(packets.into_iter().map(|it| (peer.addr, it))),
             None => self.start_batch(packets),
+        }
+    }
+
+    /// Returns the turn of the collector that the last batch has named. This node takes over if no
+    /// batch has followed its `submission`, which is a time and the wait after it.
+    fn find_named_turn(&self, (since, wait): (Time, Duration)) -> Turn {
+        let (now, factor) = (self.now, 1 + self.broadcast.extra_waits);
+        let timeout = since + wait * factor;
+        match self.broadcast.last {
+            Some((at, collector)) if now < timeout && since < at + BATCH_MEMORY * factor => Turn {
+                collector: self.find_live_peer(collector),
+                batch_at: at + self.batch_interval(),
+                retry_at: timeout,
+            },
+            _ => Turn {
+                collector: None,
+                batch_at: now,
+                retry_at: now,
+            },
+        }
+    }
+
+    /// Returns the turn of the collector that the schedule of a slowdown selects.
+    fn find_scheduled_turn(&self) -> Turn {
+        let me = self.store.local_actor().node;
+        Turn {
+            collector: Slowdown::select_collector(self.rounds.pop_ms, me, self.peers),
+            batch_at: self.now,
+            retry_at: self.now + self.batch_interval(),
         }
     }
 
@@ -239,7 +265,10 @@ impl Ctx<'_> {
         state.flowing_until = now + BATCH_TIMEOUT * (1 + state.extra_waits);
         // A further datagram of this batch may still contain a submitted delta.
         state.due = now + self.config.notify_spacing;
-        (state.pending.values_mut()).for_each(|update| update.submitted = 0);
+        // During a slowdown, a batch is often older than the submission that it lacks.
+        if !state.slowdown.is_active() {
+            (state.pending.values_mut()).for_each(|update| update.submitted = 0);
+        }
         if route.is_mass_event {
             (state.flowing_until, state.pending) = (now, BTreeMap::new());
             self.rounds.on_mass_event(now, self.peers.len());

@@ -29,11 +29,11 @@ mod replicator;
 mod reply;
 mod rounds;
 mod server;
+mod slowdown;
 mod store;
 mod suspension;
 mod tables;
 
-pub(crate) use self::batch::Slowdown;
 pub use self::cells::AuthoredSlot;
 pub use self::config::{ReplicaConfig, ReplicaCounters};
 pub use self::delta::{MAX_ACTOR, MIN_ACTOR, PullReply, next_actor};
@@ -45,6 +45,7 @@ pub(crate) use self::notify::broadcast_tree_children;
 pub use self::output::{Peer, ReplicaOutput};
 pub use self::replicator::Replicator;
 pub use self::reply::Frame;
+pub(crate) use self::slowdown::Slowdown;
 pub use self::store::{Collect, Store};
 pub use crate::hasher::CheckHasher;
 

@@ -1,5 +1,7 @@
 //! The state that all components of the membership protocol share.
 
+use core::time::Duration;
+
 use watchfire_wire::Time;
 use watchfire_wire::message::PACKET_BYTES;
 
@@ -64,6 +66,11 @@ impl Shared {
     /// Returns the number of bytes that are available for rumors in one datagram.
     pub(crate) const fn rumor_capacity_bytes(&self) -> usize {
         self.config.datagram_bytes.saturating_sub(PACKET_BYTES)
+    }
+
+    /// Returns the protocol period, lengthened by the slowdown.
+    pub(crate) fn slowed_period(&self) -> Duration {
+        self.config.period * self.slowdown
     }
 
     /// Returns the factor by which this node lengthens suspicion timeouts because it is overloaded.

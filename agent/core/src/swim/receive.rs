@@ -160,7 +160,7 @@ impl Router {
                     target: NodeId::from(target),
                     window_us: window_us.to_native(),
                 };
-                let timeout = detector.ack_timeout(&outbox.ctx.shared.config);
+                let timeout = detector.ack_timeout(outbox.ctx.shared);
                 let relays = &mut detector.relays;
                 relays.on_ping_request(&mut outbox, request, timeout);
             }

@@ -130,7 +130,7 @@ impl Router {
             Timer::RepingSuspects => detector.roll_calls.reping_suspects(&mut outbox),
             Timer::Suspicion => self.expire_suspicions(now, out),
             Timer::Relay => {
-                let timeout = detector.ack_timeout(&outbox.ctx.shared.config);
+                let timeout = detector.ack_timeout(outbox.ctx.shared);
                 detector.relays.send_due_messages(&mut outbox, timeout);
             }
             Timer::NameConflict => {
@@ -391,7 +391,7 @@ impl Router {
         let window = self
             .detector
             .round_duration(&self.shared.config, self.shared.overload_level)
-            .max(period * self.shared.slowdown / 2);
+            .max(self.shared.slowed_period());
         let period_index = self
             .detector
             .rounds
@@ -402,11 +402,9 @@ impl Router {
         let member = target.and_then(|target| self.members.get(target));
         if let Some((actor, addr)) = member.map(|member| (member.actor, member.addr)) {
             let parts = &mut self.borrow_parts(now, out);
-            let timeout = parts.detector.ack_timeout(&parts.outbox.ctx.shared.config);
-            parts
-                .detector
-                .rounds
-                .start_round(&mut parts.outbox, actor, addr, timeout);
+            let timeout = parts.detector.ack_timeout(parts.outbox.ctx.shared);
+            let rounds = &mut parts.detector.rounds;
+            rounds.start_round(&mut parts.outbox, actor, addr, timeout);
         }
     }
 
@@ -575,8 +573,9 @@ impl Router {
 
     /// Handles a call that came `delay` after its deadline. A short delay grants expired timeouts a
     /// grace period. A delay of a period or more counts as a stall and restarts all suspicions.
+    /// A slowdown lengthens that period, or a crash would go unnoticed for as long as it lasts.
     pub(super) fn on_late_wakeup(&mut self, now: Time, delay: Duration) {
-        let period = self.shared.config.period;
+        let period = self.shared.slowed_period();
         let suspicions = self.members.suspicions_mut().iter_mut();
         if delay < period {
             let wait = period / 4;

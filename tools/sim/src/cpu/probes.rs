@@ -17,7 +17,7 @@ use watchfire_wire::{CheckId, First, Time};
 /// as do `STUCK_AFTER` and `PUBLISH_EVERY`.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
-const STUCK_AFTER: Duration = Duration::from_secs(3);
+const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
 

@@ -142,7 +142,7 @@ impl IsolationDetector {
     /// Returns the time of the next connectivity test, assuming that no packet arrives before then.
     pub(crate) fn next_test_deadline(&self, shared: &Shared) -> Time {
         // A late node runs its timers before it reads the packets that would end the silence.
-        let delay = shared.config.period * CONNECTIVITY_TEST_HALF_PERIODS / 2 * shared.slowdown;
+        let delay = shared.slowed_period() * CONNECTIVITY_TEST_HALF_PERIODS / 2;
         (self.last_received + delay).max(self.next_test)
     }
 

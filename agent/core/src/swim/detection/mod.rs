@@ -22,6 +22,7 @@ use self::relay::Relays;
 use self::rollcall::RollCalls;
 use self::round::{FailedRound, Rounds};
 use super::config::SwimConfig;
+use super::context::Shared;
 use super::limits::WINDOW_MAX;
 use super::outbox::Outbox;
 use crate::rtt::RttEstimator;
@@ -63,8 +64,8 @@ impl Detector {
     }
 
     /// Returns the time to wait for an ack before a ping is repeated.
-    pub(crate) fn ack_timeout(&self, config: &SwimConfig) -> Duration {
-        self.rtt.retry_timeout(config.ping_timeout, config.period)
+    pub(crate) fn ack_timeout(&self, shared: &Shared) -> Duration {
+        (self.rtt).retry_timeout(shared.config.ping_timeout, shared.slowed_period())
     }
 
     /// Returns the length of a round, based on the local health score and the round-trip time. An
@@ -81,7 +82,7 @@ impl Detector {
     /// Repeats the current round's ping if that is due. If the round has timed out, updates the
     /// local health score and returns the failure.
     pub(crate) fn advance_round(&mut self, outbox: &mut Outbox<'_>) -> Option<FailedRound> {
-        let timeout = self.ack_timeout(&outbox.ctx.shared.config);
+        let timeout = self.ack_timeout(outbox.ctx.shared);
         let failed = self.rounds.advance_round(outbox, timeout)?;
         self.health.worsen(failed.health_penalty);
         Some(failed)

@@ -75,8 +75,8 @@ impl Rounds {
     }
 
     /// Returns the start time of the next round.
-    pub(crate) const fn next_round_start(&self) -> Time {
-        self.next
+    pub(crate) fn next_round_start(&self) -> Time {
+        (self.current.as_ref()).map_or(self.next, |round| round.deadline.max(self.next))
     }
 
     /// Returns the time at which the current round sends its next ping or times out.
@@ -108,6 +108,9 @@ impl Rounds {
 
     /// Starts a round that pings `target` until it answers or the [next
     /// round](Self::schedule_next_round) starts.
+    ///
+    /// During a slowdown, the target's socket may hold many seconds of backlog, and a false suspicion
+    /// would add to that of every member. An unanswered round then lasts several times as long.
     pub(crate) fn start_round(
         &mut self,
         outbox: &mut Outbox<'_>,
@@ -124,7 +127,7 @@ impl Rounds {
             },
             addr,
             started_at: now,
-            deadline: self.next,
+            deadline: now + self.next.since(now) * outbox.ctx.shared.slowdown,
             next_try: now,
             relays_asked: SmallVec::new(),
             expected_nacks: 0,
