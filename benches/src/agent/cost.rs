@@ -7,52 +7,81 @@ use super::kind::Kind;
 use super::origins::{Latency, Origins};
 use super::process::{Agent, AgentConfig};
 use super::report::{Report, Section, Target};
-use super::sweep::measure_haproxy;
 use super::testbed::Testbed;
 use super::window::Window;
+use super::{floor, haproxy};
 use crate::probe::pairs::{median, ratio};
 use crate::progress;
 
 /// The offered load of TCP checks in the `cost` and `threads` benchmarks, in probes per second.
 const HIGH_RATE: u32 = 15_000;
-/// The offered load of HTTP checks in the `cost` benchmark, which HAProxy must sustain.
-const HTTP_RATE: u32 = 6_000;
 
 /// Runs the `cost` benchmark, which compares the CPU time per probe of each I/O backend with
-/// HAProxy's.
+/// HAProxy's, and with the floor.
 pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Result<()> {
-    for kind in testbed.options.basic_kinds() {
+    progress::log(haproxy::read_version()?);
+    for &kind in &testbed.options.kinds {
+        if haproxy::supports(kind)? {
+            compare_kind(testbed, kind, report)?;
+        } else {
+            progress::log(format_args!(
+                "this HAProxy has no check like {}",
+                kind.word()
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn compare_kind(testbed: &Testbed, kind: Kind, report: &mut Report) -> Result<()> {
+    // HAProxy must sustain the rate, and the origins' core limits the rate of handshakes.
+    let (rate, target) = match kind {
+        Kind::Tcp => (HIGH_RATE, 0.45),
+        Kind::Http => (6_000, 0.55),
+        Kind::Https | Kind::HttpsFull => (300, 0.5),
+        Kind::HttpReuse | Kind::HttpsReuse | Kind::GrpcReuse => (2_000, 0.5),
+    };
+    let rate = testbed.options.scale_rate(rate);
+    let mut backends = [("io_uring", target, Vec::new()), ("epoll", 0.8, Vec::new())];
+    let (mut haproxy, mut floors) = (Vec::new(), Vec::new());
+    for _ in 0..testbed.options.rounds {
+        floors.extend(floor::measure_us(testbed, kind)?);
         let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
-        let (rate, target) = match kind {
-            Kind::Tcp => (HIGH_RATE, 0.45),
-            _ => (HTTP_RATE, 0.55),
-        };
-        let rate = testbed.options.scale_rate(rate);
-        let mut backends = [("io_uring", target, Vec::new()), ("epoll", 0.8, Vec::new())];
-        let mut haproxy = Vec::new();
-        for _ in 0..testbed.options.rounds {
-            // HAProxy runs between the backends, so that it is adjacent to both.
-            for (index, (backend, _, windows)) in backends.iter_mut().enumerate() {
-                let config = AgentConfig {
-                    backend,
-                    ..AgentConfig::new(testbed)
-                };
-                let load = (rate, testbed.window());
-                let window = measure_agent(testbed, &config, &mut origins, load, backend)?;
-                windows.push(window);
-                if index == 0 {
-                    let window = measure_haproxy(testbed, &mut origins, rate)?;
-                    haproxy.push(window.require_schedule(rate, "HAProxy")?);
-                }
+        // HAProxy runs between the backends, so that it is adjacent to both.
+        for (index, (backend, _, windows)) in backends.iter_mut().enumerate() {
+            let config = AgentConfig {
+                backend,
+                ..AgentConfig::new(testbed)
+            };
+            let load = (rate, testbed.window());
+            windows.push(measure_agent(
+                testbed,
+                &config,
+                &mut origins,
+                load,
+                backend,
+            )?);
+            if index == 0 {
+                let (process, window) = haproxy::measure(testbed, &mut origins, rate)?;
+                process.ensure_checks_pass()?;
+                haproxy.push(window.require_schedule(rate, "HAProxy")?);
             }
         }
-        let mut section = report.section(format!("cost_{}", kind.word()));
-        for (backend, target, windows) in backends {
-            let name = format!("{backend}_vs_haproxy");
-            section.check(&name, cpu_ratio(&windows, &haproxy), Target::AtMost(target));
-            add_medians(&mut section, backend, &windows);
-        }
-        add_medians(&mut section, "haproxy", &haproxy);
+    }
+    let mut section = report.section(format!("cost_{}", kind.word()));
+    for (backend, target, windows) in &backends {
+        let name = format!("{backend}_vs_haproxy");
+        section.check(&name, cpu_ratio(windows, &haproxy), Target::AtMost(*target));
+        add_medians(&mut section, backend, windows);
+    }
+    add_medians(&mut section, "haproxy", &haproxy);
+    if !floors.is_empty() {
+        let [(.., io_uring), _] = &backends;
+        section.add(
+            "io_uring_vs_floor",
+            ratio(&cpu_per_probe(io_uring), &floors),
+        );
+        section.add("floor_cpu_us", median(floors));
     }
     Ok(())
 }

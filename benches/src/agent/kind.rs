@@ -15,6 +15,8 @@ pub(super) enum Kind {
     Https,
     /// HTTPS with a new connection and a full handshake
     HttpsFull,
+    /// HTTP on a reused connection
+    HttpReuse,
     /// HTTPS on a reused connection
     HttpsReuse,
     /// gRPC without TLS on a reused connection
@@ -28,12 +30,13 @@ impl Kind {
             Self::Http => "http",
             Self::Https => "https",
             Self::HttpsFull => "https_full",
+            Self::HttpReuse => "http_reuse",
             Self::HttpsReuse => "https_reuse",
             Self::GrpcReuse => "grpc_reuse",
         }
     }
 
-    /// Returns the equivalent kind of the probe benchmarks, which also run HAProxy.
+    /// Returns the equivalent kind of the probe benchmarks.
     pub(super) const fn basic(self) -> Option<BenchKind> {
         match self {
             Self::Tcp => Some(BenchKind::Tcp),
@@ -47,7 +50,7 @@ impl Kind {
     }
 
     pub(super) const fn reuses_connections(self) -> bool {
-        matches!(self, Self::HttpsReuse | Self::GrpcReuse)
+        matches!(self, Self::HttpReuse | Self::HttpsReuse | Self::GrpcReuse)
     }
 
     /// Returns the keys of such a check in an origins file.
@@ -57,6 +60,7 @@ impl Kind {
             Self::Http => "kind = 'http'\npath = '/health'",
             Self::Https => "kind = 'https'\npath = '/health'",
             Self::HttpsFull => "kind = 'https'\npath = '/health'\ntls_resumption = false",
+            Self::HttpReuse => "kind = 'http'\npath = '/health'\nconnection = 'reuse'",
             Self::HttpsReuse => "kind = 'https'\npath = '/health'\nconnection = 'reuse'",
             Self::GrpcReuse => "kind = 'grpc'\nconnection = 'reuse'",
         }

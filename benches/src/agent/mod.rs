@@ -6,6 +6,8 @@ mod cost;
 mod delay;
 mod envoy;
 mod failover;
+mod floor;
+mod haproxy;
 mod kind;
 mod metrics;
 mod nginx;
@@ -48,12 +50,12 @@ struct Options {
     /// Second agent binary, which pop-rate compares with the first
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
-    /// Check kinds; only envoy and pop-rate run other kinds than tcp and http
+    /// Check kinds; only cost, envoy and pop-rate run other kinds than tcp and http
     #[arg(
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "tcp,http,https,https-reuse,grpc-reuse"
+        default_value = "tcp,http,https,http-reuse,https-reuse,grpc-reuse"
     )]
     kinds: Vec<Kind>,
     /// Probes per second in pop-rate; the default is one agent's share in a typical POP
@@ -117,7 +119,7 @@ enum Part {
     Overload,
     /// Probe rate over offered load, beside HAProxy
     Sweep,
-    /// CPU time per probe relative to HAProxy
+    /// CPU time per probe relative to HAProxy and to a bare io_uring loop
     Cost,
     /// CPU time per probe relative to Envoy
     Envoy,
@@ -132,7 +134,7 @@ enum Part {
 }
 
 impl Options {
-    /// Returns the selected kinds that HAProxy and `watchfire bench probe` also run.
+    /// Returns the selected kinds that `watchfire bench probe` also runs.
     fn basic_kinds(&self) -> impl Iterator<Item = Kind> {
         self.kinds.iter().copied().filter(|it| it.basic().is_some())
     }

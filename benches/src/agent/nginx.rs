@@ -1,4 +1,4 @@
-//! Runs nginx as the origin of HTTPS and gRPC checks.
+//! Runs nginx as the origin of HTTPS checks and of checks on reused connections.
 
 use std::fs;
 use std::path::PathBuf;
@@ -30,7 +30,11 @@ impl Nginx {
         let folder = tempfile::tempdir()?;
         write_certificates(folder.path(), 1)?;
         fs::write(folder.path().join("serving"), SERVING)?;
-        let protocol = if kind.uses_tls() { "ssl" } else { "http2" };
+        let protocol = match kind {
+            Kind::GrpcReuse => "http2",
+            _ if kind.uses_tls() => "ssl",
+            _ => "",
+        };
         let http = format!(
             "access_log off; keepalive_requests 1000000000; open_file_cache max=9;\n\
              ssl_protocols TLSv1.3; ssl_certificate 0.pem; ssl_certificate_key 0.key;\n\

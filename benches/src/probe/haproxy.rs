@@ -4,7 +4,9 @@
 use std::error::Error;
 use std::fmt::Write as _;
 use std::fs;
+use std::io::{Read as _, Write as _};
 use std::net::SocketAddrV4;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -20,10 +22,13 @@ const READING_MOST: Duration = Duration::from_secs(30);
 /// The number of servers in one backend. HAProxy's start-up time is quadratic in this number.
 const BACKEND_SERVERS: usize = 500;
 
+/// The line that turns TCP checks into HTTP checks.
+pub(crate) const HTTP_CHECK: &str = " option httpchk GET /health\n";
+
 /// A running HAProxy process, which is stopped when this value is dropped.
 pub(crate) struct HaProxy {
     process: ProxyProcess,
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
 }
 
 impl HaProxy {
@@ -36,16 +41,21 @@ impl HaProxy {
         rate_per_s: u32,
     ) -> Result<Self, Box<dyn Error>> {
         let interval_ms = u32::try_from(u64::from(origins) * 1_000 / u64::from(rate_per_s))?;
+        let defaults = match kind {
+            BenchKind::Tcp => "",
+            BenchKind::Http => HTTP_CHECK,
+        };
         Self::with_checks(
-            kind,
+            defaults,
             (0..origins).map(|origin| (farm.address(origin), interval_ms)),
         )
     }
 
     /// Starts HAProxy with one thread on the calling thread's core. Each item of `checks` is the
-    /// address of a server and its check interval in milliseconds.
+    /// address of a server and its check interval in milliseconds. `defaults` has further lines for the
+    /// `defaults` section.
     pub(crate) fn with_checks(
-        kind: BenchKind,
+        defaults: &str,
         checks: impl Iterator<Item = (SocketAddrV4, u32)>,
     ) -> Result<Self, Box<dyn Error>> {
         let folder = tempfile::tempdir()?;
@@ -58,9 +68,7 @@ impl HaProxy {
              timeout client 5s\n timeout check 2s\n",
             stats.display()
         );
-        if kind == BenchKind::Http {
-            config.push_str(" option httpchk GET /health\n");
-        }
+        config.push_str(defaults);
         for (index, (address, interval_ms)) in checks.enumerate() {
             if index % BACKEND_SERVERS == 0 {
                 writeln!(config, "backend farm{index}")?;
@@ -72,7 +80,7 @@ impl HaProxy {
         }
         Ok(Self {
             process: ProxyProcess::haproxy(folder.path(), &config)?,
-            _folder: folder,
+            folder,
         })
     }
 
@@ -83,6 +91,30 @@ impl HaProxy {
     /// Returns an error with HAProxy's log if the process has exited.
     pub(crate) fn ensure_running(&mut self) -> std::io::Result<()> {
         self.process.ensure_running()
+    }
+
+    /// Fails unless every server's last check has passed and no check has ever failed.
+    pub(crate) fn ensure_checks_pass(&self) -> Result<(), Box<dyn Error>> {
+        let mut socket = UnixStream::connect(self.folder.path().join("stats"))?;
+        socket.write_all(b"show stat -1 4 -1\n")?;
+        let mut csv = String::new();
+        socket.read_to_string(&mut csv)?;
+        let mut rows = csv
+            .trim()
+            .lines()
+            .map(|line| Vec::from_iter(line.split(',')));
+        let header = rows.next().unwrap_or_default();
+        let column = |name| (header.iter().position(|it| *it == name)).ok_or("unknown statistics");
+        let (status, failures) = (column("check_status")?, column("chkfail")?);
+        match rows.find(|row| !row[status].ends_with("OK") || row[failures] != "0") {
+            Some(row) => Err(format!(
+                "the measurement is invalid because HAProxy's check of {} has the status {} and {} \
+                 failures; use an idle machine or a lower --rate-percent",
+                row[1], row[status], row[failures]
+            )
+            .into()),
+            None => Ok(()),
+        }
     }
 
     /// Waits for HAProxy's first probe. Loading 10,000 servers takes several seconds on a slow

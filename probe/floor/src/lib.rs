@@ -96,6 +96,30 @@ pub struct FloorReport {
 ///
 /// Panics if `options.targets` is empty.
 pub fn run(options: &FloorOptions<'_>) -> io::Result<FloorReport> {
+    run_ring(options, Connections::New)
+}
+
+/// Runs the baseline for HTTP probes on reused connections, regardless of `options.kind`. It opens
+/// `options.in_flight` connections, and each chain then only sends and receives.
+///
+/// # Errors
+///
+/// Fails as [`run`] does.
+///
+/// # Panics
+///
+/// Panics if `options.targets` is empty.
+pub fn run_reused(options: &FloorOptions<'_>) -> io::Result<FloorReport> {
+    run_ring(options, Connections::Reused)
+}
+
+#[derive(Clone, Copy)]
+enum Connections {
+    New,
+    Reused,
+}
+
+fn run_ring(options: &FloorOptions<'_>, connections: Connections) -> io::Result<FloorReport> {
     assert!(!options.targets.is_empty(), "a floor needs targets");
     let in_flight = options.in_flight.clamp(1, IN_FLIGHT_MAX);
     let entries = (in_flight * LINKS).next_power_of_two() as u32;
@@ -110,7 +134,7 @@ pub fn run(options: &FloorOptions<'_>) -> io::Result<FloorReport> {
 
     let mut memory = KernelBuffers::new(options, in_flight);
     let mut handle = RingParts::new(&mut ring)?;
-    let result = run_chains(&mut handle, options, &mut memory);
+    let result = run_chains(&mut handle, options, connections, &mut memory);
     if result.is_err() {
         // Chains may still be in flight, so the kernel may still write to their buffers.
         core::mem::forget(memory);
@@ -143,6 +167,7 @@ impl<'a> RingParts<'a> {
 fn run_chains(
     ring: &mut RingParts<'_>,
     options: &FloorOptions<'_>,
+    connections: Connections,
     memory: &mut KernelBuffers,
 ) -> io::Result<FloorReport> {
     let cpu_before = thread_cpu_us();
@@ -156,6 +181,7 @@ fn run_chains(
     let mut next_target = 0;
     let mut running = 0_usize;
     let mut free: Vec<u32> = (0..memory.received.len() as u32).collect();
+    let mut is_connected = vec![false; free.len()];
     let mut over = false;
     while !over || running > 0 {
         if !over {
@@ -164,15 +190,28 @@ fn run_chains(
         while !over && let Some(slot) = free.pop() {
             let target = next_target;
             next_target = (next_target + 1) % memory.addresses.len();
-            let chain = match options.kind {
-                FloorKind::TcpHalfOpen => memory.build_tcp_chain(slot, target),
-                FloorKind::Http => memory.build_http_chain(slot, target),
+            let queue = &mut ring.queue;
+            let pushed = match (connections, options.kind) {
+                (Connections::New, FloorKind::TcpHalfOpen) => {
+                    push_chain(queue, &memory.build_tcp_chain(slot, target))
+                }
+                (Connections::New, FloorKind::Http) => {
+                    push_chain(queue, &memory.build_http_chain(slot, target))
+                }
+                (Connections::Reused, _) => {
+                    let [socket, connect, send, ..] = memory.build_http_chain(slot, target);
+                    let receive = end_chain(slot, memory.receive_entry(slot));
+                    match is_connected[slot as usize] {
+                        true => push_chain(queue, &[send, receive]),
+                        false => push_chain(queue, &[socket, connect, send, receive]),
+                    }
+                }
             };
-            let pushed = push_chain(&mut ring.queue, &chain);
             if !pushed {
                 free.push(slot);
                 break;
             }
+            is_connected[slot as usize] = true;
             running += 1;
         }
         ring.queue.sync();
@@ -273,16 +312,20 @@ impl KernelBuffers {
             self.request.as_ptr(),
             self.request.len() as u32,
         );
-        let received = self.received[slot as usize].as_mut_ptr();
-        let receive =
-            opcode::Recv::new(Fixed(slot), received, RECEIVE_BYTES as u32).ioprio(POLL_FIRST);
         [
             link_to_next(slot, socket_entry(slot)),
             link_to_next(slot, self.connect_entry(slot, target)),
             link_to_next(slot, send.build()),
-            link_to_next(slot, receive.build()),
+            link_to_next(slot, self.receive_entry(slot)),
             close_entry(slot),
         ]
+    }
+
+    fn receive_entry(&mut self, slot: u32) -> Entry {
+        let received = self.received[slot as usize].as_mut_ptr();
+        opcode::Recv::new(Fixed(slot), received, RECEIVE_BYTES as u32)
+            .ioprio(POLL_FIRST)
+            .build()
     }
 
     fn connect_entry(&self, slot: u32, target: usize) -> Entry {
@@ -309,9 +352,11 @@ fn link_to_next(slot: u32, entry: Entry) -> Entry {
 }
 
 fn close_entry(slot: u32) -> Entry {
-    opcode::Close::new(Fixed(slot))
-        .build()
-        .user_data(u64::from(slot) | LAST_LINK)
+    end_chain(slot, opcode::Close::new(Fixed(slot)).build())
+}
+
+fn end_chain(slot: u32, entry: Entry) -> Entry {
+    entry.user_data(u64::from(slot) | LAST_LINK)
 }
 
 fn push_chain(queue: &mut SubmissionQueue<'_>, chain: &[Entry]) -> bool {
