@@ -586,6 +586,9 @@ pub const PATH_FINDING_LASTS: Duration = Duration::from_secs(10);
 /// Maximum number of a member's own checks whose scheduled probes serve as evidence about its path.
 pub const PATH_LISTENED: usize = 16;
 
+/// Maximum number of a member's own checks that it examines to find evidence about its path.
+pub(crate) const PROBED_SAMPLE: usize = 256;
+
 /// Time for which an origin that has been Down, or has hung on a working path, counts as unreliable.
 pub const PATH_UNRELIABLE_FOR: Duration = Duration::from_secs(300);
 

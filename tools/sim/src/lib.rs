@@ -54,6 +54,7 @@ pub mod endure;
 pub mod faults;
 pub mod flaky;
 pub mod incident;
+pub mod instructions;
 pub mod limits;
 pub mod load;
 pub mod measure;

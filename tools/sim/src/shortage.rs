@@ -100,6 +100,8 @@ pub struct ShortageResult {
     pub false_deaths: u64,
     /// The Down verdicts of healthy origins.
     pub false_downs: u64,
+    /// The time until all agents had declared the crashed one dead, if they did during the shortage.
+    pub crash_detected_s: Option<u64>,
 }
 
 impl ShortageResult {
@@ -136,10 +138,16 @@ impl Shortage {
             &mut world,
             1e4 / normal.busy_percent / f64::from(self.supply_percent),
         );
+        let mut crash_detected_s = None;
         let shortage = measure(&mut world, "shortage", |world| {
             workload.run_for(world, self.seconds / 2);
             process::kill_agent(world, seed as usize % usize::from(self.nodes));
-            workload.run_for(world, self.seconds.div_ceil(2));
+            for second in 1..=self.seconds.div_ceil(2) {
+                workload.run_for(world, 1);
+                if crash_detected_s.is_none() && do_all_know_of_a_death(world) {
+                    crash_detected_s = Some(second);
+                }
+            }
         });
         set_slowness(&mut world, 1.0);
         let recovery = measure(&mut world, "recovery", |world| {
@@ -154,6 +162,7 @@ impl Shortage {
             lost_verdicts: world.load.lost.len(),
             false_deaths: world.load.died - before.died,
             false_downs: world.load.false_downs - before.false_downs,
+            crash_detected_s,
         };
         (result, world.trace)
     }
@@ -199,6 +208,10 @@ impl Shortage {
         workload.run_for(&mut world, warm_up_s / 2);
         (world, workload)
     }
+}
+
+fn do_all_know_of_a_death(world: &World) -> bool {
+    (world.agents()).all(|agent| agent.node().members().any(|it| !it.state.is_living()))
 }
 
 fn set_slowness(world: &mut World, factor: f64) {

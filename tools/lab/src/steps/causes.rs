@@ -1,6 +1,6 @@
 //! Reconciles the agents' counts of probes by cause with the origins' log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 
@@ -17,6 +17,15 @@ const LOGGED_MAX: usize = 5;
 
 /// Each running agent's counts by cause, with the time just after they were read.
 pub(super) struct CauseCounts(BTreeMap<usize, (Micros, BTreeMap<String, f64>)>);
+
+/// One agent's probes in the origins' log.
+#[derive(Clone, Copy, Default)]
+struct Logged {
+    all: f64,
+    unscheduled: f64,
+    duplicates: f64,
+    duplicates_of_broken: f64,
+}
 
 impl CauseCounts {
     pub(super) fn capture(lab: &Lab) -> Result<Self> {
@@ -37,9 +46,16 @@ impl CauseCounts {
 
     /// Records the probes between these counts and `later` by cause, and those that the causes do not
     /// explain. Only probes in `span` count as duplicates, because the log must continue after them.
-    pub(super) fn reconcile(&self, later: &Self, lab: &mut Lab, name: &str, span: TimeSpan) {
-        // The probes, the unscheduled probes and the duplicates of each agent.
-        let mut logged = vec![[0.0; 3]; later.0.keys().last().map_or(0, |last| last + 1)];
+    /// Only the `broken` origins can have local checks.
+    pub(super) fn reconcile(
+        &self,
+        later: &Self,
+        lab: &mut Lab,
+        name: &str,
+        span: TimeSpan,
+        broken: &BTreeSet<usize>,
+    ) {
+        let mut logged = vec![Logged::default(); later.0.keys().last().map_or(0, |last| last + 1)];
         let window = |agent: u16| {
             let (from, to) = (self.0.get(&agent.into())?.0, later.0.get(&agent.into())?.0);
             Some(TimeSpan { from, to })
@@ -49,7 +65,7 @@ impl CauseCounts {
         for probes in lab.access_log().by_origin() {
             for probe in probes {
                 if window(probe.agent).is_some_and(|window| window.contains(probe.at)) {
-                    logged[usize::from(probe.agent)][0] += 1.0;
+                    logged[usize::from(probe.agent)].all += 1.0;
                 }
             }
             for (probe, is_duplicate) in find_unscheduled(probes, lab.check_interval()) {
@@ -72,13 +88,19 @@ impl CauseCounts {
                             format!("o{}: {}", probe.origin, Vec::from_iter(near).join(", "));
                         passed.entry(probe.agent.into()).or_default().push(line);
                     }
-                    logged[usize::from(probe.agent)][1] += 1.0;
-                    logged[usize::from(probe.agent)][2] += f64::from(u8::from(is_duplicate));
+                    let counts = &mut logged[usize::from(probe.agent)];
+                    counts.unscheduled += 1.0;
+                    if is_duplicate {
+                        counts.duplicates += 1.0;
+                    }
+                    if is_duplicate && broken.contains(&(probe.origin as usize)) {
+                        counts.duplicates_of_broken += 1.0;
+                    }
                 }
             }
         }
         let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
-        let (mut unexplained, mut duplicates) = (0.0, 0.0);
+        let (mut unexplained, mut duplicates, mut local) = (0.0, 0.0, 0.0);
         for (agent, (_, after)) in &later.0 {
             let Some((_, before)) = self.0.get(agent) else {
                 continue;
@@ -89,7 +111,8 @@ impl CauseCounts {
             let others = after
                 .keys()
                 .filter(|cause| !matches!(cause.as_str(), "schedule" | "report"));
-            let excess = logged[*agent][1] - others.map(|cause| increase(cause)).sum::<f64>();
+            let counts = logged[*agent];
+            let excess = counts.unscheduled - others.map(|cause| increase(cause)).sum::<f64>();
             if excess > 0.0 {
                 unexplained += excess;
                 let lines = passed.remove(agent).unwrap_or_default();
@@ -98,17 +121,27 @@ impl CauseCounts {
                     "{name}: n{agent} sent {excess} probes without a cause, such as {lines}"
                 ));
             }
-            duplicates += (logged[*agent][2] - increase("vote") - increase("path_sample")).max(0.0);
+            let second = (counts.duplicates - increase("vote") - increase("path_sample")).max(0.0);
+            duplicates += second;
+            local += second
+                .min(increase("local"))
+                .min(counts.duplicates_of_broken);
         }
-        let all: f64 = logged.iter().map(|[probes, ..]| probes).sum();
+        let all: f64 = logged.iter().map(|counts| counts.all).sum();
         lab.record_metric(name, "counted_ratio", sums.values().sum::<f64>() / all);
         lab.record_metric(
             name,
             "unscheduled",
-            logged.iter().map(|counts| counts[1]).sum(),
+            logged.iter().map(|counts| counts.unscheduled).sum(),
         );
         lab.record_metric(name, "unexplained", unexplained);
         lab.record_metric(name, "duplicates_percent", duplicates / all * 100.0);
+        lab.record_metric(name, "duplicates.local_percent", local / all * 100.0);
+        lab.record_metric(
+            name,
+            "duplicates.other_percent",
+            (duplicates - local) / all * 100.0,
+        );
         lab.record_metric(
             name,
             "path_percent",

@@ -111,7 +111,7 @@ pub(super) fn run_churn(lab: &mut Lab, name: &str, spec: &Churn) -> Result<()> {
         from: begun,
         to: clock::now() - lab.check_interval(),
     };
-    causes.reconcile(&later_causes, lab, name, whole);
+    causes.reconcile(&later_causes, lab, name, whole, &record.broken);
     Ok(())
 }
 

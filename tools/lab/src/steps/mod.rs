@@ -19,6 +19,8 @@
 //!   `report`.
 //! - `churn`: `duplicates_percent`. The share of the logged probes that came from a second prober,
 //!   other than in a handover or as a vote. Probes of the path count in `path_percent` instead.
+//!   `duplicates.local_percent` is the part that local checks of broken origins explain, and
+//!   `duplicates.other_percent` is the rest.
 //! - `measure`: `https_percent`, `ipv6_percent`. The share of the origins that received a request
 //!   over TLS, and over IPv6.
 //! - `measure`: `agents_without_io_uring`. The running agents that have no io_uring descriptor

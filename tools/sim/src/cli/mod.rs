@@ -9,6 +9,7 @@ mod exhaustive;
 mod explore;
 mod flaky;
 mod incidents;
+mod instructions;
 mod mutations;
 mod names;
 mod progress;
@@ -110,6 +111,10 @@ enum Command {
     /// The command fails if a verdict is lost, if a running member is declared dead, if the gossip
     /// grows by more than half, or if the delays are not normal 30 s after the shortage.
     Shortage(shortage::ShortageArgs),
+    /// Count the agents' instructions for an idle second, a verdict change, a vote and a test of the path.
+    ///
+    /// The command needs valgrind. It fails if a count grows by more than half for ten times the checks.
+    Instructions(instructions::InstructionsArgs),
     /// Measure the CPU costs that `storm` simulates.
     ///
     /// The command measures encryption, decryption, replication and membership changes on this
@@ -162,6 +167,7 @@ impl Cli {
             Command::Storm(storm) => storm.run(),
             Command::Storms(storms) => storms.run(),
             Command::Shortage(shortage) => shortage.run(),
+            Command::Instructions(instructions) => instructions.run(),
             Command::Costs(costs) => costs.run(),
             Command::Exhaustive(exhaustive) => exhaustive.run(),
             Command::Endure(endure) => endure.run(),

@@ -62,6 +62,10 @@ fn print_result(result: &ShortageResult) {
         result.false_deaths,
         result.false_downs
     );
+    match result.crash_detected_s {
+        Some(seconds) => println!("All agents detect the crash within {seconds} s."),
+        None => println!("Some agents detect the crash only after the shortage."),
+    }
 }
 
 fn print_period(period: &Period) {

@@ -29,19 +29,15 @@ pub(crate) fn with_agent(world: &mut World, host: usize, call: impl FnOnce(&mut 
     let it = &mut world.hosts[host];
     let Some(agent) = &mut it.agent else { return };
     let now = it.clock.monotonic_time(world.now_us);
-    call(agent, now);
     let mut effects = std::mem::take(&mut world.effects);
-    while let Some(effect) = agent.poll_effect() {
-        effects.push(effect);
-        if effects.len() > limits::OUTPUTS_PER_INPUT {
-            world.record_violation(Some(host), "bounds", || {
-                format!(
-                    "more than {} effects of one input",
-                    limits::OUTPUTS_PER_INPUT
-                )
-            });
-            break;
-        }
+    run_agent(agent, now, call, &mut effects);
+    if effects.len() > limits::OUTPUTS_PER_INPUT {
+        world.record_violation(Some(host), "bounds", || {
+            format!(
+                "more than {} effects of one input",
+                limits::OUTPUTS_PER_INPUT
+            )
+        });
     }
     let has_cpu = world.simulates_cpu();
     if has_cpu {
@@ -62,6 +58,19 @@ pub(crate) fn with_agent(world: &mut World, host: usize, call: impl FnOnce(&mut 
     world.effects = effects;
     update_name_demand(world, host);
     schedule_tick(world, host);
+}
+
+/// Calls `call` with `agent`, and collects its `effects`. The `instructions` subcommand counts what
+/// runs inside this function, and refers to it by name.
+#[inline(never)]
+fn run_agent(
+    agent: &mut Agent,
+    now: Time,
+    call: impl FnOnce(&mut Agent, Time),
+    effects: &mut Vec<Effect>,
+) {
+    call(agent, now);
+    effects.extend(std::iter::from_fn(|| agent.poll_effect()).take(limits::OUTPUTS_PER_INPUT + 1));
 }
 
 /// Notifies the DNS resolver on `host` of changes in which names the agent needs resolved.

@@ -1,5 +1,6 @@
 //! The table of configured checks, and the state that this node keeps for each of them.
 
+mod probed;
 mod state;
 mod streak;
 mod stretch;
@@ -7,10 +8,10 @@ mod witnesses;
 
 use core::ops::{Index, IndexMut, Range};
 use core::time::Duration;
-use std::collections::BTreeSet;
 
 use watchfire_wire::{Actor, CheckId, Time, Verdict};
 
+use self::probed::Probed;
 pub use self::state::CheckIx;
 pub(crate) use self::state::{
     Backoff, Basis, Check, Measured, Presence, Probing, Review, Role, Standby, UnmeasuredStreak,
@@ -34,8 +35,7 @@ pub struct Checks {
     by_id: CheckIndex,
     metas: Interner<SharedMeta>,
     free: Vec<CheckIx>,
-    /// The checks that this node probes. In a large POP, they are about 1% of all checks.
-    probed: BTreeSet<CheckIx>,
+    probed: Probed,
     /// One bit for each check whose last standby state was not idle. Few checks have it, and a scan
     /// of all checks would cost milliseconds.
     waiting: Vec<u64>,
@@ -119,7 +119,26 @@ impl Checks {
 
     /// Returns the checks that this node probes, in index order.
     pub(crate) fn probed_checks(&self) -> impl Iterator<Item = &Check> {
-        self.probed.iter().map(|&ix| &self[ix])
+        self.probed.all().map(|ix| &self[ix])
+    }
+
+    /// Returns a bounded sample of the checks that this node probes.
+    pub(crate) fn sample_probed_checks(&self) -> impl Iterator<Item = &Check> {
+        self.probed.sample().into_iter().map(|ix| &self[ix])
+    }
+
+    /// Returns the probed checks that fail without a response and are not Down, in index order.
+    pub(crate) fn silently_failing_checks(&self) -> impl Iterator<Item = &Check> {
+        let silent = self.probed.silent().map(|ix| &self[ix]);
+        silent.filter(|check| check.is_failing_silently())
+    }
+
+    /// Sets the streak of the probed check at `ix`, and returns the previous one.
+    pub(crate) fn replace_streak(&mut self, ix: CheckIx, streak: Option<Streak>) -> Option<Streak> {
+        let check = &mut self.all[ix as usize];
+        let previous = core::mem::replace(&mut check.probing_mut()?.streak, streak);
+        self.probed.update_silent(check);
+        previous
     }
 
     /// Returns the current time between two probes of `check`, if this node probes it.
@@ -129,18 +148,15 @@ impl Checks {
 
     /// Returns the number of probes per second that this node's checks are scheduled for.
     pub(crate) fn probe_rate(&self) -> u32 {
-        let per_hour = |check: &Check| 3_600_000 / check.meta.interval.as_millis().max(1);
-        u32::try_from(self.probed_checks().map(per_hour).sum::<u128>() / 3_600).unwrap_or(u32::MAX)
+        self.probed.probes_per_second()
     }
 
     /// Applies `change` to the check at `ix`, and updates the set of probed checks to match.
     pub(crate) fn change_role(&mut self, ix: CheckIx, change: impl FnOnce(&mut Check)) {
-        change(&mut self[ix]);
-        if self[ix].is_probed() {
-            self.probed.insert(ix);
-        } else {
-            self.probed.remove(&ix);
-        }
+        let check = &mut self.all[ix as usize];
+        self.probed.remove(check);
+        change(check);
+        self.probed.insert(check);
     }
 
     /// Sets the state of the check at `ix`, which this node does not probe.
@@ -214,7 +230,8 @@ impl Checks {
 
     pub(crate) fn set_meta(&mut self, ix: CheckIx, meta: CheckMeta) {
         let before = Standing::of(&self[ix]);
-        self[ix].meta = Meta::new(meta, &mut self.metas);
+        let shared = Meta::new(meta, &mut self.metas);
+        self.change_role(ix, |check| check.meta = shared);
         self[ix].update_rare_state(|rare| rare.carried = meta.carried);
         self.witnesses.update(Some(before), &self.all[ix as usize]);
         self.references.retain(|&other| other != ix);

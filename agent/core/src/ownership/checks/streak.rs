@@ -74,7 +74,7 @@ impl Checks {
                 .is_some_and(|probing| probing.measured.is_some())
         };
         let (mut probed, mut failed) = (0, 0);
-        for check in self.probed_checks().filter(is_measured) {
+        for check in self.sample_probed_checks().filter(is_measured) {
             if !check.is_down() && !check.is_silent_pass() {
                 // Only probes that started at least one timeout ago are known to have ended.
                 let ended_us = now

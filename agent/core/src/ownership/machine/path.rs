@@ -215,9 +215,8 @@ impl Ownership {
         &self,
         is_selected: impl Fn(usize) -> bool,
     ) -> impl Iterator<Item = &Check> {
-        (self.checks.probed_checks()).filter(move |check| {
-            check.is_failing_silently() && is_selected(family_of(check.meta.network))
-        })
+        let failing = self.checks.silently_failing_checks();
+        failing.filter(move |check| is_selected(family_of(check.meta.network)))
     }
 
     fn set_blind(&mut self, ctx: &mut Ctx<'_>, is_blind: bool) {
@@ -244,11 +243,11 @@ impl Reconciler<'_, '_> {
         took: Duration,
     ) {
         let now = self.ctx.now;
-        let Some(probing) = self.checks[ix].probing_mut() else {
+        let Some(probing) = self.checks[ix].probing() else {
             return;
         };
         let streak = Streak::after_probe(probing.streak, now, cause, took);
-        let was_failing = core::mem::replace(&mut probing.streak, streak).is_some();
+        let was_failing = self.checks.replace_streak(ix, streak).is_some();
         let check = &self.checks[ix];
         let family = family_of(check.meta.network);
         if let Some(reason) = cause.reason().filter(|reason| *reason != Reason::Silent) {
@@ -329,10 +328,7 @@ impl Reconciler<'_, '_> {
 
     fn engage_brake(&mut self, family: usize) {
         if self.brake.since == [None; 2] {
-            let failing = self
-                .checks
-                .probed_checks()
-                .filter(|check| check.is_failing_silently());
+            let failing = self.checks.silently_failing_checks();
             let mut networks: Vec<_> = failing.map(|check| check.meta.network).collect();
             let held = networks.len();
             networks.sort_unstable();

@@ -84,7 +84,7 @@ impl Listener {
         let is_candidate =
             |check: &&Check| is_in_family(check) && check.has_passed() && check.can_testify();
         let own = checks
-            .probed_checks()
+            .sample_probed_checks()
             .filter(is_candidate)
             .filter(|check| check.ix != subject.ix);
         let mut own = Vec::from_iter(own.map(|check| Witness::of(check, ctx)));

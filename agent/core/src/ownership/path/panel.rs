@@ -74,11 +74,9 @@ impl Panel {
             .mutations
             .is_enabled(Mutation::ReportsBiasTheBrake)
         {
-            let failing = checks.probed_checks().filter(|check| {
-                check.is_failing_silently()
-                    && check.can_testify()
-                    && family_of(check.meta.network) == family
-            });
+            let failing = checks
+                .silently_failing_checks()
+                .filter(|check| check.can_testify() && family_of(check.meta.network) == family);
             sample = failing.map(|check| check.ix).collect();
         }
         let mut ranked = Vec::from_iter(sample.into_iter().map(|ix| {

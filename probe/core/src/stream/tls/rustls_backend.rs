@@ -48,6 +48,14 @@ pub(super) fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
         );
         (suite.tls13().is_none(), !is_preferred)
     });
+    // X25519 is a third of a resumed probe with ring. Graviola needs half of that time, with the
+    // formally verified routines of s2n-bignum, but only on CPUs from about 2014 on.
+    #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+    for group in &mut provider.kx_groups {
+        if group.name() == NamedGroup::X25519 && graviola::util::is_cpu_supported() {
+            *group = &rustls_graviola::kx::X25519;
+        }
+    }
     let provider = Arc::new(provider);
     ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?;
