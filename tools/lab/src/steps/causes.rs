@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 
+use crate::analysis::probes::LoggedProbe;
 use crate::analysis::second_probers::find_unscheduled;
 use crate::analysis::span::TimeSpan;
 use crate::clock::{self, Micros, SECOND};
@@ -74,18 +75,7 @@ impl CauseCounts {
                 };
                 if window(probe.agent).is_some_and(is_counted) && span.contains(probe.at) {
                     if probe.status < 400 {
-                        let near = probes
-                            .iter()
-                            .filter(|other| other.at.abs_diff(probe.at) < 2 * lab.check_interval());
-                        let near = near.map(|other| {
-                            format!(
-                                "n{} {:+.1} s",
-                                other.agent,
-                                (other.at as f64 - probe.at as f64) / 1e6
-                            )
-                        });
-                        let line =
-                            format!("o{}: {}", probe.origin, Vec::from_iter(near).join(", "));
+                        let line = describe_neighbors(probe, probes, lab.check_interval());
                         passed.entry(probe.agent.into()).or_default().push(line);
                     }
                     let counts = &mut logged[usize::from(probe.agent)];
@@ -151,4 +141,16 @@ impl CauseCounts {
             lab.record_metric(name, &format!("probes_for.{cause}"), sum);
         }
     }
+}
+
+/// Lists the agents that probed the same origin within two intervals of `probe`, with the time of each.
+fn describe_neighbors(probe: LoggedProbe, probes: &[LoggedProbe], interval: Micros) -> String {
+    let mut neighbors = Vec::new();
+    for other in probes {
+        if other.at.abs_diff(probe.at) < 2 * interval {
+            let offset_s = (other.at as f64 - probe.at as f64) / 1e6;
+            neighbors.push(format!("n{} {offset_s:+.1} s", other.agent));
+        }
+    }
+    format!("o{}: {}", probe.origin, neighbors.join(", "))
 }
