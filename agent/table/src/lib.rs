@@ -49,24 +49,14 @@
 //!
 //! `LAYOUT.md` specifies the file format, and `include/watchfire.h` declares the C API.
 //!
-//! | module | purpose |
-//! | --- | --- |
-//! | [`reader`], `lazy` | the handles that a proxy uses |
-//! | [`rule`] | decides whether to use an origin or a pool |
-//! | [`report`], `heartbeat` | report failed requests and the reader's state to the agent |
-//! | [`link`] | exchanges the proxy's loads and converted checks with the agent |
-//! | [`arbiter`] | decides between a verdict and the proxy's own check |
-//! | [`entry`] | the data stored for one origin |
-//! | [`pop_state`] | whether the POP is braked or frozen |
-//! | [`answer`] | the lookup result for C, whose functions are in `c/` |
-//! | [`agentcheck`] | HAProxy's agent-check protocol |
-//! | [`layout`] | offsets and sizes in the file |
-//! | `extension`, `address` | the data beside the entries, such as the probed address |
-//! | `seqlock` | lock-free updates with two copies and a sequence counter |
-//! | [`view`], [`verify`] | lookups in mapped memory, and consistency checks |
-//! | `content`, [`writer`] | writes entries, and moves to a larger file |
-//! | [`home`], [`mod@file`], `mapping` | storage in a file or on the heap |
-//! | [`notice`] | repairs that the writer reports for the log |
+//! The source has four parts, of which each uses only the earlier ones:
+//!
+//! | folder | purpose | main modules |
+//! | --- | --- | --- |
+//! | `storage/` | stores the verdicts in shared memory | [`entry`], [`layout`], [`view`], [`writer`] |
+//! | `routing/` | decides which servers of a pool are used | [`reader`], [`server`], [`rule`] |
+//! | `connection/` | talks to the agent | [`link`], [`report`] |
+//! | `control/` | decides between a verdict and the proxy's own check | [`arbiter`], [`controller`] |
 
 // This crate shares memory between processes, which safe Rust cannot express. Each unsafe block
 // states the invariant that makes it sound.
@@ -82,88 +72,45 @@ pub use deprecated::*;
 
 // Under loom, only the seqlock is built, because loom's atomics cannot live in mapped memory.
 #[cfg(not(loom))]
-mod address;
+mod connection;
 #[cfg(not(loom))]
-pub mod agentcheck;
-#[cfg(not(loom))]
-pub mod answer;
-#[cfg(not(loom))]
-pub mod arbiter;
-#[cfg(not(loom))]
-mod avoidance;
-#[cfg(not(loom))]
-mod content;
-#[cfg(not(loom))]
-pub mod controller;
-#[cfg(not(loom))]
-pub mod entry;
-#[cfg(not(loom))]
-mod entry_name;
-#[cfg(not(loom))]
-pub mod error;
-#[cfg(not(loom))]
-mod extension;
-#[cfg(not(loom))]
-pub mod file;
-#[cfg(not(loom))]
-mod heartbeat;
-#[cfg(not(loom))]
-pub mod home;
-#[cfg(not(loom))]
-mod host_index;
-#[cfg(not(loom))]
-pub mod layout;
-#[cfg(not(loom))]
-mod lazy;
+mod control;
 #[cfg(not(loom))]
 pub mod limits;
 #[cfg(not(loom))]
-pub mod link;
+mod routing;
 #[cfg(not(loom))]
-mod mapping;
+mod storage;
+
+// The released paths of these modules do not include their folders.
 #[cfg(not(loom))]
-pub mod notice;
-#[cfg(not(loom))]
-pub mod pop_state;
-#[cfg(not(loom))]
-pub mod reader;
-#[cfg(not(loom))]
-pub mod report;
-#[cfg(not(loom))]
-pub mod rule;
-#[cfg(not(loom))]
-pub mod server;
-#[cfg(not(loom))]
-mod tracker;
-#[cfg(not(loom))]
-pub mod trial;
-#[cfg(not(loom))]
-pub mod verify;
-#[cfg(not(loom))]
-pub mod view;
-#[cfg(not(loom))]
-pub mod writer;
+pub use self::{
+    connection::{link, report},
+    control::{arbiter, controller, trial},
+    routing::{agentcheck, answer, reader, rule, server},
+    storage::{entry, error, file, home, layout, notice, pop_state, verify, view, writer},
+};
 
 #[cfg(not(loom))]
 pub use self::{
-    address::{AddressMatch, ProbedAddress},
-    avoidance::Avoidance,
+    connection::heartbeat::ReaderHeartbeat,
     entry::{Entry, Flags, TableVerdict},
-    entry_name::EntryName,
     error::TableError,
-    extension::ExtensionState,
     file::FileStorage,
-    heartbeat::ReaderHeartbeat,
     home::{HeapReader, HeapStorage, Storage},
-    host_index::HostIndex,
-    lazy::LazyReader,
     notice::Notice,
     pop_state::{Condition, PopState},
     reader::{Cursor, Moved, Reader},
     report::{ReportError, Reporter},
+    routing::avoidance::Avoidance,
+    routing::host_index::HostIndex,
+    routing::lazy::LazyReader,
+    routing::tracker::{Changes, Tracker},
     rule::{PoolRule, Usage, WhenStale},
     server::{OriginName, Server, ServerMatch},
-    tracker::{Changes, Tracker},
+    storage::address::{AddressMatch, ProbedAddress},
+    storage::entry_name::EntryName,
+    storage::extension::ExtensionState,
     verify::{Stat, Verification},
     view::{Freshness, Lookup, View},
     writer::{Writer, WriterOptions},

@@ -14,10 +14,15 @@ use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, Type, Vari
 pub(crate) struct Api {
     items: Vec<Offer>,
     renames: Renames,
+    /// Maps each public path of this library's types to the path of its definition.
+    definitions: Renames,
+    /// The same for other libraries. A signature shows a foreign type at its definition, which may
+    /// move without breaking any user.
+    foreign_definitions: Renames,
 }
 
 /// Maps the former path of each renamed type or trait, which is now an alias, to its current path.
-pub(crate) type Renames = HashMap<String, String>;
+type Renames = HashMap<String, String>;
 
 /// A public item, whose signature is rendered as one line of Rust.
 #[derive(Debug)]
@@ -70,17 +75,17 @@ impl Api {
         Ok(Self {
             items: items.chain(literals).collect(),
             renames: find_renames(&api, &documented),
+            definitions: find_definitions(&api, &documented),
+            foreign_definitions: Renames::new(),
         })
     }
 
-    /// Returns the types and traits of this library that have an alias in the same module.
-    pub(crate) const fn renames(&self) -> &Renames {
-        &self.renames
-    }
-
-    /// Adds the renames of other libraries, whose types may appear in this library's signatures.
-    pub(crate) fn add_renames(&mut self, renames: Renames) {
-        self.renames.extend(renames);
+    /// Adds the renames and definitions of `other`, and of the libraries that were added to it. Their
+    /// types may appear in this library's signatures.
+    pub(crate) fn add_dependency(&mut self, other: Self) {
+        self.renames.extend(other.renames);
+        self.foreign_definitions = other.foreign_definitions;
+        self.foreign_definitions.extend(other.definitions);
     }
 
     /// Returns the breaking changes against the items in the file `list`. If there are none and
@@ -116,7 +121,10 @@ impl Api {
             .collect();
         let renamed: Vec<String> = promised
             .lines()
-            .map(|line| apply_renames(line, &self.renames))
+            .map(|line| match offered.contains(line) {
+                true => line.to_owned(),
+                false => apply_renames(&apply_renames(line, &self.renames), &self.foreign_definitions),
+            })
             .collect();
         let gone = promised.lines().zip(&renamed).filter(|(line, renamed)| {
             !offered.contains(line) && !offered.contains(renamed.as_str())
@@ -125,9 +133,10 @@ impl Api {
             was: line.to_owned(),
             now: path(line).and_then(|path| by_path.get(path).map(|&now| now.to_owned())),
         });
+        let aliased = Vec::from_iter(promised.lines().map(|it| apply_renames(it, &self.renames)));
         let promised: HashSet<&str> = promised
             .lines()
-            .chain(renamed.iter().map(String::as_str))
+            .chain(renamed.iter().chain(&aliased).map(String::as_str))
             .collect();
         let unforeseen = self.items.iter().filter(|item| {
             let whole = item.completes.as_deref();
@@ -244,6 +253,18 @@ fn find_renames(api: &PublicApi, documented: &Crate) -> Renames {
             .then(|| (former.clone(), current))
     };
     paths.iter().filter_map(find_rename).collect()
+}
+
+/// Returns the path of the definition of each public type and trait, by its public paths.
+fn find_definitions(api: &PublicApi, documented: &Crate) -> Renames {
+    let find_definition = |item: &PublicItem| {
+        let (ItemEnum::Struct(_) | ItemEnum::Enum(_) | ItemEnum::Trait(_)) = documented.index.get(&item.id())?.inner else {
+            return None;
+        };
+        let definition = documented.paths.get(&item.id())?.path.join("::");
+        Some((path(&item.to_string())?.to_owned(), definition))
+    };
+    api.items().filter_map(find_definition).collect()
 }
 
 /// Returns the signature `line` with the current path of each renamed type or trait.

@@ -11,7 +11,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 
-use api::{Api, Renames};
+use api::Api;
 
 /// The package name and directory of each library that has a stable public API. The compatibility
 /// gate covers the C library.
@@ -50,18 +50,20 @@ fn main() -> Result<ExitCode> {
     let documented = document(&root)?;
     let mut sound = true;
     // Each library follows the libraries whose types it uses.
-    let mut renames = Renames::new();
+    let mut previous = None;
     for (name, folder) in LIBRARIES {
         let mut api = Api::read(&documented.join(name.replace('-', "_") + ".json"))
             .with_context(|| format!("failed to read the rustdoc JSON of {name}"))?;
-        api.add_renames(renames);
-        renames = api.renames().clone();
+        if let Some(previous) = previous {
+            api.add_dependency(previous);
+        }
         let breaks = api.check(&root.join(folder).join("public-api.txt"), options.record)?;
         println!("{name}: breaking changes: {}", breaks.len());
         for change in &breaks {
             println!("{change}");
         }
         sound &= breaks.is_empty();
+        previous = Some(api);
     }
     if !sound {
         eprintln!("{HELP}");

@@ -1,0 +1,70 @@
+//! The datagram with which an integration reports its state to the agent, for `watchfire doctor`.
+//!
+//! Its lines are `reader`, the integration's name, the number of servers, the number of matched
+//! servers, and the problem, which may be empty. Agents ignore datagrams of an unknown kind.
+
+use std::os::unix::net::UnixDatagram;
+
+use crate::routing::lazy::LazyReader;
+
+/// The state of an integration that reads the table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReaderHeartbeat {
+    /// The description that identifies the integration on this server.
+    pub name: String,
+    /// The number of the proxy's servers that the integration manages.
+    pub servers: usize,
+    /// The number of those servers to which an origin's verdict applies.
+    pub matched: usize,
+    /// The reason why the integration does not work, such as a stale table, if there is one.
+    pub problem: Option<String>,
+}
+
+impl ReaderHeartbeat {
+    /// Parses a `datagram`. Returns `None` if it is not a reader's heartbeat.
+    #[must_use]
+    pub fn parse(datagram: &[u8]) -> Option<Self> {
+        let text = String::from_utf8_lossy(datagram);
+        let mut lines = text.strip_prefix("reader\n")?.split('\n');
+        Some(Self {
+            name: lines.next()?.to_owned(),
+            servers: lines.next()?.parse().ok()?,
+            matched: lines.next()?.parse().ok()?,
+            problem: Some(lines.next()?.to_owned()).filter(|it| !it.is_empty()),
+        })
+    }
+}
+
+impl LazyReader {
+    /// Notifies the table's agent that the integration `name` is running, and that `matched` of its
+    /// `servers` match an origin. Call it every 1 to 3 s, because the agent forgets an integration
+    /// after 10 s.
+    ///
+    /// This method does not block. It ignores a failure, because the agent may not be running.
+    pub fn send_heartbeat(&self, name: &str, servers: usize, matched: usize, now_ns: u64) {
+        let problem = match self.table(now_ns) {
+            Some(table) if table.freshness(now_ns).fresh => String::new(),
+            Some(_) => "the table is stale".to_owned(),
+            None => self.error().map(|it| it.to_string()).unwrap_or_default(),
+        };
+        self.send_state(name, servers, matched, &problem);
+    }
+
+    /// Notifies the table's agent that the integration `name` cannot work because of `problem`. Call
+    /// it instead of [`send_heartbeat`](Self::send_heartbeat).
+    pub fn send_problem(&self, name: &str, problem: &str) {
+        self.send_state(name, 0, 0, problem);
+    }
+
+    fn send_state(&self, name: &str, servers: usize, matched: usize, problem: &str) {
+        let name = name.replace('\n', " ");
+        let datagram = format!("reader\n{name:.256}\n{servers}\n{matched}\n{problem}");
+        let mut path = self.path().as_os_str().to_owned();
+        path.push(".sync");
+        let _ = UnixDatagram::unbound().and_then(|socket| {
+            socket.set_nonblocking(true)?;
+            socket.send_to(datagram.as_bytes(), path)
+        });
+    }
+}

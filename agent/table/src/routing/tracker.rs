@@ -1,0 +1,132 @@
+//! Finds the pools that the table's recent writes have affected, from the table's change log.
+
+use std::collections::{BTreeSet, HashMap};
+
+use crate::storage::layout::{H_ADOPTED, H_WRITES, hash_name};
+use crate::limits::NAME_BYTES;
+use crate::routing::reader::Reader;
+use crate::routing::server::Server;
+use crate::storage::view::View;
+
+/// The number of logged writes per watched name above which evaluating all pools is cheaper than
+/// reading the log.
+const WRITES_PER_NAME: u64 = 8;
+
+/// The result of [`Tracker::poll`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Changes {
+    /// No watched pool is affected.
+    None,
+    /// Only the reported pools are affected.
+    Listed,
+    /// Any lookup may have changed, so every pool must be evaluated again.
+    All,
+}
+
+/// Reports which of a proxy's pools must be evaluated again, at a cost that depends on the number
+/// of writes and not on the number of servers.
+///
+/// The caller identifies each pool by a number of its choice. To miss no change, watch a pool and
+/// poll the tracker before evaluating the pool, with the same `now_ns`.
+#[derive(Debug, Default)]
+pub struct Tracker {
+    position: Option<Position>,
+    /// The hash of each name that a watched server can match, with the server's pool.
+    pools_by_name: BTreeSet<(u64, usize)>,
+    names_by_pool: HashMap<usize, Box<[u64]>>,
+    /// The pools that the current poll has found.
+    affected: Vec<usize>,
+}
+
+/// The state of the table at a poll.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Position {
+    /// The file's seed and generation, its adoption and its freshness. Each affects every lookup.
+    context: [u64; 4],
+    writes: u64,
+}
+
+impl Tracker {
+    /// Sets the `servers` of `pool`, and replaces its earlier ones. Without servers, the tracker
+    /// forgets the pool.
+    pub fn watch<'a>(&mut self, pool: usize, servers: impl IntoIterator<Item = Server<'a>>) {
+        let mut names = Vec::new();
+        for server in servers {
+            let candidates = server.candidate_names();
+            names.extend(candidates.map(|it| hash_name(0, it.as_bytes())));
+        }
+        if self
+            .names_by_pool
+            .get(&pool)
+            .is_some_and(|it| **it == names)
+        {
+            return;
+        }
+        for name in self.names_by_pool.remove(&pool).unwrap_or_default() {
+            self.pools_by_name.remove(&(name, pool));
+        }
+        if !names.is_empty() {
+            (self.pools_by_name).extend(names.iter().map(|name| (*name, pool)));
+            self.names_by_pool.insert(pool, names.into());
+        }
+    }
+
+    /// Reads the writes to `table` since the last poll. If the result is [`Changes::Listed`], calls
+    /// `report` once for each affected pool.
+    ///
+    /// The result is [`Changes::All`] at the first poll, after a restart of the agent, a move to
+    /// another file or a change of freshness, and if the tracker has fallen behind the log. It is
+    /// also the result after any write by an agent that keeps no log.
+    pub fn poll(&mut self, table: &Reader, now_ns: u64, report: impl FnMut(usize)) -> Changes {
+        let before = self.position;
+        let read = table.read_consistent(|view| {
+            let is_fresh = table.check_freshness_and_follow(view, now_ns).fresh;
+            let adopted = view.load_word(H_ADOPTED);
+            let now = Position {
+                context: [view.seed(), view.generation(), adopted, is_fresh.into()],
+                writes: view.load_word(H_WRITES),
+            };
+            self.affected.clear();
+            let before = before.filter(|it| it.context == now.context);
+            let read = before.and_then(|it| self.read_log(view, it.writes, now.writes));
+            (now, read.is_some())
+        });
+        self.position = read.map(|(now, _)| now);
+        match read {
+            Some((_, true)) if self.affected.is_empty() => Changes::None,
+            Some((_, true)) => {
+                self.affected.sort_unstable();
+                self.affected.dedup();
+                self.affected.drain(..).for_each(report);
+                Changes::Listed
+            }
+            _ => Changes::All,
+        }
+    }
+
+    /// Collects the pools that the writes after number `first` and up to number `last` affected.
+    /// Returns `None` if they are not known.
+    fn read_log(&mut self, view: &View<'_>, first: u64, last: u64) -> Option<()> {
+        if first == last {
+            return Some(());
+        }
+        if last.checked_sub(first)? > WRITES_PER_NAME * self.pools_by_name.len() as u64 {
+            return None;
+        }
+        let (extension, mut buffer) = (view.extension().ok()?, [0; NAME_BYTES]);
+        for write in first + 1..=last {
+            let slot = extension.changed_slot(view.slot_count(), write)?;
+            let length = view.copy_name(view.slots().get(slot)?, &mut buffer)?;
+            let name = &buffer[..length];
+            // A server can match any entry `NAME/ADDRESS` of the origin `NAME`.
+            let origin = crate::storage::entry_name::split_last(name);
+            for name in std::iter::once(name).chain(origin.map(|(origin, _)| origin.as_bytes())) {
+                let hash = hash_name(0, name);
+                let pools = self.pools_by_name.range((hash, 0)..=(hash, usize::MAX));
+                self.affected.extend(pools.map(|(_, pool)| pool));
+            }
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,517 @@
+//! Writes the names, values and owners in one table file. This module only accesses memory. It does
+//! not handle files or moves to a new file.
+//!
+//! Correctness depends on the order of the stores. A slot counts as free until its hash is stored,
+//! and an owner is unknown until its ID is stored. Published data never changes, except for the
+//! values, which use a [seqlock](crate::seqlock).
+
+use std::collections::HashMap;
+use std::ops::Deref;
+
+use watchfire_wire::NodeId;
+use watchfire_wire::limits::NODE_NAME_BYTES;
+
+use crate::storage::address::AddressWord;
+use crate::storage::entry::{Entry, Packed};
+use crate::storage::extension::{AvoidedBits, Extension, ExtensionState};
+use crate::storage::layout::{
+    self, Geometry, H_ARENA_USED, H_EXTENSION, H_LIVE, H_USED, H_WRITES, OWNER_IDS, OWNER_NAME,
+    OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
+};
+use crate::limits::{INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT};
+use crate::seqlock;
+use crate::sync::{AtomicU64, Ordering};
+use crate::storage::view::View;
+
+/// The memory of one table file, and the writer's counts of the space that is in use.
+#[derive(Debug)]
+pub(crate) struct Content<R> {
+    region: R,
+    geometry: Geometry,
+    /// The seed for hashing names in this file.
+    seed: u64,
+    /// The one-based index of each member in the file's owner directory, the list of members that
+    /// entries refer to.
+    owners: HashMap<NodeId, u16>,
+    used: usize,
+    live: usize,
+    arena_used: usize,
+    /// Whether the end of the arena is reserved for the extension.
+    has_extension: bool,
+    /// The number of entries that are marked as not current.
+    unverified: usize,
+}
+
+/// The reason why a name cannot be inserted into a table file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InsertError {
+    /// The file has reached its capacity, which includes removed names.
+    Slots,
+    /// The arena, which stores names that are too long for a slot, has no room for the name.
+    Arena,
+    /// The [`PROBE_LIMIT`] slots that start at the name's hash position are all occupied.
+    Crowded,
+}
+
+impl<R: Deref<Target = [AtomicU64]>> Content<R> {
+    /// Creates an empty table in the zeroed `region` by writing the immutable part of the header.
+    /// The arena must have room for the extension.
+    pub(crate) fn create_empty(region: R, geometry: Geometry, generation: u64, seed: u64) -> Self {
+        for (word, value) in region.iter().zip(geometry.build_header(generation, seed)) {
+            word.store(value, Ordering::Relaxed);
+        }
+        Self {
+            region,
+            geometry,
+            seed,
+            owners: HashMap::new(),
+            used: 0,
+            live: 0,
+            arena_used: 0,
+            has_extension: true,
+            unverified: 0,
+        }
+    }
+
+    /// Takes over the existing, verified table in `region`. Recounts the space in use, because the
+    /// counts that a crashed writer stored may be out of date.
+    pub(crate) fn adopt(region: R, geometry: Geometry, seed: u64) -> Self {
+        let mut content = Self {
+            region,
+            geometry,
+            seed,
+            owners: HashMap::new(),
+            used: 0,
+            live: 0,
+            arena_used: 0,
+            has_extension: false,
+            unverified: 0,
+        };
+        let view = content.view();
+        let (mut used, mut live, mut arena_used) = (0, 0, 0);
+        for slot in view.slots() {
+            if slot[S_HASH].load(Ordering::Relaxed) == 0 {
+                continue;
+            }
+            used += 1;
+            live += usize::from(is_live(view.read_value(slot)));
+            let key = slot[S_KEY].load(Ordering::Relaxed);
+            let length = (key & 0xffff) as usize;
+            if length > INLINE_NAME_BYTES {
+                arena_used = arena_used.max((key >> 32) as usize + length.div_ceil(WORD));
+            }
+        }
+        let ids = (0..OWNERS).map(|i| NodeId(view.load_word(OWNER_IDS + i)));
+        let owners = (1..).zip(ids).take_while(|(_, id)| id.0 != 0);
+        content.owners = owners.map(|(index, id)| (id, index)).collect();
+        (content.used, content.live, content.arena_used) = (used, live, arena_used);
+        content.publish_counts();
+        content.has_extension = arena_used + Extension::words_for(geometry.slots) <= geometry.arena;
+        let view = content.view();
+        if let Some(extension) = content.extension()
+            && (view.verify_extension() != ExtensionState::Valid
+                || view.extension().map(Extension::size_words) != Ok(extension.size_words()))
+        {
+            content.region[H_EXTENSION].store(0, Ordering::Release);
+            extension.clear();
+        }
+        let slots = geometry.slots;
+        let count = |it: Extension<'_>| {
+            (0..slots)
+                .filter(|&slot| it.is_unverified(slots, slot))
+                .count()
+        };
+        content.unverified = content.extension().map_or(0, count);
+        content
+            .avoided_bits()
+            .into_iter()
+            .for_each(AvoidedBits::clear);
+        content
+    }
+
+    /// Returns the bits of the avoided origins, unless the arena has no room for them.
+    pub(crate) fn avoided_bits(&self) -> Option<AvoidedBits<'_>> {
+        let slots = self.geometry.slots;
+        let has_room =
+            self.arena_used + AvoidedBits::words_with_extension(slots) <= self.geometry.arena;
+        Some(AvoidedBits::before(
+            self.extension().filter(|_| has_room)?,
+            &self.region,
+            slots,
+        ))
+    }
+
+    /// Stores whether the origin `name` is avoided. Does nothing if `name` has no slot.
+    pub(crate) fn set_avoided(&self, name: &[u8], is_avoided: bool) {
+        let view = self.view();
+        if let Some(index) = view
+            .find_slot(self.hash_name(name), name)
+            .map(|slot| view.index_of(slot))
+            && self
+                .avoided_bits()
+                .is_some_and(|bits| bits.set(index, is_avoided))
+        {
+            self.record_write(Some(index));
+        }
+    }
+
+    /// Returns the extension that this writer maintains, unless the arena has no room for one.
+    pub(crate) fn extension(&self) -> Option<Extension<'_>> {
+        (self.has_extension).then(|| Extension::at_end_of(&self.region, self.geometry.slots))
+    }
+
+    /// Makes readers use the extension, unless they already do. Call it after each change of the
+    /// writer's identity. Returns the state that readers saw before.
+    pub(crate) fn publish_extension(&self) -> ExtensionState {
+        if let Some(bits) = self.avoided_bits() {
+            bits.publish(&self.region);
+        }
+        let Err(state) = self.view().extension() else {
+            return ExtensionState::Valid;
+        };
+        if let Some(extension) = self.extension() {
+            if state == ExtensionState::Damaged {
+                extension.clear();
+            }
+            extension.publish(&self.region);
+        }
+        state
+    }
+
+    /// Copies the current names in `from`, and their owners, into this file. Removed names are
+    /// skipped.
+    ///
+    /// # Errors
+    /// Returns the hash of a name that could not be inserted. A different seed may succeed.
+    pub(crate) fn copy_entries_from<S: Deref<Target = [AtomicU64]>>(
+        &mut self,
+        from: &Content<S>,
+    ) -> Result<(), u64> {
+        let view = from.view();
+        let mut name = [0; NAME_BYTES];
+        for (index, slot) in view.slots().iter().enumerate() {
+            if slot[S_HASH].load(Ordering::Relaxed) == 0 {
+                continue;
+            }
+            let Some(packed) = view.read_value(slot).filter(|&p| is_live(Some(p))) else {
+                continue;
+            };
+            let Some(length) = view.copy_name(slot, &mut name) else {
+                continue;
+            };
+            let owner = self.copy_owner_from(from, packed.owner_index());
+            // Each file has its own seed, so the name must be hashed again.
+            let hash = self.hash_name(&name[..length]);
+            let address = from.extension().and_then(|it| it.address(index));
+            self.insert(hash, &name[..length], packed.with_owner(owner), address)
+                .map_err(|_| hash)?;
+            if (from.extension()).is_some_and(|it| it.is_unverified(from.geometry.slots, index)) {
+                self.set_current(&name[..length], false);
+            }
+            if from.avoided_bits().is_some_and(|bits| bits.contains(index)) {
+                self.set_avoided(&name[..length], true);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores `entry` for `name`, and allocates a slot if the name has none. `owner` is the owner's
+    /// index in the directory. Without an `address`, the name keeps its recorded address.
+    pub(crate) fn set(
+        &mut self,
+        name: &[u8],
+        entry: &Entry,
+        owner: u16,
+        address: Option<AddressWord>,
+    ) -> Result<(), InsertError> {
+        let hash = self.hash_name(name);
+        let packed = Packed::new(entry, owner);
+        if address.is_some() {
+            self.set_address(name, address);
+        }
+        if self.update_existing(hash, name, packed).is_some() {
+            return Ok(());
+        }
+        self.insert(hash, name, packed, address)
+    }
+
+    /// Stores the probed address of `name`. Returns `false` if the name has no slot.
+    pub(crate) fn set_address(&self, name: &[u8], address: Option<AddressWord>) -> bool {
+        let view = self.view();
+        let Some(slot) = view.find_slot(self.hash_name(name), name) else {
+            return false;
+        };
+        let extension = self.extension();
+        let has_changed = extension.is_some_and(|it| it.set_address(view.index_of(slot), address));
+        if has_changed && is_live(view.read_value(slot)) {
+            self.record_write(Some(view.index_of(slot)));
+        }
+        true
+    }
+
+    /// Stores whether the entry of `name` is current. Does nothing if `name` has no slot.
+    pub(crate) fn set_current(&mut self, name: &[u8], is_current: bool) {
+        let view = self.view();
+        if let Some(slot) = view.find_slot(self.hash_name(name), name) {
+            self.set_slot_current(view.index_of(slot), is_current);
+        }
+    }
+
+    /// Marks every entry as not current.
+    pub(crate) fn set_none_current(&mut self) {
+        for index in 0..self.geometry.slots {
+            let view = self.view();
+            let slot = &view.slots()[index];
+            if slot[S_HASH].load(Ordering::Relaxed) != 0 && is_live(view.read_value(slot)) {
+                self.set_slot_current(index, false);
+            }
+        }
+    }
+
+    fn set_slot_current(&mut self, index: usize, is_current: bool) {
+        let slots = self.geometry.slots;
+        if (self.extension()).is_some_and(|it| it.set_unverified(slots, index, !is_current)) {
+            self.unverified =
+                self.unverified
+                    .saturating_add_signed(if is_current { -1 } else { 1 });
+            self.record_write(Some(index));
+        }
+    }
+
+    pub(crate) const fn are_all_current(&self) -> bool {
+        self.unverified == 0
+    }
+
+    pub(crate) fn set_catching_up(&self, is_catching_up: bool) {
+        if (self.extension()).is_some_and(|it| it.set_catching_up(is_catching_up)) {
+            self.record_write(None);
+        }
+    }
+
+    pub(crate) fn set_unreachable(&self, families: [bool; 2]) {
+        if self
+            .extension()
+            .is_some_and(|it| it.set_unreachable(families))
+        {
+            self.record_write(None);
+        }
+    }
+
+    /// Marks `name` as removed. Returns `true` if it was in the table.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        let before = self.update_existing(self.hash_name(name), name, Packed::REMOVED);
+        self.set_address(name, None);
+        self.set_current(name, true);
+        self.set_avoided(name, false);
+        is_live(before)
+    }
+
+    /// Returns the one-based directory index of `owner`, and adds the owner if necessary. Returns
+    /// `None` if the owner is new and the directory is full.
+    pub(crate) fn get_or_insert_owner(&mut self, owner: NodeId) -> Option<u16> {
+        if let Some(&index) = self.owners.get(&owner) {
+            return Some(index);
+        }
+        let at = self.owners.len();
+        if at == OWNERS {
+            return None;
+        }
+        self.region[OWNER_IDS + at].store(owner.0, Ordering::Release);
+        let index = at as u16 + 1;
+        self.owners.insert(owner, index);
+        Some(index)
+    }
+
+    /// Stores `name` for the owner at the one-based `index`, unless the owner already has a name.
+    pub(crate) fn set_owner_name(&self, index: u16, name: &str) {
+        let Some(at) = usize::from(index).checked_sub(1) else {
+            return;
+        };
+        let stored = &self.region[OWNER_NAMES + at * OWNER_NAME..][..OWNER_NAME];
+        if stored[0].load(Ordering::Relaxed) == 0 {
+            let name = &name.as_bytes()[..name.len().min(NODE_NAME_BYTES)];
+            store_bytes(&stored[1..], name);
+            stored[0].store(name.len() as u64, Ordering::Release);
+        }
+    }
+
+    /// Returns a read-only view of this file.
+    pub(crate) fn view(&self) -> View<'_> {
+        View::from_validated(&self.region, self.geometry.slots, self.seed)
+    }
+
+    /// Returns the hash of `name` with this file's seed.
+    pub(crate) fn hash_name(&self, name: &[u8]) -> u64 {
+        layout::hash_name(self.seed, name)
+    }
+
+    /// Returns the memory that holds this file.
+    pub(crate) const fn region(&self) -> &R {
+        &self.region
+    }
+
+    /// Returns the capacity and section sizes of this file.
+    pub(crate) const fn geometry(&self) -> Geometry {
+        self.geometry
+    }
+
+    /// Returns the number of names in the table, excluding removed names.
+    pub(crate) const fn live_count(&self) -> usize {
+        self.live
+    }
+
+    /// Returns the number of owners in the owner directory.
+    pub(crate) fn owner_count(&self) -> usize {
+        self.owners.len()
+    }
+
+    /// Returns the number of arena words that long names occupy, excluding removed names.
+    pub(crate) fn live_arena_words(&self) -> usize {
+        let view = self.view();
+        view.slots()
+            .iter()
+            .filter(|slot| {
+                slot[S_HASH].load(Ordering::Relaxed) != 0 && is_live(view.read_value(slot))
+            })
+            .map(|slot| (slot[S_KEY].load(Ordering::Relaxed) & 0xffff) as usize)
+            .filter(|&length| length > INLINE_NAME_BYTES)
+            .map(|length| length.div_ceil(WORD))
+            .sum()
+    }
+
+    /// Stores `packed` in the existing slot of `name` and returns the previous value. Returns
+    /// `None` if the name has no slot.
+    fn update_existing(&mut self, hash: u64, name: &[u8], packed: Packed) -> Option<Packed> {
+        let view = self.view();
+        let slot = view.find_slot(hash, name)?;
+        let before = view.read_value(slot)?;
+        if before == packed {
+            return Some(before);
+        }
+        seqlock::write(&slot[S_SEQLOCK..], &packed.0);
+        let index = view.index_of(slot);
+        match (is_live(Some(before)), is_live(Some(packed))) {
+            (false, true) => self.live += 1,
+            (true, false) => self.live -= 1,
+            _ => {}
+        }
+        self.record_write(Some(index));
+        Some(before)
+    }
+
+    /// Allocates a slot for `name`, which must not have one yet, and stores `packed` in it.
+    fn insert(
+        &mut self,
+        hash: u64,
+        name: &[u8],
+        packed: Packed,
+        address: Option<AddressWord>,
+    ) -> Result<(), InsertError> {
+        if self.used == self.geometry.capacity {
+            return Err(InsertError::Slots);
+        }
+        let view = self.view();
+        let slots = view.slots();
+        let home = layout::home_slot(hash, slots.len());
+        let free = (0..PROBE_LIMIT)
+            .map(|step| &slots[(home + step) % slots.len()])
+            .find(|slot| slot[S_HASH].load(Ordering::Relaxed) == 0)
+            .ok_or(InsertError::Crowded)?;
+
+        let mut arena_used = self.arena_used;
+        if name.len() <= INLINE_NAME_BYTES {
+            store_bytes(&free[S_NAME..], name);
+            free[S_KEY].store(name.len() as u64, Ordering::Relaxed);
+        } else {
+            let words = name.len().div_ceil(WORD);
+            let reserved = self.extension().map_or(0, |_| {
+                AvoidedBits::words_with_extension(self.geometry.slots)
+            });
+            if arena_used + words + reserved > self.geometry.arena {
+                return Err(InsertError::Arena);
+            }
+            let arena = &self.region[layout::SLOTS + slots.len() * SLOT..];
+            store_bytes(&arena[arena_used..arena_used + words], name);
+            let key = (arena_used as u64) << 32 | name.len() as u64;
+            free[S_KEY].store(key, Ordering::Relaxed);
+            arena_used += words;
+        }
+        seqlock::write(&free[S_SEQLOCK..], &packed.0);
+        let index = view.index_of(free);
+        if let Some(extension) = self.extension() {
+            extension.set_address(index, address);
+        }
+        // The hash is stored last, with release ordering. Until then, readers and a later writer
+        // treat the slot as free.
+        free[S_HASH].store(hash, Ordering::Release);
+
+        self.arena_used = arena_used;
+        self.used += 1;
+        self.live += usize::from(is_live(Some(packed)));
+        self.record_write(Some(index));
+        Ok(())
+    }
+
+    /// Copies the ID and name of the owner at `index` in `from` into this file's directory. Returns
+    /// its new index, or 0 if the owner is unknown or the directory is full.
+    fn copy_owner_from<S: Deref<Target = [AtomicU64]>>(
+        &mut self,
+        from: &Content<S>,
+        index: u16,
+    ) -> u16 {
+        let Some(at) = usize::from(index).checked_sub(1).filter(|&at| at < OWNERS) else {
+            return 0;
+        };
+        let owner = NodeId(from.region[OWNER_IDS + at].load(Ordering::Relaxed));
+        if let Some(&index) = self.owners.get(&owner) {
+            return index;
+        }
+        let Some(index) = self.get_or_insert_owner(owner) else {
+            return 0;
+        };
+        let mut name = [0; NODE_NAME_BYTES];
+        if let Some(length) = from.view().owner_name(owner, &mut name) {
+            self.set_owner_name(index, &String::from_utf8_lossy(&name[..length]));
+        }
+        index
+    }
+
+    /// Logs a change of `slot`, or of every lookup, and increments the header's write count. Call it
+    /// after storing the entry, so that a reader that sees the new count also sees the entry.
+    fn record_write(&self, slot: Option<usize>) {
+        let writes = &self.region[H_WRITES];
+        let count = writes.load(Ordering::Relaxed).wrapping_add(1);
+        if let Some(extension) = self.extension() {
+            extension.log_change(self.geometry.slots, count, slot);
+        }
+        writes.store(count, Ordering::Release);
+        self.publish_counts();
+    }
+
+    /// Stores the usage counts in the header, where readers find them as statistics.
+    fn publish_counts(&self) {
+        for (at, count) in [
+            (H_USED, self.used),
+            (H_LIVE, self.live),
+            (H_ARENA_USED, self.arena_used * WORD),
+        ] {
+            self.region[at].store(count as u64, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Returns whether `packed` is the value of a name that has not been removed.
+fn is_live(packed: Option<Packed>) -> bool {
+    packed.is_some_and(Packed::is_live)
+}
+
+/// Stores `bytes` in `words`, and fills the remainder with zeros.
+fn store_bytes(words: &[AtomicU64], bytes: &[u8]) {
+    let mut chunks = bytes.chunks(WORD);
+    for word in words {
+        let chunk = chunks.next().unwrap_or_default();
+        let mut padded = [0; WORD];
+        padded[..chunk.len()].copy_from_slice(chunk);
+        word.store(u64::from_le_bytes(padded), Ordering::Relaxed);
+    }
+}
