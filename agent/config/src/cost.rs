@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde::Serialize;
 use watchfire_core::ownership::{OwnershipConfig, timeout_period};
 use watchfire_host::Origins;
-use watchfire_host::per_address::is_template;
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::policy::Network;
@@ -61,9 +60,9 @@ impl Cost {
         let mut networks = BTreeSet::new();
         let mut names = BTreeSet::new();
         let mut classes: BTreeMap<CostClass, usize> = BTreeMap::new();
-        for (_, spec) in probed {
+        for (id, spec) in probed {
             checks += 1;
-            per_address += usize::from(is_template(spec));
+            per_address += usize::from(origins.template(*id).is_some());
             probes_per_s += 1.0 / spec.interval.as_secs_f64();
             *classes.entry(cost_class_for(spec, period)).or_default() += 1;
             if let Some(name) = &spec.name {

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use toml::Spanned;
 use watchfire_host::TriggerQuota;
 use watchfire_host::dns::check_addresses::PROBED_ADDRESSES;
-use watchfire_host::per_address::{ENTRIES, is_template};
+use watchfire_host::per_address::max_check_count;
 use watchfire_probe_core::limits::{
     BODY_READ_BYTES, BODY_READ_KEPT_BYTES, INTERVAL_MIN, TIMEOUT_MAX,
 };
@@ -201,7 +201,7 @@ impl Quotas {
     pub fn subtract_usage(usage: &mut QuotaUsage, entry: &FileOrigin) {
         for spec in entry.specs() {
             let used = usage.0.entry(entry.tenant.clone()).or_default();
-            used.checks = used.checks.saturating_sub(max_check_count(spec));
+            used.checks = used.checks.saturating_sub(max_check_count(spec) as u64);
             used.probes_per_s -= max_probes_per_s(spec);
             if used.checks == 0 {
                 usage.0.remove(&entry.tenant);
@@ -217,15 +217,15 @@ impl Quotas {
     ) -> Option<String> {
         let used = usage.0.entry(tenant.clone()).or_default();
         let quota = self.quota_for(tenant);
-        used.checks += max_check_count(spec);
+        used.checks += max_check_count(spec) as u64;
         used.probes_per_s += max_probes_per_s(spec);
         let fastest = [spec.fast_interval, spec.down_interval]
             .into_iter()
             .flatten()
             .fold(spec.interval, Duration::min);
-        let note = || match is_template(spec) {
-            true => format!("; a check with addresses = \"each\" counts as {ENTRIES} checks"),
-            false => String::new(),
+        let note = || match max_check_count(spec) {
+            1 => String::new(),
+            count => format!("; a check with addresses = \"each\" counts as {count} checks"),
         };
         if let Some(most) = quota.checks.filter(|&most| used.checks > most) {
             return Some(format!(
@@ -262,11 +262,6 @@ impl Quotas {
         }
         None
     }
-}
-
-/// Returns the number of checks that `spec` can expand to.
-fn max_check_count(spec: &CheckSpec) -> u64 {
-    if is_template(spec) { ENTRIES as u64 } else { 1 }
 }
 
 /// Returns the highest probe rate that `spec` can cause at its regular interval, in probes per

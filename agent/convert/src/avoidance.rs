@@ -39,8 +39,11 @@ impl Converted {
                     .trim_matches(['[', ']'])
                     .parse::<IpAddr>()
                     .is_err();
-            *primaries.entry(server.pool.clone()).or_default() +=
-                usize::from(!server.is_backup && !server.is_disabled) * (1 + usize::from(is_many));
+            let count = primaries.entry(server.pool.clone()).or_default();
+            if !server.is_backup && !server.is_disabled {
+                // Only the difference between one server and several matters.
+                *count += if is_many { 2 } else { 1 };
+            }
         }
         for server in self.origins.iter_mut().map(|origin| &mut origin.server) {
             server.avoidance_obstacle = match server.avoidance_obstacle.or(server.obstacle) {

@@ -181,7 +181,7 @@ pub enum ReportKind {
         answer: Vote,
     },
     /// The detailed result of an [`Output::Ask`] whose request ID has
-    /// [`QUERY_FLAG`](crate::query::QUERY_FLAG) set.
+    /// the purpose [`Query`](crate::probe_purpose::ProbePurpose::Query).
     Summary {
         /// The request ID from [`Output::Ask`].
         ask: u64,

@@ -59,6 +59,7 @@
 //! | [`holdings`] | tracks which checks each member has configured |
 //! | [`overrides`] | replicates operators' overrides |
 //! | [`reports`] | turns a proxy's failure reports into early probes |
+//! | [`probe_purpose`] | the reasons for probes outside the schedule |
 //! | [`gate`], [`budget`] | frame authentication and send rate limits |
 //! | [`limits`] | named limits |
 //! | [`mutations`] | seeded bugs that show that the simulator detects faults |
@@ -94,6 +95,7 @@ pub mod overrides;
 pub mod ownership;
 mod pop_clock;
 pub mod prefetch;
+pub mod probe_purpose;
 pub mod query;
 #[doc(hidden)]
 pub mod rate;

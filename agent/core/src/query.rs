@@ -11,11 +11,12 @@ use crate::limits::{
     QUERIES, QUERIES_ANSWERED, QUERIES_BURST, QUERIES_PER_S, QUERY_GAP, QUERY_GRACE_PERIOD,
     QUERY_RETRY_INTERVAL,
 };
+use crate::probe_purpose::ProbePurpose;
 use crate::rate::TokenBucket;
 
 /// The flag in the request ID of an [`Output::Ask`](crate::io::Output::Ask) that requests a
 /// [`ReportKind::Summary`](crate::io::ReportKind::Summary) instead of a vote.
-pub const QUERY_FLAG: u64 = 1 << 63;
+pub const QUERY_FLAG: u64 = ProbePurpose::Query.request_id(0);
 
 /// The error that is returned if a POP-wide probe query cannot be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -277,7 +278,7 @@ impl PopQueries {
     ) -> u64 {
         self.remove_expired_requests(now);
         self.next += 1;
-        let number = self.next | QUERY_FLAG;
+        let number = ProbePurpose::Query.request_id(self.next);
         self.accepted.push_back(AcceptedRequest {
             number,
             requester,

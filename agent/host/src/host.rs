@@ -37,7 +37,6 @@ use crate::origins::addresses::opinion_report;
 use crate::origins::catalogue;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
-use crate::origins::per_address::is_template;
 use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
 use crate::publish::publisher::Publisher;
@@ -137,12 +136,7 @@ impl<H: Storage> Host<H> {
                 .refusal(*id)
                 .is_none_or(Refusal::accepts_peer_verdicts)
         };
-        let is_check = |id: &CheckId| {
-            catalogue
-                .check_settings(*id)
-                .is_some_and(|it| !is_template(it))
-        };
-        let is_in_core = |id: &CheckId| is_check(id) && accepts_verdicts(id);
+        let is_in_core = |id: &CheckId| catalogue.is_probeable(*id) && accepts_verdicts(id);
         let refused = change.refused.iter().map(|(id, _)| id);
         let leaving = change.checks_removed.iter().chain(refused);
         // A check that is no longer refused is removed and added again, to reset its state.
@@ -164,11 +158,9 @@ impl<H: Storage> Host<H> {
                 let meta = self.node.check_meta(*id)?;
                 (meta.unresolved == spec.has_address()).then_some(id)
             }))
+            .filter(|id| self.catalogue().is_probeable(**id))
             .filter_map(|id| {
-                let spec = &self
-                    .catalogue()
-                    .unpack_spec(*id)
-                    .filter(|it| !is_template(it))?;
+                let spec = &self.catalogue().unpack_spec(*id)?;
                 let refusal = self.catalogue().refusal(*id);
                 let able = refusal.is_none();
                 let carried = self.publisher.oldest_carried_verdict(*id);
@@ -190,8 +182,7 @@ impl<H: Storage> Host<H> {
                 let effect = self.publish_verdict(*check, None, wall_ms);
                 // A template can only retain a verdict that was already reported, so it emits no
                 // effect.
-                let spec = self.catalogue().check_settings(*check);
-                if !spec.is_some_and(is_template) {
+                if !self.catalogue().awaits_expansion(*check) {
                     self.out.push_back(effect);
                 }
             }
@@ -212,9 +203,9 @@ impl<H: Storage> Host<H> {
     /// Starts or stops tracking the host names of the checks that `change` adds or removes, and
     /// updates the failover addresses of each check.
     fn update_name_tracking(&mut self, now: Time, change: &OriginChange) {
-        for (check, spec) in &change.checks_added {
-            // Every member resolves the name of a template, regardless of demand.
-            if spec.name.is_some() && !is_template(spec) {
+        // Every member resolves the name of a template, regardless of demand.
+        for (check, spec) in change.added_probeable_checks() {
+            if spec.name.is_some() {
                 self.demands.track_check(now, *check);
             }
         }
@@ -462,7 +453,9 @@ impl<H: Storage> Host<H> {
             Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
             Output::Queried { query, said } => Effect::Queried { query, said },
             Output::Ask { check, ask } => {
-                (!is_path_probe(ask) || self.admit_path_probe(now, check, ask)).then_some(())?;
+                if is_path_probe(ask) && !self.admit_path_probe(now, check, ask) {
+                    return None;
+                }
                 Effect::Probe(self.one_off_probe_command(check, ask)?)
             }
             Output::Publish { check, what } => {

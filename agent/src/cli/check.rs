@@ -10,7 +10,7 @@ use http::uri::Authority;
 use serde_json::json;
 use watchfire_config::{AgentConfig, ConfigErrors, USER_AGENT, user_agent};
 use watchfire_host::dns::check_addresses::select_addresses;
-use watchfire_host::per_address::{entry_name, expand_templates, is_template, split_entry_name};
+use watchfire_host::per_address::{entry_name, expand_templates, split_entry_name};
 use watchfire_host::{Combine, OriginChecks, Origins, Refusal};
 use watchfire_probe::{OnceReport, Options as ProbeOptions, Outcome, Phases, once};
 use watchfire_probe_core::check::Addresses;
@@ -198,7 +198,7 @@ fn load_origins(file: &Path) -> Result<(AgentConfig, Origins), ConfigErrors> {
 }
 
 fn is_per_address(checks: &OriginChecks, set: &Origins) -> bool {
-    is_template(&set.checks[&checks.ids()[0]])
+    set.template(checks.ids()[0]).is_some()
 }
 
 /// Returns the origin that `name` refers to, its checks, and the address if `name` is the entry of

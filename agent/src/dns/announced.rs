@@ -9,7 +9,7 @@ use watchfire_config::AgentConfig;
 use watchfire_host::Origins;
 use watchfire_host::dns::AddressFamily;
 use watchfire_host::dns::check_addresses::{AddressSource, CheckAddresses};
-use watchfire_host::per_address::{ENTRIES, is_template};
+use watchfire_host::per_address::ENTRIES;
 use watchfire_host::resolve::ADDRESSES;
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::CheckId;
@@ -99,12 +99,16 @@ impl Announced {
     pub(super) fn tick(&mut self, addresses: &CheckAddresses) {
         self.links.expire_announcements();
         // Counting ticks excludes the time for loading the origins.
-        let elapsed_s = u64::from(!self.links.is_integration_starting());
+        let elapsed_s = if self.links.is_integration_starting() {
+            0
+        } else {
+            1
+        };
         self.awaited.retain(|id, remaining_s| {
             *remaining_s -= elapsed_s;
-            self.subscriptions
-                .outdated
-                .extend((*remaining_s == 0).then_some(*id));
+            if *remaining_s == 0 {
+                self.subscriptions.outdated.extend([*id]);
+            }
             *remaining_s > 0
         });
         let tested = self
@@ -254,8 +258,7 @@ fn templates_only_in<'a>(
     other: &Origins,
 ) -> impl Iterator<Item = (CheckId, &'a CheckSpec)> {
     let templates = one
-        .checks
-        .iter()
-        .filter(|(id, spec)| is_template(spec) && !other.checks.contains_key(id));
+        .templates()
+        .filter(|(id, _)| !other.checks.contains_key(id));
     templates.map(|(id, spec)| (*id, &**spec))
 }

@@ -144,7 +144,9 @@ impl Links {
     /// Returns all announcements as text, if they have changed since the last call.
     pub(crate) fn export_announcements(&self) -> Option<String> {
         let mut state = self.lock();
-        std::mem::take(&mut state.announcements.is_unsaved).then_some(())?;
+        if !std::mem::take(&mut state.announcements.is_unsaved) {
+            return None;
+        }
         let mut text = String::new();
         for ((proxy, pool), (hosts, _)) in &state.announcements.retained {
             append_record(&mut text, proxy.key(), pool, hosts);

@@ -62,7 +62,10 @@ pub(super) fn parse(message: &str) -> Option<Vec<Record<'_>>> {
             "memory" => (Kind::Memory, true),
             _ => continue,
         };
-        records.push((is_valid || value.is_empty()).then_some((kind, key, value))?);
+        if !is_valid && !value.is_empty() {
+            return None;
+        }
+        records.push((kind, key, value));
     }
     Some(records)
 }

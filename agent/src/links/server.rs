@@ -270,11 +270,10 @@ impl Connection {
                 if let Some(text) = latest.as_ref().filter(is_new) {
                     *sent = Some(Arc::clone(text));
                     // The assumptions come last, and contain hashes of values that may be secret.
-                    let end = (!self.is_opened_by_trusted)
-                        .then(|| text.find("\nvariable\t"))
-                        .flatten();
-                    self.channel
-                        .queue(end.map_or_else(|| Arc::clone(text), |end| text[..=end].into()));
+                    self.channel.queue(match text.find("\nvariable\t") {
+                        Some(end) if !self.is_opened_by_trusted => text[..=end].into(),
+                        _ => Arc::clone(text),
+                    });
                 }
             }
         }
@@ -299,8 +298,10 @@ impl Connection {
             .join(format!("{}.link-{key}-{hash:016x}.json", context.node));
         let mut reply = String::new();
         append_record(&mut reply, "welcome", "", self.is_trusted);
-        for (key, value) in self.is_trusted.then(|| self.read_memory()).iter().flatten() {
-            append_record(&mut reply, "memory", key, value);
+        if self.is_trusted {
+            for (key, value) in &self.read_memory() {
+                append_record(&mut reply, "memory", key, value);
+            }
         }
         self.channel.queue(reply.into());
         let peer = Peer::new(proxy, name, (!self.is_trusted).then_some(sender));
@@ -320,7 +321,9 @@ impl Connection {
         let records = peer::parse(&text)?;
         let mut state = self.links.lock();
         let peer = state.peers.get_mut(&self.id)?;
-        peer.apply(&records).then_some(())?;
+        if !peer.apply(&records) {
+            return None;
+        }
         peer.untrusted_user = None;
         let of_kind = |kind| records.iter().filter(move |record| record.0 == kind);
         for (_, pool, _) in of_kind(Kind::Addresses) {

@@ -26,10 +26,9 @@ impl<'a> Census<'a> {
             if row.verdict != TableVerdict::Up && of_origin != Some(&row.verdict) {
                 census.failing.push(row);
             }
-            if let Some((pool, _)) = row
-                .name
-                .split_once('/')
-                .filter(|_| !row.name.contains("://"))
+            // The slashes of a URL do not separate a pool.
+            if !row.name.contains("://")
+                && let Some((pool, _)) = row.name.split_once('/')
             {
                 *is_usable.entry(pool).or_default() |=
                     matches!(row.verdict, TableVerdict::Up | TableVerdict::Unknown);

@@ -287,10 +287,8 @@ fn find_in_agent(status: &Status) -> Vec<Problem> {
             "WatchfireMembersMissing",
         );
     }
-    if let Some(error) = status
-        .config_error
-        .as_ref()
-        .filter(|_| status.files_held.is_empty())
+    if status.files_held.is_empty()
+        && let Some(error) = &status.config_error
     {
         let age = format_age(status.config_loaded_ms);
         let text = format!("{error}\n  the configuration loaded {age} ago remains active");

@@ -182,7 +182,9 @@ impl Briefing {
                 .filter(|(name, _)| !shadowed.contains(name))
             {
                 check.is_unconfirmed |= is_rejected && check.is_followed;
-                unconfirmed.extend(check.is_unconfirmed.then(|| Arc::clone(name)));
+                if check.is_unconfirmed {
+                    unconfirmed.extend([Arc::clone(name)]);
+                }
                 append_record(&mut message, "check", name, check);
             }
         }

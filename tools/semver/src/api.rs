@@ -123,7 +123,10 @@ impl Api {
             .lines()
             .map(|line| match offered.contains(line) {
                 true => line.to_owned(),
-                false => apply_renames(&apply_renames(line, &self.renames), &self.foreign_definitions),
+                false => apply_renames(
+                    &apply_renames(line, &self.renames),
+                    &self.foreign_definitions,
+                ),
             })
             .collect();
         let gone = promised.lines().zip(&renamed).filter(|(line, renamed)| {
@@ -258,7 +261,9 @@ fn find_renames(api: &PublicApi, documented: &Crate) -> Renames {
 /// Returns the path of the definition of each public type and trait, by its public paths.
 fn find_definitions(api: &PublicApi, documented: &Crate) -> Renames {
     let find_definition = |item: &PublicItem| {
-        let (ItemEnum::Struct(_) | ItemEnum::Enum(_) | ItemEnum::Trait(_)) = documented.index.get(&item.id())?.inner else {
+        let (ItemEnum::Struct(_) | ItemEnum::Enum(_) | ItemEnum::Trait(_)) =
+            documented.index.get(&item.id())?.inner
+        else {
             return None;
         };
         let definition = documented.paths.get(&item.id())?.path.join("::");

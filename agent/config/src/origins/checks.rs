@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use toml::Spanned;
-use watchfire_host::per_address::{AddressMode, is_template};
+use watchfire_host::per_address::have_same_expansion;
 use watchfire_host::{Combine, CombinedChecks, OriginChecks};
 use watchfire_probe_core::CheckSpec;
 
@@ -101,13 +101,6 @@ pub(super) fn parse_checks(
         specs: specs.into(),
         warnings,
     })
-}
-
-/// Returns whether two checks agree on `addresses = "each"`: either neither sets it, or both set it
-/// for the same host name.
-fn have_same_expansion(one: &CheckSpec, other: &CheckSpec) -> bool {
-    !is_template(one) && !is_template(other)
-        || AddressMode::of(one) == AddressMode::of(other) && one.name == other.name
 }
 
 /// Parses the `combine` key of `origin`, which sets how many checks must pass. The default is all.

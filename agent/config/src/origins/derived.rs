@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use watchfire_host::per_address::{is_template, split_entry_name};
+use watchfire_host::per_address::split_entry_name;
 use watchfire_host::{Origins, group};
 
 use super::file::{FileOrigin, FileOrigins};
@@ -106,10 +106,10 @@ fn add_group(origins: &mut Origins, name: &str, members: Vec<&FileOrigin>) -> Re
 }
 
 fn is_available(origins: &Origins, name: &str, is_per_address: bool) -> bool {
-    let parent = split_entry_name(name).and_then(|(parent, _)| origins.names.get(parent));
-    let first_check = parent.and_then(|checks| origins.checks.get(checks.ids().first()?));
+    let is_reserved =
+        split_entry_name(name).is_some_and(|(parent, _)| origins.is_per_address(parent));
     origins.names.len() < ORIGINS
         && !origins.names.contains_key(name)
-        && !first_check.is_some_and(|spec| is_template(spec))
+        && !is_reserved
         && validate_name(name, is_per_address).is_ok()
 }

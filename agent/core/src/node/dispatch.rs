@@ -30,8 +30,10 @@ impl Node {
         self.swim.set_slowdown(slowdown);
         self.overrides.set_slowdown(slowdown);
         self.replicator.broadcast.slowdown = Slowdown(slowdown);
-        self.replicator.broadcast.extra_waits =
-            u32::from(self.load.is_behind_schedule(now)) * limits::BATCH_LATE_WAITS * slowdown;
+        self.replicator.broadcast.extra_waits = match self.load.is_behind_schedule(now) {
+            true => limits::BATCH_LATE_WAITS * slowdown,
+            false => 0,
+        };
         self.swim
             .set_pop_time(now, self.overrides.clock().now_ms(now));
         let pop_ms = self.overrides.clock().now_or_local_ms(now);

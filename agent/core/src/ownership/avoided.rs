@@ -2,16 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use watchfire_wire::{CheckId, Verdict};
-
-use crate::replica::AuthoredSlot;
-
-/// The number of dissenting votes that flags an Up verdict as avoided. No vote precedes an Up.
-pub(super) const AVOIDED: u8 = 0x80;
-
-pub(super) fn is_avoided(authored: AuthoredSlot) -> bool {
-    authored.slot.value.verdict == Verdict::Up && authored.slot.value.dissented == AVOIDED
-}
+use watchfire_wire::CheckId;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AvoidedChecks {
@@ -27,6 +18,8 @@ impl AvoidedChecks {
         } else {
             self.all.remove(&check)
         };
-        self.changed.extend(has_changed.then_some(check));
+        if has_changed {
+            self.changed.insert(check);
+        }
     }
 }

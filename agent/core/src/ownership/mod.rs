@@ -27,6 +27,7 @@ mod machine;
 mod path;
 mod placement;
 mod second_opinion;
+mod slot_flags;
 mod timeouts;
 
 pub(crate) use self::brake::Brake;

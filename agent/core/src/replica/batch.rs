@@ -192,9 +192,11 @@ impl Ctx<'_> {
         // No author must always lose its turn in a backlog.
         self.rng.shuffle(&mut deltas);
         let packets = BatchPacket::pack(me, deltas, digests, bytes);
-        match collector.filter(|_| !needs_rounds(&packets, slowdown)) {
-            Some(peer) => (state.outbox).extend(packets.into_iter().map(|it| (peer.addr, it))),
-            None => self.start_batch(packets),
+        match collector {
+            Some(peer) if !needs_rounds(&packets, slowdown) => {
+                (state.outbox).extend(packets.into_iter().map(|it| (peer.addr, it)))
+            }
+            _ => self.start_batch(packets),
         }
     }
 

@@ -254,11 +254,10 @@ impl<H: Storage> Host<H> {
             self.suspects.probes.insert(ask);
             return Ok(());
         };
-        let limit = self
-            .suspects
-            .get(check)
-            .filter(|_| is_allowed)
-            .map(|suspect| suspect.limit);
+        if !is_allowed {
+            return Err(Event::Vote(None));
+        }
+        let limit = self.suspects.get(check).map(|suspect| suspect.limit);
         let ask = limit.and_then(|limit| self.node.request_prompt_vote(check, limit, rank));
         let ask = ask.ok_or(Event::Vote(None))?;
         self.suspects

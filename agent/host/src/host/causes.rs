@@ -1,15 +1,12 @@
 //! Counts this agent's probes by their cause.
 
 use watchfire_core::counters::{Counter, MetricFamily};
-use watchfire_core::ownership::is_path_probe;
-use watchfire_core::query::QUERY_FLAG;
+use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
 use watchfire_table::Storage;
 
 use super::Host;
-use crate::local::ASK_FLAG;
-use crate::origins::addresses::SWEEP;
 
 const HELP: &str = "Probes that passed, failed or were cancelled, by their `cause`: `schedule` (the owner's regular \
     probes), `first` (the first probe of a check without a verdict), `handover` (the first probe after \
@@ -47,11 +44,12 @@ impl CauseCounts {
         if let ReportKind::Opinion { ask, outcome, .. } = report.kind
             && !matches!(outcome, Outcome::NotMeasured(_))
         {
-            let index = match ask {
-                _ if ask & QUERY_FLAG != 0 => 4,
-                _ if ask & SWEEP != 0 => 3,
-                _ if ask & ASK_FLAG != 0 => 2,
-                _ => usize::from(is_path_probe(ask)),
+            let index = match ProbePurpose::of(ask) {
+                ProbePurpose::PathTest { .. } => 1,
+                ProbePurpose::Local { .. } => 2,
+                ProbePurpose::Failover => 3,
+                ProbePurpose::Query => 4,
+                _ => 0,
             };
             self.one_off[index] += 1;
         }

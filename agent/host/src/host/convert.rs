@@ -2,7 +2,7 @@
 
 use watchfire_core::io::{Carried, Report, ReportKind};
 use watchfire_core::ownership::{Symptom, is_path_probe, is_repeated_path_probe};
-use watchfire_core::query::QUERY_FLAG;
+use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{self, Inherited};
 use watchfire_wire::message::replica::ProbeSummary;
@@ -53,7 +53,7 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
             outcome,
             phases,
             ..
-        } if ask & QUERY_FLAG != 0 => ReportKind::Summary {
+        } if ProbePurpose::of(ask) == ProbePurpose::Query => ReportKind::Summary {
             ask,
             summary: ProbeSummary {
                 cause: outcome.cause(),

@@ -6,6 +6,7 @@ use watchfire_core::io::{self, Event, Published};
 use watchfire_core::mutations::Mutation;
 use watchfire_core::node::Node;
 use watchfire_core::ownership::{Clearance, Failures, PathState, Stretch, Symptom};
+use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
 use watchfire_table::Storage;
@@ -14,7 +15,7 @@ use watchfire_wire::{CheckId, Reason, Time, Unmeasured, Verdict, Vote};
 use super::Host;
 use crate::effect::Effect;
 use crate::local::checks::{Decision, ProbeSettings, Step};
-use crate::local::{FailureKind, LocalChange, LocalView};
+use crate::local::{FailureKind, LocalChange};
 
 /// The time beyond a probe's timeouts after which its result counts as lost.
 const RESULT_SLACK: Duration = Duration::from_secs(2);
@@ -115,7 +116,7 @@ impl<H: Storage> Host<H> {
             self.finish_local_probe(now, check, ask, outcome);
             self.run_local_view(now);
         }
-        LocalView::is_own_ask(ask)
+        matches!(ProbePurpose::of(ask), ProbePurpose::Local { .. })
     }
 
     /// Returns whether the limits per destination allow the probe `ask` of the path. If they do not, the

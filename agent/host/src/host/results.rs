@@ -63,11 +63,11 @@ impl<H: Storage> Host<H> {
             return;
         };
         let took = Duration::from_micros(latency_us.into());
-        let Some(spec) = self
-            .catalogue()
-            .unpack_spec(report.check)
-            .filter(|_| took > 2 * EARLY_VOTE_DELAY)
-        else {
+        // After a quick failure, an early vote would save no time.
+        if took <= 2 * EARLY_VOTE_DELAY {
+            return;
+        }
+        let Some(spec) = self.catalogue().unpack_spec(report.check) else {
             return;
         };
         let pace = ProbeSettings::of(&spec);

@@ -484,7 +484,11 @@ impl LocalCheck {
         if count + 1 >= self.pace.fall {
             // The owner probes at the same pace. With `fall = 1`, its vote takes the time of another probe.
             let took = now.since(started_at);
-            let gap = self.pace.fast * u32::from(self.pace.fall > 1);
+            let gap = if self.pace.fall > 1 {
+                self.pace.fast
+            } else {
+                Duration::ZERO
+            };
             let at = now + (gap + SPREAD / 2).max(SPREAD.saturating_sub(took));
             let tests_at = at + took.saturating_sub(RETRY);
             (self.state, self.due) = (

@@ -8,14 +8,11 @@ pub(crate) mod checks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use watchfire_core::ownership::PATH_PROBE_FLAG;
+use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_wire::{Cause, CheckId, Time};
 
 use self::checks::LocalChecks;
 use crate::avoidance::AvoidanceRecord;
-
-/// The flag in the request ID of the one-off probes of this module.
-pub(crate) const ASK_FLAG: u64 = 1 << 61;
 
 /// The kind of failure that a proxy reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,16 +52,7 @@ pub(crate) struct LocalView {
     deadlines: BTreeSet<(Time, u64)>,
 }
 
-/// Returns whether the one-off probe `ask` goes to only one of its check's addresses.
-pub(crate) const fn is_single_address(ask: u64) -> bool {
-    ask / ASK_FLAG <= 1 && ask & PATH_PROBE_FLAG != 0
-}
-
 impl LocalView {
-    pub(crate) const fn is_own_ask(ask: u64) -> bool {
-        ask / ASK_FLAG == 1
-    }
-
     pub(crate) fn next_timeout(&self) -> Time {
         let deadline = self.deadlines.first().map_or(Time::NEVER, |it| it.0);
         deadline.min(self.checks.next_timeout())
@@ -75,11 +63,11 @@ impl LocalView {
         &mut self,
         now: Time,
         check: CheckId,
-        is_single: bool,
+        is_single_address: bool,
         wait: Duration,
     ) -> u64 {
         self.check_probes += 1;
-        let ask = self.check_probes | ASK_FLAG | (PATH_PROBE_FLAG * u64::from(is_single));
+        let ask = ProbePurpose::Local { is_single_address }.request_id(self.check_probes);
         self.pending.insert(ask, (check, now + wait));
         self.deadlines.insert((now + wait, ask));
         ask

@@ -70,6 +70,16 @@ impl Catalogue {
         Some(self.records.get(id)?.spec().unpack())
     }
 
+    /// Returns whether `id` is a known check that can be probed, which excludes templates.
+    pub(crate) fn is_probeable(&self, id: CheckId) -> bool {
+        self.check_settings(id).is_some_and(|it| !is_template(it))
+    }
+
+    /// Returns whether `id` is a template, which stands for its host name while that has no address.
+    pub(crate) fn awaits_expansion(&self, id: CheckId) -> bool {
+        self.check_settings(id).is_some_and(is_template)
+    }
+
     /// Returns the [settings](PackedCheck::template) of a check, without unpacking it.
     pub(crate) fn check_settings(&self, id: CheckId) -> Option<&CheckSpec> {
         Some(self.records.get(id)?.spec().template())

@@ -10,7 +10,7 @@ use watchfire_probe_core::check::CheckSpec;
 use watchfire_wire::{CheckId, Unmeasured};
 
 use super::combine::OriginChecks;
-use super::per_address::{ENTRIES, is_template};
+use super::per_address::ENTRIES;
 
 /// The configured origins and their checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -154,6 +154,7 @@ impl OriginChange {
         if self.first {
             return vec![self];
         }
+        let added: BTreeSet<_> = self.added_templates().map(|(id, _)| *id).collect();
         let mut steps = StepBuilder {
             steps: Vec::new(),
             room: 0,
@@ -162,11 +163,9 @@ impl OriginChange {
             step_by_check: StepByCheck::default(),
         };
         let mut last_use = StepByCheck::default();
-        let added = self.checks_added.iter().filter(|it| is_template(&it.1));
-        let added: BTreeSet<_> = added.map(|(id, _)| *id).collect();
         // A template is weighted as the checks and table entries of all its addresses.
         let expanded = |ids: &[CheckId]| {
-            let is_old = |id: &CheckId| old.checks.get(id).is_some_and(|it| is_template(it));
+            let is_old = |id: &CheckId| old.template(*id).is_some();
             let templates = ids.iter().filter(|id| added.contains(*id) || is_old(id));
             ENTRIES * templates.count()
         };

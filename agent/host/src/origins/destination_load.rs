@@ -10,7 +10,6 @@ use watchfire_probe_core::crowd::{Demand, Limits, ThrottledDestinations};
 use watchfire_probe_core::{CheckSpec, Tenant};
 
 use super::change::{Origins, Refusal};
-use super::per_address::is_template;
 
 /// The maximum factor by which the probe load of resolved host names is scaled up to account for
 /// the names that this member has not resolved.
@@ -41,7 +40,7 @@ impl Origins {
         let mut owed: HashMap<IpAddr, f64> = HashMap::new();
         for (id, spec) in &self.checks {
             let refusal = self.refused.get(id);
-            let entries = self.alternates.get(id).filter(|_| is_template(spec));
+            let entries = self.template(*id).and(self.alternates.get(id));
             if !(spec.has_address() || entries.is_some())
                 || !refusal.is_none_or(Refusal::accepts_peer_verdicts)
             {
@@ -87,8 +86,8 @@ impl Origins {
     /// capped at [`SAMPLE_WEIGHT_MAX`].
     fn sample_weight(&self) -> f64 {
         let (mut all, mut resolved) = (0_u32, 0_u32);
-        for (id, spec) in &self.checks {
-            if spec.name.is_some() && !is_template(spec) && !self.refused.contains_key(id) {
+        for (id, spec) in self.probeable_checks() {
+            if spec.name.is_some() && !self.refused.contains_key(id) {
                 all += 1;
                 resolved += u32::from(spec.has_address());
             }

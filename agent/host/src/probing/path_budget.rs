@@ -38,8 +38,10 @@ impl PathBudget {
             .iter()
             .flatten()
             .all(|(_, full_at)| *full_at <= now + burst);
-        self.0
-            .extend(charged.into_iter().flatten().filter(|_| is_allowed));
+        // A probe that one limit rejects is charged to neither.
+        if is_allowed {
+            self.0.extend(charged.into_iter().flatten());
+        }
         is_allowed
     }
 }

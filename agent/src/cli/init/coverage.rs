@@ -11,7 +11,6 @@ use watchfire_config::{AgentConfig, OriginSet, Source};
 use watchfire_convert::{Converted, Program};
 use watchfire_host::Origins;
 use watchfire_host::dns::Hosts;
-use watchfire_host::per_address::is_template;
 use watchfire_probe::CheckSpec;
 use watchfire_table::HeapReader;
 
@@ -161,11 +160,17 @@ pub(super) fn check_written_config(
         .collect();
 
     let mut origins = set.origins;
-    for (id, spec) in origins.checks.iter().filter(|(_, spec)| is_template(spec)) {
+    let placeholders = Vec::from_iter(origins.templates().map(|(id, spec)| {
         let address = |name: &str| placeholder_address(name, spec.target.port());
-        let addresses = spec.name.iter().map(|name| address(name.as_str()));
-        origins.alternates.insert(*id, addresses.collect());
-    }
+        (
+            *id,
+            spec.name
+                .iter()
+                .map(|name| address(name.as_str()))
+                .collect(),
+        )
+    }));
+    origins.alternates.extend(placeholders);
     let table = watchfire_host::preview_table(&origins).ok()?;
     Some(Loaded { table, denied })
 }

@@ -157,9 +157,9 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
         }
         (import.converted, import.is_snapshot) = (plan.converted, false);
     }
-    if let Some(import) = import
-        .as_mut()
-        .filter(|import| options.avoid && import.is_snapshot)
+    if let Some(import) = &mut import
+        && options.avoid
+        && import.is_snapshot
     {
         import.converted.enable_avoidance();
     }
@@ -178,22 +178,27 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
             warnings,
         )
     });
-    if let Some(import) = import.as_ref().filter(|_| options.avoid) {
+    if options.avoid
+        && let Some(import) = &import
+    {
         report.avoidance = avoidance::list_pools(&import.converted);
     }
     report.steps = steps::plan(options, import.as_ref(), is_key_new);
 
+    conclude(options, &report, import.as_ref())
+}
+
+/// Prints the report. The answer is negative if the operator has to review something.
+fn conclude(options: &Options, report: &Report, import: Option<&Import>) -> Result<(), Failure> {
     if options.format.json {
-        print_json(&report)?;
+        print_json(report)?;
     } else {
-        print_report(options, &report, import.as_ref());
+        print_report(options, report, import);
         steps::print(&report.steps);
         report.coverage.iter().for_each(Coverage::print);
         avoidance::print(&report.avoidance);
     }
-    let needs_review = import
-        .as_ref()
-        .is_some_and(|import| import.converted.needs_review());
+    let needs_review = import.is_some_and(|import| import.converted.needs_review());
     if !needs_review && report.warnings.is_empty() {
         Ok(())
     } else {

@@ -119,13 +119,17 @@ impl Candidate {
         let first = self
             .selected_content()
             .and_then(|content| content.origins.origins.first());
-        let class = 4 * u8::from(first.is_some_and(|origin| !origin.is_in_tenant_file()));
-        class
-            + match &self.old {
-                _ if self.new.is_none() => 3,
-                Some(old) if !self.is_excluded && has(old) => 2,
-                _ => u8::from(!self.was_rejected_before()),
-            }
+        let seniority = match &self.old {
+            _ if self.new.is_none() => 3,
+            Some(old) if !self.is_excluded && has(old) => 2,
+            _ if !self.was_rejected_before() => 1,
+            _ => 0,
+        };
+        // Any file of the operator outranks every tenant's.
+        match first {
+            Some(origin) if !origin.is_in_tenant_file() => 4 + seniority,
+            _ => seniority,
+        }
     }
 
     /// Rejects the file's change because of `errors`, so that its last valid content, if any, stays

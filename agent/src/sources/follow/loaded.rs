@@ -146,14 +146,13 @@ impl Loaded {
             self.doubt = Doubt::None;
             return Some(version);
         }
-        is_new.then_some(())?;
-        let Some(tenants) = versions
-            .tenants_changed_after(self.began_ms)
-            .filter(|_| have_own_checks)
-        else {
-            return versions.at(self.began_ms);
-        };
-        self.doubt = Doubt::Tenants(tenants);
+        if !is_new {
+            return None;
+        }
+        match versions.tenants_changed_after(self.began_ms) {
+            Some(tenants) if have_own_checks => self.doubt = Doubt::Tenants(tenants),
+            _ => return versions.at(self.began_ms),
+        }
         versions.current.as_ref()
     }
 

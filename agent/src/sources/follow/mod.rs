@@ -156,7 +156,9 @@ impl FollowedFiles {
             .max_by_key(|load| (is_certain(load), load.began_ms))
             .cloned();
         // Envoy reports its start and its last update of a cluster.
-        if let Some(load) = reported.as_mut().filter(|_| proxy == Proxy::Envoy) {
+        if proxy == Proxy::Envoy
+            && let Some(load) = &mut reported
+        {
             load.began_ms = if is_bootstrap {
                 load.began_ms
             } else {

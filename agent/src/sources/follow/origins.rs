@@ -56,10 +56,11 @@ pub(super) fn render_within_quotas(
         // A lowered quota does not withdraw active content.
         let is_exempt = agent.quotas.is_empty()
             || std::fs::read_to_string(path).is_ok_and(|old| old == rendered.text);
-        let source = (!is_exempt).then(|| Source::from_text(path, rendered.text.clone()).ok());
-        let file = source
-            .flatten()
-            .and_then(|source| watchfire_config::parse(&source, &agent.defaults).ok());
+        let source = match is_exempt {
+            true => None,
+            false => Source::from_text(path, rendered.text.clone()).ok(),
+        };
+        let file = source.and_then(|source| watchfire_config::parse(&source, &agent.defaults).ok());
         let origins = file.map(|file| file.origins).unwrap_or_default();
         let mut usage = QuotaUsage::default();
         let mut exceeded = HashSet::new();

@@ -47,10 +47,15 @@ impl Record {
         content: &StoredOrigins,
         defaults: &OriginDefaults,
     ) -> Option<Arc<ConvertedFile>> {
-        matches!(self.proxy.kind, Proxy::Haproxy | Proxy::Varnish).then_some(())?;
+        // Only these proxies keep their own checks, with which a conversion can be compared.
+        if !matches!(self.proxy.kind, Proxy::Haproxy | Proxy::Varnish) {
+            return None;
+        }
         let origins = parse_origins(&content.text());
-        (hash_origins(&origins) == *self.origins.as_ref().unwrap_or(&self.digest.checks))
-            .then_some(())?;
+        // An edited snapshot may differ from the proxy's checks on purpose.
+        if hash_origins(&origins) != *self.origins.as_ref().unwrap_or(&self.digest.checks) {
+            return None;
+        }
         let checks = origins.into_iter().map(|(name, keys)| {
             let additions = find_effective_defaults(&keys, defaults, content.path());
             (name.into(), describe_check(&keys, &additions))

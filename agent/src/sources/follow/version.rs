@@ -118,7 +118,10 @@ impl Versions {
     pub(super) fn update(&mut self, proxy: &ProxyFiles, is_forced: bool) -> bool {
         let seen_ms = wall_ms();
         let is_edited = self.stamps.have_changed();
-        if let Some(current) = self.current.as_mut().filter(|_| !is_edited && !is_forced) {
+        if !is_edited
+            && !is_forced
+            && let Some(current) = &mut self.current
+        {
             current.seen_ms = seen_ms;
             return false;
         }
@@ -158,10 +161,14 @@ impl Versions {
                     .min(wall_ms())
             }
         };
-        let failed = self.stamps.paths().filter(|_| json.is_err());
-        self.unreadable = failed
-            .filter_map(|path| Some((identify_content(path)?, content_ms(path))))
-            .collect();
+        self.unreadable = match json {
+            Ok(_) => Default::default(),
+            Err(_) => self
+                .stamps
+                .paths()
+                .filter_map(|path| Some((identify_content(path)?, content_ms(path))))
+                .collect(),
+        };
         self.current = Some(Version {
             json: json.map(|json| Compressed::new(&json)),
             remarks,

@@ -3,8 +3,8 @@
 
 use std::collections::HashMap;
 
-use crate::storage::layout::hash_name;
 use crate::connection::link::{ConvertedCheck, Link};
+use crate::storage::layout::hash_name;
 
 /// The time for which the two sides may differ if the intervals of the proxy's check are unknown.
 const DEFAULT_TOLERANCE_MS: u64 = 60_000;

@@ -8,9 +8,9 @@ use std::collections::HashSet;
 
 use watchfire_wire::{Cause, Unmeasured};
 
-use crate::storage::entry::{Entry, Flags, TableVerdict};
 use crate::limits::{DOWNS_TRACKED_MAX, DRAINS_TRACKED_MAX, NAME_BYTES};
 use crate::routing::rule::{self, Usage, WhenStale};
+use crate::storage::entry::{Entry, Flags, TableVerdict};
 use crate::storage::view::Lookup;
 
 /// Maximum length of a request, in bytes: a name and a line ending. A longer request is invalid.

@@ -15,13 +15,17 @@ const MEMORY_S: u32 = 30;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Avoidance {
-    /// The end of the last suspension, or `u64::MAX` while too many servers qualify.
+    /// The end of the last suspension, or [`Self::NO_END`].
     resumes_at_ns: u64,
     suspension_s: u32,
     reserved: u32,
 }
 
 impl Avoidance {
+    /// The end of a suspension while too many servers qualify. The released C struct has no field
+    /// for that state.
+    const NO_END: u64 = u64::MAX;
+
     /// Changes the `usages` of avoided servers to [`Usage::TryLast`], if the pool can spare them all.
     ///
     /// `usages` has the results of the [pool rule](crate::rule::pool) for primary servers, of which the
@@ -82,8 +86,13 @@ impl Avoidance {
         !avoided.is_empty()
     }
 
+    /// Returns whether too many servers qualified in the last call, so that the suspension has no end yet.
+    const fn had_too_many(&self) -> bool {
+        self.resumes_at_ns == Self::NO_END
+    }
+
     fn update_suspension(&mut self, has_too_many: bool, now_ns: u64) {
-        match (self.resumes_at_ns == u64::MAX, has_too_many) {
+        match (self.had_too_many(), has_too_many) {
             (true, false) => {
                 self.resumes_at_ns = now_ns.saturating_add(u64::from(self.suspension_s) * SECOND_NS)
             }
@@ -100,7 +109,7 @@ impl Avoidance {
                 };
                 self.suspension_s =
                     next_s.clamp(AVOIDANCE_SUSPENSION_MIN_S, AVOIDANCE_SUSPENSION_MAX_S);
-                self.resumes_at_ns = u64::MAX;
+                self.resumes_at_ns = Self::NO_END;
             }
             _ => {}
         }

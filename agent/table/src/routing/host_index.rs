@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
+use crate::limits::NAME_BYTES;
 use crate::storage::entry_name::{EntryName, split_last};
 use crate::storage::layout::hash_name;
-use crate::limits::NAME_BYTES;
 use crate::{Cursor, Reader, monotonic_ns};
 
 /// The pause after a scan of the table, as a multiple of the scan's duration.

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use crate::storage::error::TableError;
 use crate::limits::OPEN_RETRY_NS;
 use crate::routing::reader::Reader;
 use crate::routing::rule::{self, Usage, WhenStale};
+use crate::storage::error::TableError;
 
 type Observer = Box<dyn Fn(Option<&TableError>) + Send + Sync>;
 

@@ -17,21 +17,21 @@ use std::sync::Mutex;
 use nix::errno::Errno;
 use watchfire_wire::NodeId;
 
+use crate::limits::{
+    CAPACITY_MAX, FOLLOW_MOVED_NS, FOLLOW_STALE_NS, MAPPED_RANGES_MAX, MOVE_TRIES, NAME_BYTES,
+};
+use crate::routing::rule::{self, PoolRule, Usage, WhenStale};
+use crate::seqlock;
 use crate::storage::entry::Entry;
 use crate::storage::error::TableError;
 use crate::storage::extension::ExtensionState;
 use crate::storage::file;
 use crate::storage::layout::{self, WORD};
-use crate::limits::{
-    CAPACITY_MAX, FOLLOW_MOVED_NS, FOLLOW_STALE_NS, MAPPED_RANGES_MAX, MOVE_TRIES, NAME_BYTES,
-};
 use crate::storage::mapping::{self, MappedRange};
 use crate::storage::pop_state::PopState;
-use crate::routing::rule::{self, PoolRule, Usage, WhenStale};
-use crate::seqlock;
-use crate::sync::{AtomicU64, Ordering};
 use crate::storage::verify::{Stat, Verification};
 use crate::storage::view::{Freshness, Lookup, PackedLookup, View};
+use crate::sync::{AtomicU64, Ordering};
 
 /// A read-only handle to a table. Share it between threads by reference.
 #[derive(Debug)]

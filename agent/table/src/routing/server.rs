@@ -17,12 +17,12 @@
 
 use std::net::SocketAddr;
 
-use crate::storage::address::AddressMatch;
-use crate::storage::entry::{Flags, TableVerdict};
-use crate::storage::home::HeapReader;
 use crate::limits::NAME_BYTES;
 use crate::routing::reader::Reader;
 use crate::routing::rule::{self, PoolRule, Usage};
+use crate::storage::address::AddressMatch;
+use crate::storage::entry::{Flags, TableVerdict};
+use crate::storage::home::HeapReader;
 use crate::storage::view::{Lookup, View};
 
 /// The names by which a proxy identifies one of its servers. A field is empty if the proxy has no

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use crate::storage::layout::{H_ADOPTED, H_WRITES, hash_name};
 use crate::limits::NAME_BYTES;
 use crate::routing::reader::Reader;
 use crate::routing::server::Server;
+use crate::storage::layout::{H_ADOPTED, H_WRITES, hash_name};
 use crate::storage::view::View;
 
 /// The number of logged writes per watched name above which evaluating all pools is cheaper than

@@ -11,6 +11,8 @@ use std::ops::Deref;
 use watchfire_wire::NodeId;
 use watchfire_wire::limits::NODE_NAME_BYTES;
 
+use crate::limits::{INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT};
+use crate::seqlock;
 use crate::storage::address::AddressWord;
 use crate::storage::entry::{Entry, Packed};
 use crate::storage::extension::{AvoidedBits, Extension, ExtensionState};
@@ -18,10 +20,8 @@ use crate::storage::layout::{
     self, Geometry, H_ARENA_USED, H_EXTENSION, H_LIVE, H_USED, H_WRITES, OWNER_IDS, OWNER_NAME,
     OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
 };
-use crate::limits::{INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT};
-use crate::seqlock;
-use crate::sync::{AtomicU64, Ordering};
 use crate::storage::view::View;
+use crate::sync::{AtomicU64, Ordering};
 
 /// The memory of one table file, and the writer's counts of the space that is in use.
 #[derive(Debug)]
@@ -132,13 +132,10 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     /// Returns the bits of the avoided origins, unless the arena has no room for them.
     pub(crate) fn avoided_bits(&self) -> Option<AvoidedBits<'_>> {
         let slots = self.geometry.slots;
-        let has_room =
-            self.arena_used + AvoidedBits::words_with_extension(slots) <= self.geometry.arena;
-        Some(AvoidedBits::before(
-            self.extension().filter(|_| has_room)?,
-            &self.region,
-            slots,
-        ))
+        if self.arena_used + AvoidedBits::words_with_extension(slots) > self.geometry.arena {
+            return None;
+        }
+        Some(AvoidedBits::before(self.extension()?, &self.region, slots))
     }
 
     /// Stores whether the origin `name` is avoided. Does nothing if `name` has no slot.

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use nix::errno::Errno;
 
-use crate::storage::layout::{LayoutError, VERSION};
 use crate::limits::{CAPACITY_MAX, NAME_BYTES, PROBE_LIMIT, SEED_ATTEMPTS};
+use crate::storage::layout::{LayoutError, VERSION};
 
 /// An error from creating, opening or writing a table. The failed operation leaves the table
 /// unchanged.

@@ -4,9 +4,9 @@
 //! can adopt the table without knowing about the extension. The extension therefore names the
 //! adoption that maintains it, and readers ignore it after any other adoption.
 
+use crate::limits::CHANGE_LOG_WRITES;
 use crate::storage::address::AddressWord;
 use crate::storage::layout::{self, H_ADOPTED, H_BOOT, H_EXTENSION, SLOT};
-use crate::limits::CHANGE_LOG_WRITES;
 use crate::sync::{AtomicU64, Ordering};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"WFEXTEND");

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::storage::error::TableError;
 use crate::storage::layout::LayoutError;
-use crate::sync::AtomicU64;
 use crate::storage::view::{Lookup, View};
+use crate::sync::AtomicU64;
 
 /// A storage backend that holds one published table at a time, and allocates its replacement.
 pub trait Storage {

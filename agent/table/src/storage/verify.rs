@@ -2,14 +2,14 @@
 
 use watchfire_wire::NodeId;
 
+use crate::limits::{INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBLEMS};
 use crate::storage::extension::Extension;
 use crate::storage::layout::{
     self, H_ADOPTED, H_ARENA_USED, H_EPOCH, H_LIVE, H_NODE, H_PID, H_RATE, H_USED, H_WRITES,
     OWNER_IDS, OWNER_NAME, OWNER_NAMES, S_HASH, S_NAME, SLOT, WORD,
 };
-use crate::limits::{INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBLEMS};
-use crate::sync::{AtomicU64, Ordering};
 use crate::storage::view::{Freshness, View};
+use crate::sync::{AtomicU64, Ordering};
 
 /// The result of verifying a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

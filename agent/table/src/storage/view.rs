@@ -5,6 +5,10 @@
 
 use watchfire_wire::NodeId;
 
+use crate::limits::{
+    CLOCK_SKEW_NS, INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT, READ_TRIES,
+};
+use crate::seqlock;
 use crate::storage::address::AddressWord;
 use crate::storage::entry::{Entry, Flags, Packed, TableVerdict};
 use crate::storage::extension::{AvoidedBits, Extension, ExtensionState};
@@ -12,11 +16,7 @@ use crate::storage::layout::{
     self, Geometry, H_GENERATION, H_HEARTBEAT, H_MOVED, H_POP, H_STALE_AFTER, LayoutError,
     OWNER_IDS, OWNER_NAME, OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
 };
-use crate::limits::{
-    CLOCK_SKEW_NS, INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT, READ_TRIES,
-};
 use crate::storage::pop_state::{Condition, PopState};
-use crate::seqlock;
 use crate::sync::{AtomicU64, Ordering};
 
 /// The result of a lookup.
@@ -325,8 +325,11 @@ impl<'a> View<'a> {
 
     /// Returns the bits of the avoided origins, unless there are none or the POP is frozen.
     pub(crate) fn avoided_bits(&self) -> Option<AvoidedBits<'a>> {
-        AvoidedBits::find(self.words, self.slots.len())
-            .filter(|_| self.pop_state().condition != Condition::Frozen)
+        let bits = AvoidedBits::find(self.words, self.slots.len())?;
+        match self.pop_state().condition {
+            Condition::Frozen => None,
+            _ => Some(bits),
+        }
     }
 
     pub(crate) fn is_avoided(&self, name: &[u8]) -> Option<bool> {

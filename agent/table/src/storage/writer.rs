@@ -8,6 +8,9 @@ use std::path::Path;
 
 use watchfire_wire::{Actor, NodeId};
 
+use crate::limits::{
+    NAME_BYTES, OWNERS, PATH_LOOK_NS, RATE_WINDOW_NS, SEED_ATTEMPTS, STALE_AFTER_MS,
+};
 use crate::storage::address::{AddressWord, ProbedAddress};
 use crate::storage::content::{Content, InsertError};
 use crate::storage::entry::Entry;
@@ -19,14 +22,11 @@ use crate::storage::layout::{
     self, Geometry, H_ADOPTED, H_BOOT, H_EPOCH, H_HEARTBEAT, H_MOVED, H_NODE, H_PID, H_POP, H_RATE,
     H_STALE_AFTER, H_VERSION, H_WRITES, PREVIOUS_VERSION,
 };
-use crate::limits::{
-    NAME_BYTES, OWNERS, PATH_LOOK_NS, RATE_WINDOW_NS, SEED_ATTEMPTS, STALE_AFTER_MS,
-};
 use crate::storage::notice::Notice;
 use crate::storage::pop_state::PopState;
-use crate::sync::{AtomicU64, Ordering};
 use crate::storage::verify::Verification;
 use crate::storage::view::View;
+use crate::sync::{AtomicU64, Ordering};
 
 /// Settings for creating a table, and the identity of its writer.
 #[derive(Clone, Debug)]

@@ -27,8 +27,13 @@ pub enum Timeliness {
 impl Timeliness {
     const ALL: [Self; 4] = [Self::Timely, Self::Overdue, Self::Late, Self::Failed];
 
-    /// Encodes the signal under a reserved request ID, because [`ReportKind`] cannot grow.
-    /// The report of a failure has its `outcome`.
+    /// Returns the request ID under which a report carries this signal in place of a vote, because
+    /// the released [`ReportKind`] cannot grow. The four highest IDs are reserved for that.
+    const fn request_id(self) -> u64 {
+        u64::MAX - self as u64
+    }
+
+    /// Returns the report with this signal. The report of a failure has its `outcome`.
     pub(super) fn to_report(
         self,
         check: CheckId,
@@ -41,7 +46,7 @@ impl Timeliness {
         };
         Report::second_opinion(
             check,
-            !(self as u64),
+            self.request_id(),
             match (self, outcome) {
                 (Self::Failed, Some(outcome)) => outcome,
                 _ => Outcome::NotMeasured(Unmeasured::NotYet),
@@ -59,8 +64,10 @@ impl Report {
         let ReportKind::Opinion { ask, phases, .. } = self.kind else {
             return None;
         };
-        let signal = Timeliness::ALL.get(usize::try_from(!ask).ok()?)?;
-        Some((*signal, Duration::from_micros(phases.total_us.into())))
+        let signal = Timeliness::ALL
+            .into_iter()
+            .find(|it| it.request_id() == ask)?;
+        Some((signal, Duration::from_micros(phases.total_us.into())))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use watchfire_core::node::NodeConfig;
-use watchfire_host::per_address::{check_for_address, is_template};
+use watchfire_host::per_address::check_for_address;
 use watchfire_host::{OriginChange, Origins, TriggerQuota};
 use watchfire_probe_core::Tenant;
 
@@ -42,7 +42,7 @@ pub(super) fn start_pop(
     world.catalog = Catalog::from_specs((0..options.checks).map(|index| {
         let (origin, has_moved) = (index / 2, index % 2 == 1);
         let spec = site.configured_check(origin, has_moved);
-        let spec = match is_template(&spec) {
+        let spec = match site.origins[origin].has_host_name {
             true => {
                 check_for_address(&spec, site.address(origin, has_moved)).expect("a valid address")
             }
@@ -118,7 +118,7 @@ fn configured_origins(site: &Site, has_moved: impl Fn(usize) -> bool) -> Origins
     for origin in 0..site.origins.len() {
         let spec = site.configured_check(origin, has_moved(origin));
         let id = spec.id();
-        if is_template(&spec) {
+        if site.origins[origin].has_host_name {
             let address = site.address(origin, has_moved(origin));
             origins.alternates.insert(id, Arc::from([address]));
         }

@@ -13,7 +13,8 @@ use crate::io::Event;
 use crate::limits::NEW_ADDRESSES_PER_S;
 use crate::ownership::checks::{Check, CheckIx, Presence};
 use crate::ownership::context::Ctx;
-use crate::ownership::placement::slot_view::{SlotView, is_lone_down, is_unconfirmed};
+use crate::ownership::placement::slot_view::{SlotView, is_lone_down};
+use crate::ownership::slot_flags::is_unconfirmed;
 use crate::rate::TokenBucket;
 use crate::replica::AuthoredSlot;
 
@@ -47,7 +48,7 @@ impl Ownership {
             true => (self.announced.ids.insert(id), Presence::Announced),
             false => (self.announced.ids.remove(&id), Presence::Listed),
         };
-        if let Some(ix) = self.checks.index_of(id).filter(|_| has_changed) {
+        if has_changed && let Some(ix) = self.checks.index_of(id) {
             self.checks[ix].presence = presence;
             self.set_listed(ctx.now, id, !is_announced && self.checks[ix].meta.able);
             self.backlog.extend(ctx.now, std::iter::once(ix));

@@ -3,17 +3,17 @@
 
 use core::time::Duration;
 
-use watchfire_wire::message::replica::{Hold, Opinion, Value};
+use watchfire_wire::message::replica::{Hold, Opinion};
 use watchfire_wire::{CheckId, Time, Verdict, Vote};
 
 use super::Ownership;
 use super::reconcile::Reconciler;
-use crate::ownership::avoided::{AVOIDED, is_avoided};
 use crate::ownership::checks::{CheckIx, Stretch};
 use crate::ownership::context::Ctx;
 use crate::ownership::path::family_of;
 use crate::ownership::placement::slot_view::SlotView;
 use crate::ownership::second_opinion::prompt;
+use crate::ownership::slot_flags::{is_avoided, with_avoided};
 use crate::replica::Store;
 
 impl Ownership {
@@ -99,14 +99,7 @@ impl Reconciler<'_, '_> {
             && (winner.slot.hold, winner.slot.value.verdict) == (Hold::Live, Verdict::Up)
             && is_avoided(winner) != is_wanted
         {
-            let dissented = AVOIDED * u8::from(is_wanted);
-            self.write_slot(
-                ix,
-                Value {
-                    dissented,
-                    ..winner.slot.value
-                },
-            );
+            self.write_slot(ix, with_avoided(winner.slot.value, is_wanted));
         }
     }
 }

@@ -36,13 +36,15 @@ impl Reconciler<'_, '_> {
         if check.is_down() || check.rare_state().backoff.was_overruled {
             return;
         }
-        let streak = check
-            .streak()
-            .filter(|_| self.ctx.config.brake.enabled && !check.meta.reference);
-        let obstacle = streak.and_then(|streak| {
-            self.paths
-                .find_obstacle(now, check, streak.failures, Time::NEVER)
-        });
+        // The verdict of a reference address describes the path, so it never waits for a test of it.
+        let needs_path = self.ctx.config.brake.enabled && !check.meta.reference;
+        let obstacle = match check.streak() {
+            Some(streak) if needs_path => {
+                self.paths
+                    .find_obstacle(now, check, streak.failures, Time::NEVER)
+            }
+            _ => None,
+        };
         match (obstacle, check.probing_mut()) {
             (None, _) => {
                 let pool = voter_pool(self.roster, self.checks, self.paths);

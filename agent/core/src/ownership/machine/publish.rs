@@ -3,16 +3,16 @@
 //! A verdict is current while its check has an owner that holds back no failure. An owner announces
 //! a held failure with a [mark](is_unconfirmed) on its slot, which older agents ignore.
 
-use watchfire_wire::message::replica::{Hold, Value};
+use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{Unmeasured, Verdict};
 
 use super::reconcile::Reconciler;
 use crate::io::{Output, Published};
 use crate::limits::OWNERLESS_GRACE;
-use crate::ownership::avoided::is_avoided;
 use crate::ownership::checks::CheckIx;
 use crate::ownership::path::{PathState, family_of};
-use crate::ownership::placement::slot_view::{is_lone_down, is_unconfirmed, is_weak};
+use crate::ownership::placement::slot_view::{is_lone_down, is_weak};
+use crate::ownership::slot_flags::{is_avoided, is_unconfirmed, with_unconfirmed};
 use crate::ownership::timeouts::{timeout_excess, timeout_period};
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
@@ -226,13 +226,7 @@ impl Reconciler<'_, '_> {
         if let Some(winner) = slots.winner.filter(|it| !is_marked(it))
             && !slots.is_measured_by_other(me)
         {
-            self.write_slot(
-                ix,
-                Value {
-                    contrary: 1,
-                    ..winner.slot.value
-                },
-            );
+            self.write_slot(ix, with_unconfirmed(winner.slot.value, true));
         }
     }
 }

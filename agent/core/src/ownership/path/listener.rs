@@ -138,7 +138,9 @@ impl Listener {
                 continue;
             };
             since = since.min(started_at);
-            responding_networks.extend(symptom.is_none().then_some(witness.network));
+            if symptom.is_none() {
+                responding_networks.extend([witness.network]);
+            }
             if symptom == Some(Symptom::Silence) {
                 lost += 1;
             } else {

@@ -22,13 +22,12 @@ use super::config::BrakeConfig;
 use super::context::Ctx;
 use super::failure::{Failures, Symptom};
 use crate::limits::{FAILURES_PER_LOST_PROBE, PATH_ORIGINS_MIN, UNCONFIRMED_WAIT};
+use crate::probe_purpose::ProbePurpose;
 
 /// The bit that marks the request ID of a probe that tests the path. Such a probe should open one
 /// connection. Its result is [`Vote::Pass`] for any response, even an error, and [`Vote::Fail`] for
 /// none.
-pub const PATH_PROBE_FLAG: u64 = 1 << 60;
-
-const REPEAT_FLAG: u64 = 1 << 48;
+pub const PATH_PROBE_FLAG: u64 = ProbePurpose::PathTest { is_repeat: false }.request_id(0);
 
 /// The reason why failures without a response cannot become a Down yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +43,10 @@ pub(crate) enum Obstacle {
 /// Returns whether the probe `ask` only looks for packet loss, so that a prompt handshake passes it.
 #[must_use]
 pub const fn is_repeated_path_probe(ask: u64) -> bool {
-    is_path_probe(ask) && ask & REPEAT_FLAG != 0
+    matches!(
+        ProbePurpose::of(ask),
+        ProbePurpose::PathTest { is_repeat: true }
+    )
 }
 
 /// The checks on which single votes are wanted.
@@ -53,7 +55,7 @@ pub(crate) type Requests = Vec<CheckId>;
 /// Returns whether `ask` is the request ID of a probe that tests the path.
 #[must_use]
 pub const fn is_path_probe(ask: u64) -> bool {
-    ask / PATH_PROBE_FLAG == 1
+    matches!(ProbePurpose::of(ask), ProbePurpose::PathTest { .. })
 }
 
 /// The state of a node's path to the origins of one address family.

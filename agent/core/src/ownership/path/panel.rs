@@ -131,14 +131,13 @@ impl Witness {
 }
 
 fn is_unreliable(check: &Check, ctx: &Ctx<'_>) -> bool {
-    let recovered_ms = check
-        .published
-        .filter(|_| check.was_down)
-        .map(|shown| shown.since_ms);
-    check.is_known_to_hang(ctx.now)
-        || recovered_ms.is_some_and(|ms| {
-            Duration::from_millis(ctx.wall_ms.saturating_sub(ms)) < PATH_UNRELIABLE_FOR
-        })
+    let is_recent =
+        |ms: u64| Duration::from_millis(ctx.wall_ms.saturating_sub(ms)) < PATH_UNRELIABLE_FOR;
+    let has_just_recovered = check.was_down
+        && check
+            .published
+            .is_some_and(|shown| is_recent(shown.since_ms));
+    check.is_known_to_hang(ctx.now) || has_just_recovered
 }
 
 /// Treats all `witnesses` as reliable if most have failed recently, because the rest is then no fair sample.

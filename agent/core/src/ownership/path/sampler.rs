@@ -5,9 +5,9 @@ use core::time::Duration;
 use watchfire_wire::{CheckId, Time, Vote};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::Requests;
 use super::panel::{Panel, Walk};
 use super::test::{Finding, Test};
-use super::{PATH_PROBE_FLAG, REPEAT_FLAG, Requests};
 use crate::io::Output;
 use crate::limits::{
     PATH_FINDING_LASTS, PATH_GAP, PATH_GAP_MAX, PATH_INSIDE_PERCENT, PATH_ORIGINS_MIN, PATH_PANEL,
@@ -15,6 +15,7 @@ use crate::limits::{
 };
 use crate::ownership::checks::Checks;
 use crate::ownership::context::Ctx;
+use crate::probe_purpose::ProbePurpose;
 
 /// The number of votes that are requested when a test finds the path silent.
 const FIRST_VOTES: usize = 3;
@@ -291,8 +292,9 @@ impl Sampler {
 
     fn send_probe(&self, ctx: &mut Ctx<'_>, family: usize, index: usize) {
         if let Some(test) = &self.test {
-            let ask = PATH_PROBE_FLAG | u64::from(self.number) << 9 | (family << 8 | index) as u64;
-            let ask = ask | (REPEAT_FLAG * u64::from(test.is_repeat(index)));
+            let number = u64::from(self.number) << 9 | (family << 8 | index) as u64;
+            let is_repeat = test.is_repeat(index);
+            let ask = ProbePurpose::PathTest { is_repeat }.request_id(number);
             let check = test.panel.witnesses[index].check;
             ctx.out.push_back(Output::Ask { check, ask });
         }

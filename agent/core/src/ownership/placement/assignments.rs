@@ -8,7 +8,8 @@ use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
 use crate::io::{Inherit, Output, Report, ReportKind};
 use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
 use crate::ownership::context::Ctx;
-use crate::ownership::placement::slot_view::{SlotView, is_unconfirmed};
+use crate::ownership::placement::slot_view::SlotView;
+use crate::ownership::slot_flags::is_unconfirmed;
 
 /// Starts and stops the probing of checks, and tracks their number and the rate limits for backup
 /// and shadow probes.

@@ -137,9 +137,3 @@ pub(crate) fn declining_members(check: &Check, store: &Store, roster: &Roster) -
 pub(crate) fn is_weak(authored: AuthoredSlot) -> bool {
     authored.slot.value.reason.unmeasured().is_some()
 }
-
-/// Returns whether the author of `authored` has marked its verdict as not current, because its
-/// probes have not confirmed it. In a released slot, the same field is a count for the successor.
-pub(crate) fn is_unconfirmed(authored: AuthoredSlot) -> bool {
-    authored.slot.hold == Hold::Live && authored.slot.value.contrary > 0
-}

@@ -3,9 +3,10 @@
 use watchfire_wire::message::replica::{Hold, Value};
 use watchfire_wire::{Cause, NodeId, Reason, Verdict};
 
-use super::slot_view::{SlotView, is_unconfirmed, is_weak};
+use super::slot_view::{SlotView, is_weak};
 use crate::io::Carried;
 use crate::ownership::checks::Measured;
+use crate::ownership::slot_flags::is_unconfirmed;
 use crate::replica::AuthoredSlot;
 
 /// The facts from which this node decides whether to write a verdict record (slot) for a check.

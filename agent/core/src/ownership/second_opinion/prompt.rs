@@ -9,8 +9,8 @@ use watchfire_wire::{NodeId, Time};
 
 use crate::limits::OPINIONS;
 
-/// The bit of [`Question::wait_ms`] that requests a prompt vote. An older agent has no check with
-/// early avoidance, so it abstains without reading the field.
+/// The bit of [`Question::wait_ms`] that requests a prompt vote, because that released message cannot
+/// grow. An older agent has no check with early avoidance, so it abstains without reading the field.
 const PROMPT_FLAG: u32 = 1 << 31;
 
 /// Returns the wait of a request for a prompt vote within `limit`.

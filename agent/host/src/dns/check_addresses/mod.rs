@@ -21,7 +21,7 @@ use super::demand::NameDemand;
 use super::resolve::{NameChange, NameTenants, PersistedAddresses, Resolution};
 pub use crate::origins::addresses::PROBED_ADDRESSES;
 use crate::origins::change::{OriginChange, Origins, Refusal};
-use crate::origins::per_address::{ENTRIES, is_template};
+use crate::origins::per_address::ENTRIES;
 
 /// The maximum number of host names that one agent resolves. The agent refuses the checks of
 /// further names, and reports the limit as the reason.
@@ -95,10 +95,10 @@ impl CheckAddresses {
             if let Some(name) = &spec.name {
                 checks.entry(name.clone()).or_default().push(*id);
             }
-            if is_template(spec) {
-                // Every member needs the addresses to write the address entries.
-                self.demands.insert(*id, NameDemand::Standby);
-            }
+        }
+        for (id, _) in origins.templates() {
+            // Every member needs the addresses to write the address entries.
+            self.demands.insert(*id, NameDemand::Standby);
         }
         let (wanted, left_out) = self.allocate_name_quota(&checks, origins);
         self.left_out = left_out;
@@ -349,7 +349,7 @@ impl CheckAddresses {
     /// Returns a warning to log if the check `id` uses `addresses = "each"` and its host name
     /// resolves to more than [`ENTRIES`] addresses.
     fn entry_limit_warning(&self, id: CheckId, origins: &Origins) -> Option<String> {
-        let spec = origins.checks.get(&id).filter(|it| is_template(it))?;
+        let spec = origins.template(id)?;
         let known = self.known.get(spec.name.as_ref()?)?;
         let count = known.addresses.len() + known.backups.len() + known.left_out;
         (origins.alternates.get(&id)?.len() == ENTRIES && count > ENTRIES).then(|| {

@@ -106,9 +106,10 @@ impl CheckAddresses {
             }
             None => Some(AddressFamily::Any),
         });
-        families
-            .reduce(AddressFamily::union)
-            .filter(|_| !self.left_out.contains(name))
+        if self.left_out.contains(name) {
+            return None;
+        }
+        families.reduce(AddressFamily::union)
     }
 
     fn sources_of(&self, name: &HostName) -> impl Iterator<Item = Option<&AddressSource>> {

@@ -18,7 +18,7 @@ use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::combine::{Combine, CombinedChecks, OriginChecks};
 use crate::origins::group;
 use crate::origins::per_address::{
-    ENTRIES_PER_AGENT, entry_name, expand_templates, is_template, split_entry_name,
+    ENTRIES_PER_AGENT, entry_name, expand_templates, split_entry_name,
 };
 use crate::origins::records::Records;
 
@@ -135,7 +135,7 @@ impl Expansion {
         change: &OriginChange,
         records: &Records,
     ) -> Option<OriginChange> {
-        for (id, spec) in change.checks_added.iter().filter(|it| is_template(&it.1)) {
+        for (id, spec) in change.added_templates() {
             self.templates.entry(*id).or_insert_with(|| Template {
                 spec: Arc::clone(spec),
                 tenant: None,

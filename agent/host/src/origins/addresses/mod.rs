@@ -22,7 +22,7 @@ mod multi_address;
 pub mod per_address;
 
 pub(crate) use self::expansion::{AnnouncedCheck, Expansion};
-pub(crate) use self::failover::{Failovers, SWEEP, opinion_report};
+pub(crate) use self::failover::{Failovers, opinion_report};
 pub(crate) use self::multi_address::MultiAddressChecks;
 
 /// The maximum number of addresses at which a multi-address check is probed regularly. If DNS

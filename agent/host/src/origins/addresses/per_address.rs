@@ -4,12 +4,19 @@
 //! never has an address. No member probes a template. The resolver lists the permitted addresses
 //! of the name as the template's [alternates](crate::Origins::alternates), and the host expands the
 //! template into one fixed-address check and one *address entry* per address.
+//!
+//! The collections of checks have separate methods for templates and for the checks that can be
+//! probed, so that their callers need not distinguish the two.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use watchfire_probe_core::check::{Addresses, SpecError};
 use watchfire_probe_core::{CheckDraft, CheckSpec};
 use watchfire_table::EntryName;
+use watchfire_wire::CheckId;
+
+use crate::origins::change::{OriginChange, Origins};
 
 /// Maximum number of address entries of one origin. The agent uses the lowest addresses of the
 /// preferred SRV priority first, and further addresses have no entry.
@@ -79,6 +86,61 @@ pub fn is_template(spec: &CheckSpec) -> bool {
         AddressMode::of(spec),
         AddressMode::Each | AddressMode::Announced
     )
+}
+
+/// Returns the greatest number of checks that `spec` stands for, which is 1 unless it is a template.
+#[must_use]
+pub fn max_check_count(spec: &CheckSpec) -> usize {
+    if is_template(spec) { ENTRIES } else { 1 }
+}
+
+/// Returns whether two checks can belong to one origin: either neither is a template, or both are
+/// expanded to the same addresses.
+#[must_use]
+pub fn have_same_expansion(one: &CheckSpec, other: &CheckSpec) -> bool {
+    !is_template(one) && !is_template(other)
+        || AddressMode::of(one) == AddressMode::of(other) && one.name == other.name
+}
+
+impl Origins {
+    /// Returns the checks that can be probed, which are all but the templates.
+    pub fn probeable_checks(&self) -> impl Iterator<Item = (&CheckId, &Arc<CheckSpec>)> {
+        self.checks.iter().filter(|(_, spec)| !is_template(spec))
+    }
+
+    /// Returns the templates.
+    pub fn templates(&self) -> impl Iterator<Item = (&CheckId, &Arc<CheckSpec>)> {
+        self.checks.iter().filter(|(_, spec)| is_template(spec))
+    }
+
+    /// Returns the template `id`, or `None` if `id` is any other check.
+    #[must_use]
+    pub fn template(&self, id: CheckId) -> Option<&Arc<CheckSpec>> {
+        self.checks.get(&id).filter(|spec| is_template(spec))
+    }
+
+    /// Returns whether the origin `name` exists and has an entry for each of its addresses.
+    #[must_use]
+    pub fn is_per_address(&self, name: &str) -> bool {
+        let first = self.names.get(name).and_then(|checks| checks.ids().first());
+        first.is_some_and(|id| self.template(*id).is_some())
+    }
+}
+
+impl OriginChange {
+    pub(crate) fn added_probeable_checks(
+        &self,
+    ) -> impl Iterator<Item = &(CheckId, Arc<CheckSpec>)> {
+        self.checks_added
+            .iter()
+            .filter(|(_, spec)| !is_template(spec))
+    }
+
+    pub(crate) fn added_templates(&self) -> impl Iterator<Item = &(CheckId, Arc<CheckSpec>)> {
+        self.checks_added
+            .iter()
+            .filter(|(_, spec)| is_template(spec))
+    }
 }
 
 /// Returns the check that `template` defines for `address`. It keeps the `Host` header and the TLS

@@ -8,7 +8,6 @@ use watchfire_wire::{CheckId, Verdict};
 
 use super::Publisher;
 use crate::origins::combine::OriginChecks;
-use crate::origins::per_address::is_template;
 
 impl<H: Storage> Publisher<H> {
     /// Records whether the verdict of the check `id` is current, and updates its origins' entries.
@@ -138,12 +137,17 @@ impl<H: Storage> Publisher<H> {
         match before.map(OriginChecks::ids) {
             // The table does not record host names.
             Some(before) if before.iter().chain(after).any(has_name) => {
+                if before
+                    .iter()
+                    .chain(after)
+                    .any(|id| self.catalogue.awaits_expansion(*id))
+                {
+                    return false;
+                }
                 let (before, after) = (specs(before), specs(after));
-                // A template stands for its name while the name has no address.
-                !before.iter().chain(&after).any(|spec| is_template(spec))
-                    && !after
-                        .iter()
-                        .any(|new| before.iter().any(|old| old.authority() == new.authority()))
+                !after
+                    .iter()
+                    .any(|new| before.iter().any(|old| old.authority() == new.authority()))
             }
             _ => self.writer.has_other_address(name, address),
         }

@@ -96,7 +96,9 @@ pub(super) fn report_probes(
         let rate = check.map_or(0, |check| {
             check.probes_per_hour(server.health != Health::Down)
         });
-        running += rate * u64::from(server.check == Check::Enabled);
+        if server.check == Check::Enabled {
+            running += rate;
+        }
         all += rate;
     }
     link.report_probes(running, all);

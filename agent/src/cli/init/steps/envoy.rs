@@ -59,9 +59,10 @@ pub(super) fn plan(
         return Vec::new();
     }
     // Only a bootstrap file can be validated. Envoy itself rejects an invalid CDS file.
-    let bootstrap = main
-        .filter(|_| import.converted.is_bootstrap)
-        .map(quote_path);
+    let bootstrap = match import.converted.is_bootstrap {
+        true => main.map(quote_path),
+        false => None,
+    };
     let backup = main.map(|main| quote_path(main) + ".before-watchfire");
 
     let mut commands = Vec::new();

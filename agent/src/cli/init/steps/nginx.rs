@@ -112,7 +112,9 @@ fn enable(
     let mut commands = Vec::new();
     let mut undo = Vec::new();
     // nginx accepts `load_module` only before the first block.
-    if let Some(first) = layout.blocks.first().filter(|_| !loaders.is_empty()) {
+    if !loaders.is_empty()
+        && let Some(first) = layout.blocks.first()
+    {
         let lines = String::from_iter(loaders.iter().map(|line| mark(line)));
         let script = format!("{}s|\\b{}\\b|{lines}\\n&|", first.line, first.name);
         scripts.entry(&first.file).or_default().push(script);

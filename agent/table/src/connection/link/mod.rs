@@ -20,8 +20,8 @@ pub use self::channel::{Channel, Message, socket_path};
 pub use self::record::ConvertedCheck;
 #[doc(hidden)]
 pub use self::record::{append_record, format_assumption, parse_records};
-use crate::storage::layout::hash_name;
 use crate::limits::{LINK_MESSAGE_BYTES, LOAD_GRACE_NS, LOAD_GRACE_PER_CHECK_NS, OPEN_RETRY_NS};
+use crate::storage::layout::hash_name;
 
 /// The kind and the key of a record.
 type Key = (&'static str, Box<str>);

@@ -3,8 +3,8 @@
 use super::state::State;
 use super::trust::{Comparison, Standing};
 use super::{Countdown, Ruling};
-use crate::storage::layout::hash_name;
 use crate::connection::link::{ConvertedCheck, Link};
+use crate::storage::layout::hash_name;
 use crate::{AddressMatch, Flags, Lookup, ServerMatch, TableVerdict};
 
 /// The table entry of a server's origin, and the agent's knowledge of its check.

@@ -19,9 +19,9 @@ pub use self::candidate::Found;
 use self::candidate::Memory;
 use self::state::{State, Supply};
 use self::trust::{Comparison, Standing, Trust};
-use crate::storage::layout::hash_name;
-use crate::limits::{MAINTENANCE_GRACE_MS, VERIFICATION_GAPS_MS};
 use crate::connection::link::Link;
+use crate::limits::{MAINTENANCE_GRACE_MS, VERIFICATION_GAPS_MS};
+use crate::storage::layout::hash_name;
 
 /// The side that controls a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

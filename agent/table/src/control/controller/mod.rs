@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use self::avoidance::Member;
 use self::server::ControlledServer;
-use crate::control::arbiter::{Arbiter, Candidate, Found};
 use crate::connection::link::Link;
+use crate::control::arbiter::{Arbiter, Candidate, Found};
 use crate::control::trial::Trial;
 use crate::{Avoidance, Changes, Reader, Server, ServerMatch, TableVerdict, Tracker};
 

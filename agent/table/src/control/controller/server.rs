@@ -1,9 +1,9 @@
 //! Translates between the arbiter and one server of a controller. This module does no IO.
 
 use super::{Control, Observation};
+use crate::connection::link::Link;
 use crate::control::arbiter::{Candidate, Found, Ruling};
 use crate::storage::layout::hash_name;
-use crate::connection::link::Link;
 use crate::{AddressMatch, Server, ServerMatch};
 
 #[derive(Debug)]

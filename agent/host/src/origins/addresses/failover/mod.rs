@@ -14,16 +14,15 @@ use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
 use watchfire_probe_core::{CheckSpec, Outcome, Tenant};
 use watchfire_wire::{CheckId, First, Reason, Time, Verdict, Vote};
 
-pub(crate) use self::sweep::SWEEP;
 use self::sweep::{Purpose, SweepResult, Sweeps, is_transient, spec_at_addresses};
 use super::PROBED_ADDRESSES;
 use crate::effect::ProbeEffect;
-use crate::local::is_single_address;
 
 /// The limit on concurrent sweeps, each of which probes one check's alternate addresses once. At
 /// the limit, a check's failover, and thus its Down verdict, waits for the check's next probe.
@@ -117,7 +116,7 @@ impl Failovers {
                 spec,
                 tenant,
                 ask,
-            } if is_single_address(*ask) => {
+            } if ProbePurpose::of(*ask).is_single_address() => {
                 let active = self.substitute_spec(*check).unwrap_or(spec);
                 let spec = match target_addresses(active) {
                     [first, _, ..] => spec_at_addresses(active, &[*first]),
@@ -187,7 +186,7 @@ impl Failovers {
             phases,
             ..
         } = report.kind
-            && Sweeps::is_sweep_probe(ask)
+            && ProbePurpose::of(ask) == ProbePurpose::Failover
         {
             let result = self
                 .sweeps

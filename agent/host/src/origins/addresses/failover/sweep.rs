@@ -6,14 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use crate::effect::ProbeEffect;
-
-/// The bit that marks a probe request ID as belonging to an address sweep. It cannot collide with
-/// the POP core's request IDs, which either have the top bit set or are small.
-pub(crate) const SWEEP: u64 = 1 << 62;
 
 /// The number of low bits of a sweep's request ID that hold the index of the address.
 const INDEX_BITS: u32 = 10;
@@ -91,11 +88,6 @@ impl Sweeps {
         self.running.len()
     }
 
-    /// Returns whether the request ID `ask` belongs to a probe of a sweep.
-    pub(super) const fn is_sweep_probe(ask: u64) -> bool {
-        ask >> 62 == SWEEP >> 62
-    }
-
     /// Starts probing each of `addresses` once, and returns the ID of this sweep. `addresses` must
     /// not be empty.
     pub(super) fn start(
@@ -142,7 +134,7 @@ impl Sweeps {
                 check,
                 spec: part.unwrap_or(whole),
                 tenant: sweep.tenant,
-                ask: SWEEP | id << INDEX_BITS | index as u64,
+                ask: ProbePurpose::Failover.request_id(id << INDEX_BITS | index as u64),
             });
         }
         sweep.started = end;
@@ -160,7 +152,8 @@ impl Sweeps {
         (outcome, phases): (Outcome, Phases),
         out: &mut VecDeque<ProbeEffect>,
     ) -> Option<SweepResult> {
-        let (id, index) = ((ask & !SWEEP) >> INDEX_BITS, ask % (1 << INDEX_BITS));
+        let number = ProbePurpose::number_of(ask);
+        let (id, index) = (number >> INDEX_BITS, number % (1 << INDEX_BITS));
         let mut sweep = self.remove_sweep(id)?;
         let weight = |outcome| match outcome {
             Outcome::Pass => 3,

@@ -1,0 +1,35 @@
+//! Two flags of a verdict slot, which are stored in fields that have other meanings.
+//!
+//! The slot is part of the released gossip protocols and cannot grow. Each flag therefore uses a
+//! field in a state in which older agents ignore it. No other module knows these encodings.
+
+use watchfire_wire::Verdict;
+use watchfire_wire::message::replica::{Hold, Value};
+
+use crate::replica::AuthoredSlot;
+
+/// The number of dissenting votes that flags an Up verdict as avoided. No vote precedes an Up.
+const AVOIDED: u8 = 0x80;
+
+/// Returns whether the author of `authored` wants the POP to avoid the origin.
+pub(crate) fn is_avoided(authored: AuthoredSlot) -> bool {
+    authored.slot.value.verdict == Verdict::Up && authored.slot.value.dissented == AVOIDED
+}
+
+/// Returns the Up verdict `value` with the flag that [`is_avoided`] reads.
+pub(crate) const fn with_avoided(value: Value, is_avoided: bool) -> Value {
+    let dissented = if is_avoided { AVOIDED } else { 0 };
+    Value { dissented, ..value }
+}
+
+/// Returns whether the author of `authored` has marked its verdict as not current, because its
+/// probes have not confirmed it. Only in a released slot does `contrary` count results.
+pub(crate) fn is_unconfirmed(authored: AuthoredSlot) -> bool {
+    authored.slot.hold == Hold::Live && authored.slot.value.contrary > 0
+}
+
+/// Returns the `value` of a live slot with the mark that [`is_unconfirmed`] reads.
+pub(crate) const fn with_unconfirmed(value: Value, is_unconfirmed: bool) -> Value {
+    let contrary = if is_unconfirmed { 1 } else { 0 };
+    Value { contrary, ..value }
+}
