@@ -27,8 +27,8 @@ enum Proxy {
     ///
     /// The command runs until it is stopped. It matches each server to the origin named
     /// BACKEND/SERVER, BACKEND/ADDRESS:PORT or ADDRESS:PORT, and disables HAProxy's own check of a
-    /// server while Watchfire has a verdict for it. It never changes a server's maintenance mode,
-    /// drain mode or weight.
+    /// server while its verdict is current. A converted check must first have agreed with HAProxy's.
+    /// The command never changes a server's maintenance mode, drain mode or weight.
     ///
     /// On SIGTERM, SIGINT or SIGHUP, the command enables those checks again, marks up the servers
     /// that have no check, and exits.

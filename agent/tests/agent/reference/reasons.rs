@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "
 
 Every probe result and every verdict has a reason. The reason's *key* appears in JSON output, events
 and metric labels. The reason's numeric *code* appears in the shared-memory table and in the C
-library. Keys and codes never change between versions, but a new version may add reasons.
+library. The reasons, their keys and their codes never change between versions.
 
 Each key links to the runbook's causes and remedies, and its code follows in parentheses.
 ";

@@ -39,6 +39,8 @@ fn assert_one_prober_each(site: &NamedPop) {
     }
 }
 
+/// Any rank can start an announced check, after a wait that grows with its logarithm. Otherwise, an
+/// address that few members have stays unprobed, or all of them probe it.
 #[test]
 fn each_address_has_one_prober_whichever_members_have_it() {
     for older in [0, 1, 6] {
