@@ -33,7 +33,7 @@ FORBIDDEN = {("cli", "admin"), ("cli", "gossip"), ("cli", "history"), ("cli", "m
 MODULES = {
     "agent/host/src/": ["limits", "avoidance", "local", "effect", "cpu_budget origins", "dns publish", "probing", "host"],
     "agent/core/src/": [
-        "compact counters hasher limits mutations node_map prefetch rate rng rtt",
+        "compact counters hasher limits mutations node_map prefetch probe_purpose rate rng rtt",
         "budget decision pop_clock query replay reports",
         "gate holdings swim",
         "io",

@@ -6,15 +6,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use crate::analysis::deciding::STATUS_ABANDONED;
 use crate::analysis::probes::LoggedProbe;
 use crate::clock::{self, Micros};
 use crate::net::{self, Namespaces};
 use crate::shell;
 
 const LIFETIME: Duration = Duration::from_secs(86_400);
-
-/// The status that nginx logs when a client stops waiting.
-const STATUS_ABANDONED: u16 = 499;
 
 /// Starts a new recording.
 pub(crate) fn start(net: &Namespaces) -> Result<()> {

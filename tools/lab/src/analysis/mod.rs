@@ -1,6 +1,7 @@
 //! Pure functions that derive metrics from recorded data. They use no files, clocks or processes.
 
 pub(crate) mod connections;
+pub(crate) mod deciding;
 pub(crate) mod lines;
 pub(crate) mod probes;
 pub(crate) mod queries;

@@ -10,6 +10,7 @@ use super::causes::CauseCounts;
 use super::lifecycle::crash_agents;
 use super::measure::{Snapshot, record_resource_usage};
 use crate::action::{Churn, OriginFailure};
+use crate::analysis::deciding::Pace;
 use crate::analysis::lines::MemberEvent;
 use crate::analysis::span::TimeSpan;
 use crate::clock::{self, Micros, SECOND};
@@ -247,14 +248,25 @@ impl Record {
             .iter()
             .filter(|it| span.contains(it.shown_at))
             .collect();
+        let pace = Pace {
+            fast_interval: clock::to_micros(pop.fast_interval.0),
+            timeout: clock::to_micros(pop.timeout.0),
+        };
         let delays_ms = |includes: fn(&Change) -> bool| -> Vec<f64> {
             let delay_ms = |it: &&Change| {
                 let count = if it.is_failure { pop.fall } else { pop.rise };
                 // The access log truncates its times to whole milliseconds.
-                let decided =
-                    log.deciding_probe_time(it.origin, it.at - 1_000, count, it.is_failure);
-                // If the owner crashed, no agent may have made all of the probes.
-                let decided = decided.filter(|at| *at <= it.shown_at).unwrap_or(it.at);
+                let from = it.at - 1_000;
+                let probes = &log.by_origin()[it.origin as usize];
+                let probes = &probes[probes.partition_point(|probe| probe.at < from)..];
+                // Late probes have no regular pace. If the owner crashed, no agent may have made all
+                // of the probes. Both fallbacks overstate the delay.
+                let candidates = [
+                    pace.find_deciding_probe(probes, count, it.is_failure),
+                    log.deciding_probe_time(it.origin, from, count, it.is_failure),
+                ];
+                let mut candidates = candidates.into_iter().flatten();
+                let decided = candidates.find(|at| *at <= it.shown_at).unwrap_or(it.at);
                 (it.shown_at - decided) as f64 / 1_000.0
             };
             changes

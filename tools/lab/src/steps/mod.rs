@@ -30,8 +30,8 @@
 //! - `kill`: `gap_s`. The time from the killed agent's last probe to another agent's first probe,
 //!   minus the interval.
 //! - `flip`, `churn`: `from_decision_ms`. The propagation time from the owner's `fall`th
-//!   consecutive failed probe. If no single agent sent all deciding probes, `churn` starts at the
-//!   origin's change.
+//!   consecutive failed probe. `churn` does not count the probes that look for a recovery. If no
+//!   single agent sent all deciding probes, it starts at the origin's change.
 //! - `flip`: `from_answer_ms`. The propagation time from the last response before the first table
 //!   changed.
 //! - `flip`, `busy`: `from_change_ms`. The propagation time from the origin's failure.
