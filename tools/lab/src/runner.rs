@@ -221,16 +221,25 @@ fn are_misses_due_to_stalls(verdicts: &[BoundResult], stalled: &BTreeSet<String>
         })
 }
 
+/// The maximum number of lost verdicts that a run logs.
+const LOST_LOGGED_MAX: usize = 10;
+
 /// Records the metrics that cover the whole run, such as `run.false_downs`.
 fn record_run_metrics(lab: &mut Lab) {
     let end = clock::now();
     let length = clock::seconds(end - lab.begun);
     let (false_downs, lost) = {
         let board = lab.observer.lock_observations();
-        (board.false_downs.len(), board.lost.len())
+        (board.false_downs.len(), board.lost.clone())
     };
+    for (origin, (at, table)) in lost.iter().take(LOST_LOGGED_MAX) {
+        let at_s = clock::seconds(at - lab.begun);
+        lab.log(format!(
+            "o{origin} lost its verdict on n{table} at {at_s:.1} s"
+        ));
+    }
     lab.record_metric("run", "false_downs", false_downs as f64);
-    lab.record_metric("run", "verdicts_lost", lost as f64);
+    lab.record_metric("run", "verdicts_lost", lost.len() as f64);
     lab.record_metric("run", "exits", lab.exits.len() as f64);
     lab.record_metric("run", "seconds", length);
     lab.record_metric("run", "voided", lab.voided as f64);

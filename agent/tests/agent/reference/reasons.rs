@@ -11,7 +11,7 @@ Every probe result and every verdict has a reason. The reason's *key* appears in
 and metric labels. The reason's numeric *code* appears in the shared-memory table and in the C
 library. The reasons, their keys and their codes never change between versions.
 
-Each key links to the runbook's causes and remedies, and its code follows in parentheses.
+Each key links to its meaning and its remedy in the runbook, and its code follows in parentheses.
 ";
 
 /// The reasons of an origin that is healthy.
@@ -30,7 +30,7 @@ fn reference_is_current() {
                 "the runbook needs a section {key} that starts with: {meaning}"
             );
             format!(
-                "[`{key}`](../operations/runbook.md#{key}) ({}): {meaning}",
+                "[`{key}`](../operations/runbook.md#{key}) ({})",
                 cause.code(),
             )
         };

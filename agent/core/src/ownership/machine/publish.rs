@@ -58,21 +58,7 @@ impl Reconciler<'_, '_> {
                 frozen: false,
             }
         });
-        // An overloaded member can write its first slot before the verdict of another one reaches it.
-        let is_only_late = |new: Published| {
-            (new.verdict, new.reason) == (Verdict::Unknown, Unmeasured::Late.cause())
-        };
-        let has_peers = self.roster.ranks.eligible_count() > 1;
-        let what = match self.checks[ix].published {
-            Some(shown)
-                if has_peers
-                    && shown.verdict != Verdict::Unknown
-                    && what.is_some_and(is_only_late) =>
-            {
-                Some(shown)
-            }
-            _ => what,
-        };
+        let what = self.keep_verdict_during_overload(ix, what);
         let is_current = self.evaluate_currency(ix, effective);
         if !is_current {
             self.set_current(ix, false);
@@ -82,6 +68,35 @@ impl Reconciler<'_, '_> {
         let is_flagged =
             effective.is_some_and(|shown| is_avoided(shown) && self.is_measuring(shown));
         self.avoided.set(self.checks[ix].id, is_flagged);
+    }
+
+    /// Returns the entry that the table shows in place of `new`.
+    ///
+    /// In an overloaded POP, a member can start a check before the verdict of another one reaches it.
+    /// Its slot is Unknown while its probes are late or too few, which is no news about the origin.
+    fn keep_verdict_during_overload(
+        &mut self,
+        ix: CheckIx,
+        new: Option<Published>,
+    ) -> Option<Published> {
+        let (Some(shown), Some(next)) = (self.checks[ix].published, new) else {
+            return new;
+        };
+        let is_lost = shown.verdict != Verdict::Unknown && next.verdict == Verdict::Unknown;
+        if !is_lost || self.roster.ranks.eligible_count() <= 1 {
+            return new;
+        }
+        let now = self.ctx.now;
+        match next.reason.unmeasured() {
+            Some(Unmeasured::Late) => Some(shown),
+            None if self.ctx.load.late || self.roster.is_pop_overloaded(now) => {
+                // If the probes stay undecided, the tables must agree again after the overload.
+                let until = now + self.ctx.config.strained;
+                self.timers.advance_deadline(now, ix, until);
+                Some(shown)
+            }
+            _ => new,
+        }
     }
 
     /// Publishes the verdict `what` for the check at `ix`, if it has changed. Flags it as frozen if

@@ -55,6 +55,42 @@ fn a_late_node_holds_a_down_for_a_limited_time() {
     assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
 }
 
+/// An undecided slot replaces no verdict during an overload. Otherwise, a slow handover loses it.
+#[test]
+fn an_undecided_slot_replaces_a_verdict_only_after_the_overload() {
+    let mut bench = Bench::new(3, 40);
+    let mine = bench.probed_numbers(40)[0];
+    bench.report_verdict(mine, Verdict::Up);
+    let up = bench.store.find_slot(actor(1), check_id(mine)).unwrap();
+    let foreign = (0..40).find(|&n| !bench.is_probing(n)).unwrap();
+    let check = check_id(foreign);
+    bench.late_since = Some(bench.now);
+    for (seq, verdict) in [(1, Verdict::Up), (2, Verdict::Unknown)] {
+        let value = Value {
+            verdict,
+            ..up.value
+        };
+        bench.store.apply_delta(&Delta {
+            actor: actor(2),
+            lo: 0,
+            hi: seq,
+            trim: 0,
+            snapshot: true,
+            slots: vec![Slot {
+                check,
+                seq,
+                value,
+                ..up
+            }],
+        });
+        bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check]));
+        assert_eq!(bench.table_verdict(foreign), Some(Verdict::Up));
+    }
+    bench.late_since = None;
+    bench.advance(30 * SECOND);
+    assert_eq!(bench.table_verdict(foreign), Some(Verdict::Unknown));
+}
+
 #[test]
 fn lasting_overload_does_not_hold_a_down() {
     let mut bench = Bench::new(1, 1);
