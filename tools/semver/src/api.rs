@@ -129,23 +129,44 @@ impl Api {
                 ),
             })
             .collect();
-        let gone = promised.lines().zip(&renamed).filter(|(line, renamed)| {
-            !offered.contains(line) && !offered.contains(renamed.as_str())
-        });
+        let unified: HashSet<String> = offered.iter().map(|it| self.unify_paths(it)).collect();
+        let is_offered = |line: &str| unified.contains(&self.unify_paths(line));
+        let gone = (promised.lines().zip(&renamed))
+            .filter(|(line, renamed)| !is_offered(line) && !is_offered(renamed));
         let gone = gone.map(|(line, _)| Break::Gone {
             was: line.to_owned(),
             now: path(line).and_then(|path| by_path.get(path).map(|&now| now.to_owned())),
         });
         let aliased = Vec::from_iter(promised.lines().map(|it| apply_renames(it, &self.renames)));
-        let promised: HashSet<&str> = promised
+        let promised: HashSet<String> = promised
             .lines()
             .chain(renamed.iter().chain(&aliased).map(String::as_str))
+            .map(|line| self.unify_paths(line))
             .collect();
+        let is_promised = |line: &str| promised.contains(&self.unify_paths(line));
         let unforeseen = self.items.iter().filter(|item| {
-            let whole = item.completes.as_deref();
-            !promised.contains(&*item.line) && whole.is_some_and(|whole| promised.contains(whole))
+            !is_promised(&item.line) && item.completes.as_deref().is_some_and(is_promised)
         });
         gone.chain(unforeseen.map(|item| Break::Unforeseen(item.line.clone())))
+            .collect()
+    }
+
+    /// Returns the signature `line` with one spelling for all public paths of each type or trait.
+    /// A signature shows any one of those paths, and which one depends on the private modules. A path
+    /// that is no longer public keeps its spelling, so its removal is still a difference.
+    fn unify_paths(&self, line: &str) -> String {
+        let is_in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+        let unify = |word: &str| {
+            let ends = word.match_indices(|c| c == ':' || !is_in_path(c));
+            for end in ends.map(|(end, _)| end).chain([word.len()]) {
+                if let Some(definition) = self.definitions.get(&word[..end]) {
+                    return format!("<{definition}>{}", &word[end..]);
+                }
+            }
+            word.to_owned()
+        };
+        line.split_inclusive(|c| !is_in_path(c))
+            .map(unify)
             .collect()
     }
 }
@@ -421,6 +442,19 @@ mod tests {
                 "{expected} is not in {found:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_type_may_move_only_if_it_keeps_all_of_its_public_paths() {
+        let user = "pub use self::inner::S; pub fn free(_: S) {}";
+        let inner = "pub mod inner { pub struct S; impl S { pub fn new() {} } }";
+        let old = format!("{inner} {user}");
+        let moved = format!("mod group {{ {inner} }} pub use self::group::inner; {user}");
+        assert_eq!(breaks([(&old, &moved)]), Vec::<String>::new());
+
+        let hidden = old.replace("pub mod inner", "mod inner");
+        let found = breaks([(&old, &hidden)]);
+        assert!(found.contains(&"  gone: pub struct ours::a::inner::S".to_owned()));
     }
 
     #[test]
