@@ -43,7 +43,7 @@ pub(super) fn read_version() -> Result<String> {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Returns the lines of the `defaults` section that make HAProxy's checks equal the agent's.
+/// Returns the lines, mostly of the `defaults` section, that make HAProxy's checks equal the agent's.
 fn build_defaults(origins: &Origins) -> Result<String> {
     let kind = origins.kind;
     let mut lines = match kind {
@@ -58,20 +58,22 @@ fn build_defaults(origins: &Origins) -> Result<String> {
             root.display()
         )?;
     }
-    // A current OpenSSL would also generate a post-quantum key, which the origin does not use.
-    if kind.uses_tls() && has_server_keyword("curves")? {
-        lines.push_str(" default-server curves X25519\n");
-    }
     if kind == Kind::HttpsFull {
         lines.push_str(" default-server no-ssl-reuse\n");
     }
     if kind.reuses_connections() {
+        // Without its own `Connection` header, a check asks the origin to close the connection.
         writeln!(
             lines,
             " mode http\n http-reuse always\n \
-             http-check send meth GET uri /health ver HTTP/1.1 hdr host {SERVER_NAME}\n \
+             http-check send meth GET uri /health ver HTTP/1.1 hdr host {SERVER_NAME} \
+             hdr connection keep-alive\n \
              default-server check-reuse-pool pool-purge-delay 1h"
         )?;
+        // By default, idle connections may use only a fifth of the file descriptors.
+        lines.push_str(
+            "global\n maxconn 4000\n tune.pool-low-fd-ratio 90\n tune.pool-high-fd-ratio 95\n",
+        );
     }
     Ok(lines)
 }
@@ -90,7 +92,11 @@ pub(super) fn measure(
         )
     });
     let defaults = build_defaults(origins)?;
-    let mut haproxy = testbed.on_prober_core(|| HaProxy::with_checks(&defaults, checks))??;
+    // HAProxy 3.2 would otherwise use the slower P-384, and it ignores `curves` in `default-server`.
+    let has_curves = origins.kind.uses_tls() && has_server_keyword("curves")?;
+    let options = if has_curves { "curves X25519" } else { "" };
+    let mut haproxy =
+        testbed.on_prober_core(|| HaProxy::with_checks(&defaults, options, checks))??;
     let started = Instant::now();
     let poll = Duration::from_millis(100);
     // Delayed probes of the previous process must not count as the first checks.

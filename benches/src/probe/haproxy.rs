@@ -47,15 +47,17 @@ impl HaProxy {
         };
         Self::with_checks(
             defaults,
+            "",
             (0..origins).map(|origin| (farm.address(origin), interval_ms)),
         )
     }
 
     /// Starts HAProxy with one thread on the calling thread's core. Each item of `checks` is the
     /// address of a server and its check interval in milliseconds. `defaults` has further lines for the
-    /// `defaults` section.
+    /// `defaults` section, and `options` has further keywords for each server.
     pub(crate) fn with_checks(
         defaults: &str,
+        options: &str,
         checks: impl Iterator<Item = (SocketAddrV4, u32)>,
     ) -> Result<Self, Box<dyn Error>> {
         let folder = tempfile::tempdir()?;
@@ -75,7 +77,7 @@ impl HaProxy {
             }
             writeln!(
                 config,
-                " server s{index} {address} check inter {interval_ms}ms"
+                " server s{index} {address} check inter {interval_ms}ms {options}"
             )?;
         }
         Ok(Self {
