@@ -107,7 +107,7 @@ impl Announced {
         self.awaited.retain(|id, remaining_s| {
             *remaining_s -= elapsed_s;
             if *remaining_s == 0 {
-                self.subscriptions.outdated.extend([*id]);
+                self.subscriptions.outdated.insert(*id);
             }
             *remaining_s > 0
         });

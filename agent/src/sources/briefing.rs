@@ -183,7 +183,7 @@ impl Briefing {
             {
                 check.is_unconfirmed |= is_rejected && check.is_followed;
                 if check.is_unconfirmed {
-                    unconfirmed.extend([Arc::clone(name)]);
+                    unconfirmed.insert(Arc::clone(name));
                 }
                 append_record(&mut message, "check", name, check);
             }

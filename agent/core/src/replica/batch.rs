@@ -61,7 +61,7 @@ struct Update {
     expires: Time,
 }
 
-/// Who sends the next batch, and when.
+/// The collector of the next batch, and this node's deadlines for it.
 struct Turn {
     /// The peer to which this node submits its updates, or `None` if it sends the batch itself.
     collector: Option<Peer>,

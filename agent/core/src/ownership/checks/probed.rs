@@ -49,8 +49,9 @@ impl Probed {
     /// Returns all checks if there are at most [`PROBED_SAMPLE`], and otherwise up to that many from
     /// the whole range of indices. Neighbouring indices often belong to one network.
     pub(super) fn sample(&self) -> Vec<CheckIx> {
-        let Some(&last) = self.all.last().filter(|_| self.all.len() > PROBED_SAMPLE) else {
-            return self.all().collect();
+        let last = match self.all.last() {
+            Some(&last) if self.all.len() > PROBED_SAMPLE => last,
+            _ => return self.all().collect(),
         };
         let starts = (0..=last).step_by(last as usize / PROBED_SAMPLE + 1);
         let mut sample =

@@ -73,7 +73,7 @@ impl Reconciler<'_, '_> {
     /// Returns the entry that the table shows in place of `new`.
     ///
     /// In an overloaded POP, a member can start a check before the verdict of another one reaches it.
-    /// Its slot is Unknown while its probes are late or too few, which is no news about the origin.
+    /// Its slot is Unknown while its probes are late or too few, which is no evidence about the origin.
     fn keep_verdict_during_overload(
         &mut self,
         ix: CheckIx,

@@ -139,7 +139,7 @@ impl Listener {
             };
             since = since.min(started_at);
             if symptom.is_none() {
-                responding_networks.extend([witness.network]);
+                responding_networks.insert(witness.network);
             }
             if symptom == Some(Symptom::Silence) {
                 lost += 1;

@@ -53,7 +53,7 @@ impl Bench {
     }
 }
 
-/// Scheduled probes replace the test of the path, which otherwise starts with four origins.
+/// Scheduled probes can replace the test of the path, and a test starts with only four origins.
 /// Otherwise, each failure costs up to 40 probes.
 #[test]
 fn a_working_path_costs_few_probes_and_a_response_costs_none() {
@@ -326,7 +326,7 @@ fn a_new_kind_of_failed_connection_advances_one_review_of_a_down() {
     }
 }
 
-/// Scheduled probes replace the test of the path, which otherwise starts with four origins.
+/// Scheduled probes can replace the test of the path, and a test starts with only four origins.
 /// Otherwise, each failure costs up to 40 probes.
 #[test]
 fn scheduled_probes_prove_the_path_unless_many_are_missing() {
