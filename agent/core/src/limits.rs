@@ -409,6 +409,9 @@ pub const LATE_LONG: Duration = Duration::from_secs(3);
 /// Maximum factor by which an agent that has been late for [`LATE_LONG`] slows its batches and repairs down.
 pub(crate) const SLOWDOWN_MAX: u32 = 10;
 
+/// Maximum time that an agent that has been late for [`LATE_LONG`] allows for a ping and its ack to wait in sockets.
+pub(crate) const QUEUEING_TIME_MAX: Duration = Duration::from_secs(60);
+
 /// Maximum duration of an override that expires. A longer duration is rejected; an override without
 /// a duration never expires.
 pub const OVERRIDE_LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);

@@ -38,6 +38,9 @@ const GOSSIP_GROWTH: f64 = 1.5;
 /// The greatest p99 of the time to the last table after the recovery, in milliseconds.
 const SPREAD_P99_MS: f64 = 1_000.0;
 
+/// The slowness of the cores in a cold start. The formed POP then needs three quarters of them.
+const COLD_START_SLOWNESS: f64 = 3.0;
+
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[non_exhaustive]
@@ -104,6 +107,18 @@ pub struct ShortageResult {
     pub crash_detected_s: Option<u64>,
 }
 
+/// The result of a cold start on saturated cores.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[non_exhaustive]
+pub struct ColdStartResult {
+    /// The suspicions, counted once by each observer.
+    pub suspicions: u64,
+    /// The running members that were declared dead, counted once by each observer.
+    pub false_deaths: u64,
+    /// Whether each agent lists all others as living at the end.
+    pub has_formed: bool,
+}
+
 impl ShortageResult {
     /// Returns the gossip during the shortage, relative to the normal period.
     #[must_use]
@@ -167,12 +182,47 @@ impl Shortage {
         (result, world.trace)
     }
 
+    /// Starts all agents at once on slow cores, where datagrams wait in sockets for up to half a minute.
+    #[must_use]
+    pub fn run_cold_start(&self, seed: u64, trace: History) -> (ColdStartResult, History) {
+        let mut world = self.start_agents(seed, trace, COLD_START_SLOWNESS);
+        driver::run_events_until(&mut world, self.seconds * SECOND_US);
+        let living_counts = world.agents().map(|agent| {
+            let members = agent.node().members();
+            members.filter(|member| member.state.is_living()).count()
+        });
+        let result = ColdStartResult {
+            suspicions: world.load.suspected,
+            false_deaths: world.load.died,
+            has_formed: living_counts.min() >= Some(usize::from(self.nodes) - 1),
+        };
+        (result, world.trace)
+    }
+
     /// Returns a POP that has formed, and whose workload has reached its usual rate.
     fn start_pop(&self, seed: u64, trace: History) -> (World, Workload) {
-        let nodes = usize::from(self.nodes);
-        let checks = nodes * (PROBES_PER_AGENT_S * self.interval_s) as usize;
-        let warm_up_s = 8 * self.interval_s;
-        let edits = (warm_up_s + 3 * PERIOD_S + self.seconds).div_ceil(workload::EDIT_PERIOD_S);
+        // The start is not the subject, so the cores are faster until the POP has formed.
+        let mut world = self.start_agents(seed, trace, 0.05);
+        driver::run_events_until(&mut world, (15 + 2 * self.interval_s) * SECOND_US);
+        let mut workload = Workload::new(&mut world, self.check_count(), seed);
+        workload.run_for(&mut world, self.warm_up_s() / 2);
+        set_slowness(&mut world, 1.0);
+        workload.run_for(&mut world, self.warm_up_s() / 2);
+        (world, workload)
+    }
+
+    fn check_count(&self) -> usize {
+        usize::from(self.nodes) * (PROBES_PER_AGENT_S * self.interval_s) as usize
+    }
+
+    const fn warm_up_s(&self) -> u64 {
+        8 * self.interval_s
+    }
+
+    fn start_agents(&self, seed: u64, trace: History, slowness: f64) -> World {
+        let (nodes, checks) = (usize::from(self.nodes), self.check_count());
+        let edits =
+            (self.warm_up_s() + 3 * PERIOD_S + self.seconds).div_ceil(workload::EDIT_PERIOD_S);
         let options = Options {
             nodes,
             checks: checks + edits as usize,
@@ -195,18 +245,12 @@ impl Shortage {
         world.script.configure = Some(Box::new(|config| {
             config.join_patience = Duration::from_secs(600)
         }));
-        // The start is not the subject, so the cores are faster until the POP has formed.
-        set_slowness(&mut world, 0.05);
+        set_slowness(&mut world, slowness);
         for host in 0..nodes {
             world.hosts[host].config[checks..].fill(false);
             command::start_agent(&mut world, host);
         }
-        driver::run_events_until(&mut world, (15 + 2 * self.interval_s) * SECOND_US);
-        let mut workload = Workload::new(&mut world, checks, seed);
-        workload.run_for(&mut world, warm_up_s / 2);
-        set_slowness(&mut world, 1.0);
-        workload.run_for(&mut world, warm_up_s / 2);
-        (world, workload)
+        world
     }
 }
 

@@ -27,7 +27,8 @@ impl Node {
         self.swim.set_overload_level(self.load.lateness_level(now));
         self.replicator.set_send_budget(spare);
         let slowdown = self.load.slowdown(now, self.replicator.member_count());
-        self.swim.set_slowdown(slowdown);
+        self.swim
+            .set_slowdown(slowdown, self.load.queueing_time(now));
         self.overrides.set_slowdown(slowdown);
         self.replicator.broadcast.slowdown = Slowdown(slowdown);
         self.replicator.broadcast.extra_waits = match self.load.is_behind_schedule(now) {

@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use watchfire_wire::Time;
 
-use crate::limits::{LATE, LATE_HOLD, LATE_LONG, SLOWDOWN_MAX};
+use crate::limits::{LATE, LATE_HOLD, LATE_LONG, QUEUEING_TIME_MAX, SLOWDOWN_MAX};
 
 /// The number of members for each step of the slowdown. The gossip of a smaller POP costs little.
 const MEMBERS_PER_SLOWDOWN: usize = 16;
@@ -104,6 +104,16 @@ impl LoadMeter {
         limit.min(1 + self.longest_delay.div_duration_f32(LATE) as u32)
     }
 
+    /// Returns the time that a request and its reply may wait in sockets, or zero unless this node
+    /// has been late for [`LATE_LONG`]. The estimate is this node's longest delay for the reply, and
+    /// twice that for the request, because the peer's backlog is unknown.
+    pub(super) fn queueing_time(&self, now: Time) -> Duration {
+        if self.lateness_level(now) < 2 {
+            return Duration::ZERO;
+        }
+        (self.longest_delay * 3).min(QUEUEING_TIME_MAX)
+    }
+
     /// Returns the number of times that this node has started to run behind schedule.
     pub(super) const fn late_episode_count(&self) -> u64 {
         self.episodes
@@ -143,6 +153,19 @@ mod tests {
             }
             assert_eq!(load.slowdown(Time::from_millis(8_000), members), expected);
             assert_eq!(load.slowdown(Time::from_millis(8_500), members), 1);
+        }
+    }
+
+    #[test]
+    fn the_queueing_time_needs_a_lasting_delay_and_has_a_limit() {
+        for (delay_s, expected_s) in [(2, 6), (100, 60)] {
+            let mut load = LoadMeter::default();
+            for now in (0..6).map(|step| Time::from_millis(200_000 + 500 * step)) {
+                load.record_delay(now, Duration::from_secs(delay_s));
+                assert_eq!(load.queueing_time(now), Duration::ZERO);
+            }
+            let seconds_at = |ms| load.queueing_time(Time::from_millis(ms)).as_secs();
+            assert_eq!((seconds_at(203_000), seconds_at(203_500)), (expected_s, 0));
         }
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct Shared {
     pub(crate) overload_level: u32,
     /// The factor by which a lasting overload lengthens the gaps between tests and comparisons.
     pub(crate) slowdown: u32,
+    /// The time that a ping and its ack may wait in sockets during a lasting overload.
+    pub(crate) queueing_time: Duration,
     last_seq: u32,
 }
 
@@ -46,6 +48,7 @@ impl Shared {
             allowance: Allowance::FULL,
             overload_level: 0,
             slowdown: 1,
+            queueing_time: Duration::ZERO,
             last_seq: rng.next_u32(),
             rng,
         }

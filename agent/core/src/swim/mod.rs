@@ -375,8 +375,9 @@ impl Membership {
         self.router.shared.allowance = allowance;
     }
 
-    pub(crate) const fn set_slowdown(&mut self, slowdown: u32) {
+    pub(crate) const fn set_slowdown(&mut self, slowdown: u32, queueing_time: Duration) {
         self.router.shared.slowdown = slowdown;
+        self.router.shared.queueing_time = queueing_time;
     }
 
     /// Sets how overloaded this node is, where zero means not overloaded. An overloaded node starts

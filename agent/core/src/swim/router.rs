@@ -526,10 +526,11 @@ impl Router {
             suspicions.for_each(Suspicion::waive_confirmations);
         }
         if self.shared.overload_level > 0 && !self.shared.is_stall_protection_disabled() {
-            // A refutation may be queued behind this node's own backlog.
+            // The suspicion may be queued in the suspect's socket, or the refutation in this node's.
+            let age_min = LATE_SUSPICION_MAX + self.shared.queueing_time;
             let suspicions = self.members.suspicions_mut().iter_mut();
             suspicions
-                .filter(|suspicion| suspicion.age(now) < LATE_SUSPICION_MAX)
+                .filter(|suspicion| suspicion.age(now) < age_min)
                 .for_each(|suspicion| suspicion.postpone_if_expired(now, until));
         }
     }

@@ -6,12 +6,16 @@ use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 use watchfire_sim::shortage::{Period, Shortage, ShortageResult};
+use watchfire_sim::trace::History;
 
 /// Options of `shortage`.
 #[derive(Debug, Args)]
 pub(crate) struct ShortageArgs {
     #[command(flatten)]
     shortage: Shortage,
+    /// Instead, start all agents at once on cores with a third of their speed, and watch them for `--seconds`.
+    #[arg(long, conflicts_with = "supply_percent")]
+    cold_start: bool,
     /// Seed of the random number generator.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -28,6 +32,9 @@ impl ShortageArgs {
         let Shortage { nodes, seconds, .. } = self.shortage;
         eprintln!("simulating {nodes} agents through a shortage of {seconds} s");
         let trace = super::storm::open_history(self.trace.as_deref())?;
+        if self.cold_start {
+            return self.run_cold_start(trace);
+        }
         let (result, trace) = self.shortage.run(self.seed, trace);
         trace.finish().context("cannot write the history")?;
         if self.json {
@@ -39,6 +46,22 @@ impl ShortageArgs {
             print_result(&result);
         }
         Ok(result.has_passed())
+    }
+
+    fn run_cold_start(&self, trace: History) -> anyhow::Result<bool> {
+        let (result, trace) = self.shortage.run_cold_start(self.seed, trace);
+        trace.finish().context("cannot write the history")?;
+        if self.json {
+            println!("{}", serde_json::to_value(result)?);
+        } else {
+            println!(
+                "The POP has {}formed. Suspicions: {}. False deaths: {}.",
+                if result.has_formed { "" } else { "not " },
+                result.suspicions,
+                result.false_deaths
+            );
+        }
+        Ok(result.has_formed && result.false_deaths == 0)
     }
 }
 

@@ -110,7 +110,8 @@ impl Rounds {
     /// round](Self::schedule_next_round) starts.
     ///
     /// During a slowdown, the target's socket may hold many seconds of backlog, and a false suspicion
-    /// would add to that of every member. An unanswered round then lasts several times as long.
+    /// would add to that of every member. An unanswered round then lasts several times as long, and
+    /// at least as long as the ping and its ack may be queued.
     pub(crate) fn start_round(
         &mut self,
         outbox: &mut Outbox<'_>,
@@ -118,7 +119,8 @@ impl Rounds {
         addr: SocketAddr,
         ack_timeout: Duration,
     ) {
-        let now = outbox.ctx.now;
+        let (now, shared) = (outbox.ctx.now, &outbox.ctx.shared);
+        let length = (self.next.since(now) * shared.slowdown).max(shared.queueing_time);
         let round = self.current.insert(Round {
             pings: Pings {
                 target,
@@ -127,7 +129,7 @@ impl Rounds {
             },
             addr,
             started_at: now,
-            deadline: now + self.next.since(now) * outbox.ctx.shared.slowdown,
+            deadline: now + length,
             next_try: now,
             relays_asked: SmallVec::new(),
             expected_nacks: 0,
