@@ -36,7 +36,7 @@ defaults = { interval = "1s", timeout = "1s", rise = 1, fall = 1 }
 files = ["origins.toml"]
 remote = { url = "http://127.0.0.1:8080/origins" }
 proxy = [{ kind = "haproxy", socket = "haproxy.sock", pool = [{ match = "*" }] }]
-follow = [{ kind = "haproxy", files = ["loaded.cfg"] }]
+follow = [{ kind = "haproxy", files = ["loaded.cfg"] }, { kind = "envoy", files = ["envoy.yaml"] }]
 """
 
 PEER = """\
@@ -52,6 +52,23 @@ global
     stats socket unix@haproxy.sock level admin
 backend followed
     server one 127.0.0.1:8080 check
+"""
+
+ENVOY = """\
+static_resources:
+  clusters:
+    - name: edge
+      health_checks:
+        - interval: 1s
+          timeout: 1s
+          healthy_threshold: 1
+          unhealthy_threshold: 1
+          tcp_health_check: {}
+      load_assignment:
+        cluster_name: edge
+        endpoints:
+          - lb_endpoints:
+              - endpoint: { address: { socket_address: { address: HOST, port_value: 8080 } } }
 """
 
 ORIGINS = """\
@@ -107,6 +124,17 @@ def operate(program: Program) -> None:
         wait_until("the saved announcement", (HOME / "state/edge-1.announced").exists)
 
 
+def reject_envoy_update(program: Program, link: socket.socket) -> None:
+    """Replaces the host of a cluster, while Envoy's `link` still announces the old one."""
+    link.connect("table.link")
+    link.sendall(b"hello\tenvoy\tenvoy\trecorded\n\0addresses\tedge\t127.0.0.5 127.0.0.5:8080\n\0")
+    wait_for_verdict(program, "edge/127.0.0.5:8080", "up")
+    write("envoy.yaml", ENVOY.replace("HOST", "127.0.0.6"))
+    program.require("reload --config agent.toml")
+    retained = next((HOME / "state").glob("*.retained"))
+    wait_until("the earlier version", lambda: "127.0.0.5" in retained.read_text())
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("watchfire", type=Path, help="the released program")
@@ -119,6 +147,7 @@ def main() -> None:
         write(name, text)
     write("haproxy.cfg", HAPROXY)
     write("loaded.cfg", "backend loaded\n    server one 127.0.0.1:8080 check inter 1s\n")
+    write("envoy.yaml", ENVOY.replace("HOST", "127.0.0.5"))
     subprocess.run(["/usr/sbin/haproxy", "-D", "-q", "-f", "haproxy.cfg"], check=True)
     os.environ.update(
         LD_PRELOAD=str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
@@ -126,8 +155,13 @@ def main() -> None:
         FAKETIME_DONT_FAKE_MONOTONIC="1",
     )
     # The peer stops last, so that the agent's state lists it as a member.
-    with program.agent("peer.toml"), program.agent("agent.toml"):
+    with (
+        socket.socket(socket.AF_UNIX) as envoy,
+        program.agent("peer.toml"),
+        program.agent("agent.toml"),
+    ):
         operate(program)
+        reject_envoy_update(program, envoy)
         wait_until("the list of peers", (HOME / "state/edge-1.peers").exists)
     shutil.copytree("state", directory / "state", ignore=shutil.ignore_patterns("*.lock"))
     shutil.copy("agent.toml", directory)

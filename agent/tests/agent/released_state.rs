@@ -134,13 +134,24 @@ fn agent_check_reply(name: &str) -> String {
     reply
 }
 
-/// Starts an agent on the state of `release`, asserts that it finds what every release stores, and
-/// then calls `assert_more`.
-fn assert_state_is_found(release: &str, assert_more: impl FnOnce()) {
+/// Copies the files of `release` to their original path, and makes that the working directory.
+fn restore_state(release: &str) {
     let fixture_dir = format!("{FIXTURE}/{release}");
     let copied = Command::new("cp").args(["-r", &fixture_dir, HOME]).status();
     assert!(copied.unwrap().success());
     std::env::set_current_dir(HOME).unwrap();
+}
+
+fn start_agent() -> Running {
+    let mut command = Command::new(WATCHFIRE);
+    command.args(["run", "--config", &format!("{HOME}/agent.toml")]);
+    Running(command.env_clear().spawn().unwrap())
+}
+
+/// Starts an agent on the state of `release`, asserts that it finds what every release stores, and
+/// then calls `assert_more`.
+fn assert_state_is_found(release: &str, assert_more: impl FnOnce()) {
+    restore_state(release);
     fs::write("origins.toml", "this is not TOML\n").unwrap();
     // Since release 0.3.0, the configuration follows this file. No proxy has loaded this edit.
     fs::write(
@@ -154,9 +165,7 @@ fn assert_state_is_found(release: &str, assert_more: impl FnOnce()) {
     });
     let events = start_webhook();
     let former_peer = UdpSocket::bind("127.0.0.1:7947").unwrap();
-    let mut command = Command::new(WATCHFIRE);
-    command.args(["run", "--config", &format!("{HOME}/agent.toml")]);
-    let _agent = Running(command.env_clear().spawn().unwrap());
+    let _agent = start_agent();
 
     assert_origins();
     assert_overrides(release);
@@ -247,4 +256,33 @@ fn assert_files_since_0_4_0() {
 #[test]
 fn the_state_of_0_4_0_is_found() {
     watchfire_testkit::in_sandbox(|| assert_state_is_found("0.4.0", assert_files_since_0_4_0));
+}
+
+#[test]
+fn the_state_of_0_5_0_is_found() {
+    watchfire_testkit::in_sandbox(|| assert_state_is_found("0.5.0", assert_files_since_0_4_0));
+}
+
+/// The saved conversion has the host 127.0.0.6, but Envoy rejected it and still runs 127.0.0.5.
+#[test]
+fn the_earlier_version_of_an_envoy_cluster_in_the_state_of_0_5_0_is_found() {
+    watchfire_testkit::in_sandbox(|| {
+        restore_state("0.5.0");
+        fs::write("origins.toml", "").unwrap();
+        Origin::on("0.0.0.0:8080", |_| Reply::Status(200));
+        let _agent = start_agent();
+        let began = Instant::now();
+        let mut link = loop {
+            match UnixStream::connect("table.link") {
+                Ok(link) => break link,
+                Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        };
+        let hosts =
+            b"hello\tenvoy\tenvoy\trecorded\n\0addresses\tedge\t127.0.0.5 127.0.0.5:8080\n\0";
+        link.write_all(hosts).unwrap();
+        wait_for_verdict("edge/127.0.0.5:8080", "up");
+        wait_for_verdict("edge/127.0.0.6:8080", "not_in_table");
+    });
 }
