@@ -429,9 +429,10 @@ impl<H: Storage> Publisher<H> {
         let is_new = before.is_none() && !self.writer.has_measured_verdict(name);
         // The current verdict stays, flagged as carried, until the new checks have a verdict. The
         // same applies to an entry that the table has from before a restart.
+        let decided = |it: &CheckRecord| it.published.filter(|what| !what.is_undecided());
         let carried = match before {
             Some(OriginChecks::One(id)) => {
-                let published = self.catalogue.check_record(id).and_then(|it| it.published);
+                let published = self.catalogue.check_record(id).and_then(decided);
                 published.map(|what| published_to_entry(what, true))
             }
             _ => None,
@@ -452,7 +453,7 @@ impl<H: Storage> Publisher<H> {
             OriginChecks::Several(_) => None,
         };
         let waits = |it: &CheckRecord| {
-            it.published.is_none() && it.refusal().is_none_or(is_awaiting_address)
+            decided(it).is_none() && it.refusal().is_none_or(is_awaiting_address)
         };
         let stays_down = |entry: &Entry, it: &CheckRecord| {
             let lacks_address = it.refusal().is_some_and(Refusal::lacks_address);

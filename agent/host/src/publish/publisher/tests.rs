@@ -179,6 +179,33 @@ fn a_changed_definition_carries_the_verdict_until_there_is_another() {
 }
 
 #[test]
+fn a_verdict_is_carried_from_and_to_an_undecided_check() {
+    let mut fixture = Fixture::new();
+    // Gives the origins `a` and `b` one address, and checks with the given intervals.
+    let configure = |fixture: &mut Fixture, intervals_s: [u64; 2]| {
+        let mut origins = Origins::default();
+        for (name, interval_s) in ["a", "b"].into_iter().zip(intervals_s) {
+            let mut draft = CheckDraft::tcp(([127, 0, 0, 1], 80).into());
+            draft.interval = std::time::Duration::from_secs(interval_s);
+            let spec = draft.build().unwrap();
+            origins.names.insert(name.into(), spec.id().into());
+            origins.checks.insert(spec.id(), Arc::new(spec));
+        }
+        fixture.apply_origins(origins);
+    };
+    configure(&mut fixture, [10, 40]);
+    fixture.publish_first_check("a", Verdict::Down);
+    fixture.publish_first_check("b", Verdict::Unknown);
+    for interval_s in [20, 30, 40] {
+        configure(&mut fixture, [interval_s, 40]);
+        fixture.assert_carried("a", TableVerdict::Down);
+        fixture.publish_first_check("a", Verdict::Unknown);
+    }
+    fixture.publish_first_check("a", Verdict::Up);
+    fixture.assert_current("a", TableVerdict::Up);
+}
+
+#[test]
 fn a_new_address_inherits_no_verdict() {
     for restarts in [false, true] {
         let mut fixture = Fixture::new();
