@@ -108,7 +108,7 @@ roll_back() {
   first=${hosts[0]} holds "a server switches to socket activation" \
     there sh -ec 'systemctl disable --now watchfire-serve; systemctl enable --now watchfire-serve.socket'
 
-  refuses "a rollback with the newer configuration" old followed '\(avoid\|follow\)'
+  refuses "a rollback with the newer configuration" old followed '\(avoid\|follow\|health_path\)'
   holds "the playbook rolls back to $(version_of old)" play old config -e "$services" "${@:2}"
   holds "every service runs that version" on_each runs old
   holds "nginx reloads" on_each there systemctl reload nginx
@@ -137,7 +137,6 @@ configure_checks() {
 write_configurations() {
   local proxy source
   cp -r "$work/config" "$work/followed"
-  # The rollback must meet a key that the previous release does not support.
   printf '[defaults]\navoid = true\n' >> "$work/followed/agent.toml"
   dpkg-deb --extract "$work"/old/watchfire_*.deb "/proc/$first/root/root/old"
   for source in /etc/haproxy/haproxy.cfg /etc/nginx/nginx.conf; do
@@ -145,6 +144,8 @@ write_configurations() {
     there /root/old/usr/bin/watchfire config convert "$proxy" "$source" > "$work/config/origins.d/$proxy.toml"
     printf '[[origins.follow]]\nkind = "%s"\nfiles = ["%s"]\n' "$proxy" "$source" >> "$work/followed/agent.toml"
   done
+  # The rollback must meet a key that the previous release does not support. This one is for nginx.
+  echo 'health_path = "/"' >> "$work/followed/agent.toml"
 }
 
 start_client() {
