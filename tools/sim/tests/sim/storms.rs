@@ -56,7 +56,8 @@ fn a_storm_is_one_history() {
 fn a_processor_that_cannot_keep_up_shows() {
     let mut trial = small_storm(StormScenario::Start, Cores::Shared(1));
     let mut costs = Costs::default();
-    costs.machine.shared_times = 60.0;
+    // At this factor, the steady state alone needs more than the one core.
+    costs.machine.shared_times = 150.0;
     trial.cpu.costs = costs;
     let result = run_storm(&trial);
     let last = result.rows.last().expect("a run of 50 s has windows");
