@@ -13,7 +13,8 @@ use watchfire_sim::trace::History;
 pub(crate) struct ShortageArgs {
     #[command(flatten)]
     shortage: Shortage,
-    /// Instead, start all agents at once on cores with a third of their speed, and watch them for `--seconds`.
+    /// Start all agents at once on cores with a third of their speed, and run for `--seconds` without
+    /// a crash. The command then fails if the POP does not form, or if a member is declared dead.
     #[arg(long, conflicts_with = "supply_percent")]
     cold_start: bool,
     /// Seed of the random number generator.
@@ -30,7 +31,12 @@ pub(crate) struct ShortageArgs {
 impl ShortageArgs {
     pub(crate) fn run(self) -> anyhow::Result<bool> {
         let Shortage { nodes, seconds, .. } = self.shortage;
-        eprintln!("simulating {nodes} agents through a shortage of {seconds} s");
+        let scenario = if self.cold_start {
+            "a cold start"
+        } else {
+            "a shortage"
+        };
+        eprintln!("simulating {nodes} agents through {scenario} of {seconds} s");
         let trace = super::storm::open_history(self.trace.as_deref())?;
         if self.cold_start {
             return self.run_cold_start(trace);
