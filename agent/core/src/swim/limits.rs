@@ -146,8 +146,8 @@ pub const SUSPICION_STRETCH_MAX: u32 = 3;
 /// for a second from being declared dead.
 pub const SUSPICION_PERIODS_MIN: f64 = 7.5;
 
-/// Maximum age up to which an overloaded agent postpones the expiry of a suspicion. A lasting
-/// overload adds the time that a ping and its ack may wait in sockets.
+/// Maximum time for which an overloaded agent postpones an expired suspicion, so that the suspect
+/// can answer a last ping. A lasting overload adds the time that the packets may wait in sockets.
 pub const LATE_SUSPICION_MAX: Duration = Duration::from_secs(10);
 
 /// Length of the time window for join tokens. A token is valid in the window in which it was issued

@@ -127,10 +127,18 @@ impl Outbox<'_> {
     /// Pings the dead member `node` to detect whether it has returned. The ping carries the rumor
     /// of its death, so that it can refute the rumor.
     pub(crate) fn ping_dead_member(&mut self, node: NodeId) {
+        if self.members.get(node).is_some() {
+            self.ctx.shared.counters.dead_retries += 1;
+            self.ping_to_refute(node);
+        }
+    }
+
+    /// Pings the suspected or dead member `node` outside of a round, so that it can refute its
+    /// state.
+    pub(crate) fn ping_to_refute(&mut self, node: NodeId) {
         if let Some(member) = self.members.get(node) {
             let to = member.addr;
             let seq = self.ctx.shared.next_ping_seq();
-            self.ctx.shared.counters.dead_retries += 1;
             self.send_ping(Ping {
                 class: Class::Retry,
                 to,

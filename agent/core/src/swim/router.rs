@@ -17,7 +17,7 @@ use super::detection::Detector;
 use super::dissemination::Dissemination;
 use super::identity::Identity;
 use super::identity::leave::Presence;
-use super::limits::{DISPUTED, LATE_SUSPICION_MAX, SWEEP};
+use super::limits::{DISPUTED, SWEEP};
 use super::local::{LocalMember, Reaction};
 use super::members::Members;
 use super::members::apply::{self, Delivery, Forwarding, Update};
@@ -526,12 +526,10 @@ impl Router {
             suspicions.for_each(Suspicion::waive_confirmations);
         }
         if self.shared.overload_level > 0 && !self.shared.is_stall_protection_disabled() {
-            // The suspicion may be queued in the suspect's socket, or the refutation in this node's.
-            let age_min = LATE_SUSPICION_MAX + self.shared.queueing_time;
-            let suspicions = self.members.suspicions_mut().iter_mut();
-            suspicions
-                .filter(|suspicion| suspicion.age(now) < age_min)
-                .for_each(|suspicion| suspicion.postpone_if_expired(now, until));
+            let (suspicions, wait) = (self.members.suspicions_mut(), self.shared.queueing_time);
+            for suspect in suspicions.postpone_for_overload(now, wait, until) {
+                self.borrow_parts(now, out).outbox.ping_to_refute(suspect);
+            }
         }
     }
 

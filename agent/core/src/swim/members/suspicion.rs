@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use watchfire_wire::{NodeId, Time};
 
 use crate::swim::config::SwimConfig;
-use crate::swim::limits::{ACCUSERS, SUSPICION_PERIODS_MIN};
+use crate::swim::limits::{ACCUSERS, LATE_SUSPICION_MAX, SUSPICION_PERIODS_MIN};
 
 /// An active suspicion that one member has failed.
 #[derive(Clone, Debug)]
@@ -22,6 +22,8 @@ pub(crate) struct Suspicion {
     is_local: bool,
     /// Whether the suspicion was already restarted once after this node had been isolated.
     was_restarted: bool,
+    /// The time at which this node, being overloaded, pinged the suspect a last time.
+    last_chance_at: Option<Time>,
 }
 
 impl Suspicion {
@@ -52,6 +54,7 @@ impl Suspicion {
             had_grace_period: false,
             is_local: false,
             was_restarted: false,
+            last_chance_at: None,
         };
         suspicion.accusers.push(accuser);
         suspicion.recompute_deadline();
@@ -116,11 +119,6 @@ impl Suspicion {
         false
     }
 
-    /// Returns the time since this suspicion was started or last restarted.
-    pub(crate) fn age(&self, now: Time) -> Duration {
-        now.since(self.started_at)
-    }
-
     /// Returns the time at which the suspect is declared dead.
     pub(crate) const fn deadline(&self) -> Time {
         self.deadline
@@ -142,10 +140,29 @@ impl Suspicion {
         }
     }
 
+    /// Moves an expired deadline to `until` while a refutation may still be on its way to this
+    /// overloaded node. Returns `true` if the caller must ping the suspect, which happens once.
+    ///
+    /// The suspicion may be queued in the suspect's socket, or the refutation in this node's. The
+    /// refutation may also have missed this node, and a ping makes the suspect repeat it. One ping
+    /// must do, because repeated pings from every member would deepen the overload.
+    fn postpone_for_overload(&mut self, now: Time, queueing_time: Duration, until: Time) -> bool {
+        if self.deadline > now {
+            return false;
+        }
+        let needs_ping = self.last_chance_at.is_none();
+        let pinged_at = *self.last_chance_at.get_or_insert(now);
+        if now.since(pinged_at) < LATE_SUSPICION_MAX + queueing_time {
+            self.deadline = until;
+        }
+        needs_ping
+    }
+
     /// Restarts the timeout at `now`, for example after this node was stalled.
     pub(crate) fn restart(&mut self, now: Time) {
         self.started_at = now;
         self.had_grace_period = false;
+        self.last_chance_at = None;
         self.recompute_deadline();
     }
 
@@ -217,6 +234,23 @@ impl Suspicions {
             .iter()
             .filter(move |(_, suspicion)| is_accused(suspicion));
         accused.map(|(node, _)| *node)
+    }
+
+    /// Applies [`Suspicion::postpone_for_overload`] to all suspicions, and returns the suspects to
+    /// ping.
+    pub(crate) fn postpone_for_overload(
+        &mut self,
+        now: Time,
+        queueing_time: Duration,
+        until: Time,
+    ) -> Vec<NodeId> {
+        let mut to_ping = Vec::new();
+        for (node, suspicion) in &mut self.0 {
+            if suspicion.postpone_for_overload(now, queueing_time, until) {
+                to_ping.push(*node);
+            }
+        }
+        to_ping
     }
 
     /// Returns the earliest deadline of all suspicions, or [`Time::NEVER`] if there are none.
@@ -303,6 +337,31 @@ mod tests {
             suspicion.on_isolation_ended(Time::from_millis(ms));
         }
         assert!(suspicion.deadline() <= Time::from_millis(700) + whole);
+    }
+
+    /// Returns the milliseconds at which an overloaded node pings the suspect and declares it dead,
+    /// if packets wait in sockets for 8 s.
+    fn play_overload(mut suspicion: Suspicion) -> (Vec<u64>, u64) {
+        let mut pings = Vec::new();
+        for ms in (0..60_000).step_by(100) {
+            let now = Time::from_millis(ms);
+            if suspicion.postpone_for_overload(now, Duration::from_secs(8), now + GRACE) {
+                pings.push(ms);
+            }
+            if suspicion.deadline() <= now {
+                return (pings, ms);
+            }
+        }
+        panic!("the suspicion never expires");
+    }
+
+    #[test]
+    fn an_overloaded_node_pings_the_suspect_once_and_waits_for_the_answer() {
+        let (config, accuser) = (SwimConfig::default(), NodeId(1));
+        let short = Suspicion::new(&config, 2, 1, Time::ZERO, accuser);
+        assert_eq!(play_overload(short), (vec![1_500], 19_500));
+        let unconfirmed = Suspicion::new(&config, 10, 3, Time::ZERO, accuser);
+        assert_eq!(play_overload(unconfirmed), (vec![14_400], 32_400));
     }
 
     #[test]
