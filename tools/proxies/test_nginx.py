@@ -57,8 +57,8 @@ def setUpModule():
 
 
 def load_tests(loader, tests, _pattern):
-    """Adds the tests of failure reports to this run, so that the modules are built only once."""
-    tests.addTests(loader.loadTestsFromName("test_nginx_reports"))
+    """Adds the other tests of the modules to this run, so that the modules are built only once."""
+    tests.addTests(loader.loadTestsFromNames(["test_nginx_reports", "test_nginx_workers"]))
     if "DEBIAN_ROOT" in os.environ:
         # The host cannot install another release's packages, so tools/package/trial tests those.
         return unittest.TestSuite(test for suite in tests for test in suite if "installed_packages" not in str(test))

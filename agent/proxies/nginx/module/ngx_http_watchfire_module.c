@@ -8,7 +8,8 @@ extern ngx_module_t ngx_http_watchfire_module;
 
 #define PROTOCOL(name) ngx_http_##name
 #define PROTOCOL_NAME "http"
-#define HAS_RESOLVE (NGX_HTTP_UPSTREAM_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
+#define HAS_ZONE NGX_HTTP_UPSTREAM_ZONE
+#define HAS_RESOLVE (HAS_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
 #define HAS_STICKY NGX_HTTP_UPSTREAM_STICKY
 typedef ngx_http_request_t session_t;
 static ngx_watchfire_t *worker;

@@ -10,7 +10,8 @@ ngx_watchfire_t *ngx_stream_watchfire_worker;
 
 #define PROTOCOL(name) ngx_stream_##name
 #define PROTOCOL_NAME "stream"
-#define HAS_RESOLVE (NGX_STREAM_UPSTREAM_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
+#define HAS_ZONE NGX_STREAM_UPSTREAM_ZONE
+#define HAS_RESOLVE (HAS_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
 #define HAS_STICKY 0
 #define worker ngx_stream_watchfire_worker
 typedef ngx_stream_session_t session_t;

@@ -19,9 +19,6 @@
 #define NGX_WATCHFIRE_TRIED_LAST ((ngx_uint_t) 0x8000)
 #define NGX_WATCHFIRE_DRAINING ((ngx_uint_t) 0x8)
 
-/* The shortest time between two evaluations that failed tries cause. */
-#define NGX_WATCHFIRE_REOPEN_MS 100
-
 /* The shortest time between two polls of the table's changes. It bounds how often a burst of
  * writes can make a worker evaluate a large upstream. */
 #define NGX_WATCHFIRE_POLL_MS 5
@@ -94,6 +91,16 @@ typedef struct {
                                const ngx_peer_connection_t *connection, watchfire_server *server);
 } ngx_watchfire_protocol_t;
 
+/* The state that belongs to the marks in an upstream's peers. The workers share it if they share
+ * the peers through a `zone`, because any of them can have set the current marks. */
+typedef struct {
+    /* A worker holds this lock while it changes the marks, and while it selects a peer although
+     * one is tried last. It is taken before nginx's locks of the peers. */
+    ngx_atomic_t lock;
+    ngx_atomic_t has_tried_last;
+    ngx_atomic_t is_open; /* a try has failed since the table became stale */
+} ngx_watchfire_marks_t;
+
 /* The configuration and per-worker state of one `upstream` block. */
 struct ngx_watchfire_upstream_s {
     ngx_watchfire_t *module;
@@ -108,7 +115,7 @@ struct ngx_watchfire_upstream_s {
     /* The numbers of all servers and of the matched ones, as of the last scan. */
     ngx_uint_t scanned_servers;
     ngx_uint_t matched_servers;
-    ngx_msec_t opened_ms; /* when a failed try last ended the Down verdicts of a stale table */
+    ngx_watchfire_marks_t *marks;
 
     ngx_str_t name;
     void *conf; /* nginx's own configuration of the upstream */
@@ -119,12 +126,11 @@ struct ngx_watchfire_upstream_s {
     unsigned reports_off:1; /* the upstream has `watchfire_reports off` */
     unsigned is_set:1;      /* the upstream has a `watchfire` directive */
     unsigned enabled:1;
+    unsigned has_zone:1;
     unsigned is_watched:1; /* the tracker has the servers of marked_peers_version */
     unsigned is_scanned:1; /* unmatched_hash is current */
-    unsigned has_tried_last:1;
     unsigned has_avoided:1;    /* a server qualifies for early avoidance, which depends on the time */
     unsigned awaits_failure:1; /* the table is stale, and the operator chose no policy */
-    unsigned is_open:1;        /* a try has failed since the table became stale */
     unsigned panic:1;
     unsigned logged_panic:1;
 };
@@ -201,6 +207,9 @@ ngx_int_t ngx_watchfire_add_upstream(ngx_conf_t *cf, ngx_watchfire_t *module,
                                      ngx_watchfire_upstream_t *upstream,
                                      const ngx_array_t *servers);
 
+/* Allocates the `marks` of every upstream that has been added to `module`. */
+ngx_int_t ngx_watchfire_allocate_marks(ngx_conf_t *cf, ngx_watchfire_t *module);
+
 /* Returns the `watchfire_origin` directive for `server`, or NULL. */
 ngx_watchfire_origin_t *
 ngx_watchfire_find_origin(const ngx_watchfire_upstream_t *upstream,
@@ -223,8 +232,12 @@ ngx_watchfire_peer_t *ngx_watchfire_add_peer(ngx_watchfire_upstream_t *upstream,
 /* Finds the upstreams that the table's writes since the last poll have affected. */
 void ngx_watchfire_poll(ngx_watchfire_t *module, uint64_t now_ns);
 
-/* Applies the table to the peers of `upstream`. With `uses_all`, no peer is tried last. */
-void ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all);
+/* Applies the table to the peers of `upstream`. */
+void ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream);
+
+/* Does the same for a caller that holds the lock of the marks. With `uses_all`, no peer is tried
+ * last, and the caller must mark the peers again before it releases the lock. */
+void ngx_watchfire_mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all);
 
 /* Leaves the peers to nginx's own failure handling until the stale table is fresh again. */
 void ngx_watchfire_open_upstream(ngx_watchfire_upstream_t *upstream);
@@ -266,7 +279,7 @@ ngx_watchfire_update(ngx_watchfire_upstream_t *upstream)
     if (module->table_version != upstream->marked_table_version
         || *upstream->peers_version != upstream->marked_peers_version)
     {
-        ngx_watchfire_mark(upstream, 0);
+        ngx_watchfire_mark(upstream);
     }
 }
 

@@ -334,3 +334,46 @@ ngx_watchfire_add_upstream(ngx_conf_t *cf, ngx_watchfire_t *module,
     }
     return NGX_OK;
 }
+
+static void
+unmap(void *data)
+{
+    ngx_shm_t *mapping = data;
+
+    /* The log of the previous cycle, which allocated the mapping, no longer exists. */
+    mapping->log = ngx_cycle->log;
+    ngx_shm_free(mapping);
+}
+
+/* The shared marks have a mapping of their own, so that they need no space in the operator's zones.
+ * Like those zones, the mapping lasts for one configuration. */
+ngx_int_t
+ngx_watchfire_allocate_marks(ngx_conf_t *cf, ngx_watchfire_t *module)
+{
+    ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
+    ngx_uint_t count = module->upstreams.nelts;
+
+    if (count == 0) {
+        return NGX_OK;
+    }
+    ngx_watchfire_marks_t *per_worker = ngx_pcalloc(cf->pool, count * sizeof(*per_worker));
+    ngx_pool_cleanup_t *cleanup = ngx_pool_cleanup_add(cf->pool, sizeof(ngx_shm_t));
+
+    if (per_worker == NULL || cleanup == NULL) {
+        return NGX_ERROR;
+    }
+    ngx_shm_t *mapping = cleanup->data;
+
+    *mapping = (ngx_shm_t) {.size = count * sizeof(*per_worker), .log = cf->log};
+    if (ngx_shm_alloc(mapping) != NGX_OK) {
+        return NGX_ERROR;
+    }
+    cleanup->handler = unmap;
+
+    ngx_watchfire_marks_t *shared = (ngx_watchfire_marks_t *) mapping->addr;
+
+    for (ngx_uint_t i = 0; i < count; i++) {
+        upstreams[i]->marks = upstreams[i]->has_zone ? &shared[i] : &per_worker[i];
+    }
+    return NGX_OK;
+}

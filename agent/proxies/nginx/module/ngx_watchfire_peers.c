@@ -111,7 +111,7 @@ get_exclusion(const watchfire_table *table, const ngx_watchfire_peer_t *peer, ui
 
 /* Marks module->peers. Primary and backup servers form one pool. */
 static ngx_int_t
-mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t now_ns)
+mark_peers(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t now_ns)
 {
     ngx_watchfire_t *module = upstream->module;
     const ngx_watchfire_peer_t *peers = module->peers.elts;
@@ -140,8 +140,9 @@ mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t no
 
     upstream->awaits_failure =
         rule.when_stale == WATCHFIRE_LAST_RESORT && !watchfire_fresh(module->table, now_ns, NULL);
-    upstream->is_open &= upstream->awaits_failure;
-    if (upstream->is_open) {
+    if (!upstream->awaits_failure) {
+        upstream->marks->is_open = 0;
+    } else if (upstream->marks->is_open) {
         rule.when_stale = WATCHFIRE_OPEN;
     }
     for (ngx_uint_t i = 0; i < count; i++) {
@@ -163,7 +164,8 @@ mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t no
         !uses_all && memchr(usages, WATCHFIRE_USE, primaries) != NULL,
         !uses_all && memchr(usages + primaries, WATCHFIRE_USE, members - primaries) != NULL,
     };
-    upstream->has_tried_last = 0;
+    ngx_flag_t has_tried_last = 0;
+
     for (ngx_uint_t i = 0; i < count; i++) {
         uint8_t usage;
 
@@ -180,10 +182,14 @@ mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t no
             set_mark(&peers[i], get_exclusion(module->table, &peers[i], now_ns));
         } else if (usage == WATCHFIRE_TRY_LAST && has_better[peers[i].backup]) {
             set_mark(&peers[i], NGX_WATCHFIRE_TRIED_LAST);
-            upstream->has_tried_last = 1;
+            has_tried_last = 1;
         } else {
             set_mark(&peers[i], 0);
         }
+    }
+    /* The flag stays set while the marks are lifted, so that other workers wait for the lock. */
+    if (!uses_all) {
+        upstream->marks->has_tried_last = has_tried_last;
     }
     return NGX_OK;
 }
@@ -204,7 +210,7 @@ ngx_watchfire_poll(ngx_watchfire_t *module, uint64_t now_ns)
 }
 
 void
-ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all)
+ngx_watchfire_mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all)
 {
     ngx_watchfire_t *module = upstream->module;
 
@@ -218,7 +224,7 @@ ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all)
 
     ngx_watchfire_poll(module, now_ns);
     upstream->is_scanned = 0;
-    if (mark_locked(upstream, uses_all, now_ns) == NGX_OK) {
+    if (mark_peers(upstream, uses_all, now_ns) == NGX_OK) {
         upstream->marked_table_version = module->table_version;
         upstream->marked_peers_version = *upstream->peers_version;
     }
@@ -226,12 +232,20 @@ ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all)
 }
 
 void
+ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream)
+{
+    ngx_rwlock_wlock(&upstream->marks->lock);
+    ngx_watchfire_mark_locked(upstream, 0);
+    ngx_rwlock_unlock(&upstream->marks->lock);
+}
+
+void
 ngx_watchfire_open_upstream(ngx_watchfire_upstream_t *upstream)
 {
-    /* In a zone, a worker that has seen no failure can have marked the peers again. */
-    if (!upstream->is_open || ngx_current_msec - upstream->opened_ms >= NGX_WATCHFIRE_REOPEN_MS) {
-        upstream->is_open = 1;
-        upstream->opened_ms = ngx_current_msec;
-        ngx_watchfire_mark(upstream, 0);
+    ngx_rwlock_wlock(&upstream->marks->lock);
+    if (!upstream->marks->is_open) {
+        upstream->marks->is_open = 1;
+        ngx_watchfire_mark_locked(upstream, 0);
     }
+    ngx_rwlock_unlock(&upstream->marks->lock);
 }

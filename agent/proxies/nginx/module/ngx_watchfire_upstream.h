@@ -5,6 +5,7 @@
  *
  *   PROTOCOL(name)  nginx's identifier ngx_http_name or ngx_stream_name
  *   PROTOCOL_NAME   "http" or "stream"
+ *   HAS_ZONE        whether nginx supports `zone`
  *   HAS_RESOLVE     whether nginx supports `server ... resolve`
  *   HAS_STICKY      whether nginx supports sticky sessions and `server ... drain`
  *   session_t       the type of a request or session
@@ -204,24 +205,43 @@ would_skip_last_primary(const hooks_t *hooks, const ngx_peer_connection_t *conne
     return has_last && !has_better;
 }
 
+/* Selects a peer while one is tried last. The caller holds the lock of the marks. */
+static ngx_int_t
+get_peer_or_last(hooks_t *hooks, ngx_peer_connection_t *connection, void *data)
+{
+    ngx_int_t result = would_skip_last_primary(hooks, connection)
+                           ? NGX_BUSY
+                           : hooks->original_get_peer(connection, data);
+
+    /* Every better peer has failed, in this request or within its `fail_timeout`. */
+    if (result == NGX_BUSY) {
+        hooks->upstream.marks->is_open = 1;
+        ngx_watchfire_mark_locked(&hooks->upstream, 1);
+        result = hooks->original_get_peer(connection, data);
+        ngx_watchfire_mark_locked(&hooks->upstream, 0);
+    }
+    return result;
+}
+
 /* Selects a peer for one try. A retry can follow a long timeout, so it reads the table again. */
 static ngx_int_t
 get_peer(ngx_peer_connection_t *connection, void *data)
 {
     hooks_t *hooks = get_hooks(get_session(connection)->upstream);
+    ngx_watchfire_marks_t *marks = hooks->upstream.marks;
+    ngx_int_t result;
 
     ngx_watchfire_update(&hooks->upstream);
-    ngx_int_t result = hooks->upstream.has_tried_last && would_skip_last_primary(hooks, connection)
-                           ? NGX_BUSY
-                           : hooks->original_get_peer(connection, data);
-
-    /* Every better peer has failed, in this request or within its `fail_timeout`. */
-    if (result == NGX_BUSY && hooks->upstream.has_tried_last) {
-        hooks->upstream.is_open = 1;
-        ngx_watchfire_mark(&hooks->upstream, 1);
+    if (!marks->has_tried_last) {
         result = hooks->original_get_peer(connection, data);
-        ngx_watchfire_mark(&hooks->upstream, 0);
+        /* Another worker can have marked a peer as tried last in the meantime. */
+        if (result != NGX_BUSY || !marks->has_tried_last) {
+            return result;
+        }
     }
+    ngx_rwlock_wlock(&marks->lock);
+    result = get_peer_or_last(hooks, connection, data);
+    ngx_rwlock_unlock(&marks->lock);
     return result;
 }
 
@@ -348,8 +368,14 @@ install_hooks(ngx_conf_t *cf)
         if (ngx_watchfire_add_upstream(cf, module, &hooks->upstream, conf->servers) != NGX_OK) {
             return NGX_ERROR;
         }
+#if HAS_ZONE
+        hooks->upstream.has_zone = conf->shm_zone != NULL;
+#endif
         hooks->original_init_peer = conf->peer.init;
         conf->peer.init = init_peer;
+    }
+    if (ngx_watchfire_allocate_marks(cf, module) != NGX_OK) {
+        return NGX_ERROR;
     }
     if (module->reports.enabled) {
         ngx_str_t zone = ngx_string("watchfire_reports_" PROTOCOL_NAME);
