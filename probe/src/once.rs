@@ -13,6 +13,7 @@ use crate::clock;
 use crate::error::StartError;
 use crate::options::{Backend, Options};
 use crate::prober::Prober;
+use crate::tls_roots::TrustedRoots;
 
 /// The result of a single probe that [`once`] ran.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +48,14 @@ pub fn once(spec: CheckSpec, options: &Options) -> Result<OnceReport, StartError
         in_flight_max: 4,
         ..options.clone()
     };
-    let mut prober = Prober::start(options, Arc::new(move || unparker.unpark()))?;
+    let mut prober = Prober::start(options.clone(), Arc::new(move || unparker.unpark()))?;
+    if let Some(tls) = &spec.tls {
+        // Parsing a system's CA bundle takes longer than most probes. Inside the probe, it would
+        // distort the phases, and could turn a failure into "not measured".
+        let roots = TrustedRoots::read(&options)?;
+        roots.context.prepare(tls);
+        prober.trust(&roots);
+    }
     let until = clock::now() + spec.timeout * 2 + REPORT_GRACE_PERIOD;
     let recorder = Arc::<Recorder>::default();
     prober.start_recording(&recorder);

@@ -131,6 +131,11 @@ impl TlsClient {
             return roots.ok_or(Outcome::NotMeasured(Unmeasured::Unsupported));
         };
         let store = TrustStore::new(Arc::clone(&options.ca));
+        if let Some(prepared) = self.context.prepared.get()
+            && prepared.digest == store.digest
+        {
+            return Ok(Arc::clone(prepared));
+        }
         let shared = self.stores.get(&store.digest);
         Ok(shared.unwrap_or_else(|| self.stores.insert(store.digest, store)))
     }

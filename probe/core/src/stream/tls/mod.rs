@@ -32,7 +32,7 @@ mod validity;
 mod verify_hook;
 
 use core::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use openssl::x509::X509;
 use rustls::crypto::CryptoProvider;
@@ -57,6 +57,8 @@ pub struct TlsContext {
     /// The default trusted roots. If there is no usable root, this is `None`, and only checks with
     /// `ca_file` can verify.
     roots: Option<Arc<TrustStore>>,
+    /// The certificates of the `ca_file` that [`Self::prepare`] has parsed.
+    prepared: OnceLock<Arc<TrustStore>>,
     provider: Arc<CryptoProvider>,
     openssl: openssl_backend::OpensslContext,
     clock: Arc<WallClock>,
@@ -78,6 +80,7 @@ impl TlsContext {
         let is_usable = roots.iter().any(|root| X509::from_der(root).is_ok());
         Ok(Self {
             roots: is_usable.then(|| Arc::new(TrustStore::new(roots))),
+            prepared: OnceLock::new(),
             provider: rustls_backend::crypto_provider()
                 .map_err(|error| TlsError(error.to_string()))?,
             openssl: openssl_backend::OpensslContext::default(),
@@ -99,6 +102,24 @@ impl TlsContext {
     pub fn verifying_by(mut self, install: InstallVerifier) -> Self {
         self.openssl.install_verifier = Some(install);
         self
+    }
+
+    /// Parses the certificates that `spec` trusts, so that its first probe does not spend its own
+    /// time on that. A context keeps only the first `ca_file` for which it is prepared.
+    pub fn prepare(&self, spec: &TlsSpec) {
+        if !spec.verify {
+            return;
+        }
+        let store = match spec.options.as_deref().filter(|options| options.has_ca()) {
+            Some(options) => {
+                let create = || Arc::new(TrustStore::new(Arc::clone(&options.ca)));
+                Some(self.prepared.get_or_init(create))
+            }
+            None => self.roots.as_ref(),
+        };
+        if let Some(store) = store {
+            store.parse();
+        }
     }
 
     /// Sets the time at which certificates must be valid, in seconds since the Unix epoch.

@@ -15,7 +15,6 @@ use openssl::ssl::{
     SslVersion,
 };
 use openssl::x509::{X509, X509VerifyResult};
-use rustls::pki_types::CertificateDer;
 use watchfire_wire::{Reason, Unmeasured};
 
 use super::client::Profile;
@@ -112,7 +111,7 @@ impl OpensslContext {
         });
         let context = match &profile.trust {
             Some(trust) => {
-                let create = || verifying_context(trust.roots(), self.install_verifier).ok();
+                let create = || verifying_context(trust.parse(), self.install_verifier).ok();
                 trust.openssl.get_or_init(create)
             }
             None => self.unverified.get_or_init(|| unverified_context().ok()),
@@ -166,7 +165,7 @@ fn unverified_context() -> Result<SslContext, ErrorStack> {
 }
 
 fn verifying_context(
-    roots: &[CertificateDer<'static>],
+    roots: &[X509],
     install_verifier: Option<InstallVerifier>,
 ) -> Result<SslContext, ErrorStack> {
     let mut builder = context_builder()?;

@@ -260,7 +260,7 @@ fn openssl_accepts(
     chain: &[&Issued],
     offset_s: i64,
 ) -> bool {
-    let mut store = trust::store_builder_for(&[root.to_der()]).unwrap();
+    let mut store = trust::store_builder_for(core::slice::from_ref(&root.certificate)).unwrap();
     let mut parameters = X509VerifyParam::new().unwrap();
     parameters.set_time(NOW_S + offset_s);
     store.set_param(&parameters).unwrap();
@@ -316,4 +316,30 @@ fn a_cached_result_ends_when_openssl_would_choose_another_issuer() {
     assert!(openssl_accepts(&chains, root, &chain, 0));
     assert!(!openssl_accepts(&Arc::default(), root, &chain, 2 * DAY_S));
     assert!(!openssl_accepts(&chains, root, &chain, 2 * DAY_S));
+}
+
+#[test]
+fn a_prepared_check_finds_its_trusted_certificates_parsed() {
+    let (pki, other) = (Pki::new(), Pki::new());
+    let is_parsed = |client: &mut TlsClient, spec: &TlsSpec| {
+        let mut memory = TlsMemory::new(false, CheckId([0; 16]));
+        // This only creates the first flight, which needs no trusted certificate.
+        client.connect(spec, None, &mut memory, Time::ZERO).unwrap();
+        let profile = memory.profile.unwrap();
+        profile.trust.as_ref().unwrap().parsed.get().is_some()
+    };
+    for (keys, trusted, stranger) in [
+        (vec![], &pki, &other),
+        (vec![other.ca_file_key()], &other, &pki),
+    ] {
+        let (mut client, spec) = (pki.new_client(), tls_spec("a.test", &keys));
+        assert!(!is_parsed(&mut client, &spec));
+        client.context.prepare(&spec);
+        assert!(is_parsed(&mut client, &spec));
+        assert!(is_accepted(&mut client, &spec, &trusted.server_config()));
+        assert!(!is_accepted(&mut client, &spec, &stranger.server_config()));
+
+        let third = tls_spec("a.test", &[Pki::new().ca_file_key()]);
+        assert!(!is_accepted(&mut client, &third, &trusted.server_config()));
+    }
 }

@@ -24,11 +24,14 @@ use super::cache::{ChainCache, Digest, digest_parts};
 use super::validity::Validity;
 
 /// A set of trusted certificates. They are not parsed until the first verification, because a
-/// system store takes 20 ms to parse and many servers have no check that verifies certificates.
+/// system store takes up to 100 ms to parse and many servers have no check that verifies
+/// certificates.
 pub(super) struct TrustStore {
     roots: Arc<[CertificateDer<'static>]>,
     /// Identifies `roots` in the cache of verified chains.
     pub(super) digest: Digest,
+    /// The roots that OpenSSL can parse. The two stores below share them.
+    pub(super) parsed: OnceLock<Vec<X509>>,
     /// The OpenSSL certificate store that verifies the chains of rustls handshakes. It holds `None`
     /// if OpenSSL failed to create it.
     store: OnceLock<Option<X509Store>>,
@@ -49,6 +52,7 @@ impl TrustStore {
         Self {
             digest: digest_parts(roots.iter().map(AsRef::as_ref)),
             roots,
+            parsed: OnceLock::new(),
             store: OnceLock::new(),
             openssl: OnceLock::new(),
         }
@@ -56,6 +60,14 @@ impl TrustStore {
 
     pub(super) fn roots(&self) -> &[CertificateDer<'static>] {
         &self.roots
+    }
+
+    /// Returns the roots that can be parsed. Only the first call parses them.
+    pub(super) fn parse(&self) -> &[X509] {
+        self.parsed.get_or_init(|| {
+            let roots = self.roots.iter();
+            roots.filter_map(|root| X509::from_der(root).ok()).collect()
+        })
     }
 
     /// Verifies that `leaf` chains to a root through `intermediates`, and that it matches `name`
@@ -70,7 +82,7 @@ impl TrustStore {
     ) -> Option<Validity> {
         let store = self
             .store
-            .get_or_init(|| build_verify_store(&self.roots).ok());
+            .get_or_init(|| build_verify_store(self.parse()).ok());
         let leaf = X509::from_der(leaf).ok()?;
         if name.is_some_and(|name| !is_valid_for_name(&leaf, name)) {
             return None;
@@ -89,7 +101,7 @@ impl TrustStore {
     }
 }
 
-fn build_verify_store(roots: &[CertificateDer<'static>]) -> Result<X509Store, ErrorStack> {
+fn build_verify_store(roots: &[X509]) -> Result<X509Store, ErrorStack> {
     let mut store = store_builder_for(roots)?;
     let mut rules = X509VerifyParam::new()?;
     // The caller compares the validity period with its own clock.
@@ -100,15 +112,11 @@ fn build_verify_store(roots: &[CertificateDer<'static>]) -> Result<X509Store, Er
     Ok(store.build())
 }
 
-/// Creates a store builder with `roots`, skipping those that cannot be parsed.
-pub(super) fn store_builder_for(
-    roots: &[CertificateDer<'static>],
-) -> Result<X509StoreBuilder, ErrorStack> {
+/// Creates a store builder with `roots`.
+pub(super) fn store_builder_for(roots: &[X509]) -> Result<X509StoreBuilder, ErrorStack> {
     let mut store = X509StoreBuilder::new()?;
     for root in roots {
-        if let Ok(root) = X509::from_der(root) {
-            store.add_cert(root)?;
-        }
+        store.add_cert(root.clone())?;
     }
     // A trusted certificate needs no issuer, which allows pinning.
     store.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
