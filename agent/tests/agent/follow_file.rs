@@ -116,12 +116,15 @@ fn a_staged_edit_survives_restarts_and_reloads_until_haproxy_loads_it() {
 
 #[test]
 fn a_load_is_applied_although_the_agent_was_stopped() {
-    let mut pop = follow("nginx", "include *.site;\n", "");
+    // The sites need their own directory. In the agent's, writing the marker of a load would count
+    // as an edit after that load.
+    let mut pop = follow("nginx", "include sites/*;\n", "");
     let agent = &mut pop.agents[0];
-    write(agent, "a.site", &upstream("a", ""));
+    fs::create_dir(agent.home.join("sites")).unwrap();
+    write(agent, "sites/a", &upstream("a", ""));
     agent.start();
     wait_for_names(agent, &["a/127.0.0.2:9"]);
-    write(agent, "b.site", &upstream("b", ""));
+    write(agent, "sites/b", &upstream("b", ""));
     agent.cli_ok(&["reload", "--loaded-by", "varnish"]);
     wait_for_status(agent, STAGED);
     assert!(
