@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use crossbeam::sync::Parker;
-use watchfire_probe_core::engine::ReportKind;
+use watchfire_probe_core::engine::{Pacing, ReportKind};
 use watchfire_probe_core::tape::{Recorder, Transcript};
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_wire::Unmeasured;
@@ -48,14 +48,14 @@ pub fn once(spec: CheckSpec, options: &Options) -> Result<OnceReport, StartError
         in_flight_max: 4,
         ..options.clone()
     };
-    let mut prober = Prober::start(options.clone(), Arc::new(move || unparker.unpark()))?;
+    let roots = TrustedRoots::read(&options)?;
     if let Some(tls) = &spec.tls {
         // Parsing a system's CA bundle takes longer than most probes. Inside the probe, it would
         // distort the phases, and could turn a failure into "not measured".
-        let roots = TrustedRoots::read(&options)?;
         roots.context.prepare(tls);
-        prober.trust(&roots);
     }
+    let waker = Arc::new(move || unparker.unpark());
+    let mut prober = Prober::start_with_roots(options, waker, Pacing::Scheduled, &roots)?;
     let until = clock::now() + spec.timeout * 2 + REPORT_GRACE_PERIOD;
     let recorder = Arc::<Recorder>::default();
     prober.start_recording(&recorder);

@@ -101,13 +101,23 @@ impl Prober {
         waker: Waker,
         pacing: Pacing,
     ) -> Result<Self, StartError> {
+        let roots = TrustedRoots::read(&options)?;
+        Self::start_with_roots(options, waker, pacing, &roots)
+    }
+
+    pub(crate) fn start_with_roots(
+        options: Options,
+        waker: Waker,
+        pacing: Pacing,
+        roots: &TrustedRoots,
+    ) -> Result<Self, StartError> {
         options.validate()?;
         let rate_limiters = RateLimiters::new(&options);
         let StartedThreads {
             threads,
             backend,
             fallback,
-        } = start::start_threads(&options, &waker, pacing)?;
+        } = start::start_threads(&options, &waker, pacing, roots)?;
         let mailboxes = threads.iter().map(|(mailbox, _)| Arc::clone(mailbox));
         let statistics = Statistics::new(mailboxes.collect());
         let threads = threads

@@ -52,6 +52,7 @@ pub(crate) fn start_threads(
     options: &Options,
     waker: &Waker,
     pacing: Pacing,
+    roots: &TrustedRoots,
 ) -> Result<StartedThreads, StartError> {
     let BackendChoice {
         backend,
@@ -63,7 +64,6 @@ pub(crate) fn start_threads(
     }
     let now = clock::now();
     let wall_us = clock::wall_clock_us();
-    let tls = TrustedRoots::read(options)?.context;
     // Shift each schedule, so that different servers and threads do not start their batches of
     // probes at the same instant.
     let own_shift_us = RandomState::new().hash_one(wall_us) % GRIDS_US[0];
@@ -72,7 +72,7 @@ pub(crate) fn start_threads(
         pacing,
         user_agent: options.user_agent.clone(),
         schedule: Schedule::new(now, wall_us),
-        tls: Some(tls),
+        tls: Some(Arc::clone(&roots.context)),
         seed: [0; 32],
     };
     let plans = Arc::new(SocketPlans::new(options, features));

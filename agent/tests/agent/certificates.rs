@@ -113,3 +113,15 @@ fn check_shows_the_chain_and_what_is_wrong_with_it() {
         }
     }
 }
+
+#[test]
+fn check_reads_its_roots_from_a_pipe() {
+    let dir = tempfile::tempdir().unwrap();
+    certificate(dir.path(), "/CN=origin.test", "DNS:origin.test");
+    let (_server, port) = serve(dir.path(), &["-www"]);
+    let line = format!(
+        "cat cert | \"$0\" check https://127.0.0.1:{port}/ --host origin.test --roots /dev/stdin"
+    );
+    let arguments = ["-c", &line, crate::support::WATCHFIRE];
+    run_ok(Command::new("sh").args(arguments).current_dir(dir.path()));
+}
