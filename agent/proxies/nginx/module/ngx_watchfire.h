@@ -94,8 +94,8 @@ typedef struct {
 /* The state that belongs to the marks in an upstream's peers. The workers share it if they share
  * the peers through a `zone`, because any of them can have set the current marks. */
 typedef struct {
-    /* A worker holds this lock while it changes the marks, and while it selects a peer although
-     * one is tried last. It is taken before nginx's locks of the peers. */
+    /* A worker holds this lock while it changes the marks, and during every selection while a
+     * peer is tried last. The lock order is this lock first, and then nginx's peer locks. */
     ngx_atomic_t lock;
     ngx_atomic_t has_tried_last;
     ngx_atomic_t is_open; /* a try has failed since the table became stale */
