@@ -42,6 +42,12 @@ impl NamedPop {
             nodes,
             checks: addresses,
             interval_us: interval.as_micros() as u64,
+            // As in HAProxy without `timeout check`, long intervals reach the longest timeout.
+            timeout_us: Some(
+                (interval / 2)
+                    .min(watchfire_probe_core::limits::TIMEOUT_MAX)
+                    .as_micros() as u64,
+            ),
             ..Options::default()
         };
         let mut world = World::new(options, seed, History::default());

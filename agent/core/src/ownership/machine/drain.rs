@@ -5,6 +5,7 @@ use watchfire_wire::Time;
 use super::Ownership;
 use crate::ownership::checks::Check;
 use crate::ownership::config::OwnershipConfig;
+use crate::ownership::placement::holders::AWAITED_PROBE_MAX;
 use crate::ownership::placement::slot_view::declining_members;
 use crate::replica::Store;
 
@@ -22,8 +23,11 @@ impl Ownership {
         }
         let roster = &self.roster;
         let awaits_handover = |check: &&Check| {
-            if check.is_announced() {
-                // Only a takeover shows that another member has the check.
+            let measured = check.probing().and_then(|probing| probing.measured);
+            let is_slow = measured
+                .is_some_and(|last| u128::from(last.latency_us) > AWAITED_PROBE_MAX.as_micros());
+            // Only a takeover shows that another member has an announced check.
+            if check.is_announced() || is_slow {
                 return drained < roster.longest_handover(check, config);
             }
             let declined = declining_members(check, store, roster);

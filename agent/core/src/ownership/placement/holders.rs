@@ -20,15 +20,19 @@ use crate::replica::Store;
 pub(super) const NEW_ADDRESS_STEP: Duration = Duration::from_millis(100);
 pub(super) const RELEASED_ADDRESS_STEP: Duration = Duration::from_millis(400);
 
+/// The longest time for which a drain waits for the result of a successor's first probe. The successor
+/// completes a slower probe by itself, and the verdict lasts until then.
+pub(crate) const AWAITED_PROBE_MAX: Duration = Duration::from_secs(5);
+
 impl Roster {
     /// Returns the tier of the lowest rank.
     pub(super) fn last_tier(&self) -> u32 {
         self.members.live_count().max(1).ilog2()
     }
 
-    /// Returns the time in which any other holder takes over the announced `check` from a draining owner.
+    /// Returns the time in which any other holder takes over `check` from a draining owner.
     pub(crate) fn longest_handover(&self, check: &Check, config: &OwnershipConfig) -> Duration {
-        let first_probe = config.catch_up_window() + check.meta.timeout;
+        let first_probe = config.catch_up_window() + check.meta.timeout.min(AWAITED_PROBE_MAX);
         RELEASED_ADDRESS_STEP * self.last_tier() + first_probe + config.patience
     }
 

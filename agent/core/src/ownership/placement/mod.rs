@@ -15,7 +15,7 @@
 pub(super) mod assignments;
 mod backup_budget;
 pub(super) mod check_view;
-mod holders;
+pub(crate) mod holders;
 pub mod hrw;
 pub(super) mod members;
 pub(super) mod proximity;

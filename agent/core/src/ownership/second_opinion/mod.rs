@@ -93,11 +93,8 @@ impl SecondOpinions {
         let round = self.rounds.early.remove(&ix)?;
         let is_recent = ctx.now.since(round.asked_at)
             <= ctx.config.opinion_deadline(checks[ix].meta.timeout, true);
-        let is_decisive = match round.agreed {
-            // The result is a lone Down, which needs no vote.
-            0 => checks[ix].is_announced(),
-            _ => round.complete,
-        };
+        // If all voters abstain on an announced address, the result is a lone Down.
+        let is_decisive = round.complete && (round.agreed > 0 || checks[ix].is_announced());
         if !is_recent || !is_decisive || round.dissented > 0 {
             return None;
         }
@@ -205,10 +202,10 @@ impl SecondOpinions {
         if finding == Confirmation::Held {
             // If no other member has the check, the abstentions only show that this node's network works.
             let is_connected = contact == Contact::Normal && round.complete;
-            let needs_no_vote =
-                is_connected && pool.roster.is_only_holder(check, ctx.now, ctx.config);
             // No member may be able to vote on an announced address, and its lone Down stays local.
-            if needs_no_vote || check.is_announced() {
+            let needs_no_vote =
+                check.is_announced() || pool.roster.is_only_holder(check, ctx.now, ctx.config);
+            if is_connected && needs_no_vote {
                 return Confirmation::Confirmed((0, round.dissented));
             }
             self.rounds.schedule_retry(ctx.now, subject, ctx.config);

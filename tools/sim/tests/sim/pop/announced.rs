@@ -150,3 +150,43 @@ fn a_drain_waits_only_for_the_addresses_that_another_member_has() {
         assert_eq!((probers.len(), probers.contains(&host)), (1, !is_shared));
     }
 }
+
+#[test]
+fn a_drain_ends_soon_at_any_interval() {
+    for interval_s in [10, 60, 600] {
+        for is_announced in [true, false] {
+            let mut site = NamedPop::new(3, NAMES, NAMES * NODES, interval_s * SECOND, 1);
+            (0..3).for_each(|host| site.start_host(host, is_announced));
+            site.pop.run_for(8 * SECOND);
+            for host in 0..3 {
+                site.announce(host, (0..NAMES).map(|name| (name, address_of(name, host))));
+            }
+            site.pop.run_for((2 * interval_s + 70) * SECOND);
+            site.pop.feed_input(2, Input::Drain(true));
+            assert_ne!(site.count_checks_to_hand_over(2), Some(0));
+            site.pop.run_for(10 * SECOND);
+            assert_eq!(
+                site.count_checks_to_hand_over(2),
+                Some(0),
+                "{interval_s} s, {is_announced}"
+            );
+        }
+    }
+}
+
+/// A silent voter may have the address. Otherwise, a stall of the site's switch marks its origins Down.
+#[test]
+fn a_lone_down_waits_for_missing_votes() {
+    let mut site = NamedPop::new(3, 2, 2, SECOND, 1);
+    (0..3).for_each(|host| site.start_host(host, true));
+    site.pop.run_for(8 * SECOND);
+    (0..3).for_each(|host| site.announce(host, (0..2).map(|name| (name, name))));
+    site.pop.run_for(15 * SECOND);
+    let checks = [site.check(0), site.check(1)];
+    site.pop.set_loss_percent(100);
+    site.pop.set_down(&checks);
+    site.pop.run_for(9 * SECOND);
+    assert!((0..3).all(|host| site.pop.shows(host, &checks, Verdict::Up)));
+    site.pop.run_for(30 * SECOND);
+    assert!((0..3).all(|host| site.pop.shows(host, &checks, Verdict::Down)));
+}
