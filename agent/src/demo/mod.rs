@@ -10,6 +10,7 @@ mod pop;
 mod progress;
 mod report;
 mod tables;
+mod warm_up;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use watchfire_config::user_agent;
 use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
-use watchfire_table::TableVerdict;
+use watchfire_table::{Reader, TableVerdict};
 
 use self::analysis::{FarmHit, FarmLog, Handover, Window, percentile};
 use self::pop::{DemoPop, USER_AGENT_OF_NODE};
@@ -53,12 +54,6 @@ const FLIP_TIMEOUT: Duration = Duration::from_secs(8);
 const ORIGINS_PER_FLIP: u32 = 125;
 const FLIPPED_MAX: u32 = 40;
 
-/// The maximum time that the demo waits for every table to show all origins as Up.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The time allowed for checks to be handed over to the members that joined last.
-const REBALANCE_TIME: Duration = Duration::from_secs(6);
-
 /// The minimum duration of the scenario. If the user requests a longer demo, the extra time extends
 /// the two steady-state phases.
 const SCENARIO_DURATION: Duration = Duration::from_secs(18);
@@ -84,16 +79,13 @@ pub(crate) enum DemoError {
     Farm(#[from] watchfire_origin::FarmError),
     #[error("{0}")]
     Agent(String),
-    #[error("the agents did not converge within {limit} s: {0}", limit = CONVERGENCE_TIMEOUT.as_secs())]
-    NotConverged(String),
     #[error("the demo was interrupted")]
     Interrupted,
 }
 
 /// Starts the origins and agents, runs the demo's scenario and returns the report.
 pub(crate) fn run_demo(options: Options) -> Result<DemoReport, DemoError> {
-    let scenario = Scenario::start(options)?;
-    scenario.run_scenario()
+    warm_up::start_with_sustainable_load(options, &watch_for_interrupts()?)?.run_scenario()
 }
 
 /// The origins, agents and observers of a running demo.
@@ -113,8 +105,7 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn start(options: Options) -> Result<Self, DemoError> {
-        let interrupted = watch_for_interrupts()?;
+    fn start(options: Options, interrupted: Arc<AtomicBool>) -> Result<Self, DemoError> {
         let progress = TimeBar::new(options.seconds);
         progress.start_phase("starting the origins and the agents");
         // This process needs a file descriptor for every connection and for each agent's table.
@@ -139,13 +130,12 @@ impl Scenario {
             pop.start_agent(index)?;
         }
         pop.wait_for_tables().map_err(DemoError::Agent)?;
-        let paths = pop
-            .agents()
-            .iter()
-            .map(|agent| agent.table.clone())
-            .collect();
+        let readers = pop.agents().iter().map(|agent| Reader::open(&agent.table));
+        let readers = readers
+            .collect::<Result<_, _>>()
+            .map_err(|error| DemoError::Agent(error.to_string()))?;
         Ok(Self {
-            watcher: Watcher::start(paths, names.clone()),
+            watcher: Watcher::start(readers, names.clone()),
             extra_steady_time: Duration::from_secs(options.seconds)
                 .saturating_sub(SCENARIO_DURATION)
                 / 2,
@@ -161,9 +151,6 @@ impl Scenario {
     }
 
     fn run_scenario(mut self) -> Result<DemoReport, DemoError> {
-        self.progress
-            .start_phase("waiting until every origin is Up in every table");
-        self.wait_until_converged()?;
         let settled_us = now_us();
         self.watcher
             .with_state(|state| state.expected_state.fill(Some(FarmState::Good)));
@@ -220,49 +207,6 @@ impl Scenario {
         let report = self.build_report(&log, &times, &name, tables_agree);
         self.progress.finish();
         Ok(report)
-    }
-
-    /// Waits until every table shows all origins as Up, and then for the checks to be rebalanced.
-    fn wait_until_converged(&mut self) -> Result<(), DemoError> {
-        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
-        loop {
-            let counts = (0..self.options.nodes).map(|index| (self.count_not_up(index), index));
-            let (missing, worst) = counts.max().unwrap_or_default();
-            if missing == 0 {
-                // Members that joined later still have to receive their share of the checks.
-                return self.sleep_interruptibly(REBALANCE_TIME);
-            }
-            if Instant::now() > deadline {
-                return Err(DemoError::NotConverged(format!(
-                    "{missing} origins are not Up in the table of {}; its log ends with:\n{}",
-                    self.pop.agents()[worst].name,
-                    self.pop.log_tail(worst)
-                )));
-            }
-            if let Some(name) = self.pop.exited_agents().first() {
-                let index = self
-                    .pop
-                    .agents()
-                    .iter()
-                    .position(|agent| agent.name == *name);
-                return Err(DemoError::Agent(format!(
-                    "agent {name} exited unexpectedly; its log ends with:\n{}",
-                    self.pop.log_tail(index.unwrap_or(0))
-                )));
-            }
-            self.sleep_interruptibly(Duration::from_millis(50))?;
-        }
-    }
-
-    /// Counts the origins that are not Up in the table of the agent at `index`. If the table is
-    /// unreadable, all origins count.
-    fn count_not_up(&self, index: usize) -> usize {
-        let verdicts = tables::read_verdicts(&self.pop.agents()[index].table, &self.names);
-        let up = verdicts
-            .iter()
-            .flatten()
-            .filter(|shown| **shown == TableVerdict::Up);
-        self.names.len() - up.count()
     }
 
     /// Returns the evenly spaced origins that the demo makes fail.
@@ -506,7 +450,7 @@ impl Scenario {
                 return Err(DemoError::Interrupted);
             }
             self.progress
-                .update_progress(self.watcher.with_state(|state| state.tally));
+                .update_progress(self.watcher.with_state(|state| state.tallies[0]));
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Ok(());

@@ -14,7 +14,7 @@ use crate::gossip_port::find_free_address;
 pub(super) const USER_AGENT_OF_NODE: &str = "watchfire/{version} ({node})";
 
 /// The maximum time to wait for the started agents to create their tables.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The initial number of origins that each table can hold. A table grows on demand, and the value
 /// is small because a container has only 64 MB of shared memory by default.

@@ -1,21 +1,20 @@
 //! Polls the tables of the demo's agents as a proxy would, and records when each verdict appears.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use watchfire_table::{Reader, TableVerdict};
+use watchfire_table::{Changes, Reader, Server, TableVerdict, Tracker};
 
 use crate::clock;
 
-/// The interval at which every table is polled for the origins with a pending change.
+/// The interval at which every table is polled while a change is pending.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The number of polls between two full scans of the tables for wrong verdicts.
-const SWEEP_EVERY: u32 = 50;
+/// The interval at which the tables are polled while no change is pending.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The real state of a test origin, which determines the verdicts that a table may show for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,9 +66,8 @@ pub(crate) struct WatchState {
     pub(crate) wrong: BTreeMap<u32, String>,
     /// For each table, whether to skip it because its agent was killed.
     pub(crate) skip: Vec<bool>,
-    /// The numbers of Up, Down and other origins in the first running agent's table, for the
-    /// progress bar.
-    pub(crate) tally: [u64; 3],
+    /// The numbers of Up, Down and other origins in each table.
+    pub(crate) tallies: Vec<[u64; 3]>,
 }
 
 /// A handle to a thread that continuously polls the tables of all agents.
@@ -80,17 +78,18 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    /// Starts a thread that polls the tables at `paths` for the origins in `names`.
-    pub(crate) fn start(paths: Vec<PathBuf>, names: Vec<String>) -> Self {
+    /// Starts a thread that polls `readers` for the origins in `names`.
+    pub(crate) fn start(readers: Vec<Reader>, names: Vec<String>) -> Self {
         let state = Arc::new(Mutex::new(WatchState {
             expected_state: vec![None; names.len()],
-            skip: vec![false; paths.len()],
+            skip: vec![false; readers.len()],
+            tallies: vec![[0, 0, names.len() as u64]; readers.len()],
             ..WatchState::default()
         }));
         let stop = Arc::new(AtomicBool::new(false));
         let thread = {
             let (state, stop) = (state.clone(), stop.clone());
-            thread::spawn(move || run_watcher(&paths, &names, &state, &stop))
+            thread::spawn(move || run_watcher(readers, &names, &state, &stop))
         };
         Self {
             state,
@@ -137,84 +136,107 @@ fn lookup_verdict(reader: &Reader, name: &str) -> Option<TableVerdict> {
     Some(found.entry()?.verdict)
 }
 
-fn run_watcher(paths: &[PathBuf], names: &[String], state: &Mutex<WatchState>, stop: &AtomicBool) {
-    let mut readers: Vec<Option<Reader>> = paths.iter().map(|_| None).collect();
-    let mut round = 0u32;
-    while !stop.load(Ordering::Relaxed) {
-        thread::sleep(POLL_INTERVAL);
-        round = round.wrapping_add(1);
-        for (reader, path) in readers.iter_mut().zip(paths) {
-            if reader.is_none() {
-                *reader = Reader::open(path).ok();
-            }
+/// A copy of one table's verdicts, for which only the written entries are read again.
+struct Mirror {
+    reader: Reader,
+    tracker: Tracker,
+    verdicts: Vec<TableVerdict>,
+}
+
+impl Mirror {
+    fn new(reader: Reader, names: &[String]) -> Self {
+        let mut tracker = Tracker::default();
+        for (origin, name) in names.iter().enumerate() {
+            tracker.watch(
+                origin,
+                [Server::new(b"", b"", b"").with_origin(name.as_bytes())],
+            );
         }
+        Self {
+            reader,
+            tracker,
+            verdicts: vec![TableVerdict::Unknown; names.len()],
+        }
+    }
+
+    /// Returns the origins whose entries may have changed since the last call.
+    fn update(&mut self, names: &[String]) -> Vec<usize> {
+        let mut changed = Vec::new();
+        if self
+            .tracker
+            .poll(&self.reader, clock::now_ns(), |origin| changed.push(origin))
+            == Changes::All
+        {
+            changed = (0..names.len()).collect();
+        }
+        for &origin in &changed {
+            self.verdicts[origin] =
+                lookup_verdict(&self.reader, &names[origin]).unwrap_or_default();
+        }
+        changed
+    }
+}
+
+fn run_watcher(
+    readers: Vec<Reader>,
+    names: &[String],
+    state: &Mutex<WatchState>,
+    stop: &AtomicBool,
+) {
+    let mut mirrors = Vec::from_iter(readers.into_iter().map(|reader| Mirror::new(reader, names)));
+    let mut pause = IDLE_INTERVAL;
+    while !stop.load(Ordering::Relaxed) {
+        thread::sleep(pause);
         let mut state = state
             .lock()
             .expect("no thread panics while it holds the lock");
-        poll_pending_flips(&mut state, &readers, names);
-        if round.is_multiple_of(SWEEP_EVERY) {
-            scan_for_wrong_verdicts(&mut state, &readers, names);
-        }
-    }
-}
-
-fn poll_pending_flips(state: &mut WatchState, readers: &[Option<Reader>], names: &[String]) {
-    let skip = state.skip.clone();
-    for flip in &mut state.waiting {
-        let name = &names[flip.origin as usize];
-        for (table, reader) in readers.iter().enumerate() {
-            if flip.seen_us[table].is_some() || skip[table] {
-                continue;
-            }
-            let verdict = reader
-                .as_ref()
-                .and_then(|reader| lookup_verdict(reader, name));
-            if verdict == Some(flip.to) {
-                flip.seen_us[table] = Some(clock::now().as_micros());
+        for (table, mirror) in mirrors.iter_mut().enumerate() {
+            if !state.skip[table] {
+                let changed = mirror.update(names);
+                state.record_changes(table, &mirror.verdicts, &changed);
             }
         }
-    }
-    let (seen, waiting) = std::mem::take(&mut state.waiting)
-        .into_iter()
-        .partition(|flip: &WatchedFlip| flip.seen_by_all_us().is_some());
-    state.waiting = waiting;
-    state.seen.extend::<Vec<WatchedFlip>>(seen);
-}
-
-/// Records every verdict in any table that contradicts the origin's real state, and updates the
-/// verdict counts for the progress bar.
-fn scan_for_wrong_verdicts(state: &mut WatchState, readers: &[Option<Reader>], names: &[String]) {
-    let mut counted = false;
-    let mut tally = [0; 3];
-    for (table, reader) in readers.iter().enumerate() {
-        let Some(reader) = reader.as_ref().filter(|_| !state.skip[table]) else {
-            continue;
+        pause = if state.waiting.is_empty() {
+            IDLE_INTERVAL
+        } else {
+            POLL_INTERVAL
         };
-        for (origin, name) in names.iter().enumerate() {
-            let verdict = lookup_verdict(reader, name).unwrap_or_default();
-            let wrong = matches!(
-                (state.expected_state[origin], verdict),
-                (Some(FarmState::Good), TableVerdict::Down)
-                    | (Some(FarmState::Bad), TableVerdict::Up)
-            );
-            if wrong {
+    }
+}
+
+impl WatchState {
+    /// Records the flips and the wrong verdicts among the `changed` origins of one `table`.
+    fn record_changes(&mut self, table: usize, verdicts: &[TableVerdict], changed: &[usize]) {
+        if changed.is_empty() {
+            return;
+        }
+        for flip in &mut self.waiting {
+            if verdicts[flip.origin as usize] == flip.to {
+                flip.seen_us[table].get_or_insert(clock::now().as_micros());
+            }
+        }
+        self.seen.extend(
+            self.waiting
+                .extract_if(.., |flip| flip.seen_by_all_us().is_some()),
+        );
+        for &origin in changed {
+            let verdict = verdicts[origin];
+            if let (Some(FarmState::Good), TableVerdict::Down)
+            | (Some(FarmState::Bad), TableVerdict::Up) = (self.expected_state[origin], verdict)
+            {
                 let message = format!(
                     "the table of edge-{} shows the wrong verdict \"{verdict}\"",
                     table + 1
                 );
-                state.wrong.insert(origin as u32, message);
-            }
-            if !counted {
-                tally[match verdict {
-                    TableVerdict::Up => 0,
-                    TableVerdict::Down => 1,
-                    _ => 2,
-                }] += 1;
+                self.wrong.insert(origin as u32, message);
             }
         }
-        if !counted {
-            state.tally = tally;
-        }
-        counted = true;
+        let [up, down] = [TableVerdict::Up, TableVerdict::Down].map(|wanted| {
+            verdicts
+                .iter()
+                .filter(|&&verdict| verdict == wanted)
+                .count() as u64
+        });
+        self.tallies[table] = [up, down, verdicts.len() as u64 - up - down];
     }
 }
