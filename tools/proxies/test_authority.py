@@ -88,7 +88,7 @@ class Loads(Case):
 
     def test_only_a_load_that_nginx_accepts_applies(self):
         day = self.begin("nginx")
-        self.wait_for("Watchfire covers ", "doctor")
+        self.wait_for("Watchfire covers 2 of 2 servers", "doctor")
         day.hosts("10.20.0.1", "10.20.0.3")
         day.rejected_reload()
         day.watchfire_reload()
@@ -98,7 +98,7 @@ class Loads(Case):
 
     def test_envoy_reports_the_loads_of_a_cluster_file(self):
         day = self.begin("envoy")
-        self.wait_for("Watchfire covers ", "doctor")
+        self.wait_for("Watchfire covers 2 of 2 servers", "doctor")
         day.hosts("10.20.0.1", "10.20.0.3")
         day.rejected_reload()
         day.watchfire_reload()
@@ -108,7 +108,7 @@ class Loads(Case):
 
     def test_an_invalid_or_untrusted_message_is_counted_and_changes_nothing(self):
         day = self.begin("nginx")
-        self.wait_for("Watchfire covers ", "doctor")
+        self.wait_for("Watchfire covers 2 of 2 servers", "doctor")
         day.hosts("10.20.0.1", "10.20.0.3")
         time.sleep(0.1)
         now_ms = time.time_ns() // 1_000_000

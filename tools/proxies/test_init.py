@@ -41,7 +41,7 @@ class Init(Case):
 
     def assert_count(self, report, expected):
         coverage = {key: report["coverage"][key] for key in ("covered", "uncovered")}
-        wait_until("the coverage", lambda: self.edge.status()["local"]["followed"][0]["coverage"] == coverage, 0.2)
+        wait_until("the coverage", lambda: coverage.items() <= self.edge.status()["local"]["followed"][0]["coverage"].items(), 0.2)
         for command in (("status", "--all"), ("doctor",)):
             counts = re.findall(r"\d+ of \d+ servers?", " ".join(self.edge.command(*command).split()))
             self.assertEqual(counts, [expected], command)
@@ -122,6 +122,7 @@ class Nginx(Init):
         self.assert_count(self.report, "2 of 4 servers")
         self.wait_for("`stream` block", "status")
         self.wait_for("sends no failure reports", "doctor")
+        self.wait_for("does not report the status 500", "doctor")
 
 
 class Displays(Init):

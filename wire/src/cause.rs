@@ -62,6 +62,16 @@ impl Cause {
         Unmeasured::from_code(self.0)
     }
 
+    /// Returns whether the origin has responded, but not as the check expects. A failed connection
+    /// and a timeout are not answers.
+    #[must_use]
+    pub const fn is_wrong_answer(self) -> bool {
+        match self.reason() {
+            None | Some(Reason::Passed | Reason::Degraded) => false,
+            Some(reason) => reason.is_answer(),
+        }
+    }
+
     /// Returns the stable name of this cause for metrics and JSON, or `unknown_reason` for an
     /// unknown code.
     #[must_use]

@@ -37,6 +37,9 @@ pub struct Coverage {
     /// The servers that answer the `health_path` with a 4xx status, if there are any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without_health_path: Vec<String>,
+    /// The nginx upstreams that have early avoidance but do not report the status 500, if there are any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without_status_500: Vec<String>,
 }
 
 /// A server, or a group of servers, to which no verdict applies.

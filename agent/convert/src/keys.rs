@@ -192,18 +192,7 @@ impl KeyValues {
     /// Sets the interval and timeout keys from `pace`. A value that is out of range is clamped, and
     /// a remark about `line` is appended to `said`.
     pub(super) fn set_pace(&mut self, pace: &Timing, line: usize, said: &mut Vec<Remark>) {
-        let timeout = pace.timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        if timeout != pace.timeout {
-            said.push(Remark::new(
-                line,
-                format!(
-                    "the timeout of {} is out of range and was changed to {}",
-                    span(pace.timeout),
-                    span(timeout)
-                ),
-                "no action is needed if the origin responds within the new timeout",
-            ));
-        }
+        let timeout = limit_timeout(pace.timeout, line, said);
         // `interval` is set first, so that it precedes `timeout` in the origins file.
         self.set("interval", span(pace.interval));
         self.set("timeout", span(timeout));
@@ -290,6 +279,27 @@ pub(super) struct Timing {
     pub(super) connect: Option<Duration>,
     pub(super) fast: Option<Duration>,
     pub(super) down: Option<Duration>,
+}
+
+/// Returns the valid timeout that is nearest to `wanted`. A change adds a remark about `line`.
+pub(super) fn limit_timeout(wanted: Duration, line: usize, remarks: &mut Vec<Remark>) -> Duration {
+    let timeout = wanted.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+    if timeout != wanted {
+        remarks.push(Remark::new(
+            line,
+            format!(
+                "the timeout of {} is out of range and was changed to {}",
+                span(wanted),
+                span(timeout)
+            ),
+            format!(
+                "timeout must be between {} and {}",
+                span(TIMEOUT_MIN),
+                span(TIMEOUT_MAX)
+            ),
+        ));
+    }
+    timeout
 }
 
 /// Formats `host` and `port` as `host:port`, with brackets around an IPv6 address.

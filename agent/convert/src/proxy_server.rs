@@ -55,6 +55,10 @@ pub struct ProxyServer {
     pub(crate) avoidance_setting: String,
     /// Whether the server's check is a request for [`Options::health_path`](crate::Options::health_path).
     pub has_health_path: bool,
+    /// Whether the server has HAProxy's `init-state`.
+    pub has_init_state: bool,
+    /// Whether nginx's module steers the server, but does not report its responses with the status 500.
+    pub omits_status_500: bool,
 }
 
 impl ProxyServer {

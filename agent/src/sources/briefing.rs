@@ -24,6 +24,18 @@ const NEUTRAL_KEYS: [&str; 5] = [
     "tenant",
 ];
 
+/// The keys with which an operator asks for other results than those of the proxy's own check. Any other
+/// key only changes how the probe is sent, so a different result is an accident.
+const DELIBERATE_KEYS: &str = "body ca_file check combine degraded_status down_at_once_headers \
+    down_at_once_status expect expect_answer expect_body expect_body_regex expect_headers expect_json \
+    fall headers headers_file host initial kind method path query query_type rcode recipe rise \
+    server_name service silence starttls steps threshold timeout tls_min_version use user verify \
+    verify_name window";
+
+fn is_deliberate(key: &str) -> bool {
+    DELIBERATE_KEYS.split(' ').any(|known| known == key)
+}
+
 /// The time for a vote and for gossip, in addition to the probes that change a verdict.
 const VERDICT_DELAY: Duration = Duration::from_secs(2);
 
@@ -34,6 +46,8 @@ pub(crate) struct ConvertedFile {
     pub(super) checks: Vec<(Arc<str>, ConvertedCheck)>,
     /// The servers that have their own check, but no origin in this file.
     pub(super) skipped: Vec<Arc<str>>,
+    /// The servers that have HAProxy's `init-state`.
+    pub(super) with_init_state: Vec<String>,
     /// The assumptions about the proxy's environment.
     pub(super) assumptions: Vec<String>,
     /// The servers that have a host name, in any followed proxy.
@@ -100,7 +114,9 @@ pub(super) fn describe_check(keys: &Table, settings: &Table) -> ConvertedCheck {
             + VERDICT_DELAY,
     );
     check.fall_ms = to_ms((interval + effective("timeout")) * count("fall") + VERDICT_DELAY);
-    check.is_adjusted = !adjustments.is_empty();
+    check.is_adjusted = adjustments
+        .iter()
+        .any(|(key, value)| is_deliberate(key) && keys.get(key) != Some(value));
     check
 }
 
@@ -194,6 +210,9 @@ impl Briefing {
             check.is_unconfirmed = true;
             append_record(&mut message, "check", name, check);
         }
+        for name in self.files.iter().flat_map(|file| &file.with_init_state) {
+            append_record(&mut message, "init-state", name, "");
+        }
         for assumption in self.files.iter().flat_map(|file| &file.assumptions) {
             append_record(&mut message, "variable", assumption, "");
         }
@@ -215,6 +234,33 @@ mod tests {
             &keys,
             &find_effective_defaults(&keys, &defaults, Path::new("a.toml")),
         )
+    }
+
+    /// A new key must be added to one of the three lists.
+    #[test]
+    fn every_key_is_classified() {
+        const INCIDENTAL: &str = "address addresses alpn client_certificate client_key close \
+            connect_timeout connection degraded_after degraded_headers dscp half_open interface mark \
+            name proxy_protocol source_address tls_resumption url version";
+        let mut classified = Vec::from(NEUTRAL_KEYS);
+        classified.extend(DELIBERATE_KEYS.split(' ').chain(INCIDENTAL.split(' ')));
+        classified.sort_unstable();
+        assert_eq!(classified, watchfire_config::generated::origin_keys());
+    }
+
+    #[test]
+    fn a_default_for_the_transport_needs_a_new_agreement() {
+        for default in [
+            "connection = 'reuse'",
+            "dscp = 10",
+            "source_address = '192.0.2.9'",
+            "connect_timeout = '500ms'",
+            "degraded_after = '500ms'",
+        ] {
+            let check = describe("http", default);
+            assert!(!check.is_adjusted, "{default}");
+            assert_ne!(check.fingerprint, describe("http", "").fingerprint);
+        }
     }
 
     #[test]

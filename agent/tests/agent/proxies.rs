@@ -89,3 +89,14 @@ fn operator_day() {
 fn newer_nginx() {
     run(&["newer-nginx"]);
 }
+
+#[test]
+fn takeover() {
+    run(&[
+        "debian-13",
+        "--suite=forky",
+        "./run.py",
+        "test",
+        "test_takeover",
+    ]);
+}

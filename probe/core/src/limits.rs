@@ -16,6 +16,10 @@ pub const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 /// longer timeout is rejected.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
+/// Maximum time for which the connection of a passed `tls` probe waits for the origin to react to the
+/// end of the handshake. It is then reset.
+pub(crate) const TLS_LINGER: Duration = Duration::from_millis(500);
+
 /// Maximum length of an HTTP check's path, in bytes. A check with a longer path is rejected.
 pub const PATH_BYTES: usize = 2_048;
 

@@ -243,3 +243,47 @@ fn a_server_of_another_age_is_named_so() {
         assert_eq!(outcome, Outcome::Fail(Reason::TlsProtocol), "{backend}");
     }
 }
+
+#[test]
+fn the_origin_completes_the_handshake_of_a_passed_tls_probe() {
+    use openssl::ssl::{SslAcceptor, SslFiletype, SslMethod, SslVersion};
+
+    let dir = tempfile::tempdir().unwrap();
+    certificate(dir.path(), "rsa", RSA);
+    // Only OpenSSL supports the group P-521.
+    for (version, group) in [
+        (SslVersion::TLS1_3, "X25519"),
+        (SslVersion::TLS1_3, "P-521"),
+        (SslVersion::TLS1_2, "X25519"),
+    ] {
+        let mut acceptor = SslAcceptor::mozilla_intermediate_v5(SslMethod::tls()).unwrap();
+        acceptor
+            .set_certificate_chain_file(dir.path().join("rsa.pem"))
+            .unwrap();
+        acceptor
+            .set_private_key_file(dir.path().join("rsa.key"), SslFiletype::PEM)
+            .unwrap();
+        acceptor.set_max_proto_version(Some(version)).unwrap();
+        acceptor.set_groups_list(group).unwrap();
+        acceptor.set_num_tickets(0).unwrap();
+        let acceptor = acceptor.build();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let spec = crate::common::check_of("tls", listener.local_addr().unwrap(), Vec::new());
+        let (sender, accepted) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            for stream in listener
+                .incoming()
+                .flat_map(|tcp| acceptor.accept(tcp.unwrap()))
+            {
+                sender.send(stream).unwrap();
+            }
+        });
+        for backend in backends() {
+            let mut bench = Bench::new(options(backend));
+            assert_eq!(bench.ask(&spec).0, Outcome::Pass);
+            // This origin stays silent, and the probe's connection must end nevertheless.
+            let _open = accepted.recv_timeout(Duration::from_secs(10)).expect(group);
+            bench.settle();
+        }
+    }
+}

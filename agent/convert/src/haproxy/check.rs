@@ -11,7 +11,7 @@ use super::plan::{Connect, Connection, Exchange};
 use super::proxy::Proxy;
 use super::sections::Config;
 use super::server::Server;
-use crate::keys::{KeyValues, Timing, join};
+use crate::keys::{KeyValues, Timing, join, limit_timeout};
 use crate::remark::Remark;
 
 /// HAProxy's defaults for `inter`, `rise` and `fall` (configuration manual, section 5.2).
@@ -45,7 +45,7 @@ impl CheckedServer<'_> {
         let mut keys = KeyValues::default();
         self.set_address(connect, &mut keys)?;
         self.set_exchange(connection, is_tls, &mut keys);
-        if is_tls || matches!(exchange, Exchange::Handshake) {
+        if is_tls {
             self.set_tls(connection, &mut keys);
         }
         let mut remarks = Vec::new();
@@ -69,11 +69,19 @@ impl CheckedServer<'_> {
                 keys.set("interface", &**interface);
             }
         }
-        keys.set_pace(&self.timing(exchange), line, &mut remarks);
+        let mut timing = self.timing(exchange);
+        if self.proxy.timeout_check.is_none() {
+            // The operator has only chosen a long interval, which HAProxy also uses as the timeout.
+            timing.timeout = limit_timeout(timing.timeout, line, &mut remarks);
+        }
+        for remark in remarks.drain(..) {
+            self.findings.warn(remark);
+        }
+        keys.set_pace(&timing, line, &mut remarks);
         let (rise, fall) = (settings.rise.unwrap_or(RISE), settings.fall.unwrap_or(FALL));
         keys.set_counts(rise, fall, line, &mut remarks);
         for remark in remarks {
-            self.findings.warn(remark);
+            self.findings.block(remark);
         }
         Ok(keys)
     }
@@ -124,7 +132,6 @@ impl CheckedServer<'_> {
         let is_h2 = matches!(exchange, Exchange::Http { .. }) && self.is_h2(connect, is_tls);
         let kinds = match exchange {
             Exchange::None => ["tcp", "tls"],
-            Exchange::Handshake => ["tls", "tls"],
             Exchange::Steps(_) => ["send-expect", "send-expect-tls"],
             Exchange::Http { .. } if is_h2 => ["h2", "h2-tls"],
             Exchange::Http { .. } => ["http", "https"],
@@ -132,7 +139,7 @@ impl CheckedServer<'_> {
         keys.set("kind", kinds[usize::from(is_tls)]);
         match exchange {
             Exchange::None if connect.linger && !is_tls => keys.set("half_open", false),
-            Exchange::None | Exchange::Handshake => {}
+            Exchange::None => {}
             Exchange::Steps(steps) => keys.extend(steps),
             Exchange::Http {
                 keys: request,
@@ -195,13 +202,13 @@ impl CheckedServer<'_> {
             return false;
         };
         if &*alpn != "h2" && alpn.split(',').any(|it| it == "h2") {
-            self.findings.warn(Remark::new(
+            self.findings.block(Remark::new(
                 line,
                 format!(
                     "the check offers the ALPN protocols {alpn}, but the converted check uses \
                      only HTTP/1"
                 ),
-                "to use HTTP/2, set kind = \"h2-tls\"",
+                "to share the check, offer only one protocol",
             ));
         }
         &*alpn == "h2"
@@ -224,7 +231,6 @@ impl CheckedServer<'_> {
             .or(tls.verify_host.as_deref())
             .map(str::to_owned);
         let verify = tls.verify.or(global.tls.verify).unwrap_or(true);
-        let verify = verify && !matches!(exchange, Exchange::Handshake);
         if let Some(name) = &name {
             keys.set("server_name", name.as_str());
         }

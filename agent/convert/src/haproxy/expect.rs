@@ -37,13 +37,16 @@ impl Expect {
         findings: &mut Findings,
     ) -> Result<Self, Remark> {
         let (mut is_negated, mut found) = (false, None);
+        let mut minimum = 0_usize;
         while let Some(word) = words.keyword() {
             let kind = word.trim_start_matches('!');
             is_negated ^= (word.len() - kind.len()) % 2 == 1;
             match kind {
                 "" => {}
-                "min-recv" | "comment" | "tout-status" | "on-success" | "on-error"
-                | "status-code" => words.skip(1),
+                "min-recv" => minimum = words.text(kind)?.parse().unwrap_or(0),
+                "comment" | "tout-status" | "on-success" | "on-error" | "status-code" => {
+                    words.skip(1)
+                }
                 "ok-status" | "error-status" => {
                     if words.text(kind)?.eq_ignore_ascii_case("L7OKC") {
                         findings.block(words.remark(
@@ -71,6 +74,19 @@ impl Expect {
             let help = "add a match, such as: expect status 200";
             words.remark("the expect rule has no match", help)
         })?;
+        // HAProxy fails a shorter response even if it matches.
+        let shortest_match = match kind {
+            "string" => pattern.len(),
+            "binary" => pattern.len() / 2,
+            "rstring" => 1,
+            _ => usize::MAX,
+        };
+        if minimum > shortest_match {
+            findings.block(words.remark(
+                format!("min-recv {minimum} is not converted"),
+                "uncomment the origins if a shorter response that matches is healthy too",
+            ));
+        }
         Ok(Self {
             line: words.line(),
             is_negated,

@@ -57,7 +57,8 @@ impl Findings {
     /// affected origins are commented out.
     pub(super) fn block(&mut self, mut remark: Remark) {
         self.blocker.get_or_insert_with(|| Rc::new(remark.clone()));
-        remark.what += "; the affected origins are commented out";
+        remark.what +=
+            "; the affected origins are commented out, so HAProxy keeps checking their servers";
         self.warn(remark);
     }
 

@@ -205,11 +205,18 @@ impl Request {
                 format!("/{}", path.strip_prefix('/').unwrap_or(path)),
             );
             keys.set("host", host);
-            findings.warn(Remark::new(
-                self.line,
-                format!("the absolute URI {target} was converted to a path and a Host header"),
-                "no action is needed unless the origin is a forward proxy",
-            ));
+            let what =
+                format!("the absolute URI {target} was converted to a path and a Host header");
+            // HTTP/2 sends both forms alike.
+            if matches!(self.version.as_deref(), Some("HTTP/2" | "HTTP/2.0")) {
+                findings.warn(Remark::new(self.line, what, "no action is needed"));
+            } else {
+                findings.block(Remark::new(
+                    self.line,
+                    what,
+                    "uncomment the origins unless they are forward proxies",
+                ));
+            }
         } else {
             keys.set("path", target);
         }

@@ -327,6 +327,7 @@ fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServ
             let period = config.resolve_periods.get(name);
             period.copied().unwrap_or(std::time::Duration::from_secs(1))
         }),
+        has_init_state: settings.has_init_state,
         is_backup: settings.is_backup,
         has_several_addresses: server.slots.is_some(),
         lacks_socket: config.global.admin_sockets.is_empty(),

@@ -57,8 +57,6 @@ pub(super) struct Connection {
 /// The data that a check exchanges on a connection.
 pub(super) enum Exchange {
     None,
-    /// A TLS handshake, even if the server's traffic does not use TLS.
-    Handshake,
     Steps(KeyValues),
     Http {
         keys: KeyValues,
@@ -139,14 +137,7 @@ impl Plan {
             return Self::from_rules(rules, passes_404, env);
         }
         let exchange = findings.read(&rules.lines[0], 2, |words, findings| {
-            if name != "ssl-hello-chk" {
-                return tcp_check::read_built_in(name, words, findings).map(Exchange::Steps);
-            }
-            findings.warn(words.remark(
-                "ssl-hello-chk was converted to a full handshake with TLS 1.2 or later",
-                "no action is needed unless the origin supports only TLS 1.1 or older",
-            ));
-            Ok(Exchange::Handshake)
+            tcp_check::read_built_in(name, words, findings).map(Exchange::Steps)
         });
         Self::single(exchange.unwrap_or(Exchange::None), findings)
     }
@@ -182,7 +173,7 @@ impl Plan {
         let connections: Vec<_> = drafts.into_iter().map(finish).collect();
         let uses_names = connections.iter().any(|it| match &it.exchange {
             Exchange::Steps(keys) | Exchange::Http { keys, .. } => format::uses_names(keys),
-            Exchange::None | Exchange::Handshake => false,
+            Exchange::None => false,
         });
         Self {
             connections,

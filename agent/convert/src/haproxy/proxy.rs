@@ -131,23 +131,22 @@ impl ProxyBuilder {
             }
             ("http-check", "disable-on-404") => {
                 proxy.disable_on_404 = true;
-                proxy.warn_for_http(
+                proxy.block_for_http(
                     line,
-                    "disable-on-404 was converted to degraded_status, so a 404 response marks the \
-                     origin degraded",
-                    "no action is needed if the proxy should then prefer other servers. Unlike in \
-                     HAProxy, a 404 also counts as a pass for an origin that is Down",
+                    "disable-on-404 is not converted exactly, because degraded_status neither activates \
+                     a backup nor keeps a Down origin out",
+                    "to share the check, let the origin announce its shutdown with another status",
                 );
             }
-            ("http-check", "send-state") => proxy.warn_for_http(
+            ("http-check", "send-state") => proxy.block_for_http(
                 line,
                 "http-check send-state is not converted",
-                "an origin that needs its own state can query an agent's admin API",
+                "uncomment the origins if they do not need the header with their state",
             ),
-            ("option", name) if is_lenient_http(name) => proxy.warn_for_http(
+            ("option", name) if is_lenient_http(name) => proxy.block_for_http(
                 line,
                 &format!("option {name} is not converted"),
-                "no action is needed if the responses to the check are valid HTTP",
+                "uncomment the origins if the responses to the check are valid HTTP",
             ),
             ("no", "option") if is_lenient_http(line.word(2)) => {}
             ("http-check", _) => self.http_rules.push(Rc::clone(line)),
@@ -229,9 +228,9 @@ impl ProxyBuilder {
 }
 
 impl Proxy {
-    fn warn_for_http(&mut self, line: &Line, what: &str, help: &str) {
+    fn block_for_http(&mut self, line: &Line, what: &str, help: &str) {
         self.http_findings.read(line, 2, |words, findings| {
-            findings.warn(words.remark(what, help));
+            findings.block(words.remark(what, help));
             Ok(())
         });
     }

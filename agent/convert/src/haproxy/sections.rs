@@ -302,10 +302,7 @@ impl Global {
                     }
                 }
             }
-            _ => {
-                words.skip(1);
-                self.tls.warn(directive, words);
-            }
+            _ => self.tls.read_algorithms(directive, words)?,
         }
         Ok(())
     }

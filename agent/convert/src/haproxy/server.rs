@@ -79,6 +79,7 @@ pub(super) struct Settings {
     pub(super) balancing_keywords: Vec<Rc<str>>,
     pub(super) observes: bool,
     pub(super) has_agent_check: bool,
+    pub(super) has_init_state: bool,
     pub(super) inter: Option<Duration>,
     pub(super) fast_inter: Option<Duration>,
     pub(super) down_inter: Option<Duration>,
@@ -119,14 +120,14 @@ const UNSUPPORTED: &[(&str, usize, bool, &str)] = &[
     (
         "check-reuse-pool",
         0,
-        false,
-        "to keep connections open between probes, set connection = \"reuse\"",
+        true,
+        "to share a similar check, uncomment the origins and set connection = \"reuse\"",
     ),
     (
         "init-state",
         1,
-        false,
-        "keep this setting in HAProxy; a new origin is Unknown until its probes decide",
+        true,
+        "to share the check, remove init-state, which HAProxy applies again whenever its check resumes",
     ),
     (
         "resolve-net",
@@ -187,6 +188,7 @@ impl Settings {
         findings: &mut Findings,
     ) -> Result<(), Remark> {
         self.observes |= keyword == "observe";
+        self.has_init_state |= keyword == "init-state";
         if is_balancing_setting(keyword)
             && self
                 .balancing_keywords
@@ -294,17 +296,16 @@ impl Tls {
                 let version = words.text(keyword)?;
                 self.read_version(keyword, &version, words);
             }
-            "force-tlsv12" | "no-tlsv13" => self.warn(keyword, words),
+            "force-tlsv12" | "no-tlsv13" => self.block_restriction(keyword, words),
             "force-sslv3" | "force-tlsv10" | "force-tlsv11" => self.block(keyword, words),
             "ciphers" | "ciphersuites" | "curves" | "sigalgs" | "client-sigalgs" => {
-                words.skip(1);
-                self.warn(keyword, words);
+                self.read_algorithms(keyword, words)?;
             }
             "crl-file" => {
                 words.skip(1);
-                self.findings.warn(words.remark(
-                    "crl-file is not converted, so a revoked certificate passes the check",
-                    "monitor certificate revocation with another tool",
+                self.findings.block(words.remark(
+                    "crl-file is not converted, so a revoked certificate would pass the check",
+                    "uncomment the origins if another tool takes revoked servers out",
                 ));
             }
             _ => return Ok(false),
@@ -325,7 +326,8 @@ impl Tls {
         }
         match (version, is_minimum) {
             ("TLSv1.3", _) | ("TLSv1.2", true) => {}
-            ("TLSv1.2", false) | ("SSLv3" | "TLSv1.0" | "TLSv1.1", true) => {
+            ("TLSv1.2", false) => self.block_restriction(&setting, words),
+            ("SSLv3" | "TLSv1.0" | "TLSv1.1", true) => {
                 self.warn(&setting, words);
             }
             ("SSLv3" | "TLSv1.0" | "TLSv1.1", false) => self.block(&setting, words),
@@ -333,7 +335,44 @@ impl Tls {
         }
     }
 
-    pub(super) fn warn(&mut self, setting: &str, words: &Words<'_>) {
+    /// Reads the list of `keyword`, such as `ciphers`. A list without the algorithms that practically
+    /// every server supports can fail HAProxy's handshake while a probe passes.
+    pub(super) fn read_algorithms(
+        &mut self,
+        keyword: &str,
+        words: &mut Words<'_>,
+    ) -> Result<(), Remark> {
+        let common = match keyword.trim_start_matches("ssl-default-server-") {
+            "ciphers" => {
+                "ALL DEFAULT HIGH PROFILE=SYSTEM ECDH+AESGCM ECDHE+AESGCM EECDH+AESGCM \
+                          ECDHE-RSA-AES128-GCM-SHA256"
+            }
+            "ciphersuites" => "TLS_AES_128_GCM_SHA256",
+            "curves" => "P-256 prime256v1 secp256r1",
+            _ => "",
+        };
+        let list = words.text(keyword)?;
+        if list
+            .split([':', ',', ' '])
+            .any(|name| common.split_whitespace().any(|known| known == name))
+        {
+            self.warn(keyword, words);
+        } else {
+            self.block_restriction(keyword, words);
+        }
+        Ok(())
+    }
+
+    fn block_restriction(&mut self, setting: &str, words: &Words<'_>) {
+        self.findings.block(words.remark(
+            format!(
+                "{setting} is not converted, so a probe could pass although HAProxy cannot connect"
+            ),
+            "to share the check, remove the restriction or uncomment the origins",
+        ));
+    }
+
+    fn warn(&mut self, setting: &str, words: &Words<'_>) {
         self.findings.warn(words.remark(
             format!("{setting} is not converted"),
             "no action is needed if the origin supports TLS 1.2 or 1.3 with common ciphers",
@@ -378,10 +417,16 @@ impl SourceAddress {
                 source.interface = Some(words.setting("interface")?);
             } else if words.accept("usesrc") {
                 let value = words.address("usesrc")?;
-                findings.warn(words.remark(
+                let remark = words.remark(
                     format!("usesrc {value} is not converted"),
-                    "no action is needed if the origin accepts probes from the agents' addresses",
-                ));
+                    "the check can be shared if the origin accepts probes from the agents' addresses",
+                );
+                // HAProxy's check has no client, so only a fixed address applies to it.
+                if value.starts_with("client") || value.starts_with("hdr_ip(") {
+                    findings.warn(remark);
+                } else {
+                    findings.block(remark);
+                }
             } else {
                 return Ok(source);
             }

@@ -168,16 +168,17 @@ pub(super) fn read_built_in(
     match name {
         "redis-check" => keys.set("recipe", "redis"),
         "ldap-check" => keys.set("recipe", "ldap"),
+        "ssl-hello-chk" => keys.set("steps", ssl_hello()),
         "smtpchk" => keys.set("steps", read_smtp(words)?),
         "mysql-check" => {
             if words.accept("user") {
                 keys.set("user", words.text("user")?);
             }
             if !words.accept("post-41") && words.accept("pre-41") {
-                findings.warn(words.remark(
+                findings.block(words.remark(
                     "pre-41 is not converted; the check uses the login protocol of MySQL 4.1 and \
                      later",
-                    "no action is needed unless the server is older than MySQL 4.1",
+                    "uncomment the origins unless the server is older than MySQL 4.1",
                 ));
             }
             keys.set("recipe", "mysql");
@@ -214,6 +215,22 @@ fn read_smtp(words: &mut Words<'_>) -> Result<Vec<Toml>, Remark> {
         step("send", b"QUIT\r\n"),
         regex("^2[0-9][0-9]"),
     ])
+}
+
+/// Returns the steps that send an SSLv3 hello, and accept an alert or a handshake record. Like HAProxy's
+/// check, they pass whichever versions, names and certificates the origin requires.
+fn ssl_hello() -> Vec<Toml> {
+    let hello = [
+        // The headers of the record and of the message, and the version.
+        &b"\x16\x03\x00\x00\x31\x01\x00\x00\x2d\x03\x00"[..],
+        &[b'W'; 32],
+        // No session, three RSA cipher suites, and no compression.
+        b"\x00\x00\x06\x00\x0a\x00\x2f\x00\x35\x01\x00",
+    ];
+    vec![
+        step("send", &hello.concat()),
+        table("expect_regex", "(?s)^[\\x15\\x16].{4}"),
+    ]
 }
 
 /// Returns the steps of a PostgreSQL session for `user`, up to the authentication request.

@@ -27,7 +27,7 @@ use self::files::Files;
 use self::report::Report;
 use self::section::Section;
 use self::syntax::Directive;
-use self::upstream::enables_module;
+use self::upstream::{enables_module, reports_500};
 use crate::converted::Converted;
 use crate::remark::ConvertError;
 
@@ -92,6 +92,7 @@ fn convert(
     let mut index_by_name = HashMap::new();
     for (directives, is_stream) in sections {
         let is_enabled = enables_module(directives) == Some(true);
+        let inherits_500 = is_stream || reports_500(directives) == Some(true);
         for mut upstream in Section::read(directives, is_stream, prefix, report)? {
             upstreams.insert(upstream.name.to_ascii_lowercase());
             for server in &upstream.skipped {
@@ -113,6 +114,8 @@ fn convert(
                 let mut origin = upstream.origin(server, report);
                 origin.server.is_unchecked = is_unchecked;
                 origin.server.lacks_module = lacks_module;
+                origin.server.omits_status_500 =
+                    !lacks_module && !upstream.reports_500.unwrap_or(inherits_500);
                 origin.server.has_health_path = is_unchecked && origin.keys.get("path").is_some();
                 if upstream.enables_module == Some(false) {
                     converted.skip(origin.name, "the upstream has `watchfire off;`");

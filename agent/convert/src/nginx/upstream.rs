@@ -33,6 +33,8 @@ pub(super) struct Upstream<'a> {
     pub(super) skipped: Vec<String>,
     /// Whether the upstream's own `watchfire` directive enables the module, if it has one.
     pub(super) enables_module: Option<bool>,
+    /// Whether the upstream's own list of reported statuses includes 500, if it has one.
+    pub(super) reports_500: Option<bool>,
     pub(super) checks: Vec<Check>,
     avoidance_obstacle: Option<Obstacle>,
     pub(super) protocol: Protocol,
@@ -131,6 +133,7 @@ impl<'a> Upstream<'a> {
             servers,
             skipped,
             enables_module: enables_module(block.children()),
+            reports_500: reports_500(block.children()),
             avoidance_obstacle: super::balancing::find_obstacle(block.children()),
             protocol: Protocol::Unused,
             checks,
@@ -329,6 +332,23 @@ impl<'a> Server<'a> {
 pub(super) fn enables_module(directives: &[Directive]) -> Option<bool> {
     let directive = directives.iter().find(|it| it.name == "watchfire")?;
     Some(directive.arg(0) != "off")
+}
+
+/// Returns whether the `watchfire_report_statuses` among `directives` includes 500, if there is one.
+pub(super) fn reports_500(directives: &[Directive]) -> Option<bool> {
+    let list = directives
+        .iter()
+        .find(|directive| directive.name == "watchfire_report_statuses")?;
+    Some(list.args.iter().any(|word| {
+        let (low, high) = word
+            .text
+            .split_once('-')
+            .unwrap_or((&word.text, &word.text));
+        matches!(
+            (low.parse::<u16>(), high.parse::<u16>()),
+            (Ok(..=500), Ok(500..))
+        )
+    }))
 }
 
 pub(super) fn report_resolver(directive: &Directive, report: &mut Report) {

@@ -76,7 +76,12 @@ impl Probe {
             fast: None,
             down: None,
         };
-        keys.set_pace(&timing, block.line, &mut findings.remarks);
+        let mut changes = Vec::new();
+        keys.set_pace(&timing, block.line, &mut changes);
+        for change in changes {
+            let help = format!("{}; until then, Varnish keeps its own probe", change.help);
+            findings.disable(change.line, change.what, &help);
+        }
         let window = read_window(block, &mut keys, &mut findings)?;
         block.report_unread(&mut findings);
         Ok(Self {

@@ -34,6 +34,19 @@ pub(super) fn diagnose_coverage(status: &Status) -> Vec<Finding> {
         let Some(covered) = &proxy.coverage else {
             continue;
         };
+        if let [first, ..] = &*covered.without_status_500 {
+            let found = format!(
+                "{} does not report the status 500 for {}, such as {first}, so an origin that \
+                 answers with it is not avoided early",
+                proxy.source,
+                count_with_noun(covered.without_status_500.len(), "upstream")
+            );
+            findings.push(Finding::advice(
+                "proxy",
+                escape_for_terminal(found.as_bytes()),
+                "add 500 to the statuses, as in `watchfire_report_statuses 403 500 502-504;`",
+            ));
+        }
         let count = escape_for_terminal(coverage::describe_count(proxy, covered).as_bytes());
         if covered.uncovered.is_empty() {
             findings.push(Finding::ok("proxy", count));

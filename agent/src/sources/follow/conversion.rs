@@ -55,6 +55,8 @@ pub(crate) struct Server {
     /// Whether early avoidance is useful and harmless for this server.
     #[serde(default)]
     pub(super) can_avoid: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_init_state: bool,
 }
 
 /// The way in which the proxy resolves a server's host name.
@@ -177,6 +179,15 @@ impl Conversion {
         conversion.pools.extend(pools.map(str::to_owned));
         Ok(conversion)
     }
+
+    /// Returns the names of the servers that have HAProxy's `init-state`.
+    pub(super) fn list_with_init_state(&self) -> Vec<String> {
+        let servers = self.servers.iter();
+        servers
+            .filter(|server| server.has_init_state && !server.name.contains(char::is_control))
+            .map(|server| server.name.clone())
+            .collect()
+    }
 }
 
 /// Returns whether `saved` and `current` are the conversions of two releases, and have the same
@@ -240,6 +251,7 @@ impl Server {
                     }),
                 }),
             can_avoid: origin.server.avoidance_obstacle.is_none(),
+            has_init_state: origin.server.has_init_state,
             probe_signature: origin.server.probe_signature,
             guesses: origin.server.guessed_variables.clone(),
         }

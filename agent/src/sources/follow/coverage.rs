@@ -8,48 +8,18 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use serde::{Deserialize, Serialize};
 use watchfire_api::{Coverage, UncoveredServer};
 use watchfire_config::followed::Proxy;
 use watchfire_config::proxy_source::PoolTemplate;
-use watchfire_convert::{Converted, ConvertedOrigin};
 use watchfire_table::{AddressMatch, Entry, EntryName, Flags, Server, ServerMatch, TableVerdict};
 use watchfire_wire::Unmeasured;
 
+pub(crate) use super::inventory::Inventory;
+use super::inventory::Listed;
 use super::pools::PoolIndex;
 
 /// The port that represents the ports of an SRV name's targets.
 const PLACEHOLDER_PORT: u16 = 80;
-
-/// Every server of a configuration, with the names by which an integration matches it.
-#[derive(Deserialize, Serialize)]
-pub(crate) struct Inventory {
-    servers: Vec<Listed>,
-    /// The name of each server that gets no origin, and the cause.
-    without_origin: Vec<(String, String)>,
-    uses_module: bool,
-}
-
-/// The relevant fields of a [`ProxyServer`](watchfire_convert::ProxyServer) and of its origin.
-#[derive(Deserialize, Serialize)]
-struct Listed {
-    origin: String,
-    pool: String,
-    name: String,
-    host: String,
-    port: Option<u16>,
-    explicit_origin: String,
-    check: Option<(String, u16)>,
-    /// The reason why the origin is commented out.
-    off: Option<String>,
-    obstacle: Option<String>,
-    avoidance_obstacle: Option<String>,
-    has_health_path: bool,
-    needs_address_entries: bool,
-    is_unchecked: bool,
-    lacks_module: bool,
-    lacks_socket: bool,
-}
 
 /// An agent's table, and the settings that decide which servers have an entry in it.
 pub(crate) struct Agent<'a> {
@@ -78,30 +48,12 @@ enum Cause {
 }
 
 impl Inventory {
-    pub(crate) fn new(converted: &Converted) -> Self {
-        let uncovered = converted.uncovered.iter();
-        Self {
-            servers: converted.origins.iter().map(Listed::new).collect(),
-            without_origin: uncovered
-                .map(|server| (server.server.clone(), server.cause.clone()))
-                .collect(),
-            uses_module: converted.uses_module,
-        }
-    }
-
-    pub(super) fn find_avoidance_obstacle(self, origin: &str) -> Option<String> {
-        let mut servers = self.servers.into_iter();
-        servers
-            .find(|server| server.origin == origin)?
-            .avoidance_obstacle
-    }
-
     /// Matches each server to the table of `agent`, as the integration of `proxy` does. If the
     /// configuration does not use the module yet, the result predicts the state after the trial.
     pub(crate) fn evaluate(&self, proxy: Proxy, agent: &Agent<'_>) -> Evaluation {
         let mut coverage = Coverage::default();
         let mut wasted = 0;
-        for (server, cause) in &self.without_origin {
+        for [server, cause] in self.servers_without_origin() {
             // The sync process also steers a server without `check` if the operator defines its origin.
             let by_name = Server::new(b"", b"", b"").with_origin(server.as_bytes());
             if proxy == Proxy::Haproxy && (agent.match_server)(&by_name).is_some() {
@@ -112,10 +64,10 @@ impl Inventory {
         }
         let addresses = LazyCell::new(|| find_one_address_per_origin(&(agent.list_entries)()));
         let pools = PoolIndex::new(agent.pools);
-        for server in &self.servers {
+        for server in self.servers() {
             let resolve = |host: &str, port| match host.parse() {
                 Ok(ip) => SocketAddr::new(ip, port),
-                Err(_) => match addresses.get(&server.origin) {
+                Err(_) => match addresses.get(server.origin) {
                     Some(&address) if port == 0 => address,
                     Some(address) if server.is_probed_host(host) => {
                         SocketAddr::new(address.ip(), port)
@@ -125,20 +77,20 @@ impl Inventory {
             };
             let found = server.find_origin(agent, &resolve);
             let entry = found.as_ref().and_then(|found| found.lookup.entry());
-            if server.has_health_path
+            if server.details.has_health_path
                 && entry.is_some_and(|entry| entry.flags.contains(Flags::DEGRADED))
             {
-                coverage.without_health_path.push(server.origin.clone());
+                coverage.without_health_path.push(server.origin.to_owned());
             }
             let cause = match found {
                 Some(found) => server
                     .find_obstacle(proxy, agent, &found)
-                    .or_else(|| self.find_missing_step(proxy, agent, server)),
+                    .or_else(|| self.find_missing_step(proxy, agent, &server)),
                 None => {
                     let pool = if server.pool.is_empty() {
-                        &server.origin
+                        server.origin
                     } else {
-                        &server.pool
+                        server.pool
                     };
                     let is_skipped = pools
                         .find(pool)
@@ -159,16 +111,21 @@ impl Inventory {
             };
             coverage
                 .uncovered
-                .push(UncoveredServer::new(&server.origin, &cause));
+                .push(UncoveredServer::new(server.origin, &cause));
         }
         Evaluation { coverage, wasted }
     }
 
     /// Returns the part of the proxy's setup that is missing for `server`, if there is one.
-    fn find_missing_step(&self, proxy: Proxy, agent: &Agent<'_>, server: &Listed) -> Option<Cause> {
-        let cause = if server.lacks_socket && !agent.has_integration {
+    fn find_missing_step(
+        &self,
+        proxy: Proxy,
+        agent: &Agent<'_>,
+        server: &Listed<'_>,
+    ) -> Option<Cause> {
+        let cause = if server.details.lacks_socket && !agent.has_integration {
             "HAProxy has no Unix socket with `level admin` yet"
-        } else if server.lacks_module && self.uses_module {
+        } else if server.details.lacks_module && self.uses_module {
             match proxy {
                 Proxy::Nginx => {
                     "neither the upstream nor its `http` or `stream` block has `watchfire;`"
@@ -185,33 +142,10 @@ impl Inventory {
     }
 }
 
-impl Listed {
-    fn new(origin: &ConvertedOrigin) -> Self {
-        let server = &origin.server;
-        Self {
-            origin: origin.name.clone(),
-            pool: server.pool.clone(),
-            name: server.name.clone(),
-            host: server.host.clone(),
-            port: server.port,
-            explicit_origin: server.origin.clone(),
-            check: server.check.clone(),
-            off: origin.off.clone(),
-            obstacle: server.obstacle.map(str::to_owned),
-            avoidance_obstacle: server.describe_avoidance_obstacle(),
-            has_health_path: server.has_health_path,
-            needs_address_entries: server.needs_address_entries,
-            is_unchecked: server.is_unchecked,
-            lacks_module: server.lacks_module,
-            lacks_socket: server.lacks_socket,
-        }
-    }
-
+impl Listed<'_> {
     /// Returns whether the check probes the server's host name `host`, and not another one.
     fn is_probed_host(&self, host: &str) -> bool {
-        self.check
-            .as_ref()
-            .is_none_or(|(checked, _)| checked == host)
+        self.check.is_none_or(|(checked, _)| checked == host)
     }
 
     fn find_origin(
@@ -219,11 +153,13 @@ impl Listed {
         agent: &Agent<'_>,
         resolve: &dyn Fn(&str, u16) -> SocketAddr,
     ) -> Option<ServerMatch> {
-        let address = self.port.map(|port| resolve(&self.host, port).to_string());
+        let address = self
+            .details
+            .port
+            .map(|port| resolve(self.host, port).to_string());
         let check = self
             .check
-            .as_ref()
-            .map(|(host, port)| resolve(host, *port).to_string());
+            .map(|(host, port)| resolve(host, port).to_string());
         let address = address.unwrap_or_default();
         let check = check.unwrap_or_default();
         let server = Server::new(
@@ -241,7 +177,7 @@ impl Listed {
             Cause::Expected("[[origins.follow.pool]] skips the pool".to_owned())
         } else if let Some(cause) = &self.off {
             Cause::Expected(format!("the origin is commented out: {cause}"))
-        } else if self.is_unchecked && proxy != Proxy::Nginx {
+        } else if self.details.is_unchecked && proxy != Proxy::Nginx {
             let remedy = "add one to the proxy's configuration or to [[origins.follow.pool]]";
             Cause::Expected(format!("the server has no check; {remedy}"))
         } else {
@@ -262,16 +198,18 @@ impl Listed {
         let cause = match (refusal, found.address, proxy) {
             (Some(reason), ..) => reason.words(),
             (_, AddressMatch::Other, _) => "the origin probes another address",
-            (_, AddressMatch::Unknown, Proxy::Haproxy | Proxy::Varnish) if !self.is_unchecked => {
+            (_, AddressMatch::Unknown, Proxy::Haproxy | Proxy::Varnish)
+                if !self.details.is_unchecked =>
+            {
                 "the origin probes another port, or a host name without addresses = \"each\", so \
                  the proxy's own check decides"
             }
             (_, AddressMatch::Unknown, _)
-                if self.needs_address_entries && per_address.is_none() =>
+                if self.details.needs_address_entries && per_address.is_none() =>
             {
                 "the origin lacks addresses = \"each\""
             }
-            _ => self.obstacle.as_deref()?,
+            _ => self.obstacle?,
         };
         Some(Cause::Wasted(cause.to_owned()))
     }

@@ -6,9 +6,10 @@ use std::time::Instant;
 
 use watchfire_api::{FollowedProxy, SourceStatus};
 use watchfire_config::followed::{Followed, Proxy};
-use watchfire_config::{AgentConfig, Compressed, ConfigError, ConfigErrors};
+use watchfire_config::{AgentConfig, ConfigError, ConfigErrors};
 
 use super::conversion::{Conversion, differ_only_by_release};
+use super::coverage::Inventory;
 use super::load_marker_path;
 use super::loaded::{Doubt, Evidence, Loaded, Reporting};
 use super::memo::Memo;
@@ -45,8 +46,8 @@ pub(super) struct Follower {
     /// Whether a server's conversion has failed, possibly for a missing certificate.
     has_defects: bool,
     notices: Notices,
-    /// The [`Inventory`](super::coverage::Inventory) of the loaded version, as JSON.
-    pub(super) inventory: Option<Arc<Compressed>>,
+    /// The servers of the loaded version.
+    pub(super) inventory: Option<Arc<Inventory>>,
     pub(super) converted: Arc<ConvertedFile>,
     /// The reason why the loaded version is not active.
     error: Option<ConfigError>,
@@ -289,9 +290,10 @@ impl Follower {
                 .as_ref()
                 .map_or(0, |resolution| resolution.period_ms);
             check.runs_while_down = period_ms > check.down_interval_ms;
-            if let Some(cause) = self
-                .loaded
-                .doubt_about(server, &conversion, &followed.proxy.env)
+            if check.is_followed
+                && let Some(cause) =
+                    self.loaded
+                        .doubt_about(server, &conversion, &followed.proxy.env)
             {
                 check.is_unconfirmed = true;
                 rendered
@@ -304,6 +306,7 @@ impl Follower {
             path: self.origins_file.clone(),
             checks: checks.collect(),
             skipped: rendered.skipped,
+            with_init_state: conversion.list_with_init_state(),
             subscriptions: rendered.subscriptions.into(),
             assumptions: conversion.assumptions.into_values().collect(),
         });
@@ -323,7 +326,7 @@ impl Follower {
         self.error = Some(error);
         self.loaded.doubt = Doubt::All;
         for (_, check) in &mut Arc::make_mut(&mut self.converted).checks {
-            check.is_unconfirmed = true;
+            check.is_unconfirmed = check.is_followed;
         }
     }
 

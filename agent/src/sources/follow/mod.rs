@@ -8,6 +8,7 @@
 pub(crate) mod conversion;
 pub(crate) mod coverage;
 mod follower;
+mod inventory;
 mod keys;
 mod loaded;
 mod memo;
@@ -24,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use watchfire_api::{FollowedProxy, IntegrationStatus, SourceStatus, Status};
 use watchfire_config::followed::{Followed, Proxy};
-use watchfire_config::{AgentConfig, Compressed, ConfigError, OriginDefaults};
+use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
 use watchfire_convert::Converted;
 use watchfire_table::{Reader, monotonic_ns};
 
@@ -58,14 +59,12 @@ struct Described {
     source: SourceStatus,
     proxy: FollowedProxy,
     followed: Arc<Followed>,
-    inventory: Option<Arc<Compressed>>,
+    inventory: Option<Arc<Inventory>>,
+    /// Whether `[defaults]` enables early avoidance.
+    avoids_by_default: bool,
 }
 
 impl Described {
-    fn inventory(&self) -> Option<Inventory> {
-        serde_json::from_slice(&self.inventory.as_ref()?.decompress()).ok()
-    }
-
     /// Returns whether `integration` belongs to this proxy.
     fn has(&self, integration: &IntegrationStatus) -> bool {
         let socket = self.followed.socket.as_ref();
@@ -237,6 +236,10 @@ impl OriginSource for FollowedFiles {
                 proxy: follower.describe_proxy(followed, agent),
                 followed: Arc::new(followed.clone()),
                 inventory: follower.inventory.clone(),
+                avoids_by_default: agent
+                    .defaults
+                    .entries()
+                    .any(|entry| entry == ("avoid", &true.into())),
             };
             lock(&self.statuses).insert(path, described);
         }
@@ -287,14 +290,14 @@ impl OriginSource for FollowedFiles {
 
     fn find_avoidance_obstacle(&self, file: &Path, origin: &str) -> Option<String> {
         let described = lock(&self.statuses).get(file).cloned()?;
-        described.inventory()?.find_avoidance_obstacle(origin)
+        described.inventory?.find_avoidance_obstacle(origin)
     }
 
     fn add_coverage(&self, active: &ActiveFile, table: &Reader, status: &mut Status) {
         let Some(described) = lock(&self.statuses).get(&active.path).cloned() else {
             return;
         };
-        let Some(inventory) = described.inventory() else {
+        let Some(inventory) = &described.inventory else {
             return;
         };
         let mut proxies = status.local.followed.iter_mut();
@@ -319,11 +322,12 @@ impl OriginSource for FollowedFiles {
             pools: &described.followed.pools,
             has_integration: proxy.state != "absent",
         };
-        proxy.coverage = Some(
-            inventory
-                .evaluate(described.followed.proxy.kind, &agent)
-                .coverage,
-        );
+        let mut coverage = inventory
+            .evaluate(described.followed.proxy.kind, &agent)
+            .coverage;
+        coverage.without_status_500 =
+            inventory.list_pools_without_status_500(agent.pools, described.avoids_by_default);
+        proxy.coverage = Some(coverage);
     }
 }
 

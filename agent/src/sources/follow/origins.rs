@@ -269,13 +269,15 @@ fn validate(
     let (keys, origin) = combine(server, &effective, port, file).map_err(|error| error.what)?;
     warn_about_settings(server, proxy, settings, &keys, warnings);
     restrict_tenant(server, &keys, &origin, defaults)?;
+    let is_hand_written = settings.contains_key("kind") || settings.contains_key("check");
     let is_converted =
-        server.has_check && !defines_check && matches!(proxy, Proxy::Haproxy | Proxy::Varnish);
+        server.has_check && !is_hand_written && matches!(proxy, Proxy::Haproxy | Proxy::Varnish);
     let check = is_converted.then(|| {
         let mut additions = find_effective_defaults(&keys, defaults, file.path());
         additions.extend(settings.clone());
         let mut check = describe_check(&server.keys, &additions);
-        check.is_followed = true;
+        // A check with the operator's own path applies whichever version the proxy has loaded.
+        check.is_followed = !defines_check;
         check.is_adjusted |= port.is_some();
         check
     });

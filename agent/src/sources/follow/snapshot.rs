@@ -2,7 +2,7 @@
 //!
 //! A comment at the top of such a *snapshot* names the source and holds hashes of its checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -148,6 +148,20 @@ pub(crate) fn render(
     }
 }
 
+/// Leaves each server of `snapshot` to the proxy if its check in `source` cannot be reproduced. An older
+/// release may have converted it nevertheless.
+fn withdraw_unfaithful_checks(snapshot: &mut ConvertedFile, source: &Conversion) {
+    let unfaithful = source
+        .servers
+        .iter()
+        .filter(|server| server.defect.is_some());
+    let names: HashSet<&str> = unfaithful.map(|server| &*server.name).collect();
+    for (name, check) in &mut snapshot.checks {
+        check.is_unconfirmed = names.contains(&**name);
+    }
+    snapshot.with_init_state = source.list_with_init_state();
+}
+
 struct Snapshot {
     content: Arc<StoredOrigins>,
     converted: Option<Arc<ConvertedFile>>,
@@ -217,11 +231,13 @@ impl Snapshots {
             }
             // A source that the agent's user cannot read is compared by its modification time.
             let change = match it.stamps.convert(proxy) {
-                Ok((now, _)) => (it
-                    .record
-                    .digest
-                    .differs_from(&Digest::new(&now, proxy.kind)))
-                .then(String::new),
+                Ok((now, _)) => {
+                    if let Some(converted) = &mut it.converted {
+                        withdraw_unfaithful_checks(Arc::make_mut(converted), &now);
+                    }
+                    let digest = Digest::new(&now, proxy.kind);
+                    it.record.digest.differs_from(&digest).then(String::new)
+                }
                 Err(error) => {
                     is_newer().then(|| format!(" and cannot be compared ({})", error.what))
                 }

@@ -26,8 +26,7 @@ pub(super) struct Stamps {
     pub(super) uses_module: bool,
     /// The number of its servers, with or without an origin.
     pub(super) servers: usize,
-    /// Its [`Inventory`], as JSON.
-    pub(super) inventory: Option<Arc<Compressed>>,
+    pub(super) inventory: Option<Arc<Inventory>>,
 }
 
 impl Stamps {
@@ -63,8 +62,7 @@ impl Stamps {
             format!("{}:{}: {}", file.display(), it.line, it.what)
         });
         let conversion = Conversion::new(&converted)?;
-        let inventory = serde_json::to_vec(&Inventory::new(&converted)).expect("it has no map");
-        self.inventory = Some(Arc::new(Compressed::new(&inventory)));
+        self.inventory = Some(Arc::new(Inventory::new(&converted)));
         Ok((conversion, remarks.collect()))
     }
 

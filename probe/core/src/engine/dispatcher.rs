@@ -24,6 +24,7 @@ use crate::check::CheckSpec;
 use crate::health::Transition;
 use crate::kind::ProbeParams;
 use crate::limits::ASKS;
+use crate::limits::TLS_LINGER;
 use crate::outcome::{Outcome, Phases};
 use crate::rate::Caps;
 use crate::stats::Stats;
@@ -335,6 +336,10 @@ impl Dispatcher {
                 self.perform_action(slot, action, now);
             }
             (Stage::Parked, event) => self.on_idle_connection_event(slot, event),
+            (Stage::Lingering, _) => {
+                self.slots.clear_deadline(slot);
+                self.slots.close_connection(slot, true);
+            }
             (Stage::Ending, _) => {
                 if flight.socket_mode.is_half_open() {
                     flight.stage = Stage::Closing;
@@ -351,6 +356,9 @@ impl Dispatcher {
     /// probe.
     fn on_deadline(&mut self, slot: Slot, now: Time) {
         let flight = &mut self.slots[slot];
+        if flight.stage == Stage::Lingering {
+            return self.slots.cancel_operation(slot);
+        }
         if !flight.is_in_progress() {
             return;
         }
@@ -397,6 +405,14 @@ impl Dispatcher {
                 self.close_and_conclude(slot, outcome, reset, now)
             }
             ProbeAction::Keep { reset } => self.finish_and_keep_alive(slot, reset, now),
+            ProbeAction::Linger => {
+                let flight = &mut self.slots[slot];
+                flight.stage = Stage::Lingering;
+                let wait = self.entries[flight.check].spec.timeout.min(TLS_LINGER);
+                self.slots.push_action(SocketAction::Exchange(slot));
+                self.conclude_probe(slot, Outcome::Pass, now);
+                self.slots.set_deadline(slot, now + wait);
+            }
             ProbeAction::Reopen => {
                 self.stats.reopened += 1;
                 self.restart_probe(slot, now);

@@ -250,9 +250,12 @@ impl RunningCheck {
             Outcome::Pass if phases.silent => (true, Reason::Silent),
             Outcome::Pass => (true, Reason::Passed),
         };
-        let may_be_blocked = self.health.verdict() == watchfire_wire::Verdict::Down
+        // The origin may have begun to block this server, and proxies treat a wrong answer differently.
+        let fails_differently = self.health.verdict() == watchfire_wire::Verdict::Down
             && reason != self.reason
-            && matches!(reason, Reason::ConnectTimeout | Reason::ConnectRefused);
+            && (matches!(reason, Reason::ConnectTimeout | Reason::ConnectRefused)
+                || self.reason == Reason::ConnectRefused
+                || reason.is_answer() != self.reason.is_answer());
         self.reason = reason;
         self.unmeasured_in_a_row = 0;
         self.flags.clear(CheckFlags::UNMEASURED);
@@ -279,7 +282,7 @@ impl RunningCheck {
         let contradiction_changed = was_contrary != (self.health.contrary() > 0);
         let needs_report = transition.is_some()
             || contradiction_changed
-            || may_be_blocked
+            || fails_differently
             || was_degraded != self.flags.contains(CheckFlags::DEGRADED)
             || self.flags.contains(CheckFlags::REPORT_NEXT);
         if needs_report {

@@ -19,6 +19,8 @@ pub(super) enum Stage {
     Opening,
     /// The probe is sending or receiving.
     Exchanging,
+    /// The probe has passed, and the end of its TLS handshake is on the way to the origin.
+    Lingering,
     /// The pending operation was cancelled, and the slot is waiting for its completion.
     Ending,
     /// The connection is being closed.

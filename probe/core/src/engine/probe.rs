@@ -48,6 +48,8 @@ pub(super) enum ProbeAction {
         /// Whether to close with a TCP reset if the connection cannot be kept.
         reset: bool,
     },
+    /// End the probe as passed, but send the outgoing bytes before the connection is closed.
+    Linger,
     /// Restart the probe on a new connection, because the origin closed the idle keep-alive
     /// connection. This is not a failure.
     Reopen,
@@ -216,7 +218,12 @@ impl Probe<'_> {
             if next == Next::More {
                 next = exchange.on_connected(kind);
             }
+            // In TLS 1.3 and in a resumption, the client sends the last flight of the handshake.
+            let lingers = matches!(next, Next::Pass { .. }) && session.close_after_handshake();
             self.record_certificate();
+            if lingers {
+                return ProbeAction::Linger;
+            }
         }
         if state_after == Ok(StreamState::Closed) && matches!(next, Next::More | Next::Send) {
             self.on_eof()

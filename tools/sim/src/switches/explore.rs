@@ -5,14 +5,15 @@ use watchfire_testkit::SeededRng;
 
 use super::checker::Checker;
 use super::pool::{Event, Integration, LONG_MS, Pool};
-use super::{Property, Violation};
+use super::{Property, Source, Violation};
 
 /// The rounds of one probe per server and a long wait within which a steady pool must settle.
 const ROUNDS: usize = 12;
 /// The length of a random sequence.
 const SEQUENCE_EVENTS: usize = 300;
 
-/// Returns the events of `servers` servers, of which the first `operated` get overrides and maintenance.
+/// Returns the events of `servers` servers, of which the first `operated` get overrides, maintenance
+/// and wrong answers.
 fn list_events(servers: usize, operated: usize) -> Vec<Event> {
     let mut events = vec![
         Event::Wait(0),
@@ -26,6 +27,7 @@ fn list_events(servers: usize, operated: usize) -> Vec<Event> {
         events.extend([true, false].map(|has_passed| Event::Probe(index, has_passed)));
         events.extend(values.map(|verdict| Event::Verdict(index, verdict)));
         if index < operated {
+            events.push(Event::WrongAnswer(index));
             events.extend(values.map(|forced| Event::Override(index, forced)));
             events.extend([true, false].map(|begins| Event::Maintenance(index, begins)));
         }
@@ -41,7 +43,7 @@ fn play<const N: usize>(
     story: &mut Vec<Event>,
 ) -> Result<(), Property> {
     for event in events {
-        if pool.allows(event) {
+        if pool.allows(event, integration.source) {
             story.push(event);
             pool.step(event, integration)?;
         }
@@ -58,6 +60,9 @@ fn check_steady_pool<const N: usize>(
     let Some(verdict) = pool.steady_verdict() else {
         return Ok(());
     };
+    if !verdict && pool.may_differ(integration.source) {
+        return Ok(());
+    }
     let length = story.len();
     for _ in 0..ROUNDS {
         let before = pool;
@@ -110,7 +115,12 @@ pub(super) fn explore(
                 story.insert(0, states[index].2);
                 index = states[index].1;
             }
-            return Err(Violation::new(property, checker, &story));
+            return Err(Violation::new(
+                property,
+                checker,
+                integration.source,
+                &story,
+            ));
         }
         index += 1;
     }
@@ -130,7 +140,7 @@ pub fn walk(seed: u64) -> Result<(), Violation> {
     } else {
         Checker::varnish(first + second - 1, first)
     };
-    let mut integration = Integration::new(None);
+    let mut integration = Integration::new(Source::ALL[rng.index(6).saturating_sub(2)], None);
     let mut pool = Pool::<5>::new(checker, 2 + rng.index(4));
     // Each sequence has its own mixture, because uniform events would rarely let a pool reach an agreement.
     let mut events = Vec::new();
@@ -161,5 +171,5 @@ pub fn walk(seed: u64) -> Result<(), Violation> {
     let mut story = Vec::new();
     play(&mut pool, sequence, &mut integration, &mut story)
         .and_then(|()| check_steady_pool(pool, &mut integration, &mut story))
-        .map_err(|property| Violation::new(property, checker, &story))
+        .map_err(|property| Violation::new(property, checker, integration.source, &story))
 }

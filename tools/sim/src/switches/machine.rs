@@ -5,7 +5,10 @@ use std::hash::{Hash, Hasher};
 use rustc_hash::FxHashMap;
 use watchfire_table::arbiter::{Arbiter, Candidate, Found, Ruling};
 use watchfire_table::link::ConvertedCheck;
-use watchfire_table::{Cause, Entry, Flags, Freshness, Lookup, TableVerdict};
+use watchfire_table::{Entry, Flags, Freshness, Lookup, TableVerdict};
+use watchfire_wire::Reason;
+
+use super::Source;
 
 /// The number of a state of the arbiter.
 pub(super) type StateId = u32;
@@ -15,6 +18,8 @@ pub(super) type StateId = u32;
 pub(super) struct Input {
     /// The verdict, or `None` if the table is stale.
     pub(super) verdict: Option<bool>,
+    /// Whether the verdict is Down because of a wrong answer, and not of failed connections.
+    pub(super) has_wrong_answer: bool,
     pub(super) forced: Option<bool>,
     pub(super) own_result: Option<bool>,
     pub(super) is_up: bool,
@@ -28,7 +33,7 @@ impl Hash for Input {
         let code = |value: Option<bool>| value.map_or(2, u8::from);
         hasher.write_u32(u32::from_le_bytes([
             code(self.verdict) << 2 | code(self.forced),
-            code(self.own_result),
+            code(self.own_result) << 1 | u8::from(self.has_wrong_answer),
             self.is_up.into(),
             self.is_in_maintenance.into(),
         ]));
@@ -55,6 +60,7 @@ pub(super) struct Question<const N: usize> {
     pub(super) occasion: Occasion,
     pub(super) inputs: [Input; N],
     pub(super) is_serving: bool,
+    pub(super) source: Source,
 }
 
 /// The arbiter of a pool of `N` servers. Its first state has the number 0.
@@ -103,14 +109,15 @@ fn run<const N: usize>(
     fingerprint: u64,
     now_ms: u64,
 ) -> [Ruling; N] {
-    let mut candidates: [_; N] =
-        std::array::from_fn(|index| describe(index, question.inputs[index], fingerprint));
+    let mut candidates: [_; N] = std::array::from_fn(|index| {
+        describe(index, question.inputs[index], question.source, fingerprint)
+    });
     arbiter.decide(b"pool", &mut candidates, question.is_serving, now_ms);
     arbiter.forget_unused();
     candidates.map(|candidate| candidate.ruling)
 }
 
-fn describe(index: usize, input: Input, fingerprint: u64) -> Candidate {
+fn describe(index: usize, input: Input, source: Source, fingerprint: u64) -> Candidate {
     let mut found = Found::from_lookup(Lookup::Found {
         freshness: Freshness {
             age_ns: 0,
@@ -122,7 +129,11 @@ fn describe(index: usize, input: Input, fingerprint: u64) -> Candidate {
                 _ => TableVerdict::Down,
             },
             flags: input.forced.map_or(Flags::NONE, |_| Flags::FORCED),
-            reason: Cause::from_code(0),
+            reason: if input.has_wrong_answer {
+                Reason::BadStatus.cause()
+            } else {
+                Reason::ConnectRefused.cause()
+            },
             since_ms: 0,
             latency_us: 0,
             owner: None,
@@ -133,8 +144,15 @@ fn describe(index: usize, input: Input, fingerprint: u64) -> Candidate {
     check.interval_ms = 1_000;
     check.rise_ms = 5_000;
     check.fall_ms = 8_000;
-    found.check = Some(check);
-    let mut candidate = Candidate::classify(&index.to_le_bytes(), Some(&found), true);
+    check.is_adjusted = source == Source::Adjusted;
+    if matches!(source, Source::Converted | Source::Adjusted) {
+        found.check = Some(check);
+    }
+    let mut candidate = Candidate::classify(
+        &index.to_le_bytes(),
+        Some(&found),
+        source != Source::Unchecked,
+    );
     candidate.own_result = input.own_result;
     candidate.is_up = input.is_up;
     candidate.is_primary = input.is_primary && !input.is_in_maintenance;

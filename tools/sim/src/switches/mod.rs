@@ -14,6 +14,26 @@ pub use self::checker::{Checker, Interval};
 pub use self::explore::walk;
 use self::pool::{Event, Integration};
 
+/// The source of the checks of a pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Source {
+    Converted,
+    /// The operator has changed the converted check on purpose.
+    Adjusted,
+    HandWritten,
+    /// The check is hand-written, and the proxy has none of its own.
+    Unchecked,
+}
+
+impl Source {
+    const ALL: [Self; 4] = [
+        Self::Converted,
+        Self::Adjusted,
+        Self::HandWritten,
+        Self::Unchecked,
+    ];
+}
+
 /// A promise of the arbiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -32,6 +52,12 @@ pub enum Property {
     Paused,
     /// The decisions that follow an event come to an end.
     Settles,
+    /// A current Down takes its server out at once, if the check is hand-written, is adjusted and has
+    /// passed, or has replaced the proxy's. After a maintenance, a Down from failed connections takes
+    /// at most 10 s.
+    TakenOut,
+    /// An adjusted check replaces the proxy's own only after it has passed on a server of the pool.
+    Proof,
 }
 
 /// A deliberate fault of the modelled integration.
@@ -52,11 +78,20 @@ pub enum Bug {
     NoVerification,
     /// The proxy's results are never read.
     UnreadResults,
+    /// A wrong answer looks like a failed connection, so a replica returns after a maintenance.
+    HiddenReason,
+    /// An adjusted check needs no proof, like a hand-written one.
+    UnprovenAdjustment,
+    /// A default that only changes the transport makes a check count as adjusted.
+    AccidentalAdjustment,
 }
 
 impl Bug {
     /// Each bug, with the property that it breaks.
-    pub const ALL: [(Self, Property); 7] = [
+    pub const ALL: [(Self, Property); 10] = [
+        (Self::HiddenReason, Property::TakenOut),
+        (Self::UnprovenAdjustment, Property::Proof),
+        (Self::AccidentalAdjustment, Property::Thresholds),
         (Self::HiddenMaintenance, Property::Maintenance),
         (Self::RestoreAfterOnePass, Property::Thresholds),
         (Self::InitialWindow, Property::Thresholds),
@@ -73,7 +108,12 @@ impl Bug {
             Self::InitialWindow => Checker::varnish(3, 2),
             _ => Checker::haproxy(2, 3),
         };
-        explore::explore(checker, &mut Integration::new(Some(self))).err()
+        let source = match self {
+            Self::HiddenReason => Source::Unchecked,
+            Self::UnprovenAdjustment => Source::Adjusted,
+            _ => Source::Converted,
+        };
+        explore::explore(checker, &mut Integration::new(source, Some(self))).err()
     }
 }
 
@@ -84,14 +124,16 @@ pub struct Violation {
     /// The broken property.
     pub property: Property,
     checker: Checker,
+    source: Source,
     story: Vec<Event>,
 }
 
 impl Violation {
-    fn new(property: Property, checker: Checker, story: &[Event]) -> Self {
+    fn new(property: Property, checker: Checker, source: Source, story: &[Event]) -> Self {
         Self {
             property,
             checker,
+            source,
             story: story.to_vec(),
         }
     }
@@ -101,13 +143,13 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?} is broken in {}, by {:?}",
-            self.property, self.checker, self.story
+            "{:?} is broken in {} ({:?}), by {:?}",
+            self.property, self.checker, self.source, self.story
         )
     }
 }
 
-/// Visits every reachable state of two servers, for each `rise`, `fall` and window up to `most`. Yields
+/// Visits every reachable state of two servers, for each source of checks and each `rise`, `fall` and window up to `most`. Yields
 /// each checker with its number of states, or the shortest sequence that breaks a property.
 pub fn explore(most: u8) -> impl Iterator<Item = Result<(Checker, usize), Violation>> {
     let mut checkers = Vec::new();
@@ -115,8 +157,11 @@ pub fn explore(most: u8) -> impl Iterator<Item = Result<(Checker, usize), Violat
         checkers.extend((1..=most).map(|fall| Checker::haproxy(first, fall)));
         checkers.extend((1..=first).map(|threshold| Checker::varnish(first, threshold)));
     }
-    let mut integration = Integration::new(None);
-    checkers
-        .into_iter()
-        .map(move |checker| Ok((checker, explore::explore(checker, &mut integration)?)))
+    let mut integrations = Source::ALL.map(|source| Integration::new(source, None));
+    checkers.into_iter().map(move |checker| {
+        let counts = integrations
+            .iter_mut()
+            .map(|integration| explore::explore(checker, integration));
+        Ok((checker, counts.sum::<Result<_, _>>()?))
+    })
 }

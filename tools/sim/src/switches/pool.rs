@@ -4,10 +4,12 @@ use watchfire_table::arbiter::Ruling;
 
 use super::checker::Checker;
 use super::machine::{Input, Machine, Occasion, Question, StateId};
-use super::{Bug, Property};
+use super::{Bug, Property, Source};
 
 /// A time after which every timer of the arbiter has expired.
 pub(super) const LONG_MS: u32 = 1_000_000;
+/// The bound of [`Property::TakenOut`] after a maintenance.
+const GRACE_MS: u16 = 10_000;
 /// The decisions that may follow one event, each of which sees the effects of the previous one.
 const DECISIONS: usize = 6;
 
@@ -18,6 +20,8 @@ pub(super) enum Event {
     Probe(usize, bool),
     /// The verdict becomes Up or Down, or stops being current.
     Verdict(usize, Option<bool>),
+    /// The verdict becomes Down because of a wrong answer. Any other Down comes from failed connections.
+    WrongAnswer(usize),
     /// An operator forces the origin Up or Down, or ends that.
     Override(usize, Option<bool>),
     /// A maintenance begins or ends.
@@ -41,6 +45,8 @@ struct Evidence {
     has_seen_outage: bool,
     /// Whether a Down verdict may only describe a maintenance that has ended.
     is_after_maintenance: bool,
+    /// The time for which a Down from failed connections may still be ignored.
+    grace_ms: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -56,19 +62,23 @@ struct Server {
 pub(super) struct Pool<const N: usize> {
     servers: [Server; N],
     arbiter: StateId,
+    /// Whether the current version of an adjusted check has had an Up verdict.
+    has_passed: bool,
 }
 
 /// The arbiter, and the integration around it.
 pub(super) struct Integration<const N: usize> {
     machine: Machine<N>,
     bug: Option<Bug>,
+    pub(super) source: Source,
 }
 
 impl<const N: usize> Integration<N> {
-    pub(super) fn new(bug: Option<Bug>) -> Self {
+    pub(super) fn new(source: Source, bug: Option<Bug>) -> Self {
         Self {
             machine: Machine::new(),
             bug,
+            source,
         }
     }
 }
@@ -79,6 +89,7 @@ impl<const N: usize> Pool<N> {
         let server = |index| Server {
             input: Input {
                 verdict: None,
+                has_wrong_answer: false,
                 forced: None,
                 own_result: None,
                 is_up: checker.is_up(),
@@ -91,11 +102,22 @@ impl<const N: usize> Pool<N> {
                 counted: checker,
                 has_seen_outage: false,
                 is_after_maintenance: false,
+                grace_ms: 0,
             },
         };
         Self {
             servers: std::array::from_fn(server),
             arbiter: 0,
+            has_passed: false,
+        }
+    }
+
+    /// Returns whether the verdicts must apply even against the proxy's own check.
+    pub(super) const fn may_differ(&self, source: Source) -> bool {
+        match source {
+            Source::Converted => false,
+            Source::Adjusted => self.has_passed,
+            Source::HandWritten | Source::Unchecked => true,
         }
     }
 
@@ -122,14 +144,21 @@ impl<const N: usize> Pool<N> {
     }
 
     /// Returns `false` if `event` cannot happen now, or would change nothing.
-    pub(super) fn allows(&self, event: Event) -> bool {
+    pub(super) fn allows(&self, event: Event, source: Source) -> bool {
         let is_haproxy = matches!(self.servers[0].checker, Checker::Counter { .. });
         let input = |index: usize| self.servers[index].input;
         match event {
             Event::Probe(index, _) => {
-                !self.servers[index].is_paused && !input(index).is_in_maintenance
+                source != Source::Unchecked
+                    && !self.servers[index].is_paused
+                    && !input(index).is_in_maintenance
             }
-            Event::Verdict(index, verdict) => input(index).verdict != verdict,
+            Event::Verdict(index, verdict) => {
+                input(index).verdict != verdict || input(index).has_wrong_answer
+            }
+            Event::WrongAnswer(index) => {
+                source != Source::Converted && !input(index).has_wrong_answer
+            }
             Event::Override(index, forced) => input(index).forced != forced,
             // Varnish keeps probing a backend that an operator has taken out, and the VMOD has no process.
             Event::Maintenance(index, begins) => {
@@ -148,6 +177,11 @@ impl<const N: usize> Pool<N> {
     ) -> Result<(), Property> {
         let before = self.servers;
         let mut occasion = self.perform(event, integration.bug);
+        let source = integration.source;
+        let passes =
+            |server: &Server| server.input.verdict == Some(true) && server.input.forced.is_none();
+        self.has_passed |= source == Source::Adjusted && self.servers.iter().any(passes);
+        let may_differ = self.may_differ(source);
         let mut inputs = self.servers.map(|server| server.observe(integration.bug));
         for _ in 0..DECISIONS {
             let (arbiter, rulings) = integration.machine.decide(Question {
@@ -155,16 +189,29 @@ impl<const N: usize> Pool<N> {
                 occasion,
                 inputs,
                 is_serving: integration.bug == Some(Bug::NoVerification),
+                source: match integration.bug {
+                    Some(Bug::UnprovenAdjustment) => Source::HandWritten,
+                    Some(Bug::AccidentalAdjustment) => Source::Adjusted,
+                    _ => source,
+                },
             });
             self.arbiter = arbiter;
             for (index, server) in self.servers.iter_mut().enumerate() {
                 let was_up = server.checker.is_up();
                 server.apply(rulings[index], inputs[index], integration.bug);
-                server.judge(event, was_up, inputs[index])?;
+                if source == Source::Unchecked
+                    && !server.is_paused
+                    && !server.input.is_in_maintenance
+                {
+                    // Without a verdict, the proxy uses a server that has no check.
+                    server.checker.set(true);
+                    server.checker_changed_by_proxy(false);
+                }
+                server.judge(event, was_up, inputs[index], may_differ)?;
             }
             let changed = self.servers.map(|server| server.observe(integration.bug));
             if std::mem::replace(&mut inputs, changed) == changed {
-                return self.judge_outcome(event, &before);
+                return self.judge_outcome(event, &before, source);
             }
             occasion = Occasion::Elapsed(0);
         }
@@ -179,14 +226,22 @@ impl<const N: usize> Pool<N> {
         };
         match event {
             Event::Probe(index, has_passed) => self.servers[index].record(has_passed),
-            Event::Verdict(index, verdict) => self.servers[index].input.verdict = verdict,
+            Event::Verdict(index, verdict) => self.servers[index].set_verdict(verdict, false),
+            Event::WrongAnswer(index) => self.servers[index].set_verdict(Some(false), true),
             Event::Override(index, forced) => self.servers[index].input.forced = forced,
             Event::Maintenance(index, begins) => self.servers[index].set_maintenance(begins),
-            Event::Wait(elapsed_ms) => return Occasion::Elapsed(elapsed_ms),
+            Event::Wait(elapsed_ms) => {
+                for server in &mut self.servers {
+                    let elapsed_ms = elapsed_ms.try_into().unwrap_or(u16::MAX);
+                    server.evidence.grace_ms = server.evidence.grace_ms.saturating_sub(elapsed_ms);
+                }
+                return Occasion::Elapsed(elapsed_ms);
+            }
             Event::Restart => {
                 for server in &mut self.servers {
                     server.input.own_result = None;
                     server.evidence.is_after_maintenance = false;
+                    server.evidence.grace_ms = 0;
                 }
                 return restarted;
             }
@@ -199,8 +254,9 @@ impl<const N: usize> Pool<N> {
             }
             Event::Replace => {
                 for server in &mut self.servers {
-                    server.input.verdict = None;
+                    server.set_verdict(None, false);
                 }
+                self.has_passed = false;
                 return Occasion::Replaced;
             }
         }
@@ -208,7 +264,12 @@ impl<const N: usize> Pool<N> {
     }
 
     /// Checks the properties that hold once the decisions have settled.
-    fn judge_outcome(&self, event: Event, before: &[Server; N]) -> Result<(), Property> {
+    fn judge_outcome(
+        &self,
+        event: Event,
+        before: &[Server; N],
+        source: Source,
+    ) -> Result<(), Property> {
         for (server, before) in self.servers.iter().zip(before) {
             let is_up = server.checker.is_up();
             if server.input.is_in_maintenance {
@@ -216,6 +277,16 @@ impl<const N: usize> Pool<N> {
             }
             if server.input.forced.is_some_and(|forced| forced != is_up) {
                 return Err(Property::Override);
+            }
+            if server.input.forced.is_none() {
+                if source == Source::Adjusted && server.is_paused && !self.has_passed {
+                    return Err(Property::Proof);
+                }
+                let is_due = server.input.has_wrong_answer || server.evidence.grace_ms == 0;
+                let applies = server.is_paused || self.may_differ(source) && is_due;
+                if is_up && applies && server.input.verdict == Some(false) {
+                    return Err(Property::TakenOut);
+                }
             }
             // A check that has only ever failed has no agreement, and a reload tries it again.
             let had_proven_verdict = before.is_paused && before.checker.is_up();
@@ -229,6 +300,11 @@ impl<const N: usize> Pool<N> {
 }
 
 impl Server {
+    const fn set_verdict(&mut self, verdict: Option<bool>, has_wrong_answer: bool) {
+        self.input.verdict = verdict;
+        self.input.has_wrong_answer = has_wrong_answer;
+    }
+
     fn record(&mut self, has_passed: bool) {
         self.checker.record(has_passed);
         self.evidence.counted.record(has_passed);
@@ -242,6 +318,7 @@ impl Server {
         self.checker_changed_by_proxy(begins);
         self.input.is_in_maintenance = begins;
         self.evidence.is_after_maintenance = !begins;
+        self.evidence.grace_ms = if begins { 0 } else { GRACE_MS };
     }
 
     fn reload(&mut self) {
@@ -265,6 +342,7 @@ impl Server {
         let mut input = self.input;
         match bug {
             Some(Bug::HiddenMaintenance) => input.is_in_maintenance = false,
+            Some(Bug::HiddenReason) => input.has_wrong_answer = false,
             Some(Bug::UnreadResults) => input.own_result = None,
             Some(Bug::StaleOverride) if input.verdict.is_none() => input.forced = None,
             _ => {}
@@ -306,13 +384,24 @@ impl Server {
     }
 
     /// Checks one decision, before which the proxy used the server if it `was_up`.
-    fn judge(&mut self, event: Event, was_up: bool, observed: Input) -> Result<(), Property> {
+    fn judge(
+        &mut self,
+        event: Event,
+        was_up: bool,
+        observed: Input,
+        may_differ: bool,
+    ) -> Result<(), Property> {
         let Input {
             verdict, forced, ..
         } = self.input;
         let is_up = self.checker.is_up();
         let evidence = &mut self.evidence;
-        if verdict == Some(true) || matches!(event, Event::Wait(_)) || forced.is_some() {
+        let has_failed =
+            self.input.own_result == Some(false) || may_differ && self.input.has_wrong_answer;
+        if verdict == Some(true) || has_failed || forced.is_some() {
+            evidence.grace_ms = 0;
+        }
+        if evidence.grace_ms == 0 || matches!(event, Event::Wait(_)) {
             evidence.is_after_maintenance = false;
         }
         if was_up && !is_up && evidence.is_after_maintenance {
@@ -320,7 +409,8 @@ impl Server {
         }
         let is_exempt = forced == Some(true) || event == Event::Replace;
         // A backend that Varnish has just loaded is sick without having failed.
-        let has_risen = verdict == Some(true) && (evidence.has_seen_outage || observed.is_up);
+        let has_risen =
+            verdict == Some(true) && (evidence.has_seen_outage || observed.is_up || may_differ);
         if is_up && !evidence.counted.is_up() && !is_exempt && !has_risen {
             return Err(Property::Thresholds);
         }

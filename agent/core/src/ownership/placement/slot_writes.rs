@@ -49,7 +49,7 @@ pub(crate) enum WriteDecision {
 
 /// Decides whether to write a verdict record for the probe result `measured`. No write is needed if
 /// this node's record takes precedence, is not released, comes from a measurement, and has the same
-/// verdict and degraded state. A result that confirms the verdict also removes the record's mark.
+/// verdict and [effect](changes_effect). A result that confirms the verdict also removes the record's mark.
 pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDecision {
     if known.is_retry && known.pop_verdict == Verdict::Up {
         // The origin may still block this node, so only a passed probe takes the check back.
@@ -62,7 +62,7 @@ pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDeci
     let same = known.own.is_some_and(|authored| {
         authored.slot.hold == Hold::Live
             && authored.slot.value.verdict == measured.verdict
-            && !changes_degraded_state(measured, authored.slot.value.reason)
+            && !changes_effect(measured, authored.slot.value.reason)
             && !is_weak(authored)
             && (!is_unconfirmed(authored) || measured.contrary > 0)
     });
@@ -150,12 +150,20 @@ pub(crate) fn decline_value(reason: Cause, dissented: u8, slots: &SlotView, stam
     }
 }
 
-/// Returns whether `measured` is a pass whose degraded state differs from the `written` reason.
-fn changes_degraded_state(measured: &Measured, written: Cause) -> bool {
-    let degraded = |reason| reason == Reason::Degraded.cause();
-    measured.contrary == 0
-        && measured.verdict == Verdict::Up
-        && degraded(measured.reason) != degraded(written)
+/// Returns whether proxies treat the reason of `measured` differently from the `written` one of the
+/// same verdict. They distinguish degraded origins, wrong answers and refused connections.
+fn changes_effect(measured: &Measured, written: Cause) -> bool {
+    let differs_in =
+        |reason: Reason| (measured.reason == reason.cause()) != (written == reason.cause());
+    match measured.verdict {
+        _ if measured.contrary > 0 => false,
+        Verdict::Up => differs_in(Reason::Degraded),
+        Verdict::Down => {
+            differs_in(Reason::ConnectRefused)
+                || measured.reason.is_wrong_answer() != written.is_wrong_answer()
+        }
+        Verdict::Unknown => false,
+    }
 }
 
 #[cfg(test)]

@@ -17,14 +17,14 @@ use watchfire_table::{
 
 use self::logging::Reported;
 use super::error::{Error, SocketError, excerpt};
-use super::heartbeat::Heartbeat;
+use super::init_state::{self, InheritedDamage};
 use super::limits::{
-    COUNTER_POLL_INTERVAL, HEARTBEAT_INTERVAL, PIPELINED_COMMANDS, RELOAD_POLL_INTERVAL,
-    REPORT_INTERVAL, SOCKET_TIMEOUT, TABLE_POLL_INTERVAL, TABLE_RETRY_INTERVAL,
+    COUNTER_POLL_INTERVAL, PIPELINED_COMMANDS, RELOAD_POLL_INTERVAL, REPORT_INTERVAL,
+    SOCKET_TIMEOUT, TABLE_POLL_INTERVAL, TABLE_RETRY_INTERVAL,
 };
 use super::log::{self, Problem};
 use super::options::Options;
-use super::plan::{Command, Outcome, Planner};
+use super::plan::{Action, Command, Outcome, Planner};
 use super::reports::Counters;
 use super::servers;
 use super::socket::{Process, Session};
@@ -41,7 +41,7 @@ pub fn run(options: &Options, stop: &Receiver<()>) -> Result<(), Error> {
 }
 
 /// Runs like [`run`], and calls `feed_watchdog` as long as it makes progress. Two calls are at most
-/// [`SOCKET_TIMEOUT`] plus [`HEARTBEAT_INTERVAL`] apart.
+/// [`SOCKET_TIMEOUT`] plus [`HEARTBEAT_INTERVAL`](super::limits::HEARTBEAT_INTERVAL) apart.
 ///
 /// # Errors
 /// Fails like [`run`].
@@ -140,6 +140,7 @@ struct Driver<'a> {
     failures_before: HashMap<String, u64>,
     /// The backends in which a request has failed since the table became stale.
     failing_backends: HashSet<String>,
+    damage: InheritedDamage,
     reporter: Option<Reporter>,
     counters: Counters,
     reports_problem: Problem,
@@ -179,6 +180,7 @@ impl<'a> Driver<'a> {
             has_outdated_keywords: false,
             failures_before: HashMap::new(),
             failing_backends: HashSet::new(),
+            damage: InheritedDamage::default(),
             reporter: None,
             counters: Counters::default(),
             reports_problem: Problem::default(),
@@ -229,31 +231,6 @@ impl<'a> Driver<'a> {
 
     fn stale_down_yields(&self) -> bool {
         !self.options.is_stale_policy_explicit && self.options.rule.when_stale == WhenStale::Static
-    }
-
-    fn send_heartbeat_if_due(&mut self) {
-        if !self.only_restores && self.timers.heartbeat.restart_if_due(HEARTBEAT_INTERVAL) {
-            self.send_heartbeat(false);
-        }
-    }
-
-    fn send_heartbeat(&self, has_stopped: bool) {
-        let table_problem = self
-            .table_problem
-            .message()
-            .filter(|_| self.table.opened().is_none());
-        let heartbeat = Heartbeat {
-            socket: self.options.socket.display().to_string(),
-            has_stopped,
-            problem: self.socket_problem.message().or(table_problem).cloned(),
-            haproxy_start_ms: self.haproxy_start_ms,
-        };
-        heartbeat.send(&self.options.table);
-        if !has_stopped && self.is_current {
-            let (servers, matched) = self.planner.count_matches();
-            let name = load::integration_name(self.options);
-            (self.table).send_heartbeat(&name, servers, matched, monotonic_ns());
-        }
     }
 
     fn open_session(&mut self) -> Result<Session<'a>, SocketError> {
@@ -473,7 +450,9 @@ impl<'a> Driver<'a> {
                 self.haproxy_start_ms = load::report(&mut self.link, &mut session)?;
                 self.poll_link();
             }
-            self.process = Some(session.process);
+            if self.process.replace(session.process).is_some() {
+                self.damage.mark_intact(&mut self.link, pid);
+            }
             self.counters = Counters::default();
             info!("synchronizing {count} servers of HAProxy process {pid}");
         }
@@ -527,7 +506,12 @@ impl<'a> Driver<'a> {
                 .map(|it| self.planner.command_line(*it))
                 .collect();
             self.send_heartbeat_if_due();
-            let responses = session.execute(&lines)?;
+            let enabling = chunk
+                .iter()
+                .filter(|command| command.action == Action::EnableCheck);
+            let enabled =
+                Vec::from_iter(enabling.map(|command| &self.planner.servers()[command.index]));
+            let responses = init_state::execute_and_repair(&mut session, &lines, &enabled)?;
             for ((command, line), response) in chunk.iter().zip(lines).zip(responses) {
                 match self.planner.record_response(*command, &response) {
                     Outcome::Changed => changes.push(*command),

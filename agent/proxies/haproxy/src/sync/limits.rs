@@ -74,3 +74,6 @@ pub(super) const RESULTS_PER_MS: u64 = 3;
 
 /// Maximum number of disputed servers that are reported to the agent. The log counts all of them.
 pub(super) const REPORTED_DISPUTES: usize = 1_000;
+
+/// Number of consecutive commands for one server that must have no effect before that is a problem.
+pub(super) const INEFFECTIVE_COMMANDS: u8 = 3;

@@ -6,6 +6,7 @@
 mod driver;
 mod error;
 pub mod heartbeat;
+mod init_state;
 mod inventory;
 pub mod limits;
 mod load;

@@ -6,6 +6,7 @@ use watchfire_table::Avoidance;
 use watchfire_table::arbiter::{Found, Ruling};
 
 use self::authority::Authority;
+use self::effect::Effect;
 use super::limits::REJECTED_RECONCILIATIONS;
 use super::own_check::OwnCheck;
 use super::servers::{Check, Health, Server};
@@ -13,6 +14,7 @@ use super::statistics::Keywords;
 use super::target::{Exception, Rule, avoid_members, evaluate_backend};
 
 mod authority;
+mod effect;
 #[cfg(test)]
 mod tests;
 
@@ -56,6 +58,7 @@ struct ServerState {
     is_in_panic: bool,
     has_stale_down: bool,
     own_check: OwnCheck,
+    effect: Effect,
     ruling: Ruling,
     is_disputed: bool,
     /// The state of the backend, if this is its first server.
@@ -125,7 +128,9 @@ impl Planner {
         for (server, state) in self.servers.iter().zip(&mut self.states) {
             if is_new_process {
                 state.own_check = OwnCheck::default();
+                state.effect = Effect::default();
             }
+            state.effect.verify(server);
             state.own_check.observe(server, self.authority.now_ms);
             state.obstacle.take_if(|obstacle| match obstacle {
                 BlockReason::Name | BlockReason::Disabled => false,
@@ -322,6 +327,7 @@ impl Planner {
             });
             return Outcome::Rejected;
         }
+        state.effect.expect(command.action);
         match command.action {
             Action::SetHealth(health) => {
                 server.last_probe.credit = u32::from(health != Health::Down);

@@ -60,6 +60,8 @@ pub(super) struct Session<'a> {
     pub(super) level: String,
     /// The time since the process started, in seconds.
     pub(super) uptime_s: Option<u64>,
+    /// HAProxy's major and minor version.
+    pub(super) version: (u32, u32),
 }
 
 impl<'a> Session<'a> {
@@ -73,7 +75,12 @@ impl<'a> Session<'a> {
             "show cli level",
         ];
         let responses = execute_pipelined(&mut stream, &commands, feed_watchdog)?;
+        let version: String = parse_info_field(&responses[2], "\nVersion: ").unwrap_or_default();
+        let mut numbers = version
+            .split(['.', '-'])
+            .map(|part| part.parse().unwrap_or(0));
         Ok(Self {
+            version: (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)),
             stream,
             feed_watchdog,
             process: Process::parse(&responses[2])?,

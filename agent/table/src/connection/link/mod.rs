@@ -49,6 +49,7 @@ pub struct Link {
     /// Whether the table already has the origins of `checks`.
     is_applied: bool,
     assumptions: Vec<String>,
+    with_init_state: BTreeSet<String>,
     memory: HashMap<String, String>,
 }
 
@@ -205,12 +206,14 @@ impl Link {
     }
 
     /// Makes the agent persist `text` for the next process of this instance.
-    pub(crate) fn remember(&mut self, name: &str, text: &str) {
+    #[doc(hidden)]
+    pub fn remember(&mut self, name: &str, text: &str) {
         self.set("memory", name, text);
     }
 
     /// Removes and returns the text that an earlier process has passed to `remember`.
-    pub(crate) fn recall(&mut self, name: &str) -> Option<String> {
+    #[doc(hidden)]
+    pub fn recall(&mut self, name: &str) -> Option<String> {
         self.memory.remove(name)
     }
 
@@ -263,6 +266,13 @@ impl Link {
             find(name).or_else(|| find(crate::EntryName::parse(name)?.origin.as_bytes()))?;
         check.is_unconfirmed |= check.is_followed && self.is_trusted && self.is_load_overdue;
         Some(check)
+    }
+
+    /// Returns whether the server or the `server-template` with the origin `name` has HAProxy's `init-state`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_init_state(&self, name: &str) -> bool {
+        self.with_init_state.contains(name)
     }
 
     /// Returns whether the checks and the table account for the proxy's last load.
@@ -369,6 +379,7 @@ impl Link {
             "checks" => {
                 self.checks = Some(HashMap::new());
                 self.assumptions.clear();
+                self.with_init_state.clear();
                 self.is_applied = false;
             }
             "check" => {
@@ -376,6 +387,7 @@ impl Link {
                     ConvertedCheck::parse(value).map(|check| (hash_name(0, key.as_bytes()), check));
                 self.checks.get_or_insert_default().extend(entry);
             }
+            "init-state" => _ = self.with_init_state.insert(key.to_owned()),
             "variable" => self.assumptions.push(key.to_owned()),
             "applied" => {
                 self.is_applied = true;

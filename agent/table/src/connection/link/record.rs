@@ -16,8 +16,9 @@
 //! | integration | `empty` | The servers of a pool without a usable origin, if their names do not include the pool | `true` |
 //! | both | `memory` | A name | Text that the agent persists, and returns after `hello` |
 //! | agent | `welcome` | | Whether the agent accepts this user's records |
-//! | agent | `checks` | | Nothing; the next two kinds of records replace all earlier ones |
+//! | agent | `checks` | | Nothing; the next three kinds of records replace all earlier ones |
 //! | agent | `check` | The origin | A [`ConvertedCheck`] |
+//! | agent | `init-state` | The origin name of an HAProxy server with that keyword | Nothing |
 //! | agent | `variable` | An assumption | Nothing |
 //! | agent | `applied` | | The starts of the loads that the checks and the table account for |
 //!
@@ -62,9 +63,9 @@ pub struct ConvertedCheck {
     pub rise_ms: u32,
     /// The longest time in which Watchfire's probes notice a failure, in milliseconds.
     pub fall_ms: u32,
-    /// Whether the origin follows the proxy's configuration, unlike a snapshot.
+    /// Whether the origin follows the proxy's configuration, unlike a snapshot or a check with the operator's own path.
     pub is_followed: bool,
-    /// Whether the operator has adjusted the check, so that its results may differ on purpose.
+    /// Whether the operator has adjusted the check, so that its results may differ on purpose once it has passed.
     pub is_adjusted: bool,
     /// Whether the proxy may have loaded another check.
     pub is_unconfirmed: bool,

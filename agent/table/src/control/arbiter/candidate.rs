@@ -73,11 +73,15 @@ pub(super) struct Memory {
 pub struct Candidate {
     /// A hash of the names of the pool and of the server.
     pub(super) id: u64,
-    /// A hand-written check counts as adjusted, because it may differ on purpose too.
     pub(super) check: ConvertedCheck,
     pub(super) is_converted: bool,
+    /// Whether the verdict applies even against the proxy's own check. That holds for a hand-written
+    /// check, and for an adjusted one that has passed in its pool.
+    pub(super) may_differ: bool,
     /// Whether the origin is Up, or `None` without a current verdict or under an override.
     pub verdict: Option<bool>,
+    /// Whether the verdict is Down because the origin has answered wrongly, as a replica answers a role check.
+    pub(super) has_wrong_answer: bool,
     /// Whether the server is in use, if an override or the policy for a stale table decides that.
     pub pinned: Option<bool>,
     /// Whether the verdict may come from an earlier version of the check.
@@ -140,6 +144,8 @@ impl Candidate {
             server.pinned = Some(entry.verdict == TableVerdict::Up);
         } else if is_current && entry.verdict != TableVerdict::Unknown {
             server.verdict = Some(entry.verdict == TableVerdict::Up);
+            server.has_wrong_answer =
+                entry.verdict == TableVerdict::Down && entry.reason.is_wrong_answer();
         }
         server.is_carried = !found.is_settled || entry.flags.contains(Flags::CARRIED);
         server
@@ -165,6 +171,11 @@ impl Candidate {
     /// Returns the value that records an agreement on this server and this version of its check.
     pub(super) fn token(&self) -> u64 {
         hash_name(self.id, &self.check.fingerprint.to_le_bytes())
+    }
+
+    /// Returns whether a Down verdict outlasts a maintenance, because the proxy's check may never fail.
+    pub(super) const fn stays_down(&self) -> bool {
+        self.may_differ && self.has_wrong_answer
     }
 
     /// Returns the verdict, if it is known to come from the loaded check.

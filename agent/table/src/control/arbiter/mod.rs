@@ -165,7 +165,7 @@ impl Arbiter {
             |server: &Candidate| server.is_primary && next(server, Supply::Serving).serves(server);
         let is_verifiable = |server: &Candidate| {
             let is_down = matches!(next(server, Supply::Empty), State::Down | State::Verifying);
-            is_down && !server.check.is_adjusted
+            is_down && !server.may_differ
         };
         let mut supply = Supply::Serving;
         let mut due_ms = None;
@@ -223,6 +223,7 @@ impl Pool {
         agreed: &mut BTreeSet<u64>,
         elapsed_ms: u64,
     ) {
+        trust::permit_differences(servers, agreed);
         let mut converted = Vec::from_iter(servers.iter_mut().filter(|server| server.is_converted));
         converted.sort_by_key(|server| server.check.fingerprint);
         let known = std::mem::take(&mut self.checks);

@@ -51,7 +51,8 @@ impl State {
         if server.pinned.is_some() {
             return Self::Pinned;
         }
-        let has_evidence = server.verdict == Some(true) || server.own_result == Some(false);
+        let has_evidence =
+            server.verdict == Some(true) || server.own_result == Some(false) || server.stays_down();
         if self == Self::Maintenance && !has_evidence && !server.memory.grace.has_expired() {
             return Self::Maintenance;
         }
@@ -70,12 +71,12 @@ impl State {
             self,
             Self::Pinned | Self::Up | Self::Down | Self::Verifying | Self::Recovering
         );
-        server.is_up || has_counted || server.check.is_adjusted
+        server.is_up || has_counted || server.may_differ
     }
 
     /// Returns whether the proxy's check must run although a Down verdict applies.
     fn needs_check(self, server: &Candidate, supply: Supply) -> bool {
-        if server.check.is_adjusted {
+        if server.may_differ {
             // A passing check would contradict the verdict on purpose, so it pauses after one pass.
             return server.check.runs_while_down
                 && self != Self::Down
@@ -128,7 +129,7 @@ impl State {
             Self::Pinned | Self::Up | Self::Down => false,
             Self::Verifying => server.own_result.is_none(),
             Self::Proxy => server.measured().is_some(),
-            Self::Maintenance => !server.is_in_maintenance,
+            Self::Maintenance => !server.is_in_maintenance || server.stays_down(),
             Self::Recovering | Self::Released | Self::Probation | Self::Relapsed => true,
         }
     }

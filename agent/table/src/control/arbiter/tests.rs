@@ -168,9 +168,19 @@ fn the_down_of_a_changed_or_unconfirmed_check_ends_at_once() {
 }
 
 #[test]
-fn an_adjusted_check_may_differ() {
-    let mut proxy = Proxy::new(1);
-    proxy.servers[0].check.is_adjusted = true;
-    assert_eq!(proxy.run(100, "-", "+"), "D");
-    assert_eq!(proxy.probes, 1);
+fn an_adjusted_check_may_differ_once_it_has_passed_in_its_pool() {
+    let mut proxy = Proxy::new(2);
+    for server in &mut proxy.servers {
+        server.check.is_adjusted = true;
+        server.check.fingerprint = server.id;
+    }
+    assert_eq!(proxy.run(20, "--", "--"), "dd");
+    assert_eq!(proxy.run(20, "--", "++"), "uu");
+    assert!(proxy.is_disputed());
+    assert_eq!(proxy.run(1, "+-", "++"), "UD");
+    assert!(!proxy.is_disputed());
+    proxy.probes = 0;
+    proxy.arbiter = proxy.arbiter.restarted();
+    assert_eq!(proxy.run(100, "--", "++"), "DD");
+    assert_eq!(proxy.probes, 0);
 }

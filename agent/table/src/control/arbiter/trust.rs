@@ -4,6 +4,8 @@
 //!   keeps it while the results for the server agree.
 //! - If the results differ for longer than Watchfire's probes need to change a verdict, the check is
 //!   disputed. Its servers belong to the proxy until the results agree again.
+//! - An adjusted check may differ from the proxy's, but only after it has passed on a server of the pool.
+//!   Until then, it may simply be wrong, and is compared like any other.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +53,7 @@ impl Candidate {
 
     /// Returns Watchfire's result and the proxy's, if they can be compared.
     fn results(&self) -> Option<(bool, bool)> {
-        if self.check.is_adjusted {
+        if self.may_differ {
             return None;
         }
         self.measured().zip(self.own_result)
@@ -81,11 +83,27 @@ impl Candidate {
             (Some((false, false)), _) => Comparison::BothFail,
             (Some((true, false)), _) => Comparison::Differs(delay.or_start(self.check.fall_ms)),
             (Some((false, true)), _) => Comparison::Differs(delay.or_start(self.check.rise_ms)),
+            (None, _) if self.may_differ => Comparison::NoObjection,
             (None, Comparison::Differs(_)) if !self.is_idle() => Comparison::Differs(delay),
             (None, Comparison::BothFail) if is_still_down => Comparison::BothFail,
             (None, _) => Comparison::NoObjection,
         };
         self.results().is_some() && self.differs() && delay.has_expired()
+    }
+}
+
+/// Determines which `servers` of one pool have a check that may differ from the proxy's.
+///
+/// A replica never passes a role check, so the proof covers the whole pool, although the checks of its
+/// servers can differ in details such as the TLS name.
+pub(super) fn permit_differences(servers: &mut [Candidate], agreed: &BTreeSet<u64>) {
+    let is_proven = servers.iter().any(|server| {
+        server.is_converted
+            && server.check.is_adjusted
+            && (server.measured() == Some(true) || agreed.contains(&server.token()))
+    });
+    for server in servers {
+        server.may_differ = !server.is_converted || server.check.is_adjusted && is_proven;
     }
 }
 
@@ -140,14 +158,14 @@ impl Trust {
         }
         let is_proven = !self.is_disputed && self.is_proven(group, agreed);
         for server in group {
-            let is_exempt = server.check.is_adjusted && server.measured().is_some();
-            if is_exempt || is_proven && server.agrees() {
+            let is_exempt = server.may_differ && server.measured().is_some();
+            if is_exempt || is_proven && server.agrees() && !server.check.is_adjusted {
                 agreed.insert(server.token());
             }
             let is_usable = !server.differs() && !server.check.is_unconfirmed;
             if is_usable && agreed.contains(&server.token()) {
                 server.standing = Standing::Accepted;
-            } else if server.fails_on_both() && !self.was_disputed {
+            } else if server.fails_on_both() && !self.was_disputed && !server.check.is_adjusted {
                 server.standing = Standing::Provisional;
             }
             server.is_disputed = self.is_disputed && server.differs();

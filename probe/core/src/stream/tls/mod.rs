@@ -262,6 +262,20 @@ impl Session {
         written.ok_or(Outcome::NotMeasured(Unmeasured::Internal))
     }
 
+    /// Returns whether the origin still lacks a part of the handshake. If so, appends `close_notify`, which
+    /// makes the origin close the connection.
+    pub(crate) fn close_after_handshake(&mut self) -> bool {
+        if self.out.is_empty() {
+            return false;
+        }
+        // Without the alert, the connection only lingers for longer.
+        let _ = match &mut self.library {
+            Connection::Rustls(connection) => connection.close(&mut self.out),
+            Connection::Openssl(connection) => connection.close(&mut self.out),
+        };
+        true
+    }
+
     /// Decrypts `bytes` from the origin, and passes the plaintext to `plain` until that returns
     /// `false`.
     ///

@@ -368,6 +368,12 @@ impl OpensslConnection {
         self.flush_records(out)
     }
 
+    /// Appends `close_notify` to `out`. Returns `None` on failure.
+    pub(super) fn close(&mut self, out: &mut Vec<u8>) -> Option<()> {
+        self.tls.shutdown().ok()?;
+        self.flush_records(out)
+    }
+
     pub(super) fn receive(
         &mut self,
         bytes: &[u8],

@@ -52,7 +52,7 @@ pub(super) fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
     // formally verified routines of s2n-bignum, but only on CPUs from about 2014 on.
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     for group in &mut provider.kx_groups {
-        if group.name() == NamedGroup::X25519 && graviola::util::is_cpu_supported() {
+        if group.name() == NamedGroup::X25519 && can_use_graviola() {
             *group = &rustls_graviola::kx::X25519;
         }
     }
@@ -60,6 +60,16 @@ pub(super) fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
     ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?;
     Ok(provider)
+}
+
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+fn can_use_graviola() -> bool {
+    // Graviola uses `mulx` without testing for BMI2, which a hypervisor can hide.
+    #[cfg(target_arch = "x86_64")]
+    if !std::arch::is_x86_feature_detected!("bmi2") {
+        return false;
+    }
+    graviola::util::is_cpu_supported()
 }
 
 /// Starts a connection with the `shared` configuration and the check's own session `store`.
@@ -270,6 +280,12 @@ impl RustlsConnection {
     /// Encrypts `bytes` and appends the records to `out`. Returns `None` on failure.
     pub(super) fn write(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
         self.tls.writer().write_all(bytes).ok()?;
+        self.flush_records(out)
+    }
+
+    /// Appends `close_notify` to `out`. Returns `None` on failure.
+    pub(super) fn close(&mut self, out: &mut Vec<u8>) -> Option<()> {
+        self.tls.send_close_notify();
         self.flush_records(out)
     }
 

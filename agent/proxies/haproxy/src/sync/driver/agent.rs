@@ -6,10 +6,42 @@ use watchfire_table::monotonic_ns;
 
 use super::Driver;
 use crate::sync::error::SocketError;
-use crate::sync::limits::{PIPELINED_COMMANDS, REPORTED_DISPUTES};
+use crate::sync::heartbeat::Heartbeat;
+use crate::sync::limits::{HEARTBEAT_INTERVAL, PIPELINED_COMMANDS, REPORTED_DISPUTES};
 use crate::sync::{load, servers};
 
 impl Driver<'_> {
+    pub(super) fn send_heartbeat_if_due(&mut self) {
+        if !self.only_restores && self.timers.heartbeat.restart_if_due(HEARTBEAT_INTERVAL) {
+            self.send_heartbeat(false);
+        }
+    }
+
+    pub(super) fn send_heartbeat(&self, has_stopped: bool) {
+        let problem = match (self.socket_problem.message(), self.table.opened()) {
+            (Some(problem), _) => Some(problem.clone()),
+            (None, None) => self.table_problem.message().cloned(),
+            (None, Some(_)) => self.planner.find_ineffective_command().map(|command| {
+                format!(
+                    "HAProxy accepts `{command}`, but the command has no lasting effect; stop any \
+                     other program that changes the server, or reload HAProxy"
+                )
+            }),
+        };
+        let heartbeat = Heartbeat {
+            socket: self.options.socket.display().to_string(),
+            has_stopped,
+            problem,
+            haproxy_start_ms: self.haproxy_start_ms,
+        };
+        heartbeat.send(&self.options.table);
+        if !has_stopped && self.is_current {
+            let (servers, matched) = self.planner.count_matches();
+            let name = load::integration_name(self.options);
+            (self.table).send_heartbeat(&name, servers, matched, monotonic_ns());
+        }
+    }
+
     pub(super) fn poll_link(&mut self) {
         if self.link.poll(monotonic_ns()) {
             self.has_agent_update = true;
@@ -22,6 +54,15 @@ impl Driver<'_> {
         if self.has_agent_update && self.link.assumed_variables().next().is_some() {
             let mut session = self.open_session()?;
             load::verify_variables(&mut self.link, &mut session)?;
+        }
+        if self.has_agent_update
+            && let Some(process) = self.process
+            && self
+                .damage
+                .needs_repair(&mut self.link, process.pid, self.planner.servers())
+        {
+            let mut session = self.open_session()?;
+            self.damage.repair(&mut self.link, &mut session)?;
         }
         Ok(std::mem::take(&mut self.has_agent_update))
     }

@@ -194,6 +194,7 @@ impl Planner {
             self.states[index]
                 .own_check
                 .observe(&server, self.authority.now_ms);
+            self.states[index].effect.verify(&server);
             self.servers[index] = server;
         }
         true
