@@ -1,5 +1,9 @@
 name: CI
-on: [push, pull_request]
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 3 * * *"
 permissions:
   contents: read
 jobs:
@@ -8,14 +12,16 @@ jobs:
       fail-fast: false
       matrix:
         command:
-          - .ci/run lint
-          - .ci/run test
-          - .ci/run simulator
-          - .ci/run proxies
-          - .ci/run lab
+          - .ci/run $EXTENT lint
+          - .ci/run $EXTENT test
+          - .ci/run $EXTENT simulator
+          - .ci/run $EXTENT proxies
+          - .ci/run $EXTENT lab
           - tools/package/release
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
+    env:
+      EXTENT: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && 'full' || '' }}
     container:
       image: rust:1.95-bookworm
       # The tests create namespaces and use io_uring.

@@ -1,4 +1,4 @@
-"""Settings and JSON of the proxy integrations, from real proxies (tools/proxies/interfaces.py)."""
+"""Settings and JSON of the proxy integrations, from real proxies (tools/proxies/tests/interfaces.py)."""
 
 import json
 import os

@@ -2,51 +2,66 @@
 """Tests and measures the proxy integrations with real agents and real proxies.
 
 Build first, with `cargo build --workspace --bins --examples`. The environment variables WATCHFIRE
-and WATCHFIRE_LIBRARY_DIR select another build.
+and WATCHFIRE_LIBRARY_DIR select another build. Each command has its own --help.
 """
 
-import argparse
 import importlib
-import json
-import os
 import sys
-import unittest
+from pathlib import Path
 
-import sandbox
+sys.dont_write_bytecode = True
+sys.path[0] = str(Path(__file__).resolve().parents[1])
+
+# The module and the purpose of each command.
+COMMANDS = {
+    "test": ("tests.runner", "run a module, a class or a test, such as test_nginx"),
+    "compare failover": ("scenarios.failover", "faults of agents and networks"),
+    "compare duel": ("scenarios.duel", "random faults of origins, against tuned proxies"),
+    "compare pools": ("scenarios.pools", "pools with generated settings"),
+    "compare operations": ("scenarios.operations", "edits, reloads and DNS"),
+    "compare follow": ("scenarios.follow", "one staged edit of a followed configuration"),
+    "compare deployments": ("scenarios.deployments", "blue-green switches and rolling restarts"),
+    "compare mixed": ("scenarios.mixed", "all dimensions at once"),
+    "compare gate": ("scenarios.gate", "the selection for CI"),
+    "replay": ("harness.replay", "play a saved scenario"),
+    "failover": ("cost.verdict_delay", "the time from a verdict to the last request to a dead origin"),
+    "cost haproxy": ("cost.haproxy", "the cost of the sync process"),
+    "cost nginx": ("cost.nginx", "the cost of the nginx module"),
+    "cost envoy": ("cost.envoy", "the cost of the Envoy module"),
+    "cost varnish": ("cost.varnish", "the cost of the VMOD"),
+    "cost serve": ("cost.serve", "the delay of `watchfire serve`"),
+    "cost large": ("cost.large", "the cost of following a large configuration"),
+    "cost reload": ("cost.reload", "the cost of changing the origins"),
+    "cost own-checks": ("cost.own_checks", "the probes that a followed HAProxy still sends"),
+    "demo": ("tests.nginx_demo", "show requests leaving a dead origin in nginx"),
+    "interfaces": ("tests.interfaces", "print the settings and JSON for the compatibility gate"),
+}
+# The links to this file, and their presets.
+ALIASES = {
+    "bench_failover.py": "failover",
+    "bench_duel.py": "duel",
+    "bench_pools.py": "pools",
+    "bench_follow.py": "follow",
+    "operator_day.py": "operations",
+}
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    commands = parser.add_subparsers(dest="command", required=True)
-    test = commands.add_parser("test", help="run tests")
-    test.add_argument("names", nargs="+", help="a module, class or test, such as test_nginx")
-    failover = commands.add_parser("failover", help="measure how soon a dead origin is unused")
-    failover.add_argument("proxy", choices=["nginx", "haproxy", "envoy", "varnish"])
-    failover.add_argument("--trials", type=int, default=100, help="the number of failures")
-    failover.add_argument("--json", action="store_true", help="print the result as JSON")
-    commands.add_parser("interfaces", help="print the settings and JSON for the compatibility gate")
-    args = parser.parse_args()
-    sandbox.enter()
-    if args.command == "test":
-        tests = unittest.defaultTestLoader.loadTestsFromNames(args.names)
-        result = unittest.TextTestRunner(verbosity=2, warnings="ignore").run(tests)
-        if result.skipped and os.environ.get("CI") == "true":
-            return 1
-        return int(not result.wasSuccessful() or not result.testsRun + len(result.skipped))
-
-    # These imports start a thread, which must not happen before the namespaces are entered.
-    if args.command == "interfaces":
-        print(json.dumps(importlib.import_module("interfaces").collect()))
-        return 0
-    scenarios = importlib.import_module("scenarios")
-    proxy = importlib.import_module(f"{args.proxy}_proxy").create()
-    times = scenarios.failover_ms(proxy, args.trials)
-    p50, p99, worst = (round(scenarios.percentile(times, it), 1) for it in (50, 99, 100))
-    if args.json:
-        print(json.dumps({"p50_ms": p50, "p99_ms": p99, "max_ms": worst, "trials": args.trials}))
-    else:
-        print(f"{args.proxy}: p50 {p50} ms, p99 {p99} ms, max {worst} ms; bound {proxy.bound_ms} ms")
-    return int(p99 > proxy.bound_ms)
+    words = sys.argv[1:]
+    if preset := ALIASES.get(Path(sys.argv[0]).name):
+        words = ["compare", preset, *words]
+    for name, (module, _) in COMMANDS.items():
+        length = len(name.split())
+        if words[:length] == name.split():
+            # An import can start a thread, which must not happen before the namespaces are entered. A
+            # comparison gives each of its scenarios a sandbox, and may first have to fetch crates.
+            if "--play" in words or words[0] not in ("compare", "replay") and not {"--help", "--list"} & {*words}:
+                importlib.import_module("proxies.fixtures.sandbox").enter()
+            sys.argv = [f"run.py {name}", *words[length:]]
+            return int(importlib.import_module(f"proxies.{module}").main() or 0)
+    lines = [f"  {name:22}{purpose}" for name, (_, purpose) in COMMANDS.items()]
+    print(f"usage: run.py COMMAND [ARGUMENT...]\n\n{__doc__}", *lines, sep="\n")
+    return 0 if words[-1:] in (["-h"], ["--help"]) else 2
 
 
 if __name__ == "__main__":

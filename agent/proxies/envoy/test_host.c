@@ -1,5 +1,5 @@
 /* Drives the module as Envoy does, under the sanitizers, which cannot run inside Envoy because it
- * has its own allocator. tools/proxies/test_envoy.py builds and runs this program.
+ * has its own allocator. tools/proxies/tests/test_envoy.py builds and runs this program.
  *
  * Usage: test_host SETTINGS HOLDING_SETTINGS [INVALID_SETTINGS...]
  * In the table that SETTINGS names, host 1 must be Down and host 2 must be Up. */

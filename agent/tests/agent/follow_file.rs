@@ -1,5 +1,5 @@
 //! Agents that follow a proxy's configuration file (`[[origins.follow]]`), and snapshots of one.
-//! `tools/proxies/test_follow.py` covers the real proxies.
+//! `tools/proxies/tests/test_follow.py` covers the real proxies.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};

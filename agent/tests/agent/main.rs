@@ -52,7 +52,6 @@ mod on_call;
 mod overrides;
 mod packages;
 mod page;
-mod proxies;
 mod readers;
 mod readme;
 mod reference;

@@ -1,0 +1,1 @@
+"""Tests and benchmarks with real proxies. `run.py` is the entry point."""

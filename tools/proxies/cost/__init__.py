@@ -1,0 +1,1 @@
+"""Benchmarks of the CPU time, the memory and the delay that an integration adds."""

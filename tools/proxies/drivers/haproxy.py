@@ -1,0 +1,92 @@
+"""HAProxy in master-worker mode, with Debian's defaults.
+
+A pool's options are `balance`, further `lines`, the `keywords` of all its servers, and `slots` for a
+`server-template` of each host name. The site's are `uses_variable`, which takes the health path from HAProxy's
+environment, and `tenant_interval`, which adds a tenant's file.
+"""
+
+import csv
+import signal
+import time
+
+from proxies.drivers.base import CLIENT_SOCKET, Driver
+from proxies.fixtures.edge import TENANT_USER, replace_file
+from proxies.fixtures.haproxy_proxy import DEFAULTS, Instance
+from proxies.fixtures.network import ORIGIN_PORT
+from proxies.fixtures.sandbox import need
+from proxies.harness.scenario import Pool
+
+TENANT_FILE = "/etc/haproxy/tenant.cfg"
+# The path in HAProxy's environment, of which the agent knows nothing.
+VARIABLE_PATH = "/health?env"
+
+
+class Haproxy(Driver):
+    file = "/etc/haproxy/haproxy.cfg"
+
+    def render(self) -> str:
+        text = f"global\n nbthread {self.site.workers}\n maxconn 4000\n no strict-limits\n"
+        text += " stats socket /run/haproxy/admin.sock mode 660 level admin\n"
+        if any("slots" in pool.options for pool in self.pools):
+            text += "resolvers dns\n parse-resolv-conf\n"
+        text += f"{DEFAULTS}frontend web\n bind {CLIENT_SOCKET}\n"
+        for pool in self.pools:
+            if pool.replaced_by:
+                text += f" use_backend {pool.replaced_by} if {{ path_beg /{pool.name}/ }}\n"
+            elif pool.fallback:
+                text += f" use_backend {pool.fallback} if {{ path_beg /{pool.name}/ }} {{ nbsrv({pool.name}) eq 0 }}\n"
+        text += " use_backend missing\n" if self.site.options.get("is_invalid") else " use_backend %[path,field(2,/)]\n"
+        return text + "".join(map(self.render_backend, self.pools))
+
+    def render_backend(self, pool: Pool) -> str:
+        check = pool.check
+        path = f'"${{HEALTH-{check.path}}}"' if self.site.options.get("uses_variable") else check.path
+        keywords = f"check inter {check.interval_s * 1000:.0f} rise {check.rise} fall {check.fall}"
+        if check.down_interval_s:
+            keywords += f" downinter {check.down_interval_s * 1000:.0f}"
+        lines = [f"balance {pool.options.get('balance', 'roundrobin')}", f"option httpchk GET {path}"]
+        if check.timeout_s:
+            lines.append(f"timeout check {check.timeout_s * 1000:.0f}")
+        lines += [*pool.options.get("lines", []), f"default-server {keywords} {pool.options.get('keywords', '')}"]
+        for index, member in enumerate(pool.members):
+            rest = f"{member.host}:{ORIGIN_PORT} weight {member.weight} {'backup' * member.is_backup} {member.options}"
+            if member.is_name and "slots" in pool.options:
+                lines.append(f"server-template s{index} {pool.options['slots']} {rest} resolvers dns init-addr none")
+            else:
+                lines.append(f"server s{index} {rest}")
+        return f"backend {pool.name}\n" + "".join(f" {line}\n" for line in lines)
+
+    def followed_files(self) -> list[str]:
+        return [self.file, TENANT_FILE] if "tenant_interval" in self.site.options else [self.file]
+
+    def write(self) -> None:
+        if interval := self.site.options.get("tenant_interval"):
+            text = f"backend tenant\n server s0 10.20.0.1:{ORIGIN_PORT} check inter {interval}\n"
+            replace_file(self.server.path(TENANT_FILE), text, owner=TENANT_USER)
+        super().write()
+
+    def command(self) -> list[str]:
+        program = need("haproxy", "apt install haproxy")
+        return ["env", f"HEALTH={VARIABLE_PATH}", program, "-W", "-db", "-S", "/run/haproxy/master.sock", "--", *self.followed_files()]
+
+    @property
+    def instance(self) -> Instance:
+        assert self.process
+        return Instance(self.server.home / "run/haproxy", self.process)
+
+    def reload(self) -> None:
+        if self.site.options.get("is_invalid"):
+            self.instance.master.send_signal(signal.SIGUSR2)
+            time.sleep(0.5)
+        else:
+            self.instance.reload()
+
+    def name_origin(self, pool: Pool, index: int) -> str:
+        return pool.name if "slots" in pool.options else f"{pool.name}/s{index}"
+
+    def set_maintenance(self, pool: Pool, index: int, begins: bool) -> None:
+        self.instance.command(f"{'disable' if begins else 'enable'} server {pool.name}/s{index}")
+
+    def is_taken_over(self) -> bool:
+        rows = csv.DictReader(self.instance.command("show stat -1 4 -1").splitlines())
+        return not any(row["check_status"] and row["# pxname"] != "tenant" and "MAINT" not in row["status"] for row in rows)

@@ -1,0 +1,1 @@
+"""Plays a scenario with Watchfire and with the proxy alone, and judges the result."""

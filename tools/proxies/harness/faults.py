@@ -1,0 +1,146 @@
+"""The events that happen to origins, networks and Watchfire's processes.
+
+Each is a generator that yields the seconds until its next step. Without `seconds`, a fault never ends.
+"""
+
+import json
+import math
+import signal
+import time
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from proxies.fixtures import network
+from proxies.fixtures.zone import Zone
+from proxies.harness.testbed import Testbed
+
+Steps = Iterator[float]
+Hosts = Sequence[str]
+
+RULES = {
+    "drop": "drop",
+    "refuse": network.REFUSE,
+    # A process that stops gracefully completes the requests that it has accepted.
+    "stop": f"tcp flags == syn {network.REFUSE}",
+}
+
+
+def behave(bed: Testbed, hosts: Hosts, seconds: float = math.inf, **changes: Any) -> Steps:
+    """Changes the way in which `hosts` answer."""
+    before = {host: bed.set_behaviour(host, changes) for host in hosts}
+    yield seconds
+    for host, fields in before.items():
+        bed.set_behaviour(host, fields)
+
+
+def pause(bed: Testbed, hosts: Hosts, seconds: float, at_probe: bool = False) -> Steps:
+    """Delays all responses of `hosts`, from now or from their next probe."""
+    # nginx alone sends no probes.
+    probe = "any_probe" if bed.site.proxy == "nginx" else "own_probe"
+    for host in hosts:
+        bed.send({"pause": [host, {"seconds": seconds, "begins": probe if at_probe else "now"}]})
+    yield seconds
+
+
+def _match(field: str, hosts: Hosts) -> str:
+    return f"ip {field} {{ {', '.join(hosts)} }}" if hosts else ""
+
+
+def block(bed: Testbed, how: str, hosts: Hosts = (), seconds: float = math.inf, server: int | None = None) -> Steps:
+    """Filters the packets to `hosts`, or to all origins, from one `server` or from all."""
+    rule = f"{_match('daddr', hosts)} {'' if server is None else network.from_server(server)} {RULES.get(how, how)}"
+    bed.filters.append(rule)
+    network.set_filter(bed.filters)
+    yield seconds
+    bed.filters = [other for other in bed.filters if other is not rule]
+    network.set_filter(bed.filters)
+
+
+def unblock(bed: Testbed, hosts: Hosts) -> Steps:
+    """Ends the blocks that name exactly these `hosts`."""
+    bed.filters = [rule for rule in bed.filters if not rule.startswith(_match("daddr", hosts))]
+    network.set_filter(bed.filters)
+    yield 0
+
+
+def block_non_owner(bed: Testbed, how: str, pool: str, seconds: float) -> Steps:
+    """Blocks the first server at an origin that another server probes, so that only reports show it."""
+    first = bed.installations()[0]
+    entries = json.loads(first.command("table dump --json"))["origins"]
+    foreign = {entry["name"] for entry in entries if entry["owner"] != "edge-1"}
+    found = bed.find_pool(pool)
+    host = next(host for index, host in enumerate(found.hosts) if first.proxy.name_origin(found, index) in foreign)
+    yield from block(bed, how, [host], seconds, server=0)
+
+
+def lose_packets(bed: Testbed, percent: int, hosts: Hosts = (), seconds: float = math.inf) -> Steps:
+    """Drops a share of the packets to and from the origins, at their receivers."""
+    rule = f"numgen random mod 100 < {percent} drop"
+    servers = [driver.server.host.enter for side in bed.sides for driver in side.drivers]
+    for enter in servers:
+        network.replace_rules(enter, f"{_match('saddr', hosts)} tcp sport {network.ORIGIN_PORT} {rule};")
+    yield from block(bed, rule, hosts, seconds)
+    for enter in servers:
+        network.replace_rules(enter, "")
+
+
+def drain(bed: Testbed, hosts: Hosts, notice_s: float, seconds: float) -> Steps:
+    """Fails the health path for `notice_s`, and refuses connections for the rest of `seconds`."""
+    for _ in behave(bed, hosts, probe_status=503):
+        yield notice_s
+        yield from block(bed, "refuse", hosts, seconds - notice_s)
+
+
+def partition(bed: Testbed, server: int, seconds: float) -> Steps:
+    """Cuts a server off from gossip."""
+    for is_connected in (False, True):
+        for number, side in enumerate(bed.sides):
+            if side.installations:
+                network.set_gossip_link(number, server, is_connected)
+        yield 0 if is_connected else seconds
+
+
+def set_zone(bed: Testbed, label: str, **zone: Any) -> Steps:
+    """Changes the answers for the name LABEL.test."""
+    bed.zones[label] = Zone(**zone), time.monotonic()
+    for host in zone.get("listed", []):
+        bed.set_behaviour(host, {})
+    yield 0
+
+
+def _signal(bed: Testbed, process: str, servers: Sequence[int] | None, number: signal.Signals) -> None:
+    for installation in bed.installations(servers):
+        if target := installation.agent if process == "agent" else installation.sync:
+            target.send_signal(number)
+
+
+def kill(bed: Testbed, process: str, seconds: float, servers: Sequence[int] = (0,)) -> Steps:
+    """Kills the "agent" for `seconds`, or the "sync" process, which its unit restarts."""
+    _signal(bed, process, servers, signal.SIGKILL)
+    yield seconds
+    for installation in bed.installations(servers):
+        installation.start_agent(waits=False)
+
+
+def hang(bed: Testbed, process: str, seconds: float, servers: Sequence[int] | None = (0,)) -> Steps:
+    _signal(bed, process, servers, signal.SIGSTOP)
+    yield seconds
+    _signal(bed, process, servers, signal.SIGCONT)
+
+
+def starve(bed: Testbed, seconds: float, servers: Sequence[int] | None = None, wait_s: float = 0.3, run_s: float = 0.03) -> Steps:
+    """Makes agents wait `wait_s` for each `run_s` of CPU time, as on a saturated server."""
+    for _ in range(round(seconds / (wait_s + run_s))):
+        yield from hang(bed, "agent", wait_s, servers)
+        yield run_s
+
+
+def break_sync(bed: Testbed, seconds: float) -> Steps:
+    """Kills the sync processes, and makes their restarts fail."""
+    units = [installation.sync for installation in bed.installations() if installation.sync]
+    for unit in units:
+        unit.options = "--no-such-option"
+        unit.send_signal(signal.SIGKILL)
+    yield seconds
+    for unit in units:
+        unit.options = ""

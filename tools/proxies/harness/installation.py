@@ -1,0 +1,178 @@
+"""Installs a build on a server with the quick start's own commands.
+
+The sandbox has no systemd and no package manager, so the files are installed beforehand, and `systemctl`
+starts the units' command lines.
+"""
+
+import json
+import re
+import subprocess
+import time
+from typing import Any
+
+from proxies.drivers import Driver
+from proxies.fixtures.builds import THIS, Build
+from proxies.fixtures.edge import AGENT_USER, replace_file
+from proxies.fixtures.network import ORIGIN_PORT
+from proxies.fixtures.sandbox import REPOSITORY, has_other_users, wait_until
+from proxies.fixtures.sync_unit import SyncUnit
+from proxies.harness.scenario import Json
+from proxies.harness.server import AGENT_RESOLVER
+
+SHIMS = 'apt-get() { :; }; usermod() { :; }; systemctl() { echo "$*" >> /run/requests; }\n'
+HAND_WRITTEN = "/etc/watchfire/origins.d/own.toml"
+SYNC_UNIT = "watchfire-sync-haproxy"
+
+
+def read_commands(proxy: str) -> list[str]:
+    """Returns the commands in the quick start's section for `proxy`."""
+    page = (REPOSITORY / "docs/start/quickstart.md").read_text()
+    section = next(part for part in page.split("\n## ") if part.lower().startswith(proxy))
+    return "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)).splitlines()
+
+
+def render_keys(keys: Json) -> str:
+    return "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
+
+
+class Installation:
+    def __init__(self, build: Build, proxy: Driver) -> None:
+        self.build = build
+        self.proxy = proxy
+        self.server = proxy.server
+        self.site = proxy.site
+        self.units = {file.stem: file for file in (build.source_dir / "agent").rglob("*.service")}
+        self.sync: InstalledSync | None = None
+        self.trial: subprocess.Popen[bytes] | None = None
+        self.agent: subprocess.Popen[bytes] | None = None
+        self.server.run(
+            "mkdir -p /etc/watchfire /run/watchfire /run/watchfire-sync-haproxy /var/lib/watchfire && touch /usr/local/bin/watchfire"
+            f" && mount --bind '{build.program}' /usr/local/bin/watchfire && ln -sf '{build.library}' /usr/lib/libwatchfire_table.so.0"
+        )
+        if has_other_users():
+            self.server.run(
+                f"sed -i /^watchfire/d /etc/passwd /etc/group; echo watchfire:x:{AGENT_USER}:{AGENT_USER}::/:/bin/false >> /etc/passwd;"
+                f" printf 'watchfire:x:{AGENT_USER}:\nwatchfire-readers:x:{AGENT_USER + 1}:watchfire\n' >> /etc/group;"
+                " chown watchfire: /run/watchfire /var/lib/watchfire; chgrp watchfire /etc/watchfire; chmod 2750 /etc/watchfire"
+            )
+        proxy.install_module(build)
+
+    def adopt(self, peers: "list[Installation]") -> None:
+        """Follows the quick start. The first of `peers` has already done so, unless it is this server."""
+        install, init, *commands = read_commands(self.site.proxy)
+        assert install.startswith("apt-get") and init.startswith("watchfire init")
+        seeds = "".join(f"{peer.server.host.gossip.split(':')[0]} watchfire.pop1.example.net\n" for peer in peers[:3])
+        self.server.path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{seeds}")
+        if self is not peers[0]:
+            self.server.run(f"cp -p {peers[0].server.path('/etc/watchfire/pop.key')} /etc/watchfire")
+        self.report = self.init(init)
+        self.configure()
+        # A module's first load must be later than the files' last change.
+        time.sleep(0.05)
+        if not self.proxy.process:
+            return self.start_agent()
+        for line in commands:
+            self.run(line)
+        self.proxy.integrate(self.report["steps"], self.run)
+
+    def init(self, line: str) -> Any:
+        unwanted = ["--avoid"] * (not self.site.avoids) + ["--follow"] * (self.site.source != "followed")
+        # An earlier release lacks some of the options.
+        usage = self.server.run("watchfire init --help")
+        unwanted += [option for option in re.findall(r"--[\w-]+", line) if option not in usage]
+        # The servers have two networks, so the gossip needs the option that the manual gives for that case.
+        line = f"{line.partition('--from')[0]}--interface gossip --json --from {' '.join(self.proxy.followed_files())}"
+        for option in unwanted:
+            line = re.sub(rf" {option}( /\S+)*", "", line)
+        report = json.loads(self.server.run(line, (0, 1)))
+        assert report.get("follows") or "--follow" in unwanted, report["warnings"]
+        if "steps" not in report:
+            # Releases before 0.5.0 print their steps only for people.
+            current = f"'{THIS.program}' {line.partition(' ')[2]} --dir /run/steps"
+            report["steps"] = json.loads(self.server.run(current, (0, 1)))["steps"]
+        return report
+
+    def configure(self) -> None:
+        file = self.server.path("/etc/watchfire/agent.toml")
+        head, _, tail = file.read_text().partition("\n[defaults]\n")
+        resolver = f'[resolver]\nnameservers = ["{AGENT_RESOLVER}"]\n' + 'ttl_min = "1s"\n' * (self.site.source == "hand-written")
+        file.write_text(f"{head}\n[defaults]\n{render_keys(self.site.defaults)}{tail}\n{self.site.settings}\n{resolver}")
+        if self.site.source == "hand-written":
+            self.server.run("rm /etc/watchfire/origins.d/*.toml")
+            self.write_origins({})
+
+    def write_origins(self, moved: dict[str, str]) -> None:
+        """Writes origins like the proxy's checks, unless `[defaults]` differ. `moved` replaces their hosts."""
+        pools = self.proxy.pools
+        origins = [
+            (self.proxy.name_origin(pool, index), host, pool.check) for pool in pools for index, host in enumerate(pool.hosts)
+        ]
+        text = ""
+        for name, host, check in origins + [(host, host, pools[0].check) for host in self.site.unused_hosts]:
+            keys = {"name": name, "address": f"{moved.get(host, host)}:{ORIGIN_PORT}", "path": check.path}
+            keys |= {"interval": f"{check.interval_s * 1000:.0f}ms", "timeout": f"{(check.timeout_s or check.interval_s) * 1000:.0f}ms"}
+            keys |= {"addresses": "each"} if host.endswith(".test") else {}
+            avoid = {"avoid": True} if self.site.avoids else {}
+            text += "[[origin]]\n" + render_keys(keys | {"rise": check.rise, "fall": check.fall} | avoid | self.site.defaults)
+        replace_file(self.server.path(HAND_WRITTEN), text)
+
+    def run(self, line: str) -> None:
+        """Runs a command of the manual, and then the requests that it has made to systemd."""
+        requests = self.server.path("/run/requests")
+        requests.write_text("")
+        self.server.run(SHIMS + line)
+        for request in requests.read_text().splitlines():
+            match request.split():
+                case ["enable", *_, "watchfire"]:
+                    self.start_agent()
+                case ["enable", *_, "watchfire-trial-haproxy" as unit] if unit in self.units:
+                    self.trial = self.spawn(unit)
+                case ["enable", *_, "watchfire-sync-haproxy"]:
+                    # The units conflict.
+                    if self.trial:
+                        self.trial.terminate()
+                    self.sync = InstalledSync(self)
+                case ["restart", *_]:
+                    self.proxy.restart()
+                case ["reload", *_]:
+                    self.proxy.reload()
+
+    def spawn(self, unit: str, key: str = "ExecStart", **variables: str) -> subprocess.Popen[bytes]:
+        text = self.units[unit].read_text()
+        env = dict(re.findall(r"^Environment=(\w+)=(.*)", text, re.MULTILINE)) | variables
+        line = re.findall(rf"^{key}=/usr/bin/(.*)", text, re.MULTILINE)[0]
+        user = "setpriv --reuid=watchfire --regid=watchfire --init-groups" if unit == "watchfire" and has_other_users() else ""
+        return self.server.spawn(unit, ["sh", "-c", f"exec {user} {line}"], env)
+
+    def start_agent(self, waits: bool = True) -> None:
+        if not self.agent or self.agent.poll() is not None:
+            self.agent = self.spawn("watchfire")
+        if waits:
+            wait_until("the agent", self.status, 0.1)
+
+    def command(self, words: str) -> str:
+        """Returns the output of a subcommand, whatever its exit status is."""
+        return self.server.run(f"watchfire {words}", range(4))
+
+    def status(self) -> Any:
+        status = json.loads(self.command("status --json") or "{}")
+        return status if "origins" in status else None
+
+    def is_ready(self) -> bool:
+        """Returns whether the agent knows its peers and all verdicts, and its integration steers."""
+        status = self.status()
+        followed = status.get("local", {}).get("followed", []) if self.proxy.process else []
+        steers = all(proxy["state"] == "steering" for proxy in followed)
+        return bool(steers and len(status["members"]) == self.site.servers and status["up"] + status["down"] >= status["origins"])
+
+
+class InstalledSync(SyncUnit):
+    def __init__(self, installation: Installation) -> None:
+        assert SYNC_UNIT in installation.units, "this release has no sync process for HAProxy; compare with a later one"
+        super().__init__(installation.server.home, "", installation.units[SYNC_UNIT])
+        self.installation = installation
+        self.running = self.run()
+        self.running.__enter__()
+
+    def _spawn(self, key: str) -> subprocess.Popen[bytes]:
+        return self.installation.spawn(SYNC_UNIT, key, OPTIONS=self.options, NOTIFY_SOCKET=str(self.home / "notify.sock"))

@@ -1,0 +1,1 @@
+"""The presets. Each module draws scenarios, and reports their readings."""

@@ -1,0 +1,52 @@
+"""Plays the scenarios that CI requires. They mostly wait, so they share the machine."""
+
+from proxies.harness.campaign import Campaign, create_parser
+from proxies.harness.scenario import (
+    PROXIES,
+    Measure,
+    Pool,
+    Scenario,
+    Site,
+    Traffic,
+    members_of,
+)
+from proxies.scenarios import failover, operations, origin_faults, pools
+from proxies.scenarios.failover_faults import SHORT
+from proxies.scenarios.operation_steps import generate, generate_with_dns
+
+
+def create_gain(background: float) -> Scenario:
+    """Returns a scenario that fails if early avoidance loses its gain."""
+    site = Site("haproxy", [Pool(f"p{number}", members_of(number, 3)) for number in range(6)])
+    events = []
+    for number, kind in enumerate(["error"] * 4 + ["refuse", "hang"]):
+        event = origin_faults.create(1.3 * number, kind, [site.pools[number]], 0, 10)
+        name = "wrong answers" if kind == "error" else "missing answers"
+        event.measures = [Measure(name, 0, 12, subjects=[f"p{number}"], factor=pools.SPARED_BOUNDS["haproxy"])]
+        events.append(event)
+    return Scenario(f"gain-{background:g}", site, Traffic(15, background, warm_up_s=35), events, stall_s=1)
+
+
+def main() -> int:
+    parser = create_parser(__doc__, jobs=6)
+    parser.add_argument("--full", action="store_true", help="add the scenarios of `.ci/run full`")
+    parser.add_argument("--only", default="", metavar="TEXT", help="play only the scenarios whose name contains this")
+    parser.set_defaults(no_shorten=True)
+    args = parser.parse_args()
+    scenarios = [create_gain(0)]
+    if args.full:
+        scenarios += failover.select(SHORT)
+        for proxy in PROXIES:
+            # The sums of so few faults would mean nothing.
+            scenarios += pools.create(proxy, [1, 2], count=5, harmless=1, faults=0)
+            if proxy != "envoy":
+                scenarios += [operations.create(str(seed), proxy, generate(seed, 8)) for seed in (1, 2, 3)]
+            if proxy != "varnish":
+                scenarios += [operations.create(f"dns{seed}", proxy, generate_with_dns(seed, 8)) for seed in (1, 2)]
+        scenarios += [operations.create("probes", proxy, ["dns per_server 2 1", "count_probes"]) for proxy in ("haproxy", "envoy")]
+    else:
+        scenarios += failover.select(["agent-killed-recovers"], ["haproxy", "nginx", "varnish"]) + failover.select(["fallback"], ["envoy"])
+    campaign = Campaign(args)
+    campaign.run([scenario for scenario in scenarios if args.only in scenario.name])
+    campaign.print_outcomes()
+    return campaign.finish()

@@ -1,0 +1,1 @@
+"""The tests of the integrations. No test module imports another."""

@@ -1,0 +1,60 @@
+"""The parts of the harness that need no proxy: the judge, the file format and the shortening."""
+
+import re
+import unittest
+from pathlib import Path
+
+from proxies.harness import runner
+from proxies.harness.campaign import shorten
+from proxies.harness.judge import Reading, Record, judge, read
+from proxies.harness.scenario import ALONE, OURS, PROXIES, Measure, Scenario
+from proxies.scenarios import deployments, failover, gate, mixed, operations, pools
+from proxies.scenarios.operation_steps import generate_with_dns
+
+
+def violates(values, **bound):
+    return [violation.text for violation in judge([Reading(Measure("x", 0, 1, **bound), values)])]
+
+
+class Harness(unittest.TestCase):
+    def test_a_bound_applies_against_the_proxy_alone_and_against_a_release(self):
+        self.assertFalse(violates({OURS: 43, ALONE: 100}, factor=0.4, plus=3))
+        self.assertTrue(violates({OURS: 44, ALONE: 100}, factor=0.4, plus=3))
+        self.assertIn("regression", *violates({OURS: 30, "release": 10, ALONE: 100}, factor=0.4))
+        self.assertTrue(violates({OURS: 9, ALONE: 0}, factor=1, needs_lossless_control=True))
+        self.assertFalse(violates({OURS: 9, ALONE: 1}, factor=1, needs_lossless_control=True))
+        self.assertTrue(violates({OURS: 3, ALONE: 0}, at_least=4))
+
+    def test_a_measure_covers_its_period_and_leaves_out_the_background(self):
+        records = [Record("failed", at, OURS, "shop", "single:503") for at in (99, 101, 105, 111)]
+        records += [Record("failed", 101.5, ALONE, "shop", "single:503"), Record("background", 107, OURS, "shop", "single:500")]
+        for reduction, expected in (("count", 2), ("last", 5), ("unshared", 1), ("distinct", 1)):
+            self.assertEqual(read(Measure("x", 0, 10, reduction=reduction), 100, records, [OURS]).values, {OURS: expected})
+
+    def test_an_overloaded_machine_gives_no_result(self):
+        self.assertFalse(runner.find_overload([0.1], [0.002] * 99 + [0.2], 0.3))
+        self.assertTrue(runner.find_overload([0.4], [0.002] * 100, 0.3))
+        self.assertTrue(runner.find_overload([], [0.002] * 90 + [0.06] * 10, 0.3))
+
+    def test_every_preset_is_valid_and_survives_its_file(self):
+        scenarios = failover.select([fault.name for fault in failover.FAULTS]) + [mixed.create(seed, [*PROXIES]) for seed in range(30)]
+        for seed, proxy in enumerate(PROXIES):
+            scenarios += [*pools.create(proxy, [1], 20, 1, 1), deployments.create(proxy, seed, 5)]
+            scenarios.append(operations.create("x", proxy, generate_with_dns(seed, 40)))
+        for scenario in scenarios:
+            runner.validate(scenario)
+            self.assertEqual(Scenario.from_json(scenario.to_json()).to_json(), scenario.to_json())
+
+    def test_shortening_keeps_only_the_cause_and_the_measure(self):
+        def fails(scenario):
+            return cause.args in [event.args for event in scenario.events]
+
+        scenario = gate.create_gain(0.01)
+        cause = scenario.events[2]
+        shortest = shorten(scenario, "missing answers", fails)
+        self.assertEqual([pool.name for pool in shortest.site.pools], ["p2", "p4", "p5"])
+        self.assertEqual((len(shortest.events), shortest.events[0].at_s, shortest.traffic.background), (3, 0, 0))
+
+    def test_no_test_imports_another(self):
+        for file in Path(__file__).parent.glob("*.py"):
+            self.assertFalse(re.findall(r"^(?:from|import) .*\btest_.*", file.read_text(), re.MULTILINE), file)
