@@ -32,7 +32,8 @@ def read_commands(proxy: str) -> list[str]:
 
 
 def render_keys(keys: Json) -> str:
-    return "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
+    """Returns `keys` as TOML, in which a dictionary is an inline table."""
+    return "".join(f"{key} = {json.dumps(value, separators=(', ', ' = '))}\n" for key, value in keys.items())
 
 
 class Installation:
