@@ -21,6 +21,7 @@ COMMANDS = {
     "compare operations": ("scenarios.operations", "edits, reloads and DNS"),
     "compare follow": ("scenarios.follow", "one staged edit of a followed configuration"),
     "compare deployments": ("scenarios.deployments", "blue-green switches and rolling restarts"),
+    "compare background": ("scenarios.background", "healthy origins with steady errors"),
     "compare mixed": ("scenarios.mixed", "all dimensions at once"),
     "compare gate": ("scenarios.gate", "the selection for CI"),
     "replay": ("harness.replay", "play a saved scenario"),

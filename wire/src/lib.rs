@@ -46,6 +46,7 @@
 #[cfg(feature = "gossip")]
 mod addr;
 mod cause;
+mod finding;
 #[cfg(feature = "gossip")]
 pub mod frame;
 pub mod ids;
@@ -58,6 +59,7 @@ pub mod time;
 pub mod verdict;
 
 pub use cause::Cause;
+pub use finding::{Finding, Severity};
 pub use ids::{Actor, CheckId, NodeId};
 pub use time::{First, Time};
 pub use verdict::{Reason, Unmeasured, Verdict, Vote};

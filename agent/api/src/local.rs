@@ -42,6 +42,9 @@ pub struct LocalStatus {
     /// An estimate of the further probes per hour for addresses that only other members have. Only the status has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign_probes_per_hour: Option<u64>,
+    /// The probes per hour that all agents have sent in the last minute, for any purpose. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured_probes_per_hour: Option<u64>,
     /// The number of this agent's checks that other members can still take over. Only the status of a draining agent has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checks_to_hand_over: Option<usize>,

@@ -522,6 +522,16 @@ pub const REPORTS_FAILING_FOR: Duration = Duration::from_secs(60);
 /// other checks are dropped.
 pub const REPORTED_CHECKS: usize = 65_536;
 
+/// Time after the last isolated error for which an agent knows that a check has a background of them.
+pub const BACKGROUND_MEMORY: Duration = Duration::from_secs(3_600);
+
+/// Maximum number of backgrounds that an agent observes, and of those that it receives from probers. At
+/// the limit, the errors of other checks act as if they had no background.
+pub const BACKGROUNDS: usize = 131_072;
+
+/// Maximum number of reports per second that an agent forwards although they belong to a background.
+pub const BACKGROUND_SAMPLES_PER_SECOND: u32 = 1;
+
 /// Maximum number of datagrams with failure reports that an agent sends per second. At the limit,
 /// the reports for each prober are queued and combined into one datagram.
 pub const REPORT_DATAGRAMS_PER_SECOND: u32 = 20;

@@ -80,8 +80,8 @@ pub const TRIGGER_QUOTA_BURST: Duration = Duration::from_secs(10);
 /// checks applies to the first ones.
 pub const CHECKS_PER_REPORT: usize = 64;
 
-/// Maximum number of checks that an agent tracks for local verdicts. Reports of error responses can
-/// fill half of them. At the limit, reports about other checks cause no local probe.
+/// Maximum number of checks that an agent tracks for local verdicts. Isolated error responses can
+/// fill half of them, and other error responses three quarters. At the limit, reports about other checks cause no local probe.
 pub const LOCAL_CHECKS: usize = 16_384;
 
 /// Maximum number of local checks that are failing or Down. At the limit, further failures are
@@ -97,7 +97,7 @@ pub const LOCAL_RESPONSE_PROBES_PER_S: u32 = 50;
 /// Time between two local probes of an origin that is reported continuously and keeps passing.
 pub const LOCAL_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Maximum time for which a local Down waits for a path test or for the end of an overload. The
+/// Maximum time for which a local Down waits for a path test. The
 /// check then starts again with the next report.
 pub const LOCAL_CLEARANCE_WAIT: Duration = Duration::from_secs(30);
 

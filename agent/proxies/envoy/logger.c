@@ -10,28 +10,27 @@
 
 /* If the queue is full, a failure is dropped, and a later failure of that host is reported. */
 #define QUEUED_MAX 512
-/* The size of the filter that passes one failure per host, kind and second. A collision delays a
- * report until the next second, which has other hashes. */
-#define FILTER_SLOTS 16384
+/* Twice the number of hosts whose tries can be counted. Only the used pages occupy memory. */
+#define OUTCOME_SLOTS 131072
 #define FAILURE_FLAGS \
     (ENVOY_UPSTREAM_TIMEOUT | ENVOY_UPSTREAM_RESET | ENVOY_UPSTREAM_CONNECT_FAILURE | \
      ENVOY_UPSTREAM_CLOSED | ENVOY_UPSTREAM_PROTOCOL_ERROR)
 
 struct failure {
-    uint32_t second;
-    bool is_connect_failure;
+    watchfire_outcomes *outcomes;
+    int finding;
     char cluster[WATCHFIRE_NAME_BYTES + 1];
     char address[ADDRESS_BYTES];
 };
+
+static watchfire_outcomes slots[OUTCOME_SLOTS];
 
 /* Guards the variables below. */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct failure queue[QUEUED_MAX];
 static size_t queued, dequeued;
-/* The second in which each slot last passed a failure. */
-static uint32_t filter[FILTER_SLOTS];
 
-bool logger_queue_failure(void *envoy_logger) {
+bool logger_record_try(void *envoy_logger) {
     uint64_t flags = envoy_dynamic_module_callback_access_logger_get_response_flags(envoy_logger);
     /* A try without a response has no status. */
     uint64_t status = 0;
@@ -39,33 +38,40 @@ bool logger_queue_failure(void *envoy_logger) {
                                                                   &status);
     envoy_buffer cluster, ip;
     uint32_t port;
-    if (!(flags & FAILURE_FLAGS || status == 403 || status == 500 || (status >= 502 && status <= 504)) ||
+    bool has_failed =
+        flags & FAILURE_FLAGS || status == 403 || status == 500 || (status >= 502 && status <= 504);
+    if ((!has_failed && status == 0) ||
         !envoy_dynamic_module_callback_access_logger_get_upstream_cluster(envoy_logger, &cluster) ||
         !envoy_dynamic_module_callback_access_logger_get_upstream_remote_address(envoy_logger, &ip,
                                                                                  &port)) {
         return false;
     }
-    /* The padding is hashed too. */
-    struct failure failure;
-    memset(&failure, 0, sizeof failure);
-    failure.second = (uint32_t)(watchfire_now_ns() / SECOND_NS);
-    failure.is_connect_failure = flags & ENVOY_UPSTREAM_CONNECT_FAILURE;
+    uint64_t key = watchfire_hash(cluster.bytes, cluster.length) ^ (watchfire_hash(ip.bytes, ip.length) + port);
+    watchfire_outcomes *outcomes = watchfire_find_outcomes(slots, OUTCOME_SLOTS, key);
+    if (!has_failed) {
+        watchfire_record_success(outcomes);
+        return false;
+    }
+    bool is_connect_failure = flags & ENVOY_UPSTREAM_CONNECT_FAILURE;
+    int finding = watchfire_record_tries(outcomes, 0, !is_connect_failure, is_connect_failure, watchfire_now_ns());
+    if (finding == 0) {
+        return false;
+    }
+    struct failure failure = {.outcomes = outcomes, .finding = finding};
     snprintf(failure.cluster, sizeof failure.cluster, "%.*s", (int)cluster.length, cluster.bytes);
     snprintf(failure.address, sizeof failure.address,
              memchr(ip.bytes, ':', ip.length) ? "[%.*s]:%u" : "%.*s:%u", (int)ip.length, ip.bytes, port);
-    uint32_t *slot = &filter[watchfire_hash(&failure, sizeof failure) % FILTER_SLOTS];
 
     pthread_mutex_lock(&lock);
-    bool is_queued = *slot != failure.second && queued - dequeued < QUEUED_MAX;
+    bool is_queued = queued - dequeued < QUEUED_MAX;
     if (is_queued) {
-        *slot = failure.second;
         queue[queued++ % QUEUED_MAX] = failure;
     }
     pthread_mutex_unlock(&lock);
     return is_queued;
 }
 
-static void report(const struct host *host, bool is_connect_failure) {
+static void report(const struct host *host, const struct failure *failure) {
     struct pool *pool = host->pool;
     uint64_t now_ns = watchfire_now_ns();
     char name[WATCHFIRE_NAME_BYTES];
@@ -78,8 +84,7 @@ static void report(const struct host *host, bool is_connect_failure) {
     watchfire_reporter *reporter;
     int result = watchfire_reporter_open(pool->settings.reports, &reporter);
     if (result == 0) {
-        result = (is_connect_failure ? watchfire_report_connect_failure
-                                     : watchfire_report)(reporter, name, (size_t)length);
+        result = watchfire_report_finding(reporter, failure->outcomes, failure->finding, name, (size_t)length);
         watchfire_reporter_close(reporter);
     }
     if (result < 0 && result != pool->report_error) {
@@ -103,7 +108,7 @@ bool logger_send_report(void) {
     const struct host *host = pools_find_host(failure.cluster, failure.address);
     host = host ? host : pools_find_host(NULL, failure.address);
     if (host) {
-        report(host, failure.is_connect_failure);
+        report(host, &failure);
     }
     return true;
 }

@@ -5,9 +5,9 @@
 
 #include <stdbool.h>
 
-/* Queues the try that `envoy_logger` describes if it has failed, and returns whether it was queued.
+/* Counts the try that `envoy_logger` describes, and returns whether that has queued a report.
  * Any thread may call this function. */
-bool logger_queue_failure(void *envoy_logger);
+bool logger_record_try(void *envoy_logger);
 
 /* Reports the oldest queued failure. Returns false if there is none. The caller must serialize this
  * call with all calls on pools. */

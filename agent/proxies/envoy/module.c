@@ -167,7 +167,7 @@ void *envoy_dynamic_module_on_access_logger_new(void *config, void *envoy_logger
 void envoy_dynamic_module_on_access_logger_log(void *envoy_logger, void *logger, int log_type) {
     (void)logger;
     (void)log_type;
-    if (logger_queue_failure(envoy_logger)) {
+    if (logger_record_try(envoy_logger)) {
         sem_post(&wakeups);
     }
 }

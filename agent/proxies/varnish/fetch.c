@@ -2,9 +2,6 @@
  * passive health check that would notice a failing backend while the table is stale. */
 #include "vmod_watchfire.h"
 
-/* The minimum time between two reports of one kind about one backend. */
-#define REPORT_NS NS_PER_S
-
 /* One try of a fetch. */
 struct attempt {
     /* NULL once the outcome is recorded. */
@@ -15,10 +12,11 @@ struct attempt {
 };
 
 void wf_report(struct wf_reports *reports, struct wf_backend *backend, bool is_connect_failure) {
-    _Atomic uint64_t *last = &backend->reported_ns[is_connect_failure];
-    uint64_t now_ns = watchfire_now_ns(), last_ns = atomic_load(last);
-    if (!reports->reporter || now_ns < last_ns + REPORT_NS ||
-        !atomic_compare_exchange_strong(last, &last_ns, now_ns)) {
+    uint64_t now_ns = watchfire_now_ns();
+    int finding = reports->reporter ? watchfire_record_tries(&backend->outcomes, 0, !is_connect_failure,
+                                                             is_connect_failure, now_ns)
+                                    : 0;
+    if (finding == 0) {
         return;
     }
     char origin[WATCHFIRE_NAME_BYTES];
@@ -29,8 +27,7 @@ void wf_report(struct wf_reports *reports, struct wf_backend *backend, bool is_c
     if (result <= 0) {
         return;
     }
-    result = (is_connect_failure ? watchfire_report_connect_failure : watchfire_report)(
-        reports->reporter, origin, result);
+    result = watchfire_report_finding(reports->reporter, &backend->outcomes, finding, origin, result);
     if (result < 0 && result != atomic_exchange(&reports->logged_error, result)) {
         wf_log("backend %s: failed to send a report: %s; check the agent's reports.socket",
                backend->director->vdir->cli_name, VAS_errtxt(-result));
@@ -46,6 +43,8 @@ static void record_outcome(VRT_CTX, struct attempt *attempt, bool has_failed, bo
     if (is_reported) {
         wf_report(&attempt->member->pool->reports, attempt->member->target,
                   ctx->bo->acct.bereq_hdrbytes == attempt->sent_bytes);
+    } else {
+        watchfire_record_success(&attempt->member->target->outcomes);
     }
     attempt->member = NULL;
 }

@@ -105,9 +105,10 @@ static int hook_gethdrs(VRT_CTX, VCL_BACKEND director) {
     struct wf_backend *backend = backend_of(director);
     uint64_t sent_bytes = ctx->bo->acct.bereq_hdrbytes;
     int result = backend->own_methods->gethdrs(ctx, director);
-    /* Varnish does not contact a sick backend. */
-    if ((result != 0 || wf_is_reported_status(ctx->bo->beresp->status)) &&
-        VRT_Healthy(ctx, director, NULL)) {
+    if (result == 0 && !wf_is_reported_status(ctx->bo->beresp->status)) {
+        watchfire_record_success(&backend->outcomes);
+    } else if (VRT_Healthy(ctx, director, NULL)) {
+        /* Varnish does not contact a sick backend, so such a try has no outcome. */
         wf_report(&backend->vcl->reports, backend, ctx->bo->acct.bereq_hdrbytes == sent_bytes);
     }
     return result;

@@ -106,7 +106,7 @@ struct wf_backend {
     bool is_balanced;
 
     /* Requests access these four fields without a lock. */
-    _Atomic uint64_t reported_ns[2]; /* The last report of a response and of a failed connection. */
+    watchfire_outcomes outcomes;
     atomic_int control;
     atomic_int health; /* 0, 1 or WF_OWN_HEALTH */
     _Atomic VCL_TIME changed;
@@ -215,7 +215,7 @@ void wf_directors_attach(VRT_CTX, struct wf_vcl *vcl);
 
 /* fetch.c */
 
-/* Sends a failure report about backend, unless one was sent recently. */
+/* Counts a failed try of backend, and sends a report if one is due. */
 void wf_report(struct wf_reports *reports, struct wf_backend *backend, bool is_connect_failure);
 bool wf_is_reported_status(int status);
 /* Sets the member's `failed_ns` and reports a failure when the fetch of ctx ends, if its pool

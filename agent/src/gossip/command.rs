@@ -34,7 +34,7 @@ pub(crate) enum Command {
     /// of those checks are lengthened.
     ThrottledDestinations(Arc<ThrottledDestinations>),
     /// Submits the names of origins for which the local proxy has reported failed requests.
-    Failures(Vec<(Box<str>, watchfire_host::FailureKind)>),
+    Failures(Vec<(Box<str>, watchfire_wire::Finding)>),
     /// Requests whether the agent has joined the POP and has verdicts.
     IsReady(oneshot::Sender<bool>),
     /// Requests whether this server reaches no origin while other members do.

@@ -145,8 +145,8 @@ impl Executor {
                 let _ = reply.send(());
             }
             Command::Failures(names) => {
-                let reports = names.iter().map(|(name, kind)| (&**name, *kind));
-                driver.host.report_failures_by_kind(now, reports);
+                let reports = names.iter().map(|(name, finding)| (&**name, *finding));
+                driver.host.report_findings(now, reports);
             }
             Command::IsReady(reply) => _ = reply.send(status::is_ready(&driver.host)),
             Command::IsCutOff(reply) => _ = reply.send(driver.host.is_cut_off(now)),

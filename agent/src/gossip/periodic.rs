@@ -108,6 +108,9 @@ impl PeriodicTasks {
         Self::monitor_overload(now, driver);
         if now >= self.next_digest_scan {
             self.next_digest_scan = now + DIGEST_SCAN_INTERVAL;
+            let statistics = driver.prober.statistics();
+            let probes = statistics.sum().measured() + statistics.cancelled_probes();
+            driver.host.record_probe_count(now, probes);
             let living = living_members(driver.host.node());
             self.generations
                 .record_digests(now, living.map(|it| (it.actor.node, it.profile.checks)));

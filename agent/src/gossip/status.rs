@@ -47,6 +47,7 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
     let mut local = local::describe(driver, ORIGIN_SERIES, |_| true);
     local.scheduled_probes_per_hour = Some(catalogue.scheduled_probes_per_hour());
     local.foreign_probes_per_hour = Some(host.foreign_probes_per_hour());
+    local.measured_probes_per_hour = node.measured_probes_per_hour();
     local.checks_to_hand_over = node.count_checks_to_hand_over(crate::clock::now());
     let status = Status {
         version: crate::version::VERSION.to_owned(),

@@ -140,8 +140,16 @@ fn own_probes(status: &Status, scheduled: f64) -> Option<[f64; 2]> {
 fn describe_rates(status: &Status) -> Option<Vec<String>> {
     let scheduled = status.local.scheduled_probes_per_hour? as f64;
     let foreign = status.local.foreign_probes_per_hour.unwrap_or(0) as f64;
-    let agents =
+    let planned =
         (scheduled + foreign) * 100.0 / f64::from(status.interval_stretch_percent.max(100));
+    // The phases of the checks make the measurement vary by a few percent.
+    let measured = status
+        .local
+        .measured_probes_per_hour
+        .map(|rate| rate as f64);
+    let agents = measured
+        .filter(|rate| (rate - planned).abs() > 0.05 * planned)
+        .unwrap_or(planned);
     let servers = status
         .members
         .iter()

@@ -8,7 +8,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use watchfire_table::Server;
+use watchfire_table::{Server, Severity};
 
 /// The syslog severity `err`. A lower number is more severe.
 const SEVERITY_ERROR: u8 = 3;
@@ -47,6 +47,8 @@ pub(crate) enum Malformed {
 /// request or connection.
 #[derive(Debug, Default)]
 pub(crate) struct Line<'a> {
+    /// The MSGID of an RFC 5424 line.
+    message_id: Option<&'a [u8]>,
     origin: Option<&'a [u8]>,
     pool: Option<&'a [u8]>,
     server: Option<&'a [u8]>,
@@ -88,7 +90,11 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
         },
         None => find_element_in_rfc3164(rest)?,
     };
-    Line::parse(fields).map(Datagram::Line)
+    let mut line = Line::parse(fields)?;
+    line.message_id = rest
+        .strip_prefix(b"1 ")
+        .and_then(|header| header.split(|byte| *byte == b' ').nth(4));
+    Ok(Datagram::Line(line))
 }
 
 /// Finds the `[watchfire` element at the start of an RFC 3164 message, and returns the text after
@@ -198,6 +204,13 @@ impl<'a> Line<'a> {
             return Err(Malformed::Lists);
         }
         Ok(line)
+    }
+
+    /// Returns the severity that the sender has given the failures in this line.
+    pub(crate) fn severity(&self) -> Severity {
+        let mut all = Severity::ALL.iter().copied();
+        all.find(|severity| self.message_id == Some(severity.message_id().as_bytes()))
+            .unwrap_or(Severity::Uncounted)
     }
 
     /// Calls `report` with the backend server of each failed attempt that this log line describes,

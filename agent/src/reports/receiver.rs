@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, ppoll};
-use watchfire_host::FailureKind;
-use watchfire_table::{Lookup, Reader, Server};
+use watchfire_table::{Finding, Lookup, Reader, Server, Severity};
 
 use super::batch::Batcher;
 use super::counters::{Count, IntakeCounters};
@@ -110,7 +109,7 @@ impl Receiver {
         // The table comes first, because an origin's name may look like a syslog line.
         let (name, now_ns) = (datagram::strip_newline(bytes), clock::now_ns());
         if !matches!(self.table.get(name, now_ns), Lookup::NotInTable { .. }) {
-            self.queue_report(now, name, FailureKind::Response);
+            self.queue_report(now, name, Finding::of_responses(Severity::Uncounted));
             return 1;
         }
         match datagram::parse(bytes) {
@@ -123,12 +122,10 @@ impl Receiver {
                 let mut reports = 0;
                 line.for_each_failure(|server, is_connect_failure| {
                     reports += 1;
-                    let kind = match is_connect_failure {
-                        true => FailureKind::Connection,
-                        false => FailureKind::Response,
-                    };
+                    let mut finding = Finding::of_responses(line.severity());
+                    finding.is_connect_failure = is_connect_failure;
                     match self.table.find_server_origin(server, now_ns) {
-                        Some((name, _)) => self.queue_report(now, name.as_bytes(), kind),
+                        Some((name, _)) => self.queue_report(now, name.as_bytes(), finding),
                         None => {
                             let candidates = Candidates(server);
                             let cause = format_args!("no origin is named {candidates}");
@@ -147,8 +144,8 @@ impl Receiver {
         }
     }
 
-    fn queue_report(&mut self, now: Instant, name: &[u8], kind: FailureKind) {
-        if let Err(cause) = self.batcher.push(now, name, kind) {
+    fn queue_report(&mut self, now: Instant, name: &[u8], finding: Finding) {
+        if let Err(cause) = self.batcher.push(now, name, finding) {
             self.counters.add(cause, 1);
         }
     }

@@ -390,6 +390,37 @@ int watchfire_report(const watchfire_reporter *reporter, const void *name,
 int watchfire_report_connect_failure(const watchfire_reporter *reporter,
                                      const void *name, size_t name_bytes);
 
+/* The recent outcomes of the tries of one server, which distinguish an isolated
+ * error from a failing server. Initialize it with zeros. Threads may share it, and
+ * so may processes if it is in shared memory. No function takes a lock. */
+typedef struct watchfire_outcomes {
+    uint64_t opaque[16];
+} watchfire_outcomes;
+
+/* Returns the outcomes of the server that the nonzero key identifies, for a proxy
+ * that cannot store them in its servers. slots is a zeroed array, whose count should
+ * be twice the number of servers. If it is too full, another server is forgotten. */
+watchfire_outcomes *watchfire_find_outcomes(watchfire_outcomes *slots, size_t count,
+                                            uint64_t key);
+
+/* Records one successful try, with one atomic addition. */
+void watchfire_record_success(watchfire_outcomes *outcomes);
+
+/* Records one try, or several that have ended in an unknown order. Do not count a
+ * try without an outcome, such as one that the client aborted.
+ *
+ * Returns a positive finding if a report is due, and otherwise 0. The function
+ * limits the rate of findings, so pass each to watchfire_report_finding. */
+int watchfire_record_tries(watchfire_outcomes *outcomes, uint32_t successes,
+                           uint32_t errors, uint32_t connect_failures,
+                           uint64_t now_ns);
+
+/* Reports a finding of outcomes, with the results of watchfire_report. If that
+ * fails, a failed try repeats the finding after 100 ms. */
+int watchfire_report_finding(const watchfire_reporter *reporter,
+                             watchfire_outcomes *outcomes, int finding,
+                             const void *name, size_t name_bytes);
+
 /* The connection through which an integration reports what its proxy has loaded.
  * It repeats the reports after a restart of the agent. No function blocks, and
  * the calls for one link must not overlap. The agent accepts reports only from

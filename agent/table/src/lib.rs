@@ -94,6 +94,7 @@ pub use self::{
 #[cfg(not(loom))]
 pub use self::{
     connection::heartbeat::ReaderHeartbeat,
+    connection::outcomes::{Outcomes, Tries},
     entry::{Entry, Flags, TableVerdict},
     error::TableError,
     file::FileStorage,
@@ -126,7 +127,7 @@ pub fn monotonic_ns() -> u64 {
         seconds * 1_000_000_000 + u64::try_from(now.tv_nsec()).unwrap_or(0)
     })
 }
-pub use watchfire_wire::Cause;
+pub use watchfire_wire::{Cause, Finding, Severity};
 
 // These are the former names of the storage types.
 #[cfg(not(loom))]

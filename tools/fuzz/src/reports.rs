@@ -19,6 +19,7 @@ fn names(input: &[u8]) -> Option<Vec<Vec<u8>>> {
         return None;
     };
     let mut names = Vec::new();
+    std::hint::black_box(line.severity());
     line.for_each_failure(|server, _| {
         names.extend(
             server

@@ -249,6 +249,9 @@ pub(crate) struct Churn {
     /// The percentage of the origins that are flaky throughout.
     #[serde(default)]
     pub(crate) flaky_percent: u8,
+    /// The percentage of the origins at which a random server's proxy sees an error about every 10 s.
+    #[serde(default)]
+    pub(crate) background_percent: u8,
 }
 
 /// How an origin fails.

@@ -1,14 +1,24 @@
 """Measures the Envoy module by cluster size: idle CPU time, the delay of verdicts, and CDS updates."""
 
 import argparse
+import http.client
 import json
 import random
+import statistics
 import sys
 import time
 from pathlib import Path
 
 from proxies.fixtures.contract import PORT, percentile, set_health
-from proxies.fixtures.envoy_proxy import Envoy, GuideEnvoy, assignment, cluster, stat
+from proxies.fixtures.envoy_proxy import (
+    Envoy,
+    GuideEnvoy,
+    assignment,
+    cluster,
+    listener,
+    socket_address,
+    stat,
+)
 from proxies.fixtures.pop import DOWN, UP, Pop, origins_file
 from proxies.fixtures.sandbox import wait_until
 from proxies.fixtures.traffic import Origin, clients
@@ -86,6 +96,27 @@ def measure(hosts: int, args: argparse.Namespace) -> dict[str, float]:
     return result
 
 
+def measure_requests(pairs: int = 100, batch: int = 50) -> dict[str, float]:
+    """Alternates between two listeners of one Envoy, of which only the first has the module's logger."""
+    origin = Origin("127.0.1.1")
+    envoy = GuideEnvoy()
+    envoy.other_listeners = [listener() | {"name": "plain", "address": socket_address(f"127.0.0.2:{PORT}")}]
+
+    def time_batch(connection: http.client.HTTPConnection) -> float:
+        before = cpu_seconds(envoy.process.pid)
+        for _ in range(batch):
+            connection.request("GET", "/")
+            response = connection.getresponse()
+            assert response.read() and response.status == 200
+        return 1e6 * (cpu_seconds(envoy.process.pid) - before) / batch
+
+    with Pop.run(origins_file({f"shop/{origin.address}": origin.address}), agents=1) as pop, envoy.run(pop, [origin]):
+        logged, plain = (http.client.HTTPConnection(f"127.0.0.{n}", PORT) for n in (1, 2))
+        times = [(time_batch(logged), time_batch(plain)) for _ in range(pairs)]
+    origin.close()
+    return {"plain_us": statistics.median(alone for _, alone in times), "ratio": statistics.median(ours / alone for ours, alone in times)}
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--hosts", type=int, nargs="+", default=[1000, 10000], help="cluster sizes")
@@ -93,7 +124,12 @@ def main() -> int:
     parser.add_argument("--trials", type=int, default=300, help="the number of verdict changes")
     parser.add_argument("--updates", type=int, default=200, help="the number of CDS updates")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
+    parser.add_argument("--requests", action="store_true", help="measure only the logger's CPU time per request")
     args = parser.parse_args()
+    if args.requests:
+        figures = measure_requests()
+        print(json.dumps(figures) if args.json else "\n".join(f"{name}: {value:.3f}" for name, value in figures.items()))
+        return 0
     results = [measure(hosts, args) for hosts in args.hosts]
     if args.json:
         print(json.dumps(results))

@@ -243,3 +243,10 @@ def sample_avoidance(bed: Testbed, samples: int, gap_s: float) -> Steps:
                 if state.health == "stopping":
                     bed.record("avoided", side, name.partition("/")[0])
         yield gap_s
+
+
+def sample_probe_rate(bed: Testbed) -> None:
+    """Records the figure "shown", which is the POP's measured probes per second in one agent's status."""
+    for side in bed.sides[:-1]:
+        rate = side.installations[0].status().get("local", {}).get("measured_probes_per_hour") or 0
+        bed.record("shown", side, "status", str(rate / 3600))

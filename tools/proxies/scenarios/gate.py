@@ -33,7 +33,7 @@ def main() -> int:
     parser.add_argument("--only", default="", metavar="TEXT", help="play only the scenarios whose name contains this")
     parser.set_defaults(no_shorten=True)
     args = parser.parse_args()
-    scenarios = [create_gain(0)]
+    scenarios = [create_gain(0), create_gain(0.04)]
     if args.full:
         scenarios += failover.select(SHORT)
         for proxy in PROXIES:

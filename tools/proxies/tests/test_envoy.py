@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import socket
 import subprocess
 import tempfile
@@ -414,9 +415,8 @@ class Reports(unittest.TestCase):
                 self.assertLessEqual(len(received), len(names) * (time.monotonic() - began + 2))
                 self.assertEqual(envoy.log().count("failed to send a report"), 1)
             failing[2].hangs = False
-        # Only a failed connection is more than the origin's name.
-        self.assertEqual({it for it in received if refusing not in it}, {erring, hanging})
-        self.assertNotIn(refusing, received)
+        kinds = {(re.search(rb'origin="(.*)"', report)[1], b"connect" in report) for report in received}
+        self.assertEqual(kinds, {(refusing, True), (erring, False), (hanging, False)})
 
     def test_a_report_through_an_aggregate_cluster_triggers_a_probe(self):
         origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2)]

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import re
 import socket
 import tempfile
 import time
@@ -26,7 +27,7 @@ from proxies.tests.nginx_case import (
     dns_server,
 )
 
-# REPORT_INTERVAL_MS and RETRY_INTERVAL_MS in the module
+# REPORT_GAP_MS and RETRY_GAP_MS in the library
 REPORT_INTERVAL_S = 1
 RETRY_INTERVAL_S = 0.1
 
@@ -113,10 +114,10 @@ class Reports(unittest.TestCase):
     def receive_name(self) -> str:
         """Returns the name in the next report, which must be a connect failure if the origin refuses."""
         report = self.receiver.recv(4096).decode()
-        name = report.removeprefix('<11>1 - - - - - [watchfire connect_time="-" origin="')
-        if name != report:
-            return name.removesuffix('"]')
-        self.assertNotEqual(name, REFUSING)
+        if report == "filler":
+            return report
+        [(self.severity, kind, name)] = re.findall(r'^<11>1 - - - - watchfire-(\w+) \[watchfire( connect_time="-")? origin="(.*)"]$', report)
+        self.assertTrue(kind or name != REFUSING)
         return name
 
     def wait_for_report(self) -> str:
@@ -263,7 +264,7 @@ class Reports(unittest.TestCase):
         with socket.socket(type=socket.SOCK_DGRAM) as client:
             client.sendto(b"query", ("127.0.0.1", 9000))
         self.receiver.settimeout(TIMEOUT_S)
-        self.assertEqual(self.receiver.recv(4096).decode(), REFUSING)
+        self.assertIn(f'[watchfire origin="{REFUSING}"]', self.receiver.recv(4096).decode())
 
     def test_client_aborts_and_disabled_upstreams_are_not_reported(self) -> None:
         self.listen()
@@ -299,22 +300,30 @@ class Reports(unittest.TestCase):
                 self.assertEqual(response.result()[::2], (200, f"{MANUAL}, {HEALTHY}"))
             self.assertEqual(self.take_reports(), reports, max_fails)
 
-    def test_all_workers_together_report_a_peer_once_a_second(self) -> None:
+    def test_all_workers_together_report_each_severity_once_a_second(self) -> None:
         self.start_nginx(upstream("dead", REFUSING))
         started, requests = time.monotonic(), 0
         reports: list[str] = []
 
-        def has_reported_twice() -> bool:
+        def has_three_reports() -> bool:
             nonlocal requests
             get(PORT, "/dead/")
             requests += 1
-            reports.extend(self.take_reports())
-            return len(reports) == 2
+            reports.extend(self.severity for _ in self.take_reports())
+            return len(reports) == 3
 
-        wait_until("the second report", has_reported_twice)
-        self.assertGreaterEqual(time.monotonic() - started, REPORT_INTERVAL_S)
+        wait_until("the third report", has_three_reports)
+        self.assertEqual(reports, ["isolated", "failing", "sustained"])
+        self.assertGreaterEqual(time.monotonic() - started, REPORT_INTERVAL_S - 0.001)
         self.server.reload()
-        self.assertEqual([self.counters()[it] for it in ("sent", "rate_limited")], [2, requests - 2])
+        self.assertEqual([self.counters()[it] for it in ("sent", "rate_limited")], [3, requests - 3])
+
+    def test_errors_among_successes_are_isolated_and_a_run_is_not(self) -> None:
+        self.start_nginx(upstream("echo", ECHO))
+        for statuses, expected in [(([200] * 19 + [503]) * 10, "isolated"), ([503] * 10, "failing")]:
+            for status in statuses:
+                get(PORT, f"/echo/{status}")
+            self.assertEqual((set(self.take_reports()), self.severity), ({ECHO}, expected))
 
     def test_an_absent_or_stalled_agent_delays_no_request(self) -> None:
         def expect_error(error: str) -> None:

@@ -4,10 +4,14 @@ import collections
 import contextlib
 import http.client
 import json
+import mmap
 import os
+import re
 import signal
+import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from proxies.fixtures.nginx_proxy import servers
 from proxies.fixtures.sandbox import TIMEOUT_S, wait_until
@@ -97,3 +101,18 @@ class Zone(nginx_case.PopTest):
         with ThreadPoolExecutor(32) as pool:
             answers = sum(pool.map(send, range(32)), collections.Counter())
         self.assertEqual(answers, {(200, degraded.address): 3200})
+
+    def test_the_lock_of_a_killed_worker_is_taken_over(self):
+        healthy, failing = self.start_pop(2)
+        self.start_nginx(f"upstream shop {{ watchfire; zone z 256k; {servers([healthy, failing])} }} {WORKER_SERVER}")
+        victim, survivor = self.connect_to_both_workers()
+        # The marks begin with the lock. nginx's only other shared page begins with its unused accept mutex.
+        ranges = re.findall(r"^(\w+)-(\w+) rw-s .*/dev/zero", Path(f"/proc/{victim.pid}/maps").read_text(), re.MULTILINE)
+        pages = [int(start, 16) for start, end in ranges if int(end, 16) - int(start, 16) == mmap.PAGESIZE]
+        self.assertEqual(len(pages), 2)
+        with open(f"/proc/{victim.pid}/mem", "r+b", buffering=0) as memory:
+            for page in pages:
+                os.pwrite(memory.fileno(), struct.pack("Q", victim.pid), page)
+        os.kill(victim.pid, signal.SIGKILL)
+        self.set_health(False, 1)
+        self.assertEqual({survivor.get("/") for _ in range(4)}, {(200, healthy.address)})

@@ -162,6 +162,19 @@ impl Agent {
         self.host.report_failures_by_kind(now, reports);
     }
 
+    pub(crate) fn report_finding(
+        &mut self,
+        now: Time,
+        name: &str,
+        finding: watchfire_wire::Finding,
+    ) {
+        self.host.report_findings(now, [(name, finding)]);
+    }
+
+    pub(crate) fn record_probe_count(&mut self, now: Time, count: u64) {
+        self.host.record_probe_count(now, count);
+    }
+
     pub(crate) fn estimate_probes_per_hour(&self) -> u64 {
         self.host.catalogue().scheduled_probes_per_hour() + self.host.foreign_probes_per_hour()
     }

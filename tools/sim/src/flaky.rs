@@ -67,23 +67,7 @@ impl Flaky {
             timeout_us: Some(2 * SECOND_US),
             ..Options::default()
         };
-        let mut world = World::new(options, seed, History::default());
-        let specs = world
-            .catalog
-            .specs
-            .iter()
-            .map(|spec| Arc::new((**spec).clone().with_avoidance(true)));
-        world.catalog = Catalog::from_specs(
-            (0..)
-                .map(|number: u32| format!("origin-{number}").into())
-                .zip(specs),
-        );
-        let patience = Duration::from_secs(u64::from(self.nodes) / 32);
-        world.script.configure = Some(Box::new(move |config| {
-            config.join_patience = config.join_patience.max(patience);
-        }));
-        (0..nodes).for_each(|host| command::start_agent(&mut world, host));
-        driver::run_events_until(&mut world, 3 * INTERVAL_S * SECOND_US);
+        let mut world = start_avoiding_pop(options, seed);
 
         let mut rng = SeededRng::new(seed).fork(3);
         let flaky = rng.sample(world.catalog.specs.len(), self.origins.into());
@@ -116,4 +100,26 @@ impl Flaky {
         }
         (count_bytes(&world) - bytes_before) as f64 / (nodes as u64 * self.seconds) as f64
     }
+}
+
+/// Returns a POP whose checks have early avoidance and their first verdicts.
+pub(crate) fn start_avoiding_pop(options: Options, seed: u64) -> World {
+    let mut world = World::new(options, seed, History::default());
+    let specs = world
+        .catalog
+        .specs
+        .iter()
+        .map(|spec| Arc::new((**spec).clone().with_avoidance(true)));
+    world.catalog = Catalog::from_specs(
+        (0..)
+            .map(|number: u32| format!("origin-{number}").into())
+            .zip(specs),
+    );
+    let patience = Duration::from_secs(options.nodes as u64 / 32);
+    world.script.configure = Some(Box::new(move |config| {
+        config.join_patience = config.join_patience.max(patience);
+    }));
+    (0..options.nodes).for_each(|host| command::start_agent(&mut world, host));
+    driver::run_events_until(&mut world, 3 * INTERVAL_S * SECOND_US);
+    world
 }

@@ -75,6 +75,7 @@ pub mod stats;
 pub mod storm;
 pub mod switches;
 pub mod trace;
+pub mod traffic;
 pub mod uplink;
 mod workload;
 mod world;

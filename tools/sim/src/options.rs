@@ -1,7 +1,7 @@
 //! The parameters of a simulation run.
 
 use watchfire_wire::message::PROTOCOL;
-use watchfire_wire::message::batch::PROTOCOL_BATCHES;
+use watchfire_wire::message::traffic::PROTOCOL_TRAFFIC;
 
 use crate::agent::Mutation;
 use crate::clock::SECOND_US;
@@ -87,7 +87,7 @@ impl Options {
         let is_mixed = self.faults.contains(Fault::MixedVersions)
             && (self.faults != FaultSet::ALL || seed.is_multiple_of(2));
         if host.is_multiple_of(2) || !is_mixed {
-            PROTOCOL_BATCHES
+            PROTOCOL_TRAFFIC
         } else {
             PROTOCOL
         }

@@ -144,7 +144,6 @@ impl Shortage {
     pub fn run(&self, seed: u64, trace: History) -> (ShortageResult, History) {
         let (mut world, mut workload) = self.start_pop(seed, trace);
         world.phase = Phase::Single;
-        world.load.lost.clear();
         let before = collect_totals(&world);
         let normal = measure(&mut world, "normal", |world| {
             workload.run_for(world, PERIOD_S)

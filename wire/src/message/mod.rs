@@ -11,6 +11,7 @@ pub mod overrides;
 pub mod replica;
 pub mod reports;
 pub mod swim;
+pub mod traffic;
 
 use core::num::NonZeroUsize;
 
@@ -30,8 +31,8 @@ use crate::ids::Actor;
 use crate::limits::{BUFFER_ALIGN, MESSAGE_DEPTH};
 
 /// The protocol version of a frame that contains a [`Packet`]. Versions
-/// [3](reports::PROTOCOL_REPORTS), [4](evidence::PROTOCOL_EVIDENCE) and
-/// [5](batch::PROTOCOL_BATCHES) only add packet types.
+/// [3](reports::PROTOCOL_REPORTS), [4](evidence::PROTOCOL_EVIDENCE),
+/// [5](batch::PROTOCOL_BATCHES) and [6](traffic::PROTOCOL_TRAFFIC) only add packet types.
 pub const PROTOCOL: u8 = 2;
 
 /// The oldest protocol version that this build can read. A build must also support the previous

@@ -23,8 +23,12 @@ use watchfire_wire::message::replica::{
 };
 use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
+use watchfire_wire::message::traffic::{
+    CheckReport, KnownBackground, PROTOCOL_TRAFFIC, RateSum, Traffic, TrafficPacket,
+};
 use watchfire_wire::message::{Body, PROTOCOL, Packet, encode};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict, Vote};
+use watchfire_wire::{Finding, Severity};
 
 const RECORD: &str = include_str!("../released.txt");
 
@@ -326,7 +330,35 @@ fn encode_all_samples() -> Vec<String> {
         "batch",
         batch.seal(PROTOCOL_BATCHES, Seal::Checksum, &[1; 24]),
     );
-    bodies.map(line).chain([report, batch]).collect()
+    let traffic = sample_traffic().map(|(name, body)| {
+        let packet = TrafficPacket::new(sample_actor(1), body);
+        let body = packet.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
+        format_line(name, body.seal(PROTOCOL_TRAFFIC, Seal::Checksum, &[1; 24]))
+    });
+    bodies
+        .map(line)
+        .chain([report, batch])
+        .chain(traffic)
+        .collect()
+}
+
+fn sample_traffic() -> [(&'static str, Traffic); 3] {
+    let findings = Severity::ALL
+        .iter()
+        .map(|severity| Finding::of_connections(*severity));
+    let reports = findings.map(|finding| CheckReport::new(CHECK, finding));
+    let background = KnownBackground::new(CHECK, Finding::of_responses(Severity::Isolated), 20);
+    let [partial, total] = [2, 3].map(|members| {
+        let mut sum = RateSum::default();
+        sum.members = members;
+        sum.per_hour = 1_800 * u64::from(members);
+        sum
+    });
+    [
+        ("findings", Traffic::Reports(reports.collect())),
+        ("backgrounds", Traffic::Backgrounds(vec![background])),
+        ("probe-rates", Traffic::ProbeRates(partial, total)),
+    ]
 }
 
 fn sample_batch() -> BatchPacket {

@@ -127,7 +127,7 @@ impl NodeConfig {
             rng_seed: [0; 32],
             protocol: (
                 watchfire_wire::message::PROTOCOL_MIN,
-                watchfire_wire::message::batch::PROTOCOL_BATCHES,
+                watchfire_wire::message::traffic::PROTOCOL_TRAFFIC,
             ),
             swim: SwimConfig::default(),
             replica: ReplicaConfig::default(),

@@ -43,6 +43,11 @@ impl Node {
                  schedule, counted at most once per second.",
                 self.load.late_episode_count(),
             ),
+            Counter::new(
+                "reports_in_background",
+                "Failure reports that did not exceed their origin's usual errors.",
+                self.reports.in_background,
+            ),
         ];
         self.transport
             .counters()

@@ -18,6 +18,7 @@ mod load;
 mod metrics;
 mod outbound;
 mod path;
+mod probe_rate;
 mod reports;
 mod retention;
 mod startup;
@@ -31,7 +32,8 @@ use watchfire_wire::message::evidence::PROTOCOL_EVIDENCE;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::message::reports::PROTOCOL_REPORTS;
 use watchfire_wire::message::swim::Profile;
-use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured, frame};
+use watchfire_wire::message::traffic::PROTOCOL_TRAFFIC;
+use watchfire_wire::{Actor, CheckId, Finding, NodeId, Severity, Time, Unmeasured, frame};
 
 pub use self::blocked::BlockedMember;
 pub use self::config::{NodeConfig, Retention};
@@ -83,6 +85,7 @@ pub struct Node {
     /// The sequence number of this node's log when it was last queued for the peers.
     own_seq: u64,
     load: LoadMeter,
+    probe_rates: probe_rate::ProbeRates,
     /// Whether the membership has changed since the list of peers was last passed to replication
     /// and overrides.
     peers_changed: bool,
@@ -188,6 +191,7 @@ impl Node {
             collector: Collector::new(config.retention.clone(), now),
             own_seq: 0,
             load: LoadMeter::default(),
+            probe_rates: probe_rate::ProbeRates::default(),
             peers_changed: false,
             vote_pace: outbound::VotePace::default(),
             out: VecDeque::new(),
@@ -222,6 +226,8 @@ impl Node {
                     self.handle_evidence_datagram(now, from, bytes);
                 } else if protocol == Some(PROTOCOL_BATCHES) {
                     self.handle_batch_datagram(now, from, bytes);
+                } else if protocol == Some(PROTOCOL_TRAFFIC) {
+                    self.handle_traffic_datagram(now, from, bytes);
                 } else if let Some(packet) =
                     self.transport
                         .open_datagram(now, from, bytes, &mut self.out)
@@ -250,7 +256,7 @@ impl Node {
             }
             Input::Failures(checks) => {
                 for &check in checks {
-                    self.handle_local_report(now, check);
+                    self.report_finding(now, check, Finding::of_responses(Severity::Uncounted));
                 }
             }
             Input::ProberHealthy(healthy) => {

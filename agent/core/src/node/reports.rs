@@ -4,12 +4,25 @@ use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
 use watchfire_wire::message::reports::{ArchivedReportPacket, PROTOCOL_REPORTS, ReportPacket};
-use watchfire_wire::{Actor, CheckId, NodeId, Reason, Time, Verdict};
+use watchfire_wire::message::traffic::{
+    ArchivedTrafficPacket, CheckReport, KnownBackground, PROTOCOL_TRAFFIC, Traffic, TrafficPacket,
+};
+use watchfire_wire::{Actor, CheckId, Finding, NodeId, Reason, Severity, Time, Verdict};
 
 use super::Node;
 use crate::io::{Report, ReportKind};
 use crate::reports::FailureReports;
+use crate::reports::background::Assessment;
 use crate::swim::Member;
+
+/// Returns the severity with which a report competes for an early probe, or `None` if it causes none.
+const fn find_urgency(severity: Severity, assessment: Assessment) -> Option<Severity> {
+    match (severity, assessment) {
+        (Severity::Uncounted, _) | (_, Assessment::Unusual) => Some(severity),
+        (_, Assessment::Surge) => Some(Severity::Isolated),
+        _ => None,
+    }
+}
 
 impl Node {
     /// Returns the failure reports that this node has forwarded or acted on.
@@ -19,19 +32,35 @@ impl Node {
     }
 
     /// Removes and returns a check that this node probes, and that the last datagram of another
-    /// member's proxy has reported.
+    /// member has reported beyond its background.
     pub fn poll_member_report(&mut self) -> Option<CheckId> {
         self.reports.received.pop()
     }
 
-    /// Handles the local proxy's report that a request to an origin of `check` has failed.
-    pub(super) fn handle_local_report(&mut self, now: Time, check: CheckId) {
+    /// Returns whether the proxies keep reporting `finding` about `check` while its probes pass.
+    #[must_use]
+    pub fn is_background(&self, now: Time, check: CheckId, finding: Finding) -> bool {
+        self.reports.backgrounds.is_known(now, check, finding)
+    }
+
+    /// Records that a probe of `check` has failed, so that its current reports are not learned as a background.
+    pub fn explain_reports(&mut self, now: Time, check: CheckId) {
+        self.reports.backgrounds.explain(now, check);
+    }
+
+    /// Handles the local proxy's `finding` about an origin of `check`, and returns whether it exceeds the
+    /// check's background. Call [`handle`](Self::handle) next.
+    pub fn report_finding(&mut self, now: Time, check: CheckId, finding: Finding) -> bool {
         let me = self.own.actor.node;
         let winner = self.published_verdict(check);
-        if winner.is_some_and(|it| it.verdict == Verdict::Down || it.frozen) {
+        if winner.is_some_and(|shown| shown.verdict == Verdict::Down || shown.frozen) {
             self.reports.counters.failing += 1;
-            return;
+            return false;
         }
+        let mut report = CheckReport::new(check, finding);
+        let assessment = self.assess_report(now, report);
+        report.is_background =
+            assessment != Assessment::Unusual && finding.severity != Severity::Uncounted;
         let prober = match winner {
             _ if self.is_probing(check) => Some(me),
             Some(winner) => self
@@ -39,19 +68,36 @@ impl Node {
                 .map(|_| winner.owner),
             None => None,
         };
-        let Some(prober) = prober else {
-            self.reports.counters.no_prober += 1;
-            return;
-        };
-        if !self.reports.try_accept_local_report(now, check, prober) {
-            return;
+        let capacity = TrafficPacket::capacity::<CheckReport>(self.config.datagram_bytes);
+        match (prober, find_urgency(finding.severity, assessment)) {
+            (None, _) => self.reports.counters.no_prober += 1,
+            (Some(prober), Some(urgency))
+                if !self
+                    .reports
+                    .try_accept_local_report(now, check, urgency, prober) => {}
+            (Some(prober), Some(urgency)) if prober == me => {
+                self.trigger_probe(now, check, urgency, me)
+            }
+            (Some(prober), Some(_)) => self.reports.enqueue_for_prober(prober, report, capacity),
+            // If each server has few requests, only the prober can see that the errors surge.
+            (Some(prober), None) => {
+                if prober != me
+                    && assessment == Assessment::Sparse
+                    && self.reports.sample_rate.try_acquire(now)
+                {
+                    self.reports.enqueue_for_prober(prober, report, capacity);
+                }
+            }
         }
-        if prober == me {
-            self.trigger_probe(now, check, me);
-        } else {
-            let capacity = ReportPacket::capacity(self.config.datagram_bytes);
-            self.reports.enqueue_for_prober(prober, check, capacity);
+        assessment.shows_fault()
+    }
+
+    fn assess_report(&mut self, now: Time, report: CheckReport) -> Assessment {
+        let assessment = self.reports.assess(now, report);
+        if self.avoided_checks().contains(&report.check) {
+            self.explain_reports(now, report.check);
         }
+        assessment
     }
 
     /// Returns the member `node`, if it is alive or suspect and its version supports failure
@@ -71,17 +117,99 @@ impl Node {
         if !self.accept_member_packet(sender, from) {
             return;
         }
+        let checks = packet
+            .checks
+            .iter()
+            .flat_map(rkyv::deserialize::<CheckId, Failure>);
+        let reports =
+            checks.map(|check| CheckReport::new(check, Finding::of_responses(Severity::Uncounted)));
+        self.handle_member_reports(now, (sender.node, from), reports.collect());
+    }
+
+    /// Handles a datagram whose header has the version [`PROTOCOL_TRAFFIC`].
+    pub(super) fn handle_traffic_datagram(
+        &mut self,
+        now: Time,
+        from: SocketAddr,
+        bytes: &mut [u8],
+    ) {
+        let access: fn(&[u8]) -> Result<&ArchivedTrafficPacket, _> = TrafficPacket::access;
+        let opened = self.transport.open_datagram_as(
+            now,
+            (from, bytes),
+            (PROTOCOL_TRAFFIC, access),
+            &mut self.out,
+        );
+        let Some(Ok(packet)) = opened.map(rkyv::deserialize::<TrafficPacket, Failure>) else {
+            return;
+        };
+        if !self.accept_member_packet(packet.from, from) {
+            return;
+        }
+        match packet.body {
+            Traffic::Reports(reports) => {
+                self.handle_member_reports(now, (packet.from.node, from), reports)
+            }
+            Traffic::Backgrounds(statements) => {
+                for statement in statements {
+                    self.reports.backgrounds.receive(now, statement);
+                }
+            }
+            Traffic::ProbeRates(partial, total) => {
+                self.handle_probe_rates(now, packet.from.node, partial, total)
+            }
+            _ => {}
+        }
+    }
+
+    /// Acts on the `reports` of the member `sender`, and replies with the backgrounds that it does not know.
+    fn handle_member_reports(
+        &mut self,
+        now: Time,
+        (sender, from): (NodeId, SocketAddr),
+        reports: Vec<CheckReport>,
+    ) {
         // The driver polls after each input, so one datagram bounds the list.
         self.reports.received.clear();
-        for check in packet.checks.iter() {
-            if let Ok(check) = rkyv::deserialize::<CheckId, Failure>(check) {
-                self.reports.counters.from_members += 1;
-                if self.is_probing(check) {
-                    self.reports.received.push(check);
-                }
-                self.trigger_probe(now, check, sender.node);
+        let mut unknown = Vec::new();
+        for report in reports {
+            self.reports.counters.from_members += 1;
+            if !self.is_probing(report.check) {
+                // Forwarding the report again could make it circulate during a handover.
+                self.reports.counters.no_prober += 1;
+                continue;
+            }
+            let assessment = self.assess_report(now, report);
+            if assessment.shows_fault() {
+                self.reports.received.push(report.check);
+            }
+            match find_urgency(report.finding.severity, assessment) {
+                Some(urgency) => self.trigger_probe(now, report.check, urgency, sender),
+                None if report.is_background => {}
+                None => unknown.push(report),
             }
         }
+        if let Some(first) = unknown.first()
+            && self.reports.send_rate.try_acquire(now)
+        {
+            // The other backgrounds fill the datagram, so that the member need not report each of them.
+            let reported = unknown
+                .iter()
+                .map(|report| KnownBackground::new(report.check, report.finding, 1));
+            let others = self
+                .reports
+                .backgrounds
+                .list_established(now, first.check, |check| self.is_probing(check));
+            let capacity = TrafficPacket::capacity::<KnownBackground>(self.config.datagram_bytes);
+            let statements = reported.chain(others).take(capacity).collect();
+            self.send_traffic(now, from, Traffic::Backgrounds(statements));
+        }
+    }
+
+    /// Sends `body` with the lowest priority, and returns whether the send budget has allowed that.
+    pub(super) fn send_traffic(&mut self, now: Time, to: SocketAddr, body: Traffic) -> bool {
+        let packet = TrafficPacket::new(self.own.actor, body);
+        self.transport.send_traffic(now, to, &packet, &mut self.out)
     }
 
     /// Returns whether `sender` is a live member at the address `from`. If not, counts its packet as
@@ -98,14 +226,14 @@ impl Node {
         is_member
     }
 
-    /// Brings the next probe of `check` forward, if this node probes it and no limit applies.
-    fn trigger_probe(&mut self, now: Time, check: CheckId, reporter: NodeId) {
-        if !self.is_probing(check) {
-            // Forwarding the report again could make it circulate during a handover.
-            self.reports.counters.no_prober += 1;
-        } else if !self.ownership.is_passing(check) {
+    /// Brings the next probe of `check`, which this node probes, forward if no limit applies.
+    fn trigger_probe(&mut self, now: Time, check: CheckId, severity: Severity, reporter: NodeId) {
+        if !self.ownership.is_passing(check) {
             self.reports.counters.failing += 1;
-        } else if self.reports.try_accept_probe_trigger(now, check, reporter) {
+        } else if self
+            .reports
+            .try_accept_probe_trigger(now, check, severity, reporter)
+        {
             self.with_ownership(now, |ownership, ctx| ownership.expedite_probe(ctx, check));
         }
     }
@@ -118,6 +246,9 @@ impl Node {
         };
         let passes = [Reason::Passed, Reason::Degraded, Reason::Silent].map(Reason::cause);
         let (check, failed) = (report.check, !passes.contains(&reason));
+        if failed {
+            self.explain_reports(now, check);
+        }
         if self.ownership.is_expedited(now, check) {
             self.reports.record_triggered_probe_result(check, failed);
         } else if !failed {
@@ -143,17 +274,22 @@ impl Node {
     /// Sends the queued failure reports. Call it after all other pending messages have been sent.
     pub(super) fn send_reports(&mut self, now: Time) {
         self.reports.remove_expired_series(now);
-        while let Some((prober, checks)) = self.reports.take_datagram(now) {
-            let count = checks.len() as u64;
-            let Some(to) = self
-                .find_member_supporting_reports(prober)
-                .map(|it| it.addr)
-            else {
+        while let Some((prober, reports)) = self.reports.take_datagram(now) {
+            let count = reports.len() as u64;
+            let Some(member) = self.find_member_supporting_reports(prober) else {
                 self.reports.counters.no_prober += count;
                 continue;
             };
-            let packet = ReportPacket::new(self.own.actor, checks);
-            if self.transport.send_report(now, to, &packet, &mut self.out) {
+            let to = member.addr;
+            let is_sent =
+                if member.profile.protocol_max.min(self.config.protocol.1) >= PROTOCOL_TRAFFIC {
+                    self.send_traffic(now, to, Traffic::Reports(reports))
+                } else {
+                    let checks = reports.iter().map(|report| report.check);
+                    let packet = ReportPacket::new(self.own.actor, checks.collect());
+                    self.transport.send_report(now, to, &packet, &mut self.out)
+                };
+            if is_sent {
                 self.reports.counters.forwarded += count;
             } else {
                 self.reports.counters.limited += count;

@@ -8,6 +8,7 @@ use watchfire_wire::message::evidence::{EvidencePacket, PROTOCOL_EVIDENCE};
 use watchfire_wire::message::replica::Replica;
 use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::message::swim::Rumor;
+use watchfire_wire::message::traffic::{PROTOCOL_TRAFFIC, TrafficPacket};
 use watchfire_wire::message::{ArchivedPacket, Body, Packet};
 use watchfire_wire::message::{DecodeError, EncodeError};
 use watchfire_wire::{Actor, Time};
@@ -117,6 +118,24 @@ impl SealedTransport {
         }
         let max_bytes = self.datagram_bytes;
         let sealed = (self.gate).seal_as(PROTOCOL_REPORTS, |it| packet.encode(max_bytes, it));
+        self.send_sealed(now, to, sealed, out)
+    }
+
+    /// Sends `packet` like a failure report.
+    pub(super) fn send_traffic(
+        &mut self,
+        now: Time,
+        to: SocketAddr,
+        packet: &TrafficPacket,
+        out: &mut VecDeque<Output>,
+    ) -> bool {
+        if !self.remaining_budget(now).is_nearly_full() {
+            return false;
+        }
+        let max_bytes = self.datagram_bytes;
+        let sealed = self
+            .gate
+            .seal_as(PROTOCOL_TRAFFIC, |frame| packet.encode(max_bytes, frame));
         self.send_sealed(now, to, sealed, out)
     }
 

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use watchfire_wire::{CheckId, Time};
+use watchfire_wire::{CheckId, Severity, Time};
 
 use crate::limits::{REPORT_HOLDOFF_DOUBLINGS, REPORT_MEMORY, REPORTED_CHECKS};
 
@@ -30,13 +30,54 @@ pub(super) enum Rejection {
     Full,
 }
 
+/// The time for which reports about one check cause no further work.
+///
+/// A report that is more severe than the last accepted one need not wait. The rest of the hold-off is then
+/// added to the next one, so no mix of severities raises the average rate.
+#[derive(Clone, Copy, Debug)]
+pub struct Holdoff {
+    until: Time,
+    severity: Severity,
+}
+
+impl Default for Holdoff {
+    fn default() -> Self {
+        Self {
+            until: Time::ZERO,
+            severity: Severity::Uncounted,
+        }
+    }
+}
+
+impl Holdoff {
+    /// Returns whether a report with `severity` is accepted at `now`.
+    #[must_use]
+    pub fn admits(&self, now: Time, severity: Severity) -> bool {
+        self.until <= now || severity > self.severity.max(Severity::Isolated)
+    }
+
+    /// Adds `gap` for an accepted report with `severity`.
+    pub fn extend(&mut self, now: Time, severity: Severity, gap: Duration) {
+        *self = Self {
+            until: self.until.max(now) + gap,
+            severity,
+        };
+    }
+
+    /// Returns the time from which any report is accepted.
+    #[must_use]
+    pub const fn until(&self) -> Time {
+        self.until
+    }
+}
+
 /// Rate-limits failure reports per check. The minimum time between two accepted reports (the
 /// hold-off) doubles with each one.
 #[derive(Clone, Debug)]
 pub(super) struct Holdoffs<T> {
     first: Duration,
     doublings: u32,
-    series: BTreeMap<CheckId, ReportSeries<T>>,
+    series: BTreeMap<CheckId, (ReportSeries<T>, Holdoff)>,
 }
 
 impl<T> Holdoffs<T> {
@@ -55,14 +96,23 @@ impl<T> Holdoffs<T> {
     }
 
     /// Returns `Ok` if a report about `check` would be accepted at `now`, and the reason otherwise.
-    pub(super) fn check_admission(&self, now: Time, check: CheckId) -> Result<(), Rejection> {
+    pub(super) fn check_admission(
+        &self,
+        now: Time,
+        check: CheckId,
+        severity: Severity,
+    ) -> Result<(), Rejection> {
         match self.series.get(&check) {
             None if self.series.len() >= REPORTED_CHECKS => Err(Rejection::Full),
-            Some(series) if now.since(series.last_at) < self.holdoff_duration(series.count) => {
-                Err(Rejection::HeldOff)
-            }
+            Some((_, holdoff)) if !holdoff.admits(now, severity) => Err(Rejection::HeldOff),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether a report about `check` was accepted within the initial hold-off.
+    pub(super) fn has_just_accepted(&self, now: Time, check: CheckId) -> bool {
+        self.get(now, check)
+            .is_some_and(|series| now.since(series.last_at) < self.first)
     }
 
     fn holdoff_duration(&self, count: u32) -> Duration {
@@ -70,7 +120,13 @@ impl<T> Holdoffs<T> {
     }
 
     /// Records a report that [`check_admission`](Self::check_admission) has allowed.
-    pub(super) fn record_accepted_report(&mut self, now: Time, check: CheckId, last: T) {
+    pub(super) fn record_accepted_report(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        severity: Severity,
+        last: T,
+    ) {
         let earlier = self.get(now, check).map(|it| (it.first_at, it.count));
         let (first_at, count) = earlier.unwrap_or((now, 0));
         let series = ReportSeries {
@@ -79,32 +135,44 @@ impl<T> Holdoffs<T> {
             count: count.saturating_add(1),
             last,
         };
-        self.series.insert(check, series);
+        let mut holdoff = self
+            .series
+            .get(&check)
+            .map(|entry| entry.1)
+            .unwrap_or_default();
+        holdoff.extend(now, severity, self.holdoff_duration(series.count));
+        self.series.insert(check, (series, holdoff));
     }
 
     pub(super) fn get(&self, now: Time, check: CheckId) -> Option<&ReportSeries<T>> {
-        self.series.get(&check).filter(|it| it.is_unexpired(now))
+        let (series, _) = self.series.get(&check)?;
+        series.is_unexpired(now).then_some(series)
     }
 
     pub(super) fn get_mut(&mut self, check: CheckId) -> Option<&mut ReportSeries<T>> {
-        self.series.get_mut(&check)
+        self.series.get_mut(&check).map(|(series, _)| series)
     }
 
     pub(super) fn iter(&self, now: Time) -> impl Iterator<Item = (CheckId, &ReportSeries<T>)> {
-        let all = self.series.iter().map(|(check, series)| (*check, series));
+        let all = self
+            .series
+            .iter()
+            .map(|(check, (series, _))| (*check, series));
         all.filter(move |(_, series)| series.is_unexpired(now))
     }
 
     /// Resets the minimum time between accepted failure reports about `check` to its initial value.
     pub(super) fn reset_holdoff(&mut self, check: CheckId) {
-        if let Some(series) = self.series.get_mut(&check) {
+        if let Some((series, holdoff)) = self.series.get_mut(&check) {
+            holdoff.until = series.last_at + self.first;
             (series.first_at, series.count) = (series.last_at, 1);
         }
     }
 
     /// Removes each series that has had no report for [`REPORT_MEMORY`].
     pub(super) fn remove_expired(&mut self, now: Time) {
-        self.series.retain(|_, series| series.is_unexpired(now));
+        self.series
+            .retain(|_, (series, _)| series.is_unexpired(now));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -130,11 +198,28 @@ mod tests {
         let check = CheckId([1; 16]);
         let times = (seconds.start * 10..seconds.end * 10).map(|it| Time::from_millis(it * 100));
         let accept = |now: Time| {
-            holdoffs.check_admission(now, check).ok()?;
-            holdoffs.record_accepted_report(now, check, ());
+            holdoffs
+                .check_admission(now, check, Severity::Uncounted)
+                .ok()?;
+            holdoffs.record_accepted_report(now, check, Severity::Uncounted, ());
             Some(now.as_millis() / 1_000)
         };
         times.filter_map(accept).collect()
+    }
+
+    #[test]
+    fn a_more_severe_report_does_not_wait_and_does_not_raise_the_rate() {
+        let mut holdoff = Holdoff::default();
+        let mut accepted = Vec::new();
+        for second in 0..64 {
+            let now = Time::from_millis(second * 1_000);
+            let severity = Severity::ALL[1 + second as usize % 4];
+            if holdoff.admits(now, severity) {
+                holdoff.extend(now, severity, Duration::from_secs(8));
+                accepted.push(second);
+            }
+        }
+        assert_eq!(accepted, [0, 1, 2, 3, 32, 33, 34, 35]);
     }
 
     #[test]
@@ -157,14 +242,17 @@ mod tests {
         let mut holdoffs = Holdoffs::new(Duration::from_secs(1), true);
         let check = |n: usize| CheckId((n as u128).to_le_bytes());
         for n in 0..REPORTED_CHECKS {
-            holdoffs.record_accepted_report(Time::ZERO, check(n), ());
+            holdoffs.record_accepted_report(Time::ZERO, check(n), Severity::Uncounted, ());
         }
         let (other, later) = (check(REPORTED_CHECKS), Time::ZERO + REPORT_MEMORY);
         assert_eq!(
-            holdoffs.check_admission(Time::ZERO, other),
+            holdoffs.check_admission(Time::ZERO, other, Severity::Uncounted),
             Err(Rejection::Full)
         );
         holdoffs.remove_expired(later);
-        assert_eq!(holdoffs.check_admission(later, other), Ok(()));
+        assert_eq!(
+            holdoffs.check_admission(later, other, Severity::Uncounted),
+            Ok(())
+        );
     }
 }

@@ -2,21 +2,26 @@
 //!
 //! A report passes two stages. The member whose proxy sent it de-duplicates it and *forwards* it to
 //! the check's prober. The prober *triggers* a probe, which means that it brings the next probe
-//! forward. Each stage has its own hold-off per check. A report never changes a verdict, and no
+//! forward. Each stage has its own hold-off per check, and drops the reports that
+//! belong to the check's background. A report never changes a verdict, and no
 //! message is retried. The design is described in `docs/design/failure-reports.md`.
 
+pub(crate) mod background;
 mod holdoff;
 
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::{CheckId, NodeId, Time};
+use watchfire_wire::message::traffic::CheckReport;
+use watchfire_wire::{CheckId, NodeId, Severity, Time};
 
-pub use self::holdoff::ReportSeries;
+use self::background::{Assessment, Backgrounds};
+pub use self::holdoff::{Holdoff, ReportSeries};
 use self::holdoff::{Holdoffs, Rejection};
 use crate::limits::{
-    REPORT_DATAGRAMS_PER_SECOND, REPORT_FORWARD_HOLDOFF, REPORT_MEMORY, REPORT_QUEUE_PROBERS,
-    REPORT_TRIGGER_HOLDOFF, REPORTS_FAILING_FOR, TRIGGER_BURST, TRIGGERS_PER_SECOND,
+    BACKGROUND_SAMPLES_PER_SECOND, REPORT_DATAGRAMS_PER_SECOND, REPORT_FORWARD_HOLDOFF,
+    REPORT_MEMORY, REPORT_QUEUE_PROBERS, REPORT_TRIGGER_HOLDOFF, REPORTS_FAILING_FOR,
+    TRIGGER_BURST, TRIGGERS_PER_SECOND,
 };
 use crate::mutations::{Mutation, Mutations};
 use crate::rate::TokenBucket;
@@ -77,10 +82,14 @@ pub struct FailureReports {
     forwarded: Holdoffs<NodeId>,
     triggered: Holdoffs<Trigger>,
     /// The reports that wait to be forwarded, grouped into one datagram per prober, oldest first.
-    queue: VecDeque<(NodeId, Vec<CheckId>)>,
+    queue: VecDeque<(NodeId, Vec<CheckReport>)>,
     /// The checks that other members have reported to this prober, until the driver polls them.
     pub(crate) received: Vec<CheckId>,
-    send_rate: TokenBucket,
+    pub(crate) backgrounds: Backgrounds,
+    /// The number of reports that belonged to a background.
+    pub(crate) in_background: u64,
+    pub(crate) sample_rate: TokenBucket,
+    pub(crate) send_rate: TokenBucket,
     trigger_rate: TokenBucket,
     send_at: Time,
     expire_at: Time,
@@ -100,6 +109,12 @@ impl FailureReports {
             triggered: Holdoffs::new(trigger, backs_off),
             queue: VecDeque::new(),
             received: Vec::new(),
+            backgrounds: Backgrounds::default(),
+            in_background: 0,
+            sample_rate: TokenBucket::new(
+                BACKGROUND_SAMPLES_PER_SECOND,
+                4 * BACKGROUND_SAMPLES_PER_SECOND,
+            ),
             send_rate: TokenBucket::new(REPORT_DATAGRAMS_PER_SECOND, REPORT_DATAGRAMS_PER_SECOND),
             trigger_rate: TokenBucket::new(TRIGGERS_PER_SECOND, TRIGGER_BURST),
             send_at: Time::ZERO,
@@ -144,36 +159,67 @@ impl FailureReports {
         })
     }
 
+    /// Compares `report` with the background of its check, and learns from it.
+    pub(crate) fn assess(&mut self, now: Time, report: CheckReport) -> Assessment {
+        let assessment = self.backgrounds.assess(now, report);
+        self.in_background += u64::from(!assessment.shows_fault());
+        self.expire_at = self.expire_at.min(now + EXPIRY_PERIOD);
+        assessment
+    }
+
     /// Records the local proxy's failure report about `check`. Returns `false` if a limit drops it.
     pub(crate) fn try_accept_local_report(
         &mut self,
         now: Time,
         check: CheckId,
+        severity: Severity,
         prober: NodeId,
     ) -> bool {
-        if let Err(rejection) = self.forwarded.check_admission(now, check) {
+        if let Err(rejection) = self.forwarded.check_admission(now, check, severity) {
             self.count_rejection(rejection);
             return false;
         }
-        self.forwarded.record_accepted_report(now, check, prober);
+        self.forwarded
+            .record_accepted_report(now, check, severity, prober);
         self.expire_at = self.expire_at.min(now + EXPIRY_PERIOD);
         true
     }
 
-    /// Queues a failure report about `check` for `prober`, the member that probes it. Drops the
-    /// report if the queue is full, or if `capacity` reports already wait for that member.
-    pub(crate) fn enqueue_for_prober(&mut self, prober: NodeId, check: CheckId, capacity: usize) {
-        let has_room = self.queue.len() < REPORT_QUEUE_PROBERS;
+    /// Queues `report` for `prober`, the member that probes its check. At most `capacity` reports wait for one
+    /// member. At a limit, the least severe reports are dropped, and among those the newest.
+    pub(crate) fn enqueue_for_prober(
+        &mut self,
+        prober: NodeId,
+        report: CheckReport,
+        capacity: usize,
+    ) {
+        let urgency = |report: &CheckReport| {
+            core::cmp::Reverse(report.finding.severity.max(Severity::Isolated))
+        };
         match self.queue.iter_mut().find(|(node, _)| *node == prober) {
-            Some((_, checks)) if checks.len() < capacity => checks.push(check),
-            None if has_room => self.queue.push_back((prober, vec![check])),
-            _ => self.counters.limited += 1,
+            Some((_, reports)) => {
+                reports.insert(
+                    reports.partition_point(|queued| urgency(queued) <= urgency(&report)),
+                    report,
+                );
+                self.counters.limited += u64::from(reports.len() > capacity);
+                reports.truncate(capacity);
+            }
+            None => self.queue.push_back((prober, vec![report])),
+        }
+        self.queue
+            .make_contiguous()
+            .sort_by_key(|(_, reports)| reports.first().map(urgency));
+        if self.queue.len() > REPORT_QUEUE_PROBERS
+            && let Some((_, dropped)) = self.queue.pop_back()
+        {
+            self.counters.limited += dropped.len() as u64;
         }
     }
 
     /// Removes and returns the next recipient and its reported checks, if the rate limit allows a
     /// datagram.
-    pub(crate) fn take_datagram(&mut self, now: Time) -> Option<(NodeId, Vec<CheckId>)> {
+    pub(crate) fn take_datagram(&mut self, now: Time) -> Option<(NodeId, Vec<CheckReport>)> {
         if self.queue.is_empty() || now < self.send_at {
             return None;
         }
@@ -189,9 +235,15 @@ impl FailureReports {
         &mut self,
         now: Time,
         check: CheckId,
+        severity: Severity,
         reporter: NodeId,
     ) -> bool {
-        if let Err(rejection) = self.triggered.check_admission(now, check) {
+        // The last probe has probably seen the same failure.
+        if self.triggered.has_just_accepted(now, check) {
+            self.count_rejection(Rejection::HeldOff);
+            return false;
+        }
+        if let Err(rejection) = self.triggered.check_admission(now, check, severity) {
             self.count_rejection(rejection);
             return false;
         }
@@ -204,7 +256,8 @@ impl FailureReports {
             failed: None,
             is_failing: false,
         };
-        self.triggered.record_accepted_report(now, check, trigger);
+        self.triggered
+            .record_accepted_report(now, check, severity, trigger);
         self.expire_at = self.expire_at.min(now + EXPIRY_PERIOD);
         self.counters.triggered += 1;
         true
@@ -248,7 +301,11 @@ impl FailureReports {
         }
         self.forwarded.remove_expired(now);
         self.triggered.remove_expired(now);
-        self.expire_at = if self.forwarded.is_empty() && self.triggered.is_empty() {
+        self.backgrounds.remove_expired(now);
+        self.expire_at = if self.backgrounds.is_empty()
+            && self.forwarded.is_empty()
+            && self.triggered.is_empty()
+        {
             Time::NEVER
         } else {
             now + EXPIRY_PERIOD
@@ -278,7 +335,12 @@ mod tests {
             let now = Time::from_millis(second * 1_000);
             for (n, every) in [(1, 1), (2, 30)] {
                 if second.is_multiple_of(every) {
-                    reports.try_accept_local_report(now, check_id(n), NodeId(1));
+                    reports.try_accept_local_report(
+                        now,
+                        check_id(n),
+                        Severity::Uncounted,
+                        NodeId(1),
+                    );
                 }
             }
             reports
@@ -297,13 +359,21 @@ mod tests {
             Time::from_millis(5_000),
         );
         for n in 0..200 {
-            reports.enqueue_for_prober(NodeId(u64::from(n) % 40), check_id(n), 4);
+            let report = CheckReport::new(
+                check_id(n),
+                watchfire_wire::Finding::of_responses(Severity::Isolated),
+            );
+            reports.enqueue_for_prober(NodeId(u64::from(n) % 40), report, 4);
         }
         // Eight probers exceed the queue, and the fifth check of each other exceeds its datagram.
         assert_eq!(reports.counters.limited, 8 * 5 + 32);
         let sent: Vec<_> = core::iter::from_fn(|| reports.take_datagram(now)).collect();
         assert_eq!(sent.len(), 20);
-        assert_eq!(sent[1], (NodeId(1), [1, 41, 81, 121].map(check_id).into()));
+        let checks = Vec::from_iter(sent[1].1.iter().map(|report| report.check));
+        assert_eq!(
+            (sent[1].0, checks),
+            (NodeId(1), [1, 41, 81, 121].map(check_id).into())
+        );
         assert_eq!(reports.next_timeout(), now + SEND_GAP);
         assert!(reports.take_datagram(now + SEND_GAP).is_some());
     }

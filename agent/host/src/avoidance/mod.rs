@@ -1,7 +1,6 @@
 //! Decides when an origin that is still Up is avoided, from this agent's probes, prompt votes and the
 //! proxies' failure reports. `docs/proxies/avoidance.md` describes the rules.
 
-mod reports;
 pub(crate) mod suspect;
 #[cfg(test)]
 mod tests;

@@ -8,10 +8,12 @@ use std::time::Duration;
 use watchfire_wire::{Time, Vote};
 
 use super::AvoidanceCause;
-use super::reports::{self, Reports};
 use crate::limits::{
     AVOIDANCE_BACKOFF_INTERVALS, AVOIDANCE_BACKOFF_MAX, AVOIDANCE_RETRIES, AVOIDANCE_VOTERS,
 };
+
+/// The time for which a report shows that requests fail.
+const REPORT_FRESHNESS: Duration = Duration::from_secs(2);
 
 /// The gap before the first retry, which doubles with each further one.
 const FIRST_RETRY_GAP: Duration = Duration::from_millis(250);
@@ -54,7 +56,7 @@ pub(crate) enum Event {
     Pass(Source),
     /// A local check has started a probe, which has no deadline of its own.
     LocalProbeStarted,
-    /// A proxy has reported a failed request.
+    /// A proxy has reported failed requests beyond the check's background.
     Report,
     /// The request for a vote has this result. `None` means that no member could be asked.
     Vote(Option<Vote>),
@@ -89,42 +91,74 @@ pub(crate) struct Role {
     pub(crate) may_act_alone: bool,
 }
 
-/// The event that a suspect awaits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pending {
-    Nothing,
-    /// The vote of the member with this rank.
-    Vote(usize),
-    /// The result of a probe, which is overdue at the deadline.
-    Probe(Source),
-    /// The end of the grace period, or the time of the next retry.
-    Pause,
+/// The state of a suspect. The states that have a deadline say what happens then.
+#[derive(Clone, Copy, Debug)]
+enum State {
+    /// No bad probe is known.
+    Passing,
+    /// No bad probe is known, and a probe is running, which is overdue at the deadline.
+    Probing(Source),
+    /// A probe was bad, and only a report or another probe can change that.
+    Doubted(Episode),
+    /// A flaky origin is in its grace period, which ends at the deadline.
+    Tolerated(Episode),
+    /// The bad probe is too old, and a new one is running, which is overdue at the deadline.
+    Refreshing(Episode, Source),
+    /// The member with this rank is voting, and counts as silent at the deadline.
+    Voting(Episode, usize),
+    /// The vote has not confirmed the bad probe. The owner's second one is overdue at the deadline.
+    Repeating(Episode),
+    /// The origin is avoided. The next retry starts at the deadline, if there is one.
+    Avoided(Avoidance),
+    /// Only this server avoids the origin, and the member with this rank is voting for the POP.
+    Widening(Avoidance, usize),
+    /// The last probe has passed, and only the backoff keeps the origin avoided.
+    BackingOff(Avoidance),
+}
+
+impl State {
+    const fn avoidance(self) -> Option<Avoidance> {
+        match self {
+            Self::Avoided(avoidance)
+            | Self::Widening(avoidance, _)
+            | Self::BackingOff(avoidance) => Some(avoidance),
+            _ => None,
+        }
+    }
+
+    const fn episode_mut(&mut self) -> Option<&mut Episode> {
+        match self {
+            Self::Passing | Self::Probing(_) => None,
+            Self::Doubted(episode)
+            | Self::Tolerated(episode)
+            | Self::Refreshing(episode, _)
+            | Self::Voting(episode, _)
+            | Self::Repeating(episode) => Some(episode),
+            Self::Avoided(avoidance)
+            | Self::Widening(avoidance, _)
+            | Self::BackingOff(avoidance) => Some(&mut avoidance.episode),
+        }
+    }
 }
 
 /// The time from a bad probe to the next pass.
 #[derive(Clone, Copy, Debug)]
 struct Episode {
     began_at: Time,
-    /// The result of the last bad probe, and its time.
+    /// The result of the last bad probe, its kind and its time.
     cause: AvoidanceCause,
+    source: Source,
     probed_at: Time,
-    /// Whether an extra probe from this server was bad too.
-    is_repeated: bool,
-    /// Whether the vote has not confirmed the episode.
-    is_unconfirmed: bool,
-    is_reported: bool,
-    avoidance: Option<Avoidance>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Avoidance {
+    episode: Episode,
     scope: Scope,
     since: Time,
     /// The minimum duration, which is zero unless reported avoidances follow each other.
     backoff: Duration,
     retries: u32,
-    /// Whether the last probe has passed, so that only the backoff keeps the origin avoided.
-    has_passed: bool,
 }
 
 /// The experience from the last avoidance.
@@ -147,10 +181,10 @@ pub(crate) struct Suspect {
     /// The number of the last request for a vote.
     pub(crate) vote_request: u64,
     interval: Duration,
-    episode: Option<Episode>,
-    pending: Pending,
+    state: State,
     deadline: Time,
-    reports: Reports,
+    /// The time until which the last report shows that requests fail.
+    reported_until: Time,
     history: History,
     /// The time of the last probe, if the last regular one has failed. Reports trigger no regular
     /// probe in that state.
@@ -164,13 +198,12 @@ impl Suspect {
             limit,
             vote_request: 0,
             interval,
-            episode: None,
-            pending: Pending::Nothing,
+            state: State::Passing,
             deadline: Time::NEVER,
-            reports: Reports::default(),
+            reported_until: Time::ZERO,
             history: History::None,
             probed_while_failing: None,
-            forgotten_at: now + reports::MEMORY,
+            forgotten_at: now + REPORT_FRESHNESS,
         }
     }
 
@@ -179,13 +212,16 @@ impl Suspect {
     }
 
     pub(crate) fn scope(&self) -> Option<Scope> {
-        Some(self.episode?.avoidance?.scope)
+        Some(self.state.avoidance()?.scope)
     }
 
-    /// Returns the result of the last bad probe, and whether requests have failed too.
+    /// Returns the result of an avoided origin's last bad probe, and whether requests have failed too.
     pub(crate) fn evidence(&self) -> Option<(AvoidanceCause, bool)> {
-        self.episode
-            .map(|episode| (episode.cause, episode.is_reported))
+        let avoidance = self.state.avoidance()?;
+        Some((
+            avoidance.episode.cause,
+            self.is_reported_from(avoidance.since),
+        ))
     }
 
     pub(crate) fn is_forgotten(&self, now: Time) -> bool {
@@ -193,41 +229,69 @@ impl Suspect {
     }
 
     pub(crate) fn handle(&mut self, now: Time, event: Event, role: Role) -> Option<Action> {
-        match (event, self.pending) {
+        use AvoidanceCause::Overdue;
+        match (event, self.state) {
             (Event::Bad(source, cause), _) => return self.on_bad_probe(now, source, cause, role),
             (Event::Pass(source), _) => self.on_pass(now, source),
             (Event::Report, _) => return self.on_report(now, role),
-            (Event::LocalProbeStarted, Pending::Nothing) if self.scope().is_none() => {
-                self.wait_for(Pending::Probe(Source::Regular), now + self.limit);
-            }
-            (Event::Vote(vote), Pending::Vote(rank)) => return self.on_vote(now, vote, rank, role),
-            (Event::Timer, Pending::Vote(rank)) => {
-                return self.on_vote(now, Some(Vote::Silent), rank, role);
-            }
-            (Event::Timer, Pending::Probe(source)) => {
-                self.clear_pending();
-                return self.on_bad_probe(now, source, AvoidanceCause::Overdue, role);
-            }
-            (Event::Timer, _) => {
-                self.clear_pending();
-                return self.on_pause_end(now, role);
-            }
-            (Event::Unmeasured, Pending::Nothing | Pending::Probe(_)) => {
-                self.clear_pending();
-                self.schedule_retry(now);
-            }
+            (Event::Vote(vote), _) => return self.on_vote(now, vote, role),
             (Event::Review, _) => self.review(now, role),
-            (Event::Cancel, _) => {
-                self.clear_pending();
-                self.probed_while_failing = None;
-                if self.episode.take().is_some() {
-                    self.history = History::None;
-                    self.reports = Reports::default();
-                }
+
+            (Event::LocalProbeStarted, State::Passing) => {
+                self.wait_in(State::Probing(Source::Regular), now + self.limit);
             }
-            (Event::LocalProbeStarted | Event::Vote(_) | Event::Unmeasured, _) => {}
+            (Event::LocalProbeStarted, State::Doubted(episode)) => {
+                self.wait_in(
+                    State::Refreshing(episode, Source::Regular),
+                    now + self.limit,
+                );
+            }
+
+            (Event::Timer, State::Voting(..) | State::Widening(..)) => {
+                return self.on_vote(now, Some(Vote::Silent), role);
+            }
+            (Event::Timer, State::Probing(source) | State::Refreshing(_, source)) => {
+                return self.on_bad_probe(now, source, Overdue, role);
+            }
+            (Event::Timer, State::Repeating(_)) => {
+                return self.on_bad_probe(now, Source::Extra, Overdue, role);
+            }
+            // The overdue probe is still running, so it needs no successor.
+            (Event::Timer, State::Tolerated(episode)) if episode.cause == Overdue => {
+                return self.evaluate(now, episode, role);
+            }
+            (Event::Timer, State::Tolerated(episode)) => {
+                return Some(self.confirm(now, State::Refreshing(episode, Source::Extra)));
+            }
+            (Event::Timer, State::Avoided(_)) => {
+                self.deadline = Time::NEVER;
+                return Some(Action::Retry);
+            }
+
+            (Event::Unmeasured, State::Probing(_)) => self.enter(State::Passing),
+            (Event::Unmeasured, State::Refreshing(episode, _) | State::Repeating(episode)) => {
+                self.enter(State::Doubted(episode))
+            }
+            (Event::Unmeasured, State::Avoided(avoidance)) if self.deadline == Time::NEVER => {
+                self.schedule_retry(now, avoidance)
+            }
+
+            (Event::Cancel, state) => {
+                if !matches!(state, State::Passing | State::Probing(_)) {
+                    self.history = History::None;
+                    self.reported_until = Time::ZERO;
+                }
+                self.probed_while_failing = None;
+                self.enter(State::Passing);
+            }
+            (Event::LocalProbeStarted | Event::Timer | Event::Unmeasured, _) => {}
         }
         None
+    }
+
+    /// Returns whether requests have failed shortly before `time`, or since then.
+    fn is_reported_from(&self, time: Time) -> bool {
+        time < self.reported_until
     }
 
     fn on_bad_probe(
@@ -244,211 +308,159 @@ impl Suspect {
         if has_ended && (source == Source::Regular || self.probed_while_failing.is_some()) {
             self.probed_while_failing = Some(now);
         }
-        if self.pending == Pending::Probe(source) {
-            self.clear_pending();
-        }
-        let episode = self.episode.get_or_insert(Episode {
+        let mut episode = Episode {
             began_at: now,
             cause,
+            source,
             probed_at: now,
-            is_repeated: false,
-            is_unconfirmed: false,
-            is_reported: false,
-            avoidance: None,
-        });
-        episode.cause = cause;
-        episode.probed_at = now;
-        episode.is_repeated |= source == Source::Extra;
-        let Some(avoidance) = &mut episode.avoidance else {
-            return match self.pending {
-                Pending::Nothing | Pending::Pause => self.evaluate(now, role),
-                Pending::Vote(_) | Pending::Probe(_) => None,
-            };
         };
-        avoidance.has_passed = false;
-        // The fault may have spread to the other servers since the last vote.
-        if role.is_owner && avoidance.scope == Scope::Server && source == Source::Regular {
-            return Some(self.request_vote(now, 0));
+        if let Some(earlier) = self.state.episode_mut() {
+            episode.began_at = earlier.began_at;
+            *earlier = episode;
         }
-        if self.pending == Pending::Nothing {
-            self.schedule_retry(now);
+        match self.state {
+            State::Probing(awaited) | State::Refreshing(_, awaited) if awaited != source => {
+                self.state = State::Refreshing(episode, awaited);
+            }
+            State::Voting(..) => {}
+            State::Repeating(_) if source == Source::Regular => {}
+            State::Avoided(avoidance)
+            | State::Widening(avoidance, _)
+            | State::BackingOff(avoidance) => {
+                // The fault may have spread to the other servers since the last vote.
+                if role.is_owner && avoidance.scope == Scope::Server && source == Source::Regular {
+                    return Some(self.request_vote(now, episode, 0));
+                }
+                if self.deadline == Time::NEVER {
+                    self.schedule_retry(now, avoidance);
+                }
+            }
+            _ => return self.evaluate(now, episode, role),
         }
         None
     }
 
-    /// Begins to confirm the episode if requests would suffer.
-    fn evaluate(&mut self, now: Time, role: Role) -> Option<Action> {
-        self.clear_pending();
-        let episode = self.episode?;
-        if !self.reports.show_fault(now) {
+    /// Begins to confirm `episode` if requests would suffer.
+    fn evaluate(&mut self, now: Time, episode: Episode, role: Role) -> Option<Action> {
+        if !self.is_reported_from(now) {
             if episode.cause == AvoidanceCause::WrongAnswer && role.has_reports {
+                self.enter(State::Doubted(episode));
                 return None;
             }
             if let History::Flaky(grace) = self.history
                 && now < episode.began_at + grace
             {
-                self.wait_for(Pending::Pause, episode.began_at + grace);
+                self.wait_in(State::Tolerated(episode), episode.began_at + grace);
                 return None;
             }
         }
         // The owner acts alone after a vote and two of its own probes. Any other server probes only
         // after its proxy's report, which was the first evidence.
-        if role.is_owner && !(episode.is_unconfirmed && episode.is_repeated) {
-            return Some(self.request_vote(now, 0));
+        if role.is_owner && !matches!(self.state, State::Repeating(_)) {
+            return Some(self.request_vote(now, episode, 0));
         }
-        self.avoid(now, Scope::Server);
+        self.avoid(now, episode, Scope::Server);
         None
     }
 
-    fn on_vote(
-        &mut self,
-        now: Time,
-        vote: Option<Vote>,
-        rank: usize,
-        role: Role,
-    ) -> Option<Action> {
-        self.clear_pending();
-        let episode = self.episode?;
-        match vote {
-            Some(Vote::Fail) => self.avoid(now, Scope::Pop),
-            Some(Vote::Silent) if rank + 1 < AVOIDANCE_VOTERS => {
-                return Some(self.request_vote(now, rank + 1));
+    fn on_vote(&mut self, now: Time, vote: Option<Vote>, role: Role) -> Option<Action> {
+        let (State::Voting(episode, rank) | State::Widening(Avoidance { episode, .. }, rank)) =
+            self.state
+        else {
+            return None;
+        };
+        match (vote, self.state) {
+            (Some(Vote::Fail), _) => self.avoid(now, episode, Scope::Pop),
+            (Some(Vote::Silent), _) if rank + 1 < AVOIDANCE_VOTERS => {
+                return Some(self.request_vote(now, episode, rank + 1));
             }
-            _ if episode.avoidance.is_some() => self.schedule_retry(now),
-            _ if !role.may_act_alone => {}
-            _ if episode.is_repeated => self.avoid(now, Scope::Server),
-            _ => {
-                self.episode = Some(Episode {
-                    is_unconfirmed: true,
-                    ..episode
-                });
-                return Some(self.confirm(now));
-            }
+            (_, State::Widening(avoidance, _)) => self.schedule_retry(now, avoidance),
+            _ if !role.may_act_alone => self.enter(State::Doubted(episode)),
+            _ if episode.source == Source::Extra => self.avoid(now, episode, Scope::Server),
+            _ => return Some(self.confirm(now, State::Repeating(episode))),
         }
         None
-    }
-
-    fn on_pause_end(&mut self, now: Time, role: Role) -> Option<Action> {
-        let episode = self.episode?;
-        if episode.avoidance.is_some() {
-            Some(Action::Retry)
-        } else if episode.cause == AvoidanceCause::Overdue {
-            // The overdue probe is still running, so it needs no successor.
-            self.evaluate(now, role)
-        } else {
-            Some(self.confirm(now))
-        }
     }
 
     fn on_report(&mut self, now: Time, role: Role) -> Option<Action> {
-        self.reports.record(now);
-        self.forgotten_at = self.forgotten_at.max(now + reports::MEMORY);
-        if !self.reports.show_fault(now) {
-            return None;
-        }
-        if let Some(episode) = &mut self.episode
-            && episode.avoidance.is_some()
-        {
-            episode.is_reported = true;
-            self.reports.confirm();
-            return None;
-        }
-        if matches!(self.pending, Pending::Vote(_) | Pending::Probe(_)) {
-            return None;
-        }
+        self.reported_until = now + REPORT_FRESHNESS;
+        self.forgotten_at = self.forgotten_at.max(self.reported_until);
         let is_fresh = |probed_at| now.since(probed_at) <= PROBE_FRESHNESS;
-        match (self.episode, self.probed_while_failing) {
-            (Some(episode), _)
-                if episode.cause == AvoidanceCause::Overdue || is_fresh(episode.probed_at) =>
-            {
-                self.evaluate(now, role)
+        match self.state {
+            State::Doubted(episode) | State::Tolerated(episode) => {
+                if episode.cause == AvoidanceCause::Overdue || is_fresh(episode.probed_at) {
+                    self.evaluate(now, episode, role)
+                } else {
+                    Some(self.confirm(now, State::Refreshing(episode, Source::Extra)))
+                }
             }
-            (Some(_), _) => Some(self.confirm(now)),
-            (None, Some(probed_at)) if !is_fresh(probed_at) => Some(self.confirm(now)),
-            (None, _) => None,
+            State::Passing if !self.probed_while_failing.is_none_or(is_fresh) => {
+                Some(self.confirm(now, State::Probing(Source::Extra)))
+            }
+            _ => None,
         }
     }
 
     fn on_pass(&mut self, now: Time, source: Source) {
-        self.clear_pending();
         self.probed_while_failing = match source {
             Source::Regular => None,
             Source::Extra => self.probed_while_failing.map(|_| now),
         };
-        // An overdue probe that passes shows a pause. A backoff would keep a working origin out, and
-        // could overload the rest of its pool.
-        if let Some(episode) = &mut self.episode
-            && episode.cause != AvoidanceCause::Overdue
-            && let Some(avoidance) = &mut episode.avoidance
-            && now < avoidance.since + avoidance.backoff
-        {
-            avoidance.has_passed = true;
-        } else {
-            self.end_avoidance(now);
-            self.episode = None;
+        match self.state.avoidance() {
+            // An overdue probe that passes shows a pause. A backoff would keep a working origin out, and
+            // could overload the rest of its pool.
+            Some(avoidance)
+                if avoidance.episode.cause != AvoidanceCause::Overdue
+                    && now < avoidance.since + avoidance.backoff =>
+            {
+                self.enter(State::BackingOff(avoidance));
+            }
+            Some(avoidance) => self.end_avoidance(now, avoidance, State::Passing),
+            None => self.enter(State::Passing),
         }
     }
 
     fn review(&mut self, now: Time, role: Role) {
-        let Some(episode) = self.episode else {
-            return;
-        };
-        let Some(avoidance) = episode
-            .avoidance
-            .filter(|avoidance| now >= avoidance.since + avoidance.backoff)
-        else {
-            return;
-        };
-        if avoidance.has_passed {
-            self.end_avoidance(now);
-            self.episode = None;
-        } else if episode.cause == AvoidanceCause::WrongAnswer
-            && role.has_reports
-            && now >= avoidance.since + ANSWER_HOLD
-            && !self.reports.show_fault(now)
-        {
-            self.end_avoidance(now);
+        match self.state {
+            State::BackingOff(avoidance) if now >= avoidance.since + avoidance.backoff => {
+                self.end_avoidance(now, avoidance, State::Passing);
+            }
+            State::Avoided(avoidance) | State::Widening(avoidance, _)
+                if avoidance.episode.cause == AvoidanceCause::WrongAnswer
+                    && role.has_reports
+                    && now >= avoidance.since + avoidance.backoff.max(ANSWER_HOLD)
+                    && !self.is_reported_from(now) =>
+            {
+                self.end_avoidance(now, avoidance, State::Doubted(avoidance.episode));
+            }
+            _ => {}
         }
     }
 
-    fn avoid(&mut self, now: Time, scope: Scope) {
-        let Some(episode) = &mut self.episode else {
-            return;
-        };
-        episode.is_reported |= self.reports.show_fault(now);
-        if episode.is_reported {
-            self.reports.confirm();
-        }
+    fn avoid(&mut self, now: Time, episode: Episode, scope: Scope) {
         let backoff = match self.history {
-            History::Reported(backoff, until) if episode.is_reported && now <= until => backoff,
+            History::Reported(backoff, until) if self.is_reported_from(now) && now <= until => {
+                backoff
+            }
             _ => Duration::ZERO,
         };
-        let avoidance = episode.avoidance.get_or_insert(Avoidance {
+        let avoidance = self.state.avoidance().unwrap_or(Avoidance {
+            episode,
             scope,
             since: now,
             backoff,
             retries: 0,
-            has_passed: false,
         });
-        avoidance.scope = avoidance.scope.max(scope);
-        self.schedule_retry(now);
+        self.schedule_retry(now, Avoidance { scope, ..avoidance });
     }
 
-    /// Ends the avoidance, if there is one, and records its experience.
-    fn end_avoidance(&mut self, now: Time) {
-        let Some(episode) = &mut self.episode else {
-            return;
-        };
-        let Some(avoidance) = episode.avoidance.take() else {
-            return;
-        };
-        let lasted = now.since(episode.began_at);
-        let is_reported = std::mem::take(&mut episode.is_reported);
-        episode.is_repeated = false;
-        episode.is_unconfirmed = false;
+    /// Records the experience from `avoidance`, and enters `next`.
+    fn end_avoidance(&mut self, now: Time, avoidance: Avoidance, next: State) {
+        let lasted = now.since(avoidance.episode.began_at);
         self.history = match self.history {
-            _ if is_reported => {
+            _ if self.is_reported_from(avoidance.since) => {
                 let backoff = (2 * avoidance.backoff).clamp(2 * ANSWER_HOLD, AVOIDANCE_BACKOFF_MAX);
+                self.forgotten_at = self.forgotten_at.max(now + BACKOFF_MEMORY);
                 History::Reported(backoff, now + BACKOFF_MEMORY)
             }
             History::None | History::Reported(..) => History::Harmless(lasted),
@@ -456,38 +468,41 @@ impl Suspect {
                 History::Flaky((before.max(lasted) * 3 / 2).min(self.interval.max(GRACE_MAX)))
             }
         };
-        self.clear_pending();
+        self.enter(next);
     }
 
     /// Schedules the next probe of an avoided origin, unless an overdue one will notice its recovery.
-    fn schedule_retry(&mut self, now: Time) {
-        if let Some(episode) = &mut self.episode
-            && let Some(avoidance) = &mut episode.avoidance
-            && episode.cause != AvoidanceCause::Overdue
-            && avoidance.retries < AVOIDANCE_RETRIES
+    fn schedule_retry(&mut self, now: Time, mut avoidance: Avoidance) {
+        if avoidance.episode.cause == AvoidanceCause::Overdue
+            || avoidance.retries >= AVOIDANCE_RETRIES
         {
-            let gap = FIRST_RETRY_GAP * (1 << avoidance.retries);
-            avoidance.retries += 1;
-            self.wait_for(Pending::Pause, now + gap);
+            return self.enter(State::Avoided(avoidance));
         }
+        let gap = FIRST_RETRY_GAP * (1 << avoidance.retries);
+        avoidance.retries += 1;
+        self.wait_in(State::Avoided(avoidance), now + gap);
     }
 
-    fn request_vote(&mut self, now: Time, rank: usize) -> Action {
-        self.wait_for(Pending::Vote(rank), now + self.limit + VOTE_SLACK);
+    fn request_vote(&mut self, now: Time, episode: Episode, rank: usize) -> Action {
+        let state = match self.state.avoidance() {
+            Some(avoidance) => State::Widening(avoidance, rank),
+            None => State::Voting(episode, rank),
+        };
+        self.wait_in(state, now + self.limit + VOTE_SLACK);
         Action::RequestVote(rank)
     }
 
-    fn confirm(&mut self, now: Time) -> Action {
-        self.wait_for(Pending::Probe(Source::Extra), now + self.limit);
+    fn confirm(&mut self, now: Time, state: State) -> Action {
+        self.wait_in(state, now + self.limit);
         Action::Confirm
     }
 
-    const fn wait_for(&mut self, pending: Pending, deadline: Time) {
-        self.pending = pending;
+    const fn wait_in(&mut self, state: State, deadline: Time) {
+        self.state = state;
         self.deadline = deadline;
     }
 
-    const fn clear_pending(&mut self) {
-        self.wait_for(Pending::Nothing, Time::NEVER);
+    const fn enter(&mut self, state: State) {
+        self.wait_in(state, Time::NEVER);
     }
 }

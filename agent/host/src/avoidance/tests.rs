@@ -145,23 +145,6 @@ fn a_late_pass_ends_an_avoidance_even_if_requests_have_timed_out() {
 }
 
 #[test]
-fn a_background_of_errors_is_no_evidence() {
-    for gap_ms in [500, 2_500, 7_000] {
-        let mut owner = Owner::new();
-        for _ in 0..30_000 / gap_ms {
-            owner.report();
-            owner.wait(gap_ms, WRONG);
-        }
-        owner.send(Event::Bad(Regular, WrongAnswer));
-        for _ in 0..10 {
-            owner.report();
-            assert!(!owner.is_avoided(), "{gap_ms}");
-            owner.wait(gap_ms, WRONG);
-        }
-    }
-}
-
-#[test]
 fn an_origin_that_keeps_recovering_without_a_report_gets_a_grace_period() {
     let mut owner = Owner::new();
     for _ in 0..10 {

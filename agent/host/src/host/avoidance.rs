@@ -16,6 +16,10 @@ use crate::effect::Effect;
 use crate::limits::AVOIDANCE_CHECKS;
 use crate::local::LocalChange;
 
+/// The number of entries that reports, which clients can provoke, may fill. The others stay available for
+/// bad probes.
+const UNPROVEN_CHECKS: usize = AVOIDANCE_CHECKS / 2;
+
 impl<H: Storage> Host<H> {
     /// Returns the checks that are avoided in this server's table, and whether only this server avoids
     /// each.
@@ -60,17 +64,16 @@ impl<H: Storage> Host<H> {
         self.advance_suspect(now, check, event);
     }
 
-    /// Handles a proxy's report about `check`, from this server or from another member.
+    /// Handles a report that exceeds the background of `check`, from this server or from another member.
     pub(super) fn observe_report(&mut self, now: Time, check: CheckId) {
-        // Half of the entries stay available for bad probes, because clients can provoke reports.
-        self.track_suspect(now, check, AVOIDANCE_CHECKS / 2);
+        self.track_suspect(now, check, UNPROVEN_CHECKS);
         self.advance_suspect(now, check, Event::Report);
     }
 
     /// Starts the deadline of a local check's probe.
     pub(super) fn watch_local_probe(&mut self, now: Time, check: CheckId) {
         if !self.node.is_probing(check) {
-            self.track_suspect(now, check, AVOIDANCE_CHECKS);
+            self.track_suspect(now, check, UNPROVEN_CHECKS);
             self.advance_suspect(now, check, Event::LocalProbeStarted);
         }
     }
@@ -88,6 +91,9 @@ impl<H: Storage> Host<H> {
         if is_extra {
             self.advance_suspect(now, check, classify(Source::Extra, outcome));
         } else if !self.node.is_probing(check) {
+            if matches!(outcome, Outcome::Fail(_)) {
+                self.track_suspect(now, check, AVOIDANCE_CHECKS);
+            }
             self.advance_suspect(now, check, classify(Source::Regular, outcome));
         }
         is_extra

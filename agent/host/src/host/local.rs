@@ -10,12 +10,12 @@ use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
 use watchfire_table::Storage;
-use watchfire_wire::{CheckId, Reason, Time, Unmeasured, Verdict, Vote};
+use watchfire_wire::{CheckId, Finding, Reason, Severity, Time, Unmeasured, Verdict, Vote};
 
 use super::Host;
 use crate::effect::Effect;
+use crate::local::LocalChange;
 use crate::local::checks::{Decision, ProbeSettings, Step};
-use crate::local::{FailureKind, LocalChange};
 
 /// The time beyond a probe's timeouts after which its result counts as lost.
 const RESULT_SLACK: Duration = Duration::from_secs(2);
@@ -73,7 +73,7 @@ impl<H: Storage> Host<H> {
 
     /// Starts a local check for the proxy's report about `check`, if another member probes it and
     /// the POP considers it Up.
-    pub(super) fn report_to_local_check(&mut self, now: Time, check: CheckId, kind: FailureKind) {
+    pub(super) fn report_to_local_check(&mut self, now: Time, check: CheckId, finding: Finding) {
         let is_up = |it: Published| it.verdict == Verdict::Up && !it.frozen;
         if !self.local.is_disabled
             && self.node.published_verdict(check).is_some_and(is_up)
@@ -83,7 +83,7 @@ impl<H: Storage> Host<H> {
         {
             let catalogue = self.publisher.catalogue();
             let pace = || Some(ProbeSettings::of(&*catalogue.unpack_spec(check)?));
-            self.local.checks.on_report(now, check, kind, pace);
+            self.local.checks.on_report(now, check, finding, pace);
         }
     }
 
@@ -173,8 +173,8 @@ impl<H: Storage> Host<H> {
         }
     }
 
-    /// Leaves `check` to the proxy's own check from the time that a limit `has_denied` one of its
-    /// local probes until its local check is idle.
+    /// Leaves `check` to the proxy's own check from the time that a limit or this agent's delay
+    /// `has_denied` it a local result until its local check is idle.
     fn update_throttling(&mut self, now: Time, check: CheckId, has_denied: bool) {
         let is_active = self.local.checks.is_active(check);
         if has_denied || !is_active {
@@ -197,8 +197,17 @@ impl<H: Storage> Host<H> {
                     clear_failure(&mut self.node, now, check, decision);
                     continue;
                 }
-                Step::First | Step::Probe => Clearance::Granted,
-                Step::Decide(_) if self.is_overloaded(now) => Clearance::Pending,
+                Step::First(finding)
+                    if finding.severity != Severity::Uncounted
+                        && self.node.is_background(now, check, finding) =>
+                {
+                    self.local.checks.skip_first_probe(check);
+                    self.update_throttling(now, check, false);
+                    continue;
+                }
+                Step::First(_) | Step::Probe => Clearance::Granted,
+                // A test of the path would add to the load, and the probe may get an answer, which needs none.
+                Step::Decide(_) if self.is_overloaded(now) => Clearance::Granted,
                 Step::Decide(decision) => match clear_failure(&mut self.node, now, check, decision)
                 {
                     // Probes continue beside the test and under packet loss, and one pass ends the check.
@@ -216,7 +225,7 @@ impl<H: Storage> Host<H> {
             let (tenant, members) = (self.tenant_of(check), self.node.live_member_count());
             let in_quota = || self.probes.trigger_quotas.try_acquire(now, tenant, members);
             if self.local.checks.try_start_probe(now, check, in_quota) {
-                self.start_local_probe(now, check, step == Step::First);
+                self.start_local_probe(now, check, matches!(step, Step::First(_)));
                 self.watch_local_probe(now, check);
             } else {
                 self.update_throttling(now, check, true);
@@ -252,14 +261,29 @@ impl<H: Storage> Host<H> {
             }
             other => other,
         };
+        if matches!(outcome, Outcome::Fail(_)) {
+            self.node.explain_reports(now, check);
+        }
         if self.observe_local_outcome(now, check, ask, outcome) {
             return;
         }
-        let is_overloaded = self.is_overloaded(now);
-        let clearance = |decision| match is_overloaded {
-            true => Clearance::Pending,
-            false => clear_failure(&mut self.node, now, check, decision),
+        let is_postponed = match outcome {
+            // No delay of this agent can cause a wrong answer.
+            Outcome::Fail(reason) => {
+                !reason.is_answer()
+                    && self.is_overloaded(now)
+                    && self.local.checks.is_deciding(check)
+            }
+            Outcome::NotMeasured(cause) => {
+                cause == Unmeasured::Late && !self.local.checks.is_down(check)
+            }
+            Outcome::Pass => false,
         };
+        if is_postponed {
+            self.local.checks.repeat_probe(now, check, outcome);
+            return self.update_throttling(now, check, true);
+        }
+        let clearance = |decision| clear_failure(&mut self.node, now, check, decision);
         if let Some(reason) = (self.local.checks).on_result(now, check, outcome, clearance) {
             self.set_local_down(now, check, reason);
         }

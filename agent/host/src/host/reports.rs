@@ -7,7 +7,7 @@ use std::sync::Arc;
 use watchfire_core::io::Input;
 use watchfire_probe_core::Tenant;
 use watchfire_table::Storage;
-use watchfire_wire::{CheckId, Time};
+use watchfire_wire::{CheckId, Finding, Severity, Time};
 
 use super::Host;
 use crate::effect::{Effect, ProbeEffect};
@@ -30,19 +30,41 @@ impl<H: Storage> Host<H> {
         now: Time,
         reports: impl IntoIterator<Item = (&'a str, FailureKind)>,
     ) {
-        let mut checks = Vec::new();
-        for (name, kind) in reports {
-            let first = checks.len();
+        let findings = reports.into_iter().map(|(name, kind)| match kind {
+            FailureKind::Response => (name, Finding::of_responses(Severity::Uncounted)),
+            FailureKind::Connection => (name, Finding::of_connections(Severity::Uncounted)),
+        });
+        self.report_findings(now, findings);
+    }
+
+    /// Handles `reports` like [`report_failures`](Self::report_failures), each with the proxy's finding.
+    pub fn report_findings<'a>(
+        &mut self,
+        now: Time,
+        reports: impl IntoIterator<Item = (&'a str, Finding)>,
+    ) {
+        let mut checks: Vec<CheckId> = Vec::new();
+        for (name, finding) in reports {
             let known = self.catalogue().checks_of(name).into_iter();
-            checks.extend(known.flat_map(|it| it.ids().iter().take(CHECKS_PER_REPORT)));
-            for check in &checks[first..] {
-                self.report_to_local_check(now, *check, kind);
-                if self.node.is_probing(*check) || !self.local.is_disabled {
-                    self.observe_report(now, *check);
+            checks.extend(known.flat_map(|checks| checks.ids().iter().take(CHECKS_PER_REPORT)));
+            for check in checks.drain(..) {
+                let shows_fault = self.node.report_finding(now, check, finding);
+                // Without counts, a background looks like an origin that blocks this server.
+                if shows_fault || finding.severity == Severity::Uncounted {
+                    self.report_to_local_check(now, check, finding);
+                }
+                if shows_fault && (self.node.is_probing(check) || !self.local.is_disabled) {
+                    self.observe_report(now, check);
                 }
             }
         }
-        self.handle(now, Input::Failures(&checks));
+        self.handle(now, Input::Failures(&[]));
+    }
+
+    /// Records the `count` of all probes that this agent has sent. Call it about once a second.
+    pub fn record_probe_count(&mut self, now: Time, count: u64) {
+        self.node.record_probe_count(now, count);
+        self.handle(now, Input::Failures(&[]));
     }
 
     /// Sets the `origins` for which the local proxy may have loaded another check. Their entries are

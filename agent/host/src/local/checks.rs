@@ -12,17 +12,23 @@ use watchfire_core::limits::REPORT_MEMORY;
 use watchfire_core::mutations::{Mutation, Mutations};
 use watchfire_core::ownership::{Clearance, Failures, Symptom};
 use watchfire_core::rate::TokenBucket;
+use watchfire_core::reports::Holdoff;
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::{CheckSpec, Outcome};
-use watchfire_wire::{CheckId, Reason, Time};
+use watchfire_wire::{CheckId, Finding, Reason, Severity, Time};
 
-use super::FailureKind;
 use crate::limits::{
     LOCAL_BACKOFF_MAX, LOCAL_CHECKS, LOCAL_CHECKS_FAILING, LOCAL_CLEARANCE_WAIT,
     LOCAL_PROBES_PER_S, LOCAL_RESPONSE_PROBES_PER_S, LOCAL_UNMEASURED_MAX,
 };
 
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
+
+/// The time in which the prober replies if a report belongs to the check's background.
+const BACKGROUND_REPLY: Duration = Duration::from_millis(50);
+
+/// The finding whose backoff follows failed probes that have not led to a Down.
+const DISCARDED: Finding = Finding::of_connections(Severity::Uncounted);
 
 /// The time in which a shared Down reaches this server.
 const SPREAD: Duration = Duration::from_secs(1);
@@ -70,8 +76,8 @@ pub(crate) struct Decision {
 /// The next step of a check whose timer has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// No failure is known, so one of the origin's addresses is probed.
-    First,
+    /// No failure is known, so one of the origin's addresses is probed for this finding.
+    First(Finding),
     Probe,
     /// Limits or local problems have prevented the check's probes for too long, so it must end.
     Cancel,
@@ -83,8 +89,8 @@ pub(crate) enum Step {
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// The last probe passed, or none has finished. A probe follows only a report of this kind.
-    Passing(FailureKind),
+    /// The last probe passed, or none has finished. A probe follows only a report, such as this one.
+    Passing(Finding),
     /// This number of probes has failed, the last ones possibly without a response.
     Failing(u8, Option<Failures>),
     /// Only the deciding probe is missing.
@@ -109,7 +115,7 @@ impl State {
 /// The delay before a report of one kind may cause another probe.
 #[derive(Clone, Copy, Debug, Default)]
 struct Backoff {
-    until: Time,
+    holdoff: Holdoff,
     gap: Duration,
 }
 
@@ -123,7 +129,9 @@ struct LocalCheck {
     reported_at: Time,
     /// The end of the last probe that passed or failed.
     measured_at: Time,
-    /// The backoff for each [`FailureKind`].
+    /// The time before which no error response causes a probe.
+    rests_until: Time,
+    /// The backoffs for error responses and for failed connections.
     backoffs: [Backoff; 2],
 }
 
@@ -187,26 +195,39 @@ impl LocalChecks {
         &mut self,
         now: Time,
         id: CheckId,
-        kind: FailureKind,
+        mut finding: Finding,
         pace: impl FnOnce() -> Option<ProbeSettings>,
     ) {
-        let kind = match self.mutations.is_enabled(Mutation::ErrorsDelayLocalProbes) {
-            true => FailureKind::Response,
-            false => kind,
+        finding.is_connect_failure &= !self.mutations.is_enabled(Mutation::ErrorsDelayLocalProbes);
+        // Some entries stay available for failing servers, and some for failed connections.
+        let limit = match finding.severity {
+            _ if finding.is_connect_failure => LOCAL_CHECKS,
+            Severity::Uncounted | Severity::Isolated => LOCAL_CHECKS / 2,
+            _ => LOCAL_CHECKS * 3 / 4,
         };
-        // Half of the entries stay available for failed connections.
-        let limit = LOCAL_CHECKS / (1 + usize::from(kind == FailureKind::Response));
         let backs_off = !self.mutations.is_enabled(Mutation::LocalProbesNeverBackOff);
         let Some(mut check) = self.take_or_create(now, id, limit, pace) else {
             return;
         };
         check.reported_at = now;
-        if check.is_idle() && (now >= check.backoffs[kind as usize].until || !backs_off) {
-            if kind == FailureKind::Connection || self.response_rate.try_acquire(now) {
-                (check.state, check.due, check.measured_at) = (State::Passing(kind), now, now);
-            } else {
-                self.limited += 1;
+        let is_admitted = check.admits(now, finding) || !backs_off;
+        match &mut check.state {
+            State::Passing(_) if !is_admitted || check.started_at.is_some() => {}
+            State::Passing(waiting) if check.due != Time::NEVER => {
+                *waiting = std::cmp::max_by_key(*waiting, finding, |finding| finding.severity);
             }
+            State::Passing(cause)
+                if finding.is_connect_failure || self.response_rate.try_acquire(now) =>
+            {
+                *cause = finding;
+                check.measured_at = now;
+                check.due = match finding.severity {
+                    Severity::Uncounted | Severity::Outage => now,
+                    _ => now + BACKGROUND_REPLY,
+                };
+            }
+            State::Passing(_) => self.limited += 1,
+            _ => {}
         }
         self.insert(id, check);
     }
@@ -234,6 +255,37 @@ impl LocalChecks {
             (check.due, check.measured_at) = (now, now);
         }
         self.insert(id, check);
+    }
+
+    /// Omits the first probe of `id`, whose report has turned out to be a background.
+    pub(crate) fn skip_first_probe(&mut self, id: CheckId) {
+        self.update(id, |check| check.due = Time::NEVER);
+    }
+
+    /// Repeats the probe of `id` at the check's pace, because this agent's delay may have caused its `outcome`.
+    pub(crate) fn repeat_probe(&mut self, now: Time, id: CheckId, outcome: Outcome) {
+        self.update(id, |check| {
+            if check.started_at.take().is_some() {
+                check.due = now + check.pace.fast.max(BACKOFF_FIRST);
+            }
+            if matches!(outcome, Outcome::Fail(_)) {
+                check.measured_at = now;
+            }
+        });
+    }
+
+    /// Returns whether `id` is Down on this server.
+    pub(crate) fn is_down(&self, id: CheckId) -> bool {
+        self.all
+            .get(&id)
+            .is_some_and(|check| check.state.down_reason().is_some())
+    }
+
+    /// Returns whether the next failure of `id` would make it Down.
+    pub(crate) fn is_deciding(&self, id: CheckId) -> bool {
+        self.all
+            .get(&id)
+            .is_some_and(|check| matches!(check.state, State::Deciding(_)))
     }
 
     /// Stops the local check `id`. Returns whether it was Down.
@@ -275,7 +327,7 @@ impl LocalChecks {
             match check.state {
                 _ if check.is_idle() => _ = self.take(id),
                 _ if check.expires_at() <= now => return Some((id, Step::Cancel)),
-                State::Passing(_) => return Some((id, Step::First)),
+                State::Passing(finding) => return Some((id, Step::First(finding))),
                 State::Deciding(decision) if check.started_at.is_some() => {
                     self.update(id, |check| check.due = Time::NEVER);
                     return Some((id, Step::TestPath(decision)));
@@ -304,7 +356,11 @@ impl LocalChecks {
             }
             _ if starts => (check.started_at, check.due) = (Some(now), Time::NEVER),
             // The next report repeats the attempt.
-            State::Passing(FailureKind::Response) => check.due = Time::NEVER,
+            State::Passing(finding)
+                if !finding.is_connect_failure && finding.severity <= Severity::Isolated =>
+            {
+                check.due = Time::NEVER
+            }
             _ => check.due = now + 4 * RETRY,
         });
         starts
@@ -321,7 +377,7 @@ impl LocalChecks {
                 // A reset can fail a probe at once, so the probes need a pause.
                 check.due = (now + RETRY / 5).max(check.measured_at + RETRY);
             }
-            _ => check.back_off(now, FailureKind::Connection, BACKOFF_FIRST),
+            _ => check.back_off(now, DISCARDED, BACKOFF_FIRST),
         });
     }
 
@@ -379,12 +435,16 @@ impl LocalChecks {
             }
             (state, _) => {
                 self.limited += u64::from(matches!(outcome, Outcome::Fail(_)));
-                let kind = match state {
-                    State::Passing(kind) => kind,
-                    _ => FailureKind::Connection,
+                let finding = match state {
+                    State::Passing(finding) => finding,
+                    _ => DISCARDED,
                 };
-                let doubled = 2 * check.backoffs[kind as usize].gap;
-                check.back_off(now, kind, doubled.clamp(BACKOFF_FIRST, LOCAL_BACKOFF_MAX));
+                let doubled = 2 * check.backoffs[usize::from(finding.is_connect_failure)].gap;
+                check.back_off(
+                    now,
+                    finding,
+                    doubled.clamp(BACKOFF_FIRST, LOCAL_BACKOFF_MAX),
+                );
             }
         }
         self.insert(id, check);
@@ -407,12 +467,13 @@ impl LocalChecks {
             return None;
         }
         Some(LocalCheck {
-            state: State::Passing(FailureKind::Response),
+            state: State::Passing(DISCARDED),
             pace: pace()?,
             started_at: None,
             due: Time::NEVER,
             reported_at: now,
             measured_at: now,
+            rests_until: Time::ZERO,
             backoffs: [Backoff::default(); 2],
         })
     }
@@ -456,21 +517,35 @@ impl LocalCheck {
         if !self.is_idle() {
             return self.due;
         }
-        let backoffs = self.backoffs.iter().map(|it| it.until);
+        let backoffs = self.backoffs.iter().map(|backoff| backoff.holdoff.until());
         backoffs.fold(self.reported_at + REPORT_MEMORY, Time::max)
     }
 
-    /// Makes the check idle, and ignores reports of `kind` for at least `gap`. Error responses never
-    /// delay the reaction to a failed connection, but a failed connection delays them.
-    fn back_off(&mut self, now: Time, kind: FailureKind, gap: Duration) {
-        (self.state, self.due) = (State::Passing(kind), Time::NEVER);
-        let backoff = &mut self.backoffs[kind as usize];
-        backoff.gap = backoff.gap.max(gap);
-        backoff.until = now + gap;
-        if kind == FailureKind::Connection {
-            let response = &mut self.backoffs[FailureKind::Response as usize];
-            response.until = response.until.max(now + gap + 2 * BACKOFF_FIRST);
+    /// Returns whether the backoffs allow a probe for `finding`. Error responses never delay the reaction to a
+    /// failed connection, but a failed connection delays responses that are no more severe.
+    fn admits(&self, now: Time, finding: Finding) -> bool {
+        let [responses, connections] = self.backoffs.map(|backoff| backoff.holdoff);
+        if finding.is_connect_failure {
+            return connections.admits(now, finding.severity);
         }
+        // The margin gives the next failed connection precedence.
+        let earlier = Time(now.0.saturating_sub(2 * BACKOFF_FIRST.as_micros() as u64));
+        self.rests_until <= now
+            && responses.admits(now, finding.severity)
+            && connections.admits(earlier, finding.severity)
+    }
+
+    /// Makes the check idle, and ignores reports like `finding` for at least `gap`.
+    fn back_off(&mut self, now: Time, finding: Finding, gap: Duration) {
+        self.state = State::Passing(finding);
+        self.due = Time::NEVER;
+        self.rests_until = now + BACKOFF_FIRST / 2;
+        let backoff = &mut self.backoffs[usize::from(finding.is_connect_failure)];
+        backoff.gap = backoff.gap.max(gap);
+        if finding == DISCARDED {
+            backoff.holdoff = Holdoff::default();
+        }
+        backoff.holdoff.extend(now, finding.severity, gap);
     }
 
     /// Counts the failure of a probe that ran from `started_at` to `now`, and schedules the next.

@@ -68,21 +68,21 @@ reaches_max_fails(const hooks_t *hooks, const session_upstream_t *session)
            && peer->fails + 1 >= peer->max_fails;
 }
 
-static ngx_flag_t
-is_failure(const hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
+static ngx_inline outcome_t
+find_outcome(const hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
 {
     if (has_response_header(session)) {
-        return has_reported_status(hooks, session);
+        return has_reported_status(hooks, session) ? TRY_FAILED : TRY_SUCCEEDED;
     }
     if (!(state & NGX_PEER_FAILED)) {
-        return 0;
+        return TRY_WITHOUT_OUTCOME;
     }
     /* If the server is dead, the next try on a new connection reports it. After `max_fails`,
      * however, no such try follows. */
-    return !is_keepalive_closed(session) || reaches_max_fails(hooks, session);
+    return !is_keepalive_closed(session) || reaches_max_fails(hooks, session) ? TRY_FAILED : TRY_WITHOUT_OUTCOME;
 }
 
-/* Reports a status that nginx passes to the client. Such a try ends only after the whole body. */
+/* Counts a status that nginx passes to the client. Such a try ends only after the whole body. */
 static ngx_int_t
 filter_header(ngx_http_request_t *request)
 {
@@ -91,10 +91,10 @@ filter_header(ngx_http_request_t *request)
     if (session != NULL && session->peer.free == free_peer && session->peer.sockaddr != NULL) {
         hooks_t *hooks = get_hooks(session->upstream);
 
-        if (sends_reports(&hooks->upstream) && is_failure(hooks, session, 0)) {
-            ngx_watchfire_report(&hooks->upstream, &session->peer, 0);
+        if (sends_reports(&hooks->upstream) && has_response_header(session)) {
+            record_outcome(hooks, session, find_outcome(hooks, session, 0));
             open_after_failure(hooks, session, 0);
-            /* No retry can follow, and the end of this try must not report it again. */
+            /* No retry can follow, and the end of this try must not count it again. */
             session->peer.free = hooks->original_free_peer;
         }
     }

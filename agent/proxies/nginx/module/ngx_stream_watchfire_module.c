@@ -18,12 +18,14 @@ typedef ngx_stream_session_t session_t;
 
 #include "ngx_watchfire_upstream.h"
 
-static ngx_flag_t
-is_failure(const hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
+static ngx_inline outcome_t
+find_outcome(const hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
 {
     (void) hooks;
-    (void) session;
-    return (state & NGX_PEER_FAILED) != 0;
+    if (state & NGX_PEER_FAILED) {
+        return TRY_FAILED;
+    }
+    return session->connected ? TRY_SUCCEEDED : TRY_WITHOUT_OUTCOME;
 }
 
 static ngx_flag_t

@@ -69,8 +69,10 @@ typedef struct {
 
 /* The failure reports of the `http` or `stream` block. */
 typedef struct {
-    struct sockaddr_un address;
-    ngx_socket_t socket;                /* -1 until this worker's first report */
+    const char *path;
+    watchfire_reporter *reporter;       /* NULL until this worker's first report */
+    watchfire_outcomes *outcomes;       /* a hash table in shared memory */
+    size_t outcome_slots;
     ngx_watchfire_counters_t *counters; /* in shared memory */
     /* The statuses of upstreams that set none of their own. NULL selects the default. */
     const ngx_watchfire_statuses_t *statuses;
@@ -95,7 +97,8 @@ typedef struct {
  * the peers through a `zone`, because any of them can have set the current marks. */
 typedef struct {
     /* A worker holds this lock while it changes the marks, and during every selection while a
-     * peer is tried last. The lock order is this lock first, and then nginx's peer locks. */
+     * peer is tried last. The lock order is this lock first, and then nginx's peer locks. The
+     * value is the holder's process ID, so that the lock of a killed worker can be taken over. */
     ngx_atomic_t lock;
     ngx_atomic_t has_tried_last;
     ngx_atomic_t is_open; /* a try has failed since the table became stale */
@@ -127,7 +130,6 @@ struct ngx_watchfire_upstream_s {
     unsigned is_set:1;      /* the upstream has a `watchfire` directive */
     unsigned enabled:1;
     unsigned has_zone:1;
-    unsigned is_watched:1; /* the tracker has the servers of marked_peers_version */
     unsigned is_scanned:1; /* unmatched_hash is current */
     unsigned has_avoided:1;    /* a server qualifies for early avoidance, which depends on the time */
     unsigned awaits_failure:1; /* the table is stale, and the operator chose no policy */
@@ -158,6 +160,7 @@ struct ngx_watchfire_s {
     ngx_array_t servers; /* watchfire_server */
     ngx_array_t usages;  /* uint8_t */
     ngx_array_t weights; /* uint32_t */
+    ngx_array_t lifted;  /* pointers to the `down` fields that one selection has cleared */
 
     /* The state that the log last reported. */
     uint64_t logged_unmatched_hash;
@@ -207,6 +210,9 @@ ngx_int_t ngx_watchfire_add_upstream(ngx_conf_t *cf, ngx_watchfire_t *module,
                                      ngx_watchfire_upstream_t *upstream,
                                      const ngx_array_t *servers);
 
+/* Returns `size` zeroed bytes that the workers of this configuration share, or NULL. */
+void *ngx_watchfire_allocate_shared(ngx_conf_t *cf, size_t size);
+
 /* Allocates the `marks` of every upstream that has been added to `module`. */
 ngx_int_t ngx_watchfire_allocate_marks(ngx_conf_t *cf, ngx_watchfire_t *module);
 
@@ -229,26 +235,31 @@ ngx_watchfire_peer_t *ngx_watchfire_add_peer(ngx_watchfire_upstream_t *upstream,
                                              const ngx_str_t *name,
                                              const ngx_str_t *address);
 
+/* Creates the tracker in the master, so that the workers share its pages. */
+ngx_int_t ngx_watchfire_create_tracker(ngx_watchfire_t *module, ngx_cycle_t *cycle);
+
 /* Finds the upstreams that the table's writes since the last poll have affected. */
 void ngx_watchfire_poll(ngx_watchfire_t *module, uint64_t now_ns);
 
 /* Applies the table to the peers of `upstream`. */
 void ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream);
 
-/* Does the same for a caller that holds the lock of the marks. With `uses_all`, no peer is tried
- * last, and the caller must mark the peers again before it releases the lock. */
-void ngx_watchfire_mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all);
+/* Does the same for a caller that holds the lock of the marks. */
+void ngx_watchfire_mark_locked(ngx_watchfire_upstream_t *upstream);
+
+void ngx_watchfire_lock_marks(ngx_watchfire_upstream_t *upstream);
+void ngx_watchfire_unlock_marks(const ngx_watchfire_upstream_t *upstream);
 
 /* Leaves the peers to nginx's own failure handling until the stale table is fresh again. */
 void ngx_watchfire_open_upstream(ngx_watchfire_upstream_t *upstream);
 
 /* ngx_watchfire_reports.c */
 
-/* Adds the shared memory zone for the rate limiter and the counters. `tag` is the nginx module. */
+/* Adds the shared memory for the counters and the outcomes of `peers`. `tag` is the nginx module. */
 ngx_int_t ngx_watchfire_add_report_zone(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_str_t *name,
-                                        void *tag);
+                                        void *tag, ngx_uint_t peers);
 
-/* Reports that the try of `connection` has failed, unless its peer was reported recently. Call it
+/* Counts the failed try of `connection`, and sends a report if one is due. Call it
  * before the balancing method releases the peer. */
 void ngx_watchfire_report(ngx_watchfire_upstream_t *upstream,
                           const ngx_peer_connection_t *connection, ngx_flag_t is_connect_failure);
@@ -266,6 +277,19 @@ ngx_buf_t *ngx_watchfire_status(ngx_pool_t *pool, ngx_watchfire_t *http,
                                 ngx_watchfire_t *stream);
 
 #pragma GCC visibility pop
+
+/* Returns the outcomes of the peer of `connection`. Two peers can have the same address, and
+ * `resolve` can reuse the memory of a peer, so the key covers both. */
+static ngx_inline watchfire_outcomes *
+ngx_watchfire_get_outcomes(const ngx_watchfire_reports_t *reports,
+                           const ngx_peer_connection_t *connection)
+{
+    uint64_t address;
+
+    ngx_memcpy(&address, connection->sockaddr, sizeof(address));
+    return watchfire_find_outcomes(reports->outcomes, reports->outcome_slots,
+                                   address ^ (uintptr_t) connection->sockaddr);
+}
 
 /* Marks the peers of `upstream` again if their entries or the peers themselves have changed. */
 static ngx_inline void

@@ -5,6 +5,7 @@
 #define DEFAULT_TABLE "/run/watchfire/table"
 #define DEFAULT_AT_LEAST 1
 #define INITIAL_ELEMENTS 16
+#define SOCKET_PATH_BYTES sizeof(((struct sockaddr_un *) NULL)->sun_path)
 
 static const ngx_watchfire_statuses_t default_statuses = {{
     [502 - NGX_WATCHFIRE_STATUS_MIN] = 1,
@@ -24,13 +25,13 @@ ngx_watchfire_create(ngx_conf_t *cf, const ngx_watchfire_protocol_t *protocol)
         || ngx_array_init(&module->peers, pool, n, sizeof(ngx_watchfire_peer_t)) != NGX_OK
         || ngx_array_init(&module->servers, pool, n, sizeof(watchfire_server)) != NGX_OK
         || ngx_array_init(&module->weights, pool, n, sizeof(uint32_t)) != NGX_OK
+        || ngx_array_init(&module->lifted, pool, n, sizeof(ngx_uint_t *)) != NGX_OK
         || ngx_array_init(&module->usages, pool, n, sizeof(uint8_t)) != NGX_OK)
     {
         return NULL;
     }
     module->protocol = protocol;
     module->created_ms = ngx_watchfire_wall_ms();
-    module->reports.socket = -1;
     return module;
 }
 
@@ -160,14 +161,13 @@ ngx_watchfire_set_reports(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
     if (ngx_conf_full_name(cf->cycle, &path, 0) != NGX_OK) {
         return NGX_CONF_ERROR;
     }
-    if (path.len >= sizeof(reports->address.sun_path)) {
+    if (path.len >= SOCKET_PATH_BYTES) {
         ngx_conf_log_error(NGX_LOG_EMERG, cf, 0,
                            "the path \"%V\" is too long for a socket; use at most %uz bytes", &path,
-                           sizeof(reports->address.sun_path) - 1);
+                           SOCKET_PATH_BYTES - 1);
         return NGX_CONF_ERROR;
     }
-    reports->address.sun_family = AF_UNIX;
-    ngx_memcpy(reports->address.sun_path, path.data, path.len);
+    reports->path = (const char *) path.data;
     reports->enabled = 1;
     return NGX_CONF_OK;
 }
@@ -345,8 +345,25 @@ unmap(void *data)
     ngx_shm_free(mapping);
 }
 
-/* The shared marks have a mapping of their own, so that they need no space in the operator's zones.
- * Like those zones, the mapping lasts for one configuration. */
+/* The mapping needs no space in the operator's zones. Like those, it lasts for one configuration. */
+void *
+ngx_watchfire_allocate_shared(ngx_conf_t *cf, size_t size)
+{
+    ngx_pool_cleanup_t *cleanup = ngx_pool_cleanup_add(cf->pool, sizeof(ngx_shm_t));
+
+    if (cleanup == NULL) {
+        return NULL;
+    }
+    ngx_shm_t *mapping = cleanup->data;
+
+    *mapping = (ngx_shm_t) {.size = size, .log = cf->log};
+    if (ngx_shm_alloc(mapping) != NGX_OK) {
+        return NULL;
+    }
+    cleanup->handler = unmap;
+    return mapping->addr;
+}
+
 ngx_int_t
 ngx_watchfire_allocate_marks(ngx_conf_t *cf, ngx_watchfire_t *module)
 {
@@ -357,21 +374,11 @@ ngx_watchfire_allocate_marks(ngx_conf_t *cf, ngx_watchfire_t *module)
         return NGX_OK;
     }
     ngx_watchfire_marks_t *per_worker = ngx_pcalloc(cf->pool, count * sizeof(*per_worker));
-    ngx_pool_cleanup_t *cleanup = ngx_pool_cleanup_add(cf->pool, sizeof(ngx_shm_t));
+    ngx_watchfire_marks_t *shared = ngx_watchfire_allocate_shared(cf, count * sizeof(*shared));
 
-    if (per_worker == NULL || cleanup == NULL) {
+    if (per_worker == NULL || shared == NULL) {
         return NGX_ERROR;
     }
-    ngx_shm_t *mapping = cleanup->data;
-
-    *mapping = (ngx_shm_t) {.size = count * sizeof(*per_worker), .log = cf->log};
-    if (ngx_shm_alloc(mapping) != NGX_OK) {
-        return NGX_ERROR;
-    }
-    cleanup->handler = unmap;
-
-    ngx_watchfire_marks_t *shared = (ngx_watchfire_marks_t *) mapping->addr;
-
     for (ngx_uint_t i = 0; i < count; i++) {
         upstreams[i]->marks = upstreams[i]->has_zone ? &shared[i] : &per_worker[i];
     }

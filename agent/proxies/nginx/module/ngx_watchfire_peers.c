@@ -2,6 +2,9 @@
 
 #include "ngx_watchfire.h"
 
+/* The attempts on the lock of the marks after which a worker yields, and tests the holder. */
+#define LOCK_SPINS 1024
+
 static watchfire_name
 to_name(const ngx_str_t *text)
 {
@@ -88,6 +91,10 @@ set_mark(const ngx_watchfire_peer_t *peer, ngx_uint_t mark)
     } else if (peer->drain_owner != NULL && *peer->drain_owner == DRAINED_BY_MODULE) {
         *peer->drain_owner = 0;
     }
+    /* A write would make the kernel copy the peer's page for this worker. */
+    if (*peer->down == (configured | mark)) {
+        return;
+    }
     /* With too many tries, nginx replaces the last server's error with "no live upstreams". */
     *peer->tries += (ngx_uint_t) (has_try(configured | mark) - has_try(*peer->down));
     *peer->down = configured | mark;
@@ -109,9 +116,57 @@ get_exclusion(const watchfire_table *table, const ngx_watchfire_peer_t *peer, ui
     return NGX_WATCHFIRE_EXCLUDED;
 }
 
+/* Passes module->peers to the tracker. */
+static ngx_int_t
+watch_peers(ngx_watchfire_upstream_t *upstream)
+{
+    ngx_watchfire_t *module = upstream->module;
+    const ngx_watchfire_peer_t *peers = module->peers.elts;
+
+    module->servers.nelts = 0;
+    watchfire_server *servers = ngx_array_push_n(&module->servers, module->peers.nelts);
+    if (servers == NULL) {
+        return NGX_ERROR;
+    }
+    for (ngx_uint_t i = 0; i < module->peers.nelts; i++) {
+        servers[i] = peers[i].server;
+    }
+    watchfire_tracker_watch(module->tracker, upstream, servers, module->peers.nelts);
+    return NGX_OK;
+}
+
+static void
+free_tracker(void *tracker)
+{
+    watchfire_tracker_free(tracker);
+}
+
+ngx_int_t
+ngx_watchfire_create_tracker(ngx_watchfire_t *module, ngx_cycle_t *cycle)
+{
+    ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
+    ngx_pool_cleanup_t *cleanup = ngx_pool_cleanup_add(cycle->pool, 0);
+    ngx_int_t result = NGX_OK;
+
+    if (cleanup == NULL) {
+        return NGX_ERROR;
+    }
+    cleanup->handler = free_tracker;
+    cleanup->data = module->tracker = watchfire_tracker_new();
+    for (ngx_uint_t i = 0; i < module->upstreams.nelts && result == NGX_OK; i++) {
+        if (ngx_watchfire_lock_peers(upstreams[i]) != NGX_OK) {
+            return NGX_ERROR;
+        }
+        result = watch_peers(upstreams[i]);
+        upstreams[i]->marked_peers_version = *upstreams[i]->peers_version;
+        module->protocol->unlock(upstreams[i]);
+    }
+    return result;
+}
+
 /* Marks module->peers. Primary and backup servers form one pool. */
 static ngx_int_t
-mark_peers(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t now_ns)
+mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
 {
     ngx_watchfire_t *module = upstream->module;
     const ngx_watchfire_peer_t *peers = module->peers.elts;
@@ -120,6 +175,9 @@ mark_peers(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t now
     uint64_t lost_weight = 0;
     watchfire_rule rule = upstream->rule;
 
+    if (*upstream->peers_version != upstream->marked_peers_version && watch_peers(upstream) != NGX_OK) {
+        return NGX_ERROR;
+    }
     module->servers.nelts = 0;
     module->usages.nelts = 0;
     module->weights.nelts = 0;
@@ -128,14 +186,6 @@ mark_peers(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t now
     uint32_t *weights = ngx_array_push_n(&module->weights, count);
     if (servers == NULL || usages == NULL || weights == NULL) {
         return NGX_ERROR;
-    }
-
-    if (!upstream->is_watched || *upstream->peers_version != upstream->marked_peers_version) {
-        for (ngx_uint_t i = 0; i < count; i++) {
-            servers[i] = peers[i].server;
-        }
-        watchfire_tracker_watch(module->tracker, upstream, servers, count);
-        upstream->is_watched = 1;
     }
 
     upstream->awaits_failure =
@@ -161,8 +211,8 @@ mark_peers(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t now
 
     /* nginx uses backup servers only if no other is available, so they displace no primary. */
     const ngx_flag_t has_better[] = {
-        !uses_all && memchr(usages, WATCHFIRE_USE, primaries) != NULL,
-        !uses_all && memchr(usages + primaries, WATCHFIRE_USE, members - primaries) != NULL,
+        memchr(usages, WATCHFIRE_USE, primaries) != NULL,
+        memchr(usages + primaries, WATCHFIRE_USE, members - primaries) != NULL,
     };
     ngx_flag_t has_tried_last = 0;
 
@@ -187,10 +237,7 @@ mark_peers(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all, uint64_t now
             set_mark(&peers[i], 0);
         }
     }
-    /* The flag stays set while the marks are lifted, so that other workers wait for the lock. */
-    if (!uses_all) {
-        upstream->marks->has_tried_last = has_tried_last;
-    }
+    upstream->marks->has_tried_last = has_tried_last;
     return NGX_OK;
 }
 
@@ -210,7 +257,7 @@ ngx_watchfire_poll(ngx_watchfire_t *module, uint64_t now_ns)
 }
 
 void
-ngx_watchfire_mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_all)
+ngx_watchfire_mark_locked(ngx_watchfire_upstream_t *upstream)
 {
     ngx_watchfire_t *module = upstream->module;
 
@@ -224,7 +271,7 @@ ngx_watchfire_mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_al
 
     ngx_watchfire_poll(module, now_ns);
     upstream->is_scanned = 0;
-    if (mark_peers(upstream, uses_all, now_ns) == NGX_OK) {
+    if (mark_peers(upstream, now_ns) == NGX_OK) {
         upstream->marked_table_version = module->table_version;
         upstream->marked_peers_version = *upstream->peers_version;
     }
@@ -232,20 +279,52 @@ ngx_watchfire_mark_locked(ngx_watchfire_upstream_t *upstream, ngx_flag_t uses_al
 }
 
 void
+ngx_watchfire_lock_marks(ngx_watchfire_upstream_t *upstream)
+{
+    ngx_atomic_t *lock = &upstream->marks->lock;
+
+    for (ngx_uint_t spins = 1;; spins++) {
+        ngx_atomic_uint_t holder = *lock;
+
+        if (holder == 0 && ngx_atomic_cmp_set(lock, 0, ngx_pid)) {
+            return;
+        }
+        if (holder == 0 || spins % LOCK_SPINS != 0) {
+            ngx_cpu_pause();
+            continue;
+        }
+        /* This worker, or a process of another user, may have received the ID of a killed one. */
+        ngx_flag_t is_gone = (ngx_pid_t) holder == ngx_pid || kill((ngx_pid_t) holder, 0) == -1;
+
+        if (is_gone && ngx_atomic_cmp_set(lock, holder, ngx_pid)) {
+            ngx_watchfire_mark_locked(upstream);
+            return;
+        }
+        ngx_sched_yield();
+    }
+}
+
+void
+ngx_watchfire_unlock_marks(const ngx_watchfire_upstream_t *upstream)
+{
+    __atomic_store_n(&upstream->marks->lock, 0, __ATOMIC_RELEASE);
+}
+
+void
 ngx_watchfire_mark(ngx_watchfire_upstream_t *upstream)
 {
-    ngx_rwlock_wlock(&upstream->marks->lock);
-    ngx_watchfire_mark_locked(upstream, 0);
-    ngx_rwlock_unlock(&upstream->marks->lock);
+    ngx_watchfire_lock_marks(upstream);
+    ngx_watchfire_mark_locked(upstream);
+    ngx_watchfire_unlock_marks(upstream);
 }
 
 void
 ngx_watchfire_open_upstream(ngx_watchfire_upstream_t *upstream)
 {
-    ngx_rwlock_wlock(&upstream->marks->lock);
+    ngx_watchfire_lock_marks(upstream);
     if (!upstream->marks->is_open) {
         upstream->marks->is_open = 1;
-        ngx_watchfire_mark_locked(upstream, 0);
+        ngx_watchfire_mark_locked(upstream);
     }
-    ngx_rwlock_unlock(&upstream->marks->lock);
+    ngx_watchfire_unlock_marks(upstream);
 }

@@ -201,7 +201,7 @@ append_reports(json_t *json, const ngx_watchfire_reports_t *reports)
     u_char cause[NGX_WATCHFIRE_ERROR_BYTES];
 
     *ngx_strerror(error, cause, sizeof(cause) - 1) = '\0';
-    append_text(json, "{\"path\":", reports->address.sun_path);
+    append_text(json, "{\"path\":", reports->path);
     append_text(json, ",\"error\":", error != 0 ? (const char *) cause : NULL);
     append_count(json, ",\"sent\":", counters->sent);
     append_count(json, ",\"rate_limited\":", counters->rate_limited);

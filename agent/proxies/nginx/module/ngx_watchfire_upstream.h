@@ -11,7 +11,7 @@
  *   session_t       the type of a request or session
  *   worker          a pointer that receives the module's state in a worker
  *
- * After the inclusion, each module defines is_failure, has_server_error and get_logged_session.
+ * After the inclusion, each module defines find_outcome, has_server_error and get_logged_session.
  */
 
 typedef PROTOCOL(upstream_srv_conf_t) upstream_conf_t;
@@ -27,9 +27,12 @@ typedef struct {
     ngx_event_free_peer_pt original_free_peer;
 } hooks_t;
 
-/* Returns whether to report the try that nginx ends with `state`. */
-static ngx_flag_t is_failure(const hooks_t *hooks, const session_upstream_t *session,
-                             ngx_uint_t state);
+/* A try has no outcome if the client aborts it, for example. */
+typedef enum { TRY_WITHOUT_OUTCOME, TRY_SUCCEEDED, TRY_FAILED } outcome_t;
+
+/* Returns the outcome of the try that nginx ends with `state`. */
+static ngx_inline outcome_t find_outcome(const hooks_t *hooks, const session_upstream_t *session,
+                                         ngx_uint_t state);
 
 /* Returns whether the server has responded to the try with a status of 500 or above. */
 static ngx_flag_t has_server_error(const session_upstream_t *session);
@@ -80,6 +83,14 @@ get_written_name(const peer_t *peer)
     return &peer->server;
 }
 
+/* Returns whether nginx skips `peer` because of `max_fails`. */
+static ngx_flag_t
+has_failed(const peer_t *peer)
+{
+    return peer->max_fails != 0 && peer->fails >= peer->max_fails
+           && ngx_time() - peer->checked <= peer->fail_timeout;
+}
+
 static ngx_int_t
 add_peers(ngx_watchfire_upstream_t *upstream)
 {
@@ -102,8 +113,7 @@ add_peers(ngx_watchfire_upstream_t *upstream)
             added->drain_owner = NULL;
 #endif
             added->weight = (uint32_t) peer->weight;
-            added->has_failed = peer->max_fails != 0 && peer->fails >= peer->max_fails
-                                && ngx_time() - peer->checked <= peer->fail_timeout;
+            added->has_failed = has_failed(peer);
             added->backup = peers != primary;
 #if HAS_RESOLVE
             added->resolves = peer->host != NULL;
@@ -156,94 +166,7 @@ get_session(const ngx_peer_connection_t *connection)
     return (const void *) ((const u_char *) connection - offsetof(session_upstream_t, peer));
 }
 
-/* Returns whether an earlier try of the request used `peer`. The balancing method's own record is
- * out of reach, because `keepalive` wraps it. */
-static ngx_flag_t
-was_tried(const ngx_peer_connection_t *connection, const peer_t *peer)
-{
-    const session_t *session = connection->name ? get_logged_session(connection->log) : NULL;
-
-    if (session == NULL || session->upstream != get_session(connection)) {
-        return 0;
-    }
-    const PROTOCOL(upstream_state_t) *states = session->upstream_states->elts;
-
-    /* The last state is this try's. An empty one ends the tries before an internal redirect. */
-    for (ngx_uint_t i = session->upstream_states->nelts - 1; i > 0 && states[i - 1].peer; i--) {
-        const ngx_str_t *name = states[i - 1].peer;
-
-        if (name->len == peer->name.len && ngx_memcmp(name->data, peer->name.data, name->len) == 0) {
-            return 1;
-        }
-    }
-    return 0;
-}
-
-/* Returns whether nginx would switch to the backups although a primary peer is marked to be tried
- * last. A request never returns from the backups, so this must be known before the selection. */
-static ngx_flag_t
-would_skip_last_primary(const hooks_t *hooks, const ngx_peer_connection_t *connection)
-{
-    peers_t *peers = get_peers(&hooks->upstream);
-    ngx_flag_t has_better = 0, has_last = 0;
-
-    if (peers->next == NULL) {
-        return 0;
-    }
-    PROTOCOL(upstream_rr_peers_rlock)(peers);
-    for (const peer_t *peer = peers->peer; peer != NULL && !has_better; peer = peer->next) {
-        ngx_flag_t has_failed = peer->max_fails && peer->fails >= peer->max_fails
-                                && ngx_time() - peer->checked <= peer->fail_timeout;
-        ngx_flag_t is_full = peer->max_conns && peer->conns >= peer->max_conns;
-
-        if (!has_failed && !is_full && !was_tried(connection, peer)) {
-            has_better = peer->down == 0;
-            has_last |= peer->down == NGX_WATCHFIRE_TRIED_LAST;
-        }
-    }
-    PROTOCOL(upstream_rr_peers_unlock)(peers);
-    return has_last && !has_better;
-}
-
-/* Selects a peer while one is tried last. The caller holds the lock of the marks. */
-static ngx_int_t
-get_peer_or_last(hooks_t *hooks, ngx_peer_connection_t *connection, void *data)
-{
-    ngx_int_t result = would_skip_last_primary(hooks, connection)
-                           ? NGX_BUSY
-                           : hooks->original_get_peer(connection, data);
-
-    /* Every better peer has failed, in this request or within its `fail_timeout`. */
-    if (result == NGX_BUSY) {
-        hooks->upstream.marks->is_open = 1;
-        ngx_watchfire_mark_locked(&hooks->upstream, 1);
-        result = hooks->original_get_peer(connection, data);
-        ngx_watchfire_mark_locked(&hooks->upstream, 0);
-    }
-    return result;
-}
-
-/* Selects a peer for one try. A retry can follow a long timeout, so it reads the table again. */
-static ngx_int_t
-get_peer(ngx_peer_connection_t *connection, void *data)
-{
-    hooks_t *hooks = get_hooks(get_session(connection)->upstream);
-    ngx_watchfire_marks_t *marks = hooks->upstream.marks;
-    ngx_int_t result;
-
-    ngx_watchfire_update(&hooks->upstream);
-    if (!marks->has_tried_last) {
-        result = hooks->original_get_peer(connection, data);
-        /* Another worker can have marked a peer as tried last in the meantime. */
-        if (result != NGX_BUSY || !marks->has_tried_last) {
-            return result;
-        }
-    }
-    ngx_rwlock_wlock(&marks->lock);
-    result = get_peer_or_last(hooks, connection, data);
-    ngx_rwlock_unlock(&marks->lock);
-    return result;
-}
+#include "ngx_watchfire_selection.h"
 
 static ngx_flag_t
 sends_reports(const ngx_watchfire_upstream_t *upstream)
@@ -260,6 +183,18 @@ open_after_failure(hooks_t *hooks, const session_upstream_t *session, ngx_uint_t
     }
 }
 
+static ngx_inline void
+record_outcome(hooks_t *hooks, const session_upstream_t *session, outcome_t outcome)
+{
+    if (outcome == TRY_SUCCEEDED) {
+        watchfire_record_success(
+            ngx_watchfire_get_outcomes(&hooks->upstream.module->reports, &session->peer));
+    } else if (outcome == TRY_FAILED) {
+        ngx_watchfire_report(&hooks->upstream, &session->peer,
+                             session->state->connect_time == (ngx_msec_t) -1);
+    }
+}
+
 /* Ends one try. nginx calls this before it starts a retry. */
 static void
 free_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
@@ -267,9 +202,8 @@ free_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
     const session_upstream_t *session = get_session(connection);
     hooks_t *hooks = get_hooks(session->upstream);
 
-    if (sends_reports(&hooks->upstream) && is_failure(hooks, session, state)) {
-        ngx_watchfire_report(&hooks->upstream, connection,
-                             session->state->connect_time == (ngx_msec_t) -1);
+    if (sends_reports(&hooks->upstream)) {
+        record_outcome(hooks, session, find_outcome(hooks, session, state));
     }
     hooks->original_free_peer(connection, data, state);
     open_after_failure(hooks, session, state);
@@ -332,7 +266,14 @@ install_hooks(ngx_conf_t *cf)
     PROTOCOL(upstream_main_conf_t) *all =
         PROTOCOL(conf_get_module_main_conf)(cf, PROTOCOL(upstream_module));
     upstream_conf_t **confs = all->upstreams.elts;
+    ngx_uint_t peer_count = 0;
+    /* The workers write to the hooks. If those stayed between nginx's own configuration, the kernel
+     * would copy one page per upstream and worker. */
+    hooks_t *packed = ngx_palloc(cf->pool, all->upstreams.nelts * sizeof(hooks_t));
 
+    if (packed == NULL) {
+        return NGX_ERROR;
+    }
     for (ngx_uint_t i = 0; i < all->upstreams.nelts; i++) {
         upstream_conf_t *conf = confs[i];
         /* `proxy_pass ADDRESS` creates an upstream that has no configuration. */
@@ -348,6 +289,8 @@ install_hooks(ngx_conf_t *cf)
         if (!hooks->upstream.enabled && ngx_watchfire_find_dependent(&hooks->upstream) == NULL) {
             continue;
         }
+        *packed = *hooks;
+        conf->srv_conf[PROTOCOL(watchfire_module).ctx_index] = hooks = packed++;
         hooks->upstream.conf = conf;
 
         /* Only nginx's own peer list has this pointer at this offset. */
@@ -371,6 +314,7 @@ install_hooks(ngx_conf_t *cf)
 #if HAS_ZONE
         hooks->upstream.has_zone = conf->shm_zone != NULL;
 #endif
+        peer_count += peers->number + (peers->next ? peers->next->number : 0);
         hooks->original_init_peer = conf->peer.init;
         conf->peer.init = init_peer;
     }
@@ -380,7 +324,7 @@ install_hooks(ngx_conf_t *cf)
     if (module->reports.enabled) {
         ngx_str_t zone = ngx_string("watchfire_reports_" PROTOCOL_NAME);
 
-        return ngx_watchfire_add_report_zone(cf, module, &zone, &PROTOCOL(watchfire_module));
+        return ngx_watchfire_add_report_zone(cf, module, &zone, &PROTOCOL(watchfire_module), peer_count);
     }
     return NGX_OK;
 }
@@ -393,6 +337,18 @@ init_module(ngx_cycle_t *cycle)
 
     if (module == NULL || module->upstreams.nelts == 0 || ngx_test_config) {
         return NGX_OK;
+    }
+#if HAS_RESOLVE
+    ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
+
+    for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
+        if (get_peers(upstreams[i])->config != NULL) {
+            upstreams[i]->peers_version = get_peers(upstreams[i])->config;
+        }
+    }
+#endif
+    if (ngx_watchfire_create_tracker(module, cycle) != NGX_OK) {
+        return NGX_ERROR;
     }
     return ngx_watchfire_record_load(module, cycle);
 }
@@ -408,15 +364,6 @@ init_process(ngx_cycle_t *cycle)
     {
         return NGX_OK;
     }
-#if HAS_RESOLVE
-    ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
-
-    for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
-        if (get_peers(upstreams[i])->config != NULL) {
-            upstreams[i]->peers_version = get_peers(upstreams[i])->config;
-        }
-    }
-#endif
     worker = module;
     ngx_watchfire_start(module, cycle);
     return NGX_OK;
@@ -430,7 +377,7 @@ exit_process(ngx_cycle_t *cycle)
         watchfire_lazy_free(worker->lazy);
         worker->lazy = NULL;
         worker->table = NULL;
-        watchfire_tracker_free(worker->tracker);
-        worker->tracker = NULL;
+        watchfire_reporter_close(worker->reports.reporter);
+        worker->reports.reporter = NULL;
     }
 }

@@ -232,7 +232,6 @@ void
 ngx_watchfire_start(ngx_watchfire_t *module, ngx_cycle_t *cycle)
 {
     module->lazy = watchfire_lazy_new((const char *) module->path.data, log_attempt, module);
-    module->tracker = watchfire_tracker_new();
     module->timer.handler = on_timer;
     module->timer.data = module;
     module->timer.log = cycle->log;

@@ -12,6 +12,7 @@ pub mod controller;
 pub mod host_index;
 pub mod lazy;
 pub mod link;
+pub mod outcomes;
 pub mod report;
 pub mod tracker;
 

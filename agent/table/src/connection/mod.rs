@@ -5,4 +5,5 @@
 
 pub(crate) mod heartbeat;
 pub mod link;
+pub(crate) mod outcomes;
 pub mod report;

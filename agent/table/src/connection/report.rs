@@ -7,6 +7,7 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, UnixAddr, sendto, socket};
+use watchfire_wire::{Finding, Severity};
 
 use crate::limits::NAME_BYTES;
 
@@ -66,15 +67,37 @@ impl Reporter {
     /// # Errors
     /// Fails like [`report`](Self::report).
     pub fn report_connect_failure(&self, name: &[u8]) -> Result<(), ReportError> {
-        const START: &[u8] = b"<11>1 - - - - - [watchfire connect_time=\"-\" origin=\"";
-        const END: &[u8] = b"\"]";
+        self.report_finding(name, Finding::of_connections(Severity::Uncounted))
+    }
+
+    /// Reports the `finding` that [`Outcomes`](crate::Outcomes) has returned for the origin `name`. An
+    /// agent before release 0.6.0 accepts the report, and ignores its severity.
+    ///
+    /// # Errors
+    /// Fails like [`report`](Self::report).
+    pub fn report_finding(&self, name: &[u8], finding: Finding) -> Result<(), ReportError> {
+        /// An upper bound on the length of a line without the name.
+        const FRAME_BYTES: usize = 96;
         validate_name(name)?;
         // The agent does not unescape values.
         if name == b"-" || name.iter().any(|byte| b"\"\\".contains(byte)) {
             return self.send(name);
         }
-        let (mut line, mut length) = ([0; START.len() + NAME_BYTES + END.len()], 0);
-        for part in [START, name, END] {
+        let mut line = [0; FRAME_BYTES + NAME_BYTES];
+        let mut length = 0;
+        let kind = if finding.is_connect_failure {
+            " connect_time=\"-\""
+        } else {
+            ""
+        };
+        let start = [
+            "<11>1 - - - - ",
+            finding.severity.message_id(),
+            " [watchfire",
+            kind,
+            " origin=\"",
+        ];
+        for part in start.map(str::as_bytes).into_iter().chain([name, b"\"]"]) {
             line[length..][..part.len()].copy_from_slice(part);
             length += part.len();
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use watchfire_table::TableVerdict;
 
+use super::background::{Background, LEARNING};
 use super::causes::CauseCounts;
 use super::lifecycle::crash_agents;
 use super::measure::{Snapshot, record_resource_usage};
@@ -45,6 +46,7 @@ struct Record {
     pending: BTreeMap<usize, Micros>,
     done: Vec<Change>,
     failures: u64,
+    background: Background,
     /// The origins that are dead or flaky throughout.
     broken: BTreeSet<usize>,
     /// The files whose first origin was edited. These origins never fail.
@@ -59,7 +61,16 @@ pub(super) fn run_churn(lab: &mut Lab, name: &str, spec: &Churn) -> Result<()> {
     let mut record = Record::default();
     dropped_probes::start(&lab.net)?;
     record.break_origins(lab, spec)?;
-    if !record.broken.is_empty() {
+    record.background = Background::start(lab, spec.background_percent)?;
+    if spec.background_percent > 0 {
+        lab.log(format!(
+            "{name}: reporting a background of errors for {LEARNING:?}"
+        ));
+        lab.wait_until(LEARNING.max(warm_up), |lab| {
+            record.background.advance(lab);
+            Ok(Wait::<()>::Pending)
+        })?;
+    } else if !record.broken.is_empty() {
         lab.log(format!("{name}: breaking {} origins", record.broken.len()));
         lab.sleep(warm_up)?;
     }
@@ -82,6 +93,7 @@ pub(super) fn run_churn(lab: &mut Lab, name: &str, spec: &Churn) -> Result<()> {
         lab.wait_until(length, |lab| record.advance(lab, spec, begun))?;
     }
     let to = Snapshot::capture(lab)?;
+    lab.record_metric(name, "reports_per_s", record.background.reports_per_s());
     lab.record_metric(
         name,
         "available_mb",
@@ -170,6 +182,7 @@ impl Record {
 
     /// Makes the changes that are due.
     fn advance(&mut self, lab: &mut Lab, spec: &Churn, begun: Micros) -> Result<Wait<()>> {
+        self.background.advance(lab);
         self.collect_visible_changes(lab)?;
         let (elapsed, files) = (clock::now() - begun, lab.scenario.pop.files.unwrap_or(1));
         while self.failures < elapsed * u64::from(spec.changes_per_s) / (2 * SECOND) {

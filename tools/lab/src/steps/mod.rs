@@ -57,6 +57,7 @@
 //! - `run`: `false_downs`, `verdicts_lost`. The healthy origins that were Down in any table, and
 //!   the origins whose verdict disappeared. Each table is scanned at most four times per second.
 
+mod background;
 mod causes;
 mod churn;
 mod counters;

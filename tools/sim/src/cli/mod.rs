@@ -20,6 +20,7 @@ mod shortage;
 mod storm;
 mod storms;
 mod switches;
+mod traffic;
 
 use clap::{Parser, Subcommand};
 
@@ -84,6 +85,11 @@ enum Command {
     Churn(churn::ChurnArgs),
     /// Measure the gossip while origins with early avoidance keep failing briefly.
     Flaky(flaky::FlakyArgs),
+    /// Count the probes of healthy origins that answer some requests with errors.
+    ///
+    /// With independent errors, the command fails if an origin receives too many probes, or if the rate
+    /// that `watchfire status` would show is wrong by more than 10 %.
+    Traffic(traffic::TrafficArgs),
     /// Verify the switches between a verdict and a proxy's own check, in every reachable state.
     ///
     /// The command fails if a sequence of events breaks a property, or if a seeded bug is not found.
@@ -157,6 +163,7 @@ impl Cli {
                 flaky.run();
                 Ok(true)
             }
+            Command::Traffic(traffic) => Ok(traffic.run()),
             Command::Switches(switches) => Ok(switches.run()),
             Command::Names(names) => {
                 names.run();

@@ -160,6 +160,9 @@ fn execute_socket_action(world: &mut World, host: usize, action: SocketAction, s
 fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, SocketEvent)> {
     let probes = running_probe_thread(&mut world.hosts[host]);
     let target = probes.engine.target(slot).addr;
+    if let Some(log) = &mut world.script.connection_log {
+        log.push((host, target));
+    }
     if let Some(addresses) = &world.script.addresses {
         let route = (host, addresses.indices[&target]);
         world.script.connections[route.1] += 1;

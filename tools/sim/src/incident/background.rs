@@ -10,6 +10,8 @@ use crate::world::reach::Reach;
 
 /// The maximum share of the origins that are dead, slow, flapping or flaky.
 const BROKEN_SHARE_MAX: f64 = 0.3;
+/// The share of the origins that answer some requests with errors.
+const NOISY_SHARE: f64 = 0.1;
 const TENANTS_MAX: u64 = 30;
 
 /// A fault that is independent of the incident.
@@ -62,13 +64,19 @@ impl Incident {
                 *reach = Reach::Hangs;
             }
         }
+        for origin in &mut self.site.origins {
+            if rng.chance(NOISY_SHARE) {
+                origin.errors_per_mille = draw_log_uniform(rng, 1, 50);
+            }
+        }
         self
     }
 
-    /// Makes the dead, slow, flapping and flaky origins healthy.
+    /// Makes the dead, slow, flapping, flaky and noisy origins healthy.
     pub fn repair_background(&mut self) {
         for origin in &mut self.site.origins {
             origin.defect = None;
+            origin.errors_per_mille = 0;
             origin.service.is_flaky = false;
             origin.service.processing_us = 0;
         }

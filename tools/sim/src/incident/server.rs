@@ -5,7 +5,7 @@ use std::cell::Cell;
 use watchfire_haproxy::sync::limits::COUNTER_POLL_INTERVAL;
 use watchfire_haproxy::sync::model::{Change, ModelledServer, ModelledSync, Scope};
 use watchfire_table::arbiter::Found;
-use watchfire_table::{AddressMatch, HeapReader, Server};
+use watchfire_table::{AddressMatch, HeapReader, Outcomes, Server, Tries};
 use watchfire_testkit::SeededRng;
 
 use super::background::Defect;
@@ -14,7 +14,7 @@ use super::site::Site;
 use super::timeline::Timeline;
 use crate::driver::inputs;
 use crate::world::World;
-use crate::world::reach::Reach;
+use crate::world::reach::{Reach, UNANSWERED};
 
 /// The proxy that Watchfire drives.
 pub(super) const DRIVEN: usize = 0;
@@ -25,8 +25,11 @@ pub(super) const LATE: usize = 2;
 /// The control that checks at once when a fault begins, and late when it ends.
 pub(super) const EARLY: usize = 3;
 
+/// The requests that a server sends to each origin in use between two polls of its counters.
+const TRIES_PER_POLL: u32 = 5;
+
 /// The state of one origin in the four proxies of a server.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct OriginState {
     pub(super) proxies: [CheckedServer; 4],
     pub(super) reach: Reach,
@@ -35,6 +38,7 @@ pub(super) struct OriginState {
     address: usize,
     /// The time since which the driven proxy has sent requests that fail.
     failing_since_us: Option<u64>,
+    outcomes: Outcomes,
 }
 
 /// One server of the POP, without its agent.
@@ -49,6 +53,7 @@ pub(super) struct ProxyServer {
     /// Whether the table flags an origin as avoided, so that the plan depends on the time.
     has_avoided: bool,
     report_phase_us: u64,
+    error_rng: SeededRng,
     /// The number of checks that each proxy has started.
     pub(super) probes: [u64; 4],
 }
@@ -61,6 +66,7 @@ impl ProxyServer {
             reach: Reach::Healthy,
             address: 0,
             failing_since_us: None,
+            outcomes: Outcomes::default(),
         };
         let mut origins: Vec<_> = (0..site.origins.len()).map(state).collect();
         let mut listed = Vec::new();
@@ -87,6 +93,7 @@ impl ProxyServer {
             applied_version: None,
             has_avoided: false,
             report_phase_us: rng.below(5) * super::STEP_US,
+            error_rng: rng.fork(100 + index as u64),
             probes: [0; 4],
         }
     }
@@ -166,7 +173,7 @@ impl ProxyServer {
     fn report_failures(&mut self, world: &mut World, site: &Site, table: &HeapReader, now_ns: u64) {
         let now_us = world.now_us;
         let is_due = now_us % COUNTER_POLL_INTERVAL.as_micros() as u64 == self.report_phase_us;
-        let mut reports = [Vec::new(), Vec::new()];
+        let is_running = world.hosts[self.index].stalled_until_us <= now_us;
         for (index, ((state, listed), origin)) in self
             .origins
             .iter_mut()
@@ -174,33 +181,40 @@ impl ProxyServer {
             .zip(&site.origins)
             .enumerate()
         {
-            if !state.is_in_use
-                || state.reach.works() && !origin.service.is_flaky
-                || !state.proxies[DRIVEN].is_up()
-                || self.sync.is_stopping(index)
-            {
-                state.failing_since_us = None;
-                continue;
-            }
+            let has_requests =
+                state.is_in_use && state.proxies[DRIVEN].is_up() && !self.sync.is_stopping(index);
+            let fails = has_requests && !state.reach.works();
+            state.failing_since_us = fails.then(|| state.failing_since_us.unwrap_or(now_us));
             // HAProxy counts a dropped connection or an unanswered request only after a timeout.
             let delay_us = u64::from(!matches!(state.reach, Reach::Error | Reach::Refused))
                 * site.timing.timeout_connect_us;
-            if *state.failing_since_us.get_or_insert(now_us) + delay_us < now_us
-                && is_due
+            let tries = match state.failing_since_us {
+                _ if !has_requests || !is_due => continue,
+                Some(since_us) if now_us <= since_us + delay_us => continue,
+                Some(_) if state.reach >= Reach::Refused => Tries::new(0, 0, TRIES_PER_POLL),
+                Some(_) => Tries::new(0, TRIES_PER_POLL, 0),
+                None => {
+                    let share = if origin.service.is_flaky {
+                        UNANSWERED
+                    } else {
+                        origin.errors_per_mille as f64 / 1e3
+                    };
+                    let errors = (0..TRIES_PER_POLL)
+                        .filter(|_| share > 0.0 && self.error_rng.chance(share))
+                        .count() as u32;
+                    Tries::new(TRIES_PER_POLL - errors, errors, 0)
+                }
+            };
+            if let Some(finding) = state.outcomes.record(tries, now_ns)
+                && is_running
                 && let Some(found) = table.match_server(&listed.describe(), now_ns)
                 && found.address != AddressMatch::Other
             {
-                let name = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
-                reports[usize::from(state.reach >= Reach::Refused)].push(name);
+                let name = String::from_utf8_lossy(found.origin.as_bytes());
+                inputs::with_agent(world, self.index, |agent, now| {
+                    agent.report_finding(now, &name, finding)
+                });
             }
-        }
-        let [responses, connections] = reports;
-        let is_running = world.hosts[self.index].stalled_until_us <= now_us;
-        if is_running && responses.len() + connections.len() > 0 {
-            inputs::with_agent(world, self.index, |agent, now| {
-                agent.report_failures(now, responses.iter().map(String::as_str));
-                agent.report_connect_failures(now, connections.iter().map(String::as_str));
-            });
         }
     }
 }

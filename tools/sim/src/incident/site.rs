@@ -67,6 +67,8 @@ pub(super) struct Origin {
     pub(super) has_host_name: bool,
     pub(super) service: Service,
     pub(super) defect: Option<Defect>,
+    /// The errors per thousand requests while the origin is healthy. They do not count as failed requests.
+    pub(super) errors_per_mille: u64,
 }
 
 /// An HAProxy backend, which receives the same traffic on every server.

@@ -9,6 +9,7 @@ use watchfire_core::io::{BrakeReleaseReason, Event};
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::ReportKind;
 use watchfire_wire::message::reports::PROTOCOL_REPORTS;
+use watchfire_wire::message::traffic::PROTOCOL_TRAFFIC;
 use watchfire_wire::{Verdict, frame};
 
 use crate::clock::SECOND_US;
@@ -196,7 +197,8 @@ pub(crate) fn check_sent_datagram(world: &mut World, host: usize, target: usize,
     if world.options.reports.is_none() {
         return;
     }
-    let (now_us, is_report) = (world.monotonic_time(host).0, protocol == PROTOCOL_REPORTS);
+    let now_us = world.monotonic_time(host).0;
+    let is_report = matches!(protocol, PROTOCOL_REPORTS | PROTOCOL_TRAFFIC);
     world.measures.report_datagrams += u64::from(is_report);
     let process = Process::get_or_insert(world, host);
     let all = process.datagrams.consume(now_us, 1.0).map(|_| "datagrams");

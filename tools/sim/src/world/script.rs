@@ -37,6 +37,8 @@ pub(crate) struct Script {
     pub(crate) addresses: Option<Reachability>,
     /// The number of probes of each of those addresses.
     pub(crate) connections: Vec<u64>,
+    /// The host and the target of each connection, if they are recorded.
+    pub(crate) connection_log: Option<Vec<(usize, std::net::SocketAddr)>>,
 }
 
 impl Script {

@@ -116,6 +116,8 @@ pub(crate) struct RareState {
     abandoned_at: Option<Time>,
     /// The time since which no member has measured the check, while its verdict is still current.
     pub(crate) ownerless_at: Option<Time>,
+    /// The time at which the table stops showing a verdict that the winning slot lacks.
+    pub(crate) kept_until: Option<Time>,
     /// The author and sequence number of a winning slot that contradicts the table's verdict, and
     /// that may date from a partition.
     pub(crate) disputed: Option<(NodeId, u64)>,
@@ -135,6 +137,7 @@ impl RareState {
         outdated: None,
         abandoned_at: None,
         ownerless_at: None,
+        kept_until: None,
         disputed: None,
         hung_at: None,
     };

@@ -244,6 +244,11 @@ impl Ownership {
     pub fn tick(&mut self, ctx: &mut Ctx<'_>) {
         self.roster.record_overload(ctx);
         self.apply_member_changes(ctx);
+        for actor in self.roster.members.take_silence_changes(ctx.now) {
+            let checks = Vec::from_iter(ctx.store.slots_by_actor(actor).map(|slot| slot.check));
+            self.backlog
+                .extend(ctx.now, self.checks.indices_of(&checks).into_iter());
+        }
         self.roster.holdings.tick(ctx.now);
         self.apply_holdings_changes(ctx);
         self.reconciler(ctx).shed_check_if_late();

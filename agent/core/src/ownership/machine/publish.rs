@@ -17,6 +17,9 @@ use crate::ownership::timeouts::{timeout_excess, timeout_period};
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
 
+/// The number of periods in which a new prober normally reaches `rise` or `fall`.
+const PERIODS_TO_DECIDE: u32 = 3;
+
 impl Reconciler<'_, '_> {
     /// Republishes the verdicts of the checks in `all` whose frozen flag has changed.
     pub(super) fn update_frozen_flags(&mut self, all: &[CheckIx]) {
@@ -58,7 +61,7 @@ impl Reconciler<'_, '_> {
                 frozen: false,
             }
         });
-        let what = self.keep_verdict_during_overload(ix, what);
+        let what = self.keep_verdict_until_result(ix, what);
         let is_current = self.evaluate_currency(ix, effective);
         if !is_current {
             self.set_current(ix, false);
@@ -72,31 +75,46 @@ impl Reconciler<'_, '_> {
 
     /// Returns the entry that the table shows in place of `new`.
     ///
-    /// In an overloaded POP, a member can start a check before the verdict of another one reaches it.
-    /// Its slot is Unknown while its probes are late or too few, which is no evidence about the origin.
-    fn keep_verdict_during_overload(
+    /// A member can start a check before the verdict of another one reaches it. Its slot is Unknown
+    /// until it has a result, which is no evidence about the origin. The verdict stays, and expires like
+    /// any other that no member can measure, so that all tables agree again.
+    fn keep_verdict_until_result(
         &mut self,
         ix: CheckIx,
         new: Option<Published>,
     ) -> Option<Published> {
-        let (Some(shown), Some(next)) = (self.checks[ix].published, new) else {
+        let now = self.ctx.now;
+        let check = &mut self.checks[ix];
+        let has_verdict = check
+            .published
+            .is_some_and(|shown| shown.verdict != Verdict::Unknown);
+        let without_result = new.filter(|next| {
+            has_verdict
+                && next.verdict == Verdict::Unknown
+                && next.reason != Unmeasured::Nobody.cause()
+                && self.roster.ranks.eligible_count() > 1
+        });
+        let kept_until = without_result.and_then(|next| {
+            let is_delayed = self.ctx.load.late
+                || self.roster.is_pop_overloaded(now)
+                || next.reason == Unmeasured::Late.cause();
+            match check.rare_state().kept_until {
+                Some(until) if now < until => Some(until),
+                Some(_) if !is_delayed => None,
+                _ => {
+                    let period = timeout_period(check.meta.interval, check.meta.timeout);
+                    Some(now + period * PERIODS_TO_DECIDE + self.ctx.config.unknown_after)
+                }
+            }
+        });
+        if check.rare_state().kept_until != kept_until {
+            check.update_rare_state(|rare| rare.kept_until = kept_until);
+        }
+        let Some(until) = kept_until else {
             return new;
         };
-        let is_lost = shown.verdict != Verdict::Unknown && next.verdict == Verdict::Unknown;
-        if !is_lost || self.roster.ranks.eligible_count() <= 1 {
-            return new;
-        }
-        let now = self.ctx.now;
-        match next.reason.unmeasured() {
-            Some(Unmeasured::Late) => Some(shown),
-            None if self.ctx.load.late || self.roster.is_pop_overloaded(now) => {
-                // If the probes stay undecided, the tables must agree again after the overload.
-                let until = now + self.ctx.config.strained;
-                self.timers.advance_deadline(now, ix, until);
-                Some(shown)
-            }
-            _ => new,
-        }
+        self.timers.advance_deadline(now, ix, until);
+        check.published
     }
 
     /// Publishes the verdict `what` for the check at `ix`, if it has changed. Flags it as frozen if
@@ -179,11 +197,23 @@ impl Reconciler<'_, '_> {
 
     /// Returns whether the verdict of the check at `ix` is current, given the slot that it `shows`.
     fn evaluate_currency(&mut self, ix: CheckIx, shows: Option<AuthoredSlot>) -> bool {
-        let (now, owned) = (self.ctx.now, shows.filter(|&it| self.is_measuring(it)));
+        let now = self.ctx.now;
+        // An overloaded POP starts no shadow, and declares a member dead only much later.
+        let up = shows.filter(|shown| shown.slot.value.verdict == Verdict::Up);
+        let silent_since = up.and_then(|shown| self.roster.members.silent_since(shown.actor.node));
+        let is_kept = self.checks[ix].rare_state().kept_until.is_some();
+        let owned = shows.filter(|&shown| self.is_measuring(shown) && !is_kept);
+        let owned = owned.filter(|&shown| silent_since.is_none() || is_unconfirmed(shown));
         let check = &mut self.checks[ix];
         let has_verdict = shows.is_some() || check.rare_state().carried.is_some();
         let is_expiring = owned.is_none() && has_verdict && check.is_current;
-        let ownerless_at = is_expiring.then(|| check.rare_state().ownerless_at.unwrap_or(now));
+        let ownerless_at = is_expiring.then(|| {
+            check
+                .rare_state()
+                .ownerless_at
+                .or(silent_since)
+                .unwrap_or(now)
+        });
         if check.rare_state().ownerless_at != ownerless_at {
             check.update_rare_state(|rare| rare.ownerless_at = ownerless_at);
         }

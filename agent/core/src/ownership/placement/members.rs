@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use watchfire_wire::{Actor, NodeId, Time};
 
-use crate::limits::UNHEALTHY_PROBERS;
+use crate::limits::{OWNERLESS_GRACE, UNHEALTHY_PROBERS};
 use crate::node_map::NodeMap;
 use crate::ownership::config::OwnershipConfig;
 
@@ -71,6 +71,9 @@ pub(crate) struct Candidates {
     living: usize,
     /// The suspect members, and the time since which each has been suspected.
     suspects: BTreeMap<NodeId, Time>,
+    /// The members that have been suspect for [`OWNERLESS_GRACE`], and the next time at which that set changes.
+    silent: BTreeSet<NodeId>,
+    silence_due: Time,
     /// The changes that have not been applied yet, and the time at which each arrived.
     waiting: BTreeMap<NodeId, (Option<Candidacy>, Time)>,
     due: Time,
@@ -103,6 +106,8 @@ impl Candidates {
             views: NodeMap::new(),
             living: 0,
             suspects: BTreeMap::new(),
+            silent: BTreeSet::new(),
+            silence_due: Time::NEVER,
             waiting: BTreeMap::new(),
             due: Time::NEVER,
             settled_at: Time::ZERO,
@@ -143,6 +148,34 @@ impl Candidates {
         self.suspects.get(&node).copied()
     }
 
+    /// Returns the start of the suspicion of `node`, if it has lasted for [`OWNERLESS_GRACE`].
+    pub(crate) fn silent_since(&self, node: NodeId) -> Option<Time> {
+        self.suspected_since(*self.silent.get(&node)?)
+    }
+
+    /// Returns the live members that have become [silent](Self::silent_since), or have responded again.
+    pub(crate) fn take_silence_changes(&mut self, now: Time) -> Vec<Actor> {
+        if now < self.silence_due {
+            return Vec::new();
+        }
+        let before = core::mem::take(&mut self.silent);
+        self.silence_due = Time::NEVER;
+        for (&node, &since) in &self.suspects {
+            if since + OWNERLESS_GRACE <= now {
+                self.silent.insert(node);
+            } else {
+                self.silence_due = self.silence_due.min(since + OWNERLESS_GRACE);
+            }
+        }
+        let changed = before
+            .symmetric_difference(&self.silent)
+            .filter_map(|&node| self.get(node));
+        changed
+            .filter(|view| view.living)
+            .map(|view| view.actor)
+            .collect()
+    }
+
     /// Returns whether `actor` is the current instance of a live member.
     pub(crate) fn is_live_instance(&self, actor: Actor) -> bool {
         self.views
@@ -179,8 +212,8 @@ impl Candidates {
         now < self.common_until
     }
 
-    pub(crate) const fn next_timeout(&self) -> Time {
-        self.due
+    pub(crate) fn next_timeout(&self) -> Time {
+        self.due.min(self.silence_due)
     }
 
     /// Makes the pending changes due at `now`, without waiting for further changes.
@@ -293,8 +326,12 @@ impl Candidates {
         self.living = self.living + lives(view) - lives(before);
         if view.is_some_and(|view| view.suspect) {
             self.suspects.entry(node).or_insert(at);
+            self.silence_due = self.silence_due.min(at + OWNERLESS_GRACE);
         } else {
             self.suspects.remove(&node);
+            if self.silent.contains(&node) {
+                self.silence_due = at;
+            }
         }
         before
     }

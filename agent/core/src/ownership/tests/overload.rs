@@ -55,40 +55,86 @@ fn a_late_node_holds_a_down_for_a_limited_time() {
     assert_eq!(bench.own_slot(0), Some((Verdict::Down, Hold::Live)));
 }
 
-/// An undecided slot replaces no verdict during an overload. Otherwise, a slow handover loses it.
-#[test]
-fn an_undecided_slot_replaces_a_verdict_only_after_the_overload() {
-    let mut bench = Bench::new(3, 40);
-    let mine = bench.probed_numbers(40)[0];
-    bench.report_verdict(mine, Verdict::Up);
-    let up = bench.store.find_slot(actor(1), check_id(mine)).unwrap();
-    let foreign = (0..40).find(|&n| !bench.is_probing(n)).unwrap();
-    let check = check_id(foreign);
-    bench.late_since = Some(bench.now);
-    for (seq, verdict) in [(1, Verdict::Up), (2, Verdict::Unknown)] {
-        let value = Value {
+impl Bench {
+    /// Returns a POP in which this node is late, and a check that it does not probe.
+    fn late_with_foreign_check() -> (Self, u32) {
+        let mut bench = Self::new(3, 40);
+        bench.late_since = Some(bench.now);
+        let foreign = (0..40).find(|&n| !bench.is_probing(n)).unwrap();
+        (bench, foreign)
+    }
+
+    /// Receives the next slot of the second member, about the check `n`.
+    fn receive_slot(&mut self, n: u32, verdict: Verdict, reason: Cause) {
+        let seq = self.store.claim_for_actor(actor(2)).seq + 1;
+        let mut slot = crate::fixtures::up_slot(check_id(n), seq, actor(2).node);
+        slot.value = Value {
             verdict,
-            ..up.value
+            reason,
+            agreed: 1,
+            ..slot.value
         };
-        bench.store.apply_delta(&Delta {
+        self.store.apply_delta(&Delta {
             actor: actor(2),
             lo: 0,
             hi: seq,
             trim: 0,
             snapshot: true,
-            slots: vec![Slot {
-                check,
-                seq,
-                value,
-                ..up
-            }],
+            slots: vec![slot],
         });
-        bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check]));
-        assert_eq!(bench.table_verdict(foreign), Some(Verdict::Up));
+        self.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[slot.check]));
     }
-    bench.late_since = None;
-    bench.advance(30 * SECOND);
-    assert_eq!(bench.table_verdict(foreign), Some(Verdict::Unknown));
+
+    fn is_current_after(&mut self, seconds: u32, n: u32) -> bool {
+        for _ in 0..seconds {
+            self.advance(SECOND);
+            self.with_context(Ownership::process_backlog);
+        }
+        let checks = self.ownership.checks();
+        checks[checks.index_of(check_id(n)).unwrap()].is_current
+    }
+}
+
+#[test]
+fn a_prober_without_a_result_does_not_replace_a_verdict_before_it_expires() {
+    for reason in [Cause::PASSED, Unmeasured::InFlightFull.cause()] {
+        for is_late in [true, false] {
+            let (mut bench, foreign) = Bench::late_with_foreign_check();
+            bench.late_since = bench.late_since.filter(|_| is_late);
+            bench.receive_slot(foreign, Verdict::Up, Cause::PASSED);
+            bench.receive_slot(foreign, Verdict::Unknown, reason);
+            assert!(bench.is_current_after(2, foreign));
+            assert!(!bench.is_current_after(if is_late { 60 } else { 5 }, foreign));
+            assert_eq!(bench.table_verdict(foreign), Some(Verdict::Up));
+            bench.late_since = None;
+            bench.advance(30 * SECOND);
+            assert_eq!(bench.table_verdict(foreign), Some(Verdict::Unknown));
+        }
+    }
+}
+
+#[test]
+fn only_an_up_verdict_stops_being_current_while_its_owner_is_silent() {
+    for (verdict, reason) in [
+        (Verdict::Up, Cause::PASSED),
+        (Verdict::Down, Reason::BadStatus.cause()),
+    ] {
+        let (mut bench, foreign) = Bench::late_with_foreign_check();
+        bench.receive_slot(foreign, verdict, reason);
+        assert!(
+            bench.is_current_after(30, foreign),
+            "a slow POP keeps its verdicts"
+        );
+        let owner = healthy_member(2, bench.advertised_hash());
+        bench.set_view(Candidacy {
+            suspect: true,
+            ..owner
+        });
+        assert!(bench.is_current_after(5, foreign));
+        assert_eq!(bench.is_current_after(2, foreign), verdict == Verdict::Down);
+        bench.set_view(owner);
+        assert!(bench.is_current_after(2, foreign));
+    }
 }
 
 #[test]

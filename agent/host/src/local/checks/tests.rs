@@ -9,13 +9,15 @@ const PACE: ProbeSettings = ProbeSettings {
     fast: Duration::from_secs(1),
     down: Duration::from_secs(5),
 };
+const RESPONSE: Finding = Finding::of_responses(Severity::Uncounted);
+const CONNECTION: Finding = Finding::of_connections(Severity::Uncounted);
 const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
 
 /// Reports `kinds` ten times a second, and returns the seconds of the probes and the changes.
 fn run(
     checks: &mut LocalChecks,
     seconds: std::ops::Range<u64>,
-    kinds: &[FailureKind],
+    kinds: &[Finding],
     outcome: Outcome,
 ) -> (Vec<u64>, Vec<Option<Reason>>) {
     let (mut probes, mut changes) = (Vec::new(), Vec::new());
@@ -36,7 +38,7 @@ fn run(
 #[test]
 fn fall_failures_make_a_local_down_and_rise_passes_end_it() {
     let checks = &mut LocalChecks::default();
-    let down = run(checks, 0..10, &[FailureKind::Connection], REFUSED);
+    let down = run(checks, 0..10, &[CONNECTION], REFUSED);
     assert_eq!(down, (vec![0, 1, 2, 7], vec![Some(Reason::ConnectRefused)]));
     assert_eq!(
         run(checks, 10..60, &[], Outcome::Pass),
@@ -47,8 +49,7 @@ fn fall_failures_make_a_local_down_and_rise_passes_end_it() {
 
 #[test]
 fn passing_probes_back_off_to_one_a_minute_for_any_mix_of_reports() {
-    use FailureKind::{Connection, Response};
-    for kinds in [&[Response][..], &[Connection], &[Response, Connection]] {
+    for kinds in [&[RESPONSE][..], &[CONNECTION], &[RESPONSE, CONNECTION]] {
         let (probes, changes) = run(&mut LocalChecks::default(), 0..660, kinds, Outcome::Pass);
         assert_eq!(
             probes.iter().filter(|it| **it >= 60).count(),
@@ -64,9 +65,9 @@ fn passing_probes_back_off_to_one_a_minute_for_any_mix_of_reports() {
 #[test]
 fn error_responses_do_not_delay_the_reaction_to_a_failed_connection() {
     let checks = &mut LocalChecks::default();
-    run(checks, 0..130, &[FailureKind::Response], Outcome::Pass);
+    run(checks, 0..130, &[RESPONSE], Outcome::Pass);
     assert_eq!(
-        run(checks, 130..134, &[FailureKind::Connection], REFUSED).0,
+        run(checks, 130..134, &[CONNECTION], REFUSED).0,
         [130, 131, 132]
     );
 }
@@ -74,7 +75,7 @@ fn error_responses_do_not_delay_the_reaction_to_a_failed_connection() {
 #[test]
 fn a_local_down_ends_if_a_quota_prevents_its_probes() {
     let checks = &mut LocalChecks::default();
-    run(checks, 0..4, &[FailureKind::Connection], REFUSED);
+    run(checks, 0..4, &[CONNECTION], REFUSED);
     let cancelled_s = (8..600).find(|second| {
         let now = Time::from_millis(second * 1_000);
         checks.poll_due(now) == Some((ID, Step::Cancel))
@@ -93,7 +94,7 @@ fn a_local_down_returns_after_a_shared_down_until_one_probe_passes() {
         (Outcome::Pass, vec![30], vec![None]),
     ] {
         let checks = &mut LocalChecks::default();
-        run(checks, 0..4, &[FailureKind::Connection], REFUSED);
+        run(checks, 0..4, &[CONNECTION], REFUSED);
         assert_eq!(checks.on_shared_verdict(at(4_000), ID, true), None);
         assert_eq!(checks.on_shared_verdict(at(4_000), ID, false), Some(None));
         assert_eq!(run(checks, 4..30, &[], REFUSED), (vec![], vec![]));
@@ -106,12 +107,12 @@ fn a_local_down_returns_after_a_shared_down_until_one_probe_passes() {
 fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
     let mut checks = LocalChecks::default();
     let at = Time::from_millis;
-    checks.on_report(at(0), ID, FailureKind::Connection, || Some(PACE));
+    checks.on_report(at(0), ID, CONNECTION, || Some(PACE));
     for start_ms in [0, 3_000, 6_500] {
         assert_eq!(checks.next_timeout(), at(start_ms));
         assert!(matches!(
             checks.poll_due(at(start_ms)),
-            Some((_, Step::First | Step::Probe))
+            Some((_, Step::First(_) | Step::Probe))
         ));
         assert!(checks.try_start_probe(at(start_ms), ID, || true));
         let tests = matches!(
@@ -127,7 +128,7 @@ fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
 #[test]
 fn an_idle_check_is_forgotten() {
     let checks = &mut LocalChecks::default();
-    run(checks, 0..1, &[FailureKind::Response], Outcome::Pass);
+    run(checks, 0..1, &[RESPONSE], Outcome::Pass);
     run(checks, 1..62, &[], Outcome::Pass);
     assert!(checks.ids().is_empty());
 }
@@ -136,10 +137,28 @@ fn an_idle_check_is_forgotten() {
 fn provoked_reports_leave_room_for_failed_connections() {
     let mut checks = LocalChecks::default();
     let id = |n: usize| CheckId((n as u128).to_le_bytes());
-    for kind in [FailureKind::Response, FailureKind::Connection] {
+    for kind in [RESPONSE, CONNECTION] {
         for n in 0..2 * LOCAL_CHECKS {
             checks.on_report(Time::ZERO, id(n), kind, || Some(PACE));
         }
-        assert_eq!(checks.ids().len(), LOCAL_CHECKS / (2 - kind as usize));
+        assert_eq!(
+            checks.ids().len(),
+            LOCAL_CHECKS / (2 - usize::from(kind.is_connect_failure))
+        );
+    }
+}
+
+#[test]
+fn milder_findings_do_not_delay_the_reaction_to_a_more_severe_one() {
+    for pair in Severity::ALL[1..].windows(2) {
+        for milder in [
+            Finding::of_responses(pair[0]),
+            Finding::of_connections(pair[0]),
+        ] {
+            let checks = &mut LocalChecks::default();
+            run(checks, 0..130, &[milder], Outcome::Pass);
+            let (probes, _) = run(checks, 130..134, &[Finding::of_responses(pair[1])], REFUSED);
+            assert_eq!(probes, [130, 131, 132], "{milder:?}");
+        }
     }
 }

@@ -343,9 +343,10 @@ impl<'a> Driver<'a> {
             }
         };
         let mut session = Session::open(&self.options.socket, self.feed_watchdog)?;
+        let mut execute = |commands: &[String]| session.execute(commands);
         let failures = match polls {
-            true => self.counters.poll(&mut |it| session.execute(it))?,
-            false => self.counters.read_queued(&mut |it| session.execute(it))?,
+            true => self.counters.poll(monotonic_ns(), &mut execute)?,
+            false => self.counters.read_queued(monotonic_ns(), &mut execute)?,
         };
         let failures: HashMap<_, _> = (failures.iter().map(|it| (&it.id, it))).collect();
         let servers = self
@@ -355,14 +356,10 @@ impl<'a> Driver<'a> {
             .take_while(|_| !failures.is_empty());
         for (server, failure) in servers.filter_map(|it| Some((it, failures.get(&it.id)?))) {
             let found = self.options.find_origin(table, server, monotonic_ns());
-            let sent = match found.filter(|it| it.address != AddressMatch::Other) {
-                None => continue,
-                Some(it) if failure.is_connect_failure => {
-                    reporter.report_connect_failure(it.origin.as_bytes())
-                }
-                Some(it) => reporter.report(it.origin.as_bytes()),
-            };
-            if let Err(error) = sent {
+            if let Some(found) = found.filter(|found| found.address != AddressMatch::Other)
+                && let Err(error) =
+                    reporter.report_finding(found.origin.as_bytes(), failure.finding)
+            {
                 self.reports_problem
                     .report(format_args!("{}: {error}", path.display()));
             }

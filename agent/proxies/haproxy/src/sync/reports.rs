@@ -5,8 +5,11 @@
 //! The totals therefore only determine when the servers are read: immediately after a failure, and
 //! in a rate-limited queue after any other request.
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
+
+use watchfire_table::{Finding, Outcomes, Tries};
 
 use super::error::SocketError;
 use super::limits::{
@@ -17,6 +20,9 @@ use super::statistics::{self, OF_BACKENDS, OF_SERVERS};
 
 #[cfg(test)]
 mod tests;
+
+/// The successes that are added to a backend's share of failures, so that one error among few tries is not urgent.
+const PRIOR_TRIES: u64 = 4;
 
 /// The counters of a backend or a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +35,8 @@ struct Counts {
     errors: u64,
     rejections: u64,
     successes: u64,
+    /// The tries that have ended in TCP mode, which has no counter of successes.
+    ended_tcp_tries: u64,
 }
 
 /// The kind of a failure, with the most urgent one first.
@@ -44,7 +52,39 @@ enum Kind {
 pub(super) struct Failure {
     /// The server, as `backend/server`.
     pub(super) id: String,
-    pub(super) is_connect_failure: bool,
+    pub(super) finding: Finding,
+}
+
+#[derive(Debug, Default)]
+struct Server {
+    counts: Counts,
+    /// The number of successes at the last 4xx response.
+    successes_at_rejection: u64,
+    outcomes: Outcomes,
+}
+
+impl Server {
+    /// Stores the current `counts`, and returns the tries that have ended since the previous ones.
+    fn update(&mut self, counts: Counts) -> Tries {
+        let new = counts.since(std::mem::replace(&mut self.counts, counts));
+        let is_denied = new.rejections > 0
+            && std::mem::replace(&mut self.successes_at_rejection, counts.successes)
+                == counts.successes;
+        let (mut errors, connect_failures) = match new.find_failure() {
+            Some(Kind::Connect) => (new.errors, new.connect + new.retries + new.redispatches),
+            // The retries of one request on the same server are not independent, so they count once.
+            _ => (new.errors + new.redispatches, 0),
+        };
+        if is_denied {
+            errors += new.rejections;
+        }
+        let successes = new.successes
+            + new
+                .ended_tcp_tries
+                .saturating_sub(errors + connect_failures);
+        let narrow = |count| u32::try_from(count).unwrap_or(u32::MAX);
+        Tries::new(narrow(successes), narrow(errors), narrow(connect_failures))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -61,8 +101,7 @@ struct Backend {
 pub(super) struct Counters {
     /// The backends by numeric ID.
     backends: HashMap<u32, Backend>,
-    /// The counters of each server, and the number of its successes at its last 4xx response.
-    servers: Option<HashMap<String, (Counts, u64)>>,
+    servers: Option<HashMap<String, Server>>,
     /// The backends that have had requests since their servers were read.
     queue: VecDeque<u32>,
     /// The number of rows that were last requested from the queue.
@@ -86,15 +125,33 @@ impl Counters {
 
     /// Reads the totals, and returns the failed servers of the most urgent backends. Queues the
     /// other backends whose totals have changed.
-    pub(super) fn poll(&mut self, execute: Execute<'_>) -> Result<Vec<Failure>, SocketError> {
+    pub(super) fn poll(
+        &mut self,
+        now_ns: u64,
+        execute: Execute<'_>,
+    ) -> Result<Vec<Failure>, SocketError> {
         let mut changed = Vec::new();
         for row in parse(&execute(&[OF_BACKENDS.to_owned()])?.concat())? {
             let backend = self.backends.entry(row.backend).or_default();
             let before = std::mem::replace(&mut backend.totals, row.counts);
-            let failure = row.counts.failure_since(before).filter(|_| !row.is_down);
+            let new = row.counts.since(before);
+            let failure = new.find_failure().filter(|_| !row.is_down);
             let is_repeated = std::mem::replace(&mut backend.failure, failure) == failure;
             if row.counts != before {
-                changed.push((failure.is_none(), failure, is_repeated, row.backend));
+                // Only a new failed connection precedes a higher share of failures.
+                let kind = failure.map(|kind| {
+                    if is_repeated {
+                        kind.max(Kind::Error)
+                    } else {
+                        kind
+                    }
+                });
+                changed.push((
+                    failure.is_none(),
+                    kind,
+                    Reverse(new.failures_per_mille()),
+                    row.backend,
+                ));
             }
         }
         if self.servers.is_none() {
@@ -102,7 +159,9 @@ impl Counters {
             let servers = self.servers.insert(HashMap::new());
             for row in rows {
                 self.backends.entry(row.backend).or_default().servers += 1;
-                servers.insert(row.id, (row.counts, row.counts.successes));
+                let server = servers.entry(row.id).or_default();
+                server.counts = row.counts;
+                server.successes_at_rejection = row.counts.successes;
             }
             return Ok(Vec::new());
         }
@@ -116,12 +175,13 @@ impl Counters {
                 self.queue.push_back(id);
             }
         }
-        self.read_servers(&urgent, execute)
+        self.read_servers(&urgent, now_ns, execute)
     }
 
     /// Returns the failed servers of the backends at the front of the queue.
     pub(super) fn read_queued(
         &mut self,
+        now_ns: u64,
         execute: Execute<'_>,
     ) -> Result<Vec<Failure>, SocketError> {
         let mut ids = Vec::new();
@@ -134,12 +194,13 @@ impl Counters {
             self.queued_rows += 1 + backend.servers;
             ids.push(id);
         }
-        self.read_servers(&ids, execute)
+        self.read_servers(&ids, now_ns, execute)
     }
 
     fn read_servers(
         &mut self,
         backends: &[u32],
+        now_ns: u64,
         execute: Execute<'_>,
     ) -> Result<Vec<Failure>, SocketError> {
         let mut failures = Vec::new();
@@ -153,18 +214,10 @@ impl Counters {
             self.backends.entry(*backend).or_default().servers =
                 u32::try_from(rows.len()).unwrap_or_default();
             for Row { id, counts, .. } in rows {
-                let (last, successes) = servers.entry(id.clone()).or_default();
-                let before = std::mem::replace(last, counts);
-                let is_denied = counts.rejections > before.rejections
-                    && std::mem::replace(successes, counts.successes) == counts.successes;
-                let kind = counts.failure_since(before);
-                failures.extend(
-                    kind.filter(|it| *it != Kind::Rejection || is_denied)
-                        .map(|it| Failure {
-                            id,
-                            is_connect_failure: it == Kind::Connect,
-                        }),
-                );
+                let server = servers.entry(id.clone()).or_default();
+                let tries = server.update(counts);
+                let finding = server.outcomes.record(tries, now_ns);
+                failures.extend(finding.map(|finding| Failure { id, finding }));
             }
         }
         Ok(failures)
@@ -172,23 +225,49 @@ impl Counters {
 }
 
 impl Counts {
-    /// Returns the most urgent kind of failure that has occurred since the counters were `before`.
-    fn failure_since(self, before: Self) -> Option<Kind> {
-        let new = |counter: fn(Self) -> u64| counter(self).saturating_sub(counter(before));
-        let (retries, redispatches) = (new(|it| it.retries), new(|it| it.redispatches));
+    /// Returns the increase of each counter since it was `before`.
+    const fn since(self, before: Self) -> Self {
+        Self {
+            tries: self.tries.saturating_sub(before.tries),
+            connect: self.connect.saturating_sub(before.connect),
+            retries: self.retries.saturating_sub(before.retries),
+            redispatches: self.redispatches.saturating_sub(before.redispatches),
+            errors: self.errors.saturating_sub(before.errors),
+            rejections: self.rejections.saturating_sub(before.rejections),
+            successes: self.successes.saturating_sub(before.successes),
+            ended_tcp_tries: self.ended_tcp_tries.saturating_sub(before.ended_tcp_tries),
+        }
+    }
+
+    /// Returns the share of the tries that have failed or, without any such try, that were rejected.
+    const fn failures_per_mille(self) -> u64 {
+        let failures = match self.connect + self.retries + self.redispatches + self.errors {
+            0 => self.rejections,
+            failures => failures,
+        };
+        failures.saturating_mul(1_000) / (self.tries + PRIOR_TRIES)
+    }
+
+    /// Returns the most urgent kind of failure in this increase.
+    fn find_failure(self) -> Option<Kind> {
+        let Self {
+            retries,
+            redispatches,
+            ..
+        } = self;
         // `retry-on` also retries error responses. Either the last try then counts as an error, or
         // one try counts both as a retry and as a redispatch, which a failed connection never does.
-        let other_tries = new(|it| it.tries).saturating_sub(new(|it| it.successes));
-        let is_counted_twice = retries == redispatches
-            && other_tries.saturating_sub(new(|it| it.rejections)) / 2 < retries;
-        let has_error = new(|it| it.errors) > 0 || is_counted_twice;
+        let other_tries = self.tries.saturating_sub(self.successes);
+        let is_counted_twice =
+            retries == redispatches && other_tries.saturating_sub(self.rejections) / 2 < retries;
+        let has_error = self.errors > 0 || is_counted_twice;
         // With dropped packets, the retries precede the failed connection by several timeouts.
-        if new(|it| it.connect) > 0 || !has_error && (retries > 0 || redispatches > 0) {
+        if self.connect > 0 || !has_error && (retries > 0 || redispatches > 0) {
             Some(Kind::Connect)
         } else if has_error {
             Some(Kind::Error)
         } else {
-            (new(|it| it.rejections) > 0).then_some(Kind::Rejection)
+            (self.rejections > 0).then_some(Kind::Rejection)
         }
     }
 }
@@ -204,11 +283,11 @@ struct Row {
 
 fn parse(response: &str) -> Result<Vec<Row>, SocketError> {
     let columns = [
-        "pxname", "svname", "iid", "status", "stot", "econ", "wretr", "wredis", "hrsp_4xx",
-        "eresp", "hrsp_5xx", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx",
+        "pxname", "svname", "iid", "status", "mode", "scur", "stot", "econ", "wretr", "wredis",
+        "hrsp_4xx", "eresp", "hrsp_5xx", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx",
     ];
     let rows = statistics::parse("show stat", response, columns)?;
-    let rows = rows.filter_map(|[backend, name, id, status, counts @ ..]| {
+    let rows = rows.filter_map(|[backend, name, id, status, mode, running, counts @ ..]| {
         let counts = counts.map(|it| it.parse::<u64>().unwrap_or(0));
         let sum = |counts: &[u64]| counts.iter().copied().fold(0, u64::wrapping_add);
         let [tries, connect, retries, redispatches, rejections, ..] = counts;
@@ -224,6 +303,11 @@ fn parse(response: &str) -> Result<Vec<Row>, SocketError> {
                 errors: sum(&counts[5..7]),
                 rejections,
                 successes: sum(&counts[7..]),
+                ended_tcp_tries: if mode == "tcp" {
+                    tries.saturating_sub(running.parse().unwrap_or(0))
+                } else {
+                    0
+                },
             },
         })
     });

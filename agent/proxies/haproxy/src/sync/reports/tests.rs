@@ -2,6 +2,7 @@ use super::*;
 
 /// The values of `stot`, `econ`, `wretr`, `wredis`, `hrsp_5xx`, `hrsp_4xx` and `hrsp_2xx`.
 type Values = [u64; 7];
+type Read = fn(&mut Counters, u64, Execute<'_>) -> Result<Vec<Failure>, SocketError>;
 
 /// An HAProxy whose backend N has the status `backends[N].0` and one server. The server's counters
 /// equal the backend's totals, except that a backend that is down has sent nothing to it.
@@ -10,6 +11,7 @@ struct Haproxy {
     counters: Counters,
     /// The number of backends whose servers the last call has read.
     reads: usize,
+    now_ns: u64,
 }
 
 impl Haproxy {
@@ -18,6 +20,7 @@ impl Haproxy {
             backends: vec![("UP", [7; 7]); backends],
             counters: Counters::default(),
             reads: 0,
+            now_ns: 0,
         };
         assert_eq!(haproxy.call(Counters::poll), []);
         haproxy
@@ -30,11 +33,9 @@ impl Haproxy {
     }
 
     /// Returns the index of each failed backend, and whether its connection failed.
-    fn call(
-        &mut self,
-        method: fn(&mut Counters, Execute<'_>) -> Result<Vec<Failure>, SocketError>,
-    ) -> Vec<(usize, bool)> {
+    fn call(&mut self, method: Read) -> Vec<(usize, bool)> {
         self.reads = 0;
+        self.now_ns += 1_000_000_000;
         let mut respond = |command: &String| {
             let only = command.split(' ').nth(2).unwrap().parse::<usize>().ok();
             self.reads += usize::from(only.is_some());
@@ -53,12 +54,12 @@ impl Haproxy {
             lines.join("\n")
         };
         let mut execute = |commands: &[String]| Ok(commands.iter().map(&mut respond).collect());
-        let failures = method(&mut self.counters, &mut execute).unwrap();
+        let failures = method(&mut self.counters, self.now_ns, &mut execute).unwrap();
         let index = |id: &str| id.trim_end_matches("/s").parse().unwrap();
         Vec::from_iter(
             failures
                 .iter()
-                .map(|it| (index(&it.id), it.is_connect_failure)),
+                .map(|failure| (index(&failure.id), failure.finding.is_connect_failure)),
         )
     }
 }
@@ -136,4 +137,32 @@ fn the_queue_reads_every_changed_backend_once_at_a_limited_rate() {
     reported.sort_unstable();
     reported.dedup();
     assert_eq!(reported.len(), 1_000);
+}
+
+#[test]
+fn a_failing_backend_precedes_those_with_the_same_kind_of_background() {
+    let mut haproxy = Haproxy::new(201);
+    (0..=200).for_each(|backend| haproxy.add(backend, [30, 0, 0, 0, 1, 0, 29]));
+    haproxy.call(Counters::poll);
+    (0..200).for_each(|backend| haproxy.add(backend, [30, 0, 0, 0, 1, 0, 29]));
+    haproxy.add(200, [30, 0, 0, 0, 10, 0, 20]);
+    assert_eq!(haproxy.call(Counters::poll)[0], (200, false));
+}
+
+#[test]
+fn a_try_in_tcp_mode_succeeds_if_it_has_ended_without_a_failure() {
+    let mut server = Server::default();
+    for (counters, expected) in [
+        ("0,20,0,1", Tries::new(19, 0, 1)),
+        // These connections wait for a handshake, which then times out.
+        ("5,25,0,1", Tries::new(0, 0, 0)),
+        ("5,30,0,6", Tries::new(0, 0, 5)),
+        ("0,30,5,6", Tries::new(0, 0, 5)),
+    ] {
+        let rows = parse(&format!(
+            "# iid,mode,scur,stot,econ,wretr\n1,tcp,{counters}\n"
+        ))
+        .unwrap();
+        assert_eq!(server.update(rows[0].counts), expected);
+    }
 }

@@ -1,0 +1,147 @@
+/* Selects the peer of a try. ngx_watchfire_upstream.h includes this file. */
+
+/* Returns whether an earlier try of the request used `peer`. The balancing method's own record is
+ * out of reach, because `keepalive` wraps it. */
+static ngx_flag_t
+was_tried(const ngx_peer_connection_t *connection, const peer_t *peer)
+{
+    const session_t *session = connection->name ? get_logged_session(connection->log) : NULL;
+
+    if (session == NULL || session->upstream != get_session(connection)) {
+        return 0;
+    }
+    const PROTOCOL(upstream_state_t) *states = session->upstream_states->elts;
+
+    /* The last state is this try's. An empty one ends the tries before an internal redirect. */
+    for (ngx_uint_t i = session->upstream_states->nelts - 1; i > 0 && states[i - 1].peer; i--) {
+        const ngx_str_t *name = states[i - 1].peer;
+
+        if (name->len == peer->name.len && ngx_memcmp(name->data, peer->name.data, name->len) == 0) {
+            return 1;
+        }
+    }
+    return 0;
+}
+
+static ngx_flag_t
+is_full(const peer_t *peer)
+{
+    return peer->max_conns != 0 && peer->conns >= peer->max_conns;
+}
+
+/* Returns whether nginx could select `peer` for this try, if it had no mark. */
+static ngx_flag_t
+is_available(const ngx_peer_connection_t *connection, const peer_t *peer)
+{
+    return !is_full(peer) && !has_failed(peer) && !was_tried(connection, peer);
+}
+
+/* Returns whether nginx would switch to the backups although a primary peer is marked to be tried
+ * last. A request never returns from the backups, so this must be known before the selection. */
+static ngx_flag_t
+would_skip_last_primary(const hooks_t *hooks, const ngx_peer_connection_t *connection)
+{
+    peers_t *peers = get_peers(&hooks->upstream);
+    ngx_flag_t has_better = 0, has_last = 0;
+
+    if (peers->next == NULL) {
+        return 0;
+    }
+    PROTOCOL(upstream_rr_peers_rlock)(peers);
+    for (const peer_t *peer = peers->peer; peer != NULL && !has_better; peer = peer->next) {
+        if (is_available(connection, peer)) {
+            has_better = peer->down == 0;
+            has_last |= peer->down == NGX_WATCHFIRE_TRIED_LAST;
+        }
+    }
+    PROTOCOL(upstream_rr_peers_unlock)(peers);
+    return has_last && !has_better;
+}
+
+/* Clears the marks of the available peers that are tried last, and lists them in module->lifted. */
+static void
+lift_marks(ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *connection)
+{
+    upstream->module->lifted.nelts = 0;
+    lock_peers(upstream);
+    for (peers_t *peers = get_peers(upstream); peers != NULL; peers = peers->next) {
+        for (peer_t *peer = peers->peer; peer != NULL; peer = peer->next) {
+            ngx_uint_t **down = peer->down == NGX_WATCHFIRE_TRIED_LAST && is_available(connection, peer)
+                                    ? ngx_array_push(&upstream->module->lifted)
+                                    : NULL;
+
+            if (down != NULL) {
+                *down = &peer->down;
+                peer->down = 0;
+            }
+        }
+    }
+    unlock_peers(upstream);
+}
+
+/* Reverts lift_marks. If the peers no longer have `version`, `resolve` may have freed some. */
+static void
+restore_marks(ngx_watchfire_upstream_t *upstream, ngx_uint_t version)
+{
+    ngx_uint_t **lifted = upstream->module->lifted.elts;
+
+    lock_peers(upstream);
+    ngx_flag_t is_unchanged = *upstream->peers_version == version;
+
+    for (ngx_uint_t i = 0; is_unchanged && i < upstream->module->lifted.nelts; i++) {
+        *lifted[i] = NGX_WATCHFIRE_TRIED_LAST;
+    }
+    unlock_peers(upstream);
+    if (!is_unchanged) {
+        ngx_watchfire_mark_locked(upstream);
+    }
+}
+
+/* Selects a peer while one is tried last. The caller holds the lock of the marks. */
+static ngx_int_t
+get_peer_or_last(hooks_t *hooks, ngx_peer_connection_t *connection, void *data)
+{
+    ngx_int_t result = would_skip_last_primary(hooks, connection)
+                           ? NGX_BUSY
+                           : hooks->original_get_peer(connection, data);
+
+    if (result != NGX_BUSY) {
+        return result;
+    }
+    /* Every better peer is full or has failed, in this request or within its `fail_timeout`. */
+    ngx_watchfire_upstream_t *upstream = &hooks->upstream;
+    ngx_uint_t version = *upstream->peers_version;
+
+    lift_marks(upstream, connection);
+    if (upstream->module->lifted.nelts > 0) {
+        result = hooks->original_get_peer(connection, data);
+        restore_marks(upstream, version);
+    }
+    if (upstream->awaits_failure && !upstream->marks->is_open) {
+        upstream->marks->is_open = 1;
+        ngx_watchfire_mark_locked(upstream);
+    }
+    return result;
+}
+
+/* Selects a peer for one try. A retry can follow a long timeout, so it reads the table again. */
+static ngx_int_t
+get_peer(ngx_peer_connection_t *connection, void *data)
+{
+    hooks_t *hooks = get_hooks(get_session(connection)->upstream);
+    const ngx_watchfire_marks_t *marks = hooks->upstream.marks;
+    ngx_int_t result;
+
+    ngx_watchfire_update(&hooks->upstream);
+    if (!marks->has_tried_last) {
+        result = hooks->original_get_peer(connection, data);
+        /* Another worker can have marked a peer as tried last in the meantime. */
+        if (result != NGX_BUSY || !marks->has_tried_last) {
+            return result;
+        }
+    }
+    ngx_watchfire_lock_marks(&hooks->upstream);
+    result = get_peer_or_last(hooks, connection, data);
+    ngx_watchfire_unlock_marks(&hooks->upstream);
+    return result;
+}

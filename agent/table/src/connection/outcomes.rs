@@ -1,0 +1,359 @@
+//! Distinguishes an isolated error from a failing server. `docs/design/failure-reports.md` explains the rule.
+//!
+//! Every field is a relaxed atomic, and any combination of their values is valid. Workers that race, or
+//! that are killed during an update, can therefore only make an estimate less precise.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+
+use watchfire_wire::{Finding, Severity};
+
+#[cfg(test)]
+mod tests;
+
+/// The number of runs of errors over which the usual share is averaged.
+const MEMORY_RUNS: f32 = 16.0;
+
+/// The lowest usual share. It limits the time in which a long history without errors is forgotten.
+const SHARE_MIN: f32 = 0.001;
+
+/// The number of successes that is assumed before the first try.
+const PRIOR_SUCCESSES: f32 = 10.0;
+
+/// The share of its remaining tries that a failing server is assumed to fail.
+const FAILING_SHARE: f32 = 0.4;
+
+/// The times without a success from which a failing server has the two highest severities.
+const SUSTAINED_MS: u64 = 1_000;
+const OUTAGE_MS: u64 = 4_000;
+
+/// The time after a report in which only a more severe finding of that kind is reported.
+const REPORT_GAP_MS: u64 = 1_000;
+
+/// The same time for frequent isolated errors, which would otherwise fill the agent's queue.
+const BACKGROUND_REPORT_GAP_MS: u64 = 10_000;
+
+/// The same time after a report that could not be sent.
+const RETRY_GAP_MS: u64 = 100;
+
+/// The number of low bits of [`Detector::muted`] that hold a severity.
+const SEVERITY_BITS: u32 = 8;
+
+/// The tries of one server that have ended, in an unknown order. A try without an outcome, such as one
+/// that the client aborted, is not counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tries {
+    /// The tries that got a response which is not an error.
+    pub successes: u32,
+    /// The tries that got an error response, or that failed after they had connected.
+    pub errors: u32,
+    /// The tries that failed to connect.
+    pub connect_failures: u32,
+}
+
+impl Tries {
+    /// Creates a batch with these counts.
+    #[must_use]
+    pub const fn new(successes: u32, errors: u32, connect_failures: u32) -> Self {
+        Self {
+            successes,
+            errors,
+            connect_failures,
+        }
+    }
+}
+
+/// The recent outcomes of the tries of one server, which decide whether a failure is reported, and with
+/// which severity.
+///
+/// Threads can share a value, and so can processes if it is in shared memory. Zeroed memory is a valid
+/// initial value. No method takes a lock or allocates.
+///
+/// ```
+/// use watchfire_table::{Outcomes, Severity, Tries, monotonic_ns};
+///
+/// let outcomes = Outcomes::default();
+/// outcomes.record_successes(500);
+/// let fail = |errors| outcomes.record(Tries::new(0, errors, 0), monotonic_ns());
+/// assert_eq!(fail(1).map(|finding| finding.severity), Some(Severity::Isolated));
+/// assert!(fail(3).is_some_and(|finding| finding.severity >= Severity::Failing));
+/// ```
+#[derive(Debug, Default)]
+#[repr(C)]
+pub struct Outcomes {
+    successes: AtomicU64,
+    /// The detectors of error responses and of failed connections.
+    detectors: [Detector; 2],
+}
+
+impl Outcomes {
+    /// Records `count` successful tries, with one atomic addition.
+    #[inline]
+    pub fn record_successes(&self, count: u32) {
+        self.successes.fetch_add(count.into(), Relaxed);
+    }
+
+    /// Records `tries`, and returns the finding that the caller must [report](crate::Reporter::report_finding).
+    /// After a finding, only more severe ones of its kind are returned for at least a second.
+    #[must_use]
+    pub fn record(&self, tries: Tries, now_ns: u64) -> Option<Finding> {
+        let earlier = self.successes.fetch_add(tries.successes.into(), Relaxed);
+        let now_ms = now_ns / 1_000_000;
+        let kinds = [
+            (tries.errors, Finding::of_responses(Severity::Isolated)),
+            (
+                tries.connect_failures,
+                Finding::of_connections(Severity::Isolated),
+            ),
+        ];
+        let findings =
+            kinds
+                .into_iter()
+                .filter(|(failures, _)| *failures > 0)
+                .map(|(failures, kind)| {
+                    kind.with_severity(self.detector_of(kind).assess(
+                        failures,
+                        tries.successes,
+                        earlier,
+                        now_ms,
+                    ))
+                });
+        let finding = findings
+            .filter(|finding| {
+                !is_muted(
+                    self.detector_of(*finding).muted.load(Relaxed),
+                    finding.severity,
+                    now_ms,
+                )
+            })
+            .max_by_key(|finding| finding.severity)?;
+        self.detector_of(finding)
+            .try_mute(finding.severity, now_ms)
+            .then_some(finding)
+    }
+
+    /// Allows an early repetition of `finding`, whose report could not be sent.
+    pub fn record_unsent(&self, finding: Finding, now_ns: u64) {
+        let muted = pack_muted(now_ns / 1_000_000 + RETRY_GAP_MS, finding.severity);
+        self.detector_of(finding).muted.store(muted, Relaxed);
+    }
+
+    /// Forgets all tries, so that the value can describe another server.
+    pub fn clear(&self) {
+        self.successes.store(0, Relaxed);
+        for detector in &self.detectors {
+            let Detector {
+                seen_successes,
+                muted,
+                run_began_ms,
+                run_length,
+                evidence,
+                usual,
+            } = detector;
+            for word in [seen_successes, muted, run_began_ms] {
+                word.store(0, Relaxed);
+            }
+            for word in [
+                run_length,
+                &evidence.0,
+                &usual.runs.0,
+                &usual.successes.0,
+                &usual.seconds.0,
+            ] {
+                word.store(0, Relaxed);
+            }
+        }
+    }
+
+    fn detector_of(&self, finding: Finding) -> &Detector {
+        &self.detectors[usize::from(finding.is_connect_failure)]
+    }
+}
+
+/// The state for one kind of failure.
+#[derive(Debug, Default)]
+#[repr(C)]
+struct Detector {
+    /// The value of [`Outcomes::successes`] at the last failure.
+    seen_successes: AtomicU64,
+    /// The time until which findings are not reported, and the highest such severity.
+    muted: AtomicU64,
+    /// The time of the first failure since the last success, and the number of those failures.
+    run_began_ms: AtomicU64,
+    run_length: AtomicU32,
+    /// The cumulative sum (CUSUM) of the evidence for [`FAILING_SHARE`], in bits.
+    evidence: AtomicF32,
+    usual: Usual,
+}
+
+impl Detector {
+    /// Records `failures` among `successes`, which follow the server's `earlier` successes.
+    fn assess(&self, failures: u32, successes: u32, earlier: u64, now_ms: u64) -> Severity {
+        let seen = self
+            .seen_successes
+            .fetch_max(earlier.saturating_add(successes.into()), Relaxed);
+        let preceding = earlier.saturating_sub(seen) as f32;
+        let success_bits = log2(1.0 - FAILING_SHARE);
+        let remaining = |evidence: f32| (evidence + preceding * success_bits).max(0.0);
+        let evidence_at = |share: f32, before: f32| {
+            let failure_bits = log2((share + FAILING_SHARE * (1.0 - share)) / share);
+            remaining(before) + failures as f32 * failure_bits + successes as f32 * success_bits
+        };
+
+        if earlier > seen || successes > 0 || self.run_began_ms.load(Relaxed) == 0 {
+            self.run_length.store(0, Relaxed);
+            let began_ms = self.run_began_ms.swap(now_ms.max(1), Relaxed);
+            let mixed_runs =
+                failures as f32 * successes as f32 / (failures as f32 + successes as f32);
+            let sample = Sample {
+                runs: mixed_runs.max(1.0),
+                successes: preceding + successes as f32,
+                seconds: if began_ms == 0 {
+                    0.0
+                } else {
+                    now_ms.saturating_sub(began_ms) as f32 / 1e3
+                },
+            };
+            let usual = self.usual.load();
+            let before = self.evidence.load();
+            let is_unusual = remaining(before) > usual.threshold_bits() / 2.0
+                || evidence_at(usual.share(), before) >= usual.threshold_bits();
+            if !is_unusual {
+                self.usual.add(sample);
+            } else if now_ms / 1_000 != began_ms / 1_000 {
+                // A fault must last for minutes before it becomes the usual share.
+                self.usual.add(sample.scale(1.0 / sample.runs));
+            }
+        }
+
+        let usual = self.usual.load();
+        let threshold = usual.threshold_bits();
+        let evidence = self
+            .evidence
+            .update(|before| evidence_at(usual.share(), before).min(1.5 * threshold));
+        let in_a_row = if successes == 0 { failures } else { 0 };
+        let run_length = self
+            .run_length
+            .fetch_add(in_a_row, Relaxed)
+            .saturating_add(in_a_row);
+        let is_long_run = run_length as f32 * -log2(usual.share()) >= threshold;
+        match now_ms.saturating_sub(self.run_began_ms.load(Relaxed)) {
+            OUTAGE_MS.. if is_long_run => Severity::Outage,
+            SUSTAINED_MS.. if is_long_run => Severity::Sustained,
+            _ if is_long_run || evidence >= threshold => Severity::Failing,
+            _ => Severity::Isolated,
+        }
+    }
+
+    /// Starts the gap after a report with `severity`. Returns `false` if another worker has done so.
+    fn try_mute(&self, severity: Severity, now_ms: u64) -> bool {
+        let usual = self.usual.load();
+        let is_frequent = usual.runs >= MEMORY_RUNS / 2.0 && usual.seconds < 2.0 * usual.runs;
+        let gap_ms = match severity {
+            Severity::Isolated if is_frequent => BACKGROUND_REPORT_GAP_MS,
+            _ => REPORT_GAP_MS,
+        };
+        let claim = |muted| {
+            (!is_muted(muted, severity, now_ms)).then_some(pack_muted(now_ms + gap_ms, severity))
+        };
+        self.muted.fetch_update(Relaxed, Relaxed, claim).is_ok()
+    }
+}
+
+const fn pack_muted(until_ms: u64, severity: Severity) -> u64 {
+    until_ms << SEVERITY_BITS | severity as u64
+}
+
+const fn is_muted(muted: u64, severity: Severity, now_ms: u64) -> bool {
+    now_ms < muted >> SEVERITY_BITS && severity as u8 <= muted as u8
+}
+
+/// Some runs of errors, with the successes and the time between them.
+///
+/// With independent errors, the runs per success equal the share of errors. An outage is a single run, so
+/// it hardly changes that estimate.
+#[derive(Clone, Copy)]
+struct Sample {
+    runs: f32,
+    successes: f32,
+    seconds: f32,
+}
+
+impl Sample {
+    fn scale(self, factor: f32) -> Self {
+        Self {
+            runs: self.runs * factor,
+            successes: self.successes * factor,
+            seconds: self.seconds * factor,
+        }
+    }
+
+    fn share(self) -> f32 {
+        (self.runs.max(1.0) / (self.successes + PRIOR_SUCCESSES)).clamp(SHARE_MIN, 0.5)
+    }
+
+    /// Returns the evidence that chance produces less than once a day. One error never reaches it.
+    fn threshold_bits(self) -> f32 {
+        let per_second = if self.seconds > 0.0 {
+            self.successes / self.seconds
+        } else {
+            1.0
+        };
+        log2(86_400.0 * per_second.clamp(0.1, 100_000.0))
+    }
+}
+
+/// The exponentially weighted sum of the samples.
+#[derive(Debug, Default)]
+#[repr(C)]
+struct Usual {
+    runs: AtomicF32,
+    successes: AtomicF32,
+    seconds: AtomicF32,
+}
+
+impl Usual {
+    fn load(&self) -> Sample {
+        Sample {
+            runs: self.runs.load(),
+            successes: self.successes.load(),
+            seconds: self.seconds.load(),
+        }
+    }
+
+    fn add(&self, sample: Sample) {
+        let kept = MEMORY_RUNS / (MEMORY_RUNS + sample.runs);
+        let counted = (2.0 * sample.runs / SHARE_MIN / sample.successes).min(1.0);
+        self.runs.update(|sum| sum * kept + sample.runs);
+        self.successes
+            .update(|sum| sum * kept + sample.successes * counted);
+        self.seconds
+            .update(|sum| sum * kept + sample.seconds * counted);
+    }
+}
+
+#[derive(Debug, Default)]
+#[repr(transparent)]
+struct AtomicF32(AtomicU32);
+
+impl AtomicF32 {
+    fn load(&self) -> f32 {
+        f32::from_bits(self.0.load(Relaxed))
+    }
+
+    /// Applies `change`, and returns the new value.
+    fn update(&self, change: impl Fn(f32) -> f32) -> f32 {
+        let apply = |bits| Some(change(f32::from_bits(bits)).to_bits());
+        let (Ok(before) | Err(before)) = self.0.fetch_update(Relaxed, Relaxed, apply);
+        change(f32::from_bits(before))
+    }
+}
+
+/// Returns the binary logarithm of a positive `value` to within 0.01. `f32::log2` would require every
+/// program with the static library to link libm.
+fn log2(value: f32) -> f32 {
+    let bits = value.to_bits();
+    let fraction = (bits & 0x7f_ffff) as f32 / 0x80_0000 as f32;
+    (bits >> 23) as f32 - 127.0 + fraction + 0.346 * fraction * (1.0 - fraction)
+}

@@ -1,0 +1,167 @@
+//! Tests of the rule with generated traffic.
+
+use watchfire_testkit::SeededRng;
+
+use super::*;
+
+/// A server with a constant rate of tries, which its proxy records in batches.
+struct Server {
+    outcomes: Outcomes,
+    rng: SeededRng,
+    now_ns: u64,
+    rate: u64,
+    batch: u32,
+}
+
+impl Server {
+    /// Plays `tries` of which `share` fail. Returns each finding, with the number of tries until then.
+    fn play(&mut self, tries: u32, share: f64) -> Vec<(u32, Severity)> {
+        let mut findings = Vec::new();
+        for number in 1..=tries.div_ceil(self.batch) {
+            let errors = (0..self.batch).filter(|_| self.rng.unit() < share).count() as u32;
+            self.now_ns += u64::from(self.batch) * 1_000_000_000 / self.rate;
+            let finding = self
+                .outcomes
+                .record(Tries::new(self.batch - errors, errors, 0), self.now_ns);
+            findings.extend(finding.map(|finding| (number * self.batch, finding.severity)));
+        }
+        findings
+    }
+
+    fn count_tries_until_failing(&mut self, share: f64) -> u32 {
+        let findings = self.play(5_000, share);
+        findings
+            .iter()
+            .find(|finding| finding.1 >= Severity::Failing)
+            .unwrap()
+            .0
+    }
+}
+
+/// Returns servers that have settled on a background, each with its share.
+fn settled_servers() -> impl Iterator<Item = (Server, f64)> {
+    let rates = [
+        (1, 1),
+        (10, 1),
+        (10, 5),
+        (100, 50),
+        (1_000, 1),
+        (1_000, 500),
+    ];
+    rates.into_iter().flat_map(|(rate, batch)| {
+        [0.0, 0.001, 0.01, 0.05].map(|share| {
+            let rng = SeededRng::new(rate + u64::from(batch));
+            let mut server = Server {
+                outcomes: Outcomes::default(),
+                rng,
+                now_ns: 0,
+                rate,
+                batch,
+            };
+            server.play(60_000, share);
+            (server, share)
+        })
+    })
+}
+
+#[test]
+fn an_independent_background_is_isolated() {
+    let mut false_alarms = 0;
+    // The 24 servers together play a day.
+    for (mut server, share) in settled_servers() {
+        let findings = server.play(3_600 * server.rate as u32, share);
+        false_alarms += findings
+            .iter()
+            .filter(|finding| finding.1 > Severity::Isolated)
+            .count();
+        assert!(findings.len() <= 3_600 / 2, "{share} at {}", server.rate);
+    }
+    assert!(false_alarms <= 4, "{false_alarms}");
+}
+
+#[test]
+fn a_short_run_reveals_an_outage() {
+    for (mut server, share) in settled_servers() {
+        let tries = server.count_tries_until_failing(1.0);
+        assert!(
+            (2..=7_u32.next_multiple_of(server.batch)).contains(&tries),
+            "{tries} after {share}"
+        );
+    }
+}
+
+#[test]
+fn a_share_reveals_a_partial_failure() {
+    for (mut server, share) in settled_servers() {
+        let tries = server.count_tries_until_failing(0.4);
+        assert!(tries <= server.batch.max(100), "{tries} after {share}");
+    }
+}
+
+#[test]
+fn a_lasting_share_becomes_usual_and_hides_no_outage() {
+    for (mut server, share) in settled_servers() {
+        server.play(900 * server.rate as u32, 0.2);
+        let findings = server.play(60 * server.rate as u32, 0.2);
+        assert!(
+            findings
+                .iter()
+                .all(|finding| finding.1 == Severity::Isolated),
+            "{share}"
+        );
+        assert!(server.count_tries_until_failing(1.0) <= server.batch.max(15));
+    }
+}
+
+#[test]
+fn the_severity_grows_while_no_try_succeeds() {
+    use Severity::{Failing, Isolated, Outage, Sustained};
+    let (mut server, _) = settled_servers().nth(4).unwrap();
+    assert_eq!(
+        server.play(55, 1.0),
+        [
+            (1, Isolated),
+            (2, Failing),
+            (11, Sustained),
+            (21, Sustained),
+            (31, Sustained),
+            (41, Outage),
+            (51, Outage)
+        ]
+    );
+    server.play(100, 0.0);
+    assert_eq!(server.play(1, 1.0), [(1, Isolated)]);
+}
+
+#[test]
+fn error_responses_do_not_hide_a_failed_connection() {
+    for (server, _) in settled_servers() {
+        let finding = server.outcomes.record(Tries::new(0, 0, 1), server.now_ns);
+        assert_eq!(finding, Some(Finding::of_connections(Severity::Isolated)));
+    }
+}
+
+#[test]
+fn workers_that_share_a_server_report_its_failure_once() {
+    let outcomes = Outcomes::default();
+    let reports = AtomicU32::new(0);
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| {
+                let findings =
+                    (0..10_000).filter_map(|_| outcomes.record(Tries::new(0, 1, 0), 5_000_000));
+                let failing = findings.filter(|finding| finding.severity == Severity::Failing);
+                reports.fetch_add(failing.count() as u32, Relaxed);
+            });
+        }
+    });
+    assert_eq!(reports.into_inner(), 1);
+}
+
+#[test]
+fn the_logarithm_is_precise_enough() {
+    for step in -100..300 {
+        let value = 1.1_f32.powi(step);
+        assert!((log2(value) - value.log2()).abs() < 0.01, "{value}");
+    }
+}
