@@ -37,6 +37,10 @@ pub struct Coverage {
     /// The servers that answer the `health_path` with a 4xx status, if there are any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without_health_path: Vec<String>,
+    /// The upstreams in which no server answers the `health_path` with a 2xx status, if there are any. A redirect
+    /// is noticed only during a trial, and only by the agent that probes the server.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without_success: Vec<String>,
     /// The nginx upstreams that have early avoidance but do not report the status 500, if there are any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without_status_500: Vec<String>,

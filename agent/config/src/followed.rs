@@ -157,7 +157,8 @@ pub(crate) struct RawFollowed {
     /// Settings per pool, which are usually written as `[[origins.follow.pool]]` tables. They have
     /// the form of [`origins.proxy.pool`](#originsproxypool), but their keys replace the converted
     /// ones, and a pool that matches no table keeps its converted checks. A check ignores a key that
-    /// does not apply to its kind. Each Varnish backend is a pool.
+    /// does not apply to its kind. Each Varnish backend is a pool. `move_clients = true` allows
+    /// [early avoidance](../proxies/avoidance.md#which-pools-have-avoidance) although it moves clients to other servers.
     ///
     /// - Type: list of tables
     /// - Default: none

@@ -95,6 +95,8 @@ pub struct PoolTemplate {
     pub patterns: Vec<Pattern>,
     /// Whether the servers of the matching backends or clusters are excluded from checking.
     pub skip: bool,
+    /// Whether early avoidance may move the clients that a followed pool binds to its servers.
+    pub move_clients: bool,
     /// The port to probe instead of the port that the proxy reports.
     pub port: Option<u16>,
     /// The origin keys. All paths in them are absolute.
@@ -329,6 +331,11 @@ fn parse_pool_template(
     })?;
     let skip = keys.remove("skip").map_or(Some(false), |it| it.as_bool());
     let skip = skip.ok_or_else(|| error("skip is not a boolean", "use true or false"))?;
+    // Only a followed pool has obstacles to early avoidance.
+    let move_clients = is_partial.then(|| keys.remove("move_clients")).flatten();
+    let move_clients = move_clients.map_or(Some(false), |value| value.as_bool());
+    let move_clients =
+        move_clients.ok_or_else(|| error("move_clients is not a boolean", "use true or false"))?;
     let port = keys.remove("port").map(|value| {
         let port = value.as_integer().and_then(|it| u16::try_from(it).ok());
         port.filter(|port| *port != 0)
@@ -343,6 +350,7 @@ fn parse_pool_template(
     let mut template = PoolTemplate {
         patterns,
         skip,
+        move_clients,
         port: port.transpose()?,
         keys: keys.clone(),
     };

@@ -102,6 +102,7 @@ impl std::error::Error for ConfigErrors {}
 pub struct Source {
     path: PathBuf,
     text: String,
+    is_unterminated: bool,
     /// The byte offset of each newline, which lets a binary search find a line number.
     line_ends: OnceCell<Vec<u32>>,
     named: RefCell<ReferencedFiles>,
@@ -113,8 +114,7 @@ impl Source {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`Self::read_text`]. Also fails if the file does not end with a
-    /// newline, because another process may still be writing it.
+    /// Returns the errors of [`Self::read_text`].
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         Self::from_text(path, Self::read_text(path)?)
     }
@@ -166,24 +166,24 @@ impl Source {
         })
     }
 
-    /// Creates a source from `text`, which was already read from `path`.
+    /// Returns whether the file lacks its final newline, as it would if it were truncated.
+    #[must_use]
+    pub const fn is_unterminated(&self) -> bool {
+        self.is_unterminated
+    }
+
+    /// Creates a source from `text`, which was already read from `path`, and adds a missing final newline.
     ///
     /// # Errors
     ///
-    /// Fails if `text` is not empty and does not end with a newline.
-    pub fn from_text(path: &Path, text: String) -> Result<Self, ConfigError> {
-        if !text.is_empty() && !text.ends_with('\n') {
-            return Err(ConfigError {
-                line: Some(line_number_at(text.as_bytes(), text.len())),
-                ..ConfigError::for_file(
-                    path,
-                    "the file ends in the middle of a line and may be incomplete",
-                    "end the file with a newline; a program that generates the file should write \
-                     a temporary file and then rename it",
-                )
-            });
+    /// This function accepts every text.
+    pub fn from_text(path: &Path, mut text: String) -> Result<Self, ConfigError> {
+        let is_unterminated = !text.is_empty() && !text.ends_with('\n');
+        if is_unterminated {
+            text.push('\n');
         }
         Ok(Self {
+            is_unterminated,
             path: path.to_owned(),
             text,
             line_ends: OnceCell::new(),
@@ -224,6 +224,10 @@ impl Source {
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
         toml::from_str(&self.text).map_err(|e| {
             let what = e.message().trim_end().to_owned();
+            let is_in_last_line = e.span().is_some_and(|span| {
+                let rest = self.text.get(span.start..).unwrap_or_default();
+                !rest.trim_end().contains('\n')
+            });
             let hint = if what.starts_with("unknown field") {
                 "remove the setting, or correct its spelling"
             } else if what.starts_with("missing field") {
@@ -232,6 +236,8 @@ impl Source {
                 "use double brackets for a list of tables, such as [[origin]]"
             } else if what.starts_with("duplicate key") {
                 "remove one of the two definitions"
+            } else if self.is_unterminated && is_in_last_line {
+                "correct the line; the file ends in the middle of it, and may be incomplete"
             } else {
                 "correct the line; agent-toml.md and origin-keys.md in \
                  /usr/share/doc/watchfire/reference/ describe every key"
@@ -482,10 +488,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_stops_in_a_line_is_refused() {
-        let error = source_from_text("known = 1\nkn").err().unwrap();
-        assert_eq!(error.line, Some(2));
-        assert!(error.to_string().contains("a.toml:2: "), "{error}");
+    fn a_missing_final_newline_is_added() {
+        let source = source_from_text("known = 1").unwrap();
+        assert_eq!(
+            (source.text(), source.is_unterminated()),
+            ("known = 1\n", true)
+        );
     }
 
     #[test]

@@ -9,6 +9,27 @@ pub(super) const HASHING: &str = "the pool's hashing is not consistent";
 pub(super) const AFFINITY: &str = "clients would move to another server";
 pub(super) const SLOW_START: &str = "the server's slow start would begin again";
 
+const BACKUP: &str = "the server is a backup";
+const SINGLE: &str = "the pool has only one primary server";
+pub(super) const ALONE_IN_POOL: &str = "the backend shares its `watchfire.pool()` with no other";
+pub(super) const ALONE_IN_DIRECTORS: &str = "no other backend belongs to the same directors";
+
+/// Returns whether the operator can accept the obstacle `reason` with `move_clients`.
+pub(super) fn only_moves_clients(reason: &str) -> bool {
+    matches!(reason, AFFINITY | HASHING)
+}
+
+impl crate::ProxyServer {
+    /// Returns whether early avoidance could move this server's requests to another server.
+    pub fn has_alternative(&self) -> bool {
+        !self.is_only_primary
+            && !matches!(
+                self.avoidance_obstacle,
+                Some(ALONE_IN_POOL | ALONE_IN_DIRECTORS)
+            )
+    }
+}
+
 /// The reason why a pool must not be avoided early, and the proxy's setting that causes it.
 #[derive(Clone, Debug)]
 pub(super) struct Obstacle {
@@ -20,6 +41,14 @@ impl Obstacle {
     pub(super) fn new(reason: &'static str, setting: &str) -> Self {
         let setting = crate::remark::printable(&format!("{setting:.80}"));
         Self { reason, setting }
+    }
+
+    /// Returns the first of `obstacles` that the operator cannot accept, or else the first.
+    pub(super) fn strongest(obstacles: impl IntoIterator<Item = Option<Self>>) -> Option<Self> {
+        obstacles
+            .into_iter()
+            .flatten()
+            .min_by_key(|obstacle| only_moves_clients(obstacle.reason))
     }
 
     /// Returns the obstacle for a `setting` that is on no list of safe ones.
@@ -46,11 +75,13 @@ impl Converted {
             }
         }
         for server in self.origins.iter_mut().map(|origin| &mut origin.server) {
-            server.avoidance_obstacle = match server.avoidance_obstacle.or(server.obstacle) {
-                None if server.is_backup => Some("the server is a backup"),
-                None if primaries[&server.pool] < 2 => Some("the pool has only one primary server"),
+            server.is_only_primary = primaries[&server.pool] < 2;
+            let reason = match server.obstacle {
+                None if server.is_backup => Some(BACKUP),
+                None if server.is_only_primary => Some(SINGLE),
                 obstacle => obstacle,
             };
+            server.set_avoidance_obstacle(reason.map(|reason| Obstacle::new(reason, "")).as_ref());
         }
     }
 

@@ -131,7 +131,8 @@ impl KeyValues {
         Rc::make_mut(&mut self.0).retain(|(name, _)| *name != key);
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&Toml> {
+    /// Returns the value of `key`, if it is set.
+    pub fn get(&self, key: &str) -> Option<&Toml> {
         let found = self.0.iter().find(|(name, _)| *name == key);
         found.map(|(_, value)| &value.toml)
     }

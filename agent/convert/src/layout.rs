@@ -81,6 +81,8 @@ pub struct EnvoyCluster {
     pub overprovisioning_factor: Option<u64>,
     /// The fields of `common_lb_config` that the module does not need to change, as `KEY: VALUE` in YAML.
     pub load_balancing: Vec<String>,
+    /// The fields of the health check that select its event log, in the same form.
+    pub event_log: Vec<String>,
     /// The same for `outlier_detection`, if the cluster has it. If passed checks end the cluster's
     /// ejections, the durations are shortened to have that effect.
     pub outlier_detection: Option<Vec<String>>,

@@ -19,6 +19,7 @@ mod input;
 mod keys;
 mod layout;
 mod nginx;
+mod notes;
 mod options;
 mod proxy_server;
 mod remark;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use watchfire_config::followed::AddressFamily;
 
-use crate::avoidance::Obstacle;
+use crate::avoidance::{Obstacle, only_moves_clients};
 
 /// The names and addresses by which an integration matches a server to an origin.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +47,8 @@ pub struct ProxyServer {
     pub probe_signature: Option<u64>,
     /// Whether the proxy uses the server only if the others have failed.
     pub(crate) is_backup: bool,
+    /// Whether the pool has at most one primary server.
+    pub(crate) is_only_primary: bool,
     /// Whether each address of the host name is a separate server of the pool.
     pub(crate) has_several_addresses: bool,
     /// The reason why early avoidance is useless or harmful for this server, worded to follow "because".
@@ -55,6 +57,8 @@ pub struct ProxyServer {
     pub(crate) avoidance_setting: String,
     /// Whether the server's check is a request for [`Options::health_path`](crate::Options::health_path).
     pub has_health_path: bool,
+    /// A sentence about that request's guessed `Host`, or about the reason for a TCP check in its place.
+    pub probe_note: Option<&'static str>,
     /// Whether the server has HAProxy's `init-state`.
     pub has_init_state: bool,
     /// Whether nginx's module steers the server, but does not report its responses with the status 500.
@@ -71,9 +75,17 @@ impl ProxyServer {
         })
     }
 
-    /// Records `obstacle`, unless the server has one already.
+    /// Returns whether the only obstacle to early avoidance is that clients would move to other servers.
+    pub fn is_avoidable_by_moving_clients(&self) -> bool {
+        self.avoidance_obstacle.is_some_and(only_moves_clients)
+    }
+
+    /// Records `obstacle`, unless the server has one that is at least as strong.
     pub(super) fn set_avoidance_obstacle(&mut self, obstacle: Option<&Obstacle>) {
-        if let (None, Some(obstacle)) = (self.avoidance_obstacle, obstacle) {
+        if let Some(obstacle) = obstacle
+            && (self.avoidance_obstacle.is_none()
+                || self.is_avoidable_by_moving_clients() && !only_moves_clients(obstacle.reason))
+        {
             self.avoidance_obstacle = Some(obstacle.reason);
             self.avoidance_setting.clone_from(&obstacle.setting);
         }

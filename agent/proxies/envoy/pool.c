@@ -41,12 +41,26 @@ struct host *pools_find_host(const char *cluster, const char *address) {
     return host;
 }
 
+static bool is_same_cluster(const struct pool *a, const struct pool *b) {
+    return strcmp(a->settings.cluster, b->settings.cluster) == 0;
+}
+
+/* Returns whether `pool` is the newest one of its cluster that has hosts, or else the oldest. Envoy
+ * keeps the checker of a rejected update, but never gives it a host. */
+static bool represents_cluster(const struct pool *pool) {
+    const struct pool *newer = pool->successors ? TAILQ_NEXT(pool, link) : NULL;
+    while (newer && !(newer->count > 0 && is_same_cluster(newer, pool))) {
+        newer = TAILQ_NEXT(newer, link);
+    }
+    return !newer && (pool->count > 0 || !pool->predecessors);
+}
+
 uint64_t pools_send_heartbeats(uint64_t now_ns) {
     static uint64_t due_ns;
     if (now_ns >= due_ns) {
         due_ns = now_ns + HEARTBEAT_INTERVAL_NS;
         for (struct pool *pool = TAILQ_FIRST(&pools); pool; pool = TAILQ_NEXT(pool, link)) {
-            table_count_hosts(pool->table, pool->successors ? 0 : pool->count, pool->matched);
+            table_count_hosts(pool->table, represents_cluster(pool) ? pool->count : 0, pool->matched);
         }
         tables_send_heartbeats(now_ns);
     }
@@ -63,7 +77,7 @@ static void request_announcement(struct pool *pool) {
 void pools_announce(void) {
     struct pool *pool = has_pending_announcements ? TAILQ_FIRST(&pools) : NULL;
     for (; pool; pool = TAILQ_NEXT(pool, link)) {
-        if (!pool->needs_announcement || pool->successors) {
+        if (!pool->needs_announcement || !represents_cluster(pool)) {
             continue;
         }
         /* A server without an address announces that the cluster is empty. */
@@ -77,10 +91,6 @@ void pools_announce(void) {
         pool->needs_announcement = false;
     }
     has_pending_announcements = false;
-}
-
-static bool is_same_cluster(const struct pool *a, const struct pool *b) {
-    return strcmp(a->settings.cluster, b->settings.cluster) == 0;
 }
 
 struct pool *pool_new(envoy_buffer json) {

@@ -85,8 +85,32 @@ impl Handles {
         }
         let generated = self.config.borrow().generated.clone();
         let inspector = Arc::clone(&self.inspector);
+        let mut probed = Vec::new();
+        if snapshot
+            .status
+            .local
+            .followed
+            .iter()
+            .any(|proxy| proxy.kind == "nginx" && proxy.state == "trial")
+        {
+            probed = self
+                .gossip
+                .send_and_await_reply(Command::ProbedOrigins)
+                .await?;
+        }
         let evaluate = move || {
-            generated.add_coverage(&inspector.table, &mut snapshot.status);
+            let last_status = |check| {
+                inspector
+                    .statistics
+                    .trace(check)?
+                    .probes
+                    .last()?
+                    .phases
+                    .status
+            };
+            probed.retain(|(check, _)| matches!(last_status(*check), Some(300..400)));
+            let redirected = probed.iter().map(|(_, name)| &**name).collect();
+            generated.add_coverage(&inspector.table, &redirected, &mut snapshot.status);
             snapshot
         };
         tokio::task::spawn_blocking(evaluate).await.ok()

@@ -96,8 +96,9 @@ pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
         };
         let file = remark.file.as_deref().unwrap_or(file).display();
         let lines = lines.join(",");
+        let label = if remark.is_note() { "note: " } else { "" };
         errln!(
-            "{file}:{lines}{more}: {}\n  help: {}",
+            "{file}:{lines}{more}: {label}{}\n  help: {}",
             remark.what,
             remark.help
         );

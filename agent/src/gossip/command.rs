@@ -35,6 +35,8 @@ pub(crate) enum Command {
     ThrottledDestinations(Arc<ThrottledDestinations>),
     /// Submits the names of origins for which the local proxy has reported failed requests.
     Failures(Vec<(Box<str>, watchfire_wire::Finding)>),
+    /// Requests the checks that this agent probes, each with the name of one of its origins.
+    ProbedOrigins(oneshot::Sender<Vec<(watchfire_wire::CheckId, Arc<str>)>>),
     /// Requests whether the agent has joined the POP and has verdicts.
     IsReady(oneshot::Sender<bool>),
     /// Requests whether this server reaches no origin while other members do.

@@ -156,7 +156,7 @@ fn find_in_followed_proxies(status: &Status) -> Vec<Problem> {
             BTreeSet::from_iter(servers.iter().filter_map(|server| server.split('/').next()));
         let text = format!(
             "the health path returns a 4xx status in {}, so those servers are degraded\n  \
-             help: set their `path` in [[origins.follow.pool]]",
+             help: set their `path` or `host` in [[origins.follow.pool]]",
             Vec::from_iter(pools.iter().take(super::LISTED).copied()).join(", ")
                 + if pools.len() > super::LISTED {
                     " and other upstreams"

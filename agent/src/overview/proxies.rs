@@ -33,6 +33,10 @@ pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
                 "{label}{}.",
                 coverage::describe_count(proxy, covered)
             ));
+            if proxy.state == "trial" {
+                let pools = covered.without_success.iter().take(limit);
+                details.extend(pools.map(|pool| format!("  {pool}: no server answers the health path with a 2xx status; `watchfire why` shows the error or redirect.")));
+            }
             let causes = coverage::describe_causes(covered, limit).into_iter();
             details.extend(causes.map(|cause| format!("  {cause}.")));
         }

@@ -1,5 +1,6 @@
 //! The interface of a source of origins.
 
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -69,7 +70,14 @@ pub(crate) trait OriginSource: Send + Sync {
 
     /// Adds the servers that `table` covers to the proxy in `status` that the file `active` follows.
     /// The cost is proportional to the number of servers.
-    fn add_coverage(&self, _active: &ActiveFile, _table: &Reader, _status: &mut Status) {}
+    fn add_coverage(
+        &self,
+        _active: &ActiveFile,
+        _table: &Reader,
+        _redirected: &HashSet<&str>,
+        _status: &mut Status,
+    ) {
+    }
 }
 
 /// The result of [`OriginSource::refresh`].
@@ -249,10 +257,16 @@ impl Generated {
         of_source.map(|(file, _)| file.origins).sum()
     }
 
-    /// Adds the coverage of every followed proxy to `status`.
-    pub(crate) fn add_coverage(&self, table: &Reader, status: &mut Status) {
+    /// Adds the coverage of every followed proxy to `status`. `redirected` has the origins whose last probe
+    /// is known to have got a 3xx status.
+    pub(crate) fn add_coverage(
+        &self,
+        table: &Reader,
+        redirected: &HashSet<&str>,
+        status: &mut Status,
+    ) {
         for (file, source) in &self.0 {
-            source.add_coverage(file, table, status);
+            source.add_coverage(file, table, redirected, status);
         }
     }
 

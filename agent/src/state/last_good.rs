@@ -41,7 +41,9 @@ impl LastGood {
             return BTreeMap::new();
         };
         let read = entries.flatten().filter_map(|entry| {
-            let source = Source::read(&entry.path()).ok()?;
+            let source = Source::read(&entry.path())
+                .ok()
+                .filter(|source| !source.is_unterminated())?;
             let (head, text) = source.text().split_once('\n')?;
             let path = PathBuf::from(head.strip_prefix(HEADER_PREFIX)?);
             (entry.file_name().to_str() == Some(copy_file_name(&path).as_str()))

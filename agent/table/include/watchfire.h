@@ -50,6 +50,9 @@ extern "C" {
 /* The reason of an override. A draining origin has it unless it is also Down. */
 #define WATCHFIRE_REASON_OPERATOR 147
 
+/* The reason of a Down whose connections are refused. */
+#define WATCHFIRE_REASON_CONNECT_REFUSED 1
+
 /* Results of watchfire_use and watchfire_pool. */
 #define WATCHFIRE_DO_NOT_USE 0
 #define WATCHFIRE_TRY_LAST 1 /* use only if no USE origin can serve the request */
@@ -237,6 +240,12 @@ int watchfire_match(const watchfire_table *table,
  * prefer that check. */
 int watchfire_coverage(const watchfire_table *table,
                        const watchfire_server *server, uint64_t now_ns);
+
+/* Returns 1 if the origin that server matches is degraded only because it
+ * answers a guessed health path with a 4xx status, and otherwise 0. Prefer the
+ * pool's other servers only if they have more than half of its weight. */
+int watchfire_lacks_health_path(const watchfire_table *table,
+                                const watchfire_server *server, uint64_t now_ns);
 
 /* The same as watchfire_pool, for servers instead of origin names. A server
  * that matches no origin is used. */

@@ -237,8 +237,8 @@ fn haproxy_is_covered_only_where_the_sync_process_takes_over() {
     assert_eq!(coverage(&report), (5, uncovered), "{}", causes(&report));
     for socket in ["/run/a.sock level operator", "192.0.2.1:9999 level admin"] {
         let report = init(socket);
-        assert_eq!(coverage(&report).0, 0, "{socket}");
-        assert!(causes(&report).contains("a/name: HAProxy has no Unix socket"));
+        assert_eq!(coverage(&report).0, 5, "{socket}");
+        assert!(report["steps"].to_string().contains("level admin"));
     }
 }
 

@@ -37,7 +37,7 @@ def create_parser(description: str | None, jobs: int = 1) -> argparse.ArgumentPa
 
 
 def report(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
+    print(f"{text}\n", end="", file=sys.stderr, flush=True)
 
 
 @dataclasses.dataclass

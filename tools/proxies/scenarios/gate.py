@@ -3,6 +3,7 @@
 from proxies.harness.campaign import Campaign, create_parser
 from proxies.harness.scenario import (
     PROXIES,
+    Event,
     Measure,
     Pool,
     Scenario,
@@ -10,7 +11,8 @@ from proxies.harness.scenario import (
     Traffic,
     members_of,
 )
-from proxies.scenarios import failover, operations, origin_faults, pools
+from proxies.scenarios import deployments, failover, operations, origin_faults, pools
+from proxies.scenarios.background import create_all as create_backgrounds
 from proxies.scenarios.failover_faults import SHORT
 from proxies.scenarios.operation_steps import generate, generate_with_dns
 
@@ -27,15 +29,27 @@ def create_gain(background: float) -> Scenario:
     return Scenario(f"gain-{background:g}", site, Traffic(15, background, warm_up_s=35), events, stall_s=1)
 
 
+def create_late_agent() -> Scenario:
+    """Returns a scenario in which origins reject one server, whose agent is short of CPU time."""
+    site = Site("haproxy", [Pool(f"p{number}", members_of(number, 2)) for number in range(3)], 3, avoids=False)
+    events = [Event(0, "starve", {"seconds": 35, "servers": [0]})]
+    for pool in site.pools:
+        events.append(origin_faults.create(8, "forbidden", [pool], 0, 25))
+        events[-1].measures = [Measure(f"last failure in {pool.name}", 0, 25, subjects=[pool.name], reduction="last", factor=1, plus=10)]
+    return Scenario("late-agent", site, Traffic(15), events, stall_s=1)
+
+
 def main() -> int:
     parser = create_parser(__doc__, jobs=6)
     parser.add_argument("--full", action="store_true", help="add the scenarios of `.ci/run full`")
     parser.add_argument("--only", default="", metavar="TEXT", help="play only the scenarios whose name contains this")
     parser.set_defaults(no_shorten=True)
     args = parser.parse_args()
-    scenarios = [create_gain(0), create_gain(0.04)]
+    scenarios = [create_gain(0), create_gain(0.04), create_late_agent()]
+    scenarios.append(deployments.create("haproxy", 4, 3))
     if args.full:
-        scenarios += failover.select(SHORT)
+        scenarios += [deployments.create(proxy, seed, 4) for proxy in PROXIES for seed in (1, 8)]
+        scenarios += create_backgrounds() + failover.select(SHORT)
         for proxy in PROXIES:
             # The sums of so few faults would mean nothing.
             scenarios += pools.create(proxy, [1, 2], count=5, harmless=1, faults=0)

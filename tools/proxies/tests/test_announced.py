@@ -108,6 +108,17 @@ class Announced(Case):
         self.wait_until_served_by(clients, FLEET[:2])
         self.assertEqual(clients.failures, [])
 
+    def test_envoy_keeps_announcing_after_it_has_rejected_an_update(self):
+        site = self.begin("envoy")
+        # Envoy creates the health checker before it finds that the load balancer is invalid.
+        self.proxy.check_lines += "lb_policy: RING_HASH\nring_hash_lb_config: {minimum_ring_size: 2048, maximum_ring_size: 1024}\n"
+        site.rewrite()
+        site.reload()
+        wait_until("the rejection", lambda: "rejected" in self.proxy.service.log.read_text())
+        site.origin(HOSTS[3], "503")
+        site.answer_with(HOSTS[2:])
+        wait_until("the new addresses", lambda: {HOSTS[2]: "up", HOSTS[3]: "down"}.items() <= self.entries().items(), 0.2)
+
     def test_envoy_drops_unchecked_hosts_beyond_the_limit(self):
         site = self.begin("envoy")
         hosts = [f"10.20.2.{n}" for n in range(1, 97)]

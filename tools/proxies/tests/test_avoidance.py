@@ -85,7 +85,7 @@ class Avoidance(unittest.TestCase):
         fetches = re.findall(r"\] (\w+)\((?:\[?backend|server)", dump("smp"))
         self.assertIn("nbsrv", fetches)
         for fetch in fetches:
-            self.assertNotIn('"avoid":true', convert(f"\n acl x {fetch}(a/a) gt 0"), fetch)
+            self.assertNotIn('"avoid":true', convert(f"\n acl x {fetch}(a/a) gt 1"), fetch)
         listen = re.search(r"^listen\n((?:\t.*\n)+)", dump("cfg"), re.MULTILINE)[1]
         lines = [f"\n {word}" for word in re.findall(r"^\t([\w-]+)$", listen, re.MULTILINE)]
         lines += [f"\n option {word}" for word in re.findall(r"^\t(?:\[no\] )?option ([\w-]+)", listen, re.MULTILINE)]

@@ -6,10 +6,11 @@ import os
 import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 from proxies.fixtures import nginx_proxy
-from proxies.fixtures.edge import Edge
+from proxies.fixtures.edge import AGENT_USER, Edge
 from proxies.fixtures.followed_proxies import Haproxy, Version
 from proxies.fixtures.operated_server import Case
 from proxies.fixtures.sandbox import need, wait_until
@@ -195,3 +196,48 @@ class Checks(Init):
         self.edge.start_agent()
         self.wait_for("DOWN: own", "status")
         self.wait_for("UNKNOWN: system", "status")
+
+
+class Report(Init):
+    def run_init(self, text, *options):
+        file = self.edge.home / "proxy.conf"
+        file.write_text(text)
+        command = [self.edge.program, "init", "--dir", self.edge.config.parent, "--follow", *options, "--from", file]
+        result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+        return result.returncode, result.stdout
+
+    def test_a_server_without_a_running_check_is_only_a_note(self):
+        self.prepare()
+        servers = "backend shop\n server a 10.20.0.1:8080 check\n server spare 10.20.0.2:8080 check disabled\n server hop 127.0.0.1:81\n"
+        status, output = self.run_init(servers)
+        self.assertEqual((status, "uncomment" in output), (0, False), output)
+        self.assertEqual(self.run_init(servers + " http-check disable-on-404\n option httpchk\n")[0], 1)
+
+    def test_move_clients_removes_only_the_obstacle_of_moved_clients(self):
+        self.prepare()
+        pools = {"accepted": "", "other": "", "slow": "slowstart 5s"}
+        text = "".join(
+            f"backend {name}\n balance source\n server a 10.20.0.1:8080 check {more}\n server b 10.20.0.2:8080 check {more}\n"
+            for name, more in pools.items()
+        )
+        output = self.run_init(text + "backend single\n server a 10.20.0.1:8080 check\n", "--avoid")[1]
+        self.assertEqual((output.count("move_clients = true"), "single" in output), (1, False), output)
+        self.edge.configure('[[origins.follow.pool]]\nmatch = ["accepted", "slow"]\nmove_clients = true')
+        os.chown(self.edge.config.with_name("pop.key"), AGENT_USER, AGENT_USER)
+        self.edge.start_agent()
+        [file] = self.edge.state_dir.glob("*.follow-*.toml")
+        avoids = {origin["name"]: origin.get("avoid", True) for origin in tomllib.loads(file.read_text())["origin"]}
+        self.assertEqual([avoids[f"{name}/a"] for name in pools], [True, False, False])
+
+    def test_the_probe_of_each_nginx_upstream_is_printed(self):
+        self.prepare()
+        upstreams = "".join(f"upstream {name} {{ server 10.20.0.1:8080; }}" for name in ("named", "guessed", "chosen"))
+        site = "server {{ server_name {}; proxy_set_header Host $host; location / {{ proxy_pass http://{}; }} }}".format
+        text = f"events {{}} http {{ {upstreams} {site('*.a.test b.test', 'named')} {site('_', 'guessed')} {site('c.test', '$pool')} }}"
+        output = self.run_init(text, "--health-path", "/up")[1]
+        for expected in (
+            "named: HTTP check of /up, Host: b.test\n    guessed",
+            "guessed: HTTP check of /up, Host: guessed\n      note: its Host is a guess",
+            "chosen: TCP check\n      note: no `proxy_pass` names it",
+        ):
+            self.assertIn(expected, output)

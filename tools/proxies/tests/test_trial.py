@@ -81,6 +81,20 @@ class Trial(Case):
             self.proxy.reload, lambda: self.proxy.instance.admin("backend.list").count("sick")
         )
 
+    def test_an_upstream_that_only_redirects_or_rejects_its_probes_is_named(self):
+        self.prepare("nginx", 2)
+        self.edge.init("--follow", "--health-path", "/health", "--from", self.proxy.file)
+        self.edge.start_agent()
+        for statuses, expected in (([302, 404], ["web"]), ([200, 404], []), ([302, 302], ["web"])):
+            for origin, status in zip(self.origins, statuses, strict=True):
+                origin.status = status
+
+            def is_shown(expected=expected):
+                return self.edge.status()["local"]["followed"][0]["coverage"].get("without_success", []) == expected
+
+            wait_until(f"the upstreams {expected}", is_shown, 0.2)
+        self.wait_for("web: no server answers the health path with a 2xx status", "status")
+
     def test_a_module_that_is_enabled_must_report(self):
         self.prepare("nginx", 2)
         self.proxy.adopt(self.version)

@@ -192,6 +192,12 @@ impl<'a> GeneratedFile<'a> {
         self.path
     }
 
+    /// Returns the defaults that the origins inherit.
+    #[must_use]
+    pub const fn defaults(&self) -> &OriginDefaults {
+        self.defaults
+    }
+
     /// Parses `text`, which holds `keys`. Also returns whether the result depends on no other file.
     fn parse_origin(
         &self,

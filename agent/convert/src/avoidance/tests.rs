@@ -257,3 +257,51 @@ fn varnish_needs_directors_that_spread_the_load() {
         assert_eq!(can_avoid(Program::Varnish, &text), expected, "{text}");
     }
 }
+
+const TWO_SERVERS: &str =
+    "backend shop\n server a 192.0.2.1:80 check\n server b 192.0.2.2:80 check";
+
+#[test]
+fn a_rule_that_only_tests_for_an_empty_pool_is_no_obstacle() {
+    let harmless = ["lt 1", "eq 0", "le 0", "gt 0", "ge 1", "0", "-m int lt 1"];
+    for test in harmless
+        .into_iter()
+        .chain(["lt 2", "eq 1", "gt 1", "eq 0 1", "0:1"])
+    {
+        for rule in [
+            format!("monitor fail if {{ nbsrv(shop) {test} }}"),
+            format!("acl few nbsrv(shop) {test}"),
+        ] {
+            let text = format!("frontend f\n {rule}\n{TWO_SERVERS}\n");
+            assert_eq!(
+                can_avoid(Program::Haproxy, &text),
+                harmless.contains(&test),
+                "{rule}"
+            );
+        }
+    }
+    assert!(!can_avoid(
+        Program::Haproxy,
+        &format!("{TWO_SERVERS}\n acl few nbsrv,sub(1) eq 0\n")
+    ));
+}
+
+#[test]
+fn moved_clients_hide_no_other_obstacle() {
+    for (more, expected) in [
+        ("", true),
+        (" slowstart 1s", false),
+        (" backup", false),
+        ("\n acl few nbsrv(shop) lt 2", false),
+    ] {
+        let text = format!("{TWO_SERVERS}{more}\n balance source\n");
+        let converted = Input::from_text(Path::new("-"), &text)
+            .convert(Program::Haproxy)
+            .unwrap();
+        assert_eq!(
+            converted.origins[0].server.is_avoidable_by_moving_clients(),
+            expected,
+            "{more}"
+        );
+    }
+}

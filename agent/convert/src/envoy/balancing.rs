@@ -29,7 +29,7 @@ const SAFE_POLICY_FIELDS: &str = "@type active_request_bias choice_count healthy
 
 /// Returns the reason why the hosts of the untracked `cluster` must not be avoided, if there is one.
 pub(super) fn find_obstacle(cluster: Field<'_>) -> Option<Obstacle> {
-    cluster.entries().iter().find_map(|entry| {
+    Obstacle::strongest(cluster.entries().iter().map(|entry| {
         let field = cluster.child(entry, "the field");
         if entry.is("lb_policy") {
             match field
@@ -45,13 +45,18 @@ pub(super) fn find_obstacle(cluster: Field<'_>) -> Option<Obstacle> {
                 | "0"
                 | "1"
                 | "3" => None,
-                policy => Some(Obstacle::new(AFFINITY, &format!("lb_policy: {policy}"))),
+                policy @ ("RING_HASH" | "MAGLEV" | "2" | "5") => {
+                    Some(Obstacle::new(AFFINITY, &format!("lb_policy: {policy}")))
+                }
+                policy => Some(Obstacle::unknown(&format!("lb_policy: {policy}"))),
             }
         } else if entry.is("load_balancing_policy") {
             field
                 .list("policies")
                 .into_iter()
                 .find_map(find_in_typed_policy)
+        } else if entry.is("ring_hash_lb_config") || entry.is("maglev_lb_config") {
+            Some(Obstacle::new(AFFINITY, &entry.key))
         } else if entry.is("cluster_type") {
             let is_dns = field.get("typed_config").and_then(Field::type_name) == Some("DnsCluster");
             (!is_dns).then(|| Obstacle::unknown(&entry.key))
@@ -62,7 +67,7 @@ pub(super) fn find_obstacle(cluster: Field<'_>) -> Option<Obstacle> {
         } else {
             Some(Obstacle::unknown(&entry.key))
         }
-    })
+    }))
 }
 
 fn find_in_typed_policy(policy: Field<'_>) -> Option<Obstacle> {

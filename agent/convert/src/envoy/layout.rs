@@ -42,8 +42,20 @@ pub(super) fn describe(
         load_balancing: balancing
             .map(|block| other_fields(block, &["update_merge_window", "healthy_panic_threshold"]))
             .unwrap_or_default(),
+        event_log: cluster
+            .list("health_checks")
+            .first()
+            .map(|check| list_event_fields(*check))
+            .unwrap_or_default(),
         outlier_detection: outliers.map(|block| list_outlier_fields(block, cluster)),
     }
+}
+
+fn list_event_fields(check: Field<'_>) -> Vec<String> {
+    let names = ["event_log_path", "event_logger", "event_service"].into_iter();
+    names
+        .filter_map(|name| Some(format!("{name}: {}", format_value(check.get(name)?))))
+        .collect()
 }
 
 /// Returns the fields of the `outlier_detection` of `cluster`, without [`UNEJECT`].

@@ -97,7 +97,7 @@ impl Balancing {
             Method::UrlHash(setting) => Some(Obstacle::new(HASHING, setting)),
             Method::Other(setting) => Some(Obstacle::new(AFFINITY, setting)),
         };
-        self.obstacle.clone().or(by_method).or(by_keyword)
+        Obstacle::strongest([self.obstacle.clone(), by_method, by_keyword])
     }
 }
 
@@ -141,6 +141,20 @@ pub(super) fn reads_servers(name: &str) -> bool {
     READERS.contains(&name) || has_prefix && !HARMLESS.split(' ').any(|harmless| harmless == name)
 }
 
+/// Returns whether the words of `line` from `index` on only test whether a number of servers is 0.
+/// Avoidance keeps half of a pool in use, so it cannot change that.
+fn compares_with_empty(line: &Line, mut index: usize) -> bool {
+    if (line.word(index), line.word(index + 1)) == ("-m", "int") {
+        index += 2;
+    }
+    let length = match (line.word(index), line.word(index + 1)) {
+        ("lt" | "ge", "1") | ("eq" | "le" | "gt", "0") | ("-m", "bool") => 2,
+        ("0" | "1:", _) => 1,
+        _ => return false,
+    };
+    matches!(line.word(index + length), "" | "}")
+}
+
 /// Returns each fetch in `line` that reads servers, with their backend: its name, `""` for the current
 /// one, or `None` if a converter computes it.
 fn find_readers(line: &Line) -> impl Iterator<Item = (&str, Option<&str>)> {
@@ -172,6 +186,12 @@ fn find_readers(line: &Line) -> impl Iterator<Item = (&str, Option<&str>)> {
                 || line.word(first + index - 1).contains("set-var");
             if !reads_servers(name)
                 || !(at > 0 || starts_expression || rest.starts_with(['(', ',']))
+            {
+                return None;
+            }
+            if name == "nbsrv"
+                && !rest.contains(',')
+                && compares_with_empty(line, first + index + 1)
             {
                 return None;
             }

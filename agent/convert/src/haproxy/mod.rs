@@ -72,10 +72,10 @@ pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> 
                 converter.skip_unchecked(proxy, server);
             }
         }
-        let obstacle = proxy
-            .balancing
-            .find_obstacle(servers)
-            .or_else(|| config.read_backends.find_obstacle(&proxy.name));
+        let obstacle = Obstacle::strongest([
+            proxy.balancing.find_obstacle(servers),
+            config.read_backends.find_obstacle(&proxy.name),
+        ]);
         for origin in &mut converter.out.origins[first..] {
             origin.server.set_avoidance_obstacle(obstacle.as_ref());
         }

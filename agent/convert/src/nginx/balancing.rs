@@ -21,25 +21,29 @@ const URL_VARIABLES: &str =
 
 /// Returns the reason why the servers of the upstream with `directives` must not be avoided, if there is one.
 pub(super) fn find_obstacle(directives: &[Directive]) -> Option<Obstacle> {
-    directives
-        .iter()
-        .find_map(|directive| match directive.name.as_str() {
-            "server" => directive.args.iter().skip(1).find_map(|word| {
-                match word.text.split('=').next().unwrap_or_default() {
-                    name if is_listed(SAFE_PARAMETERS, name) => None,
-                    "slow_start" => Some(Obstacle::new(SLOW_START, "slow_start")),
-                    name => Some(Obstacle::unknown(name)),
+    Obstacle::strongest(
+        directives
+            .iter()
+            .map(|directive| match directive.name.as_str() {
+                "server" => directive.args.iter().skip(1).find_map(|word| {
+                    match word.text.split('=').next().unwrap_or_default() {
+                        name if is_listed(SAFE_PARAMETERS, name) => None,
+                        "slow_start" => Some(Obstacle::new(SLOW_START, "slow_start")),
+                        name => Some(Obstacle::unknown(name)),
+                    }
+                }),
+                "hash" if !is_url(directive.arg(0)) => Some(Obstacle::new(
+                    AFFINITY,
+                    &format!("hash {}", directive.arg(0)),
+                )),
+                "hash" if directive.arg(1) != "consistent" => Some(Obstacle::new(HASHING, "hash")),
+                name @ ("ip_hash" | "sticky" | "session_sticky") => {
+                    Some(Obstacle::new(AFFINITY, name))
                 }
+                name if name == "hash" || is_listed(SAFE_DIRECTIVES, name) => None,
+                name => Some(Obstacle::unknown(name)),
             }),
-            "hash" if !is_url(directive.arg(0)) => Some(Obstacle::new(
-                AFFINITY,
-                &format!("hash {}", directive.arg(0)),
-            )),
-            "hash" if directive.arg(1) != "consistent" => Some(Obstacle::new(HASHING, "hash")),
-            name @ ("ip_hash" | "sticky" | "session_sticky") => Some(Obstacle::new(AFFINITY, name)),
-            name if name == "hash" || is_listed(SAFE_DIRECTIVES, name) => None,
-            name => Some(Obstacle::unknown(name)),
-        })
+    )
 }
 
 /// Returns whether the variables in `key` are the path, and at most other parts of the URL.

@@ -10,6 +10,7 @@ mod files;
 mod health_path;
 mod layout;
 mod matches;
+mod pass;
 mod plus;
 mod report;
 mod section;
@@ -24,6 +25,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
 
 use self::files::Files;
+use self::pass::Pass;
 use self::report::Report;
 use self::section::Section;
 use self::syntax::Directive;
@@ -117,6 +119,9 @@ fn convert(
                 origin.server.omits_status_500 =
                     !lacks_module && !upstream.reports_500.unwrap_or(inherits_500);
                 origin.server.has_health_path = is_unchecked && origin.keys.get("path").is_some();
+                if is_unchecked && health_path.is_some() {
+                    origin.server.probe_note = upstream.protocol.note();
+                }
                 if upstream.enables_module == Some(false) {
                     converted.skip(origin.name, "the upstream has `watchfire off;`");
                     continue;
@@ -147,7 +152,7 @@ fn convert(
     let mut direct = Vec::new();
     find_direct_passes(directives, &upstreams, &mut direct);
     for target in BTreeSet::from_iter(direct.iter().map(|it| it.arg(0))) {
-        let cause = match pass_host(target).contains('$') {
+        let cause = match Pass::parse("", target).upstream.contains('$') {
             true => "a variable selects the target; it is covered only if it names an upstream",
             false => "the target is not an upstream block",
         };
@@ -173,19 +178,16 @@ fn find_direct_passes<'a>(
     found: &mut Vec<&'a Directive>,
 ) {
     for directive in directives {
-        let host = || pass_host(directive.arg(0)).to_ascii_lowercase();
+        let host = || {
+            Pass::parse("", directive.arg(0))
+                .upstream
+                .to_ascii_lowercase()
+        };
         if directive.name.ends_with("_pass") && !upstreams.contains(&host()) {
             found.push(directive);
         }
         find_direct_passes(directive.children(), upstreams, found);
     }
-}
-
-/// Returns the upstream or the address in the `target` of a directive such as `proxy_pass`.
-fn pass_host(target: &str) -> &str {
-    let rest = target.split_once("://").map_or(target, |it| it.1);
-    let ends = ["/", "?", "$request_uri", "$uri"].map(|it| rest.find(it));
-    &rest[..ends.into_iter().flatten().min().unwrap_or(rest.len())]
 }
 
 /// Returns whether `directives` are the content of a `stream` block, where `proxy_pass` is

@@ -9,6 +9,7 @@ use watchfire_probe_core::limits::TIMEOUT_MAX;
 
 use super::check::{Check, text_step};
 use super::matches::Match;
+use super::pass::Pass;
 use super::report::{ARGUMENTS_MAX, Report, SET_KEYS};
 use super::syntax::{Directive, WORD_BYTES_MAX, parse_flag, parse_number, parse_port, parse_time};
 use super::tracking::{Parameters, Scope};
@@ -33,29 +34,6 @@ const CLIENT_VARIABLES: [&str; 9] = [
     "proxy_protocol_",
     "proxy_add_x_forwarded_for",
 ];
-
-/// The destination of a directive such as `proxy_pass`.
-pub(super) struct Pass<'a> {
-    /// The first part of the directive's name, such as `proxy` or `grpc`.
-    pub(super) module: &'a str,
-    pub(super) upstream: &'a str,
-    pub(super) has_tls_scheme: bool,
-}
-
-impl<'a> Pass<'a> {
-    pub(super) fn find(scope: &Scope<'a>) -> Option<Self> {
-        let modules = ["proxy", "grpc", "fastcgi", "uwsgi", "scgi", "memcached"];
-        modules.into_iter().find_map(|module| {
-            let url = scope.own(&format!("{module}_pass")).last()?.arg(0);
-            let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-            Some(Self {
-                module,
-                upstream: rest.split(['/', '?']).next().unwrap_or(rest),
-                has_tls_scheme: matches!(&*scheme.to_ascii_lowercase(), "https" | "grpcs"),
-            })
-        })
-    }
-}
 
 /// Converts one `health_check` directive.
 pub(super) struct HealthCheckReader<'a, 'b> {
@@ -141,7 +119,7 @@ impl<'a> HealthCheckReader<'a, '_> {
                 return TIMEOUT_MAX;
             }
         };
-        let uses_tls = self.pass.has_tls_scheme;
+        let uses_tls = self.pass.has_tls_scheme();
         let keys = &mut self.check.keys;
         keys.set("kind", if uses_tls { secure } else { plain });
         if is_grpc {

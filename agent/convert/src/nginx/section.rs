@@ -7,7 +7,8 @@ use watchfire_config::limits::{CHECKS_PER_ORIGIN, EXPANDED_BYTES};
 
 use super::check::Check;
 use super::matches::{self, Match};
-use super::plus::{HealthCheckReader, Pass, read_bind};
+use super::pass::Pass;
+use super::plus::{HealthCheckReader, read_bind};
 use super::report::Report;
 use super::syntax::Directive;
 use super::tracking::{Parameters, Scope};

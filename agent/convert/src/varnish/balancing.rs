@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::tokens::{Text, Token};
-use crate::avoidance::{AFFINITY, HASHING, Obstacle, SLOW_START};
+use crate::avoidance::{AFFINITY, ALONE_IN_DIRECTORS, ALONE_IN_POOL, Obstacle, SLOW_START};
 use crate::converted::Converted;
 
 /// The words that the arguments of a director's `backend()` may have. They select a hash of the URL.
@@ -42,12 +42,12 @@ pub(super) fn find_avoidance_obstacles(tokens: &[Token], out: &mut Converted) {
         let total: f64 = director.members.iter().map(|(_, weight)| weight).sum();
         for &(backend, weight) in &director.members {
             directors_of.entry(backend).or_default().insert(name);
-            if let Some(obstacle) = &director.obstacle {
-                obstacles.insert((backend, name), obstacle.clone());
-            } else if weight < total && weight > total / 2.0 {
-                // The VMOD cannot see weights, so it would count this backend like any other.
-                let reason = "the backend has more than half of the director's weight";
-                obstacles.insert((backend, name), Obstacle::new(reason, name));
+            // The VMOD cannot see weights, so it would count this backend like any other.
+            let reason = "the backend has more than half of the director's weight";
+            let by_weight =
+                (weight < total && weight > total / 2.0).then(|| Obstacle::new(reason, name));
+            if let Some(obstacle) = Obstacle::strongest([director.obstacle.clone(), by_weight]) {
+                obstacles.insert((backend, name), obstacle);
             }
         }
     }
@@ -63,18 +63,22 @@ pub(super) fn find_avoidance_obstacles(tokens: &[Token], out: &mut Converted) {
     for origin in &mut out.origins {
         let name = origin.name.as_str();
         let directors = directors_of.get(name);
-        let mut in_directors = directors.into_iter().flatten();
-        let obstacle = in_directors.find_map(|director| obstacles.get(&(name, *director)));
-        origin.server.set_avoidance_obstacle(obstacle);
+        for director in directors.into_iter().flatten() {
+            origin
+                .server
+                .set_avoidance_obstacle(obstacles.get(&(name, *director)));
+        }
         let reason = match pool_sizes.get(name) {
-            Some(1) => "the backend shares its `watchfire.pool()` with no other",
+            Some(1) => ALONE_IN_POOL,
             Some(_) => continue,
             None if origin.server.is_unchecked => "the backend has no probe",
             None if uses.names_directly(name) => "the VCL uses the backend without a director",
             None if directors.is_some_and(|directors| group_sizes[directors] > 1) => continue,
-            None => "no other backend belongs to the same directors",
+            None => ALONE_IN_DIRECTORS,
         };
-        origin.server.avoidance_obstacle.get_or_insert(reason);
+        origin
+            .server
+            .set_avoidance_obstacle(Some(&Obstacle::new(reason, "")));
     }
 }
 
@@ -139,7 +143,7 @@ impl<'a> Uses<'a> {
                         .extend(member.map(|name| (name, find_weight(arguments))));
                 }
                 let obstacle = find_in_call(word, method, arguments);
-                director.obstacle = director.obstacle.take().or(obstacle);
+                director.obstacle = Obstacle::strongest([director.obstacle.take(), obstacle]);
             }
         }
         self.mentioned
@@ -156,7 +160,10 @@ impl<'a> Uses<'a> {
 fn find_in_class(class: &str) -> Option<Obstacle> {
     match class {
         "directors.round_robin" | "directors.random" | "directors.shard" => None,
-        "directors.hash" => Some(Obstacle::new(HASHING, class)),
+        "directors.hash" => Some(Obstacle::new(
+            "the VMOD avoids no backend of this director",
+            class,
+        )),
         "directors.fallback" => Some(Obstacle::new("the director would use its backup", class)),
         _ => Some(Obstacle::unknown(class)),
     }

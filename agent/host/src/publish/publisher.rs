@@ -17,11 +17,12 @@ use smallvec::SmallVec;
 use watchfire_core::io::{Carried, Output, Published};
 use watchfire_core::overrides::{Decision, POP};
 use watchfire_core::prefetch::{BATCH, prefetch};
-use watchfire_table::{Entry, Storage, TableVerdict, Writer};
+use watchfire_table::{Entry, Flags, Storage, TableVerdict, Writer};
 use watchfire_wire::{CheckId, NodeId, Unmeasured, Verdict};
 
 use super::entries::{
-    entry_for_check, entry_to_published, measured_verdict, published_to_entry, unknown_entry,
+    entry_for_check, entry_to_published, has_guessed_path, measured_verdict, published_to_entry,
+    unknown_entry,
 };
 use super::table_writer::TableWriter;
 use super::verdict_counts::VerdictCounts;
@@ -188,6 +189,10 @@ impl<H: Storage> Publisher<H> {
             if !is_observed {
                 self.transitions
                     .extend(detect_transition(&self.writer, name, id, entry));
+            }
+            if entry.flags.contains(Flags::DEGRADED) {
+                self.writer
+                    .set_lacks_health_path(name, has_guessed_path(record));
             }
             self.writer.write_measured_entry(name, entry);
         }
@@ -473,6 +478,9 @@ impl<H: Storage> Publisher<H> {
                 .extend(detect_transition(&self.writer, name, *check, entry));
         }
         self.writer.write_measured_entry(name, entry);
+        let lacks_path =
+            entry.flags.contains(Flags::DEGRADED) && record.is_some_and(has_guessed_path);
+        self.writer.set_lacks_health_path(name, lacks_path);
         self.update_currency(name);
         self.update_avoidance(name);
         // If a new origin shares a check that already has a verdict, the core publishes nothing, so

@@ -113,6 +113,11 @@ impl<H: Storage> TableWriter<H> {
         self.table.set_avoided(name.as_bytes(), is_avoided);
     }
 
+    pub(crate) fn set_lacks_health_path(&mut self, name: &str, lacks_path: bool) {
+        self.table
+            .set_lacks_health_path(name.as_bytes(), lacks_path);
+    }
+
     pub(crate) const fn are_all_current(&self) -> bool {
         self.table.are_all_current()
     }

@@ -11,6 +11,7 @@ extern ngx_module_t ngx_http_watchfire_module;
 #define HAS_ZONE NGX_HTTP_UPSTREAM_ZONE
 #define HAS_RESOLVE (HAS_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
 #define HAS_STICKY NGX_HTTP_UPSTREAM_STICKY
+#define POOL_OF(session) ((session)->pool)
 typedef ngx_http_request_t session_t;
 static ngx_watchfire_t *worker;
 

@@ -14,6 +14,7 @@ ngx_watchfire_t *ngx_stream_watchfire_worker;
 #define HAS_RESOLVE (HAS_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
 #define HAS_STICKY 0
 #define worker ngx_stream_watchfire_worker
+#define POOL_OF(session) ((session)->connection->pool)
 typedef ngx_stream_session_t session_t;
 
 #include "ngx_watchfire_upstream.h"

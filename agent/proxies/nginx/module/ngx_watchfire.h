@@ -14,7 +14,9 @@
 #include <watchfire.h>
 
 /* The bits in peer->down. nginx uses 0x1 for `down` and 0x8 for `drain`. A peer that is tried last
- * is skipped like an excluded one, but a request has a try for it. */
+ * is skipped like an excluded one, but a request has a try for it. So is a peer that is Down because
+ * it refuses connections, which follows even the backups. */
+#define NGX_WATCHFIRE_REFUSING ((ngx_uint_t) 0x2000)
 #define NGX_WATCHFIRE_EXCLUDED ((ngx_uint_t) 0x4000)
 #define NGX_WATCHFIRE_TRIED_LAST ((ngx_uint_t) 0x8000)
 #define NGX_WATCHFIRE_DRAINING ((ngx_uint_t) 0x8)

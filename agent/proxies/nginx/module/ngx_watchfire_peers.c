@@ -58,7 +58,7 @@ ngx_watchfire_lock_peers(ngx_watchfire_upstream_t *upstream)
 static ngx_uint_t
 get_configured_bits(const ngx_watchfire_peer_t *peer)
 {
-    ngx_uint_t own = NGX_WATCHFIRE_EXCLUDED | NGX_WATCHFIRE_TRIED_LAST;
+    ngx_uint_t own = NGX_WATCHFIRE_EXCLUDED | NGX_WATCHFIRE_TRIED_LAST | NGX_WATCHFIRE_REFUSING;
 
     if (peer->drain_owner != NULL && *peer->drain_owner == DRAINED_BY_MODULE) {
         own |= NGX_WATCHFIRE_DRAINING;
@@ -77,7 +77,7 @@ is_in_pool(const ngx_watchfire_peer_t *peer)
 static ngx_flag_t
 has_try(ngx_uint_t down)
 {
-    return (down & ~NGX_WATCHFIRE_TRIED_LAST) == 0;
+    return (down & ~(NGX_WATCHFIRE_TRIED_LAST | NGX_WATCHFIRE_REFUSING)) == 0;
 }
 
 /* Replaces the module's bits in the peer's `down` field with `mark`. */
@@ -102,18 +102,49 @@ set_mark(const ngx_watchfire_peer_t *peer, ngx_uint_t mark)
 
 /* Returns the mark of a peer that must receive no new clients. */
 static ngx_uint_t
-get_exclusion(const watchfire_table *table, const ngx_watchfire_peer_t *peer, uint64_t now_ns)
+get_exclusion(const ngx_watchfire_upstream_t *upstream, const ngx_watchfire_peer_t *peer,
+              uint64_t now_ns)
 {
     char origin[WATCHFIRE_NAME_BYTES];
-    watchfire_answer answer;
+    watchfire_answer answer = {0};
 
-    if (peer->drain_owner != NULL
-        && watchfire_match(table, &peer->server, now_ns, origin, &answer) > 0
-        && answer.verdict == WATCHFIRE_DRAINING && answer.reason == WATCHFIRE_REASON_OPERATOR)
+    watchfire_match(upstream->module->table, &peer->server, now_ns, origin, &answer);
+    if (peer->drain_owner != NULL && answer.verdict == WATCHFIRE_DRAINING
+        && answer.reason == WATCHFIRE_REASON_OPERATOR)
     {
         return NGX_WATCHFIRE_DRAINING;
     }
-    return NGX_WATCHFIRE_EXCLUDED;
+    /* An upstream without panic mode may select a role, and a restarted server can have another. */
+    ngx_flag_t allows_panic = upstream->rule.at_least > 0 || upstream->rule.share_percent > 0;
+    ngx_flag_t refuses = answer.fresh && answer.verdict == WATCHFIRE_DOWN
+                         && answer.reason == WATCHFIRE_REASON_CONNECT_REFUSED
+                         && !(answer.flags & WATCHFIRE_FORCED);
+
+    return allows_panic && refuses ? NGX_WATCHFIRE_REFUSING : NGX_WATCHFIRE_EXCLUDED;
+}
+
+/* Uses the servers from `first` to `end` of the scratch arrays that only lack the guessed health
+ * path, unless the others have more than half of the weight. */
+static void
+keep_servers_without_path(const ngx_watchfire_t *module, ngx_uint_t first, ngx_uint_t end,
+                          uint64_t lost_weight, uint64_t now_ns)
+{
+    const watchfire_server *servers = module->servers.elts;
+    const uint32_t *weights = module->weights.elts;
+    uint8_t *usages = module->usages.elts;
+    uint64_t used = 0, total = lost_weight;
+
+    for (ngx_uint_t i = first; i < end; i++) {
+        total += weights[i];
+        used += usages[i] == WATCHFIRE_USE ? weights[i] : 0;
+    }
+    for (ngx_uint_t i = first; i < end && 2 * used <= total; i++) {
+        if (usages[i] == WATCHFIRE_TRY_LAST
+            && watchfire_lacks_health_path(module->table, &servers[i], now_ns))
+        {
+            usages[i] = WATCHFIRE_USE;
+        }
+    }
 }
 
 /* Passes module->peers to the tracker. */
@@ -204,6 +235,8 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
         }
     }
     upstream->panic = watchfire_route(module->table, servers, members, now_ns, &rule, usages) == 1;
+    keep_servers_without_path(module, 0, primaries, lost_weight, now_ns);
+    keep_servers_without_path(module, primaries, members, 0, now_ns);
     upstream->has_avoided = !upstream->panic
                             && watchfire_avoid_weighted(&upstream->avoidance, module->table,
                                                         servers, weights, primaries, lost_weight,
@@ -229,7 +262,7 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
             usage = usage == WATCHFIRE_DO_NOT_USE ? usage : WATCHFIRE_USE;
         }
         if (usage == WATCHFIRE_DO_NOT_USE) {
-            set_mark(&peers[i], get_exclusion(module->table, &peers[i], now_ns));
+            set_mark(&peers[i], get_exclusion(upstream, &peers[i], now_ns));
         } else if (usage == WATCHFIRE_TRY_LAST && has_better[peers[i].backup]) {
             set_mark(&peers[i], NGX_WATCHFIRE_TRIED_LAST);
             has_tried_last = 1;

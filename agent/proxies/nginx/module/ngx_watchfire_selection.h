@@ -124,24 +124,113 @@ get_peer_or_last(hooks_t *hooks, ngx_peer_connection_t *connection, void *data)
     return result;
 }
 
+/* The balancing method has ended, so these functions replace its own for the rest of the request. */
+static void
+free_refusing_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
+{
+    (void) data, (void) state;
+    connection->tries -= connection->tries > 0;
+}
+
+#if (NGX_SSL || NGX_COMPAT)
+static ngx_int_t
+set_no_session(ngx_peer_connection_t *connection, void *data)
+{
+    (void) connection, (void) data;
+    return NGX_OK;
+}
+
+static void
+save_no_session(ngx_peer_connection_t *connection, void *data)
+{
+    (void) connection, (void) data;
+}
+#endif
+
+/* A copy of a peer's address, which `resolve` could free during the try. */
+typedef struct {
+    ngx_sockaddr_t address;
+    ngx_str_t name;
+    u_char text[NGX_SOCKADDR_STRLEN];
+} address_copy_t;
+
+/* Directs `connection` to a random refusing peer of the locked list `peers`. After the first such
+ * try, a request only tries the peers that nginx alone would never skip. */
+static ngx_int_t
+choose_refusing_peer(ngx_peer_connection_t *connection, const peers_t *peers, ngx_pool_t *pool)
+{
+    const peer_t *chosen = NULL;
+    ngx_uint_t candidates = 0;
+
+    for (const peer_t *peer = peers->peer; peer != NULL; peer = peer->next) {
+        if (peer->down == NGX_WATCHFIRE_REFUSING
+            && (connection->free != free_refusing_peer || peer->max_fails == 0)
+            && !was_tried(connection, peer) && ngx_random() % ++candidates == 0)
+        {
+            chosen = peer;
+        }
+    }
+    address_copy_t *copy = chosen != NULL ? ngx_palloc(pool, sizeof(address_copy_t)) : NULL;
+
+    if (copy == NULL) {
+        return NGX_BUSY;
+    }
+    copy->name = (ngx_str_t) {ngx_min(chosen->name.len, sizeof(copy->text)), copy->text};
+    ngx_memcpy(copy->text, chosen->name.data, copy->name.len);
+    ngx_memcpy(&copy->address, chosen->sockaddr, chosen->socklen);
+    connection->sockaddr = &copy->address.sockaddr;
+    connection->socklen = chosen->socklen;
+    connection->name = &copy->name;
+    return NGX_OK;
+}
+
+/* Selects a peer that may have restarted since its Down verdict, for a request that has no other.
+ * A balancing method never returns from the backups, so this bypasses it and changes no mark. */
+static ngx_int_t
+get_refusing_peer(ngx_peer_connection_t *connection, void *data)
+{
+    upstream_conf_t *conf = get_session(connection)->upstream;
+    const session_t *session = get_logged_session(connection->log);
+    ngx_int_t result = NGX_BUSY;
+
+    (void) data;
+    connection->name = &conf->host;
+    if (session == NULL || session->upstream != get_session(connection)) {
+        return NGX_BUSY;
+    }
+    for (peers_t *peers = conf->peer.data; peers != NULL && result != NGX_OK; peers = peers->next) {
+        PROTOCOL(upstream_rr_peers_rlock)(peers);
+        result = choose_refusing_peer(connection, peers, POOL_OF(session));
+        PROTOCOL(upstream_rr_peers_unlock)(peers);
+    }
+    if (result == NGX_OK) {
+        connection->get = get_refusing_peer;
+        connection->free = free_refusing_peer;
+        connection->notify = NULL;
+#if (NGX_SSL || NGX_COMPAT)
+        connection->set_session = set_no_session;
+        connection->save_session = save_no_session;
+#endif
+    }
+    return result;
+}
+
 /* Selects a peer for one try. A retry can follow a long timeout, so it reads the table again. */
 static ngx_int_t
 get_peer(ngx_peer_connection_t *connection, void *data)
 {
     hooks_t *hooks = get_hooks(get_session(connection)->upstream);
     const ngx_watchfire_marks_t *marks = hooks->upstream.marks;
-    ngx_int_t result;
 
     ngx_watchfire_update(&hooks->upstream);
-    if (!marks->has_tried_last) {
-        result = hooks->original_get_peer(connection, data);
-        /* Another worker can have marked a peer as tried last in the meantime. */
-        if (result != NGX_BUSY || !marks->has_tried_last) {
-            return result;
-        }
+    ngx_flag_t needs_lock = marks->has_tried_last;
+    ngx_int_t result = needs_lock ? NGX_BUSY : hooks->original_get_peer(connection, data);
+
+    /* Another worker can have marked a peer as tried last in the meantime. */
+    if (result == NGX_BUSY && (needs_lock || marks->has_tried_last)) {
+        ngx_watchfire_lock_marks(&hooks->upstream);
+        result = get_peer_or_last(hooks, connection, data);
+        ngx_watchfire_unlock_marks(&hooks->upstream);
     }
-    ngx_watchfire_lock_marks(&hooks->upstream);
-    result = get_peer_or_last(hooks, connection, data);
-    ngx_watchfire_unlock_marks(&hooks->upstream);
-    return result;
+    return result == NGX_BUSY ? get_refusing_peer(connection, data) : result;
 }

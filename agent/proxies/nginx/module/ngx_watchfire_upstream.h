@@ -9,6 +9,7 @@
  *   HAS_RESOLVE     whether nginx supports `server ... resolve`
  *   HAS_STICKY      whether nginx supports sticky sessions and `server ... drain`
  *   session_t       the type of a request or session
+ *   POOL_OF(session) its memory pool
  *   worker          a pointer that receives the module's state in a worker
  *
  * After the inclusion, each module defines find_outcome, has_server_error and get_logged_session.

@@ -1,12 +1,16 @@
 //! Lists the pools that have early avoidance, and the setting that turns it off in the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use serde::Serialize;
-use watchfire_convert::Converted;
+use watchfire_api::UncoveredServer;
+use watchfire_config::proxy_source::PoolTemplate;
+use watchfire_convert::{Converted, ConvertedOrigin};
 
+use super::Import;
 use super::coverage::print_names;
 use crate::cli::transcript::escape_for_terminal;
+use crate::sources::follow::pools::PoolIndex;
 
 #[derive(Serialize)]
 pub(super) struct Pool {
@@ -15,40 +19,80 @@ pub(super) struct Pool {
     enabled: bool,
     /// The reason why none can, worded to follow "because".
     cause: Option<String>,
+    /// The way to accept that cause, if there is one.
+    help: Option<&'static str>,
+    /// Whether the pool is covered and has several primary servers. The text omits any other.
+    #[serde(skip)]
+    is_candidate: bool,
 }
 
-pub(super) fn list_pools(converted: &Converted) -> Vec<Pool> {
-    let mut causes = BTreeMap::<&str, Option<String>>::new();
-    for origin in converted
-        .origins
-        .iter()
-        .filter(|origin| origin.off.is_none())
-    {
-        // Each Varnish backend is a pool.
-        let pool = if origin.server.pool.is_empty() {
-            &origin.name
-        } else {
-            &origin.server.pool
-        };
-        match origin.server.describe_avoidance_obstacle() {
-            None => _ = causes.insert(pool, None),
-            cause => _ = causes.entry(pool).or_insert(cause),
+/// Each Varnish backend is a pool.
+fn pool_of(origin: &ConvertedOrigin) -> &str {
+    if origin.server.pool.is_empty() {
+        &origin.name
+    } else {
+        &origin.server.pool
+    }
+}
+
+/// Removes the obstacles that `move_clients` in the pools' `settings` accepts.
+pub(super) fn accept_moved_clients(converted: &mut Converted, settings: &[PoolTemplate]) {
+    let pools = PoolIndex::new(settings);
+    for origin in &mut converted.origins {
+        if origin.server.is_avoidable_by_moving_clients()
+            && pools
+                .find(pool_of(origin))
+                .is_some_and(|index| settings[index].move_clients)
+        {
+            origin.server.avoidance_obstacle = None;
         }
     }
-    let describe = |(pool, cause): (&str, Option<String>)| Pool {
-        pool: pool.to_owned(),
-        enabled: cause.is_none(),
-        cause,
+}
+
+pub(super) fn list_pools(import: &Import, uncovered: &[UncoveredServer]) -> Vec<Pool> {
+    let uncovered = HashSet::<_>::from_iter(uncovered.iter().map(|server| &server.server));
+    let help = if import.is_snapshot {
+        "to accept that, set `avoid = true` in a pool's origins"
+    } else {
+        "to accept that, set `move_clients = true` for a pool in [[origins.follow.pool]]"
     };
-    causes.into_iter().map(describe).collect()
+    let origins = import
+        .converted
+        .origins
+        .iter()
+        .filter(|origin| origin.off.is_none());
+    let mut pools = Vec::from_iter(origins.map(|origin| {
+        let server = &origin.server;
+        Pool {
+            pool: pool_of(origin).to_owned(),
+            enabled: server.avoidance_obstacle.is_none(),
+            cause: server.describe_avoidance_obstacle(),
+            help: server.is_avoidable_by_moving_clients().then_some(help),
+            is_candidate: server.has_alternative() && !uncovered.contains(&origin.name),
+        }
+    }));
+    // The server that is closest to avoidance represents its pool.
+    pools.sort_by_cached_key(|pool| {
+        (
+            pool.pool.clone(),
+            !pool.enabled,
+            !pool.is_candidate,
+            pool.help.is_none(),
+        )
+    });
+    pools.dedup_by(|later, first| later.pool == first.pool);
+    pools
 }
 
 pub(super) fn print(pools: &[Pool]) {
     let mut by_cause = BTreeMap::<_, Vec<&str>>::new();
-    for pool in pools {
-        by_cause.entry(&pool.cause).or_default().push(&pool.pool);
+    for pool in pools.iter().filter(|pool| pool.is_candidate) {
+        by_cause
+            .entry((&pool.cause, pool.help))
+            .or_default()
+            .push(&pool.pool);
     }
-    for (cause, names) in by_cause {
+    for ((cause, help), names) in by_cause {
         match cause {
             None => outln!("Early avoidance is on for:"),
             Some(cause) => outln!(
@@ -57,5 +101,8 @@ pub(super) fn print(pools: &[Pool]) {
             ),
         }
         print_names(&names);
+        if let Some(help) = help {
+            outln!("  help: {help}");
+        }
     }
 }

@@ -59,8 +59,10 @@ impl Coverage {
                     .unwrap_or_default()
             },
             will_deny: &|origin| loaded.is_some_and(|loaded| loaded.denied.contains(origin)),
+            is_redirected: &|_| false,
             pools,
-            has_integration: false,
+            // The steps add any missing socket.
+            has_integration: true,
         };
         let mut evaluation = Inventory::new(converted).evaluate(proxy_of(program), &agent);
         if loaded.is_none() {
@@ -80,6 +82,10 @@ impl Coverage {
             servers: evaluation.coverage,
             pools_without_module: converted.pools_without_module.clone(),
         }
+    }
+
+    pub(super) fn uncovered(&self) -> &[UncoveredServer] {
+        &self.servers.uncovered
     }
 
     pub(super) fn print(&self) {

@@ -4,7 +4,9 @@ mod avoidance;
 mod coverage;
 mod files;
 mod follow;
+mod probes;
 mod proxy;
+mod signals;
 mod steps;
 
 use std::fmt::Write as _;
@@ -92,6 +94,10 @@ struct Report<'a> {
     coverage: Option<Coverage>,
     /// With --avoid, the state of early avoidance in each pool.
     avoidance: Vec<avoidance::Pool>,
+    /// The probe of each nginx upstream that has no check of its own.
+    probes: Vec<probes::Probe>,
+    /// The signals that the proxy stops providing when the trial ends.
+    lost_signals: &'static [signals::Signal],
     /// The remaining steps for this server, in order.
     steps: Vec<Step>,
 }
@@ -156,6 +162,11 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
             ));
         }
         (import.converted, import.is_snapshot) = (plan.converted, false);
+        import.converted.reword_for_following();
+        avoidance::accept_moved_clients(
+            &mut import.converted,
+            pools.as_deref().unwrap_or_default(),
+        );
     }
     if let Some(import) = &mut import
         && options.avoid
@@ -178,10 +189,12 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
             warnings,
         )
     });
-    if options.avoid
-        && let Some(import) = &import
-    {
-        report.avoidance = avoidance::list_pools(&import.converted);
+    if let Some((import, coverage)) = import.as_ref().zip(report.coverage.as_ref()) {
+        if options.avoid {
+            report.avoidance = avoidance::list_pools(import, coverage.uncovered());
+        }
+        report.probes = probes::list(import, followed.as_deref());
+        report.lost_signals = signals::list(import.program);
     }
     report.steps = steps::plan(options, import.as_ref(), is_key_new);
 
@@ -195,10 +208,18 @@ fn conclude(options: &Options, report: &Report, import: Option<&Import>) -> Resu
     } else {
         print_report(options, report, import);
         steps::print(&report.steps);
+        signals::print(report.lost_signals);
+        probes::print(&report.probes);
         report.coverage.iter().for_each(Coverage::print);
         avoidance::print(&report.avoidance);
     }
-    let needs_review = import.is_some_and(|import| import.converted.needs_review());
+    let needs_review = import.is_some_and(|import| {
+        if import.is_snapshot {
+            import.converted.needs_review()
+        } else {
+            !import.converted.is_exact()
+        }
+    });
     if !needs_review && report.warnings.is_empty() {
         Ok(())
     } else {

@@ -31,6 +31,8 @@ pub(super) struct Candidate {
     /// Whether origins are removed from this file only on an operator's explicit request, which
     /// exempts the file from `origins.removals_max_percent`.
     pub(super) has_explicit_removals: bool,
+    /// Whether the new content lacks its final newline.
+    pub(super) is_unterminated: bool,
     /// The reason why the file's current content is rejected, if it is.
     pub(super) held: Option<HeldFile>,
     /// The errors for which the file was already rejected before this read, if any.
@@ -56,6 +58,7 @@ impl Candidate {
             new: None,
             old,
             gone: false,
+            is_unterminated: false,
             has_explicit_removals: false,
             previous_rejection: held.clone(),
             held,

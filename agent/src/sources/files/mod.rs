@@ -51,6 +51,9 @@ const DELETION_GRACE: Duration = Duration::from_millis(1_500);
 /// without a second poll.
 const STABLE_AGE: Duration = Duration::from_secs(2);
 
+/// The time for which a file without a final newline must stay unchanged, because its writer may only pause.
+const UNTERMINATED_GRACE: Duration = Duration::from_secs(1);
+
 /// The time after which a warning is logged about a file that is still being written.
 const UNSTABLE_WARNING_DELAY: Duration = Duration::from_secs(10);
 
@@ -451,7 +454,13 @@ impl OriginsFileReader {
             let never_was = mode == ReadMode::Start && pending.stamp == FileStamp::Missing;
             let mut all = std::iter::once(path.as_path()).chain(pending.named.paths());
             let is_written = all.any(|path| self.writers.is_writing(path));
-            if never_was || looked_twice && !may_return && !is_written {
+            let is_unterminated =
+                matches!(&pending.source, Some(Ok(source)) if source.is_unterminated());
+            let may_grow = is_unterminated
+                && mode != ReadMode::Start
+                && !is_known
+                && pending.since.elapsed() < UNTERMINATED_GRACE;
+            if never_was || looked_twice && !may_return && !may_grow && !is_written {
                 stable.push(path.clone());
             } else {
                 waiting.push(path.clone());

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, Quotas, Scope, StoredOrigins};
+use watchfire_config::{
+    AgentConfig, ConfigError, ConfigErrors, OriginSet, Quotas, Scope, Source, StoredOrigins,
+};
 use watchfire_probe_core::policy::Policy;
 
 use super::HeldFile;
@@ -55,6 +57,18 @@ impl Baseline {
     }
 }
 
+/// Adds the likely cause to those `errors` that are in an unterminated last line of `source`.
+fn mention_truncation(source: &Source, mut errors: Vec<ConfigError>) -> Vec<ConfigError> {
+    let last_line = source.text().lines().count();
+    for error in errors
+        .iter_mut()
+        .filter(|error| source.is_unterminated() && error.line == Some(last_line))
+    {
+        error.what += "; the file ends in the middle of a line, and may be truncated";
+    }
+    errors
+}
+
 impl OriginsFileReader {
     /// Parses the `stable` changes, and returns a candidate for each of those files and for each file
     /// that was `reparsed` with new defaults.
@@ -84,6 +98,7 @@ impl OriginsFileReader {
                 None => candidate.gone = true,
                 Some(Err(error)) => candidate.reject(vec![error]),
                 Some(Ok(source)) => {
+                    candidate.is_unterminated = source.is_unterminated();
                     let [old, _] = candidate.versions();
                     // At startup, most files equal their persisted copy and need no second parse.
                     if old.is_some_and(|old| old.is_equivalent_to_text(source.text())) {
@@ -92,7 +107,7 @@ impl OriginsFileReader {
                         match StoredOrigins::parse(&source, &agent.defaults, old, &mut self.packer)
                         {
                             Ok(new) => candidate.new = Some(unselected(&Arc::new(new))),
-                            Err(errors) => candidate.reject(errors),
+                            Err(errors) => candidate.reject(mention_truncation(&source, errors)),
                         }
                     }
                     candidate.named = Some(source.referenced_files());

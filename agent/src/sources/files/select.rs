@@ -222,7 +222,7 @@ fn possible_pools(name: &str) -> impl Iterator<Item = &str> {
 
 /// Delays removals that are probably accidental. Returns whether it delayed any.
 ///
-/// A file that has become empty keeps its origins. If the total removals exceed
+/// A file that has become empty, or lacks its final newline, keeps its origins. If the total removals exceed
 /// `origins.removals_max_percent`, so does each file that loses more than that share of its own
 /// origins. Smaller removals still apply, unless no origin would remain.
 fn delay_origin_removals(
@@ -270,6 +270,15 @@ fn delay_origin_removals(
             size_before_removals(candidate, size_of(candidate)),
         );
         if own == 0 || !candidate.has_accepted_change() {
+            continue;
+        }
+        if candidate.is_unterminated {
+            let what = format!(
+                "the file ends in the middle of a line and would lose {own} of its {had} origins, so it may be truncated"
+            );
+            let hint = "if the file is complete, end it with a newline";
+            candidate.reject(vec![ConfigError::for_file(&candidate.path, what, hint)]);
+            held = true;
             continue;
         }
         let what = if too_many && (own > share_of(had) || is_empty) {

@@ -220,6 +220,29 @@ fn a_small_removal_applies_despite_another_files_mass_removal() {
 }
 
 #[test]
+fn a_file_without_a_final_newline_applies_unless_it_removes_origins() {
+    let all = ["a", "b", "c", "d", "e", "f"];
+    let unterminated = |count: usize| origins_toml(&all[..count], 80).trim_end().to_owned();
+    let mut fixture = Fixture::new(&[("a.toml", unterminated(5))]);
+    assert_active_and_held(fixture.read(ReadMode::Start), &all[..5], &[]);
+    fixture.replace_file("a.toml", &unterminated(6));
+    assert_active_and_held(fixture.read(RELOAD), &all, &[]);
+    let text = unterminated(6);
+    for length in (1..text.len())
+        .filter(|&length| !text[..length].ends_with('\n'))
+        .step_by(7)
+    {
+        fixture.replace_file("a.toml", &text[..length]);
+        fixture.restart();
+        assert_eq!(fixture.read(ReadMode::Start).0, all, "{length}");
+    }
+    fixture.replace_file("a.toml", &unterminated(5));
+    assert_active_and_held(fixture.read(RELOAD), &all, &["a.toml"]);
+    fixture.replace_file("a.toml", &origins_toml(&all[..5], 80));
+    assert_active_and_held(fixture.read(RELOAD), &all[..5], &[]);
+}
+
+#[test]
 fn a_file_may_rename_its_only_origin() {
     let mut fixture = Fixture::new(&[
         ("a.toml", origins_toml(&["a"], 80)),

@@ -55,6 +55,9 @@ pub(crate) struct Server {
     /// Whether early avoidance is useful and harmless for this server.
     #[serde(default)]
     pub(super) can_avoid: bool,
+    /// Whether that also holds if the operator accepts moved clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) can_avoid_by_moving: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_init_state: bool,
 }
@@ -251,6 +254,7 @@ impl Server {
                     }),
                 }),
             can_avoid: origin.server.avoidance_obstacle.is_none(),
+            can_avoid_by_moving: origin.server.is_avoidable_by_moving_clients(),
             has_init_state: origin.server.has_init_state,
             probe_signature: origin.server.probe_signature,
             guesses: origin.server.guessed_variables.clone(),

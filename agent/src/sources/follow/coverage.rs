@@ -4,7 +4,7 @@
 //! table, so all displays give the same answer.
 
 use std::cell::LazyCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -27,6 +27,8 @@ pub(crate) struct Agent<'a> {
     pub(crate) list_entries: &'a dyn Fn() -> Vec<(Vec<u8>, Entry)>,
     /// Returns whether the agent will refuse to probe an origin, although its entry does not show that yet.
     pub(crate) will_deny: &'a dyn Fn(&str) -> bool,
+    /// Returns whether an origin's last probe is known to have got a 3xx status.
+    pub(crate) is_redirected: &'a dyn Fn(&str) -> bool,
     pub(crate) pools: &'a [PoolTemplate],
     /// Whether an integration is running, which proves that it has found a socket.
     pub(crate) has_integration: bool,
@@ -64,6 +66,8 @@ impl Inventory {
         }
         let addresses = LazyCell::new(|| find_one_address_per_origin(&(agent.list_entries)()));
         let pools = PoolIndex::new(agent.pools);
+        let mut failing_pools = BTreeSet::new();
+        let mut passing_pools = BTreeSet::new();
         for server in self.servers() {
             let resolve = |host: &str, port| match host.parse() {
                 Ok(ip) => SocketAddr::new(ip, port),
@@ -78,9 +82,20 @@ impl Inventory {
             let found = server.find_origin(agent, &resolve);
             let entry = found.as_ref().and_then(|found| found.lookup.entry());
             if server.details.has_health_path
-                && entry.is_some_and(|entry| entry.flags.contains(Flags::DEGRADED))
+                && let Some((found, entry)) = found.as_ref().zip(entry)
             {
-                coverage.without_health_path.push(server.origin.to_owned());
+                let is_degraded = entry.flags.contains(Flags::DEGRADED);
+                coverage
+                    .without_health_path
+                    .extend(is_degraded.then(|| server.origin.to_owned()));
+                if is_degraded
+                    || entry.verdict == TableVerdict::Down
+                    || (agent.is_redirected)(&String::from_utf8_lossy(found.origin.as_bytes()))
+                {
+                    failing_pools.insert(server.pool);
+                } else if entry.verdict == TableVerdict::Up {
+                    passing_pools.insert(server.pool);
+                }
             }
             let cause = match found {
                 Some(found) => server
@@ -113,6 +128,10 @@ impl Inventory {
                 .uncovered
                 .push(UncoveredServer::new(server.origin, &cause));
         }
+        coverage.without_success = failing_pools
+            .difference(&passing_pools)
+            .map(|pool| (*pool).to_owned())
+            .collect();
         Evaluation { coverage, wasted }
     }
 
@@ -176,7 +195,7 @@ impl Listed<'_> {
         if is_skipped {
             Cause::Expected("[[origins.follow.pool]] skips the pool".to_owned())
         } else if let Some(cause) = &self.off {
-            Cause::Expected(format!("the origin is commented out: {cause}"))
+            Cause::Expected(format!("the origin is omitted: {cause}"))
         } else if self.details.is_unchecked && proxy != Proxy::Nginx {
             let remedy = "add one to the proxy's configuration or to [[origins.follow.pool]]";
             Cause::Expected(format!("the server has no check; {remedy}"))

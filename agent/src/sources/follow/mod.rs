@@ -13,7 +13,7 @@ mod keys;
 mod loaded;
 mod memo;
 pub(crate) mod origins;
-mod pools;
+pub(crate) mod pools;
 mod retained;
 pub(crate) mod snapshot;
 mod version;
@@ -293,7 +293,13 @@ impl OriginSource for FollowedFiles {
         described.inventory?.find_avoidance_obstacle(origin)
     }
 
-    fn add_coverage(&self, active: &ActiveFile, table: &Reader, status: &mut Status) {
+    fn add_coverage(
+        &self,
+        active: &ActiveFile,
+        table: &Reader,
+        redirected: &std::collections::HashSet<&str>,
+        status: &mut Status,
+    ) {
         let Some(described) = lock(&self.statuses).get(&active.path).cloned() else {
             return;
         };
@@ -319,6 +325,7 @@ impl OriginSource for FollowedFiles {
             match_server: &|server| table.match_server(server, now_ns),
             list_entries: &|| table.entries(),
             will_deny: &|_| false,
+            is_redirected: &|origin| redirected.contains(origin),
             pools: &described.followed.pools,
             has_integration: proxy.state != "absent",
         };

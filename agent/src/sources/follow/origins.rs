@@ -129,7 +129,7 @@ pub(super) fn render(
         }
         let seed = index.map_or(0, |index| seeds[index])
             ^ u64::from(server.has_check)
-            ^ u64::from(server.can_avoid) << 1;
+            ^ u64::from(can_avoid(server, template)) << 1;
         let hash = xxh3_128_with_seed(server.keys.json().as_bytes(), seed);
         let mut warnings = Vec::new();
         let outcome = match (&server.defect, outcomes.get(hash)) {
@@ -165,9 +165,8 @@ pub(super) fn render(
         let is_deleted = proxy == Proxy::Varnish && !template.is_some_and(defines_check);
         let mut kept = None;
         if !server.has_check && !is_deleted && strikes < 2 {
-            let port = template.and_then(|template| template.port);
             let keys = last.get(&server.name);
-            kept = keys.and_then(|keys| keep_last_check(keys, server, port, &file, defaults));
+            kept = keys.and_then(|keys| keep_last_check(keys, server, template, &file, defaults));
         }
         let outcome = match kept.map(|origin| insert(&mut file, origin)) {
             Some(Ok(())) => "the server keeps its last check",
@@ -208,13 +207,13 @@ fn warn_of_unused_settings(followed: &Followed, is_used: &[bool], notices: &mut 
 fn keep_last_check(
     last: &Table,
     server: &Server,
-    port: Option<u16>,
+    template: Option<&PoolTemplate>,
     file: &GeneratedFile<'_>,
     defaults: &OriginDefaults,
 ) -> Option<ValidOrigin> {
     let mut keys = move_check(last, server);
-    replace_port(&mut keys, port);
-    restrict_avoidance(server, &mut keys, defaults);
+    replace_port(&mut keys, template.and_then(|template| template.port));
+    restrict_avoidance(server, template, &mut keys, defaults);
     let origin = file.validate(&keys).ok()?;
     restrict_tenant(server, &keys, &origin, defaults).ok()?;
     Some(origin)
@@ -231,9 +230,19 @@ fn move_check(last: &Table, server: &Server) -> Table {
     keys
 }
 
+fn can_avoid(server: &Server, template: Option<&PoolTemplate>) -> bool {
+    server.can_avoid
+        || server.can_avoid_by_moving && template.is_some_and(|template| template.move_clients)
+}
+
 /// Disables early avoidance in `keys` if it is enabled, and does not suit the pool of `server`.
-fn restrict_avoidance(server: &Server, keys: &mut Table, defaults: &OriginDefaults) {
-    if !server.can_avoid && (keys.contains_key("avoid") || defaults.sets("avoid")) {
+fn restrict_avoidance(
+    server: &Server,
+    template: Option<&PoolTemplate>,
+    keys: &mut Table,
+    defaults: &OriginDefaults,
+) {
+    if !can_avoid(server, template) && (keys.contains_key("avoid") || defaults.sets("avoid")) {
         keys.insert("avoid".to_owned(), false.into());
     }
 }
@@ -265,7 +274,7 @@ fn validate(
         ));
     }
     let mut effective = settings.clone();
-    restrict_avoidance(server, &mut effective, defaults);
+    restrict_avoidance(server, template, &mut effective, defaults);
     let (keys, origin) = combine(server, &effective, port, file).map_err(|error| error.what)?;
     warn_about_settings(server, proxy, settings, &keys, warnings);
     restrict_tenant(server, &keys, &origin, defaults)?;
@@ -375,6 +384,11 @@ pub(crate) fn combine(
     {
         keys.insert("kind".to_owned(), "http".into());
     }
+    // The guessed headers of nginx's probe must not replace the operator's, or conflict with them.
+    let has_own_headers = |key| settings.contains_key(key) || file.defaults().sets(key);
+    if !server.has_check && ["headers", "headers_file"].into_iter().any(has_own_headers) {
+        keys.remove("headers");
+    }
     for (chosen, other) in [(RULES[0], RULES[1]), (RULES[1], RULES[0])] {
         if chosen.iter().any(|it| settings.contains_key(*it)) {
             keys.retain(|key, _| !other.contains(&key));
@@ -406,7 +420,7 @@ fn replace_port(keys: &mut Table, port: Option<u16>) {
 }
 
 /// Returns the keys of each origin in `text`, a file that [`render`] or a converter has generated, by name.
-pub(super) fn parse_origins(text: &str) -> BTreeMap<String, Table> {
+pub(crate) fn parse_origins(text: &str) -> BTreeMap<String, Table> {
     let file: Table = text.parse().unwrap_or_default();
     let origins = file
         .get("origin")

@@ -5,14 +5,14 @@ use std::collections::HashMap;
 use glob::Pattern;
 use watchfire_config::proxy_source::PoolTemplate;
 
-pub(super) struct PoolIndex<'a> {
+pub(crate) struct PoolIndex<'a> {
     /// The first template that has each pattern, which always matches its own text.
     by_text: HashMap<&'a str, usize>,
     wildcards: Vec<(usize, &'a Pattern)>,
 }
 
 impl<'a> PoolIndex<'a> {
-    pub(super) fn new(templates: &'a [PoolTemplate]) -> Self {
+    pub(crate) fn new(templates: &'a [PoolTemplate]) -> Self {
         let all = templates.iter().enumerate();
         let all = all.flat_map(|(index, template)| {
             template
@@ -33,7 +33,7 @@ impl<'a> PoolIndex<'a> {
     }
 
     /// Returns the index of the first template that matches `pool`.
-    pub(super) fn find(&self, pool: &str) -> Option<usize> {
+    pub(crate) fn find(&self, pool: &str) -> Option<usize> {
         let wildcard = self
             .wildcards
             .iter()

@@ -234,6 +234,23 @@ pub unsafe extern "C" fn watchfire_coverage(
     }
 }
 
+/// Returns 1 if a proxy's server is degraded only because it lacks a guessed health path, and otherwise 0.
+///
+/// # Safety
+/// The requirements of [`watchfire_coverage`] apply.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_lacks_health_path(
+    table: *const Reader,
+    server: *const ServerNames,
+    now_ns: u64,
+) -> c_int {
+    // SAFETY: The caller guarantees that `table` is open or null, and that `server` and its names
+    // are valid for the duration of this call.
+    let (table, server) = unsafe { (table.as_ref(), (*server).as_server()) };
+    let found = table.and_then(|table| table.match_server(&server, now_ns));
+    c_int::from(found.is_some_and(|found| found.lacks_health_path))
+}
+
 /// Decides whether to use each server of a pool.
 ///
 /// # Safety

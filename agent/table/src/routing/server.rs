@@ -59,6 +59,9 @@ pub struct ServerMatch {
     /// Whether the origin is Up and current, but its last probes have failed or are overdue. Prefer
     /// other servers only if the pool's [`Avoidance`](crate::Avoidance) allows that.
     pub is_avoided: bool,
+    /// Whether the origin is degraded only because it answers a guessed health path with a 4xx status. That
+    /// says little about its requests, so prefer other servers only if they have most of the pool's weight.
+    pub lacks_health_path: bool,
 }
 
 impl<'a> Server<'a> {
@@ -270,6 +273,9 @@ fn match_server(table: &impl Table, server: &Server<'_>, now_ns: u64) -> Option<
             }) && found.lookup.freshness().fresh
                 && !found.is_unverified
                 && table.read(|view| view.is_avoided(found.origin.as_bytes())) == Some(true);
+            found.lacks_health_path = entry
+                .is_some_and(|entry| entry.flags.contains(Flags::DEGRADED))
+                && table.read(|view| view.lacks_health_path(found.origin.as_bytes())) == Some(true);
             return Some(found);
         }
         of_other_host = Some(found);
@@ -293,6 +299,7 @@ fn match_name(table: &impl Table, origin: OriginName, now_ns: u64) -> Option<Ser
             address: AddressMatch::Same,
             is_unverified: is_unverified == Some(true),
             is_avoided: false,
+            lacks_health_path: false,
         }),
     }
 }

@@ -15,7 +15,7 @@ use crate::limits::{INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBE_LIMIT};
 use crate::seqlock;
 use crate::storage::address::AddressWord;
 use crate::storage::entry::{Entry, Packed};
-use crate::storage::extension::{AvoidedBits, Extension, ExtensionState};
+use crate::storage::extension::{Extension, ExtensionState, Mark, MarkBits};
 use crate::storage::layout::{
     self, Geometry, H_ARENA_USED, H_EXTENSION, H_LIVE, H_USED, H_WRITES, OWNER_IDS, OWNER_NAME,
     OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
@@ -122,31 +122,45 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
                 .count()
         };
         content.unverified = content.extension().map_or(0, count);
-        content
-            .avoided_bits()
-            .into_iter()
-            .for_each(AvoidedBits::clear);
+        for mark in Mark::ALL {
+            // An avoidance ends with the probes of its agent, whereas a degraded entry stays in the table.
+            let is_kept = mark == Mark::LacksHealthPath
+                && MarkBits::find(mark, &content.region, slots).is_some();
+            if !is_kept && let Some(bits) = content.mark_bits(mark) {
+                bits.clear();
+            }
+        }
         content
     }
 
-    /// Returns the bits of the avoided origins, unless the arena has no room for them.
-    pub(crate) fn avoided_bits(&self) -> Option<AvoidedBits<'_>> {
-        let slots = self.geometry.slots;
-        if self.arena_used + AvoidedBits::words_with_extension(slots) > self.geometry.arena {
+    /// Returns whether the arena has room for the extension and for the bits of all marks.
+    pub(crate) fn has_marks(&self) -> bool {
+        self.has_extension
+            && self.arena_used + MarkBits::words_with_extension(self.geometry.slots)
+                <= self.geometry.arena
+    }
+
+    fn mark_bits(&self, mark: Mark) -> Option<MarkBits<'_>> {
+        if !self.has_marks() {
             return None;
         }
-        Some(AvoidedBits::before(self.extension()?, &self.region, slots))
+        Some(MarkBits::before(
+            mark,
+            self.extension()?,
+            &self.region,
+            self.geometry.slots,
+        ))
     }
 
-    /// Stores whether the origin `name` is avoided. Does nothing if `name` has no slot.
-    pub(crate) fn set_avoided(&self, name: &[u8], is_avoided: bool) {
+    /// Stores whether the origin `name` has `mark`. Does nothing if `name` has no slot.
+    pub(crate) fn set_mark(&self, name: &[u8], mark: Mark, is_set: bool) {
         let view = self.view();
         if let Some(index) = view
             .find_slot(self.hash_name(name), name)
             .map(|slot| view.index_of(slot))
             && self
-                .avoided_bits()
-                .is_some_and(|bits| bits.set(index, is_avoided))
+                .mark_bits(mark)
+                .is_some_and(|bits| bits.set(index, is_set))
         {
             self.record_write(Some(index));
         }
@@ -160,7 +174,10 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     /// Makes readers use the extension, unless they already do. Call it after each change of the
     /// writer's identity. Returns the state that readers saw before.
     pub(crate) fn publish_extension(&self) -> ExtensionState {
-        if let Some(bits) = self.avoided_bits() {
+        for bits in Mark::ALL
+            .into_iter()
+            .filter_map(|mark| self.mark_bits(mark))
+        {
             bits.publish(&self.region);
         }
         let Err(state) = self.view().extension() else {
@@ -205,8 +222,13 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             if (from.extension()).is_some_and(|it| it.is_unverified(from.geometry.slots, index)) {
                 self.set_current(&name[..length], false);
             }
-            if from.avoided_bits().is_some_and(|bits| bits.contains(index)) {
-                self.set_avoided(&name[..length], true);
+            for mark in Mark::ALL {
+                if from
+                    .mark_bits(mark)
+                    .is_some_and(|bits| bits.contains(index))
+                {
+                    self.set_mark(&name[..length], mark, true);
+                }
             }
         }
         Ok(())
@@ -299,7 +321,9 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         let before = self.update_existing(self.hash_name(name), name, Packed::REMOVED);
         self.set_address(name, None);
         self.set_current(name, true);
-        self.set_avoided(name, false);
+        for mark in Mark::ALL {
+            self.set_mark(name, mark, false);
+        }
         is_live(before)
     }
 
@@ -421,9 +445,9 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             free[S_KEY].store(name.len() as u64, Ordering::Relaxed);
         } else {
             let words = name.len().div_ceil(WORD);
-            let reserved = self.extension().map_or(0, |_| {
-                AvoidedBits::words_with_extension(self.geometry.slots)
-            });
+            let reserved = self
+                .extension()
+                .map_or(0, |_| MarkBits::words_with_extension(self.geometry.slots));
             if arena_used + words + reserved > self.geometry.arena {
                 return Err(InsertError::Arena);
             }

@@ -19,8 +19,8 @@ const E_WORDS: usize = 1;
 const E_UNREACHABLE: usize = 2;
 /// 1 while the agent catches up after a stall, during which no entry is current.
 const E_CATCHING_UP: usize = 3;
-/// The adoption tag of the writer that maintains the [`AvoidedBits`], above the number of set bits.
-const E_AVOIDED: usize = 4;
+/// One word per [`Mark`]: the adoption tag of the writer that maintains its bits, above the number of set bits.
+const E_MARKS: usize = 4;
 /// One [`AddressWord`] per slot, followed by the change log, and by one bit per slot that is set if
 /// its entry is not current.
 const E_ADDRESSES: usize = 16;
@@ -168,34 +168,52 @@ impl<'a> Extension<'a> {
     }
 }
 
-/// One bit per slot that is set if its origin is avoided.
+/// A property of an entry that has no flag, because released writers take an unknown flag for damage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    Avoided,
+    /// The origin is degraded only because it lacks a health path that was guessed.
+    LacksHealthPath,
+}
+
+impl Mark {
+    pub(crate) const ALL: [Self; 2] = [Self::Avoided, Self::LacksHealthPath];
+}
+
+/// One bit per slot that is set if its entry has a certain [`Mark`].
 ///
-/// The bits precede the extension, whose position and size release 0.3.0 expects to be unchanged. That
+/// The bits precede the extension, whose position and size release 0.3.0 expects to be unchanged. An older
 /// release can store names in their place, so they have their own adoption tag.
 #[derive(Clone, Copy)]
-pub(crate) struct AvoidedBits<'a> {
+pub(crate) struct MarkBits<'a> {
     state: &'a AtomicU64,
     bits: &'a [AtomicU64],
 }
 
-impl<'a> AvoidedBits<'a> {
-    /// Returns the size of the bits and of the extension of a table with `slots` slots, in words.
+impl<'a> MarkBits<'a> {
+    /// Returns the size of the bits of all marks and of the extension of a table with `slots` slots, in words.
     pub(crate) const fn words_with_extension(slots: usize) -> usize {
-        slots.div_ceil(64) + Extension::words_for(slots)
+        Mark::ALL.len() * slots.div_ceil(64) + Extension::words_for(slots)
     }
 
-    /// Returns the words before the `extension` of `file`, whatever they contain.
-    pub(crate) fn before(extension: Extension<'a>, file: &'a [AtomicU64], slots: usize) -> Self {
-        let end = file.len() - extension.size_words();
+    /// Returns the words for `mark` before the `extension` of `file`, whatever they contain.
+    pub(crate) fn before(
+        mark: Mark,
+        extension: Extension<'a>,
+        file: &'a [AtomicU64],
+        slots: usize,
+    ) -> Self {
+        let words = slots.div_ceil(64);
+        let end = file.len() - extension.size_words() - mark as usize * words;
         Self {
-            state: &extension.0[E_AVOIDED],
-            bits: &file[end - slots.div_ceil(64)..end],
+            state: &extension.0[E_MARKS + mark as usize],
+            bits: &file[end - words..end],
         }
     }
 
-    /// Returns the bits of `file`, if its current writer has set any.
-    pub(crate) fn find(file: &'a [AtomicU64], slots: usize) -> Option<Self> {
-        let found = Self::before(Extension::find(file, slots).ok()?, file, slots);
+    /// Returns the bits of `mark` in `file`, if its current writer has set any.
+    pub(crate) fn find(mark: Mark, file: &'a [AtomicU64], slots: usize) -> Option<Self> {
+        let found = Self::before(mark, Extension::find(file, slots).ok()?, file, slots);
         let state = found.state.load(Ordering::Acquire);
         (state as u32 > 0 && state >> 32 == adoption_tag(file)).then_some(found)
     }
@@ -226,12 +244,12 @@ impl<'a> AvoidedBits<'a> {
     }
 
     /// Stores the bit of `slot`. Returns `true` if it has changed.
-    pub(crate) fn set(self, slot: usize, is_avoided: bool) -> bool {
-        let has_changed = self.contains(slot) != is_avoided;
+    pub(crate) fn set(self, slot: usize, is_set: bool) -> bool {
+        let has_changed = self.contains(slot) != is_set;
         if has_changed {
             self.bits[slot / 64].fetch_xor(1 << (slot % 64), Ordering::Release);
             self.state
-                .fetch_add(if is_avoided { 1 } else { u64::MAX }, Ordering::Release);
+                .fetch_add(if is_set { 1 } else { u64::MAX }, Ordering::Release);
         }
         has_changed
     }

@@ -11,7 +11,7 @@ use crate::limits::{
 use crate::seqlock;
 use crate::storage::address::AddressWord;
 use crate::storage::entry::{Entry, Flags, Packed, TableVerdict};
-use crate::storage::extension::{AvoidedBits, Extension, ExtensionState};
+use crate::storage::extension::{Extension, ExtensionState, Mark, MarkBits};
 use crate::storage::layout::{
     self, Geometry, H_GENERATION, H_HEARTBEAT, H_MOVED, H_POP, H_STALE_AFTER, LayoutError,
     OWNER_IDS, OWNER_NAME, OWNER_NAMES, S_HASH, S_KEY, S_NAME, S_SEQLOCK, SLOT, WORD,
@@ -324,8 +324,8 @@ impl<'a> View<'a> {
     }
 
     /// Returns the bits of the avoided origins, unless there are none or the POP is frozen.
-    pub(crate) fn avoided_bits(&self) -> Option<AvoidedBits<'a>> {
-        let bits = AvoidedBits::find(self.words, self.slots.len())?;
+    pub(crate) fn avoided_bits(&self) -> Option<MarkBits<'a>> {
+        let bits = MarkBits::find(Mark::Avoided, self.words, self.slots.len())?;
         match self.pop_state().condition {
             Condition::Frozen => None,
             _ => Some(bits),
@@ -337,6 +337,11 @@ impl<'a> View<'a> {
             self.avoided_bits()?
                 .contains(self.index_of(self.find_slot(self.hash(name), name)?)),
         )
+    }
+
+    pub(crate) fn lacks_health_path(&self, name: &[u8]) -> Option<bool> {
+        let bits = MarkBits::find(Mark::LacksHealthPath, self.words, self.slots.len())?;
+        Some(bits.contains(self.index_of(self.find_slot(self.hash(name), name)?)))
     }
 
     /// Returns the index of `slot`, which is one of this table's slots.

@@ -15,7 +15,7 @@ use crate::storage::address::{AddressWord, ProbedAddress};
 use crate::storage::content::{Content, InsertError};
 use crate::storage::entry::Entry;
 use crate::storage::error::TableError;
-use crate::storage::extension::{AvoidedBits, Extension, ExtensionState};
+use crate::storage::extension::{Extension, ExtensionState, Mark, MarkBits};
 use crate::storage::file::{self, FileStorage};
 use crate::storage::home::Storage;
 use crate::storage::layout::{
@@ -172,7 +172,7 @@ impl<H: Storage> Writer<H> {
             writer.home.install(writer.content.region())?;
         } else if former || found.capacity < wanted.capacity {
             writer.move_to_new_file(writer.geometry_with_room(wanted.capacity, 0)?)?;
-        } else if writer.content.avoided_bits().is_none() {
+        } else if !writer.content.has_marks() {
             // After a failure, the table works without the extension until its next move.
             let _ = writer.move_to_new_file(found);
         }
@@ -270,7 +270,17 @@ impl<H: Storage> Writer<H> {
     /// the value, and an adoption clears it.
     pub fn set_avoided(&mut self, name: &[u8], is_avoided: bool) {
         self.content
-            .set_avoided(name, is_avoided && self.get(name).is_some());
+            .set_mark(name, Mark::Avoided, is_avoided && self.get(name).is_some());
+    }
+
+    /// Stores whether the origin `name` [lacks its health path](crate::ServerMatch::lacks_health_path) while it
+    /// is degraded. Later writes keep the value, and so does an adoption.
+    pub fn set_lacks_health_path(&mut self, name: &[u8], lacks_path: bool) {
+        self.content.set_mark(
+            name,
+            Mark::LacksHealthPath,
+            lacks_path && self.get(name).is_some(),
+        );
     }
 
     /// Returns `true` if every entry is [current](Self::set_current).
@@ -470,9 +480,10 @@ impl<H: Storage> Writer<H> {
     /// If the writer crashes before the rename, the old file stays in place. If it crashes after
     /// the rename, the old file becomes stale, and readers then find the new file at the path.
     fn move_to_new_file(&mut self, geometry: Geometry) -> Result<(), TableError> {
-        let geometry = match self.content.avoided_bits() {
-            Some(_) => geometry,
-            None => geometry_for(geometry.capacity, geometry.arena)?,
+        let geometry = if self.content.has_marks() {
+            geometry
+        } else {
+            geometry_for(geometry.capacity, geometry.arena)?
         };
         let generation = self.view().generation() + 1;
         let mut next = self.copy_to_new_file(geometry, generation)?;
@@ -531,7 +542,7 @@ fn geometry_for(capacity: usize, arena_words: usize) -> Result<Geometry, TableEr
         .and_then(|it| {
             Geometry::for_names(
                 capacity,
-                it.arena + AvoidedBits::words_with_extension(it.slots),
+                it.arena + MarkBits::words_with_extension(it.slots),
             )
         })
         .ok_or(TableError::TooManyNames { wanted: capacity })

@@ -178,6 +178,38 @@ fn an_entry_is_not_current_until_the_writer_says_so_even_if_the_table_grows() {
 }
 
 #[test]
+fn a_missing_health_path_survives_a_move_and_an_adoption_and_applies_only_to_a_degraded_entry() {
+    let (_dir, path) = temp_table();
+    let (mut writer, reader) = open_with_address(&path);
+    let find = || {
+        reader
+            .match_server(&Server::new(b"p", b"s", b"192.0.2.1:80"), monotonic_ns())
+            .unwrap()
+    };
+    let degraded = Entry {
+        verdict: watchfire_table::TableVerdict::Up,
+        flags: Flags::DEGRADED,
+        ..down()
+    };
+    writer.set_lacks_health_path(b"p/s", true);
+    assert!(!find().lacks_health_path);
+    writer.set(b"p/s", &degraded).unwrap();
+    for index in 0..2_000 {
+        writer
+            .set(format!("{index:0200}").as_bytes(), &degraded)
+            .unwrap();
+    }
+    assert!(reader.refresh().unwrap());
+    assert!(find().lacks_health_path && !find().is_avoided);
+    drop(writer);
+    let mut adopter = open_fresh_writer(&path);
+    assert!(find().lacks_health_path);
+    adopter.remove(b"p/s");
+    adopter.set(b"p/s", &degraded).unwrap();
+    assert!(!find().lacks_health_path);
+}
+
+#[test]
 fn an_avoidance_survives_a_move_and_applies_only_to_a_current_up_verdict_of_its_writer() {
     let (_dir, path) = temp_table();
     let (mut writer, reader) = open_with_address(&path);

@@ -49,6 +49,8 @@ pub(super) enum Occasion {
     Restarted,
     /// Its process has restarted without the agreements.
     Reset,
+    /// The proxy has reloaded.
+    Reloaded,
     /// The pool has another check.
     Replaced,
 }
@@ -88,6 +90,7 @@ impl<const N: usize> Machine<N> {
             Occasion::Elapsed(0) => {}
             Occasion::Elapsed(elapsed_ms) => _ = run(&mut arbiter, &question, 0, elapsed_ms.into()),
             Occasion::Restarted => arbiter = arbiter.restarted(),
+            Occasion::Reloaded => arbiter.record_reload(),
             Occasion::Reset => arbiter = Arbiter::new(0),
             // Two replacements in a row have the effect of one, and leave the fingerprint as it was.
             Occasion::Replaced => _ = run(&mut arbiter, &question, 1, 0),

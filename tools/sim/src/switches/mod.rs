@@ -58,6 +58,11 @@ pub enum Property {
     TakenOut,
     /// An adjusted check replaces the proxy's own only after it has passed on a server of the pool.
     Proof,
+    /// If Down verdicts leave no primary server, a reload leaves each server whose converted check has
+    /// failed to connect in its initial state, with the proxy's check running.
+    FreshStart,
+    /// A reload keeps any other Down that has applied.
+    KeptDown,
 }
 
 /// A deliberate fault of the modelled integration.
@@ -84,11 +89,14 @@ pub enum Bug {
     UnprovenAdjustment,
     /// A default that only changes the transport makes a check count as adjusted.
     AccidentalAdjustment,
+    /// The arbiter is not told about a reload.
+    HiddenReload,
 }
 
 impl Bug {
     /// Each bug, with the property that it breaks.
-    pub const ALL: [(Self, Property); 10] = [
+    pub const ALL: [(Self, Property); 11] = [
+        (Self::HiddenReload, Property::FreshStart),
         (Self::HiddenReason, Property::TakenOut),
         (Self::UnprovenAdjustment, Property::Proof),
         (Self::AccidentalAdjustment, Property::Thresholds),

@@ -156,9 +156,7 @@ impl<const N: usize> Pool<N> {
             Event::Verdict(index, verdict) => {
                 input(index).verdict != verdict || input(index).has_wrong_answer
             }
-            Event::WrongAnswer(index) => {
-                source != Source::Converted && !input(index).has_wrong_answer
-            }
+            Event::WrongAnswer(index) => !input(index).has_wrong_answer,
             Event::Override(index, forced) => input(index).forced != forced,
             // Varnish keeps probing a backend that an operator has taken out, and the VMOD has no process.
             Event::Maintenance(index, begins) => {
@@ -251,6 +249,9 @@ impl<const N: usize> Pool<N> {
                 if matches!(self.servers[0].checker, Checker::Window { .. }) {
                     return restarted;
                 }
+                if bug != Some(Bug::HiddenReload) {
+                    return Occasion::Reloaded;
+                }
             }
             Event::Replace => {
                 for server in &mut self.servers {
@@ -293,6 +294,38 @@ impl<const N: usize> Pool<N> {
             let is_lost = had_proven_verdict && !(server.is_paused && is_up);
             if is_lost && matches!(event, Event::Reload | Event::Restart) {
                 return Err(Property::Reload);
+            }
+        }
+        if event == Event::Reload && source == Source::Converted {
+            return self.judge_reload(before);
+        }
+        Ok(())
+    }
+
+    fn judge_reload(&self, before: &[Server; N]) -> Result<(), Property> {
+        let is_down = |server: &Server| {
+            server.input.verdict == Some(false)
+                && server.input.forced.is_none()
+                && !server.input.is_in_maintenance
+        };
+        let mut primaries = before.iter().filter(|server| server.input.is_primary);
+        let is_empty = primaries.clone().all(is_down);
+        let can_spare = primaries.any(|server| server.is_paused && server.checker.is_up());
+        // A check that the proxy still runs may have no agreement.
+        let is_steered = before.iter().all(|server| server.is_paused);
+        for (server, before) in self
+            .servers
+            .iter()
+            .zip(before)
+            .filter(|(server, _)| is_down(server))
+        {
+            if can_spare || server.input.has_wrong_answer {
+                if is_steered && server.checker.is_up() {
+                    return Err(Property::KeptDown);
+                }
+            } else if is_empty && (server.is_paused || server.checker != before.checker.reloaded())
+            {
+                return Err(Property::FreshStart);
             }
         }
         Ok(())

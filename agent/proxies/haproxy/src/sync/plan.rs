@@ -125,6 +125,9 @@ impl Planner {
         self.inherited.clear();
         self.servers = servers;
         self.authority.replace_backends(&self.servers);
+        if is_new_process {
+            self.authority.arbiter.record_reload();
+        }
         for (server, state) in self.servers.iter().zip(&mut self.states) {
             if is_new_process {
                 state.own_check = OwnCheck::default();

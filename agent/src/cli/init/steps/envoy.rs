@@ -190,6 +190,10 @@ fn cluster_lines(cluster: &EnvoyCluster, is_announced: bool) -> String {
         let _ = write!(settings, ", share_percent: {}", cluster.panic_percent);
         0
     };
+    // A cluster without panic mode may select a role, so its Down hosts must stay out without an agent.
+    if cluster.panic_percent == 0 {
+        settings += ", when_stale: static";
+    }
     // Only announced hosts may stay after DNS has removed them, because nothing checks the others.
     if is_announced {
         settings += ", keeps_removed_hosts: true";
@@ -210,5 +214,6 @@ fn cluster_lines(cluster: &EnvoyCluster, is_announced: bool) -> String {
             "outlier_detection: {{{fields}successful_active_health_check_uneject_host: false}}"
         );
     }
-    format!("{lines}{HEALTH_CHECK}        value: {{{settings}}}\n")
+    let event_log = String::from_iter(cluster.event_log.iter().map(|field| format!("  {field}\n")));
+    format!("{lines}{HEALTH_CHECK}        value: {{{settings}}}\n{event_log}")
 }

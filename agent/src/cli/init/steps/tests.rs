@@ -93,8 +93,8 @@ fn the_units_get_a_socket_that_they_can_open() {
     assert!(haproxy_commands("", &Files(&[])).contains("SOCKET=/run/haproxy-watchfire.sock"));
 }
 
-fn envoy_lines(fields: &str) -> String {
-    let text = format!(
+fn envoy_config(fields: &str) -> String {
+    format!(
         "
 static_resources:
   clusters:
@@ -104,8 +104,11 @@ static_resources:
     load_assignment:
       endpoints:
       - lb_endpoints: [{{endpoint: {{address: {{socket_address: {{address: 192.0.2.1, port_value: 80}}}}}}}}]"
-    );
-    proxy_lines(&import(Program::Envoy, &text))
+    )
+}
+
+fn envoy_lines(fields: &str) -> String {
+    proxy_lines(&import(Program::Envoy, &envoy_config(fields)))
 }
 
 #[test]
@@ -136,6 +139,27 @@ fn envoys_lines_keep_the_panic_threshold_and_the_other_settings() {
         );
         assert_eq!(lines.contains("outlier"), fields.contains("outlier"));
     }
+}
+
+#[test]
+fn only_a_cluster_without_panic_mode_keeps_its_down_hosts_out_without_an_agent() {
+    for (threshold, is_static) in [("{}", true), ("{value: 0}", true), ("{value: 10}", false)] {
+        let lines = envoy_lines(&format!(
+            "common_lb_config: {{healthy_panic_threshold: {threshold}}}"
+        ));
+        assert_eq!(lines.contains("when_stale: static"), is_static, "{lines}");
+    }
+}
+
+#[test]
+fn envoys_lines_keep_the_event_log() {
+    let text = envoy_config("").replace(
+        "timeout: 1s",
+        "timeout: 1s, event_log_path: /var/log/checks",
+    );
+    let lines = proxy_lines(&import(Program::Envoy, &text));
+    let last = lines.lines().last().unwrap().replace('"', "");
+    assert_eq!(last, "  event_log_path: /var/log/checks");
 }
 
 #[test]

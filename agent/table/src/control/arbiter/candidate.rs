@@ -65,6 +65,8 @@ pub(super) struct Memory {
     pub(super) comparison: Comparison,
     /// The time after a maintenance in which Watchfire's probes may not have noticed the recovery.
     pub(super) grace: Countdown,
+    /// Whether the server has failed, or has had an Up verdict, since the proxy last loaded it.
+    pub(super) has_evidence_since_load: bool,
 }
 
 /// One server of a pool, as the table and the proxy describe it.
@@ -100,6 +102,8 @@ pub struct Candidate {
     pub is_disputed: bool,
     /// Whether that call found another version of the check than the previous one.
     pub(super) is_replaced: bool,
+    /// Whether no other primary server can take this one's requests.
+    pub(crate) is_needed: bool,
     pub(super) standing: Standing,
     pub(super) memory: Memory,
 }
@@ -176,6 +180,15 @@ impl Candidate {
     /// Returns whether a Down verdict outlasts a maintenance, because the proxy's check may never fail.
     pub(super) const fn stays_down(&self) -> bool {
         self.may_differ && self.has_wrong_answer
+    }
+
+    /// Returns whether the verdict is a Down from failed connections, which may have ended before the
+    /// proxy's last load.
+    pub(super) fn has_old_down(&self) -> bool {
+        self.verdict == Some(false)
+            && !self.memory.has_evidence_since_load
+            && !self.has_wrong_answer
+            && !self.may_differ
     }
 
     /// Returns the verdict, if it is known to come from the loaded check.

@@ -102,6 +102,13 @@ impl Arbiter {
         }
     }
 
+    /// Records that the proxy has loaded its servers again, with their initial states.
+    pub fn record_reload(&mut self) {
+        for (_, memory) in self.pools.values_mut().flat_map(|pool| &mut pool.servers) {
+            memory.has_evidence_since_load = false;
+        }
+    }
+
     /// Adopts the agreements of an earlier process, if `link` has just received them.
     pub fn restore(&mut self, link: &mut Link) {
         let text = link.recall("agreed").unwrap_or_default();
@@ -167,6 +174,15 @@ impl Arbiter {
             let is_down = matches!(next(server, Supply::Empty), State::Down | State::Verifying);
             is_down && !server.may_differ
         };
+        if !is_serving
+            && !servers
+                .iter()
+                .any(|server| server.verdict != Some(false) && serves(server))
+        {
+            servers
+                .iter_mut()
+                .for_each(|server| server.is_needed = true);
+        }
         let mut supply = Supply::Serving;
         let mut due_ms = None;
         if !is_serving && !servers.iter().any(serves) {
@@ -182,6 +198,7 @@ impl Arbiter {
         for server in servers {
             server.memory.state = next(server, supply);
             server.ruling = server.memory.state.ruling();
+            server.memory.has_evidence_since_load |= server.ruling != Ruling::Proxy;
             if server.memory.state.is_waiting(server) {
                 due_ms = Some(now_ms);
             }
@@ -205,6 +222,8 @@ impl Pool {
             memory.token = server.token();
             memory.comparison = Comparison::NoObjection;
         }
+        memory.has_evidence_since_load |=
+            !server.is_up || server.own_result == Some(false) || server.verdict == Some(true);
         memory.grace.advance(elapsed_ms);
         memory.grace = match memory.state {
             State::Maintenance if server.is_in_maintenance => Countdown::default(),

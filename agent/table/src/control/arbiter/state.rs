@@ -28,6 +28,9 @@ pub(super) enum State {
     Probation,
     /// The first probe of a probation has failed, so the server is marked down again.
     Relapsed,
+    /// The proxy has just loaded a server that its pool needs, and whose Down verdict may be outdated.
+    /// The proxy's initial state and its own check decide.
+    FreshStart,
     /// The server is in maintenance, or its Down verdict may be left over from one.
     Maintenance,
 }
@@ -55,6 +58,9 @@ impl State {
             server.verdict == Some(true) || server.own_result == Some(false) || server.stays_down();
         if self == Self::Maintenance && !has_evidence && !server.memory.grace.has_expired() {
             return Self::Maintenance;
+        }
+        if server.has_old_down() && (server.is_needed || self == Self::FreshStart) {
+            return Self::FreshStart;
         }
         match server.accepted_verdict(supply) {
             Some(true) if self.accepts_up(server) => Self::Up,
@@ -109,7 +115,11 @@ impl State {
             Self::Pinned | Self::Up | Self::Down => Ruling::Watchfire,
             Self::Verifying | Self::Relapsed => Ruling::Verify,
             Self::Probation => Ruling::Restore,
-            Self::Proxy | Self::Recovering | Self::Released | Self::Maintenance => Ruling::Proxy,
+            Self::Proxy
+            | Self::Recovering
+            | Self::Released
+            | Self::FreshStart
+            | Self::Maintenance => Ruling::Proxy,
         }
     }
 
@@ -119,6 +129,7 @@ impl State {
             Self::Up => true,
             Self::Pinned => server.pinned == Some(true),
             Self::Down | Self::Verifying | Self::Relapsed => false,
+            Self::FreshStart => server.own_result == Some(true),
             _ => server.is_up && !server.fails_on_both(),
         }
     }
@@ -130,7 +141,11 @@ impl State {
             Self::Verifying => server.own_result.is_none(),
             Self::Proxy => server.measured().is_some(),
             Self::Maintenance => !server.is_in_maintenance || server.stays_down(),
-            Self::Recovering | Self::Released | Self::Probation | Self::Relapsed => true,
+            Self::Recovering
+            | Self::Released
+            | Self::Probation
+            | Self::Relapsed
+            | Self::FreshStart => true,
         }
     }
 }

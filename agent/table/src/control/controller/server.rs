@@ -82,6 +82,8 @@ impl ControlledServer {
         // Varnish loads a backend as sick, but an Up verdict must survive a reload.
         candidate.is_up = observed.is_up || !self.is_known;
         candidate.is_primary = !observed.is_disabled;
+        // A server that is not balanced may be the first choice of a fallback director.
+        candidate.is_needed = self.weight == Some(0);
         (candidate, fallback)
     }
 

@@ -1,0 +1,43 @@
+//! Parses the target of a directive such as `proxy_pass`.
+
+use super::tracking::Scope;
+
+/// The text at which the host of a target ends. These variables begin with a slash or a question mark.
+const HOST_ENDS: &str =
+    "/ ? $request_uri ${request_uri} $uri ${uri} $document_uri ${document_uri} $is_args";
+
+/// The destination of a directive such as `proxy_pass`.
+pub(super) struct Pass<'a> {
+    /// The first part of the directive's name, such as `proxy` or `grpc`.
+    pub(super) module: &'a str,
+    /// The scheme in lower case, or an empty string.
+    pub(super) scheme: String,
+    /// The upstream or the address, which can contain variables.
+    pub(super) upstream: &'a str,
+}
+
+impl<'a> Pass<'a> {
+    pub(super) fn parse(module: &'a str, target: &'a str) -> Self {
+        let (scheme, rest) = target.split_once("://").unwrap_or(("", target));
+        let end = HOST_ENDS.split(' ').filter_map(|end| rest.find(end)).min();
+        Self {
+            module,
+            scheme: scheme.to_ascii_lowercase(),
+            upstream: &rest[..end.unwrap_or(rest.len())],
+        }
+    }
+
+    pub(super) fn find(scope: &Scope<'a>) -> Option<Self> {
+        let modules = ["proxy", "grpc", "fastcgi", "uwsgi", "scgi", "memcached"];
+        modules.into_iter().find_map(|module| {
+            Some(Self::parse(
+                module,
+                scope.own(&format!("{module}_pass")).last()?.arg(0),
+            ))
+        })
+    }
+
+    pub(super) fn has_tls_scheme(&self) -> bool {
+        matches!(&*self.scheme, "https" | "grpcs")
+    }
+}

@@ -1,0 +1,47 @@
+"""Tests that nginx's module does not fail a deployment that nginx alone survives."""
+
+import itertools
+import json
+
+from proxies.fixtures.contract import PORT
+from proxies.fixtures.nginx_proxy import get, servers
+from proxies.fixtures.pop import DOWN
+from proxies.fixtures.sandbox import wait_until
+from proxies.fixtures.traffic import Origin
+from proxies.tests import nginx_case
+
+STOPPED = "server 127.0.0.1:1 max_fails=0; server 127.0.0.1:2 max_fails=0 backup;"
+
+
+class Deployments(nginx_case.PopTest):
+    def test_a_server_that_has_refused_connections_follows_the_backups(self):
+        restarted, replica = self.start_pop(2, keys='down_interval = "1h"')
+        self.set_health(False, 1)
+        restarted.close()
+        self.pop.table.wait_for(self.names[0], DOWN)
+        self.addCleanup(Origin(restarted.address.split(":")[0]).close)
+        rest = servers([restarted, replica]) + STOPPED
+        variants = [*map(" ".join, itertools.product(["", "least_conn;"], ["", "keepalive 4;"], ["", "zone z 1m;"]))]
+        self.start_nginx(
+            "".join(f"upstream u{n} {{ watchfire; {variant} {rest} }}" for n, variant in enumerate(variants))
+            + f"upstream role {{ watchfire at_least=0; {rest} }}",
+            f"upstream s {{ watchfire; {rest} }} server {{ listen 127.0.0.1:9000; proxy_pass s; }}",
+        )
+        for n, variant in enumerate(variants):
+            self.assertEqual(get(PORT, f"/u{n}/")[::2], (200, f"127.0.0.1:1, 127.0.0.1:2, {restarted.address}"), variant)
+        self.assertEqual(get(9000, "/")[:2], (200, restarted.address))
+        self.assertEqual(get(PORT, "/role/")[::2], (502, "127.0.0.1:1, 127.0.0.1:2"))
+        self.pop.command("origin", "down", self.names[0], "--yes")
+        self.settle()
+        self.assertEqual(get(PORT, "/u0/")[::2], (502, "127.0.0.1:1, 127.0.0.1:2"))
+
+    def test_a_missing_health_path_moves_traffic_only_to_a_majority(self):
+        old, new = self.start_pop(2, keys='degraded_status = "400-499"')
+        self.start_nginx(
+            "".join(f"upstream w{n} {{ watchfire; {servers([old], 'weight=2')} {servers([new], f'weight={n}')} }}" for n in (1, 2, 3))
+        )
+        old.status = 404
+        wait_until("a degraded origin", lambda: '"degraded": true' in json.dumps(self.server.status()))
+        self.settle()
+        uses_old = [any(get(PORT, f"/w{n}/")[2] == old.address for _ in range(10)) for n in (1, 2, 3)]
+        self.assertEqual(uses_old, [True, True, False])
