@@ -6,6 +6,7 @@
 
 #include "log.h"
 #include "pool.h"
+#include "results.h"
 #include "tables.h"
 
 /* If the queue is full, a failure is dropped, and a later failure of that host is reported. */
@@ -19,11 +20,14 @@
 struct failure {
     watchfire_outcomes *outcomes;
     int finding;
+    bool is_connect_failure;
     char cluster[WATCHFIRE_NAME_BYTES + 1];
     char address[ADDRESS_BYTES];
 };
 
 static watchfire_outcomes slots[OUTCOME_SLOTS];
+/* For each slot, the number of tries in a row that have failed to connect. */
+static atomic_uint unconnected_tries[OUTCOME_SLOTS];
 
 /* Guards the variables below. */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
@@ -48,16 +52,22 @@ bool logger_record_try(void *envoy_logger) {
     }
     uint64_t key = watchfire_hash(cluster.bytes, cluster.length) ^ (watchfire_hash(ip.bytes, ip.length) + port);
     watchfire_outcomes *outcomes = watchfire_find_outcomes(slots, OUTCOME_SLOTS, key);
+    atomic_uint *unconnected = &unconnected_tries[outcomes - slots];
+    bool is_connect_failure = flags & ENVOY_UPSTREAM_CONNECT_FAILURE;
+    if (is_connect_failure) {
+        atomic_fetch_add(unconnected, 1);
+    } else if (atomic_load(unconnected) != 0) {
+        atomic_store(unconnected, 0);
+    }
     if (!has_failed) {
         watchfire_record_success(outcomes);
         return false;
     }
-    bool is_connect_failure = flags & ENVOY_UPSTREAM_CONNECT_FAILURE;
     int finding = watchfire_record_tries(outcomes, 0, !is_connect_failure, is_connect_failure, watchfire_now_ns());
     if (finding == 0) {
         return false;
     }
-    struct failure failure = {.outcomes = outcomes, .finding = finding};
+    struct failure failure = {.outcomes = outcomes, .finding = finding, .is_connect_failure = is_connect_failure};
     snprintf(failure.cluster, sizeof failure.cluster, "%.*s", (int)cluster.length, cluster.bytes);
     snprintf(failure.address, sizeof failure.address,
              memchr(ip.bytes, ':', ip.length) ? "[%.*s]:%u" : "%.*s:%u", (int)ip.length, ip.bytes, port);
@@ -105,8 +115,12 @@ bool logger_send_report(void) {
     pthread_mutex_unlock(&lock);
 
     /* Envoy logs the route's cluster, which can be an aggregate cluster without a pool. */
-    const struct host *host = pools_find_host(failure.cluster, failure.address);
+    struct host *host = pools_find_host(failure.cluster, failure.address);
     host = host ? host : pools_find_host(NULL, failure.address);
+    if (host && failure.is_connect_failure) {
+        pool_record_connect_failure(host, &unconnected_tries[failure.outcomes - slots], watchfire_now_ns());
+        results_expedite();
+    }
     if (host) {
         report(host, &failure);
     }

@@ -21,6 +21,9 @@
 #define ANNOUNCED_HOSTS_MAX 128
 /* The time in which a restarted agent receives the announcements again. */
 #define RECONNECTION_NS (5 * SECOND_NS)
+/* A host is unreachable after this many failed connections in a row, for this long after their report. */
+#define UNREACHABLE_TRIES 3
+#define UNREACHABLE_NS (2 * SECOND_NS)
 #define UNMATCHED_LISTED_MAX 20
 #define UNMATCHED_ADDRESS_BYTES_MAX 64
 
@@ -379,6 +382,44 @@ static void retire_unchecked_hosts(struct pool *pool, const watchfire_table *tab
     }
 }
 
+void pool_record_connect_failure(struct host *host, const atomic_uint *unconnected_tries, uint64_t now_ns) {
+    struct pool *pool = host->pool;
+    /* A cluster without panic mode may select a role, and a restarted host can have another. */
+    if (pool->settings.has_envoy_panic || !is_enough(pool, 0)) {
+        host->unconnected_tries = unconnected_tries;
+        host->unconnected_until_ns = now_ns + UNREACHABLE_NS;
+        pool->chunks_to_route |= UINT64_C(1) << (host->index / chunk_size(pool));
+    }
+}
+
+/* While every usable host is unreachable, also uses those that are Down because they refused
+ * connections. In a rolling restart, such a host returns before its verdict changes. */
+static void admit_refusing_hosts(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
+    size_t usable = 0, unreachable = 0;
+    for (size_t i = 0; i < pool->count; i++) {
+        const struct host *host = pool->hosts[i];
+        if (pool->usages[i] == WATCHFIRE_DO_NOT_USE) {
+            continue;
+        }
+        if (now_ns >= host->unconnected_until_ns) {
+            return;
+        }
+        usable++;
+        unreachable += atomic_load(host->unconnected_tries) >= UNREACHABLE_TRIES;
+    }
+    for (size_t i = 0; i < pool->count && usable > 0; i++) {
+        char name[WATCHFIRE_NAME_BYTES];
+        watchfire_answer answer;
+        if (watchfire_match(table, &pool->servers[i], now_ns, name, &answer) > 0 && answer.fresh &&
+            answer.verdict == WATCHFIRE_DOWN && answer.reason == WATCHFIRE_REASON_CONNECT_REFUSED &&
+            !(answer.flags & WATCHFIRE_FORCED)) {
+            /* The counts change without a write to the table. */
+            pool->chunks_to_route = ALL_CHUNKS;
+            pool->usages[i] = unreachable == usable ? WATCHFIRE_USE : pool->usages[i];
+        }
+    }
+}
+
 void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     const watchfire_table *table = table_open(pool->table, now_ns);
     polled_chunks = 0;
@@ -424,6 +465,7 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
                                         &pool->settings.rule, pool->usages)) {
         pool->is_adjusted = pool->needs_polling = true;
     }
+    admit_refusing_hosts(pool, table, now_ns);
     pool->is_dirty = true;
     pool->has_usable_host = false;
     for (size_t i = 0; i < pool->count && !pool->has_usable_host; i++) {

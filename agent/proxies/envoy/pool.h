@@ -3,6 +3,7 @@
 #ifndef WATCHFIRE_ENVOY_POOL_H
 #define WATCHFIRE_ENVOY_POOL_H
 
+#include <stdatomic.h>
 #include <stdint.h>
 #include <sys/queue.h>
 
@@ -29,6 +30,9 @@ struct host {
     uint64_t waits_until_ns;
     /* Whether a running agent had an entry for the host at the last evaluation. */
     bool is_checked;
+    /* The logger's count of tries in a row that have failed to connect, and the time until which it applies. */
+    const atomic_uint *unconnected_tries;
+    uint64_t unconnected_until_ns;
 
     void *scheduler;
     enum check check;
@@ -123,6 +127,9 @@ uint64_t pools_send_heartbeats(uint64_t now_ns);
 
 /* Announces the addresses of the pools whose hosts have changed. */
 void pools_announce(void);
+
+/* Records a report of a failed connection to `host`. `unconnected_tries` must stay valid. */
+void pool_record_connect_failure(struct host *host, const atomic_uint *unconnected_tries, uint64_t now_ns);
 
 /* Applies the pool rule to all hosts, unless the last results are recent enough. */
 void pool_evaluate(struct pool *pool, uint64_t now_ns);

@@ -143,6 +143,10 @@ static void visit_pools(uint64_t now_ns) {
     }
 }
 
+void results_expedite(void) {
+    visit_at_ns = 0;
+}
+
 static void run_pacer(uint64_t now_ns) {
     answer(pacer, pool_decide_health(pacer), now_ns);
     uint64_t version = tables_version(now_ns);

@@ -35,4 +35,7 @@ uint64_t results_timer_due_ns(void);
 /* Answers the checks that cannot wait for Envoy's main thread any longer. */
 void results_run_timer(uint64_t now_ns);
 
+/* Makes the next check of the pacer visit the pools, although no table has changed. */
+void results_expedite(void);
+
 #endif

@@ -22,6 +22,8 @@ struct settings {
     uint32_t new_host_wait_seconds;
     /* Whether the cluster lacks `ignore_health_on_host_removal`. */
     bool keeps_removed_hosts;
+    /* Whether the cluster has Envoy's own panic mode in place of the module's. */
+    bool has_envoy_panic;
     /* The origin name of every host that `origins` does not list, or NULL. */
     const char *origin;
     /* Origin names by address, with each address in Envoy's notation. */

@@ -48,6 +48,7 @@ ENVOY_SETTINGS = {
     "hold_seconds": 0,
     "new_host_wait_seconds": 5,
     "keeps_removed_hosts": False,
+    "has_envoy_panic": False,
     "reports": "/run/watchfire/reports.sock",
 }
 VARNISH_ATTACH = "watchfire.attach(table = TABLE, dry_run = false)"

@@ -418,6 +418,23 @@ class Reports(unittest.TestCase):
         kinds = {(re.search(rb'origin="(.*)"', report)[1], b"connect" in report) for report in received}
         self.assertEqual(kinds, {(refusing, True), (erring, False), (hanging, False)})
 
+    def test_a_restarted_host_serves_while_the_last_usable_one_is_unreachable(self):
+        for settings, is_admitted in (({}, True), ({"at_least": 0, "has_envoy_panic": True}, True), ({"at_least": 0}, False)):
+            with self.subTest(settings), contextlib.ExitStack() as stack:
+                origins = [stack.enter_context(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2, 3)]
+                restarted, last, probed = origins
+                # The checks have other addresses, so the verdicts stay as they are.
+                definitions = origins_file({restarted.address: "127.0.1.9:8080", last.address: probed.address})
+                pop = stack.enter_context(Pop.run(definitions, agents=1))
+                stack.enter_context(GuideEnvoy(**settings).run(pop, origins[:2]))
+                expect_health(origins[:2], UNHEALTHY, HEALTHY)
+                load = stack.enter_context(clients(PORT, 100))
+                last.close()
+                wait_until("failed requests", lambda load=load: len(load.failures) > 30)
+                expect_health(origins[:2], HEALTHY if is_admitted else UNHEALTHY, HEALTHY)
+                stack.enter_context(contextlib.closing(Origin(last.host)))
+                expect_health(origins[:2], UNHEALTHY, HEALTHY)
+
     def test_a_report_through_an_aggregate_cluster_triggers_a_probe(self):
         origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2)]
         definitions = origins_file({it.address: it.address for it in origins}, 'interval = "1h"')

@@ -193,6 +193,8 @@ fn cluster_lines(cluster: &EnvoyCluster, is_announced: bool) -> String {
     // A cluster without panic mode may select a role, so its Down hosts must stay out without an agent.
     if cluster.panic_percent == 0 {
         settings += ", when_stale: static";
+    } else if envoy_percent > 0 {
+        settings += ", has_envoy_panic: true";
     }
     // Only announced hosts may stay after DNS has removed them, because nothing checks the others.
     if is_announced {
