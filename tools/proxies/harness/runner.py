@@ -58,6 +58,9 @@ def play(scenario: Scenario, builds: Mapping[str, Build], logs: Path) -> Result:
     try:
         return measure(bed, logs)
     except (AssertionError, OSError):
+        # Under overload, the pending requests exhaust the file descriptors of the traffic generator.
+        if bed.traffic.poll() is not None and (void := find_overload(list_stalls(bed.read_records(), 0), [], scenario.stall_s)):
+            return Result(void=void)
         return Result(error=traceback.format_exc(-3))
     finally:
         shutil.copy(RECORDS, logs)
@@ -87,8 +90,7 @@ def measure(bed: Testbed, logs: Path) -> Result:
     for proxy in bed.proxies:
         assert proxy.process and proxy.process.poll() is None, f"a proxy has exited:\n{proxy.server.read_log('proxy')[-1000:]}"
     records = bed.read_records()
-    stalls = [float(record.detail) for record in records if record.figure == "stall" and record.at > began]
-    if void := find_overload(stalls, delays, scenario.stall_s):
+    if void := find_overload(list_stalls(records, began), delays, scenario.stall_s):
         return Result(void=void)
     by_subject: dict[str, list[Record]] = collections.defaultdict(list)
     for record in records:
@@ -136,6 +138,10 @@ def sample_delays(delays: list[float]) -> None:
         while time.thread_time() < busy_until:
             pass
         delays.append(time.monotonic() - began - 0.1)
+
+
+def list_stalls(records: Sequence[Record], since: float) -> list[float]:
+    return [float(record.detail) for record in records if record.figure == "stall" and record.at > since]
 
 
 def find_overload(stalls: Sequence[float], delays: Sequence[float], stall_s: float) -> str:
