@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use toml::Value as Toml;
+use watchfire_probe_core::limits::TIMEOUT_MAX;
 
 use super::address;
 use super::findings::Findings;
@@ -70,8 +71,10 @@ impl CheckedServer<'_> {
             }
         }
         let mut timing = self.timing(exchange);
-        if self.proxy.timeout_check.is_none() {
-            // The operator has only chosen a long interval, which HAProxy also uses as the timeout.
+        let written = self.proxy.timeout_check.max(self.proxy.timeout_connect);
+        let is_long_interval = timing.timeout > TIMEOUT_MAX && written <= Some(TIMEOUT_MAX);
+        if self.proxy.timeout_check.is_none() || is_long_interval {
+            // The operator has only chosen the interval, which HAProxy also uses for a missing timeout.
             timing.timeout = limit_timeout(timing.timeout, line, &mut remarks);
         }
         for remark in remarks.drain(..) {
