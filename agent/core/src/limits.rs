@@ -547,14 +547,6 @@ pub const TRIGGERS_PER_SECOND: u32 = 200;
 /// Maximum number of probes that failure reports trigger at once on one agent.
 pub const TRIGGER_BURST: u32 = 200;
 
-#[doc(hidden)]
-#[deprecated(note = "has no effect: a test of the path replaces the control probes")]
-pub const CONTROL_PROBES: usize = 2;
-
-#[doc(hidden)]
-#[deprecated(note = "has no effect: a test of the path replaces the control probes")]
-pub const CONTROL_PROBE_PERIOD: Duration = Duration::from_millis(500);
-
 /// Maximum number of origins in one test of the path.
 pub const PATH_PANEL: usize = 40;
 

@@ -53,3 +53,11 @@ pub const REPLAY_LANES: usize = super::REPLAY_SENDERS;
 #[deprecated(note = "has no effect")]
 #[doc(hidden)]
 pub const OUTPUTS: usize = 1_000_000;
+
+#[doc(hidden)]
+#[deprecated(note = "has no effect: a test of the path replaces the control probes")]
+pub const CONTROL_PROBES: usize = 2;
+
+#[doc(hidden)]
+#[deprecated(note = "has no effect: a test of the path replaces the control probes")]
+pub const CONTROL_PROBE_PERIOD: Duration = Duration::from_millis(500);
