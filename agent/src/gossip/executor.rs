@@ -148,16 +148,7 @@ impl Executor {
                 let reports = names.iter().map(|(name, finding)| (&**name, *finding));
                 driver.host.report_findings(now, reports);
             }
-            Command::ProbedOrigins(reply) => {
-                let host = &driver.host;
-                let with_name = |check| {
-                    Some((
-                        check,
-                        host.catalogue().origins_using_check(check).next()?.clone(),
-                    ))
-                };
-                let _ = reply.send(host.node().probed_checks().filter_map(with_name).collect());
-            }
+            Command::ProbedOrigins(reply) => _ = reply.send(status::list_probed(&driver.host)),
             Command::IsReady(reply) => _ = reply.send(status::is_ready(&driver.host)),
             Command::IsCutOff(reply) => _ = reply.send(driver.host.is_cut_off(now)),
             Command::TriggerQuotas(quotas) => driver.host.set_trigger_quotas(quotas),

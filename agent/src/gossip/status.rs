@@ -1,6 +1,7 @@
 //! Collects the gossip thread's state and counters for `watchfire status` and the metrics.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use hdrhistogram::Histogram;
 use watchfire_api::{Braked, Generation, KeyStatus, KeysStatus, Latency, Status};
@@ -11,7 +12,7 @@ use watchfire_core::swim::{Member, State};
 use watchfire_host::Host;
 use watchfire_probe::{KIND_KEYS, Stats};
 use watchfire_table::{Entry, FileStorage};
-use watchfire_wire::{NodeId, Reason, Unmeasured};
+use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured};
 
 use super::driver::GossipDriver;
 use super::members::member_statuses;
@@ -138,6 +139,15 @@ fn collect_counters(driver: &GossipDriver) -> Vec<Counter> {
     ]);
     counted.extend(local::counters(driver));
     counted
+}
+
+/// Returns the checks that this agent probes, each with the name of one of its origins.
+pub(super) fn list_probed(host: &Host<FileStorage>) -> Vec<(CheckId, Arc<str>)> {
+    let with_name = |check| {
+        let name = host.catalogue().origins_using_check(check).next()?;
+        Some((check, Arc::clone(name)))
+    };
+    host.node().probed_checks().filter_map(with_name).collect()
 }
 
 /// Returns whether the agent has joined the POP and, if it has origins, a verdict on one of them.
