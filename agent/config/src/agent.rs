@@ -309,7 +309,7 @@ impl AgentConfig {
     /// Fails if the file cannot be read or parsed, or has invalid values. The errors of all
     /// sections are returned together.
     pub fn load(path: &Path) -> Result<Self, ConfigErrors> {
-        Self::read(path, None, None)
+        Self::parse(&Source::read(path)?, None, None)
     }
 
     /// Loads `agent.toml` like [`load`](Self::load), but detects a gossip address of `version` if
@@ -319,7 +319,7 @@ impl AgentConfig {
     ///
     /// Returns the errors of [`load`](Self::load).
     pub fn load_preferring(path: &Path, version: IpVersion) -> Result<Self, ConfigErrors> {
-        Self::read(path, None, Some(version))
+        Self::parse(&Source::read(path)?, None, Some(version))
     }
 
     /// Reads the file again for a running agent. Unless the file changes them, the result has the
@@ -327,9 +327,16 @@ impl AgentConfig {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`load`](Self::load), and the result's `host_errors`.
+    /// Returns the errors of [`load`](Self::load), and the result's `host_errors`. Also fails if the file
+    /// may be truncated, and has lost a source of origins.
     pub fn reload(&self) -> Result<Self, ConfigErrors> {
-        let config = Self::read(&self.file, Some(self), self.gossip.preferred_version())?;
+        let source = Source::read(&self.file)?;
+        let config = Self::parse(&source, Some(self), self.gossip.preferred_version())?;
+        if source.is_unterminated() && config.lacks_sources_of(self) {
+            let what = "the file ends in the middle of a line and would lose a source of origins, so it may be truncated";
+            let hint = "if the file is complete, end it with a newline";
+            return Err(ConfigError::for_file(&self.file, what, hint).into());
+        }
         if config.host_errors.is_empty() {
             Ok(config)
         } else {
@@ -337,23 +344,23 @@ impl AgentConfig {
         }
     }
 
-    fn read(
-        path: &Path,
+    fn parse(
+        source: &Source,
         running: Option<&Self>,
         version: Option<IpVersion>,
     ) -> Result<Self, ConfigErrors> {
-        let source = Source::read(path)?;
+        let path = source.path();
         let raw: Raw = source.parse()?;
         let (name, is_explicit) = (raw.node_name(running), raw.is_explicit());
         let origins = raw.origins.unwrap_or_default();
         let base = path.parent().unwrap_or(Path::new("."));
         let mut errors = Errors::default();
-        errors.record(raw.defaults.reject_unknown_keys(&source));
-        errors.record(raw.node.validate_name(&source));
-        let pop = errors.record(raw.node.parse_pop(&source)).flatten();
+        errors.record(raw.defaults.reject_unknown_keys(source));
+        errors.record(raw.node.validate_name(source));
+        let pop = errors.record(raw.node.parse_pop(source)).flatten();
         let (running, mut host_errors) = (running.map(|it| &it.gossip), Vec::new());
         let gossip = parse_gossip_config(
-            &source,
+            source,
             base,
             &raw.gossip,
             running,
@@ -361,27 +368,27 @@ impl AgentConfig {
             &mut host_errors,
         );
         let gossip = errors.record(gossip);
-        let probe = errors.record(parse_probe_options(&source, base, &raw.probe, &name));
-        let policy = errors.record(parse_address_policy(&source, &raw.probe, gossip.as_ref()));
-        let table = errors.record(parse_table_config(&source, base, raw.table, is_explicit));
-        let brake = errors.record(parse_brake_config(&source, &raw.brake));
-        let resolver = errors.record(parse_resolver_config(&source, base, &raw.resolver));
-        let quotas = errors.record(parse_quotas(&source, &raw.tenants));
-        let mut listen = |raw: Option<&_>| errors.record(parse_socket_address(&source, raw?));
+        let probe = errors.record(parse_probe_options(source, base, &raw.probe, &name));
+        let policy = errors.record(parse_address_policy(source, &raw.probe, gossip.as_ref()));
+        let table = errors.record(parse_table_config(source, base, raw.table, is_explicit));
+        let brake = errors.record(parse_brake_config(source, &raw.brake));
+        let resolver = errors.record(parse_resolver_config(source, base, &raw.resolver));
+        let quotas = errors.record(parse_quotas(source, &raw.tenants));
+        let mut listen = |raw: Option<&_>| errors.record(parse_socket_address(source, raw?));
         let metrics_listen = listen(raw.metrics.as_ref().map(|raw| &raw.listen));
         let agent_check_listen = listen(raw.agent_check.as_ref().map(|raw| &raw.listen));
         let admin = raw.admin.unwrap_or_default();
-        let admin_tcp = errors.record(admin.parse_tcp(&source, base)).flatten();
-        let events = errors.record(parse_events_config(&source, base, &raw.events));
+        let admin_tcp = errors.record(admin.parse_tcp(source, base)).flatten();
+        let events = errors.record(parse_events_config(source, base, &raw.events));
         let patterns = raw.metrics.as_ref().map_or(&[][..], |raw| &raw.origins);
-        let metrics_origins = errors.record(parse_origin_patterns(&source, patterns));
-        let removals_max_percent = errors.record(origins.validate_removal_limit(&source));
+        let metrics_origins = errors.record(parse_origin_patterns(source, patterns));
+        let removals_max_percent = errors.record(origins.validate_removal_limit(source));
         let remote = origins.remote.as_ref().and_then(|raw| {
             let roots = probe.as_ref().and_then(|(it, _)| it.tls_roots.clone());
-            errors.record(parse_remote_config(&source, base, raw, roots))
+            errors.record(parse_remote_config(source, base, raw, roots))
         });
-        let proxy_sources = errors.record(parse_proxy_sources(&source, base, &origins.proxy));
-        let followed = errors.record(parse_followed(&source, base, &origins.follow));
+        let proxy_sources = errors.record(parse_proxy_sources(source, base, &origins.proxy));
+        let followed = errors.record(parse_followed(source, base, &origins.follow));
         let parts = gossip
             .zip(probe)
             .zip(policy.zip(table))
@@ -392,7 +399,7 @@ impl AgentConfig {
             return Err(ConfigErrors(errors.0));
         };
         if raw.node.name.is_none() {
-            host_errors.extend(check_host_name(&source, &name, gossip.joins_others()).err());
+            host_errors.extend(check_host_name(source, &name, gossip.joins_others()).err());
         }
         let path_or = |path: Option<PathBuf>, usual: &str| base.join(path.unwrap_or(usual.into()));
         Ok(Self {
@@ -431,6 +438,17 @@ impl AgentConfig {
         })
     }
 
+    /// Returns whether `other` has more sources of origins of some kind, or a pattern of files that this lacks.
+    fn lacks_sources_of(&self, other: &Self) -> bool {
+        self.followed.len() < other.followed.len()
+            || self.proxy_sources.len() < other.proxy_sources.len()
+            || self.remote.is_none() && other.remote.is_some()
+            || other
+                .origins
+                .iter()
+                .any(|pattern| !self.origins.contains(pattern))
+    }
+
     /// Returns the directory of `agent.toml`, from which relative paths are resolved.
     pub fn base_dir(&self) -> &Path {
         self.file.parent().unwrap_or(Path::new("."))
@@ -445,5 +463,30 @@ impl Errors {
     /// Returns the value of `read`, or records its error and returns `None`.
     fn record<T>(&mut self, read: Result<T, ConfigError>) -> Option<T> {
         read.map_err(|error| self.0.push(error)).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reload_accepts_a_missing_final_newline_unless_a_source_of_origins_is_lost() {
+        const HEAD: &str = "[node]\nname = 'a'\n[gossip]\nbind = '127.0.0.1:7946'";
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("agent.toml");
+        let whole = format!("{HEAD}\n[[origins.follow]]\nkind = 'haproxy'\nfiles = ['a.cfg']");
+        std::fs::write(&file, &whole).unwrap();
+        let running = AgentConfig::load(&file).unwrap();
+        for (text, is_accepted) in [
+            (whole, true),
+            (HEAD.to_owned(), false),
+            (format!("{HEAD}\n"), true),
+        ] {
+            std::fs::write(&file, &text).unwrap();
+            let result = running.reload();
+            let is_truncated = result.is_err_and(|errors| errors.to_string().contains("truncated"));
+            assert_eq!(!is_truncated, is_accepted, "{text}");
+        }
     }
 }
