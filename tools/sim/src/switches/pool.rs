@@ -186,7 +186,8 @@ impl<const N: usize> Pool<N> {
                 state: self.arbiter,
                 occasion,
                 inputs,
-                is_serving: integration.bug == Some(Bug::NoVerification),
+                // The fault must not also prevent a fresh start, which has its own property.
+                is_serving: integration.bug == Some(Bug::NoVerification) && event != Event::Reload,
                 source: match integration.bug {
                     Some(Bug::UnprovenAdjustment) => Source::HandWritten,
                     Some(Bug::AccidentalAdjustment) => Source::Adjusted,
