@@ -32,6 +32,9 @@ const PICK_TRIES: usize = 100;
 /// The maximum number of origins with several probers that are logged for each period between crashes.
 const LOGGED_MAX: usize = 5;
 
+/// The number of the slowest changes that are logged.
+const SLOWEST_LOGGED: usize = 30;
+
 /// A failure or a recovery of an origin that has reached every table.
 struct Change {
     origin: u32,
@@ -265,36 +268,51 @@ impl Record {
             fast_interval: clock::to_micros(pop.fast_interval.0),
             timeout: clock::to_micros(pop.timeout.0),
         };
-        let delays_ms = |includes: fn(&Change) -> bool| -> Vec<f64> {
-            let delay_ms = |it: &&Change| {
-                let count = if it.is_failure { pop.fall } else { pop.rise };
-                // The access log truncates its times to whole milliseconds.
-                let from = it.at - 1_000;
-                let probes = &log.by_origin()[it.origin as usize];
-                let probes = &probes[probes.partition_point(|probe| probe.at < from)..];
-                // Late probes have no regular pace. If the owner crashed, no agent may have made all
-                // of the probes. Both fallbacks overstate the delay.
-                let candidates = [
-                    pace.find_deciding_probe(probes, count, it.is_failure),
-                    log.deciding_probe_time(it.origin, from, count, it.is_failure),
-                ];
-                let mut candidates = candidates.into_iter().flatten();
-                let decided = candidates.find(|at| *at <= it.shown_at).unwrap_or(it.at);
-                (it.shown_at - decided) as f64 / 1_000.0
-            };
-            changes
-                .iter()
-                .filter(|it| includes(it))
-                .map(delay_ms)
-                .collect()
+        let find_delay = |it: &&Change| {
+            let count = if it.is_failure { pop.fall } else { pop.rise };
+            // The access log truncates its times to whole milliseconds.
+            let from = it.at - 1_000;
+            let probes = &log.by_origin()[it.origin as usize];
+            let probes = &probes[probes.partition_point(|probe| probe.at < from)..];
+            // Late probes have no regular pace. If the owner crashed, no agent may have made all
+            // of the probes. Both fallbacks overstate the delay.
+            let candidates = [
+                pace.find_deciding_probe(probes, count, it.is_failure),
+                log.deciding_probe_time(it.origin, from, count, it.is_failure),
+            ];
+            let mut candidates = candidates.into_iter().flatten();
+            TimeSpan {
+                from: candidates.find(|at| *at <= it.shown_at).unwrap_or(it.at),
+                to: it.shown_at,
+            }
         };
-        lab.record_sample(name, "from_decision_ms", &delays_ms(|_| true));
+        let delays = Vec::from_iter(changes.iter().map(find_delay));
+        let delays_ms = |includes: &dyn Fn(&Change, &TimeSpan) -> bool| -> Vec<f64> {
+            let included = changes
+                .iter()
+                .zip(&delays)
+                .filter(|it| includes(it.0, it.1));
+            Vec::from_iter(included.map(|(_, delay)| delay.length() as f64 / 1_000.0))
+        };
+        self.log_slowest(lab, name, &delays);
+        let takeovers = find_takeovers(lab);
+        let settled = delays_ms(&|_, delay| {
+            takeovers
+                .iter()
+                .all(|it| delay.to < it.from || it.to < delay.from)
+        });
+        lab.record_sample(name, "settled.from_decision_ms", &settled);
+        lab.record_sample(name, "from_decision_ms", &delays_ms(&|_, _| true));
         lab.record_sample(
             name,
             "down.from_decision_ms",
-            &delays_ms(|it| it.is_failure),
+            &delays_ms(&|it, _| it.is_failure),
         );
-        lab.record_sample(name, "up.from_decision_ms", &delays_ms(|it| !it.is_failure));
+        lab.record_sample(
+            name,
+            "up.from_decision_ms",
+            &delays_ms(&|it, _| !it.is_failure),
+        );
         let per_s = changes.len() as f64 / clock::seconds(span.length());
         lab.record_metric(name, "changes_per_s", per_s);
         lab.record_metric(name, "missed", self.pending.len() as f64);
@@ -310,6 +328,22 @@ impl Record {
             "edits_unapplied",
             (self.edited.len() - applied) as f64,
         );
+    }
+
+    /// Logs the longest of the `delays` from a decision to the last table, to show whether crashes cause them.
+    fn log_slowest(&self, lab: &mut Lab, name: &str, delays: &[TimeSpan]) {
+        let mut delays = delays.to_vec();
+        delays.sort_by_key(|it| std::cmp::Reverse(it.length()));
+        for delay in delays.iter().take(SLOWEST_LOGGED) {
+            let crash = self.crashes.iter().rfind(|it| it.1 <= delay.to);
+            let when = crash.map_or("before the first crash".to_owned(), |it| {
+                format!("{:.1} s after a crash", clock::seconds(delay.to - it.1))
+            });
+            let delay_ms = delay.length() / 1_000;
+            lab.log(format!(
+                "{name}: a verdict took {delay_ms} ms, and reached the last table {when}"
+            ));
+        }
     }
 
     /// Records the gaps between probes, and the checks with several probers between two crashes.
