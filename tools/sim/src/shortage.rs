@@ -49,7 +49,7 @@ pub struct Shortage {
     #[arg(long, default_value_t = 168, value_parser = clap::value_parser!(u16).range(4..=1_024))]
     pub nodes: u16,
     /// Check interval, in seconds. The number of checks follows from 10 probes per second and agent.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(3..=60))]
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(3..=90))]
     pub interval_s: u64,
     /// CPU time that the agents get during the shortage, as a percentage of their normal demand.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u8).range(5..))]
