@@ -25,7 +25,7 @@ from proxies.scenarios.pool_shapes import pick
 
 FAULTS = (*origin_faults.COMMON, "error", "error-500", "brown-out", "forbidden", "forbidden")
 DEFAULTS: list[Json] = [{}, {}, {"connection": "reuse"}, {"dscp": 10}, {"connect_timeout": "900ms"}, {"headers": {"X-Probe": "1"}}]
-# The requests per second of one side that two cores sustain.
+# The requests per second of each of two sides that two cores sustain.
 RATE_MAX = {"haproxy": 2_000, "nginx": 1_000, "envoy": 400, "varnish": 400}
 STEADY_S = 20
 ROUNDS, ROUND_S, FAULT_S = 2, 40, 26
@@ -73,17 +73,18 @@ def draw_fault(scenario: Scenario, pool: Pool, at_s: float, trouble: str, rng: r
     return event
 
 
-def create(seed: int, proxies: list[str]) -> Scenario:
+def create(seed: int, proxies: list[str], load_percent: float = 100) -> Scenario:
     rng = random.Random(f"mixed/{seed}")
     proxy = rng.choice([*proxies, proxies[0]])
     sizes = [1, 2, 3, 3, 4, 8, 16, 32] if proxy in ("haproxy", "nginx") else [1, 2, 3, 4]
     source = pick(rng, (4, "followed"), (1, "snapshot"), (1, "hand-written"))
     site = Site(proxy, [], rng.choice(sizes), workers=rng.choice([1, 2, 4]), source=source, defaults=rng.choice(DEFAULTS))
-    rate = min(rng.choice([0.1, 1, 10, 10, 30, 30, 100, 1_000]), RATE_MAX[proxy] / 2)
+    rate_max = RATE_MAX[proxy] * load_percent / 100
+    rate = min(rng.choice([0.1, 1, 10, 10, 30, 30, 100, 1_000]), rate_max / 2)
     traffic = Traffic(rate, rng.choice([0, 0, 0.001, 0.01, 0.03, 0.05]), rng.random() < 0.3, keeps_alive=rate > 100)
     traffic.warm_up_s = None if traffic.background else 25
     scenario = Scenario(f"mixed-{seed}", site, traffic, [])
-    for number in range(max(1, min(8, int(RATE_MAX[proxy] / rate / 3)))):
+    for number in range(max(1, min(8, int(rate_max / rate / 3)))):
         check = Check(interval_s=1 if proxy == "nginx" else rng.choice([1, 2, 2, 5]))
         site.pools.append(Pool(f"p{number}", members_of(number, 2 if rate > 100 else rng.choice([2, 3, 4])), check, duel.OPTIONS[proxy]))
 
@@ -121,9 +122,10 @@ def main() -> int:
     parser.add_argument("--proxies", nargs="+", choices=PROXIES, default=[*PROXIES])
     parser.add_argument("--first-seed", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=100, help="the number of scenarios, of about four minutes each")
+    parser.add_argument("--load-percent", type=float, default=100, help="scale the greatest rate of requests, for a slow machine or more sides")
     parser.set_defaults(minutes=60)
     args = parser.parse_args()
     campaign = Campaign(args)
-    campaign.run([create(seed, args.proxies) for seed in range(args.first_seed, args.first_seed + args.seeds)])
+    campaign.run([create(seed, args.proxies, args.load_percent) for seed in range(args.first_seed, args.first_seed + args.seeds)])
     campaign.print_outcomes()
     return campaign.finish()
