@@ -78,7 +78,8 @@ def create(seed: int, proxies: list[str], load_percent: float = 100) -> Scenario
     proxy = rng.choice([*proxies, proxies[0]])
     sizes = [1, 2, 3, 3, 4, 8, 16, 32] if proxy in ("haproxy", "nginx") else [1, 2, 3, 4]
     source = pick(rng, (4, "followed"), (1, "snapshot"), (1, "hand-written"))
-    site = Site(proxy, [], rng.choice(sizes), workers=rng.choice([1, 2, 4]), source=source, defaults=rng.choice(DEFAULTS))
+    servers = min(rng.choice(sizes), max(4, int(32 * load_percent / 100)))
+    site = Site(proxy, [], servers, workers=rng.choice([1, 2, 4]), source=source, defaults=rng.choice(DEFAULTS))
     rate_max = RATE_MAX[proxy] * load_percent / 100
     rate = min(rng.choice([0.1, 1, 10, 10, 30, 30, 100, 1_000]), rate_max / 2)
     traffic = Traffic(rate, rng.choice([0, 0, 0.001, 0.01, 0.03, 0.05]), rng.random() < 0.3, keeps_alive=rate > 100)
@@ -122,7 +123,7 @@ def main() -> int:
     parser.add_argument("--proxies", nargs="+", choices=PROXIES, default=[*PROXIES])
     parser.add_argument("--first-seed", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=100, help="the number of scenarios, of about four minutes each")
-    parser.add_argument("--load-percent", type=float, default=100, help="scale the greatest rate of requests, for a slow machine or more sides")
+    parser.add_argument("--load-percent", type=float, default=100, help="scale the greatest rate and POP, for a slow machine or more sides")
     parser.set_defaults(minutes=60)
     args = parser.parse_args()
     campaign = Campaign(args)
