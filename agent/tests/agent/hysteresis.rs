@@ -119,8 +119,6 @@ impl Run {
     }
 }
 
-/// The test of the path skips the member's failing checks, and origins that have never passed.
-/// Otherwise, a failing origin receives extra probes, and one tenant engages the brake.
 #[test]
 fn the_verdict_follows_outcomes_in_a_row_and_nothing_else() {
     let all = ["io_uring", "epoll"].map(|backend| (0..RULES.len()).map(move |n| (backend, n)));

@@ -24,12 +24,12 @@ pub(crate) const fn with_avoided(value: Value, is_avoided: bool) -> Value {
 
 /// Returns whether the author of `authored` has marked its verdict as not current, because its
 /// probes have not confirmed it. Only in a released slot does `contrary` count results.
-pub(crate) fn is_unconfirmed(authored: AuthoredSlot) -> bool {
+pub(crate) fn is_marked_not_current(authored: AuthoredSlot) -> bool {
     authored.slot.hold == Hold::Live && authored.slot.value.contrary > 0
 }
 
-/// Returns the `value` of a live slot with the mark that [`is_unconfirmed`] reads.
-pub(crate) const fn with_unconfirmed(value: Value, is_unconfirmed: bool) -> Value {
-    let contrary = if is_unconfirmed { 1 } else { 0 };
+/// Returns the `value` of a live slot with the mark that [`is_marked_not_current`] reads.
+pub(crate) const fn with_not_current_mark(value: Value, is_marked_not_current: bool) -> Value {
+    let contrary = if is_marked_not_current { 1 } else { 0 };
     Value { contrary, ..value }
 }

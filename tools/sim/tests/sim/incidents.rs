@@ -57,10 +57,6 @@ fn down_origins_and_a_restarting_agent_resume_no_check_on_other_servers() {
     }
 }
 
-/// - A member that measures Up does not stop for a Down without a second opinion. Otherwise, an
-///   isolated member's Down reaches all tables after its return.
-/// - The recovery of the path, or a return to the POP, discards the held failures. Otherwise,
-///   failures from an outage cause a burst of votes, or count towards a Down for all.
 #[test]
 fn the_failures_of_an_isolated_member_do_not_count_after_its_return() {
     for seed in [41_952, 50_420] {
@@ -75,8 +71,6 @@ fn a_down_origin_that_recovers_but_blocks_its_owner_returns_for_the_others() {
     assert_eq!(incident.run(History::default()).0.violations, []);
 }
 
-/// Neither a hang nor loss in one network is loss on the path. Otherwise, flaky origins delay the
-/// Down of others.
 #[test]
 fn flaky_origins_neither_delay_a_down_nor_cause_probes_of_healthy_ones() {
     for (known, servers) in [

@@ -82,11 +82,6 @@ fn threads_that_have_no_cpu_time_left_still_get_all_verdicts() {
     assert!(paced(18_000.0) > Some(0));
 }
 
-/// Runs two regression seeds, found among a thousand. In seed 869, checks that many agents had
-/// given up moved twice within 10 s, and each move cost a probe. In seed 993, two consecutive long
-/// stalls made the probe of a hanging origin end as *not measured*.
-///
-/// A handover waits for a higher rank that has declined. Otherwise, the check moves twice.
 #[test]
 fn storms_that_once_broke_a_bound_do_not() {
     for seed in [869, 993] {

@@ -1,7 +1,7 @@
 //! Decides which verdict of a check the table shows, and whether that verdict is current.
 //!
 //! A verdict is current while its check has an owner that holds back no failure. An owner announces
-//! a held failure with a [mark](is_unconfirmed) on its slot, which older agents ignore.
+//! a held failure with a [mark](is_marked_not_current) on its slot, which older agents ignore.
 
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{Unmeasured, Verdict};
@@ -12,7 +12,7 @@ use crate::limits::OWNERLESS_GRACE;
 use crate::ownership::checks::CheckIx;
 use crate::ownership::path::{PathState, family_of};
 use crate::ownership::placement::slot_view::{is_lone_down, is_weak};
-use crate::ownership::slot_flags::{is_avoided, is_unconfirmed, with_unconfirmed};
+use crate::ownership::slot_flags::{is_avoided, is_marked_not_current, with_not_current_mark};
 use crate::ownership::timeouts::{timeout_excess, timeout_period};
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
@@ -145,7 +145,7 @@ impl Reconciler<'_, '_> {
         let winner = winner?;
         let (author, value) = (winner.actor.node, winner.slot.value);
         let is_doubtful =
-            is_unconfirmed(winner) || value.verdict == Verdict::Down && value.agreed == 0;
+            is_marked_not_current(winner) || value.verdict == Verdict::Down && value.agreed == 0;
         let (members, store) = (&self.roster.members, &self.ctx.store);
         let other = if author == self.ctx.local_id() {
             None
@@ -170,7 +170,7 @@ impl Reconciler<'_, '_> {
         };
         let incumbent = other.filter(|&other| {
             let verdict = other.slot.value.verdict;
-            let disagrees = verdict != value.verdict || is_unconfirmed(winner);
+            let disagrees = verdict != value.verdict || is_marked_not_current(winner);
             let applies_here = other.actor.node == self.roster.me || !is_lone_down(check, other);
             other.actor.node != author
                 && applies_here
@@ -203,7 +203,7 @@ impl Reconciler<'_, '_> {
         let silent_since = up.and_then(|shown| self.roster.members.silent_since(shown.actor.node));
         let is_kept = self.checks[ix].rare_state().kept_until.is_some();
         let owned = shows.filter(|&shown| self.is_measuring(shown) && !is_kept);
-        let owned = owned.filter(|&shown| silent_since.is_none() || is_unconfirmed(shown));
+        let owned = owned.filter(|&shown| silent_since.is_none() || is_marked_not_current(shown));
         let check = &mut self.checks[ix];
         let has_verdict = shows.is_some() || check.rare_state().carried.is_some();
         let is_expiring = owned.is_none() && has_verdict && check.is_current;
@@ -228,7 +228,7 @@ impl Reconciler<'_, '_> {
             return until > now;
         }
         match owned {
-            Some(owned) if is_unconfirmed(owned) => false,
+            Some(owned) if is_marked_not_current(owned) => false,
             Some(owned) if owned.slot.value.verdict != Verdict::Unknown => true,
             _ => check.is_current,
         }
@@ -267,11 +267,11 @@ impl Reconciler<'_, '_> {
     /// Repeats the verdict of the check at `ix` with the mark, unless another member measures it.
     fn mark_unconfirmed(&mut self, ix: CheckIx) {
         let (slots, me) = (self.slot_view(ix), self.ctx.local_id());
-        let is_marked = |it: &AuthoredSlot| it.actor.node == me && is_unconfirmed(*it);
+        let is_marked = |it: &AuthoredSlot| it.actor.node == me && is_marked_not_current(*it);
         if let Some(winner) = slots.winner.filter(|it| !is_marked(it))
             && !slots.is_measured_by_other(me)
         {
-            self.write_slot(ix, with_unconfirmed(winner.slot.value, true));
+            self.write_slot(ix, with_not_current_mark(winner.slot.value, true));
         }
     }
 }

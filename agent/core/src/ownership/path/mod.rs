@@ -4,26 +4,7 @@
 //! the scheduled probes. Without one, a [`sampler`] probes other origins. The brake, the votes, the local
 //! verdicts and the blind state all read the result. `docs/design/path.md` describes the rules.
 //!
-//! The comment on a test states its rule. Scenarios of `watchfire-sim` test these further rules:
-//!
-//! - `run --uplink dead`: A dead path holds a Down. Otherwise, an uplink outage marks every origin
-//!   Down.
-//! - `run --nodes 3 --checks 12 --uplink lossy`: The test of the path starts with the second
-//!   failure. Otherwise, a later test delays the Down, and misses packet loss in a small POP.
-//! - `run --uplink dead-with-inside`: More than 5% of the networks must respond. Otherwise, origins
-//!   inside the POP hide a dead uplink.
-//! - `run --nodes 168 --checks 5000 --uplink most`: Members pool samples of networks that are too
-//!   small. Otherwise, with 1,500 networks, a failure of most origins is held for twice as long.
-//! - `run --nodes 3 --checks 12 --uplink lossy`: The number of lost repeated probes halves with
-//!   each test of the path. Otherwise, one lucky test ends the protection against packet loss.
-//! - `run --timeout-ms 10000 --mixed-timeouts --uplink lossy`: A hold by the brake discards the
-//!   votes so far. Otherwise, votes from an outage confirm a Down after it.
-//! - `run --nodes 8 --checks 60 --timeout-ms 2000`: An overruled member's failed retry waits for
-//!   the owner's Down. Otherwise, a real outage doubles its decline.
-//! - `run --reports uplink-refuses`: A local Down needs a working path. Otherwise, an uplink outage
-//!   causes local Downs.
-//! - `run --reports single`: A local Down waits for the shared one. Otherwise, each failure makes
-//!   every server test its path.
+//! `docs/design/rules.md` lists each rule with its test.
 
 mod listener;
 mod panel;

@@ -9,7 +9,7 @@ use crate::io::{Inherit, Output, Report, ReportKind};
 use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::slot_view::SlotView;
-use crate::ownership::slot_flags::is_unconfirmed;
+use crate::ownership::slot_flags::is_marked_not_current;
 
 /// Starts and stops the probing of checks, and tracks their number and the rate limits for backup
 /// and shadow probes.
@@ -244,7 +244,7 @@ fn inherited_state(slots: &SlotView, timing: FirstProbe) -> Option<Inherit> {
     let authored = slots.winner?;
     let value = authored.slot.value;
     // A Down that is not current needs `fall` failures again.
-    let is_expired = value.verdict == Verdict::Down && is_unconfirmed(authored);
+    let is_expired = value.verdict == Verdict::Down && is_marked_not_current(authored);
     (value.verdict != Verdict::Unknown && !is_expired).then_some(Inherit {
         verdict: value.verdict,
         contrary: if authored.slot.hold.is_released() {

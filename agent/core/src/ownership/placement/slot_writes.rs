@@ -6,7 +6,7 @@ use watchfire_wire::{Cause, NodeId, Reason, Verdict};
 use super::slot_view::{SlotView, is_weak};
 use crate::io::Carried;
 use crate::ownership::checks::Measured;
-use crate::ownership::slot_flags::is_unconfirmed;
+use crate::ownership::slot_flags::is_marked_not_current;
 use crate::replica::AuthoredSlot;
 
 /// The facts from which this node decides whether to write a verdict record (slot) for a check.
@@ -64,7 +64,7 @@ pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDeci
             && authored.slot.value.verdict == measured.verdict
             && !changes_effect(measured, authored.slot.value.reason)
             && !is_weak(authored)
-            && (!is_unconfirmed(authored) || measured.contrary > 0)
+            && (!is_marked_not_current(authored) || measured.contrary > 0)
     });
     if known.own_wins && same {
         return WriteDecision::Nothing;
@@ -180,8 +180,6 @@ mod tests {
         AuthoredSlot { actor, slot }
     }
 
-    /// A result that contradicts its own verdict overturns no other verdict. Otherwise, a new
-    /// prober publishes an inherited Down.
     #[test]
     fn write_decisions_match_the_table() {
         use Verdict::{Down, Unknown, Up};

@@ -477,7 +477,6 @@ mod tests {
         }
     }
 
-    /// An abstention or a tie adds a voter. Otherwise, a round lacks votes.
     #[test]
     fn an_abstention_or_a_tie_adds_another_voter() {
         let config = OwnershipConfig::default();
@@ -504,8 +503,6 @@ mod tests {
         assert_eq!(rounds.next_timeout(), Time::NEVER);
     }
 
-    /// Rounds of votes are longer under overload, or after a late vote. Otherwise, in a mass
-    /// failure, every vote misses its round.
     #[test]
     fn a_late_node_waits_for_late_answers() {
         let (config, peers) = (OwnershipConfig::default(), peer_selector(5));

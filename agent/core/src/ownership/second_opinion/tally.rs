@@ -126,8 +126,6 @@ mod tests {
         seconds.find(is_decided).unwrap()
     }
 
-    /// Two members vote, and a tie changes nothing. Otherwise, blocked servers mark an origin Down
-    /// for all.
     #[test]
     fn the_majority_decides_and_a_tie_changes_nothing() {
         for (agreed, dissented, expected) in [
@@ -145,10 +143,6 @@ mod tests {
         }
     }
 
-    /// - Missing votes delay a Down. Otherwise, a network stall marks origins Down.
-    /// - If nothing responds, abstentions count as missing votes, and one vote of an unfinished
-    ///   round is too few. Otherwise, a server without a route decides alone, or two stalled
-    ///   servers agree.
     #[test]
     fn missing_votes_delay_a_down_by_a_limited_time() {
         let (abstained, unanswered) = (round_of(0, 0, true, 0), round_of(0, 0, false, 0));
@@ -181,8 +175,6 @@ mod tests {
         }
     }
 
-    /// After a recent pass vote, abstentions and the single vote of an unfinished round count as
-    /// missing votes. Otherwise, an owner without a route decides alone, or with one lost probe.
     #[test]
     fn after_a_pass_vote_on_any_check_abstentions_confirm_nothing() {
         for round in [round_of(0, 0, true, 0), round_of(1, 0, false, 0)] {
@@ -197,8 +189,6 @@ mod tests {
         }
     }
 
-    /// The wait for missing votes is counted for each check, and outlasts the last peer. Otherwise,
-    /// the next stall marks origins Down.
     #[test]
     fn neither_losing_the_last_peer_nor_another_checks_wait_ends_a_wait() {
         let mut tally = Tally::default();

@@ -368,8 +368,6 @@ fn frozen_flags_are_published_in_batches_and_skip_removed_checks() {
     assert_eq!(frozen(&bench.out), theirs.len() - 1);
 }
 
-/// A check that was never measured is declined after one probe. Otherwise, it reaches a working
-/// member late.
 #[test]
 fn a_new_check_is_given_up_after_one_unmeasured_probe_and_others_after_three() {
     let mut bench = Bench::new(6, 60);
@@ -392,7 +390,6 @@ fn a_new_check_is_given_up_after_one_unmeasured_probe_and_others_after_three() {
     assert_eq!(bench.own_slot(mine[1]), Some((Verdict::Up, Hold::Declined)));
 }
 
-/// An overloaded member declines at most one check every 2 s. Otherwise, the overload spreads.
 #[test]
 fn a_late_node_gives_up_checks_at_a_limited_rate() {
     let mut bench = Bench::new(6, 200);
@@ -423,7 +420,6 @@ fn a_late_node_gives_up_checks_at_a_limited_rate() {
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
 }
 
-/// A decline after a brief overload lasts only 4 s. Otherwise, the load stays unbalanced.
 #[test]
 fn a_check_given_up_in_a_brief_overload_is_taken_back_soon() {
     let mut bench = Bench::new(6, 60);
@@ -442,8 +438,6 @@ fn a_check_given_up_in_a_brief_overload_is_taken_back_soon() {
     assert!(bench.is_probing(mine));
 }
 
-/// A member sheds checks after 30 s of overload. Otherwise, a slow server delays its verdicts for
-/// ever.
 #[test]
 fn a_persistently_late_node_sheds_checks() {
     let mut bench = Bench::new(6, 200);
@@ -478,7 +472,6 @@ fn two_brief_overloads_do_not_count_as_a_persistent_one() {
     assert_eq!(bench.counters.given_away, 1);
 }
 
-/// An overdue result counts as not measured. Otherwise, stuck probe threads keep their checks.
 #[test]
 fn an_overdue_result_counts_as_not_measured() {
     let mut bench = Bench::new(6, 60);
@@ -492,9 +485,6 @@ fn an_overdue_result_counts_as_not_measured() {
     assert!(bench.counters.outcomes_overdue as usize >= started.len());
 }
 
-/// A node that cannot probe a check shows the replicated verdict only while some member probes it.
-///
-/// The verdict of a check that no member can probe expires. Otherwise, it stays outdated.
 #[test]
 fn the_verdict_of_a_check_that_no_member_can_probe_expires() {
     let mut bench = Bench::new(1, 1);
@@ -514,7 +504,6 @@ fn the_verdict_of_a_check_that_no_member_can_probe_expires() {
     assert!(!bench.is_probing(0));
 }
 
-/// A check that is added again ignores its old slot. Otherwise, an outdated verdict returns.
 #[test]
 fn a_check_that_is_added_again_ignores_its_old_verdict() {
     let mut bench = Bench::new(1, 1);
@@ -536,7 +525,6 @@ fn a_check_that_is_added_again_ignores_its_old_verdict() {
     assert_eq!((shown.verdict, shown.since_ms), (Verdict::Down, 7));
 }
 
-/// A verdict that no member can measure becomes Unknown after 10 s. Otherwise, it stays outdated.
 #[test]
 fn an_unmeasurable_origin_becomes_unknown_with_the_reason() {
     let mut bench = Bench::new(1, 1);
@@ -553,7 +541,6 @@ fn an_unmeasurable_origin_becomes_unknown_with_the_reason() {
     assert_eq!((shown.verdict, shown.reason), (Verdict::Unknown, reason));
 }
 
-/// If all members drain, they stay eligible. Otherwise, no member probes.
 #[test]
 fn draining_members_probe_if_no_other_member_is_left() {
     let mut bench = Bench::new(3, 60);
@@ -586,7 +573,6 @@ fn draining_members_probe_if_no_other_member_is_left() {
     assert!(!bench.ownership.ranks().is_eligible(NodeId(1)));
 }
 
-/// Changes of members are batched. Otherwise, each change ranks all checks again.
 #[test]
 fn departures_apply_at_once_and_joins_are_batched() {
     let mut bench = Bench::new(6, 60);

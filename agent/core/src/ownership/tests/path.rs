@@ -53,8 +53,6 @@ impl Bench {
     }
 }
 
-/// Scheduled probes can replace the test of the path, and a test starts with only four origins.
-/// Otherwise, each failure costs up to 40 probes.
 #[test]
 fn a_working_path_costs_few_probes_and_a_response_costs_none() {
     for (reason, probes) in [
@@ -71,7 +69,6 @@ fn a_working_path_costs_few_probes_and_a_response_costs_none() {
     }
 }
 
-/// A dead path needs diverse origins. Otherwise, the failure of one provider is held for an hour.
 #[test]
 fn silence_engages_the_brake_only_if_the_origins_are_diverse() {
     let ipv6 = |count: u64| (0..count).map(|network| IPV6 | network);
@@ -115,8 +112,6 @@ fn silence_engages_the_brake_only_if_the_origins_are_diverse() {
     }
 }
 
-/// Further tests of the path extend a sample of networks that is too small. Otherwise, a failure of
-/// nine tenths of the origins is held.
 #[test]
 fn more_than_a_twentieth_of_the_networks_must_respond() {
     let four_percent = |network: u64, _| {
@@ -141,7 +136,6 @@ fn more_than_a_twentieth_of_the_networks_must_respond() {
     }
 }
 
-/// Reference addresses decide whether the path works. Otherwise, a failure of all origins is held.
 #[test]
 fn a_reference_address_that_responds_proves_the_path() {
     let mut bench = Bench::with_networks(1, (0..30).chain([1_000]));
@@ -152,8 +146,6 @@ fn a_reference_address_that_responds_proves_the_path() {
     }));
 }
 
-/// The recovery of the path, or a return to the POP, discards the held failures. Otherwise,
-/// failures from an outage cause a burst of votes, or count towards a Down for all.
 #[test]
 fn a_recovery_discards_the_held_failures_and_a_partial_one_confirms_them() {
     let partial = |network, _| if network > 6 { Vote::Pass } else { Vote::Fail };
@@ -173,7 +165,6 @@ fn a_recovery_discards_the_held_failures_and_a_partial_one_confirms_them() {
     }
 }
 
-/// The brake's hold is limited. Otherwise, a real outage stays hidden.
 #[test]
 fn a_dead_path_holds_a_down_for_the_configured_time() {
     let mut bench = Bench::with_networks(1, 0..9);
@@ -189,8 +180,6 @@ fn a_dead_path_holds_a_down_for_the_configured_time() {
     );
 }
 
-/// Each repeated probe that the path loses requires three more timeouts. Otherwise, packet loss
-/// marks origins Down.
 #[test]
 fn each_lost_repeat_requires_three_more_timeouts() {
     let mut bench = Bench::with_networks(1, 0..500);
@@ -207,8 +196,6 @@ fn each_lost_repeat_requires_three_more_timeouts() {
     assert_eq!(bench.counters.brakes, 0);
 }
 
-/// The wait for a test of the path is limited. Otherwise, a concurrency limit keeps a failed origin
-/// Up.
 #[test]
 fn a_test_that_cannot_probe_delays_a_down_by_a_limited_time() {
     let mut bench = Bench::with_networks(1, 0..9);
@@ -219,8 +206,6 @@ fn a_test_that_cannot_probe_delays_a_down_by_a_limited_time() {
     assert!(bench.is_down(0));
 }
 
-/// A member is cut off only if it fails after another member's pass vote. Otherwise, a recovery
-/// makes members blind.
 #[test]
 fn a_node_is_blind_only_if_an_origin_fails_here_after_it_has_passed_elsewhere() {
     for (after_vote, is_blind) in [(SILENT, true), (|_, _| Vote::Pass, false)] {
@@ -247,8 +232,6 @@ fn a_node_is_blind_only_if_an_origin_fails_here_after_it_has_passed_elsewhere() 
     }
 }
 
-/// The results of testing the path go to members of release 0.2.0. Otherwise, those with few checks
-/// misjudge an outage.
 #[test]
 fn the_counts_of_an_older_member_are_answered_and_those_of_a_test_are_not() {
     for (window_ms, probed) in [(500, Some(4_000)), (0, None)] {
@@ -273,7 +256,6 @@ fn the_counts_of_an_older_member_are_answered_and_those_of_a_test_are_not() {
     }
 }
 
-/// A lasting Down gets a vote. Otherwise, a blocked owner keeps a recovered origin Down.
 #[test]
 fn a_pass_vote_on_a_lasting_down_moves_the_check() {
     let mut bench = Bench::with_networks(2, [0; 8]);
@@ -326,8 +308,6 @@ fn a_new_kind_of_failed_connection_advances_one_review_of_a_down() {
     }
 }
 
-/// Scheduled probes can replace the test of the path, and a test starts with only four origins.
-/// Otherwise, each failure costs up to 40 probes.
 #[test]
 fn scheduled_probes_prove_the_path_unless_many_are_missing() {
     for (responding, needs_test) in [(16, false), (9, true)] {
@@ -354,16 +334,12 @@ fn an_origin_that_hangs_again_needs_no_test() {
     assert_eq!(bench.path_probes, 4);
 }
 
-/// Neither a hang nor loss in one network is loss on the path. Otherwise, flaky origins delay the
-/// Down of others.
 #[test]
 fn loss_in_one_network_is_not_loss_on_the_path() {
     let mut bench = Bench::with_networks(1, 0..500);
     assert!(bench.fail_first_check(|_, probe| if probe == 5 { Vote::Fail } else { Vote::Pass }));
 }
 
-/// The test of the path skips the member's failing checks, and origins that have never passed.
-/// Otherwise, a failing origin receives extra probes, and one tenant engages the brake.
 #[test]
 fn origins_that_have_never_passed_are_witnesses_only_in_a_cold_start() {
     for (passed, is_down) in [(40, true), (0, false)] {

@@ -47,8 +47,6 @@ impl Bench {
     }
 }
 
-/// An overruled member needs a passed probe. Otherwise, a blocked member takes the check back, and
-/// completes a Down early.
 #[test]
 fn an_overruled_member_takes_its_check_back_only_with_a_passed_probe() {
     let failure = Reason::BadStatus.cause();
@@ -83,8 +81,6 @@ fn an_overruled_member_takes_its_check_back_only_with_a_passed_probe() {
     }
 }
 
-/// The first probe of a takeover replaces the last inherited result. Otherwise, two failures from
-/// one interval cause an early Down.
 #[test]
 fn a_catch_up_probe_replaces_the_last_inherited_failure() {
     let mut bench = Bench::new_joining(2, 8);
@@ -140,8 +136,6 @@ fn a_result_that_arrives_after_the_removal_of_its_check_is_counted_as_a_handover
     assert_eq!(bench.ownership.unscheduled_probe_counts(), [0, 1, 0, 0, 0]);
 }
 
-/// A lower rank shadows a suspect owner if the ranks between lack the check. Otherwise, differing
-/// configurations leave a gap until the owner is declared dead.
 #[test]
 fn a_low_rank_shadows_a_suspect_owner_only_if_the_ranks_between_lack_the_check() {
     for others_have_checks in [true, false] {
@@ -163,8 +157,6 @@ fn a_low_rank_shadows_a_suspect_owner_only_if_the_ranks_between_lack_the_check()
     }
 }
 
-/// A member on the minority side of a partition also shadows its earlier suspects. Otherwise, their
-/// checks wait until they are declared dead.
 #[test]
 fn a_member_that_suspects_most_peers_also_shadows_its_first_suspect() {
     let mut bench = Bench::new(4, 64);

@@ -75,9 +75,6 @@ fn newly_joined_bench() -> (Bench, u64) {
     (bench, digest)
 }
 
-/// - A handover waits until members stop joining. Otherwise, a starting POP moves each check many
-///   times.
-/// - The new owner probes just before the phase. Otherwise, the origin receives two probes.
 #[test]
 fn a_handover_waits_for_joins_and_probes_before_the_phase() {
     let (mut bench, digest) = newly_joined_bench();
@@ -93,7 +90,6 @@ fn a_handover_waits_for_joins_and_probes_before_the_phase() {
     );
 }
 
-/// A handover waits for the end of a rollout. Otherwise, the check moves at each step.
 #[test]
 fn a_handover_waits_for_a_rollout() {
     let (mut bench, digest) = newly_joined_bench();
@@ -101,8 +97,6 @@ fn a_handover_waits_for_a_rollout() {
     assert_eq!(bench.seconds_until(|it| it.counters.starts > 0), 10);
 }
 
-/// A joining node batches changes of members for longer. Otherwise, it ranks its checks for each
-/// member that it learns of.
 #[test]
 fn a_joining_node_does_not_rank_its_checks_again_for_each_join() {
     let mut bench = Bench::new_joining(1, 1);
@@ -113,8 +107,6 @@ fn a_joining_node_does_not_rank_its_checks_again_for_each_join() {
     );
 }
 
-/// The first probes of new checks are spread, and a redefined check keeps its phase. Otherwise, a
-/// reload causes a burst.
 #[test]
 fn first_probes_of_new_checks_are_spread() {
     let start = |checks, carried| {
@@ -137,7 +129,6 @@ fn first_probes_of_new_checks_are_spread() {
     assert_eq!(redefined.take_first_probes(), [First::PHASE]);
 }
 
-/// The first probes after a takeover are spread. Otherwise, a crash causes a burst.
 #[test]
 fn first_probes_after_a_takeover_are_spread_over_half_a_second() {
     let mut bench = Bench::new(2, 400);
@@ -152,8 +143,6 @@ fn first_probes_after_a_takeover_are_spread_over_half_a_second() {
     assert!(delays.last() <= Some(&(SECOND / 2)));
 }
 
-/// A backup waits longer for a named successor, or in an overloaded POP. Otherwise, a slow owner is
-/// duplicated.
 #[test]
 fn a_backup_waits_longer_for_a_named_successor_or_an_overloaded_owner() {
     let wait_s = |prepare: fn(&mut Bench, &[CheckId])| {
@@ -180,7 +169,6 @@ fn a_backup_waits_longer_for_a_named_successor_or_an_overloaded_owner() {
     assert_eq!(wait_s(strain), 11);
 }
 
-/// Requests for votes are repeated. Otherwise, one lost packet loses a vote.
 #[test]
 fn an_unanswered_request_for_a_vote_is_repeated() {
     let mut bench = Bench::new(3, 40);

@@ -60,8 +60,6 @@ fn passing_probes_back_off_to_one_a_minute_for_any_mix_of_reports() {
     }
 }
 
-/// Reports of failed connections have their own backoff and limits. Otherwise, errors that clients
-/// provoke delay a local Down.
 #[test]
 fn error_responses_do_not_delay_the_reaction_to_a_failed_connection() {
     let checks = &mut LocalChecks::default();
@@ -85,7 +83,6 @@ fn a_local_down_ends_if_a_quota_prevents_its_probes() {
     assert!(checks.cancel(ID));
 }
 
-/// A local Down outlasts a shared one. Otherwise, a recovery sends requests into the block.
 #[test]
 fn a_local_down_returns_after_a_shared_down_until_one_probe_passes() {
     let (down, at) = (Some(Reason::ConnectRefused), Time::from_millis);

@@ -46,7 +46,7 @@ impl<H: Storage> Publisher<H> {
         changed.iter().for_each(|name| self.update_currency(name));
     }
 
-    fn is_unconfirmed(&self, name: &str) -> bool {
+    fn is_left_to_proxy(&self, name: &str) -> bool {
         let is_entry =
             || EntryName::parse(name).is_some_and(|entry| self.unconfirmed.contains(entry.origin));
         !self.unconfirmed.is_empty() && (self.unconfirmed.contains(name) || is_entry())
@@ -94,7 +94,7 @@ impl<H: Storage> Publisher<H> {
         let is_carried = entry.flags.contains(Flags::CARRIED);
         let is_local_down = entry.verdict == TableVerdict::Up && self.writer.has_local_entry(name);
         let is_current = match entry.verdict {
-            _ if self.is_unconfirmed(name) => false,
+            _ if self.is_left_to_proxy(name) => false,
             _ if checks.clone().any(|id| self.throttled.contains(id)) => false,
             TableVerdict::Down if !is_carried => checks.any(|id| is_down(id) && is_current(id)),
             _ => is_local_down || checks.all(is_current),

@@ -13,7 +13,6 @@ fn count_down_transitions(pop: &Pop) -> usize {
         .count()
 }
 
-/// A member that is cut off becomes blind. Otherwise, it holds the checks that others could probe.
 #[test]
 fn blind_node_marks_nothing_down_and_hands_over_its_checks() {
     for loss in [0, 5] {
@@ -90,8 +89,6 @@ fn conflicting_votes_add_another_voter() {
     assert_eq!(pop.probing_hosts(check_id(0)), ranks[2..3]);
 }
 
-/// The minority side of a partition ignores suspects and budgets. Otherwise, it leaves checks
-/// unprobed.
 #[test]
 fn isolated_blind_node_marks_nothing_down() {
     let mut pop = Pop::new_converged(6, 60, 28);
@@ -142,8 +139,6 @@ fn passing_probe_does_not_republish_an_expired_down_verdict() {
     );
 }
 
-/// A member declines a check that it cannot measure. Otherwise, a local fault leaves the check
-/// unmeasured.
 #[test]
 fn checks_that_one_node_cannot_measure_move_to_another() {
     let mut pop = Pop::new_converged(5, 50, 23);
