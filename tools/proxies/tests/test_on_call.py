@@ -363,6 +363,8 @@ class OnCall(unittest.TestCase):
         self.follow("WatchfireBraked", expected)
 
     def test_the_sync_process_hangs(self):
+        show_stat = f"echo 'show stat' | socat - {SOCKET}"
+        wait_until("the takeover", lambda: self.server.run(show_stat)[1].count("no check") == len(self.origins), 0.2)
         process = self.server.units[SYNC]
         self.addCleanup(process.send_signal, signal.SIGCONT)
         process.send_signal(signal.SIGSTOP)
