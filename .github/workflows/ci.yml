@@ -59,5 +59,5 @@ jobs:
           tar --create --gzip --remove-files --file debian-13.tar.gz debian-13
           sed -i '/ debian-13\//d' SHA256SUMS
           sha256sum debian-13.tar.gz >> SHA256SUMS
-          gh release view "$TAG" || gh release create "$TAG" --verify-tag --notes "See CHANGELOG.md."
-          gh release upload "$TAG" --clobber -- *
+          # An immutable release accepts no files once it is published.
+          gh release create "$TAG" --verify-tag --notes "See CHANGELOG.md." -- *
