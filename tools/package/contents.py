@@ -34,6 +34,15 @@ AGENT_FILES = {
     ),
 }
 
+KIT_FILES = {
+    "proxies/": ("build-module",),
+    "proxies/nginx/module/": ("nginx/module/*.[ch]", "nginx/module/config", "nginx/module/build.sh"),
+    "proxies/varnish/": ("varnish/*.[ch]", "varnish/*.vcc", "varnish/Makefile"),
+    "proxies/envoy/": ("envoy/*.[ch]", "envoy/*.yaml", "envoy/Makefile"),
+    "table/include/": ("../table/include/watchfire.h",),
+    "README.md": ("../../docs/start/modules.md",),
+}
+
 
 def create_root(package: str) -> Path:
     """Returns a new root directory that contains only the licences of `package`."""
@@ -112,3 +121,13 @@ def add_development_files(root: Path, build: Build, directory: str) -> None:
     copy(root, f"{directory}/", build.directory, "libwatchfire_table.a")
     copy(root, "usr/include/", REPOSITORY, "agent/table/include/watchfire.h")
     copy(root, f"{directory}/pkgconfig/", REPOSITORY, "agent/table/include/*.pc")
+
+
+def add_module_kit(root: Path, static_library: Path) -> None:
+    """Adds the modules' sources, in the layout that they have in the repository."""
+    for destination, patterns in KIT_FILES.items():
+        for pattern in patterns:
+            copy(root, destination, REPOSITORY / "agent/proxies", pattern)
+    copy(root, "lib/", static_library.parent, static_library.name)
+    add_licences(root, "./")
+    (root / "build-module").symlink_to("proxies/build-module")

@@ -1,5 +1,6 @@
 """Builds the Debian packages, the RPMs and the archives. Each function writes to `output`."""
 
+import os
 import re
 import shutil
 from collections.abc import Sequence
@@ -72,17 +73,16 @@ def nginx_debs(build: Build, output: Path, prefix: Sequence[Path] = ()) -> None:
         shutil.copy(package, output)
 
 
-def make_module(build: Build, proxy: str, output_variable: str, prefix: Sequence[Path] = ()) -> Path:
-    directory = WORK / proxy
-    flags = {
-        "WATCHFIRE_CFLAGS": "-I../../table/include",
-        "WATCHFIRE_LIBS": f"-L'{build.directory}' -lwatchfire_table",
+def make_module(build: Build, proxy: str, program: str | Path, prefix: Sequence[Path] = ()) -> Path:
+    """Builds and tests the module for `program` with the kit's command, and returns its path."""
+    env = {
         "CFLAGS": "-O2 -fstack-protector-strong",
         "LDFLAGS": "-Wl,-z,relro -Wl,-z,now",
+        "PATH": os.environ["PATH"] + ":/usr/sbin",
     }
-    source = REPOSITORY / "agent/proxies" / proxy
-    run(*prefix, "make", "--always-make", "-C", source, f"{output_variable}={directory}", env=flags)
-    return directory
+    command: list[str | Path] = [REPOSITORY / "agent/proxies/build-module", proxy, "--program", program, "--library", build.directory]
+    linking = ["--shared"] if proxy == "envoy" else []
+    return Path(run(*prefix, *command, *linking, "--output", WORK / proxy, env=env).strip())
 
 
 def add_removal_warning(root: Path, proxy: str) -> None:
@@ -93,7 +93,7 @@ def add_removal_warning(root: Path, proxy: str) -> None:
 
 def envoy_deb(build: Build, output: Path) -> None:
     root = contents.create_root("envoy-mod-watchfire")
-    module = make_module(build, "envoy", "OUT") / "libwatchfire.so"
+    module = make_module(build, "envoy", REPOSITORY / "target/tools/bin/envoy")
     contents.copy_stripped(build, module, root / "usr/lib/envoy" / module.name)
     add_removal_warning(root, "envoy")
     text = "Watchfire health verdicts for Envoy\n A health checker, as a dynamic module."
@@ -102,7 +102,7 @@ def envoy_deb(build: Build, output: Path) -> None:
 
 def varnish_deb(build: Build, output: Path, prefix: Sequence[Path] = ()) -> None:
     root = contents.create_root("varnish-vmod-watchfire")
-    module = make_module(build, "varnish", "BUILD_DIR", prefix) / "libvmod_watchfire.so"
+    module = make_module(build, "varnish", "varnishd", prefix)
     directory = run("pkg-config", "--variable=vmoddir", "varnishapi").strip().lstrip("/")
     contents.copy_stripped(build, module, root / directory / module.name)
     contents.copy(root, "DEBIAN/", REPOSITORY, "agent/proxies/varnish/postinst")
@@ -154,6 +154,18 @@ def archive(build: Build, native: Build, output: Path) -> None:
     contents.add_agent(root, build, generate_man_pages(native), "site-functions")
     contents.add_library(root, build, "usr/lib")
     contents.add_development_files(root, build, "usr/lib")
-    (root / "usr").rename(root / name)
+    pack_archive((root / "usr").rename(root / name), output)
+
+
+def module_kit(build: Build, output: Path) -> None:
+    """Writes the archive from which `build-module` builds a proxy's module without Rust."""
+    root = WORK / "roots" / f"watchfire-modules-{VERSION}-{build.target}"
+    shutil.rmtree(root, ignore_errors=True)
+    contents.add_module_kit(root, build.directory / "libwatchfire_table.a")
+    run(build.strip, "--strip-debug", root / "lib/libwatchfire_table.a")
+    pack_archive(root, output)
+
+
+def pack_archive(directory: Path, output: Path) -> None:
     options = ("--owner=0", "--group=0", "--numeric-owner", "--sort=name")
-    run("tar", *options, "-czf", output / f"{name}.tar.gz", "-C", root, name)
+    run("tar", *options, "-czf", output / f"{directory.name}.tar.gz", "-C", directory.parent, directory.name)

@@ -7,13 +7,14 @@ $(error set OUT to the absolute path of the output directory)
 endif
 
 CFLAGS ?= -O2 -g
+WARNINGS ?= -Wall -Wextra -Werror
 WATCHFIRE_CFLAGS ?= $(shell pkg-config --cflags watchfire-table)
 WATCHFIRE_LIBS ?= $(shell pkg-config --libs watchfire-table)
 SANITIZERS ?= address,undefined
 
 SOURCES = idle.c log.c logger.c module.c pool.c results.c settings.c tables.c
 INPUTS = $(SOURCES) $(wildcard *.h) Makefile
-COMPILE = $(CC) -std=gnu11 -Wall -Wextra -Werror -pthread $(CPPFLAGS) $(CFLAGS) $(WATCHFIRE_CFLAGS)
+COMPILE = $(CC) -std=gnu11 $(WARNINGS) -pthread $(CPPFLAGS) $(CFLAGS) $(WATCHFIRE_CFLAGS)
 LIBS = $(LDFLAGS) $(WATCHFIRE_LIBS) -ljansson
 
 # `-z nodelete` keeps the module loaded, because its thread never exits.

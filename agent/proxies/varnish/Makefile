@@ -1,4 +1,4 @@
-# Builds the VMOD for the installed Varnish:
+# Builds the VMOD for the installed Varnish or Vinyl Cache:
 #
 #   make BUILD_DIR=/tmp/vmod-watchfire
 #   make BUILD_DIR=/tmp/vmod-watchfire install
@@ -6,17 +6,22 @@
 ifndef BUILD_DIR
 $(error BUILD_DIR is not set; set it to a directory outside the source tree)
 endif
-ifneq ($(shell pkg-config --exists varnishapi && echo found),found)
-$(error Varnish's headers were not found; install libvarnishapi-dev and pkg-config)
+API ?= $(shell pkg-config --exists vinylapi && echo vinylapi || echo varnishapi)
+ifneq ($(shell pkg-config --exists $(API) && echo found),found)
+$(error Varnish's headers were not found; install pkg-config, and libvarnishapi-dev or libvinylapi-dev)
+endif
+ifeq ($(shell pkg-config --max-version=7.0.99 $(API) && echo old),old)
+$(error The VMOD needs Varnish 7.1 or later)
 endif
 
 CFLAGS ?= -O2 -g
+WARNINGS ?= -Wall -Wextra -Werror
 WATCHFIRE_CFLAGS ?= $(shell pkg-config --cflags watchfire-table)
 WATCHFIRE_LIBS ?= $(shell pkg-config --libs watchfire-table)
-VMOD_DIR ?= $(shell pkg-config --variable=vmoddir varnishapi)
+VMOD_DIR ?= $(shell pkg-config --variable=vmoddir $(API))
 
-VARNISH_CFLAGS := $(patsubst -I%,-isystem %,$(shell pkg-config --cflags varnishapi))
-VMODTOOL := $(shell pkg-config --variable=vmodtool varnishapi)
+VARNISH_CFLAGS := $(patsubst -I%,-isystem %,$(shell pkg-config --cflags $(API)))
+VMODTOOL := $(shell pkg-config --variable=vmodtool $(API))
 SOURCES := backend.c directors.c fetch.c hook.c log.c monitor.c pool.c probe.c status.c table.c vmod.c
 VMOD := $(BUILD_DIR)/libvmod_watchfire.so
 
@@ -38,7 +43,7 @@ all:
 	mkdir -p "$(BUILD_DIR)"
 	touch "$(BUILD_DIR)/config.h"
 	cd "$(BUILD_DIR)" && python3 -B "$(VMODTOOL)" --strict "$(CURDIR)/vmod_watchfire.vcc"
-	$(CC) -std=gnu11 -D_GNU_SOURCE -Wall -Wextra -Werror -fPIC -shared -pthread $(CPPFLAGS) $(CFLAGS) \
+	$(CC) -std=gnu11 -D_GNU_SOURCE $(WARNINGS) -fPIC -shared -pthread $(CPPFLAGS) $(CFLAGS) \
 		-I"$(BUILD_DIR)" $(VARNISH_CFLAGS) $(WATCHFIRE_CFLAGS) \
 		$(SOURCES) "$(BUILD_DIR)/vcc_if.c" -o "$(VMOD)" $(LDFLAGS) $(LIBS)
 

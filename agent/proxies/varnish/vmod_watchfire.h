@@ -8,7 +8,11 @@
 #include <stdlib.h>
 #include <string.h>
 
+#if __has_include(<cache/cache_vinyld.h>)
+#include <cache/cache_vinyld.h>
+#else
 #include <cache/cache_varnishd.h>
+#endif
 
 #include <cache/cache_backend.h>
 #include <cache/cache_director.h>
@@ -16,13 +20,14 @@
 
 #include <watchfire.h>
 
-/* A hook writes to private structures, so it is limited to the tested versions, 7.1 and 7.7. */
+/* A hook writes to private structures, so it is limited to the tested versions: Varnish 7.1 and
+ * 7.7, and Vinyl Cache 9.0. */
 #ifndef WF_CAN_HOOK
-#define WF_CAN_HOOK (VRT_MAJOR_VERSION == 15 || VRT_MAJOR_VERSION == 21)
+#define WF_CAN_HOOK (VRT_MAJOR_VERSION == 15 || VRT_MAJOR_VERSION == 21 || VRT_MAJOR_VERSION == 23)
 #endif
 #define UNTESTED_NOTICE \
     "attach() has no effect, and Varnish's probes keep running, because this version of " \
-    "Varnish is untested; use 7.1 or 7.7, or use wrap()"
+    "Varnish is untested; use 7.1, 7.7 or Vinyl Cache 9.0, or use wrap()"
 
 #define NS_PER_MS UINT64_C(1000000)
 #define NS_PER_S UINT64_C(1000000000)

@@ -140,6 +140,11 @@ const watchfire_table *watchfire_lazy_table(const watchfire_lazy *lazy, uint64_t
 void watchfire_lazy_heartbeat(const watchfire_lazy *lazy, const char *name,
                               size_t servers, size_t matched, uint64_t now_ns);
 
+/* Notifies the agent that the integration called name cannot work because of
+ * problem. Call it instead of watchfire_lazy_heartbeat. */
+void watchfire_lazy_problem(const watchfire_lazy *lazy, const char *name,
+                            const char *problem);
+
 /* Frees a handle and closes its table. Does nothing if lazy is NULL. */
 void watchfire_lazy_free(watchfire_lazy *lazy);
 

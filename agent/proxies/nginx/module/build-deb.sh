@@ -12,7 +12,8 @@ fi
 module=$(dirname "$(realpath "$0")")
 repository=$(realpath "$module/../../../..")
 output=$(realpath -m "$1")
-"$module/build.sh" "$output" >/dev/null
+"$module/../../build-module" nginx --program "$(PATH=$PATH:/usr/sbin command -v nginx)" --shared --output "$output" \
+  --source "${DEBIAN_ROOT:-}/usr/share/nginx/src" ${WATCHFIRE_LIBRARY_DIR:+--library "$WATCHFIRE_LIBRARY_DIR"} >/dev/null
 
 abi=$(sed -n 's/^nginx:abi=//p' "${DEBIAN_ROOT:-}/usr/share/nginx/src/debian/libnginx-mod.abisubstvars")
 release=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' "$repository/agent/Cargo.toml")

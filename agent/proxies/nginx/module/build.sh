@@ -7,7 +7,9 @@ usage="usage: $0 OUTPUT_DIR [NGINX_SOURCE_DIR [CONFIGURE_ARGUMENT...]]
 Without NGINX_SOURCE_DIR, the modules are built for Debian's nginx, from the package nginx-dev.
 If that package is unpacked instead of installed, set DEBIAN_ROOT to its directory.
 The configure arguments default to --with-compat. If libwatchfire_table.so is not installed, set
-WATCHFIRE_LIBRARY_DIR to its directory."
+WATCHFIRE_LIBRARY_DIR to its directory. To link the library statically, set WATCHFIRE_STATIC_LIBRARY
+to the absolute path of libwatchfire_table.a. ../../build-module also selects the configure
+arguments, and tests the modules."
 
 fail() {
   echo "$0: $1" >&2
@@ -33,13 +35,15 @@ else
   [ $# -gt 2 ] || arguments=(--with-compat)
 fi
 [ -f "$nginx/src/core/nginx.h" ] || fail "$nginx is not an nginx source directory: it lacks src/core/nginx.h"
+read -r version < <(sed -n 's/^#define nginx_version *//p' "$nginx/src/core/nginx.h")
+[ "$version" -ge 1018000 ] || fail "the modules need nginx 1.18 or later, and $nginx has an older version"
 
 if [ -n "${WATCHFIRE_LIBRARY_DIR:-}" ]; then
   WATCHFIRE_LIBRARY_DIR=$(realpath -m "$WATCHFIRE_LIBRARY_DIR")
   [ -f "$WATCHFIRE_LIBRARY_DIR/libwatchfire_table.so" ] ||
     fail "$WATCHFIRE_LIBRARY_DIR lacks libwatchfire_table.so; run cargo build --release -p watchfire-table-c"
 fi
-[[ "$module${WATCHFIRE_LIBRARY_DIR:-}" != *[[:space:]]* ]] ||
+[[ "$module${WATCHFIRE_LIBRARY_DIR:-}${WATCHFIRE_STATIC_LIBRARY:-}" != *[[:space:]]* ]] ||
   fail "nginx's build does not support whitespace in paths; move the repository or the library"
 
 arguments=(
@@ -52,7 +56,7 @@ unset CFLAGS
 # configure writes to its working directory, so it runs in a copy of the source. The copy is reused
 # until one of its inputs changes.
 work=$output/watchfire-nginx-build
-inputs=$(echo "$nginx ${CC:-} ${WATCHFIRE_LIBRARY_DIR:-} ${arguments[*]}" |
+inputs=$(echo "$nginx ${CC:-} ${WATCHFIRE_LIBRARY_DIR:-} ${WATCHFIRE_STATIC_LIBRARY:-} ${arguments[*]}" |
   cat - "$nginx/src/core/nginx.h" "$module/config" | sha256sum)
 if [ "$(cat "$work/inputs" 2>/dev/null)" != "$inputs" ]; then
   echo "Configuring nginx from $nginx" >&2
@@ -71,7 +75,7 @@ fi
 echo "Compiling the modules" >&2
 cd "$work"
 modules=(objs/ngx_{http,stream}_watchfire_module.so)
-make --silent -f objs/Makefile CC="${CC:-cc} -Wall -Wextra -Werror" "${modules[@]}"
+make --silent -f objs/Makefile CC="${CC:-cc} ${WARNINGS--Wall -Wextra -Werror}" "${modules[@]}"
 # Unlike cp, install replaces the file, so a running nginx keeps its mapping intact.
 install --compare -m 644 "${modules[@]}" "$output"
 printf '%s\n' "$output"/ngx_{http,stream}_watchfire_module.so

@@ -108,11 +108,14 @@ install_hooks_and_filter(ngx_conf_t *cf)
     const ngx_watchfire_t *module =
         ngx_http_conf_get_module_main_conf(cf, ngx_http_watchfire_module);
 
+    if (install_hooks(cf) != NGX_OK) {
+        return NGX_ERROR;
+    }
     if (module->reports.enabled) {
         next_header_filter = ngx_http_top_header_filter;
         ngx_http_top_header_filter = filter_header;
     }
-    return install_hooks(cf);
+    return NGX_OK;
 }
 
 static ngx_int_t

@@ -27,6 +27,11 @@
 
 #define NGX_WATCHFIRE_ERROR_BYTES 512
 
+/* build-module searches the log for the start of this text. */
+#define NGX_WATCHFIRE_FOREIGN                                                                      \
+    "the module was compiled for another build of nginx, so it is inactive; build it from the "    \
+    "source of this nginx"
+
 /* The range of the statuses that `watchfire_report_statuses` accepts. */
 #define NGX_WATCHFIRE_STATUS_MIN 400
 #define NGX_WATCHFIRE_STATUS_MAX 599
@@ -104,6 +109,10 @@ typedef struct {
     ngx_atomic_t lock;
     ngx_atomic_t has_tried_last;
     ngx_atomic_t is_open; /* a try has failed since the table became stale */
+#if !NGX_WATCHFIRE_HAVE_TRIES
+    /* The change in a request's tries that the marks cause, as a negative number. */
+    ngx_uint_t added_tries;
+#endif
 } ngx_watchfire_marks_t;
 
 /* The configuration and per-worker state of one `upstream` block. */
@@ -167,6 +176,8 @@ struct ngx_watchfire_s {
     /* The state that the log last reported. */
     uint64_t logged_unmatched_hash;
     unsigned logged_stale:1;
+
+    unsigned is_foreign:1; /* this nginx has other structures, so the module has no upstreams */
 };
 
 /* The stream module's state in this worker, or NULL. The http module looks
@@ -211,6 +222,9 @@ const char *ngx_watchfire_find_dependent(const ngx_watchfire_upstream_t *upstrea
 ngx_int_t ngx_watchfire_add_upstream(ngx_conf_t *cf, ngx_watchfire_t *module,
                                      ngx_watchfire_upstream_t *upstream,
                                      const ngx_array_t *servers);
+
+/* Leaves all upstreams to nginx, whose structures differ from the module's headers. */
+ngx_int_t ngx_watchfire_disable(ngx_conf_t *cf, ngx_watchfire_t *module);
 
 /* Returns `size` zeroed bytes that the workers of this configuration share, or NULL. */
 void *ngx_watchfire_allocate_shared(ngx_conf_t *cf, size_t size);

@@ -335,6 +335,21 @@ ngx_watchfire_add_upstream(ngx_conf_t *cf, ngx_watchfire_t *module,
     return NGX_OK;
 }
 
+/* An error would keep nginx from starting after its upgrade. */
+ngx_int_t
+ngx_watchfire_disable(ngx_conf_t *cf, ngx_watchfire_t *module)
+{
+    ngx_log_error(NGX_LOG_ERR, cf->log, 0, "watchfire (%s): " NGX_WATCHFIRE_FOREIGN,
+                  module->protocol->name);
+    ngx_sprintf((u_char *) module->name, "nginx (%s)%Z", module->protocol->name);
+    if (module->path.data == NULL) {
+        ngx_str_set(&module->path, DEFAULT_TABLE);
+    }
+    module->is_foreign = 1;
+    module->reports.enabled = 0;
+    return NGX_OK;
+}
+
 static void
 unmap(void *data)
 {

@@ -106,7 +106,11 @@ add_peers(ngx_watchfire_upstream_t *upstream)
                 return NGX_ERROR;
             }
             added->down = &peer->down;
+#if NGX_WATCHFIRE_HAVE_TRIES
             added->tries = &peers->tries;
+#else
+            added->tries = &upstream->marks->added_tries;
+#endif
 #if HAS_STICKY
             /* Only the commercial nginx uses this field, for its slow start. */
             added->drain_owner = &peer->start_time;
@@ -167,6 +171,7 @@ get_session(const ngx_peer_connection_t *connection)
     return (const void *) ((const u_char *) connection - offsetof(session_upstream_t, peer));
 }
 
+#include "ngx_watchfire_layout.h"
 #include "ngx_watchfire_selection.h"
 
 static ngx_flag_t
@@ -223,6 +228,9 @@ init_peer(session_t *session, upstream_conf_t *conf)
     if (result != NGX_OK || session->upstream->upstream != conf) {
         return result;
     }
+#if !NGX_WATCHFIRE_HAVE_TRIES
+    connection->tries = ngx_max((ngx_int_t) (connection->tries + hooks->upstream.marks->added_tries), 1);
+#endif
     if (hooks->original_get_peer == NULL) {
         hooks->original_get_peer = connection->get;
         hooks->original_free_peer = connection->free;
@@ -268,6 +276,11 @@ install_hooks(ngx_conf_t *cf)
         PROTOCOL(conf_get_module_main_conf)(cf, PROTOCOL(upstream_module));
     upstream_conf_t **confs = all->upstreams.elts;
     ngx_uint_t peer_count = 0;
+    ngx_int_t layout = verify_layout(cf, &all->upstreams);
+
+    if (layout != NGX_OK) {
+        return layout == NGX_DECLINED ? ngx_watchfire_disable(cf, module) : NGX_ERROR;
+    }
     /* The workers write to the hooks. If those stayed between nginx's own configuration, the kernel
      * would copy one page per upstream and worker. */
     hooks_t *packed = ngx_palloc(cf->pool, all->upstreams.nelts * sizeof(hooks_t));
@@ -360,7 +373,7 @@ init_process(ngx_cycle_t *cycle)
     ngx_watchfire_t *module =
         PROTOCOL(cycle_get_module_main_conf)(cycle, PROTOCOL(watchfire_module));
 
-    if (module == NULL || module->upstreams.nelts == 0
+    if (module == NULL || (module->upstreams.nelts == 0 && !module->is_foreign)
         || (ngx_process != NGX_PROCESS_WORKER && ngx_process != NGX_PROCESS_SINGLE))
     {
         return NGX_OK;

@@ -197,6 +197,12 @@ on_timer(ngx_event_t *timer)
     ngx_watchfire_upstream_t **upstreams = module->upstreams.elts;
 
     ngx_add_timer(timer, TIMER_PERIOD_MS);
+    if (module->is_foreign) {
+        if (is_logging_worker()) {
+            watchfire_lazy_problem(module->lazy, module->name, NGX_WATCHFIRE_FOREIGN);
+        }
+        return;
+    }
     if (!is_logging_worker()) {
         ngx_watchfire_close_link(module);
     } else if (module->link != NULL) {

@@ -64,6 +64,21 @@ pub unsafe extern "C" fn watchfire_lazy_heartbeat(
     lazy.send_heartbeat(&name.to_string_lossy(), servers, matched, now_ns);
 }
 
+/// Reports to the table's agent that the integration `name` cannot work because of `problem`.
+///
+/// # Safety
+/// `name` and `problem` must be NUL-terminated strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_lazy_problem(
+    lazy: &LazyReader,
+    name: *const c_char,
+    problem: *const c_char,
+) {
+    // SAFETY: The caller guarantees that each string is NUL-terminated.
+    let read = |text| unsafe { CStr::from_ptr(text) }.to_string_lossy();
+    lazy.send_problem(&read(name), &read(problem));
+}
+
 /// Frees a handle, and closes its table.
 ///
 /// # Safety
